@@ -351,6 +351,11 @@ impl Disk {
         self.wait("released", within, |progress| !is_primary(progress) && !progress.alone).await
     }
 
+    /// Waits until the log knows of all that was answered here without the other node (protocol, 7.2).
+    pub async fn accounted_for(&self, what: &'static str, within: Duration) -> Result<(), KeeperError> {
+        self.wait(what, within, |progress| progress.seen.is_some() && !progress.alone).await
+    }
+
     async fn wait(
         &self,
         what: &'static str,

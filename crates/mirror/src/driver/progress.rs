@@ -27,7 +27,7 @@ pub struct Progress {
 
 impl Progress {
     /// Notes what the replica has told.
-    pub(super) fn note(&mut self, notice: &Notice) {
+    pub fn note(&mut self, notice: &Notice) {
         match notice {
             Notice::Serving { epoch, run } => {
                 *self = Self { medium_failed: self.medium_failed, ..Self::default() };

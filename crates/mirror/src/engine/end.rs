@@ -4,6 +4,7 @@ use model::Uuid;
 
 use super::base::Base;
 use super::effect::{BootChange, Notice};
+use super::event::View;
 use super::peer::Stage;
 use super::primary::{Closed, Primary, Step};
 use crate::wire::Frame;
@@ -50,6 +51,16 @@ impl Primary {
 
     /// Gets on with what was begun.
     pub fn close_down(&mut self, base: &mut Base) {
+        // What was acknowledged alone has to be in the log before anybody else may get the disk (7.2).
+        if !self.soloed.is_empty() {
+            return;
+        }
+        // No member is there to bring to an end. For them it is as if this node had died.
+        let holds_nothing = base.failed || !self.in_sync.contains(&self.own);
+        if self.suspended && holds_nothing && matches!(self.closed, Closed::Release(..)) {
+            self.released = true;
+            return;
+        }
         if self.step < Step::Serve || self.deposed {
             return;
         }
@@ -122,5 +133,13 @@ impl Primary {
         if self.must_ack.contains(&self.own) && !base.failed {
             base.begin_clean();
         }
+    }
+}
+
+impl Base {
+    /// Whether this replica went on alone, and the log still takes others for its equals (7.2).
+    pub fn is_ahead_of_log(&self) -> bool {
+        let unaware = |view: &View| view.mirror.is_member(self.sb.rid) && view.mirror.in_sync().len() > 1;
+        self.sb.hw.solo && self.view.as_ref().is_none_or(unaware)
     }
 }

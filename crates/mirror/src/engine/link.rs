@@ -150,6 +150,7 @@ impl Primary {
             && !peer.went_back(&state, self.session.start);
         if !same {
             // O4: it may have lost writes that were not flushed.
+            self.forgetful.insert(rid);
             self.outdating.insert(rid);
             return self.lose(base, rid);
         }

@@ -93,6 +93,8 @@ pub(super) struct Primary {
     /// Where the content of this epoch comes from, once that is decided.
     pub source: Option<ReplicaId>,
     pub suspended: bool,
+    /// Members that are back without knowing what they had answered.
+    pub forgetful: BTreeSet<ReplicaId>,
     pub deposed: bool,
     /// The orderly end is done.
     pub released: bool,
@@ -162,6 +164,7 @@ impl Primary {
         self.restarted = false;
         // Solo has been recorded for those that the log has let go.
         self.soloed.retain(|rid| self.in_sync.contains(rid));
+        self.forgetful.retain(|rid| self.in_sync.contains(rid));
         let joined: Vec<ReplicaId> = self.in_sync.difference(&before).copied().collect();
         for rid in joined {
             self.joined(base, rid);
@@ -180,6 +183,7 @@ impl Primary {
                 self.outdating.insert(rid);
             }
         }
+        self.fall_back_on_own(base);
         self.adopt(base, false);
     }
 
@@ -284,8 +288,9 @@ impl Primary {
         let last = self.in_sync.iter().all(|rid| lost.contains(rid));
         if last {
             // One has to stay: another node's rather than the own, which is here only because its medium failed. It is
-            // waited for, and the guest with it.
-            let kept = self.in_sync.iter().find(|rid| **rid != self.own).copied().unwrap_or(self.own);
+            // waited for, and the guest with it. But none that lacks what was written alone.
+            let kept =
+                self.in_sync.iter().find(|rid| **rid != self.own && !solo.contains(rid)).copied().unwrap_or(self.own);
             lost.retain(|rid| *rid != kept);
             self.outdating.remove(&kept);
             if !std::mem::replace(&mut self.suspended, true) {

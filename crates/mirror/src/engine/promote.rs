@@ -65,6 +65,7 @@ impl Primary {
             restarted,
             source: None,
             suspended: false,
+            forgetful: BTreeSet::new(),
             deposed: false,
             released: false,
             next_link: 0,
@@ -136,6 +137,7 @@ impl Primary {
             self.outdating.insert(rid);
             return self.lose(base, rid);
         }
+        self.forgetful.extend(state.window.is_none().then_some(rid));
         peer.state = Some(state);
         peer.stage = Stage::Ready;
         peer.left = false;
@@ -193,6 +195,17 @@ impl Primary {
             // All windows are lost: the own content counts.
             None => own_member.then_some(self.own),
         }
+    }
+
+    /// The own replica was to be outdated for its lost window, but the better one has left the set first, with the death of
+    /// its node. Nothing was copied yet, and the version has grown past that proposal: the source is chosen again.
+    pub fn fall_back_on_own(&mut self, base: &Base) {
+        let alone = self.in_sync.iter().eq([&self.own]) && !base.failed && self.step <= Step::Reconcile;
+        let Some(own) = self.peers.get_mut(&self.own).filter(|own| alone && own.stage == Stage::Down) else { return };
+        own.stage = Stage::Ready;
+        self.outdating.remove(&self.own);
+        self.source = None;
+        self.step = self.step.min(Step::Greet(base.now));
     }
 
     /// Plans the copies that make the members equal; those whose window is lost are outdated instead.

@@ -87,6 +87,8 @@ impl Replica {
             }
             Event::Release => match &mut self.primary {
                 Some(primary) => primary.release_disk(),
+                // Its promotion tells the log; who asks again then is answered.
+                None if base.is_ahead_of_log() => {}
                 None => base.tell(Notice::Released),
             },
             Event::Shutdown => match &self.primary {

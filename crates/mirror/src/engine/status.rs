@@ -63,7 +63,7 @@ pub struct Status {
     pub ver: Version,
     /// Whether its content is one that the disk had at some time.
     pub consistent: bool,
-    /// Whether it is strict, durably.
+    /// Whether it is strict, durably, and the log knows of all that it did before.
     pub strict: bool,
     /// Whether its medium failed.
     pub failed: bool,
@@ -77,6 +77,9 @@ pub struct Status {
     pub waiting: usize,
     /// Whether the guest is suspended: see [`Notice::Suspended`](super::Notice::Suspended).
     pub suspended: bool,
+    /// The run that can never go on: every member has lost writes that its guest was told are done (the exception in G2). It
+    /// has to be ended, and booted anew on a member.
+    pub stranded: Option<RunId>,
     /// Whether acknowledgements are held because of a member that does not answer.
     pub holding: bool,
     /// The comparison of the members that is under way, or was the last.
@@ -119,12 +122,13 @@ impl Replica {
             epoch: base.sb.epoch,
             ver: primary.map_or(base.sb.hw.ver, |primary| primary.ver),
             consistent: base.sb.consistent,
-            strict: base.durably(|sb| sb.mode == model::MirrorMode::Strict),
+            strict: base.durably(|sb| sb.mode == model::MirrorMode::Strict) && !base.is_ahead_of_log(),
             failed: base.failed,
             linked: self.secondary.linked().is_some(),
             replicas: primary.map(|primary| replicas(primary, base)).unwrap_or_default(),
             writes: primary.map_or(0, |primary| primary.writes.len()),
             waiting: self.guest.waiting(),
+            stranded: primary.filter(|it| it.suspended && it.in_sync.is_subset(&it.forgetful)).and_then(|it| it.run),
             suspended: primary.is_some_and(|primary| primary.suspended),
             holding: primary.is_some_and(|primary| primary.peers.values().any(|peer| peer.held_since.is_some())),
             verify: primary.and_then(|primary| primary.verify.as_ref()).map(|verify| VerifyStatus {

@@ -330,8 +330,9 @@ impl Keeper {
     /// [`KeeperError::Late`]: not within that time; it may still happen. [`KeeperError::NotPrepared`] or
     /// [`KeeperError::NoLog`]: nobody would ever open the disk again.
     pub async fn quiesce(&self, disk: DiskId, migration: Uuid, within: Duration) -> Result<(Epoch, u64), KeeperError> {
-        if self.drbd.disk(disk).is_some() {
-            // What the stopped guest was answered is on both nodes.
+        if let Some(found) = self.drbd.disk(disk) {
+            // What the stopped guest was answered is on both nodes, or the log refuses the handover.
+            found.accounted_for("quiesced", within).await?;
             let state = self.state();
             let epoch = views::find(&state, disk).map(|(_, mirror)| mirror.epoch);
             return Ok((epoch.unwrap_or_default(), 0));
@@ -414,9 +415,14 @@ impl Keeper {
     /// [`KeeperError::Late`]: not within that time; it may still happen.
     pub async fn all_strict(&self, within: Duration) -> Result<(), KeeperError> {
         let start = tokio::time::Instant::now();
+        let (what, state) = ("made strict", self.state());
+        for found in self.drbd.all() {
+            if views::find(&state, found.id).is_some_and(|(_, mirror)| mirror.in_sync().len() > 1) {
+                found.accounted_for(what, within.saturating_sub(start.elapsed())).await?;
+            }
+        }
         let slots = self.shared.slots.borrow().by_disk.clone();
         for (disk, slot) in slots {
-            let what = "made strict";
             let strict = async {
                 let mut drivers = slot.driver.clone();
                 let mut progress = slot.progress.subscribe();
@@ -498,6 +504,16 @@ impl Keeper {
             replica,
             source: Box::new(source),
         })
+    }
+
+    /// The runs that can never go on: see [`Status::stranded`](crate::engine::Status::stranded).
+    pub async fn stranded(&self) -> Vec<RunId> {
+        let slots = self.shared.slots.borrow().by_disk.clone();
+        let asked = slots.values().filter(|slot| slot.progress.borrow().suspended).map(|slot| async {
+            let driver = slot.driver.borrow().clone()?;
+            tokio::time::timeout(STATUS_TIME, driver.report()).await.ok()??.status.stranded
+        });
+        futures::future::join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// How this node's replicas are, in the order of their disks.

@@ -407,6 +407,13 @@ impl State {
             if held(mirror) {
                 return Err(Rejection::State(format!("a disk of instance '{}' has a primary already", instance.name)));
             }
+            if let Some(last) = self.may_be_ahead(mirror).filter(|last| *last != node) {
+                return Err(Rejection::State(format!(
+                    "node '{}' was restarted under instance '{}', and may have writes that no other node has: the instance has to be started there first",
+                    self.node_name(last),
+                    instance.name
+                )));
+            }
         }
         match lacks_member(instance, node) {
             Some(why) => Err(Rejection::State(format!(
@@ -415,6 +422,25 @@ impl State {
                 self.node_name(node)
             ))),
             None => Ok(()),
+        }
+    }
+
+    /// The node whose life ended while it served a disk in manual mode. It may have gone on alone without a word to the log
+    /// (protocol, 7.2), so the other members prove nothing until it has been promoted again.
+    fn may_be_ahead(&self, mirror: &Mirror) -> Option<NodeId> {
+        let last = mirror.primary.filter(|primary| self.is_void(*primary) && mirror.mode == MirrorMode::Manual)?;
+        mirror.is_member_on(last.node).then_some(last.node)
+    }
+
+    /// Before the log forgets who served an instance's disks: where that one may be ahead, it is the only member.
+    pub(super) fn doubt_others(&mut self, id: InstanceId) {
+        let disks = self.instances.get(&id).into_iter().flat_map(|it| &it.disks);
+        let ahead: Vec<Option<NodeId>> = disks.map(|disk| self.may_be_ahead(disk.mirror.as_ref()?)).collect();
+        for (disk, last) in self.instances.get_mut(&id).into_iter().flat_map(|it| &mut it.disks).zip(ahead) {
+            let (Some(mirror), Some(last)) = (&mut disk.mirror, last) else { continue };
+            let others: Vec<ReplicaId> =
+                mirror.replicas.iter().filter(|(_, it)| it.node != last).map(|(rid, _)| *rid).collect();
+            mirror.leave(&others);
         }
     }
 

@@ -215,6 +215,9 @@ impl State {
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
         let n = self.incarnation.n;
+        if self.instances.get(&id).is_some_and(|instance| instance.run == Some(run)) {
+            self.doubt_others(id);
+        }
         let Some(instance) = self.instances.get_mut(&id) else {
             return Err(unknown("Instance", id));
         };
