@@ -1,13 +1,15 @@
 //! Runs jobs, on the master, for as long as it is in office.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use model::{JobChange, JobEnd, JobId, JobStatus, State};
 use opcodes::{Failure, Opcode};
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
 
 use crate::context::{Context, Halt};
 use crate::locks::{LockRow, LockTable, Wants};
@@ -72,7 +74,8 @@ impl Runner {
 
     /// Runs jobs until it is dropped.
     pub async fn run(self: Arc<Self>) {
-        let mut tasks: JoinSet<JobId> = JoinSet::new();
+        // Not tasks of a runtime: the simulator runs this, too.
+        let mut tasks = FuturesUnordered::new();
         let mut running = BTreeSet::new();
         loop {
             let state = self.world.state();
@@ -85,20 +88,15 @@ impl Runner {
                 // The first locks are asked for here: in the order of the decisions, not in that of the tasks.
                 if let Some(turn) = self.turn(&state, id, refusal) {
                     running.insert(id);
-                    let runner = Arc::clone(&self);
-                    tasks.spawn(async move {
-                        runner.job(turn).await;
-                        id
-                    });
+                    let job = AssertUnwindSafe(Arc::clone(&self).job(turn)).catch_unwind();
+                    tasks.push(job.map(move |ended| (id, ended.is_ok())));
                 }
             }
             tokio::select! {
                 biased;
-                Some(ended) = tasks.join_next() => match ended {
-                    Ok(id) => {
-                        running.remove(&id);
-                    }
-                    Err(error) => tracing::error!(%error, "a job's task failed; the job goes on under the next master"),
+                Some((id, in_order)) = tasks.next() => match in_order {
+                    true => drop(running.remove(&id)),
+                    false => tracing::error!(job = %id, "a job has panicked; it goes on under the next master"),
                 },
                 _ = self.world.changed(&state) => {}
             }

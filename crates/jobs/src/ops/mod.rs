@@ -43,6 +43,7 @@ mod verify;
 
 pub use self::create::planned;
 pub use self::instance::{current_run, stop_call, unexpected};
+pub use self::migrate::unsettled;
 pub use self::mirrors::nodes_of;
 pub use self::spec::spec;
 

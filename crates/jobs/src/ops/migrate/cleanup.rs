@@ -1,15 +1,16 @@
 //! `gnt-instance migrate --cleanup`: settles what a migration left that did not come to an end. What is undecided is
 //! cancelled; what was decided is carried out.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use model::{Command, Instance, Op, State};
+use model::{Command, Instance, InstanceId, JobStatus, Op, State};
 use opcodes::Failure;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::transfer::{FIGURES, Figures};
-use super::{DONE, GIVEN_UP, Guest, PLAN, PREPARE, Plan, Trip, end};
+use super::{DONE, GIVEN_UP, Guest, PLAN, PREPARE, Plan, STAYED, Trip, end};
 use crate::context::{Context, Halt};
 use crate::ops::failover::run_of;
 use crate::ops::instance::{current_run, find, stop_call};
@@ -18,6 +19,9 @@ use crate::ops::wrong_state;
 
 /// How long the end of a hypervisor's process may take.
 const STOP: Duration = Duration::from_secs(30);
+
+/// Name of the step that records what is to be settled.
+const LEFT: &str = "cleanup";
 
 /// What is to be settled.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,13 +37,13 @@ enum Left {
 }
 
 pub async fn cleanup(ctx: &Context, name: &str) -> Result<Value, Halt> {
-    let left = match ctx.recorded("cleanup")? {
+    let left = match ctx.recorded(LEFT)? {
         Some(left) => left,
         None => {
             let state = ctx.state();
             let left = look(&state, find(&state, name)?)?;
             ctx.entry("cleanup-begins", Vec::new())
-                .note("cleanup", &left)?
+                .note(LEFT, &left)?
                 .say(format!("Migrating instance {name}"))
                 .say("* checking where the instance actually runs (if this hangs, the hypervisor might be in a bad state)")
                 .commit()
@@ -84,7 +88,7 @@ async fn stay(ctx: &Context, trip: &Trip) -> Result<(), Halt> {
 }
 
 fn look(state: &State, instance: &Instance) -> Result<Left, Failure> {
-    if instance.disks.is_empty() || instance.disks.iter().any(|disk| disk.mirror.is_none()) {
+    if !instance.disk_template.is_anywhere() && instance.disks.iter().any(|disk| disk.mirror.is_none()) {
         let template = instance.disk_template;
         return Err(wrong_state(format!("Instance's disk layout '{template}' does not allow migrations")));
     }
@@ -110,6 +114,26 @@ fn look(state: &State, instance: &Instance) -> Result<Left, Failure> {
         None if run == Some(trip.plan.run) && is_done(op, GIVEN_UP) => Left::Cancelled(trip),
         _ => Left::Nothing,
     })
+}
+
+/// The instances whose guests may stand still because their migration failed before it could tell them where to go on, and
+/// that nobody has cleaned up since.
+pub fn unsettled(state: &State) -> BTreeSet<InstanceId> {
+    let mut open: BTreeMap<InstanceId, Trip> = BTreeMap::new();
+    for op in state.jobs.values().flat_map(|job| &job.ops) {
+        match op.status {
+            JobStatus::Error if !is_done(op, STAYED) => open.extend(trip(op).map(|trip| (trip.plan.id, trip))),
+            JobStatus::Success if is_done(op, LEFT) => {
+                open.retain(|_, trip| op.input["instance_name"] != trip.plan.name)
+            }
+            _ => {}
+        }
+    }
+    let is_there = |trip: &Trip| {
+        let named = state.instances.get(&trip.plan.id).is_some_and(|it| it.name == trip.plan.name);
+        named && (trip.owns(state, trip.plan.from, trip.plan.run) || trip.owns(state, trip.plan.to, trip.to_run))
+    };
+    open.into_iter().filter(|(_, trip)| is_there(trip)).map(|(id, _)| id).collect()
 }
 
 /// The migration that an opcode has begun.

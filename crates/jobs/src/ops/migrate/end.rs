@@ -7,7 +7,7 @@ use opcodes::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
 use super::transfer::Figures;
-use super::{DONE, GIVEN_UP, Trip};
+use super::{DONE, GIVEN_UP, STAYED, Trip};
 use crate::agent::{Call, Reply, RunState};
 use crate::context::{Context, Halt};
 use crate::ops::failover::run_of;
@@ -43,7 +43,7 @@ pub async fn give_up(ctx: &Context, trip: &Trip, failure: Failure) -> Result<Val
 pub async fn settle(ctx: &Context, trip: &Trip, failure: Failure) -> Result<Value, Halt> {
     let text = format!("Could not migrate instance '{}': {}", trip.plan.name, failure.text);
     let text = match stay(ctx, trip).await? {
-        None => text,
+        None => ctx.commit(STAYED, Vec::new()).await.map(|_| text)?,
         Some(left) => format!("{text}. {left}"),
     };
     Err(Failure::failed(text).into())

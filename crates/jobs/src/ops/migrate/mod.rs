@@ -15,6 +15,7 @@ use opcodes::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceFailover, InstanceMigrate};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use self::cleanup::unsettled;
 use super::failover;
 use super::instance::{current_run, find};
 use super::target::{ask_owner, check_in_sync, check_room, target};
@@ -27,6 +28,7 @@ const PLAN: &str = "plan";
 const PREPARE: &str = "prepare";
 const GIVEN_UP: &str = "given-up";
 const HANDOVER: &str = "handover";
+const STAYED: &str = "stayed";
 const DONE: &str = "done";
 
 /// What moves, from where to where.
