@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use sim::cluster::{MOST_NODES, Plan};
 use sim::disaster::{ALL, Disaster};
 
 use self::leases::Leases;
@@ -31,11 +32,17 @@ enum What {
         #[command(flatten)]
         runs: Runs,
     },
-    /// A whole cluster: leases, deaths, takeovers, and the disks of its instances.
+    /// A whole cluster: leases, deaths, takeovers, jobs, and the disks of its instances.
     Ha {
         /// Keep the log with the consensus that ships, not with an oracle: slower, and finds more.
         #[arg(long)]
         consensus: bool,
+        /// So many nodes; from three on, with even seeds one of them is a witness [default: each seed chooses, from 2 to 9].
+        #[arg(long, value_parser = clap::value_parser!(u8).range(2..=MOST_NODES as i64))]
+        nodes: Option<u8>,
+        /// Write all that happens to the standard error; meant for one seed.
+        #[arg(long)]
+        trace: bool,
         #[command(flatten)]
         runs: Runs,
     },
@@ -95,12 +102,7 @@ pub fn run(args: SimArgs) -> anyhow::Result<ExitCode> {
             ];
             Ok(Counted { micros: tally.micros, numbers })
         }),
-        What::Ha { runs, consensus } => all(&runs, "cardume sim ha", |seed| {
-            let (_, tally) = sim::cluster::run(sim::cluster::Plan { consensus, ..sim::cluster::Plan::new(seed) })?;
-            let numbers =
-                vec![("deaths", tally.deaths), ("takeovers", tally.takeovers), ("masters in office", tally.offices)];
-            Ok(Counted { micros: tally.micros, numbers })
-        }),
+        What::Ha { runs, consensus, nodes, trace } => clusters(&runs, consensus, nodes, trace),
         What::Leases(what) => leases::costs(&what),
         What::Suspicion(what) => leases::suspicion(&what),
         What::Disaster { name: None, .. } => {
@@ -115,6 +117,26 @@ pub fn run(args: SimArgs) -> anyhow::Result<ExitCode> {
 
 fn print(text: &str) -> anyhow::Result<()> {
     writeln!(std::io::stdout(), "{text}").context("cannot print the result")
+}
+
+/// Runs whole clusters.
+fn clusters(runs: &Runs, consensus: bool, nodes: Option<u8>, trace: bool) -> anyhow::Result<ExitCode> {
+    let mut command = "cardume sim ha --trace".to_owned();
+    command.extend(consensus.then_some(" --consensus"));
+    command.extend(nodes.map(|nodes| format!(" --nodes {nodes}")));
+    all(runs, &command, |seed| {
+        let plan = nodes.map_or_else(|| Plan::new(seed), |nodes| Plan::of_size(seed, nodes.into()));
+        let (_, tally) = sim::cluster::run(Plan { consensus, trace, ..plan })?;
+        let numbers = vec![
+            ("deaths", tally.deaths),
+            ("takeovers", tally.takeovers),
+            ("masters in office", tally.offices),
+            ("jobs", tally.jobs),
+            ("jobs succeeded", tally.successes),
+            ("live migrations", tally.migrations),
+        ];
+        Ok(Counted { micros: tally.micros, numbers })
+    })
 }
 
 /// Plays the disaster of that name, or all.

@@ -18,6 +18,8 @@ pub enum Verdict {
     Restart,
     /// Start it on another node that has its data.
     Move(NodeId),
+    /// The same, because its own node can't have it: that is dead, or its replicas are not in sync.
+    Leave(NodeId),
     /// Leave it alone: it crashed too often. For people, one sentence.
     GiveUp(String),
 }
@@ -44,10 +46,17 @@ pub fn judge(state: &State, instance: InstanceId, now: Timestamp) -> Verdict {
             instance.name
         ));
     }
-    if crashes.iter().rev().take_while(|node| **node == here).count() < RESTARTS {
+    let others = candidates(state, instance);
+    if others.iter().all(|it| it.node != here)
+        && let Some(other) = others.iter().min_by_key(|it| (it.drained, it.shaken, it.node))
+    {
+        return Verdict::Leave(other.node);
+    }
+    // In manual mode a node that was restarted under it may have writes that no other has (7.2).
+    let bound = instance.owner.is_some_and(|owner| state.is_void(owner)) && state.unprotected(instance).is_some();
+    if bound || crashes.iter().rev().take_while(|node| **node == here).count() < RESTARTS {
         return Verdict::Restart;
     }
-    let others = candidates(state, instance);
     let other = others.iter().filter(|it| it.node != here && !it.drained).min_by_key(|it| (it.shaken, it.node));
     other.map_or(Verdict::Restart, |it| Verdict::Move(it.node))
 }

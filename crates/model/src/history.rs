@@ -230,6 +230,11 @@ pub enum Evidence {
         /// By which program.
         agent: String,
     },
+    /// It was silent, and its fence agent said that it is off.
+    FoundOff {
+        /// Which program.
+        agent: String,
+    },
     /// Its watchdog was not fed for longer than that lets a machine run.
     Watchdog {
         /// Its time, seconds.

@@ -15,7 +15,6 @@ mod config;
 mod daemon;
 mod disks;
 mod explain;
-mod failover;
 pub mod fault;
 mod founding;
 pub mod guard;

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use failover::{Ended, Heard};
 use model::{Life, RunId, State};
 use opcodes::Failure;
 use rpc::{CallError, Lane};
 use tokio::time::Instant;
 
-use crate::failover::{Ended, Heard};
 use crate::member::{Booted, ENDED_PATH, LIFE_PATH, Member};
 
 /// How long it may take to be asked for a new life.
@@ -88,6 +88,10 @@ pub async fn report_ends(member: Arc<Member>) {
     let mut tell_at = None;
     loop {
         if Instant::now() >= look_at {
+            for run in member.agent.end_stranded().await {
+                pending
+                    .insert(run, "it was ended: the node with the only good replica of its disk was restarted".into());
+            }
             for run in missing(&member).await {
                 pending.entry(run).or_insert_with(|| "its process is gone".into());
             }
@@ -150,7 +154,7 @@ async fn tell_one(member: &Arc<Member>, ended: Ended) -> Option<Heard> {
     let leader = member.log.status().leader?;
     if leader == member.id {
         let office = member.office.borrow().clone()?;
-        return Some(office.hear_of_end(member.id, &ended).await);
+        return Some(office.failover().hear_of_end(member.id, &ended).await);
     }
     let address = member.address_of(leader)?;
     let letter = member.letter(ended);

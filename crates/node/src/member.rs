@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use consensus::Log;
+use failover::{Ended, runs_of};
 use ha::message::{Confirm, Fence, Renew};
 use jobs::agent::{Call, Reply};
 use model::{Applied, Command, Incarnation, Life, NodeId, NodeLife, Proposal, RunId, State, Timestamp};
@@ -23,10 +24,9 @@ use crate::authority::{self, Answer, Asked};
 use crate::certificates::Certificates;
 use crate::clock::boottime;
 use crate::config::Config;
-use crate::failover::Ended;
 use crate::guard::LEASE_PATH;
 use crate::home::Home;
-use crate::leases::{CONFIRM_PATH, FENCE_PATH, Voting, runs_of};
+use crate::leases::{CONFIRM_PATH, FENCE_PATH, Voting};
 use crate::migration::{self, Shipment};
 use crate::office::Office;
 use crate::recovery::greeting::{self, Greeting, Relation};
@@ -296,6 +296,7 @@ impl Member {
             }
             call => {
                 self.check_run(&call).await?;
+                self.may_release(&call).await?;
                 if let Call::Start { spec, .. } | Call::Receive { spec, .. } | Call::StandBy { spec, .. } = &call {
                     self.end_others(&spec.name).await?;
                 }
@@ -337,6 +338,21 @@ impl Member {
             self.name(),
             spec.name
         )))
+    }
+
+    /// Waits until this node can tell whether a run's disks came to their orderly end: it knows the run, and the log knows its
+    /// boot. Else a node that was just restarted would say so of disks that it had served alone (protocol, 7.2).
+    async fn may_release(&self, call: &Call) -> Result<(), Failure> {
+        let (Call::Stop { run, release: true, .. } | Call::DetachDisks { run: Some(run), .. }) = call else {
+            return Ok(());
+        };
+        let knows = |state: &State| {
+            state.last_run >= run.0 && state.nodes.get(&self.id).is_some_and(|own| own.boot == self.config.boot)
+        };
+        match tokio::time::timeout(GIVEN, self.log.watch().wait_for(|view| knows(&view.state))).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(Failure::failed(format!("node '{}' has not caught up with the cluster yet", self.name()))),
+        }
     }
 
     /// Ends what is still here of an instance in runs that the state does not have any more: the copy that a migration was
@@ -582,7 +598,7 @@ impl rpc::Service for PeerService {
                 let ended: Ended = member.open_letter(&body)?;
                 let office = member.office.borrow().clone();
                 let heard = match office {
-                    Some(office) => Some(office.hear_of_end(NodeId(peer.node), &ended).await),
+                    Some(office) => Some(office.failover().hear_of_end(NodeId(peer.node), &ended).await),
                     None => None,
                 };
                 rpc::server::to_json(&heard)

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::ReadError;
+use failover::STRICT_VOTERS;
 use jobs::agent::{Call, Reply};
 use model::{Applied, Command, Job, JobId, JobStatus, NewJob, NodeId, State};
 use opcodes::wire::{NodeStatus, Query, Request, Resource, Submit};
@@ -13,7 +14,6 @@ use tokio::time::Instant;
 
 use crate::config::{MASTER_PATIENCE, address_lease};
 use crate::explain::{self, Known};
-use crate::failover::STRICT_VOTERS;
 use crate::member::{Member, names};
 use crate::office::Office;
 use crate::tables::{self, Asked, Live};

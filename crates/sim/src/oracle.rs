@@ -89,6 +89,18 @@ impl Oracle {
         values.iter().filter(|value| !excluded(values, value, |later| later.flushed)).map(|value| value.stamp).collect()
     }
 
+    /// Whether [`Self::allowed`] has it.
+    pub fn allows(&self, unit: usize, stamp: u64) -> bool {
+        let values = &self.units[unit];
+        values.iter().any(|value| value.stamp == stamp && !excluded(values, value, |later| later.acked))
+    }
+
+    /// Whether [`Self::allowed_durable`] has it.
+    pub fn allows_durable(&self, unit: usize, stamp: u64) -> bool {
+        let values = &self.units[unit];
+        values.iter().any(|value| value.stamp == stamp && !excluded(values, value, |later| later.flushed))
+    }
+
     /// A guest is admitted and shown this: it is as good as flushed (G3). What is still unanswered of a guest that lives
     /// may come on top; `pending` are its writes.
     pub fn expose(&mut self, shown: &[u64], pending: &[u64]) {

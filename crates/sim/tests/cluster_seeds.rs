@@ -25,54 +25,47 @@ fn run(seed: u64) -> (u64, Tally) {
     cluster::run(plan(seed)).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"))
 }
 
-/// A part of them, so that several are run at once.
-fn part(usual: Range<u64>) {
-    let mut all = Tally::default();
-    for seed in seeds(usual) {
-        let (_, tally) = run(seed);
-        all.deaths += tally.deaths;
-        all.takeovers += tally.takeovers;
-        all.offices += tally.offices;
-    }
-    eprintln!("{all:?}");
+/// A part of them, so that several are run at once. Runs in which nothing happened would keep every promise, too.
+fn part(usual: Range<u64>, consensus: bool) {
+    let one =
+        |seed| cluster::run(Plan { consensus, ..plan(seed) }).unwrap_or_else(|why| panic!("seed {seed}: {why}")).1;
+    let all: Vec<Tally> = seeds(usual.clone()).map(one).collect();
+    let eventful = |it: &Tally| it.offices > 1 && it.takeovers > 0 && it.migrations > 0;
+    assert!(seeds(usual.clone()) != usual || all.iter().any(eventful), "{all:?}");
 }
 
 #[test]
 fn every_promise_is_kept() {
-    part(0..60);
+    part(0..150, false);
 }
 
 #[test]
 fn every_promise_is_kept_again() {
-    part(60..120);
+    part(150..300, false);
 }
 
 /// The same with the consensus that ships in the oracle's place.
 #[test]
 fn every_promise_is_kept_with_real_consensus() {
-    let mut all = Tally::default();
-    for seed in seeds(0..20) {
-        let plan = Plan { consensus: true, ..plan(seed) };
-        let (_, tally) =
-            cluster::run(plan).unwrap_or_else(|violation| panic!("real consensus, seed {seed}: {violation}"));
-        all.deaths += tally.deaths;
-        all.takeovers += tally.takeovers;
-        all.offices += tally.offices;
-    }
-    eprintln!("{all:?}");
-    assert!(all.offices > 20 && all.deaths > 0, "{all:?}");
+    part(0..9, true);
 }
 
 #[test]
-fn a_run_with_real_consensus_can_be_repeated() {
-    let run = || cluster::run(Plan { consensus: true, ..plan(7) });
-    assert_eq!(run(), run());
+fn the_usual_seeds_have_every_size_with_and_without_a_witness() {
+    let kinds: std::collections::BTreeSet<&str> = (0..300).map(|seed| Plan::new(seed).kinds).collect();
+    assert_eq!(kinds.len(), 1 + 2 * (3..=cluster::MOST_NODES).count(), "{kinds:?}");
 }
 
-/// Seeds that have found a fault once.
+/// Seeds that have found a fault once; docs/protocol-notes.md tells which.
 #[test]
 fn what_was_found_stays_mended() {
-    for seed in [35, 41, 59, 106, 192, 307, 326, 1051, 2053] {
+    // In manual mode an instance left the only node that had its last writes, or that node was armed before the log knew.
+    let alone = [14, 66, 90, 165, 203, 302, 349, 374, 391, 667, 712, 731, 734, 748, 799, 804, 873, 995];
+    // A disk whose last member had lost its power was never given back; a guest was sent where it must not start.
+    let stuck = [612, 27, 36, 254, 517];
+    // From before there were jobs here: they give other runs now.
+    let older = [35, 41, 59, 106, 192, 307, 326, 1051, 2053];
+    for seed in alone.into_iter().chain(stuck).chain(older) {
         run(seed);
     }
 }

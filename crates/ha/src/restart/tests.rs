@@ -69,3 +69,10 @@ fn it_moves_only_where_its_data_is_and_it_is_welcome() {
     assert_eq!(judge(&state, vm(1), Timestamp(NOW)), Verdict::Restart, "drained");
     assert!(matches!(judge(&state, vm(7), Timestamp(NOW)), Verdict::GiveUp(_)), "it is gone");
 }
+
+#[test]
+fn it_is_not_restarted_on_a_node_that_lacks_its_data() {
+    let mut state = crashed(&[]);
+    outdate(&mut state, 1, 1);
+    assert_eq!(judge(&state, vm(1), Timestamp(NOW)), Verdict::Leave(NodeId(2)));
+}

@@ -86,6 +86,11 @@ pub fn formed_with_shared_folder(nodes: u8, witness: bool) -> Cluster {
     form(up(nodes, witness), &["--lease=3000", folder])
 }
 
+/// Two nodes and a witness with leases of that length.
+pub fn formed_with_lease(ms: u32) -> Cluster {
+    form(up(2, true), &[&format!("--lease={ms}")])
+}
+
 /// Two nodes that are whole machines, with a volume group each, and a witness that is not. On them is the package that
 /// `CARDUME_PACKAGE` names, or the tests' own program.
 pub fn emulated(xen: bool) -> Cluster {

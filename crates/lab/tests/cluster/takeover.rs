@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use lab::{Cable, Cut, Part};
+use lab::{Cable, Cut, DiskFault, DiskFaults, Part};
 use model::Happening;
 
 use crate::support::*;
@@ -211,5 +211,47 @@ fn a_takeover_that_the_other_node_does_not_survive_is_made_again_soon() {
     println!("a master after both were dead; vm1 runs on {home} {ran:?} later");
     // None: it was so quick that it ran before.
     assert!(ran.is_none_or(|ran| ran < Duration::from_secs(20)), "{ran:?}");
+    vigil.is_sound();
+}
+
+#[test]
+fn a_fence_agent_shortens_the_wait_for_a_node_that_is_off_and_harms_none_that_is_on() {
+    let cluster = formed_with_lease(10_000);
+    let mut vigil = Vigil::over_new_guest(&cluster, "node02");
+    cluster.ok("node01", "cardume ha fence node02 fence_lab port=node02 action=off");
+    let died = Moment::now();
+    cluster.kill("node02").unwrap();
+    vigil.moved("node01", died);
+    let is_death = |what: &Happening| matches!(what, Happening::NodeDead { .. });
+    let told = vigil.told("node01", "node02", died, is_death).text;
+    assert!(told.contains("fence_lab found it switched off"), "{told}");
+    vigil.is_sound();
+    cluster.start("node02").unwrap();
+    is_back(&cluster, "node02");
+
+    let cut = Moment::now();
+    cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
+    let told = vigil.told("node01", "node02", cut, is_death).text;
+    assert!(told.contains("no lease could have been granted"), "{told}");
+    assert!(cluster.ok("node01", "cardume ha fence-test node02").contains("node02: on"));
+}
+
+/// The guest's own node has no data, and the other one comes back without what was not flushed.
+#[test]
+fn a_guest_whose_last_replica_lost_its_power_is_booted_there() {
+    let cluster = formed_with_faulty_disks(2, true);
+    let mut vigil = Vigil::over_new_guest(&cluster, "node01");
+    let faults = DiskFaults { write: Some(DiskFault::Fails), only_replicas: true, ..DiskFaults::default() };
+    cluster.set_disk("node01", faults).unwrap();
+    eventually("it goes on by the other node's replica", || {
+        cluster.disk_reports("node01").is_some_and(|disks| disks[0].in_sync == ["node02"])
+    });
+    vigil.answers();
+    let lost = Moment::now();
+    cluster.kill("node02").unwrap();
+    cluster.start("node02").unwrap();
+    vigil.moved("node02", lost);
+    let told = vigil.told("node01", "vm1", lost, |what| matches!(what, Happening::Crashed { .. })).text;
+    assert!(told.contains("lacks its data"), "{told}");
     vigil.is_sound();
 }

@@ -36,6 +36,18 @@ impl Agent {
         ends
     }
 
+    /// Ends guests that would wait for their disks for ever, and says which.
+    pub(crate) async fn end_stranded(&self) -> Vec<RunId> {
+        let Ok(keeper) = self.keeper() else { return Vec::new() };
+        let stranded = keeper.stranded().await;
+        if !stranded.is_empty()
+            && let Err(failure) = self.end_runs(&keeper.state(), |_, run| stranded.contains(&run)).await
+        {
+            tracing::warn!(%failure, "a guest whose disk can't go on could not be ended");
+        }
+        stranded
+    }
+
     /// Ends runs that the hypervisors have, without asking the guests: those of which `over` says so, by the instance's name and
     /// the run.
     pub(crate) async fn end_runs(&self, state: &State, over: impl Fn(&str, RunId) -> bool) -> Result<(), Failure> {
@@ -45,7 +57,7 @@ impl Agent {
                 if !over(&running.instance, run) {
                     continue;
                 }
-                tracing::warn!(instance = running.instance, %run, "ended: it is not this node's any more");
+                tracing::warn!(instance = running.instance, %run, "ended: it must not go on here");
                 driver.destroy(&running.run).await.map_err(hypervisor_failed)?;
                 self.records().forget(run);
                 if let Some(instance) = state.instance_by_name(&running.instance) {

@@ -3,16 +3,13 @@
 //! in a line; its exit code is the answer.
 
 use std::process::Stdio;
-use std::time::Duration;
 
+use failover::FENCE_PATIENCE;
 use jobs::agent::FenceAction;
 use model::Fence;
 use opcodes::Failure;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
-
-/// How long one may take. Management boards are slow, and `reboot` waits until the machine is off.
-pub const PATIENCE: Duration = Duration::from_secs(90);
 
 /// The exit code of `status` for a machine that is off.
 const OFF: i32 = 2;
@@ -40,8 +37,8 @@ pub async fn run(fence: &Fence, action: FenceAction) -> Result<bool, Failure> {
         // One that does not read says itself what it lacks.
         let _ = stdin.write_all(input.as_bytes()).await;
     }
-    let output = tokio::time::timeout(PATIENCE, child.wait_with_output()).await;
-    let output = output.map_err(|_| failed(format!("has not ended within {} s", PATIENCE.as_secs())))?;
+    let output = tokio::time::timeout(FENCE_PATIENCE, child.wait_with_output()).await;
+    let output = output.map_err(|_| failed(format!("has not ended within {} s", FENCE_PATIENCE.as_secs())))?;
     let output = output.map_err(|error| failed(error.to_string()))?;
     match (output.status.code(), action) {
         (Some(0), _) => Ok(matches!(action, FenceAction::Status | FenceAction::PowerOn | FenceAction::PowerCycle)),

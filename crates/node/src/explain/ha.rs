@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use failover::STRICT_VOTERS;
 use ha::bound::Bound;
 use ha::takeover::{Choice, rehearse};
 use model::{AdminState, Happening, Instance, NodeId, Record, State};
@@ -11,7 +12,6 @@ use opcodes::format::natural_cmp;
 use opcodes::wire::{InstanceBound, NodeLease, NodePlan, PlannedMove};
 
 use super::{Known, named};
-use crate::failover::STRICT_VOTERS;
 
 /// What the protocol allows for the parts of a takeover after the wait, where none was measured (its section 9).
 const COMMIT: Duration = Duration::from_millis(50);

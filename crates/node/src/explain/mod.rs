@@ -48,9 +48,9 @@ impl Known {
         let nodes = || state.nodes.keys().copied();
         Self {
             facts: BTreeMap::new(),
-            rooms: office.failover.rooms(),
+            rooms: office.failover().memory.rooms(),
             ages: nodes().filter_map(|id| Some((id, office.desk.age(id)?))).collect(),
-            unarmed: nodes().filter_map(|id| Some((id, office.failover.why_unarmed(id)?))).collect(),
+            unarmed: nodes().filter_map(|id| Some((id, office.failover().memory.why_unarmed(id)?))).collect(),
             voters: office.log().status().voters,
             times: office.desk.times(),
         }

@@ -99,6 +99,7 @@ fn reason(state: &State, evidence: &Evidence) -> String {
         Evidence::NewBoot { boot } => format!("its machine was booted anew (boot {boot})"),
         Evidence::AssertedOff => "an operator asserted that it is off".into(),
         Evidence::Fenced { agent } => format!("{agent} has switched it off, and confirmed that"),
+        Evidence::FoundOff { agent } => format!("it was silent, and {agent} found it switched off"),
         Evidence::Watchdog { seconds } => {
             format!("its watchdog resets it after {seconds} s without its guard, and more than that has passed")
         }

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use failover::{Sentence, runs_of};
 use ha::grants::{Effect, Event, Grants, Standing};
 use ha::message::{Answer, Confirm, Fence, Fenced, Grant, Renew};
 use ha::{Now, Times};
-use model::{Evidence, Incarnation, Life, NodeId, NodeLife, RunId, State};
+use model::{Incarnation, Life, NodeId, NodeLife, State};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
@@ -24,17 +25,6 @@ const INBOX: usize = 1024;
 enum Word {
     Renew(Renew, oneshot::Sender<Answer>),
     Event(Event),
-}
-
-/// A life that is to be declared dead.
-#[derive(Clone, Debug)]
-pub struct Sentence {
-    /// The node.
-    pub node: NodeId,
-    /// Its life.
-    pub life: Life,
-    /// Why that is safe.
-    pub evidence: Evidence,
 }
 
 /// The leases of one term in office.
@@ -300,15 +290,4 @@ fn standings_in(state: &State) -> BTreeMap<NodeId, Standing> {
     let standing =
         |id: NodeId, node: &model::Node| Standing { life: node.life, dead: node.dead, armed: node.armed && other(id) };
     state.nodes.iter().map(|(id, node)| (*id, standing(*id, node))).collect()
-}
-
-/// The runs that a life of a node has the right to: its own, and those that are prepared there for migrations and takeovers.
-pub fn runs_of(state: &State, at: NodeLife) -> BTreeSet<RunId> {
-    let runs = state.instances.values().flat_map(|instance| {
-        let own = instance.run.filter(|_| instance.owner == Some(at));
-        let coming = instance.migration.filter(|migration| migration.to == at).map(|migration| migration.run);
-        let ready = instance.standby.filter(|standby| standby.to == at).map(|standby| standby.run);
-        own.into_iter().chain(coming).chain(ready)
-    });
-    runs.collect()
 }

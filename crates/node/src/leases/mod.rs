@@ -8,7 +8,7 @@ mod doubts;
 mod length;
 mod voting;
 
-pub use desk::{Desk, Inbox, Sentence, runs_of};
+pub use desk::{Desk, Inbox};
 pub use doubts::Doubts;
 pub use voting::Voting;
 

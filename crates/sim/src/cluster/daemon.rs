@@ -1,23 +1,26 @@
-//! The daemon: it votes, follows the log, has the replicas, and looks after guests: what an agent does.
+//! The daemon: it votes, follows the log, has the replicas, and looks after guests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use ha::Now;
 use ha::guard::Identity;
 use ha::message::{Answer, Confirm, Fence, Renew};
 use ha::voter::Voter;
+use jobs::CallError;
+use jobs::agent::Reply;
 use mirror::engine::{Event, ProposalId};
-use model::{Command, Incarnation, InstanceId, Life, NodeLife, Proposal, RunId, Standby, Timestamp};
+use model::{Command, Incarnation, Life, NodeLife, Proposal, RunId, Timestamp};
 
+use crate::cluster::agent::{Agent, Order};
 use crate::cluster::guest::Guest;
-use crate::cluster::members::{instance_id, node_id};
+use crate::cluster::members::node_id;
 use crate::cluster::node::{Input, Local, Role, Signal};
 use crate::cluster::office::Office;
 use crate::cluster::raft::Outcome;
 use crate::cluster::world::{Ev, World};
 
-/// How long a guest is suspended before it is given up, microseconds.
-const SUSPENDED: u64 = 3_000_000;
+/// How often a node tells of runs that it should have and has not, microseconds.
+const REPORT: u64 = 1_000_000;
 
 /// What nodes say to each other.
 #[derive(Clone, Debug)]
@@ -41,15 +44,12 @@ pub enum Message {
     Fence(Fence),
     /// A voter answers.
     Fenced(Fence, Now),
-    /// A master orders a run to be started.
-    Start(InstanceId, RunId),
-    /// What runs on a node, and what has ended there.
-    Report {
-        /// Processes that exist.
-        runs: BTreeSet<RunId>,
-        /// Runs that are this node's by the state, and whose processes have ended.
-        ended: BTreeSet<RunId>,
-    },
+    /// A master's order.
+    Order(Box<Order>),
+    /// The answer to the order of that number.
+    Done(u64, Box<Result<Reply, CallError>>),
+    /// A run that is the sender's by the state has no process.
+    Ended(RunId),
     /// Something to commit, for a daemon in one of its starts.
     Propose(Box<Proposal>, u64, Token),
     /// It was committed.
@@ -63,8 +63,8 @@ pub enum Token {
     Join,
     /// A disk's command.
     Disk(usize, ProposalId),
-    /// The death of a life.
-    Condemn(NodeLife),
+    /// Of the master's jobs or failover.
+    Duty(u64),
     /// Anything else of the master; it looks at the state.
     Office,
     /// Of a daemon on another node.
@@ -92,8 +92,8 @@ pub struct Daemon {
     /// What it does as the master.
     pub office: Option<Office>,
     report_at: u64,
-    /// Since when disks have been suspended.
-    suspended: BTreeMap<usize, u64>,
+    /// Its orders.
+    pub agent: Agent,
     /// The newest lives and modes that its disks were told.
     told: Option<Life>,
 }
@@ -112,7 +112,7 @@ impl Daemon {
             proposals: BTreeSet::new(),
             office: None,
             report_at: 0,
-            suspended: BTreeMap::new(),
+            agent: Agent::default(),
             told: None,
         }
     }
@@ -150,6 +150,7 @@ impl World {
             Input::Local(local) => self.daemon_is_told(node, local),
             Input::Disk(disk, event) => self.disk_takes(node, disk, event),
             Input::Outcome(token, outcome) => self.proposed(node, token, outcome),
+            Input::Duty(id) => self.duty_is_due(node, id),
             Input::Leases(term) => self.leases_due(node, term),
         }
     }
@@ -169,7 +170,7 @@ impl World {
             }
             _ => {}
         }
-        self.look_after_guests(node);
+        self.agent_works(node);
     }
 
     fn daemon_hears(&mut self, node: usize, from: usize, message: Message) {
@@ -198,7 +199,7 @@ impl World {
                     self.send(node, from, Role::Daemon, Message::Fenced(fence, age));
                 }
             }
-            Message::Start(instance, run) => self.start_run(node, instance, run),
+            Message::Order(order) => self.agent_hears(node, from, *order),
             Message::Propose(proposal, start, token) => {
                 let token = Token::Remote(from, start, Box::new(token));
                 let own = self.daemon_start(node);
@@ -207,7 +208,7 @@ impl World {
             Message::Proposed(start, token, outcome) => {
                 self.put(node, Role::Daemon, Some(start), Input::Outcome(token, outcome));
             }
-            Message::Confirmed(_) | Message::Fenced(..) | Message::Report { .. } => {
+            Message::Confirmed(_) | Message::Fenced(..) | Message::Ended(_) | Message::Done(..) => {
                 self.office_hears(node, from, message)
             }
             Message::Answer { .. } => {}
@@ -231,13 +232,13 @@ impl World {
                 self.send(node, from, Role::Daemon, Message::Proposed(start, *token, outcome));
             }
             Token::Disk(disk, id) => self.disk_proposed(node, disk, id, Some(outcome)),
-            Token::Condemn(life) => self.sentence_ended(node, life, &outcome),
+            Token::Duty(id) => self.tell_duties(node, |duties| duties.proposed(id, outcome)),
             Token::Join | Token::Office => {}
         }
     }
 
     fn daemon_ticks(&mut self, node: usize) {
-        let pause = self.rng.range(10_000, 30_000);
+        let pause = self.rng.range(10_000, 70_000);
         let start = self.daemon_start(node);
         self.after(pause, Ev::At(node, Role::Daemon, Some(start), Input::Tick));
         if self.daemon(node).is_some_and(|daemon| daemon.barrier.is_none())
@@ -249,7 +250,8 @@ impl World {
         self.watch_guard(node);
         self.apply_lease(node);
         self.live(node);
-        self.make_standbys(node);
+        self.mind_disks(node);
+        self.agent_works(node);
         self.look_after_guests(node);
         self.report(node);
         self.office_ticks(node);
@@ -273,7 +275,8 @@ impl World {
         }
         daemon.guard_heard = now;
         self.note(|| format!("node {node}: the guard is silent"));
-        let runs: Vec<RunId> = self.machines[node].guests.keys().copied().collect();
+        let runs: Vec<RunId> =
+            self.machines[node].guests.keys().copied().filter(|_| self.machines[node].strict).collect();
         self.signal(node, runs, Signal::Stop);
         self.kill(node, Role::Guard);
         let delay = self.rng.range(10_000, 100_000);
@@ -292,12 +295,14 @@ impl World {
 
     /// The newest state was applied.
     pub fn state_changed(&mut self, node: usize) {
+        if self.raft.members[node].state.nodes.get(&node_id(node)).is_some_and(|it| it.armed) {
+            self.become_strict(node);
+        }
         self.show_disks(node);
         self.office_sees(node);
     }
 
-    /// The node's life: it joins in a new boot, and when its life was declared dead; guests that the state does not give to it
-    /// are ended first.
+    /// The node's life: it joins in a new boot, and when its life was declared dead; its guests are ended first.
     fn live(&mut self, node: usize) {
         if !self.is_current(node) {
             return;
@@ -306,121 +311,91 @@ impl World {
         let state = &self.raft.members[node].state;
         let Some(it) = state.nodes.get(&id) else { return };
         let (life, alive) = (it.life, it.boot == boot && !it.dead);
-        let own = |run: &RunId| {
-            state.instances.values().any(|instance| {
-                let me = NodeLife { node: id, life };
-                instance.run == Some(*run) && instance.owner == Some(me)
-                    || instance.standby == Some(Standby { to: me, run: *run })
-            })
-        };
-        let machine = &self.machines[node];
-        let lost: Vec<RunId> = machine.guests.keys().filter(|run| !own(run)).copied().collect();
-        let runs: Vec<RunId> = machine.guests.keys().copied().collect();
-        if !lost.is_empty() {
-            self.note(|| format!("node {node}: ends {lost:?}, which are not its any more"));
-            self.signal(node, lost, Signal::Kill);
+        if it.dead && !self.end_runs(node, |_, _| true) {
             return;
         }
         if alive {
             if self.daemon(node).is_some_and(|daemon| daemon.told.replace(life) != Some(life)) {
                 self.every_disk(node, |_| Event::Life(life));
-                // Hypervisors are connected anew: what was begun in a life that ended is never answered.
-                for disk in 0..self.plan.disks {
-                    crate::cluster::guest::resend(self, node, disk);
-                }
             }
             return;
         }
         let Some(daemon) = self.daemon(node).filter(|daemon| inc_now >= daemon.join_at) else { return };
         daemon.join_at = inc_now + 300_000;
-        let join = Command::JoinNode { node: id, boot, previous: life, runs };
+        let join = Command::JoinNode { node: id, boot, previous: life, runs: Vec::new() };
         self.ask_to_commit(node, vec![join], None, Token::Join);
     }
 
-    /// Guests are registered at the guard, and go on when their disks are there and the lease holds.
+    /// Whether the node has a lease, as far as its daemon knows.
+    pub fn has_lease(&mut self, node: usize) -> bool {
+        let now = self.clock(node);
+        self.daemon(node).is_some_and(|daemon| now < daemon.until)
+    }
+
+    /// The node's life in this boot, unless it was declared dead.
+    pub fn living(&self, node: usize) -> Option<NodeLife> {
+        self.own_life(node).filter(|own| !self.raft.members[node].state.is_void(*own))
+    }
+
+    /// The runs to which the node has a right, as far as it knows.
+    pub fn rightful(&self, node: usize) -> BTreeSet<RunId> {
+        self.living(node).map(|own| failover::runs_of(&self.raft.members[node].state, own)).unwrap_or_default()
+    }
+
+    /// Kills the guests of which `over` says so. Whether they are gone.
+    pub fn end_runs(&mut self, node: usize, over: impl Fn(RunId, &Guest) -> bool) -> bool {
+        let guests = self.machines[node].guests.iter().filter(|(run, guest)| over(**run, guest));
+        let ending: Vec<(RunId, usize)> = guests.map(|(run, guest)| (*run, guest.disk)).collect();
+        for (run, disk) in &ending {
+            self.signal(node, [*run], Signal::Kill);
+            self.disk_takes(node, *disk, Event::EndRun(*run));
+        }
+        ending.is_empty()
+    }
+
+    /// From now on its disks are strict and its guests protected (7.3).
+    pub fn become_strict(&mut self, node: usize) {
+        if !std::mem::replace(&mut self.machines[node].strict, true) {
+            self.every_disk(node, |_| Event::Strict(true));
+        }
+    }
+
+    /// Tells the guard of a run that it is to protect, unless it knows. Whether it does.
+    pub fn register(&mut self, node: usize, run: RunId) -> bool {
+        let guard = self.machines[node].guard.as_ref().map(|process| process.start);
+        let knows = |daemon: &mut Daemon| Some(daemon.registered.0) == guard && daemon.registered.1.contains(&run);
+        let known = self.daemon(node).is_some_and(knows);
+        if !known && self.machines[node].strict {
+            self.tell(node, Role::Guard, Local::Register(run));
+        }
+        known
+    }
+
+    /// The guard knows all guests, and what stood ready for nothing ends.
     fn look_after_guests(&mut self, node: usize) {
-        let guard = self.machines[node].guard.as_ref().map_or(0, |process| process.start);
-        let Some(daemon) = self.daemon(node) else { return };
-        let holds_until = daemon.until;
-        let registered = match daemon.registered.0 == guard {
-            true => daemon.registered.1.clone(),
-            false => BTreeSet::new(),
-        };
-        let holds = self.clock(node) < holds_until;
-        let guests: BTreeMap<RunId, (usize, bool)> =
-            self.machines[node].guests.iter().map(|(run, guest)| (*run, (guest.disk, guest.begun))).collect();
-        for (run, (disk, begun)) in guests {
-            if !registered.contains(&run) {
-                self.tell(node, Role::Guard, Local::Register(run));
-            } else if !begun && holds && self.is_served(node, disk, run) {
-                self.guest_begins(node, run);
-            }
-            self.promote(node, disk, run);
-            self.give_up(node, disk, run);
+        let runs: Vec<RunId> = self.machines[node].guests.keys().copied().collect();
+        for run in runs {
+            self.register(node, run);
         }
-    }
-
-    /// A guest whose only member has lost what it had answered can't go on: it is ended, and started where the member is.
-    fn give_up(&mut self, node: usize, disk: usize, run: RunId) {
-        let (now, suspended) = (self.now, self.is_suspended(node, disk));
-        let Some(daemon) = self.daemon(node) else { return };
-        if !suspended {
-            daemon.suspended.remove(&disk);
-        } else if now > *daemon.suspended.entry(disk).or_insert(now) + SUSPENDED {
-            daemon.suspended.remove(&disk);
-            self.note(|| format!("node {node}: run {run} is given up, its last member is lost"));
-            self.signal(node, [run], Signal::Kill);
+        if self.machines[node].guests.values().any(|guest| guest.standby) && self.living(node).is_some() {
+            let (rightful, last) = (self.rightful(node), self.raft.members[node].state.last_run);
+            self.end_runs(node, |run, guest| guest.standby && last >= run.0 && !rightful.contains(&run));
         }
-    }
-
-    /// Runs that are to stand ready here are made. They do nothing before their disks are theirs.
-    fn make_standbys(&mut self, node: usize) {
-        let Some(own) = self.own_life(node).filter(|_| self.is_current(node)) else { return };
-        let state = &self.raft.members[node].state;
-        let ready = |disk: usize| {
-            let standby = state.instances.get(&instance_id(disk))?.standby.filter(|standby| standby.to == own)?;
-            Some((disk, standby.run))
-        };
-        let ready: Vec<(usize, RunId)> = (0..self.plan.disks).filter_map(ready).collect();
-        for (disk, run) in ready {
-            let machine = &mut self.machines[node];
-            let busy = machine.guests.values().any(|guest| guest.disk == disk);
-            if !busy && machine.started.insert(run) {
-                machine.guests.insert(run, Guest::new(disk));
-                self.note(|| format!("node {node}: run {run} of vm{} stands ready", disk + 1));
-                self.disk_takes(node, disk, mirror::engine::Event::Standby(run));
-            }
-        }
-    }
-
-    /// A master's order.
-    fn start_run(&mut self, node: usize, instance: InstanceId, run: RunId) {
-        let Some(own) = self.own_life(node).filter(|_| self.is_current(node)) else { return };
-        let state = &self.raft.members[node].state;
-        let given = state.instances.get(&instance).is_some_and(|it| it.run == Some(run) && it.owner == Some(own));
-        let dead = state.nodes.get(&own.node).is_none_or(|it| it.dead);
-        let Some(disk) = (0..self.plan.disks).find(|disk| instance_id(*disk) == instance) else { return };
-        let machine = &mut self.machines[node];
-        let busy = machine.guests.values().any(|guest| guest.disk == disk);
-        if !given || dead || busy || !machine.started.insert(run) {
-            return;
-        }
-        machine.guests.insert(run, Guest::new(disk));
-        self.note(|| format!("node {node}: run {run} of vm{} is started", disk + 1));
-        self.tell(node, Role::Guard, Local::Register(run));
-        self.look_after_guests(node);
     }
 
     fn report(&mut self, node: usize) {
         let now = self.now;
         let Some(daemon) = self.daemon(node).filter(|daemon| now >= daemon.report_at) else { return };
-        daemon.report_at = now + 80_000;
-        let (Some(own), Some(master)) = (self.own_life(node), self.raft.members[node].hint) else { return };
-        let machine = &self.machines[node];
-        let runs: BTreeSet<RunId> = machine.guests.keys().copied().collect();
+        daemon.report_at = now + REPORT;
+        let replicas = self.machines[node].stores.values().filter_map(|store| store.replica.as_ref());
+        let stranded: Vec<RunId> = replicas.filter_map(|replica| replica.status().stranded).collect();
+        self.end_runs(node, |run, _| stranded.contains(&run));
+        let (Some(own), Some(master)) = (self.living(node), self.raft.members[node].hint) else { return };
         let state = &self.raft.members[node].state;
         let mine = state.instances.values().filter(|it| it.owner == Some(own)).filter_map(|it| it.run);
-        let ended = mine.filter(|run| machine.started.contains(run) && !runs.contains(run)).collect();
-        self.send(node, master, Role::Daemon, Message::Report { runs, ended });
+        let ended: Vec<RunId> = mine.filter(|run| !self.machines[node].guests.contains_key(run)).collect();
+        for run in ended {
+            self.send(node, master, Role::Daemon, Message::Ended(run));
+        }
     }
 }

@@ -2,17 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mirror::driver::Progress;
 use mirror::engine::{
     Activity, BootRecord, Config, Conn, DiskCommand, Effect, Event, GuestError, GuestReply, Io, IoId, MarkRecord,
-    Micros, Notice, Opening, Outcome, ProposalId, Replica, RoleStatus, StoreKind, Stored, Superblock, View,
+    Micros, Notice, Opening, Outcome, ProposalId, Replica, StoreKind, Stored, Superblock, View,
 };
 use mirror::wire::Content;
-use model::{Command, Epoch, Life, Mirror, NodeLife, Rejection, RunId, State, Version};
+use model::{Command, Epoch, Life, Mirror, NodeLife, Rejection, State, Version};
 
 use crate::cluster::daemon::Token;
 use crate::cluster::invariants;
 use crate::cluster::links::{End, Parcel};
-use crate::cluster::members::{disk_id, instance_id, node_id, rid};
+use crate::cluster::members::{disk_id, index, instance_id, node_id};
 use crate::cluster::node::{Disks, Input, Role};
 use crate::cluster::world::{Ev, World};
 use crate::medium::Medium;
@@ -47,6 +48,11 @@ pub struct Store {
     pending: BTreeMap<IoId, Pending>,
     /// Open.
     pub replica: Option<Replica>,
+    /// What it has told since it was opened.
+    pub progress: Progress,
+    /// As what it was promoted since, or is to be when the log is applied up to `barrier`.
+    promoted: Option<(Epoch, Life)>,
+    barrier: Option<usize>,
     /// It lost writes with its power that were not flushed, and was not brought in sync or admitted since (G2).
     pub relaxed: bool,
 }
@@ -62,6 +68,9 @@ impl Store {
             boot_record: None,
             pending: BTreeMap::new(),
             replica: None,
+            progress: Progress::default(),
+            promoted: None,
+            barrier: None,
             relaxed: false,
         }
     }
@@ -102,6 +111,7 @@ impl World {
             extent_bytes: EXTENT,
             extents_ahead: 0,
             t_rest_ms: 500,
+            t_out_manual_ms: 1_500,
             ..Config::default()
         }
     }
@@ -110,7 +120,8 @@ impl World {
         let state = &self.raft.members[node].state;
         let mirror = mirror_in(state, disk)?.clone();
         let lives = state.nodes.iter().map(|(id, it)| (*id, it.life)).collect();
-        Some(View { inc: state.incarnation, mirror, lives, migration: None })
+        let migration = state.instances.get(&instance_id(disk))?.migration.map(|it| (it.id, it.run));
+        Some(View { inc: state.incarnation, mirror, lives, migration })
     }
 
     /// A daemon has started: it opens every replica that its node has.
@@ -127,6 +138,7 @@ impl World {
                 activity: store.activity.clone(),
             };
             store.boot_record.get_or_insert_default();
+            (store.progress, store.promoted) = (Progress::default(), None);
             let mut out = Vec::new();
             let opening = Opening { config, node: node_id(node), life, boot, stored };
             store.replica = Some(Replica::open(opening, Micros(now), &mut out));
@@ -134,6 +146,8 @@ impl World {
             crate::cluster::guest::resend(self, node, disk);
         }
         self.every_disk(node, |_| Event::Lease(false));
+        let strict = self.machines[node].strict;
+        self.every_disk(node, |_| Event::Strict(strict));
         self.show_disks(node);
     }
 
@@ -192,32 +206,21 @@ impl World {
         }
     }
 
-    /// The run's node opens the disk for it, if the state gives it that.
-    pub fn promote(&mut self, node: usize, disk: usize, run: RunId) {
-        let own = self.own_life(node).filter(|_| self.is_current(node));
-        let Some(view) = self.view(node, disk) else { return };
-        let mine = own.is_some() && view.mirror.primary == own && view.mirror.run == Some(run);
-        let role = self.status(node, disk).map(|(role, _)| role);
-        if mine && role == Some(RoleStatus::Secondary) {
-            self.disk_takes(node, disk, Event::Promote(view));
+    /// As the keeper does it: a replica is promoted once in each epoch and life that the state gives it, behind a barrier.
+    pub fn mind_disks(&mut self, node: usize) {
+        let Some(own) = self.living(node).filter(|_| self.is_current(node)) else { return };
+        let (committed, applied) = (self.committed(), self.raft.members[node].applied);
+        for disk in 0..self.plan.disks {
+            let mine = mirror_in(&self.raft.members[node].state, disk).filter(|mirror| mirror.primary == Some(own));
+            let (Some(mirror), Some(store)) = (mine, self.machines[node].stores.get_mut(&disk)) else { continue };
+            if store.promoted.replace((mirror.epoch, own.life)) != Some((mirror.epoch, own.life)) {
+                store.barrier = Some(committed);
+            } else if store.barrier.take_if(|barrier| applied >= *barrier).is_some()
+                && let Some(view) = self.view(node, disk)
+            {
+                self.disk_takes(node, disk, Event::Promote(view));
+            }
         }
-    }
-
-    fn status(&self, node: usize, disk: usize) -> Option<(RoleStatus, Epoch)> {
-        let status = self.machines[node].stores.get(&disk)?.replica.as_ref()?.status();
-        Some((status.role, status.epoch))
-    }
-
-    /// Whether the guest of a disk waits for a member that may never come.
-    pub fn is_suspended(&self, node: usize, disk: usize) -> bool {
-        let replica = self.machines[node].stores.get(&disk).and_then(|store| store.replica.as_ref());
-        replica.is_some_and(|replica| replica.status().suspended)
-    }
-
-    /// Whether a run's disk is served there.
-    pub fn is_served(&self, node: usize, disk: usize, run: RunId) -> bool {
-        let given = mirror_in(&self.raft.members[node].state, disk).filter(|mirror| mirror.run == Some(run));
-        given.is_some_and(|mirror| self.status(node, disk) == Some((RoleStatus::Primary, mirror.epoch)))
     }
 
     /// A replica is given something.
@@ -364,6 +367,7 @@ impl World {
 
     fn disk_says(&mut self, node: usize, disk: usize, start: u64, notice: &Notice) {
         self.note(|| format!("node {node}: disk {disk}: {notice:?}"));
+        self.machines[node].stores.entry(disk).and_modify(|store| store.progress.note(notice));
         if let Notice::Serving { epoch, .. } = notice
             && self.shared[disk].admissions.insert((*epoch, node, start))
         {
@@ -412,10 +416,7 @@ pub fn is_refused(reply: &GuestReply) -> bool {
     matches!(reply, GuestReply::Error(GuestError::RunOver))
 }
 
-/// The replica that a committed command brings in sync.
-pub fn joined(command: &Command) -> Option<(usize, usize)> {
-    let Command::InSync { disk, replica, .. } = command else { return None };
-    let node = crate::cluster::members::node_of(*replica);
-    let disk = (0..16).find(|index| disk_id(*index) == *disk)?;
-    (rid(disk, node) == *replica).then_some((disk, node))
+/// The nodes whose replicas are in the in-sync set.
+pub fn members_of(mirror: &Mirror) -> impl Iterator<Item = usize> {
+    mirror.replicas.values().filter(|replica| replica.member.is_some()).map(|replica| index(replica.node))
 }

@@ -8,7 +8,8 @@ pub fn act(world: &mut World) {
     if !world.faults {
         return;
     }
-    let next = world.rng.range(50_000, 1_500_000);
+    // Long runs have few faults, which may outlast the patience of jobs.
+    let next = world.rng.range(50_000, world.plan.faults_ms * 125);
     world.after(next, Ev::Fault);
     let count = world.machines.len() as u64;
     let node = world.rng.range(0, count) as usize;
@@ -113,7 +114,8 @@ pub fn condemned(world: &mut World, master: usize, node: usize) {
 
 /// Voters answer, but what they are sent for the log is long in being stored.
 fn slow_log(world: &mut World) {
-    world.log_slow = world.now + world.rng.range(50_000, 1_500_000);
+    let longest = if world.rng.chance(85) { 1_500_000 } else { 15_000_000 };
+    world.log_slow = world.now + world.rng.range(50_000, longest);
     world.note(|| format!("the log is slow until {}", world.log_slow));
 }
 
@@ -129,7 +131,7 @@ fn crash(world: &mut World, node: usize) {
 fn last(world: &mut World) -> u64 {
     match world.rng.chance(50) {
         true => world.rng.range(20_000, 1_200_000),
-        false => world.rng.range(1_200_000, 5_000_000),
+        false => world.rng.range(1_200_000, world.plan.faults_ms * 750),
     }
 }
 

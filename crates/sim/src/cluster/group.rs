@@ -21,9 +21,8 @@ use rand::RngExt as _;
 use tokio::sync::Notify;
 
 use crate::cluster::daemon::Token;
-use crate::cluster::disk::mirror_in;
 use crate::cluster::invariants;
-use crate::cluster::members::{founding, index, is_witness, node_id, proposal};
+use crate::cluster::members::{founding, index, is_witness, node_id, proposal, voters};
 use crate::cluster::node::{Disks, Input, Role};
 use crate::cluster::plan::Plan;
 use crate::cluster::raft::{Leader, Outcome};
@@ -87,7 +86,7 @@ pub struct Group {
     disks: Vec<Disk>,
     witnesses: BTreeSet<usize>,
     /// Index of the newest state that anybody had.
-    newest: u64,
+    pub newest: u64,
 }
 
 /// The way of one member to the others.
@@ -143,7 +142,7 @@ fn info(node: usize) -> NodeInfo {
 }
 
 impl Group {
-    /// A group in which everybody votes, and the state of its cluster.
+    /// A group, and the state of its cluster.
     ///
     /// # Errors
     /// What went wrong, which is a fault of the simulation.
@@ -174,7 +173,7 @@ impl Group {
             let added = group.runtime.block_on(first.add_learner(node_id(node), info(node), FOUNDING));
             added.map_err(|error| said(&error))?;
         }
-        let voters = (0..nodes).map(node_id).collect();
+        let voters = voters(&first.state());
         group.runtime.block_on(first.set_voters(voters, FOUNDING)).map_err(|error| said(&error))?;
         group.begun = group.runtime.block_on(async { SimInstant::now() });
         let state = State::clone(&first.state());
@@ -265,7 +264,10 @@ impl Group {
                 Err(ProposeError::Rejected(why)) => Err(why),
                 Err(_) => return,
             };
-            shared.says(|inner| inner.outcomes.push((node, start, token, outcome)));
+            shared.says(|inner| {
+                inner.changed.insert(node);
+                inner.outcomes.push((node, start, token, outcome));
+            });
         };
         self.runtime.block_on(async { drop(Rt::spawn(task)) });
     }
@@ -299,8 +301,8 @@ impl Group {
 
     /// A witness that was elected only keeps the log until another can lead.
     fn hand_over(&mut self, node: usize, log: Arc<dyn Log>) {
-        let others = (0..self.disks.len()).filter(|other| *other != node && !self.witnesses.contains(other));
-        let others: BTreeSet<NodeId> = others.map(node_id).collect();
+        let mut others = log.status().voters;
+        others.remove(&node_id(node));
         let task = async move {
             // If nobody can, the next change of its status comes here again.
             let _ = log.transfer_to_any(&others, PATIENCE).await;
@@ -351,7 +353,7 @@ impl World {
             let mut inner = group.shared.inner();
             let changed: BTreeSet<usize> = inner.changed.difference(&asleep).copied().collect();
             inner.changed.retain(|node| asleep.contains(node));
-            (changed, std::mem::take(&mut inner.outcomes))
+            (changed, inner.outcomes.extract_if(.., |(node, ..)| !asleep.contains(node)).collect::<Vec<_>>())
         };
         let news = !changed.is_empty() || !outcomes.is_empty();
         for node in changed {
@@ -375,8 +377,8 @@ impl World {
             group.hand_over(node, log);
         }
         if is_newest {
-            let before = std::mem::replace(&mut self.raft.state, State::clone(&state));
-            self.seen(&before);
+            let before = std::mem::replace(&mut self.raft.state, Arc::clone(&state));
+            invariants::committed(self, &before);
         }
         let now = self.now;
         let member = &mut self.raft.members[node];
@@ -384,35 +386,11 @@ impl World {
         member.leader = is_leader.then(|| Leader::new(term, now));
         let news = std::mem::replace(&mut member.applied, applied as usize) != applied as usize;
         if news {
-            member.state = State::clone(&state);
+            member.state = Arc::clone(&state);
             self.state_changed(node);
         }
         if is_leader && !led {
             self.note(|| format!("node {node} leads in term {term}"));
         }
-    }
-
-    /// Something was committed since: the invariants learn of it from the state.
-    fn seen(&mut self, before: &State) {
-        let now = self.raft.state.clone();
-        for (id, node) in now.nodes.iter().filter(|(_, node)| node.dead) {
-            if before.nodes.get(id).is_none_or(|was| !was.dead || was.life != node.life) {
-                invariants::died(self, index(*id), node.life);
-            }
-        }
-        let owner = |state: &State, id| state.instances.get(id).and_then(|it| it.owner).map(|owner| owner.node);
-        let moved =
-            now.instances.keys().filter(|id| owner(before, id).is_some() && owner(before, id) != owner(&now, id));
-        self.tally.takeovers += moved.count() as u64;
-        self.tally.offices += u64::from(now.office != before.office);
-        for disk in 0..self.plan.disks {
-            let Some(mirror) = mirror_in(&now, disk) else { continue };
-            let was = |node| mirror_in(before, disk).is_some_and(|mirror| mirror.is_member_on(node));
-            let members = mirror.replicas.values().filter(|replica| replica.member.is_some());
-            for node in members.map(|replica| replica.node).filter(|node| !was(*node)) {
-                invariants::joined(self, disk, index(node));
-            }
-        }
-        self.touched.extend(0..self.plan.disks);
     }
 }

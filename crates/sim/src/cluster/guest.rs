@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jobs::agent::RunState;
 use mirror::engine::{Event, GuestOp, GuestReply, GuestRequest, RequestId};
 use mirror::wire::{Content, Range};
-use model::RunId;
+use model::{RunId, Uuid};
 
 use crate::cluster::disk::is_refused;
 use crate::cluster::invariants;
-use crate::cluster::node::{Input, Role};
+use crate::cluster::node::{Input, Role, Signal};
 use crate::cluster::world::{Ev, UNITS, World};
 use crate::medium::{UNIT, content, stamps, units};
 
@@ -22,10 +23,33 @@ pub struct Guest {
     pub disk: usize,
     /// It was let go on once; it is started standing still.
     pub begun: bool,
+    /// What its hypervisor says of it.
+    pub state: RunState,
+    /// It was made for a takeover that has not come.
+    pub standby: bool,
+    /// Migrations for which it was sent, or is not to be.
+    pub migrations: BTreeSet<Uuid>,
+    /// How it was last sent.
+    pub transfer: Option<Transfer>,
     /// It was sent SIGSTOP.
     pub stopped: bool,
     outstanding: BTreeMap<u64, Asked>,
     next: u64,
+}
+
+/// The way of a guest's memory to another node.
+#[derive(Clone, Copy, Debug)]
+pub struct Transfer {
+    /// For which migration.
+    pub migration: Uuid,
+    /// To which node.
+    pub to: usize,
+    /// To which run there.
+    pub to_run: RunId,
+    /// Through which starts of the two daemons.
+    pub starts: [u64; 2],
+    /// When nearly all of it is there.
+    pub done: u64,
 }
 
 /// What a guest asked for.
@@ -53,36 +77,74 @@ pub struct Request {
 
 impl Guest {
     /// One that is started, standing still.
-    pub fn new(disk: usize) -> Self {
-        Self { disk, begun: false, stopped: false, outstanding: BTreeMap::new(), next: 0 }
+    pub fn new(disk: usize, state: RunState, standby: bool) -> Self {
+        Self {
+            disk,
+            begun: false,
+            state,
+            standby,
+            migrations: BTreeSet::new(),
+            transfer: None,
+            stopped: false,
+            outstanding: BTreeMap::new(),
+            next: 0,
+        }
     }
 
     /// Whether its processors run.
     pub fn runs(&self) -> bool {
-        self.begun && !self.stopped
+        matches!(self.state, RunState::Running | RunState::Migrating) && !self.stopped
     }
 }
 
 impl World {
     /// `cont`.
-    pub fn guest_begins(&mut self, node: usize, run: RunId) {
-        if let Some(guest) = self.machines[node].guests.get_mut(&run)
-            && !std::mem::replace(&mut guest.begun, true)
-        {
+    pub fn guest_goes_on(&mut self, node: usize, run: RunId) {
+        let Some(guest) = self.machines[node].guests.get_mut(&run) else { return };
+        if matches!(guest.state, RunState::Paused | RunState::PostMigrate) {
+            (guest.state, guest.standby) = (RunState::Running, false);
+            if !std::mem::replace(&mut guest.begun, true) {
+                self.after(0, Ev::Guest(node, run));
+            }
             self.note(|| format!("node {node}: run {run} runs"));
-            self.after(0, Ev::Guest(node, run));
         }
+    }
+
+    /// Gets on with a guest's migration. Its stream passes through both daemons; when it breaks, the guest goes on here and what
+    /// waits for it ends. Whether the guest stands still for the last of its memory.
+    fn transfer(&mut self, node: usize, run: RunId) -> bool {
+        let migrating = self.machines[node].guests.get(&run).filter(|guest| guest.state == RunState::Migrating);
+        let Some((guest, it)) = migrating.and_then(|guest| Some((guest, guest.transfer?))) else { return false };
+        let waits = self.machines[it.to].guests.get(&it.to_run).is_some_and(|there| there.state == RunState::Incoming);
+        let flows = it.starts == [self.daemon_start(node), self.daemon_start(it.to)] && self.are_linked(node, it.to);
+        let (here, there) = match waits && flows {
+            false => (RunState::Running, RunState::Ending),
+            true if self.now >= it.done && guest.outstanding.is_empty() && !guest.stopped => {
+                (RunState::PostMigrate, RunState::Paused)
+            }
+            true => return self.now >= it.done,
+        };
+        self.machines[node].guests.entry(run).and_modify(|guest| guest.state = here);
+        if waits {
+            self.machines[it.to].guests.entry(it.to_run).and_modify(|guest| guest.state = there);
+            self.signal(it.to, (there == RunState::Ending).then_some(it.to_run), Signal::Kill);
+        }
+        false
     }
 
     /// The guest's own clock.
     pub fn guest_acts(&mut self, node: usize, run: RunId) {
+        let frozen = self.machines[node].frozen || self.transfer(node, run);
         let Some(guest) = self.machines[node].guests.get(&run) else { return };
-        let frozen = self.machines[node].frozen;
         let (disk, idle) = (guest.disk, frozen || !guest.runs() || guest.outstanding.len() >= DEPTH);
-        let pause = self.rng.range(3_000, 25_000);
+        // In bursts: some requests overlap, and some faults meet a disk that is idle.
+        let pause = if self.rng.chance(20) { self.rng.range(30_000, 300_000) } else { self.rng.range(200, 10_000) };
         self.after(pause, Ev::Guest(node, run));
-        // In the end everything has to come to rest.
-        let enough = self.rests && self.shared[disk].done > 30 && self.is_in_sync(disk);
+        // In the end it only shows that it still gets on.
+        let enough = self.rests
+            && self.shared[disk].done > 30
+            && self.now < self.shared[disk].answered + 500_000
+            && self.is_in_sync(disk);
         if idle || enough {
             return;
         }

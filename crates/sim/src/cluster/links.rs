@@ -1,13 +1,15 @@
-//! The network. Messages are delayed, lost and overtake each other; connections between replicas keep their order, stall, and
-//! end in ways that the other side learns of late or not at all.
+//! The network. Messages are delayed, lost, repeated and overtake each other; connections between replicas keep their order,
+//! stall, and end in ways that the other side learns of late or not at all.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use jobs::agent::Call;
 use mirror::engine::{Conn, Event};
 use mirror::wire::Frame;
 
 use crate::cluster::daemon::Message;
 use crate::cluster::node::{Input, Role};
+use crate::cluster::plan::Flaw;
 use crate::cluster::world::{Ev, World};
 
 /// What travels in a connection.
@@ -74,6 +76,13 @@ impl World {
         let delay = if from == to { self.rng.range(20, 300) } else { self.delay() };
         let half = from != to && self.is_cut(to, from) && self.rng.chance(85);
         let lost = self.is_cut(from, to) || half || from != to && self.faults && self.rng.chance(1);
+        // Whoever hears no answer asks again, so what was only late comes twice.
+        let once = matches!(&message, Message::Order(order) if matches!(order.call, Call::Reset { .. }));
+        let repeats = if once { self.plan.has(Flaw::AnyOrderRepeated) } else { self.rng.chance(2) };
+        if !lost && self.faults && repeats {
+            let late = delay + self.rng.range(0, 2_000_000);
+            self.after(late, Ev::Arrive { from, to, role, message: message.clone() });
+        }
         if !lost {
             self.after(delay, Ev::Arrive { from, to, role, message });
         }

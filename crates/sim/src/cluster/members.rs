@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use model::{
-    Command, DiskId, Instance, InstanceId, Life, Mirror, MirrorMode, NodeId, Proposal, ReplicaId, State, Timestamp,
-    Uuid,
+    Cluster, Command, DiskId, Instance, InstanceId, Life, Mirror, MirrorMode, NodeId, NodeLife, Proposal, ReplicaId,
+    RunId, State, Timestamp, Uuid,
 };
 
+use crate::cluster::operator;
 use crate::cluster::plan::Plan;
 use crate::records;
 
@@ -45,15 +46,37 @@ pub fn node_of(replica: ReplicaId) -> usize {
     (replica.0.as_u128() % 16) as usize
 }
 
-/// Everybody votes.
-pub fn voters(plan: &Plan) -> BTreeSet<NodeId> {
-    (0..plan.kinds.len()).map(node_id).collect()
+/// The instance of that identity.
+pub fn disk_named(id: InstanceId) -> usize {
+    (id.0.as_u128() - instance_id(0).0.as_u128()) as usize
+}
+
+/// The disk of that identity.
+pub fn disk_of(id: DiskId) -> usize {
+    (id.0.as_u128() - disk_id(0).0.as_u128()) as usize
+}
+
+/// Name of the instance that has a disk.
+pub fn name(disk: usize) -> String {
+    format!("vm{}", disk + 1)
+}
+
+/// Who owns an instance, and in which run.
+pub fn owner_of(instance: &Instance) -> Option<(NodeLife, RunId)> {
+    instance.owner.zip(instance.run)
+}
+
+/// Who votes, as a real cluster chooses them: one, three or five. The others only follow the log.
+pub fn voters(state: &State) -> BTreeSet<NodeId> {
+    model::voters(state, &BTreeSet::new(), node_id(0))
 }
 
 /// The nodes that have a replica of a disk: neighbours among those that run guests.
 pub fn homes(plan: &Plan, disk: usize) -> [usize; 2] {
     let able: Vec<usize> = (0..plan.kinds.len()).filter(|node| !is_witness(plan, *node)).collect();
-    [able[disk % able.len()], able[(disk + 1) % able.len()]]
+    // Spread over all of them: the last ones have no vote.
+    let first = disk * (able.len() / plan.disks).max(1);
+    [able[first % able.len()], able[(first + 1) % able.len()]]
 }
 
 /// Whether a node only votes.
@@ -61,7 +84,8 @@ pub fn is_witness(plan: &Plan, node: usize) -> bool {
     plan.kinds.as_bytes().get(node) == Some(&b'w')
 }
 
-/// Makes the cluster, with node 0 in office in `term`: every node has joined, and is armed. `run` commits what it is given.
+/// Makes the cluster, with node 0 in office in `term`: every node has joined, and jobs wait that start the instances.
+/// `run` commits what it is given.
 pub fn founding<E>(
     plan: &Plan,
     size: u64,
@@ -70,7 +94,12 @@ pub fn founding<E>(
 ) -> Result<(), E> {
     let new_node = |node| records::new_node(node, !is_witness(plan, node));
     let (incarnation, group) = (Uuid::from_u128(0x11), Uuid::from_u128(0x9));
-    run(vec![Command::Init { cluster: Box::new(records::cluster()), incarnation, group, node: new_node(0) }])?;
+    run(vec![Command::Init {
+        cluster: Box::new(Cluster { ha: plan.ha, ..records::cluster() }),
+        incarnation,
+        group,
+        node: new_node(0),
+    }])?;
     run(vec![Command::TakeOffice { node: node_id(0), term }])?;
     for node in 1..plan.kinds.len() {
         let token = Uuid::from_u128(0x7000 + node as u128);
@@ -81,12 +110,15 @@ pub fn founding<E>(
     for node in 0..plan.kinds.len() {
         let (id, boot) = (node_id(node), boot_name(node, 0));
         run(vec![Command::JoinNode { node: id, boot, previous: Life(0), runs: Vec::new() }])?;
-        if !is_witness(plan, node) {
+        if plan.is_armed() && !is_witness(plan, node) {
             run(vec![Command::Arm { node: id, life: Life(node as u64 + 1) }])?;
         }
     }
     for disk in 0..plan.disks {
-        run(vec![Command::AddInstance(Box::new(instance(plan, disk, size)))])?;
+        run(vec![
+            Command::AddInstance(Box::new(instance(plan, disk, size))),
+            operator::job(disk, serde_json::json!({"OP_ID": "OP_INSTANCE_STARTUP"})),
+        ])?;
     }
     Ok(())
 }
@@ -100,6 +132,11 @@ pub fn proposal(state: &State, commands: Vec<Command>) -> Proposal {
 fn instance(plan: &Plan, disk: usize, size: u64) -> Instance {
     let homes = homes(plan, disk);
     let replicas = homes.map(|node| (rid(disk, node), node_id(node), boot_name(node, 0)));
-    let mirror = Mirror::new(MirrorMode::Strict, replicas);
-    records::instance(instance_id(disk), &format!("vm{}", disk + 1), &homes.map(node_id), disk_id(disk), size, mirror)
+    let mirror = Mirror::new(mode(plan), replicas);
+    records::instance(instance_id(disk), &name(disk), &homes.map(node_id), disk_id(disk), size, mirror)
+}
+
+/// The mode in which disks begin.
+pub fn mode(plan: &Plan) -> MirrorMode {
+    if plan.is_armed() { MirrorMode::Strict } else { MirrorMode::Manual }
 }

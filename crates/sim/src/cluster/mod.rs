@@ -1,11 +1,14 @@
-//! A whole cluster: `ha`, `model` and `mirror::engine` as they ship.
+//! A whole cluster: `model`, `ha`, `failover`, `jobs` and `mirror::engine` as they ship.
 //!
-//! Raft is an oracle, or the consensus that ships ([`group`]); what the daemon does around the decisions is written anew and smaller ([`daemon`], [`office`],
-//! [`guards`]).
+//! Raft is an oracle, or the consensus that ships ([`group`]). What a daemon does with sockets, processes and files around
+//! these is written anew and smaller ([`daemon`], [`agent`], [`office`], [`guards`]). It must not be cleverer than the real
+//! one, or it hides what that lacks.
 
+mod agent;
 pub(crate) mod clock;
 mod daemon;
 pub(crate) mod disk;
+mod duties;
 mod faults;
 pub(crate) mod group;
 mod guards;
@@ -15,11 +18,17 @@ mod links;
 pub(crate) mod members;
 pub(crate) mod node;
 mod office;
+mod operator;
 mod plan;
+mod port;
 mod raft;
+#[cfg(test)]
+mod scenarios;
 pub(crate) mod world;
 
-pub use plan::Plan;
+#[cfg(feature = "mutants")]
+pub use plan::Flaw;
+pub use plan::{MOST_NODES, Plan};
 pub use world::Tally;
 
 /// Runs a plan: the fingerprint of all that happened, and some numbers.

@@ -1,6 +1,6 @@
 //! Machines and their processes: how these begin, stand still and end.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use ha::Now;
 use model::{NodeId, RunId};
@@ -38,6 +38,8 @@ pub enum Input {
     Outcome(Token, Outcome),
     /// The leases of a master in that term are due.
     Leases(u64),
+    /// What the master's duties wait for by that number is due.
+    Duty(u64),
 }
 
 /// What the two processes of a node say to each other.
@@ -121,8 +123,8 @@ pub struct Machine {
     pub served: (bool, u64),
     /// The processes of guests.
     pub guests: BTreeMap<RunId, Guest>,
-    /// Runs that were started in this boot.
-    pub started: BTreeSet<RunId>,
+    /// It has said that it is ready to be armed; durable.
+    pub strict: bool,
     /// The cluster's address is on its interface.
     pub has_address: bool,
     /// Its replicas, by disk.
@@ -132,7 +134,7 @@ pub struct Machine {
 
 impl Machine {
     /// One that is switched off.
-    pub fn new(clock: Clock) -> Self {
+    pub fn new(clock: Clock, strict: bool) -> Self {
         Self {
             clock,
             up: true,
@@ -148,7 +150,7 @@ impl Machine {
             guarded: (false, 0),
             served: (false, 0),
             guests: BTreeMap::new(),
-            started: BTreeSet::new(),
+            strict,
             has_address: false,
             stores: BTreeMap::new(),
             last_signal: 0,
@@ -313,7 +315,6 @@ impl World {
         machine.served = (false, now);
         machine.has_address = false;
         machine.guests.clear();
-        machine.started.clear();
         self.raft_ends(node, true);
         self.note(|| format!("node {node}: power lost"));
         self.lose_disks(node);

@@ -1,5 +1,7 @@
 //! What one run is.
 
+use crate::rng::Rng;
+
 /// What one run is.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -9,8 +11,8 @@ pub struct Plan {
     pub kinds: &'static str,
     /// How many instances there are, with one mirrored disk each.
     pub disks: usize,
-    /// Whether instances are started on their primary node, if it can have them; else on the first one that can.
-    pub at_home: bool,
+    /// Whether automatic failover is on from the beginning; else an operator switches it on, among the faults.
+    pub ha: bool,
     /// How long faults go on, milliseconds.
     pub faults_ms: u64,
     /// Whether the log is kept by the consensus that ships, not by an oracle.
@@ -22,23 +24,68 @@ pub struct Plan {
     /// A rule to leave out.
     #[cfg(feature = "mutants")]
     pub mutant: Option<ha::Mutant>,
+    /// A fault to build in.
+    #[cfg(feature = "mutants")]
+    pub flaw: Option<Flaw>,
 }
 
+/// A fault of what stands around the decisions: for the tests that show that the invariants see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flaw {
+    /// 7.3: a node says that it is ready to be armed, and gets so only when it reads that in the log.
+    ArmedBeforeItKnows,
+    /// An order that can't be repeated is sent again like any other.
+    AnyOrderRepeated,
+}
+
+/// The largest cluster, a witness included.
+pub const MOST_NODES: usize = 9;
+
 impl Plan {
-    /// Two nodes with a witness, or with an odd seed three nodes.
+    /// The cluster that a seed stands for: mostly the small ones that most people have.
     pub fn new(seed: u64) -> Self {
-        let (kinds, disks) = if seed.is_multiple_of(2) { ("ccw", 2) } else { ("ccc", 3) };
+        let mut rng = Rng::new(!seed);
+        let nodes = match rng.range(0, 10) {
+            0..2 => 2,
+            2..7 => 3,
+            _ => rng.range(4, MOST_NODES as u64 + 1) as usize,
+        };
+        Self::of_size(seed, nodes)
+    }
+
+    /// The same with so many nodes, from 2 to [`MOST_NODES`]. From three on, with an even seed, the last is a witness.
+    pub fn of_size(seed: u64, nodes: usize) -> Self {
+        let nodes = nodes.clamp(2, MOST_NODES);
+        let witness = nodes > 2 && seed.is_multiple_of(2);
+        let end = MOST_NODES + usize::from(witness);
         Self {
             seed,
-            kinds,
-            disks,
-            at_home: false,
-            faults_ms: 12_000,
+            kinds: &"cccccccccw"[end - nodes..end],
+            disks: (nodes - usize::from(witness)).min(4),
+            ha: seed % 7 != 6,
+            faults_ms: if seed % 5 == 4 { 60_000 } else { 12_000 },
             consensus: false,
             trace: false,
             trace_disk: None,
             #[cfg(feature = "mutants")]
             mutant: None,
+            #[cfg(feature = "mutants")]
+            flaw: None,
         }
+    }
+
+    /// Whether the nodes are armed at the beginning.
+    pub(crate) fn is_armed(&self) -> bool {
+        self.ha && self.kinds.len() >= failover::STRICT_VOTERS
+    }
+
+    #[cfg(feature = "mutants")]
+    pub(crate) fn has(&self, flaw: Flaw) -> bool {
+        self.flaw == Some(flaw)
+    }
+
+    #[cfg(not(feature = "mutants"))]
+    pub(crate) fn has(&self, _: Flaw) -> bool {
+        false
     }
 }

@@ -2,6 +2,7 @@
 //! leader had under way when it was deposed takes effect under the next one, or does not.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use model::{Applied, Proposal, Rejection, State};
 
@@ -29,7 +30,7 @@ pub struct Member {
     /// How much of the log it has applied.
     pub applied: usize,
     /// What that gives.
-    pub state: State,
+    pub state: Arc<State>,
     /// It believes to lead.
     pub leader: Option<Leader>,
     /// Who leads, as far as it knows.
@@ -66,9 +67,12 @@ struct Pending {
 /// The log, as it is committed, and what each node has of it.
 #[derive(Debug)]
 pub struct Raft {
-    log: Vec<Proposal>,
+    /// The state after each entry.
+    log: Vec<Arc<State>>,
+    /// Who votes.
+    pub voters: BTreeSet<usize>,
     /// The state after the whole log.
-    pub state: State,
+    pub state: Arc<State>,
     /// The nodes' parts.
     pub members: Vec<Member>,
     /// What leaders had under way that are none any more, by term; the next election decides it.
@@ -78,8 +82,10 @@ pub struct Raft {
 impl Raft {
     /// Every node has this state.
     pub fn new(state: State, nodes: usize) -> Self {
+        let voters = members::voters(&state).into_iter().map(members::index).collect();
+        let state = Arc::new(state);
         let member = |_| Member { term: 1, state: state.clone(), ..Member::default() };
-        Self { log: Vec::new(), members: (0..nodes).map(member).collect(), state, orphans: Vec::new() }
+        Self { log: Vec::new(), voters, members: (0..nodes).map(member).collect(), state, orphans: Vec::new() }
     }
 
     /// Entries that are committed.
@@ -87,8 +93,8 @@ impl Raft {
         self.log.len()
     }
 
-    fn is_majority(&self, count: usize) -> bool {
-        count * 2 > self.members.len()
+    fn is_majority(&self, nodes: &BTreeSet<usize>) -> bool {
+        nodes.intersection(&self.voters).count() * 2 > self.voters.len()
     }
 
     /// A leader steps down, or its daemon ends.
@@ -100,6 +106,11 @@ impl Raft {
 }
 
 impl World {
+    /// How much of the log is committed.
+    pub fn committed(&self) -> usize {
+        self.group.as_ref().map_or(self.raft.len(), |group| group.newest as usize)
+    }
+
     /// A node's clock of Raft.
     pub fn raft_tick(&mut self, node: usize) {
         if self.group.is_some() {
@@ -152,7 +163,8 @@ impl World {
         self.machines[node].daemon.as_ref().is_some_and(|daemon| !daemon.paused)
     }
 
-    fn are_linked(&self, one: usize, other: usize) -> bool {
+    /// Whether two nodes reach each other.
+    pub fn are_linked(&self, one: usize, other: usize) -> bool {
         one == other || !self.is_cut(one, other) && !self.is_cut(other, one)
     }
 
@@ -209,10 +221,10 @@ impl World {
             }
         }
         let now = self.now;
-        let enough = self.raft.is_majority(follow.len());
+        let enough = self.raft.is_majority(&follow);
         let writes = |node: &&usize| self.machines[**node].disks == Disks::Good;
         let stored: BTreeSet<usize> = reached.iter().filter(writes).copied().collect();
-        let is_stored = self.raft.is_majority(stored.len()) && stored.contains(&node);
+        let is_stored = self.raft.is_majority(&stored) && stored.contains(&node);
         let Some(leader) = &mut self.raft.members[node].leader else { return };
         if !enough {
             leader.pending.iter_mut().for_each(|pending| pending.stored.extend(&stored));
@@ -247,12 +259,11 @@ impl World {
     }
 
     fn commit(&mut self, node: usize, proposal: Proposal, asked: Option<(u64, Token)>) {
-        let outcome = self.raft.state.apply(&proposal);
+        let before = Arc::clone(&self.raft.state);
+        let outcome = Arc::make_mut(&mut self.raft.state).apply(&proposal);
         self.note(|| format!("log {}: {:?}: {outcome:?}", self.raft.len(), proposal.commands));
-        self.raft.log.push(proposal.clone());
-        if outcome.is_ok() {
-            invariants::committed(self, &proposal);
-        }
+        self.raft.log.push(Arc::clone(&self.raft.state));
+        invariants::committed(self, &before);
         // The leader applies an entry before it answers.
         self.apply(node, self.raft.len());
         if let Some((start, token)) = asked {
@@ -271,10 +282,7 @@ impl World {
         if member.applied >= upto {
             return;
         }
-        for proposal in &self.raft.log[member.applied..upto] {
-            // What was rejected is rejected everywhere.
-            let _ = member.state.apply(proposal);
-        }
+        member.state = Arc::clone(&self.raft.log[upto - 1]);
         member.applied = upto;
         self.state_changed(node);
     }
@@ -298,8 +306,8 @@ impl World {
                 && writes
                 && member.has <= self.raft.members[node].has
         };
-        let voters: Vec<usize> = (0..self.machines.len()).filter(votes).collect();
-        if !self.raft.is_majority(voters.len()) {
+        let voters: BTreeSet<usize> = self.raft.voters.iter().copied().filter(votes).collect();
+        if !voters.contains(&node) || !self.raft.is_majority(&voters) {
             return;
         }
         let term = voters.iter().map(|voter| self.raft.members[*voter].term).max().unwrap_or_default() + 1;
@@ -345,7 +353,7 @@ impl World {
                 && self.are_linked(node, *other)
                 && self.raft.members[*other].has == upto
         };
-        if let Some(next) = (0..self.machines.len()).find(able) {
+        if let Some(next) = self.raft.voters.iter().copied().find(able) {
             self.campaign(next, true);
         }
     }
@@ -362,7 +370,7 @@ impl World {
         let follows = |other: &usize| {
             self.is_awake(*other) && self.are_linked(leader, *other) && self.raft.members[*other].term <= term
         };
-        let follow = (0..self.machines.len()).filter(follows).count();
-        (self.are_linked(node, leader) && self.raft.is_majority(follow)).then(|| self.raft.len())
+        let follow = (0..self.machines.len()).filter(follows).collect();
+        (self.are_linked(node, leader) && self.raft.is_majority(&follow)).then(|| self.raft.len())
     }
 }

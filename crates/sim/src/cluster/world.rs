@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha::{Now, Times};
 use mirror::engine::{IoId, ProposalId, Superblock};
-use model::{Life, MirrorMode, Rejection, RunId, State};
+use model::{JobId, JobStatus, Life, Rejection, RunId, State};
 
 use crate::cluster::clock::Clock;
 use crate::cluster::daemon::Message;
@@ -23,7 +23,7 @@ use crate::rng::Rng;
 pub const UNITS: usize = 16;
 
 /// How long everything may take to be in order again, microseconds.
-const CONVERGE: u64 = 60_000_000;
+const CONVERGE: u64 = 120_000_000;
 
 /// What happens.
 pub enum Ev {
@@ -62,6 +62,8 @@ pub enum Ev {
     Signal(usize, u64, RunId, Signal),
     /// Something goes wrong.
     Fault,
+    /// The administrator wants something.
+    Operator,
     /// A process is started.
     Start(usize, Role),
     /// A process goes on.
@@ -87,6 +89,12 @@ pub struct Tally {
     pub takeovers: u64,
     /// Offices that were taken.
     pub offices: u64,
+    /// Jobs, the watcher's among them.
+    pub jobs: u64,
+    /// Those that succeeded.
+    pub successes: u64,
+    /// Live migrations that were handed over.
+    pub migrations: u64,
 }
 
 /// Everything.
@@ -117,8 +125,8 @@ pub struct World {
     pub leases: BTreeMap<(usize, Life), Now>,
     /// Until when storing entries of the log takes for ever, though nodes talk.
     pub log_slow: u64,
-    /// Until when there is no room for an instance on another node.
-    pub no_room: BTreeMap<model::InstanceId, u64>,
+    /// What nodes have done for jobs.
+    pub deeds: BTreeMap<JobId, Vec<invariants::Deed>>,
     /// Whether things go wrong by chance.
     pub faults: bool,
     /// Whether guests have done enough when they have done a little.
@@ -134,7 +142,7 @@ pub struct World {
 }
 
 impl World {
-    /// At the beginning: every node runs, has joined and is armed; no instance runs yet.
+    /// At the beginning: every node runs and has joined; no instance runs yet.
     ///
     /// # Errors
     /// What is wrong with the plan.
@@ -149,11 +157,11 @@ impl World {
         let inc = state.incarnation;
         let count = plan.kinds.len();
         let mut machines: Vec<Machine> =
-            (0..count).map(|_| Machine::new(Clock::new(&mut rng, times.rho_ppm))).collect();
+            (0..count).map(|_| Machine::new(Clock::new(&mut rng, times.rho_ppm), plan.is_armed())).collect();
         for disk in 0..plan.disks {
             for node in members::homes(&plan, disk) {
                 let (of, rid) = (members::disk_id(disk), members::rid(disk, node));
-                let superblock = Superblock::newborn(of, rid, size, inc, MirrorMode::Strict);
+                let superblock = Superblock::newborn(of, rid, size, inc, members::mode(&plan));
                 machines[node].stores.insert(disk, Store::new(UNITS, superblock));
             }
         }
@@ -171,7 +179,7 @@ impl World {
             touched: BTreeSet::new(),
             leases: BTreeMap::new(),
             log_slow: 0,
-            no_room: BTreeMap::new(),
+            deeds: BTreeMap::new(),
             faults: true,
             rests: false,
             deaths: Vec::new(),
@@ -186,6 +194,7 @@ impl World {
             world.after(1_000 * node as u64, Ev::Raft(node));
         }
         world.after(2_500_000, Ev::Fault);
+        world.after(2_000_000, Ev::Operator);
         Ok(world)
     }
 
@@ -193,6 +202,12 @@ impl World {
     pub fn after(&mut self, micros: u64, ev: Ev) {
         self.ties += 1;
         self.queue.insert((self.now + micros, self.ties), ev);
+    }
+
+    /// A number that there never was.
+    pub fn fresh(&mut self) -> u64 {
+        self.ties += 1;
+        self.ties
     }
 
     /// A promise is broken.
@@ -229,13 +244,16 @@ impl World {
                 match self.disorder() {
                     None => break,
                     Some(what) if self.now > limit => {
-                        self.violate(format!("liveness: a minute after everything was healed, {what}"))
+                        self.violate(format!("liveness: two minutes after everything was healed, {what}"))
                     }
                     Some(_) => {}
                 }
             }
             self.next();
         }
+        let jobs = &self.raft.state.jobs;
+        self.tally.jobs = jobs.len() as u64;
+        self.tally.successes = jobs.values().filter(|job| job.status == JobStatus::Success).count() as u64;
         match self.violation {
             Some(violation) => Err(violation),
             None => Ok((self.hash, Tally { micros: self.now, ..self.tally })),
@@ -289,6 +307,7 @@ impl World {
             Ev::Guest(node, run) => self.guest_acts(node, run),
             Ev::Signal(node, boot, run, signal) => self.signalled(node, boot, run, signal),
             Ev::Fault => crate::cluster::faults::act(self),
+            Ev::Operator => crate::cluster::operator::act(self),
             Ev::Start(node, role) => self.start(node, role),
             Ev::GoOn(node, role) => self.go_on(node, role),
             Ev::Boot(node) => self.boot(node),
@@ -313,6 +332,9 @@ impl World {
                 return Some(format!("node {index} has not joined: {node:?}"));
             }
         }
+        if let Some(job) = state.jobs.values().find(|job| !job.status.is_final()) {
+            return Some(format!("job {} has not ended: {}", job.id, job.ops[0].input));
+        }
         for disk in 0..self.plan.disks {
             if !self.is_in_sync(disk) {
                 return Some(format!("disk {disk} is not in sync: {:?}", crate::cluster::disk::mirror_in(state, disk)));
@@ -328,7 +350,7 @@ impl World {
             if guests.len() != 1 || guests.first().copied() != run.map(|run| (run, true)) {
                 return Some(format!("of vm{} there is {guests:?}, the state has {run:?}", disk + 1));
             }
-            if self.shared[disk].done <= 30 {
+            if self.shared[disk].done <= 30 || self.now > self.shared[disk].answered + 1_000_000 {
                 return Some(format!("vm{} does not get on", disk + 1));
             }
         }

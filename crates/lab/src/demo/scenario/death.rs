@@ -178,6 +178,7 @@ fn said(evidence: &Evidence) -> String {
         }
         Evidence::NewBoot { .. } => "it has booted anew".to_owned(),
         Evidence::Fenced { agent } => format!("{agent} has switched it off"),
+        Evidence::FoundOff { agent } => format!("{agent} found it switched off"),
         Evidence::Watchdog { seconds } => format!("its watchdog has reset it after {seconds} s"),
         Evidence::AssertedOff => "an operator said that it is off".to_owned(),
     }

@@ -1,7 +1,8 @@
 //! I2: the content of every member contains all acknowledged writes (G2), its durable content all flushed ones (G1).
 
-use crate::cluster::disk::mirror_in;
-use crate::cluster::members::index;
+use model::MirrorMode;
+
+use crate::cluster::disk::{members_of, mirror_in};
 use crate::cluster::world::World;
 
 pub fn check(world: &World) -> Option<String> {
@@ -9,28 +10,29 @@ pub fn check(world: &World) -> Option<String> {
 }
 
 fn of_disk(world: &World, disk: usize) -> Option<String> {
-    let oracle = &world.shared[disk].oracle;
-    let members = mirror_in(&world.raft.state, disk)?.replicas.values().filter(|replica| replica.member.is_some());
-    let members: Vec<usize> = members.map(|replica| index(replica.node)).collect();
-    for unit in 0..oracle.units() {
-        let durable = oracle.allowed_durable(unit);
-        let allowed = oracle.allowed(unit);
-        for member in &members {
-            let store = world.machines[*member].stores.get(&disk)?;
-            let (holds, kept) = (store.medium.cache[unit], store.medium.durable[unit]);
-            if !durable.contains(&kept) {
-                return Some(format!(
-                    "I2: unit {unit} of disk {disk} on member {member} durably holds {kept:#x}, of flushed writes {durable:x?}"
-                ));
-            }
-            // A member that lost its power may lack what was not flushed.
-            let allowed = if store.relaxed { &durable } else { &allowed };
-            if !allowed.contains(&holds) {
-                return Some(format!(
-                    "I2: unit {unit} of disk {disk} on member {member} holds {holds:#x}, of {allowed:x?}"
-                ));
-            }
+    let mirror = mirror_in(&world.raft.state, disk)?;
+    // In manual mode one of them may have gone on alone before the log knows (7.2).
+    let went_alone =
+        |node: &usize| mirror.mode == MirrorMode::Manual && world.machines[*node].stores[&disk].superblock.hw.solo;
+    let alone = members_of(mirror).find(went_alone);
+    let mut members = members_of(mirror).filter(|member| alone.is_none_or(|alone| alone == *member));
+    members
+        .find_map(|member| lacks(world, disk, member).map(|why| format!("I2: disk {disk} on member {member}: {why}")))
+}
+
+/// What a node's replica lacks, if anything.
+pub fn lacks(world: &World, disk: usize, node: usize) -> Option<String> {
+    let (oracle, store) = (&world.shared[disk].oracle, world.machines[node].stores.get(&disk)?);
+    (0..oracle.units()).find_map(|unit| {
+        let (holds, kept) = (store.medium.cache[unit], store.medium.durable[unit]);
+        if !oracle.allows_durable(unit, kept) {
+            return Some(format!(
+                "unit {unit} durably holds {kept:#x}, of flushed writes {:x?}",
+                oracle.allowed_durable(unit)
+            ));
         }
-    }
-    None
+        // One that lost its power may lack what was not flushed.
+        let allowed = if store.relaxed { oracle.allows_durable(unit, holds) } else { oracle.allows(unit, holds) };
+        (!allowed).then(|| format!("unit {unit} holds {holds:#x}, of {:x?}", oracle.allowed(unit)))
+    })
 }

@@ -1,7 +1,7 @@
 //! I4: what a newly admitted guest is shown equals the content of all members, and is flushed (G3).
 
-use crate::cluster::disk::mirror_in;
-use crate::cluster::members::{index, node_id};
+use crate::cluster::disk::{members_of, mirror_in};
+use crate::cluster::members::node_id;
 use crate::cluster::world::World;
 
 pub fn serving(world: &mut World, node: usize, disk: usize) -> Option<String> {
@@ -11,8 +11,7 @@ pub fn serving(world: &mut World, node: usize, disk: usize) -> Option<String> {
         return None;
     }
     let (run, epoch) = (mirror.run, mirror.epoch);
-    let members = mirror.replicas.values().filter(|replica| replica.member.is_some());
-    let members: Vec<usize> = members.map(|replica| index(replica.node)).collect();
+    let members: Vec<usize> = members_of(mirror).collect();
     let source = if members.contains(&node) { node } else { *members.first()? };
     let store = world.machines[source].stores.get(&disk)?;
     let shown = store.medium.cache.clone();

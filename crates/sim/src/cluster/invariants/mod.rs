@@ -1,44 +1,70 @@
 //! The protocol's invariants (section 14), checked after every step. One file each.
 
 mod acked_write_survives;
-mod address_on_one_node;
 mod dead_means_lapsed;
 mod exposed_is_stable;
+mod job_effect_at_most_once;
+mod no_promotion_of_a_stale_replica;
 mod one_running_owner;
 mod one_writer_per_epoch;
+mod strict_is_known;
+mod vip_on_one_node;
 
-use model::{Command, Epoch, Life, Proposal};
+use model::{Epoch, JobId, Life, State};
 
+pub use self::job_effect_at_most_once::Deed;
+use crate::cluster::disk::mirror_in;
 use crate::cluster::guest::Asked;
+use crate::cluster::members::index;
 use crate::cluster::world::World;
 
 /// After every step.
 pub fn check(world: &mut World) {
     let broken = one_running_owner::check(world)
-        .or_else(|| address_on_one_node::check(world))
+        .or_else(|| vip_on_one_node::check(world))
+        .or_else(|| strict_is_known::check(world))
         .or_else(|| acked_write_survives::check(world));
     world.touched.clear();
     note(world, broken);
 }
 
-/// An entry was committed and accepted.
-pub fn committed(world: &mut World, proposal: &Proposal) {
-    for command in &proposal.commands {
-        match command {
-            Command::NodeDead { node, life, .. } => died(world, crate::cluster::members::index(*node), *life),
-            Command::Takeover { .. } => world.tally.takeovers += 1,
-            Command::TakeOffice { .. } => world.tally.offices += 1,
-            _ => {}
-        }
-        if let Some((disk, node)) = crate::cluster::disk::joined(command) {
-            joined(world, disk, node);
+/// Something was committed since that state.
+pub fn committed(world: &mut World, before: &State) {
+    let now = std::sync::Arc::clone(&world.raft.state);
+    for (id, node) in now.nodes.iter().filter(|(_, node)| node.dead) {
+        if before.nodes.get(id).is_none_or(|was| !was.dead || was.life != node.life) {
+            died(world, index(*id), node.life);
         }
     }
-    world.touched.extend(0..world.plan.disks);
+    world.tally.offices += u64::from(now.office != before.office);
+    for (is, was) in now.instances.values().zip(before.instances.values()).filter(|(is, was)| is.primary != was.primary)
+    {
+        world.tally.takeovers += u64::from(was.owner.is_some_and(|owner| now.is_void(owner)));
+        world.tally.migrations += u64::from(was.migration.is_some_and(|it| Some(it.run) == is.run));
+    }
+    for disk in 0..world.plan.disks {
+        let Some((is, was)) = mirror_in(&now, disk).zip(mirror_in(before, disk)).filter(|(is, was)| is != was) else {
+            continue;
+        };
+        let nodes = is.replicas.values().map(|replica| replica.node);
+        for node in nodes.filter(|node| is.is_member_on(*node) && !was.is_member_on(*node)) {
+            joined(world, disk, index(node));
+        }
+        if let Some(primary) = is.primary.filter(|_| is.epoch != was.epoch) {
+            note(world, no_promotion_of_a_stale_replica::check(world, disk, index(primary.node)));
+        }
+        world.touched.insert(disk);
+    }
+}
+
+/// A node has done something, for a job or not.
+pub fn job_acts(world: &mut World, job: Option<JobId>, deed: Deed) {
+    let broken = job.and_then(|job| job_effect_at_most_once::check(world, job, deed));
+    note(world, broken);
 }
 
 /// A life was declared dead.
-pub fn died(world: &mut World, node: usize, life: Life) {
+fn died(world: &mut World, node: usize, life: Life) {
     world.tally.deaths += 1;
     world.deaths.push((world.now, node));
     let broken = dead_means_lapsed::check(world, node, life);
@@ -46,7 +72,7 @@ pub fn died(world: &mut World, node: usize, life: Life) {
 }
 
 /// A replica is in sync from now on.
-pub fn joined(world: &mut World, disk: usize, node: usize) {
+fn joined(world: &mut World, disk: usize, node: usize) {
     if let Some(store) = world.machines[node].stores.get_mut(&disk)
         && store.is_intact()
     {

@@ -8,7 +8,16 @@ use crate::cluster::world::World;
 const SLACK: u64 = 150_000;
 
 pub fn check(world: &World) -> Option<String> {
-    for disk in 0..world.plan.disks {
+    // This is asked after every step, and mostly no instance has two guests that run.
+    let (mut once, mut twice) = (0_u64, 0);
+    for machine in &world.machines {
+        for guest in machine.guests.values() {
+            let bit = u64::from(guest.runs()) << guest.disk;
+            twice |= once & bit;
+            once |= bit;
+        }
+    }
+    for disk in (0..world.plan.disks).filter(|disk| twice >> disk & 1 == 1) {
         let mut counted = (0..world.machines.len()).flat_map(|node| {
             let machine = &world.machines[node];
             let guests =

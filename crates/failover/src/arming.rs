@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ha::Now;
 use jobs::CallError;
 use jobs::agent::Call;
-use model::{ClusterChange, Command, NodeId, State};
+use model::{Command, NodeId, State};
 use opcodes::Failure;
-use tokio::time::Instant;
 
-use super::lock;
-use crate::office::Office;
+use crate::{Failover, lock};
 
 /// How often the master looks after nodes that could be armed, or were.
 const LOOK: Duration = Duration::from_millis(250);
@@ -23,25 +22,25 @@ const AGAIN: Duration = Duration::from_secs(2);
 /// Voters without whom nobody can be declared dead.
 pub const STRICT_VOTERS: usize = 3;
 
-impl Office {
+impl Failover<'_> {
     /// Arms what can be armed, and disarms what must not be, until it is dropped.
     pub(crate) async fn keep_armed(&self) {
         let mut again = BTreeMap::new();
         loop {
             self.arrange_arms(&mut again).await;
-            tokio::time::sleep(LOOK).await;
+            self.master.sleep(LOOK).await;
         }
     }
 
-    async fn arrange_arms(&self, again: &mut BTreeMap<NodeId, Instant>) {
-        let state = self.member.state();
+    async fn arrange_arms(&self, again: &mut BTreeMap<NodeId, Now>) {
+        let state = self.master.state();
         let Some(cluster) = &state.cluster else { return };
-        let status = self.log().status();
+        let votes = self.master.votes();
         let why = match cluster.ha {
             false => Some("automatic failover is switched off: 'cardume ha arm' switches it on".to_owned()),
-            true if status.voters.len() < STRICT_VOTERS => Some(format!(
+            true if votes.count < STRICT_VOTERS => Some(format!(
                 "automatic failover needs {STRICT_VOTERS} nodes that vote, and {} does: a witness makes three of two nodes",
-                status.voters.len()
+                votes.count
             )),
             true => None,
         };
@@ -50,13 +49,13 @@ impl Office {
                 tracing::info!(failure = failure.text, "nodes are not disarmed yet");
             }
             let unarmed = state.nodes.iter().filter(|(_, node)| node.vm_capable);
-            *lock(&self.failover.unarmed) = unarmed.map(|(id, _)| (*id, why.clone())).collect();
+            *lock(&self.memory.unarmed) = unarmed.map(|(id, _)| (*id, why.clone())).collect();
             return;
         }
-        if status.joint {
+        if votes.joint {
             return;
         }
-        let due = Instant::now();
+        let due = self.master.uptime();
         let asked = state.nodes.iter().filter(|(_, node)| node.vm_capable).map(|(id, _)| *id);
         let asked = asked.filter(|id| again.get(id).is_none_or(|at| *at <= due)).map(|id| {
             let state = &state;
@@ -66,11 +65,11 @@ impl Office {
             again.remove(&id);
             match outcome {
                 Ok(()) => {
-                    lock(&self.failover.unarmed).remove(&id);
+                    lock(&self.memory.unarmed).remove(&id);
                 }
                 Err(why) => {
-                    lock(&self.failover.unarmed).insert(id, why.text);
-                    again.extend(why.asked.then(|| (id, Instant::now() + AGAIN)));
+                    lock(&self.memory.unarmed).insert(id, why.text);
+                    again.extend(why.asked.then(|| (id, self.master.uptime() + AGAIN)));
                 }
             }
         }
@@ -84,10 +83,10 @@ impl Office {
         if node.offline {
             return Err(not_asked("it is marked offline"));
         }
-        if !self.desk.is_served(id) {
+        if !self.master.is_served(id) {
             return Err(not_asked("its guard does not ask for the node's lease; 'cardume guard' has to run there"));
         }
-        match self.ask(id, Call::Arm, GET_READY).await {
+        match self.master.ask(id, Call::Arm, GET_READY).await {
             Ok(_) => {}
             Err(CallError::Failed(failure)) => return Err(Unarmed { text: failure.text, asked: true }),
             Err(CallError::Unreachable(why)) => {
@@ -103,15 +102,19 @@ impl Office {
     }
 
     /// Disarms every node: committed first, then told.
-    pub(crate) async fn disarm_all(&self) -> Result<(), Failure> {
-        let state = self.member.state();
+    ///
+    /// # Errors
+    /// When it could not be committed.
+    pub async fn disarm_all(&self) -> Result<(), Failure> {
+        let state = self.master.state();
         let armed: Vec<NodeId> = state.nodes.iter().filter(|(_, node)| node.armed).map(|(id, _)| *id).collect();
         if armed.is_empty() {
             return Ok(());
         }
         self.submit(armed.iter().map(|node| Command::Disarm { node: *node }).collect()).await?;
         tracing::info!(nodes = armed.len(), "disarmed: nobody is declared dead without an operator any more");
-        let told = armed.into_iter().filter(|id| state.live(*id).is_some()).map(|id| self.ask(id, Call::Disarm, HEAR));
+        let told =
+            armed.into_iter().filter(|id| state.live(*id).is_some()).map(|id| self.master.ask(id, Call::Disarm, HEAR));
         for outcome in futures::future::join_all(told).await {
             if let Err(error) = outcome {
                 // It reads it in the state; until then its disks are stricter than they have to be.
@@ -119,17 +122,6 @@ impl Office {
             }
         }
         Ok(())
-    }
-
-    /// Switches automatic failover on or off. Off: when this returns every node is disarmed; on: the nodes are armed in the
-    /// background, as soon as they can be.
-    ///
-    /// # Errors
-    /// When it could not be committed.
-    pub(crate) async fn switch_ha(&self, on: bool) -> Result<(), Failure> {
-        let change = ClusterChange { ha: Some(on), ..ClusterChange::default() };
-        self.submit(vec![Command::ModifyCluster(change)]).await?;
-        if on { Ok(()) } else { self.disarm_all().await }
     }
 }
 

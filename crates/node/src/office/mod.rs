@@ -4,25 +4,27 @@
 //! proposes in the name of that term, and every order to a node carries it. When the term is over everything that was
 //! under way here is dropped, and what was proposed too late is rejected by the state machine.
 
+mod address;
+mod fences;
+mod world;
+
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use consensus::{NodeInfo, ProposeError};
+use consensus::ProposeError;
+use failover::{Failover, STRICT_VOTERS};
 use ha::Times;
 use jobs::agent::{Call, Reply};
 use jobs::locks::LockRow;
 use jobs::{Runner, World};
-use model::{Applied, Command, Incarnation, JobId, NodeId, Proposal, State, Timestamp, Uuid, voters};
+use model::{Applied, ClusterChange, Command, Incarnation, JobId, NodeId, Proposal, State, voters};
 use opcodes::{ErrorCode, Failure};
-use rpc::{Envelope, JoinToken};
+use rpc::Envelope;
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::failover::{Failover, STRICT_VOTERS};
 use crate::leases::{Desk, Doubts, Inbox};
 use crate::member::{Member, names, now};
 use crate::{archive, comparing};
@@ -53,7 +55,7 @@ pub struct Office {
     /// Where guards get their nodes' leases.
     pub(crate) desk: Arc<Desk>,
     /// What becomes of lives and guests that end.
-    pub(crate) failover: Failover,
+    memory: failover::Memory,
     /// How long the entry took by which it took office.
     pub(crate) commit: Duration,
     /// Runs its jobs.
@@ -118,15 +120,16 @@ async fn serve(member: Arc<Member>, term: u64) {
     // The runner has the office; the other way round it must not keep it alive.
     let _ = office.runner.set(Arc::downgrade(&runner));
     // In tasks of their own: leases and takeovers wait for nothing else that the master does.
-    let mut urgent = JoinSet::new();
+    let mut tasks = JoinSet::new();
     let (sentences, condemned) = mpsc::unbounded_channel();
     let (silences, doubted) = mpsc::unbounded_channel();
     let doubts = Doubts::new(office.desk.times(), silences);
-    urgent.spawn(Arc::clone(&office.desk).run(Arc::clone(&member), inbox, doubts, sentences));
-    urgent.spawn(Arc::clone(&office).mind_lives(condemned));
-    urgent.spawn(Arc::clone(&office).mind_doubts(doubted));
+    tasks.spawn(Arc::clone(&office.desk).run(Arc::clone(&member), inbox, doubts, sentences));
+    let own = Arc::clone(&office);
+    tasks.spawn(async move { own.failover().run(condemned, doubted).await });
+    tasks.spawn(runner.run());
     let bugs = async {
-        while let Some(ended) = urgent.join_next().await {
+        while let Some(ended) = tasks.join_next().await {
             if let Err(error) = ended
                 && error.is_panic()
             {
@@ -135,15 +138,10 @@ async fn serve(member: Arc<Member>, term: u64) {
         }
     };
     tokio::join!(
-        runner.run(),
         office.keep_address(),
         office.keep_members(),
         office.keep_queue(),
         office.keep_compared(),
-        office.keep_armed(),
-        office.keep_rooms(),
-        office.keep_off(),
-        office.keep_watch(),
         office.check_leases(),
         office.leave_slow_log(),
         crate::recovery::welcome::welcome(&member),
@@ -190,7 +188,7 @@ async fn take(member: &Arc<Member>, term: u64) -> Option<(Arc<Office>, Inbox)> {
         term,
         leaving: Mutex::default(),
         desk: Arc::new(desk),
-        failover: Failover::default(),
+        memory: failover::Memory::default(),
         commit,
         runner: OnceLock::new(),
     };
@@ -223,6 +221,22 @@ impl Office {
         &*self.member.log
     }
 
+    /// What it does by itself to keep instances running.
+    pub(crate) fn failover(&self) -> Failover<'_> {
+        Failover { master: self, memory: &self.memory }
+    }
+
+    /// Switches automatic failover on or off. Off: when this returns every node is disarmed; on: the nodes are armed in the
+    /// background, as soon as they can be.
+    ///
+    /// # Errors
+    /// When it could not be committed.
+    pub(crate) async fn switch_ha(&self, on: bool) -> Result<(), Failure> {
+        let change = ClusterChange { ha: Some(on), ..ClusterChange::default() };
+        self.submit(vec![Command::ModifyCluster(change)]).await?;
+        if on { Ok(()) } else { self.failover().disarm_all().await }
+    }
+
     /// What its jobs have locked and wait for.
     pub(crate) fn lock_rows(&self) -> Vec<(String, LockRow)> {
         self.runner.get().and_then(Weak::upgrade).map_or_else(Vec::new, |runner| runner.lock_rows())
@@ -247,7 +261,7 @@ impl Office {
             // With a single vote both have it for the moment of the change; the new master puts that right.
             let wanted = if wanted.len() < STRICT_VOTERS { both } else { wanted };
             if wanted.len() < STRICT_VOTERS {
-                self.disarm_all().await?;
+                self.failover().disarm_all().await?;
             }
             self.log().set_voters(wanted, MEMBERSHIP).await.map_err(|error| failed(&error))?;
         }
@@ -359,7 +373,7 @@ impl Office {
             return Ok(());
         }
         if wanted.len() < STRICT_VOTERS {
-            return self.disarm_all().await.map_err(|failure| failure.text);
+            return self.failover().disarm_all().await.map_err(|failure| failure.text);
         }
         match self.desk.is_settled() {
             true => Ok(()),
@@ -452,143 +466,4 @@ fn wanted_voters(state: &State, status: &consensus::Status, master: NodeId) -> B
     let mut members = state.clone();
     members.nodes.retain(|id, _| status.members.contains_key(id));
     voters(&members, &status.voters, master)
-}
-
-/// A command's name for fault points.
-fn command_name(command: &Command) -> &'static str {
-    match command {
-        Command::Prepare { .. } => "prepare",
-        Command::Handover { .. } => "handover",
-        Command::Cancel { .. } => "cancel",
-        Command::Own { .. } => "own",
-        Command::Disown { .. } => "disown",
-        Command::RecordJob { .. } => "record",
-        _ => "other",
-    }
-}
-
-#[async_trait]
-impl World for Office {
-    fn state(&self) -> Arc<State> {
-        self.member.state()
-    }
-
-    async fn changed(&self, seen: &Arc<State>) -> Arc<State> {
-        let mut views = self.log().watch();
-        loop {
-            let state = Arc::clone(&views.borrow_and_update().state);
-            if !Arc::ptr_eq(&state, seen) {
-                return state;
-            }
-            drop(state);
-            if views.changed().await.is_err() {
-                // The log is closed: nothing will change any more, and the office is about to be dropped.
-                std::future::pending::<()>().await;
-            }
-        }
-    }
-
-    async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, jobs::ProposeError> {
-        let folder = self.member.config.fault_points.as_ref();
-        let name = commands.first().map_or("nothing", command_name);
-        crate::fault::point(folder, || format!("master.{name}.before")).await;
-        let outcome = self.propose_now(commands).await;
-        crate::fault::point(folder, || format!("master.{name}.after")).await;
-        outcome
-    }
-
-    async fn call(&self, node: NodeId, call: Call, job: JobId, deadline: Duration) -> Result<Reply, jobs::CallError> {
-        let folder = self.member.config.fault_points.as_ref();
-        let name = call.name();
-        crate::fault::point(folder, || format!("master.{name}.before")).await;
-        let outcome = match self.member.address_of(node) {
-            Some(address) => self.member.ask(node, address, self.order(call, Some(job)), deadline).await,
-            None => Err(jobs::CallError::Unreachable("it is no longer in the cluster".into())),
-        };
-        crate::fault::point(folder, || format!("master.{name}.after")).await;
-        outcome
-    }
-
-    async fn enrol(&self, node: NodeId) -> Result<(), String> {
-        let Some(address) = self.member.address_of(node) else {
-            return Err("it is not in the cluster".into());
-        };
-        let info = NodeInfo { address: address.to_string() };
-        self.log().add_learner(node, info, MEMBERSHIP).await.map_err(|error| crate::chain(&error))
-    }
-
-    async fn expel(&self, node: NodeId, address: Ipv4Addr) -> Result<Option<String>, String> {
-        let mut statuses = self.log().watch_status();
-        // `keep_members` takes it out, because the state does not have it any more.
-        let gone = statuses.wait_for(|status| !status.members.contains_key(&node));
-        match tokio::time::timeout(MEMBERSHIP, gone).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(_)) => return Err("the log was closed".into()),
-            Err(_) => return Err(format!("it is still a member after {} s", MEMBERSHIP.as_secs())),
-        }
-        let address = SocketAddr::from((address, self.member.config.node_port));
-        match self.member.ask(node, address, self.order(Call::Leave, None), Duration::from_secs(5)).await {
-            Ok(_) => Ok(None),
-            Err(jobs::CallError::Failed(failure)) => Ok(Some(failure.text)),
-            Err(jobs::CallError::Unreachable(why)) => Ok(Some(why)),
-            Err(jobs::CallError::Deposed) => Ok(Some("it obeys another master".into())),
-        }
-    }
-
-    async fn resolve(&self, name: &str) -> Result<Ipv4Addr, String> {
-        crate::founding::resolve(name).await
-    }
-
-    fn applied_index(&self) -> u64 {
-        self.log().view().index
-    }
-
-    fn conflicts(&self) -> Vec<String> {
-        self.member.conflicts()
-    }
-
-    fn check_certificates(&self) -> Vec<String> {
-        let state = self.member.state();
-        let Some(cluster) = &state.cluster else { return Vec::new() };
-        match rpc::ClusterCa::from_pem(&cluster.ca_key) {
-            Ok(ca) if ca.fingerprint() == self.member.identity.ca_fingerprint() => Vec::new(),
-            Ok(_) => vec![format!(
-                "the certificate of node '{}' is of another authority than the cluster's",
-                self.member.name()
-            )],
-            Err(error) => vec![format!("the cluster's certificate authority can't be used: {}", crate::chain(&error))],
-        }
-    }
-
-    fn certify(&self, node: NodeId, request: &str) -> Result<String, String> {
-        let state = self.member.state();
-        let (Some(cluster), Some(named)) = (&state.cluster, state.nodes.get(&node)) else {
-            return Err("it is no longer in the cluster".into());
-        };
-        let ca = rpc::ClusterCa::from_pem(&cluster.ca_key).map_err(|error| crate::chain(&error))?;
-        let hosts = crate::certificates::hosts(&named.name, named.primary_ip, cluster);
-        ca.sign_csr_for(request, cluster.uuid, node.0, &hosts).map_err(|error| crate::chain(&error))
-    }
-
-    async fn answers(&self, address: Ipv4Addr, port: u16) -> bool {
-        let connect = tokio::net::TcpStream::connect((address, port));
-        matches!(tokio::time::timeout(crate::founding::PROBE, connect).await, Ok(Ok(_)))
-    }
-
-    fn new_token(&self) -> Result<(String, String), String> {
-        let token = JoinToken::generate(self.member.identity.ca_fingerprint()).map_err(|error| crate::chain(&error))?;
-        Ok((token.to_string(), token.secret.digest().to_string()))
-    }
-
-    fn now(&self) -> Timestamp {
-        now()
-    }
-
-    async fn sleep(&self, duration: Duration) {
-        tokio::time::sleep(duration).await;
-    }
-
-    fn new_uuid(&self) -> Uuid {
-        Uuid::new_v4()
-    }
 }

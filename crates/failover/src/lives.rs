@@ -1,27 +1,20 @@
 //! What follows when a life has ended, or is to be declared dead (protocol, T4).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
-use consensus::ProposeError;
 use ha::takeover::{Choice, plan};
-use model::{Applied, Command, Happening, InstanceId, Life, NodeId, Rejection, RunId, State};
+use jobs::ProposeError;
+use model::{Applied, Command, Evidence, Happening, InstanceId, Life, NodeId, Proposal, Rejection, RunId, State};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
-use tokio::time::Instant;
 
-use super::starting::Given;
-use super::{newest_of, should_run, worked_on};
-use crate::leases::Sentence;
-use crate::office::Office;
+use crate::starting::{Given, Starts};
+use crate::{Failover, newest_of, should_run, worked_on};
 
 /// How often it is looked for instances whose owner's life has ended, besides whenever a life begins or ends.
 const SWEEP: Duration = Duration::from_secs(30);
 /// The same while a job works on one of them, or it is still being started where it was.
 const SOON: Duration = Duration::from_secs(2);
-/// How long it is waited for a majority before it is asked again what became of a proposal.
-const BARRIER: Duration = Duration::from_secs(2);
 /// How often a sentence is proposed anew that was rejected though its life goes on.
 const TRIES: usize = 5;
 
@@ -32,90 +25,98 @@ fn lives_in(state: &State) -> Lives {
     state.nodes.iter().map(|(id, node)| (*id, (node.life, node.dead, node.off, node.offline))).collect()
 }
 
-impl Office {
+/// A life that is to be declared dead.
+#[derive(Clone, Debug)]
+pub struct Sentence {
+    /// The node.
+    pub node: NodeId,
+    /// Its life.
+    pub life: Life,
+    /// Why that is safe.
+    pub evidence: Evidence,
+}
+
+impl<'a> Failover<'a> {
     /// Carries out sentences, and sees to instances whose owner's life has ended in another way, until it is dropped.
-    pub(crate) async fn mind_lives(self: Arc<Self>, mut sentences: mpsc::UnboundedReceiver<Sentence>) {
-        let mut views = self.log().watch();
-        let mut starts = JoinSet::new();
-        self.start_all(unreported(&self.member.state()), &mut starts);
+    pub(crate) async fn mind_lives(&self, mut sentences: mpsc::UnboundedReceiver<Sentence>, starts: Starts<'a>) {
+        self.start_all(unreported(&self.master.state()), &starts);
         let mut seen = None;
-        let mut again = Instant::now();
+        let mut again = self.master.uptime();
         loop {
-            let lives = lives_in(&views.borrow_and_update().state);
-            if seen.as_ref() != Some(&lives) || Instant::now() >= again {
+            let state = self.master.state();
+            let lives = lives_in(&state);
+            if seen.as_ref() != Some(&lives) || self.master.uptime() >= again {
                 seen = Some(lives);
-                let waits = self.take_in_orphans(&mut starts).await;
-                again = Instant::now() + if waits { SOON } else { SWEEP };
+                let waits = self.take_in_orphans(&starts).await;
+                again = self.master.uptime() + if waits { SOON } else { SWEEP };
             }
             tokio::select! {
                 biased;
                 sentence = sentences.recv() => match sentence {
-                    Some(sentence) => self.carry_out(sentence, &mut starts).await,
+                    Some(sentence) => {
+                        if !self.carry_out(&sentence, &starts).await {
+                            self.master.pardon(sentence.node, sentence.life).await;
+                        }
+                    }
                     None => return,
                 },
-                changed = views.changed() => {
-                    if changed.is_err() {
-                        return;
-                    }
-                }
-                Some(_) = starts.join_next() => {}
-                () = tokio::time::sleep_until(again) => {}
+                _ = self.master.changed(&state) => {}
+                () = self.master.sleep(again.saturating_sub(self.master.uptime())) => {}
             }
         }
     }
 
-    /// Declares a life dead and gives away what it had, in one entry.
-    async fn carry_out(self: &Arc<Self>, sentence: Sentence, starts: &mut JoinSet<()>) {
-        let Sentence { node, life, evidence } = &sentence;
+    /// Declares a life dead and gives away what it had, in one entry. `false`: that was not committed and never will be, and
+    /// this office goes on.
+    pub(crate) async fn carry_out(&self, sentence: &Sentence, starts: &Starts<'a>) -> bool {
+        let Sentence { node, life, evidence } = sentence;
         let death = Command::NodeDead { node: *node, life: *life, evidence: evidence.clone() };
-        let folder = self.member.config.fault_points.as_ref();
         for _ in 0..TRIES {
-            let state = self.member.state();
+            let state = self.master.state();
             let name = state.node_name(*node);
             let lives = state.nodes.get(node).is_some_and(|it| it.life == *life && !it.dead);
             // As it will be.
             let mut next = State::clone(&state);
-            let refused = next.apply(&self.proposal(vec![death.clone()])).err();
+            let (incarnation, office) = (state.incarnation, state.office.map(|office| office.term));
+            let trial = Proposal { incarnation, office, at: self.master.now(), commands: vec![death.clone()] };
+            let refused = next.apply(&trial).err();
             if let (true, Some(why)) = (lives, &refused) {
                 tracing::warn!(node = name, %life, %why, "a node whose lease has run out can't be declared dead");
             }
             if !lives || refused.is_some() {
                 break;
             }
-            let choices = plan(&next, &self.failover.rooms());
+            let choices = plan(&next, &self.memory.rooms());
             tracing::warn!(node = name, %life, ?evidence, "declared dead");
             let mut commands = vec![death.clone()];
             commands.extend(takeovers(&state, &choices));
-            crate::fault::point(folder, || "master.takeover.before".into()).await;
-            let outcome = self.log().propose(self.proposal(commands.clone())).await;
-            crate::fault::point(folder, || "master.takeover.after".into()).await;
-            match outcome {
-                Ok(committed) => return self.go_on_with(&commands, &committed.applied, starts).await,
+            match self.master.propose(commands.clone()).await {
+                Ok(applied) => {
+                    self.go_on_with(&commands, &applied, starts).await;
+                    return true;
+                }
                 Err(ProposeError::Rejected(why @ (Rejection::Office { .. } | Rejection::Incarnation { .. }))) => {
                     tracing::info!(%why, "out of office before a node could be declared dead");
-                    return;
+                    return true;
                 }
                 Err(ProposeError::Rejected(why)) => tracing::info!(%why, "a takeover is planned anew"),
-                Err(error) => {
-                    tracing::warn!(%error, "it is not known whether a node was declared dead");
+                Err(ProposeError::Interrupted) => {
+                    tracing::warn!("it is not known whether a node was declared dead");
                     let runs = self.find_out(&state, &choices).await;
-                    if self.member.state().nodes.get(node).is_none_or(|it| it.dead || it.life != *life) {
+                    if self.master.state().nodes.get(node).is_none_or(|it| it.dead || it.life != *life) {
                         self.start_all(runs, starts);
-                        return;
+                        return true;
                     }
                 }
             }
         }
-        self.desk.pardon(*node, *life).await;
+        false
     }
 
-    /// Looks which choices took effect, behind a barrier.
+    /// Looks which choices took effect.
     async fn find_out(&self, before: &State, choices: &[Choice]) -> Vec<Given> {
-        while self.log().read_barrier(BARRIER).await.is_err() {
-            // Out of office this is dropped.
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        let now = self.member.state();
+        self.await_outcomes().await;
+        let now = self.master.state();
         let given = choices.iter().filter_map(|choice| {
             let (to, _) = choice.to.as_ref().ok()?;
             let instance = now.instances.get(&choice.instance)?;
@@ -128,8 +129,8 @@ impl Office {
     }
 
     /// After a batch was committed: starts what it gave, and notes what it refused.
-    async fn go_on_with(self: &Arc<Self>, commands: &[Command], applied: &[Applied], starts: &mut JoinSet<()>) {
-        let state = self.member.state();
+    async fn go_on_with(&self, commands: &[Command], applied: &[Applied], starts: &Starts<'a>) {
+        let state = self.master.state();
         let mut runs = Vec::new();
         let mut refused = Vec::new();
         for (command, applied) in commands.iter().zip(applied) {
@@ -155,8 +156,8 @@ impl Office {
 
     /// Takes over what an ended life owned that was not declared dead by this office: its node was booted anew, or an operator
     /// asserted it off, or nobody could take it before. Whether it has to wait for a job, or for the end of a start.
-    async fn take_in_orphans(self: &Arc<Self>, starts: &mut JoinSet<()>) -> bool {
-        let state = self.member.state();
+    async fn take_in_orphans(&self, starts: &Starts<'a>) -> bool {
+        let state = self.master.state();
         let orphans: BTreeSet<InstanceId> = {
             let void = |it: &&model::Instance| it.owner.is_some_and(|owner| state.is_void(owner));
             state.instances.values().filter(void).filter(|it| should_run(it)).map(|it| it.id).collect()
@@ -167,12 +168,12 @@ impl Office {
         let busy = worked_on(&state);
         let mut waits = false;
         let mut choices = Vec::new();
-        for choice in plan(&state, &self.failover.rooms()) {
+        for choice in plan(&state, &self.memory.rooms()) {
             let Some(instance) = state.instances.get(&choice.instance) else { continue };
             if !orphans.contains(&instance.id) {
                 continue;
             }
-            if self.failover.is_starting(instance.id) {
+            if self.memory.is_starting(instance.id) {
                 // In the life that has ended: that start is given up in a moment, and nothing else tells of it.
                 waits = true;
                 continue;
@@ -192,11 +193,11 @@ impl Office {
         if commands.is_empty() {
             return waits;
         }
-        match self.log().propose(self.proposal(commands.clone())).await {
-            Ok(committed) => self.go_on_with(&commands, &committed.applied, starts).await,
+        match self.master.propose(commands.clone()).await {
+            Ok(applied) => self.go_on_with(&commands, &applied, starts).await,
             Err(ProposeError::Rejected(why)) => tracing::info!(%why, "a takeover is planned anew"),
-            Err(error) => {
-                tracing::warn!(%error, "it is not known whether instances were taken over");
+            Err(ProposeError::Interrupted) => {
+                tracing::warn!("it is not known whether instances were taken over");
                 let runs = self.find_out(&state, &choices).await;
                 self.start_all(runs, starts);
             }
@@ -206,7 +207,7 @@ impl Office {
 }
 
 /// The commands of a plan: takeovers, and a note for each instance that stays where it is, if that is news.
-pub(super) fn takeovers(state: &State, choices: &[Choice]) -> Vec<Command> {
+pub(crate) fn takeovers(state: &State, choices: &[Choice]) -> Vec<Command> {
     let commands = choices.iter().filter_map(|choice| match &choice.to {
         Ok((to, reason)) => Some(Command::Takeover { instance: choice.instance, to: *to, reason: reason.clone() }),
         Err(reason) => {
@@ -227,7 +228,7 @@ fn is_news(state: &State, what: &Happening) -> bool {
 }
 
 /// Runs that an earlier master gave away and did not report as started: it may have died before it ordered that.
-pub(super) fn unreported(state: &State) -> Vec<Given> {
+pub(crate) fn unreported(state: &State) -> Vec<Given> {
     let mut runs: Vec<(RunId, Given)> = Vec::new();
     for record in state.history.iter() {
         match &record.what {

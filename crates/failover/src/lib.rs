@@ -1,12 +1,15 @@
 //! What the master does about lives that end and guests that end: takeover, starting, watching, arming (protocol, 7.3 and 9).
 //!
-//! The decisions are in [`ha`] and in the state; here they are carried out. Nothing in this module waits for a job or a
+//! The decisions are in [`ha`] and in the state; here they are carried out. Nothing here waits for a job or a
 //! lock, with one exception: an instance on which an unfinished job works is the job's, unless its node has died.
+//!
+//! The log, the nodes and the clock are reached through [`Master`] alone, so the simulator runs this very code.
 
-mod address;
 mod arming;
 mod fencing;
+mod leftovers;
 mod lives;
+mod master;
 mod ready;
 mod rooms;
 mod starting;
@@ -18,16 +21,64 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ha::takeover::Room;
+use jobs::ProposeError;
 use jobs::locks::Lock;
-use model::{AdminState, Happening, Instance, InstanceId, NodeId, Provision, RunId, State};
-use opcodes::Opcode;
+use model::{AdminState, Applied, Command, Happening, Instance, InstanceId, NodeId, NodeLife, Provision, RunId, State};
+use opcodes::{Failure, Opcode};
+use tokio::sync::mpsc::UnboundedReceiver;
 
 pub use arming::STRICT_VOTERS;
+pub use fencing::FENCE_PATIENCE;
+pub use lives::Sentence;
+pub use master::{Master, Votes};
 pub use watching::{Ended, Heard};
+
+/// The failover of one term in office.
+#[derive(Clone, Copy)]
+pub struct Failover<'a> {
+    /// Its way to the outside.
+    pub master: &'a dyn Master,
+    /// What it keeps; the same for the whole term.
+    pub memory: &'a Memory,
+}
+
+impl Failover<'_> {
+    /// Keeps instances running until it is dropped. The leases tell it which lives have ended (`sentences`) and which nodes are
+    /// silent for unusually long (`doubts`).
+    pub async fn run(self, sentences: UnboundedReceiver<Sentence>, doubts: UnboundedReceiver<ha::suspicion::Effect>) {
+        let (starts, queued) = futures::channel::mpsc::unbounded();
+        futures::join!(
+            self.mind_lives(sentences, starts.clone()),
+            self.mind_starts(queued),
+            self.mind_doubts(doubts, starts),
+            self.keep_off(),
+            self.keep_watch(),
+            self.keep_settled(),
+            self.keep_armed(),
+            self.keep_rooms(),
+        );
+    }
+
+    async fn submit(&self, commands: Vec<Command>) -> Result<Vec<Applied>, Failure> {
+        self.master.propose(commands).await.map_err(|error| match error {
+            ProposeError::Rejected(rejection) => rejection.into(),
+            ProposeError::Interrupted => Failure::in_doubt("It is not known whether the change was made"),
+        })
+    }
+
+    /// Waits until every earlier proposal has taken effect or never will. A read barrier does not tell that: it passes entries
+    /// that are still being stored. An empty entry comes after them.
+    async fn await_outcomes(&self) {
+        while self.master.propose(Vec::new()).await.is_err() {
+            // Out of office this is dropped.
+            self.master.sleep(std::time::Duration::from_millis(50)).await;
+        }
+    }
+}
 
 /// What one term in office knows for this.
 #[derive(Default)]
-pub struct Failover {
+pub struct Memory {
     rooms: Mutex<BTreeMap<NodeId, Room>>,
     /// Instances whose runs are being started without a job, and the newest of these runs.
     starting: Mutex<BTreeMap<InstanceId, RunId>>,
@@ -37,7 +88,7 @@ pub struct Failover {
     unarmed: Mutex<BTreeMap<NodeId, String>>,
 }
 
-impl Failover {
+impl Memory {
     /// What the nodes have room for, as they told last.
     pub fn rooms(&self) -> BTreeMap<NodeId, Room> {
         lock(&self.rooms).clone()
@@ -88,4 +139,15 @@ fn newest_of(state: &State, id: InstanceId) -> Option<&Happening> {
         _ => false,
     };
     state.history.iter().rev().map(|record| &record.what).find(|what| about(what))
+}
+
+/// The runs that a life of a node has the right to: its own, and those that are prepared there for migrations and takeovers.
+pub fn runs_of(state: &State, at: NodeLife) -> BTreeSet<RunId> {
+    let runs = state.instances.values().flat_map(|instance| {
+        let own = instance.run.filter(|_| instance.owner == Some(at));
+        let coming = instance.migration.filter(|migration| migration.to == at).map(|migration| migration.run);
+        let ready = instance.standby.filter(|standby| standby.to == at).map(|standby| standby.run);
+        own.into_iter().chain(coming).chain(ready)
+    });
+    runs.collect()
 }

@@ -4,7 +4,6 @@
 //! and it only has to be let go on. If the node is heard again, they are ended.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -14,18 +13,17 @@ use jobs::agent::Call;
 use model::{Applied, Command, Disk, Instance, InstanceId, NodeId, Params, State};
 use tokio::sync::mpsc;
 
-use super::starting::{AT_ONCE, Given};
-use super::{should_run, worked_on};
-use crate::office::Office;
+use crate::starting::{AT_ONCE, Given, Starts};
+use crate::{Failover, should_run, worked_on};
 
 /// How long it may take to make a process that stands ready; much later the node is dead, or lives.
 const MAKE: Duration = Duration::from_secs(10);
 /// How often it is looked for what stands ready for nothing.
 const SWEEP: Duration = Duration::from_secs(10);
 
-impl Office {
+impl<'a> Failover<'a> {
     /// Gets ready, and stands down, as the doubts about nodes come and go; until it is dropped.
-    pub(crate) async fn mind_doubts(self: Arc<Self>, mut doubts: mpsc::UnboundedReceiver<Effect>) {
+    pub(crate) async fn mind_doubts(&self, mut doubts: mpsc::UnboundedReceiver<Effect>, starts: Starts<'a>) {
         let mut silent = BTreeSet::new();
         // Beside the loop: a node that is heard again stops it.
         let mut making = FuturesUnordered::new();
@@ -33,25 +31,26 @@ impl Office {
             // Also what an earlier master has prepared.
             self.stand_down(&silent).await;
             tokio::select! {
+                biased;
                 doubt = doubts.recv() => match doubt {
                     Some(Effect::GetReady(node)) => {
                         silent.insert(node);
-                        making.push(self.get_ready(node));
+                        making.push(futures::future::join(self.get_ready(node), self.look_at_power(node, &starts)));
                     }
                     Some(Effect::StandDown(node)) => {
                         silent.remove(&node);
                     }
                     None => return,
                 },
-                Some(()) = making.next() => {}
-                () = tokio::time::sleep(SWEEP) => {}
+                Some(_) = making.next() => {}
+                () = self.master.sleep(SWEEP) => {}
             }
         }
     }
 
     async fn get_ready(&self, node: NodeId) {
-        let state = self.member.state();
-        let commands = preparations(&state, node, &self.failover.rooms());
+        let state = self.master.state();
+        let commands = preparations(&state, node, &self.memory.rooms());
         let instances: Vec<(InstanceId, NodeId)> = commands
             .iter()
             .filter_map(|command| match command {
@@ -77,12 +76,12 @@ impl Office {
             "it is silent; its guests' successors are made"
         );
         let make = |given: Given| async move {
-            let state = self.member.state();
+            let state = self.master.state();
             let standby =
                 state.instances.get(&given.instance).filter(|it| it.standby.is_some_and(|it| it.run == given.run));
             let Some(instance) = standby else { return };
             let spec = Box::new(jobs::ops::spec(&state, instance, &Params::new(), &Params::new()));
-            if let Err(error) = self.ask(given.node, Call::StandBy { spec, run: given.run }, MAKE).await {
+            if let Err(error) = self.master.ask(given.node, Call::StandBy { spec, run: given.run }, MAKE).await {
                 tracing::debug!(instance = instance.name, ?error, "its successor could not be made in advance");
             }
         };
@@ -91,7 +90,7 @@ impl Office {
 
     /// Ends what stands ready though the owner lives and was heard. The nodes end the processes when they see that.
     async fn stand_down(&self, silent: &BTreeSet<NodeId>) {
-        let state = self.member.state();
+        let state = self.master.state();
         let is_over = |instance: &&Instance| {
             instance.standby.is_some() && instance.owner.is_none_or(|owner| !silent.contains(&owner.node))
         };
@@ -108,7 +107,7 @@ impl Office {
 }
 
 /// What is to stand ready if `node` dies. Instances on which jobs work are theirs.
-fn preparations(state: &State, node: NodeId, rooms: &BTreeMap<NodeId, ha::takeover::Room>) -> Vec<Command> {
+pub(crate) fn preparations(state: &State, node: NodeId, rooms: &BTreeMap<NodeId, ha::takeover::Room>) -> Vec<Command> {
     let busy = worked_on(state);
     let choices = ha::takeover::rehearse(state, node, rooms).into_iter().filter_map(|choice| {
         let instance = state.instances.get(&choice.instance)?;
@@ -122,27 +121,4 @@ fn preparations(state: &State, node: NodeId, rooms: &BTreeMap<NodeId, ha::takeov
         idle.then_some(Command::StandBy { instance: instance.id, to })
     });
     choices.collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use model::{AdminState, NodeLife, RunId};
-
-    use super::*;
-    use crate::tables::testing;
-
-    #[test]
-    fn only_what_would_be_taken_over_is_prepared() {
-        let mut state = testing::cluster();
-        let id = state.instance_by_name("vm5").unwrap().id;
-        let prepared = |state: &State| preparations(state, NodeId(1), &BTreeMap::new());
-        // It is mirrored, and stopped; what runs there is not mirrored.
-        assert_eq!(prepared(&state), []);
-        let owner = NodeLife { node: NodeId(1), life: state.nodes[&NodeId(1)].life };
-        let vm5 = state.instances.get_mut(&id).unwrap();
-        (vm5.want, vm5.owner, vm5.run) = (AdminState::Up, Some(owner), Some(RunId(50)));
-        assert_eq!(prepared(&state), [Command::StandBy { instance: id, to: NodeId(2) }]);
-        state.instances.get_mut(&id).unwrap().want = AdminState::Down;
-        assert_eq!(prepared(&state), []);
-    }
 }

@@ -1,21 +1,19 @@
 //! Starting runs that were taken over (protocol, T6): no job, no lock, the important ones first.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
+use futures::future::BoxFuture;
 use jobs::CallError;
 use jobs::agent::Call;
 use model::{Applied, Command, Happening, Instance, InstanceId, NodeId, Params, RunId, State};
-use tokio::task::JoinSet;
-use tokio::time::Instant;
 
-use super::lock;
-use crate::office::Office;
+use crate::{Failover, Memory, lock};
 
 /// How many guests are started on one node at the same time.
-pub(super) const AT_ONCE: usize = 4;
+pub(crate) const AT_ONCE: usize = 4;
 /// How long a start may take.
 const START: Duration = Duration::from_secs(60);
 /// How long the end of a run may take that did not start.
@@ -31,7 +29,7 @@ const RETRY: Duration = Duration::from_millis(100);
 
 /// A run that was given to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Given {
+pub(crate) struct Given {
     pub instance: InstanceId,
     pub node: NodeId,
     pub run: RunId,
@@ -46,19 +44,22 @@ enum Outcome {
 }
 
 /// Keeps an instance from being judged by the watcher while a run of it is being started.
-struct Starting(Arc<Office>, Given);
+pub(crate) struct Starting<'a>(&'a Memory, Given);
 
-impl Starting {
+/// Takes the runs that are to be started on one node, in their order.
+pub(crate) type Starts<'a> = UnboundedSender<Vec<Starting<'a>>>;
+
+impl<'a> Starting<'a> {
     /// `None`: that run is being started already.
-    fn begin(office: &Arc<Office>, given: Given) -> Option<Self> {
-        let before = lock(&office.failover.starting).insert(given.instance, given.run);
-        (before != Some(given.run)).then(|| Self(Arc::clone(office), given))
+    fn begin(memory: &'a Memory, given: Given) -> Option<Self> {
+        let before = lock(&memory.starting).insert(given.instance, given.run);
+        (before != Some(given.run)).then(|| Self(memory, given))
     }
 }
 
-impl Drop for Starting {
+impl Drop for Starting<'_> {
     fn drop(&mut self) {
-        let mut starting = lock(&self.0.failover.starting);
+        let mut starting = lock(&self.0.starting);
         // A later run has begun to be started meanwhile: its node has died, too.
         if starting.get(&self.1.instance) == Some(&self.1.run) {
             starting.remove(&self.1.instance);
@@ -66,42 +67,44 @@ impl Drop for Starting {
     }
 }
 
-impl Office {
+impl<'a> Failover<'a> {
     /// Starts runs in this order, several at once on each node.
-    pub(super) fn start_all(self: &Arc<Self>, runs: Vec<Given>, starts: &mut JoinSet<()>) {
-        let mut by_node: BTreeMap<NodeId, Vec<Starting>> = BTreeMap::new();
-        for starting in runs.into_iter().filter_map(|given| Starting::begin(self, given)) {
+    pub(crate) fn start_all(&self, runs: Vec<Given>, starts: &Starts<'a>) {
+        let mut by_node: BTreeMap<NodeId, Vec<Starting<'a>>> = BTreeMap::new();
+        for starting in runs.into_iter().filter_map(|given| Starting::begin(self.memory, given)) {
             by_node.entry(starting.1.node).or_default().push(starting);
         }
         for runs in by_node.into_values() {
-            let office = Arc::clone(self);
-            starts.spawn(async move {
-                let office = &office;
-                futures::stream::iter(runs)
-                    .for_each_concurrent(AT_ONCE, |starting| office.see_to_start(starting))
-                    .await;
-            });
+            // Who takes them ends with who gives them.
+            let _ = starts.unbounded_send(runs);
         }
     }
 
+    /// Carries out what [`Self::start_all`] wants, until it is dropped.
+    pub(crate) fn mind_starts(self, queued: UnboundedReceiver<Vec<Starting<'a>>>) -> BoxFuture<'a, ()> {
+        let on_node =
+            move |runs| futures::stream::iter(runs).for_each_concurrent(AT_ONCE, move |run| self.see_to_start(run));
+        Box::pin(queued.for_each_concurrent(None, on_node))
+    }
+
     /// Starts a run; where that fails for good, on another node that has the data.
-    async fn see_to_start(self: &Arc<Self>, first: Starting) {
+    async fn see_to_start(self, first: Starting<'a>) {
         let mut starting = first;
         let mut tried = BTreeSet::new();
         loop {
             let given = starting.1;
             tried.insert(given.node);
-            let state = self.member.state();
+            let state = self.master.state();
             let Some(instance) = state.instances.get(&given.instance) else { return };
             let (name, node) = (instance.name.clone(), state.node_name(given.node));
-            let begun = Instant::now();
+            let begun = self.master.uptime();
             let reason = match self.start_run(given).await {
                 Outcome::Over => {
                     tracing::info!(instance = name, node, run = %given.run, "not started any more");
                     return;
                 }
                 Outcome::Started => {
-                    let ms = begun.elapsed().as_millis() as u64;
+                    let ms = (self.master.uptime() - begun).as_millis() as u64;
                     tracing::info!(instance = name, node, run = %given.run, ms, "started");
                     let Given { instance, node, run } = given;
                     return self.note(vec![Happening::Started { instance, name, node, run }]).await;
@@ -116,7 +119,7 @@ impl Office {
             let (id, at, run) = (given.instance, given.node, given.run);
             self.note(vec![Happening::NotStarted { instance: id, name, node: at, run, reason }]).await;
             match self.give_elsewhere(given, &tried).await {
-                Some(next) => match Starting::begin(self, next) {
+                Some(next) => match Starting::begin(self.memory, next) {
                     Some(next) => starting = next,
                     None => return,
                 },
@@ -127,15 +130,16 @@ impl Office {
     }
 
     async fn start_run(&self, given: Given) -> Outcome {
-        let since = Instant::now();
+        let since = self.master.uptime();
         let mut tries = 0;
         loop {
-            let state = self.member.state();
+            let state = self.master.state();
             let Some(instance) = still(&state, given) else { return Outcome::Over };
             let spec = Box::new(jobs::ops::spec(&state, instance, &Params::new(), &Params::new()));
             let call = Call::Start { spec, run: given.run, paused: false };
             let answer = tokio::select! {
-                answer = self.ask(given.node, call, START) => answer,
+                biased;
+                answer = self.master.ask(given.node, call, START) => answer,
                 // Its node has died, too: an answer will never come.
                 () = self.no_longer(given) => return Outcome::Over,
             };
@@ -149,20 +153,19 @@ impl Office {
                     }
                     tracing::info!(run = %given.run, failure = failure.text, "did not start, trying again");
                 }
-                Err(CallError::Unreachable(why)) if since.elapsed() >= PATIENCE => {
+                Err(CallError::Unreachable(why)) if self.master.uptime() >= since + PATIENCE => {
                     return Outcome::Failed(format!("the node does not answer: {why}"));
                 }
-                Err(CallError::Unreachable(_)) => tokio::time::sleep(RETRY).await,
+                Err(CallError::Unreachable(_)) => self.master.sleep(RETRY).await,
             }
         }
     }
 
     /// Resolves when the state does not give the run to its node any more.
     async fn no_longer(&self, given: Given) {
-        let mut views = self.log().watch();
-        // When the log is closed the office is about to be dropped.
-        if views.wait_for(|view| still(&view.state, given).is_none()).await.is_err() {
-            std::future::pending::<()>().await;
+        let mut state = self.master.state();
+        while still(&state, given).is_some() {
+            state = self.master.changed(&state).await;
         }
     }
 
@@ -170,11 +173,12 @@ impl Office {
     /// run is not this office's any more.
     async fn end_rest(&self, given: Given) -> bool {
         loop {
-            let state = self.member.state();
+            let state = self.master.state();
             let Some(instance) = still(&state, given) else { return false };
             let stop = jobs::ops::stop_call(instance, given.run, 0, true);
             let answer = tokio::select! {
-                answer = self.ask(given.node, stop, STOP) => answer,
+                biased;
+                answer = self.master.ask(given.node, stop, STOP) => answer,
                 () = self.no_longer(given) => return false,
             };
             match answer {
@@ -182,7 +186,7 @@ impl Office {
                 Err(CallError::Deposed) => return false,
                 Err(error) => {
                     tracing::warn!(run = %given.run, ?error, "what may be left of a run that did not start is not ended yet");
-                    tokio::time::sleep(STOP_AGAIN).await;
+                    self.master.sleep(STOP_AGAIN).await;
                 }
             }
         }
@@ -190,7 +194,7 @@ impl Office {
 
     /// Gives the instance of a run that did not start to another node, if there is one that can have it.
     async fn give_elsewhere(&self, given: Given, tried: &BTreeSet<NodeId>) -> Option<Given> {
-        let state = self.member.state();
+        let state = self.master.state();
         let instance = still(&state, given)?;
         let to = next_node(&state, instance, tried)?;
         let reason = format!("it did not start on node '{}'", state.node_name(given.node));
@@ -212,7 +216,7 @@ impl Office {
     }
 
     /// Adds to the history. What can't be added is lost: nothing depends on it.
-    pub(super) async fn note(&self, what: Vec<Happening>) {
+    pub(crate) async fn note(&self, what: Vec<Happening>) {
         if what.is_empty() {
             return;
         }
@@ -231,7 +235,7 @@ fn still(state: &State, given: Given) -> Option<&Instance> {
 }
 
 /// A node that has all of the instance's data and was not tried.
-pub(super) fn next_node(state: &State, instance: &Instance, tried: &BTreeSet<NodeId>) -> Option<NodeId> {
+pub(crate) fn next_node(state: &State, instance: &Instance, tried: &BTreeSet<NodeId>) -> Option<NodeId> {
     let candidates = ha::takeover::candidates(state, instance).into_iter().map(|candidate| candidate.node);
     candidates.into_iter().find(|id| !tried.contains(id))
 }

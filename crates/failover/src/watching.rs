@@ -10,9 +10,7 @@ use opcodes::Opcode;
 use opcodes::op::InstanceRestart;
 use serde::{Deserialize, Serialize};
 
-use super::{newest_of, should_run, worked_on};
-use crate::member::now;
-use crate::office::Office;
+use crate::{Failover, newest_of, should_run, worked_on};
 
 /// When a new master looks for the first time: what was under way has been taken up by then.
 const FIRST: Duration = Duration::from_secs(5);
@@ -54,11 +52,11 @@ struct Case<'a> {
     how: &'a str,
 }
 
-impl Office {
+impl Failover<'_> {
     /// Hears a node's report.
-    pub(crate) async fn hear_of_end(&self, node: NodeId, ended: &Ended) -> Heard {
-        let _turn = self.failover.judging.lock().await;
-        let state = self.member.state();
+    pub async fn hear_of_end(&self, node: NodeId, ended: &Ended) -> Heard {
+        let _turn = self.memory.judging.lock().await;
+        let state = self.master.state();
         if ended.run.0 > state.last_run {
             // The node is ahead of what is applied here.
             return Heard::Later;
@@ -77,22 +75,22 @@ impl Office {
         if self.see_to(&state, &case).await { Heard::Seen } else { Heard::Later }
     }
 
-    /// Sees to an instance whose owner's life has ended, and that nobody takes over, on its primary node.
-    pub(super) async fn hear_of_orphan(&self, id: InstanceId, how: &str) {
-        let _turn = self.failover.judging.lock().await;
-        let state = self.member.state();
+    /// Sees to an instance that no life owns, and that nobody takes over.
+    pub(crate) async fn hear_of_orphan(&self, id: InstanceId, how: &str) {
+        let _turn = self.memory.judging.lock().await;
+        let state = self.master.state();
         let Some(instance) = state.instances.get(&id).filter(|instance| should_run(instance)) else { return };
-        if instance.owner.is_some_and(|owner| state.is_void(owner)) && self.is_free(&state, instance) {
+        if instance.owner.is_none_or(|owner| state.is_void(owner)) && self.is_free(&state, instance) {
             self.see_to(&state, &Case { instance, run: instance.run, node: instance.primary, how }).await;
         }
     }
 
     /// Whether nobody else works on an instance, and the watcher is not to leave it alone.
-    fn is_free(&self, state: &State, instance: &Instance) -> bool {
-        if state.watcher_pause.is_some_and(|until| now() < until) {
+    pub(crate) fn is_free(&self, state: &State, instance: &Instance) -> bool {
+        if state.watcher_pause.is_some_and(|until| self.master.now() < until) {
             return false;
         }
-        let starting = self.failover.is_starting(instance.id);
+        let starting = self.memory.is_starting(instance.id);
         instance.migration.is_none() && !starting && !worked_on(state).contains(&instance.name)
     }
 
@@ -100,11 +98,14 @@ impl Office {
     async fn see_to(&self, state: &State, case: &Case<'_>) -> bool {
         let Case { instance, run, node, how } = *case;
         let at = state.node_name(node);
-        let (decision, target) = match judge(state, instance.id, now()) {
+        let (decision, target) = match judge(state, instance.id, self.master.now()) {
             Verdict::Restart => (format!("{STARTED}again on {at}"), Some(node)),
             Verdict::Move(to) => {
                 let to_name = state.node_name(to);
                 (format!("{STARTED}on {to_name}, because it crashed repeatedly on {at}"), Some(to))
+            }
+            Verdict::Leave(to) => {
+                (format!("{STARTED}on {}, because {at} is dead or lacks its data", state.node_name(to)), Some(to))
             }
             Verdict::GiveUp(why) => (why, None),
         };
@@ -128,7 +129,8 @@ impl Office {
         }
         let mut commands = vec![Command::Note(Box::new(what.clone()))];
         if let Some(target) = target {
-            match restart_job(instance, run, state.node_name(target)) {
+            let (instance_name, target_node) = (instance.name.clone(), state.node_name(target));
+            match job(&Opcode::InstanceRestart(InstanceRestart { instance_name, run, target_node })) {
                 Ok(job) => commands.push(Command::SubmitJob(job)),
                 Err(error) => {
                     tracing::error!(%error, instance = instance.name, "the job that starts it can't be written");
@@ -148,18 +150,18 @@ impl Office {
 
     /// Looks for what should run and does not, until it is dropped.
     pub(crate) async fn keep_watch(&self) {
-        tokio::time::sleep(FIRST).await;
+        self.master.sleep(FIRST).await;
         loop {
             self.look_around().await;
-            tokio::time::sleep(SWEEP).await;
+            self.master.sleep(SWEEP).await;
         }
     }
 
     async fn look_around(&self) {
-        let state = self.member.state();
+        let state = self.master.state();
         let busy = worked_on(&state);
         let free = |it: &&Instance| {
-            should_run(it) && it.migration.is_none() && !busy.contains(&it.name) && !self.failover.is_starting(it.id)
+            should_run(it) && it.migration.is_none() && !busy.contains(&it.name) && !self.memory.is_starting(it.id)
         };
         let candidates: Vec<&Instance> = state.instances.values().filter(free).collect();
         let at = |it: &Instance| it.owner.map_or(it.primary, |owner| owner.node);
@@ -169,7 +171,7 @@ impl Office {
         let asked = nodes.into_iter().map(|id| {
             let call = call.clone();
             async move {
-                match self.ask(id, call, LOOK).await {
+                match self.master.ask(id, call, LOOK).await {
                     Ok(Reply::Facts(facts)) => Some((id, facts.instances.iter().map(|live| live.run).collect())),
                     _ => None,
                 }
@@ -180,8 +182,8 @@ impl Office {
         for before in candidates {
             let Some(runs) = runs.get(&at(before)) else { continue };
             // What was started or stopped meanwhile is not judged by an old answer.
-            let _turn = self.failover.judging.lock().await;
-            let state = self.member.state();
+            let _turn = self.memory.judging.lock().await;
+            let state = self.master.state();
             let Some(instance) = state.instances.get(&before.id) else { continue };
             let same = instance.run == before.run && instance.owner == before.owner && should_run(instance);
             let gone = match (instance.owner, instance.run) {
@@ -196,8 +198,8 @@ impl Office {
     }
 }
 
-fn restart_job(instance: &Instance, run: Option<RunId>, target_node: String) -> serde_json::Result<NewJob> {
-    let op = Opcode::InstanceRestart(InstanceRestart { instance_name: instance.name.clone(), run, target_node });
-    let ops = vec![(serde_json::to_value(&op)?, op.summary())];
+/// A job of the watcher's.
+pub(crate) fn job(op: &Opcode) -> serde_json::Result<NewJob> {
+    let ops = vec![(serde_json::to_value(op)?, op.summary())];
     Ok(NewJob { ops, priority: PRIORITY, depends: Vec::new(), user: "watcher".into() })
 }

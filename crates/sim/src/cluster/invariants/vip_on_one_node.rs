@@ -13,9 +13,9 @@ pub fn check(world: &World) -> Option<String> {
         let leased = machine.guard.as_ref().is_some_and(|process| process.it.guard.holds(clock));
         let (guarded, since) = machine.guarded;
         let told = machine.guard.is_some() && machine.notes.identity.is_some();
-        machine.has_address && (leased || guarded && told && world.now > since + SLACK)
+        leased || guarded && told && world.now > since + SLACK
     };
-    let mut holders = (0..world.machines.len()).filter(counts);
+    let mut holders = (0..world.machines.len()).filter(|node| world.machines[*node].has_address).filter(counts);
     let (one, other) = (holders.next()?, holders.next()?);
     Some(format!("I12: nodes {one} and {other} both have the cluster's address"))
 }

@@ -1,19 +1,31 @@
 //! What is read from the state and its history.
 
 use ha::takeover::Choice;
-use model::{Applied, Command, Happening, Instance, NewJob, NodeId, Proposal, RunId, State};
+use model::{
+    AdminState, Applied, Command, DiskId, DiskTemplate, Happening, Instance, InstanceId, NewJob, NodeId, RunId, State,
+    Uuid, testing,
+};
 use opcodes::Opcode;
 use opcodes::op::InstanceStartup;
 
 use super::lives::{takeovers, unreported};
+use super::ready::preparations;
 use super::starting::{Given, next_node};
 use super::{newest_of, worked_on};
-use crate::tables::testing::{MADE, cluster};
+
+/// Two nodes and a witness; vm1 is mirrored on both, vm3 is a file on the first. Nobody owns them.
+fn cluster() -> State {
+    let mut state = testing::mirrored("ccw", 2);
+    let mut vm3 = find(&state, "vm1").clone();
+    (vm3.id, vm3.name) = (InstanceId(Uuid::from_u128(3)), "vm3".into());
+    (vm3.disk_template, vm3.secondaries) = (DiskTemplate::File, Vec::new());
+    (vm3.disks[0].id, vm3.disks[0].mirror) = (DiskId(Uuid::from_u128(4)), None);
+    run(&mut state, Command::AddInstance(Box::new(vm3)));
+    state
+}
 
 fn run(state: &mut State, command: Command) -> Applied {
-    let office = Some(state.office.map_or(0, |office| office.term));
-    let proposal = Proposal { incarnation: state.incarnation, office, at: MADE, commands: vec![command] };
-    state.apply(&proposal).unwrap().remove(0)
+    testing::run(state, vec![command]).unwrap().remove(0)
 }
 
 fn note(state: &mut State, what: Happening) {
@@ -83,13 +95,13 @@ fn an_instance_is_a_jobs_from_when_it_is_queued_until_it_has_ended() {
 #[test]
 fn a_run_that_does_not_start_goes_where_all_of_its_data_are() {
     let state = cluster();
-    let vm5 = find(&state, "vm5");
-    assert_eq!(next_node(&state, vm5, &[NodeId(1)].into()), Some(NodeId(2)));
-    assert_eq!(next_node(&state, vm5, &[NodeId(1), NodeId(2)].into()), None, "both were tried");
-    assert_eq!(next_node(&state, find(&state, "vm1"), &[NodeId(1)].into()), None, "nobody else has its data");
+    let vm1 = find(&state, "vm1");
+    assert_eq!(next_node(&state, vm1, &[NodeId(1)].into()), Some(NodeId(2)));
+    assert_eq!(next_node(&state, vm1, &[NodeId(1), NodeId(2)].into()), None, "both were tried");
+    assert_eq!(next_node(&state, find(&state, "vm3"), &[NodeId(1)].into()), None, "nobody else has its data");
     let mut away = state.clone();
     away.nodes.get_mut(&NodeId(2)).unwrap().dead = true;
-    assert_eq!(next_node(&away, vm5, &[NodeId(1)].into()), None);
+    assert_eq!(next_node(&away, vm1, &[NodeId(1)].into()), None);
 }
 
 #[test]
@@ -99,4 +111,17 @@ fn the_newest_record_is_the_instances_own() {
     note(&mut state, taken_over(&vm1, 1));
     note(&mut state, taken_over(&vm3, 2));
     assert_eq!(newest_of(&state, vm1.id), Some(&taken_over(&vm1, 1)));
+}
+
+#[test]
+fn only_what_would_be_taken_over_is_prepared() {
+    let mut state = cluster();
+    let (vm1, vm3) = (find(&state, "vm1").id, find(&state, "vm3").id);
+    let prepared = |state: &State| preparations(state, NodeId(1), &Default::default());
+    run(&mut state, Command::Own { instance: vm3, node: NodeId(1) });
+    assert_eq!(prepared(&state), [], "what is mirrored is stopped, what runs is not mirrored");
+    run(&mut state, Command::Own { instance: vm1, node: NodeId(1) });
+    assert_eq!(prepared(&state), [Command::StandBy { instance: vm1, to: NodeId(2) }]);
+    state.instances.get_mut(&vm1).unwrap().want = AdminState::Down;
+    assert_eq!(prepared(&state), []);
 }

@@ -1,0 +1,87 @@
+//! What the log knows of the nodes' fence agents and watchdogs.
+
+use ha::message::Renew;
+use jobs::agent::FenceAction;
+use model::{Command, Fence, Node, NodeId};
+use opcodes::wire::FenceTest;
+use opcodes::{ErrorCode, Failure};
+
+use super::Office;
+
+impl Office {
+    /// Says how a node is switched off from outside.
+    ///
+    /// # Errors
+    /// There is no such node; the agent is no name of a program.
+    pub(crate) async fn set_fence(&self, name: &str, fence: Option<Fence>) -> Result<(), Failure> {
+        if let Some(fence) = &fence
+            && !fence.agent.starts_with('/')
+            && (!fence.agent.starts_with("fence_") || fence.agent.contains('/'))
+        {
+            return Err(Failure::refused(
+                ErrorCode::WrongInput,
+                format!(
+                    "'{}' is no fence agent: their names begin with 'fence_', or give an absolute path",
+                    fence.agent
+                ),
+            ));
+        }
+        let node = jobs::ops::find_node(&self.member.state(), name)?;
+        self.submit(vec![Command::SetFence { node, fence }]).await.map(drop)
+    }
+
+    /// Asks agents whether their machines are on, from every node that may have to.
+    ///
+    /// # Errors
+    /// There is no such node, or it has no agent.
+    pub(crate) async fn test_fences(&self, names: &[String]) -> Result<Vec<FenceTest>, Failure> {
+        let state = self.member.state();
+        let chosen: Vec<NodeId> = match names {
+            [] => state.nodes.iter().filter(|(_, node)| node.fence.is_some()).map(|(id, _)| *id).collect(),
+            names => names.iter().map(|name| jobs::ops::find_node(&state, name)).collect::<Result<_, _>>()?,
+        };
+        let mut tests = Vec::new();
+        for id in chosen {
+            let Some(fence) = state.nodes.get(&id).and_then(|node| node.fence.clone()) else {
+                let text =
+                    format!("Node '{}' has no fence agent; 'cardume ha fence' gives it one", state.node_name(id));
+                return Err(Failure::refused(ErrorCode::WrongState, text));
+            };
+            let may = |by: NodeId, node: &Node| by != id && node.may_be_master() && state.live(by).is_some();
+            let masters = state.nodes.iter().filter(|(by, node)| may(**by, node));
+            tests.extend(masters.map(|(by, _)| (id, fence.clone(), *by)));
+        }
+        let ask = |(id, fence, by): (NodeId, Fence, NodeId)| {
+            let state = &state;
+            async move {
+                let agent = fence.agent.clone();
+                let on = self.failover().fence(by, fence, FenceAction::Status).await;
+                FenceTest { node: state.node_name(id), agent, from: state.node_name(by), on }
+            }
+        };
+        Ok(futures::future::join_all(tests.into_iter().map(ask)).await)
+    }
+
+    /// Brings into the log which watchdog a guard feeds that asks for a lease. Whether it may get one: not while the log
+    /// counts on another watchdog than it has.
+    pub(crate) async fn heed_watchdog(&self, renew: &Renew) -> bool {
+        let state = self.member.state();
+        let Some(node) = state.nodes.get(&renew.node).filter(|node| node.life == renew.life && !node.dead) else {
+            return true;
+        };
+        let seconds = renew.watchdog_s;
+        if node.watchdog_s == seconds {
+            return true;
+        }
+        match self.submit(vec![Command::SetWatchdog { node: renew.node, seconds }]).await {
+            Ok(_) => {
+                tracing::info!(node = node.name, ?seconds, "its guard feeds another watchdog than before");
+                true
+            }
+            Err(failure) => {
+                tracing::info!(node = node.name, failure = failure.text, "its watchdog is not in the log yet");
+                node.watchdog_s.is_none()
+            }
+        }
+    }
+}

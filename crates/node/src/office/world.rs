@@ -1,0 +1,180 @@
+//! An office as its jobs and its failover see it.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use consensus::NodeInfo;
+use failover::{Master, Votes};
+use jobs::World;
+use jobs::agent::{Call, Reply};
+use model::{Applied, Command, JobId, Life, NodeId, State, Timestamp, Uuid};
+use rpc::JoinToken;
+
+use super::{MEMBERSHIP, Office};
+use crate::member::now;
+
+/// A command's name for fault points.
+fn command_name(command: &Command) -> &'static str {
+    match command {
+        Command::Prepare { .. } => "prepare",
+        Command::Handover { .. } => "handover",
+        Command::Cancel { .. } => "cancel",
+        Command::Own { .. } => "own",
+        Command::Disown { .. } => "disown",
+        Command::RecordJob { .. } => "record",
+        Command::NodeDead { .. } => "takeover",
+        _ => "other",
+    }
+}
+
+#[async_trait]
+impl World for Office {
+    fn state(&self) -> Arc<State> {
+        self.member.state()
+    }
+
+    async fn changed(&self, seen: &Arc<State>) -> Arc<State> {
+        let mut views = self.log().watch();
+        loop {
+            let state = Arc::clone(&views.borrow_and_update().state);
+            if !Arc::ptr_eq(&state, seen) {
+                return state;
+            }
+            drop(state);
+            if views.changed().await.is_err() {
+                // The log is closed: nothing will change any more, and the office is about to be dropped.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, jobs::ProposeError> {
+        let folder = self.member.config.fault_points.as_ref();
+        let name = commands.first().map_or("nothing", command_name);
+        crate::fault::point(folder, || format!("master.{name}.before")).await;
+        let outcome = self.propose_now(commands).await;
+        crate::fault::point(folder, || format!("master.{name}.after")).await;
+        outcome
+    }
+
+    async fn call(&self, node: NodeId, call: Call, job: JobId, deadline: Duration) -> Result<Reply, jobs::CallError> {
+        let folder = self.member.config.fault_points.as_ref();
+        let name = call.name();
+        crate::fault::point(folder, || format!("master.{name}.before")).await;
+        let outcome = match self.member.address_of(node) {
+            Some(address) => self.member.ask(node, address, self.order(call, Some(job)), deadline).await,
+            None => Err(jobs::CallError::Unreachable("it is no longer in the cluster".into())),
+        };
+        crate::fault::point(folder, || format!("master.{name}.after")).await;
+        outcome
+    }
+
+    async fn enrol(&self, node: NodeId) -> Result<(), String> {
+        let Some(address) = self.member.address_of(node) else {
+            return Err("it is not in the cluster".into());
+        };
+        let info = NodeInfo { address: address.to_string() };
+        self.log().add_learner(node, info, MEMBERSHIP).await.map_err(|error| crate::chain(&error))
+    }
+
+    async fn expel(&self, node: NodeId, address: Ipv4Addr) -> Result<Option<String>, String> {
+        let mut statuses = self.log().watch_status();
+        // `keep_members` takes it out, because the state does not have it any more.
+        let gone = statuses.wait_for(|status| !status.members.contains_key(&node));
+        match tokio::time::timeout(MEMBERSHIP, gone).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(_)) => return Err("the log was closed".into()),
+            Err(_) => return Err(format!("it is still a member after {} s", MEMBERSHIP.as_secs())),
+        }
+        let address = SocketAddr::from((address, self.member.config.node_port));
+        match self.member.ask(node, address, self.order(Call::Leave, None), Duration::from_secs(5)).await {
+            Ok(_) => Ok(None),
+            Err(jobs::CallError::Failed(failure)) => Ok(Some(failure.text)),
+            Err(jobs::CallError::Unreachable(why)) => Ok(Some(why)),
+            Err(jobs::CallError::Deposed) => Ok(Some("it obeys another master".into())),
+        }
+    }
+
+    async fn resolve(&self, name: &str) -> Result<Ipv4Addr, String> {
+        crate::founding::resolve(name).await
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.log().view().index
+    }
+
+    fn conflicts(&self) -> Vec<String> {
+        self.member.conflicts()
+    }
+
+    fn check_certificates(&self) -> Vec<String> {
+        let state = self.member.state();
+        let Some(cluster) = &state.cluster else { return Vec::new() };
+        match rpc::ClusterCa::from_pem(&cluster.ca_key) {
+            Ok(ca) if ca.fingerprint() == self.member.identity.ca_fingerprint() => Vec::new(),
+            Ok(_) => vec![format!(
+                "the certificate of node '{}' is of another authority than the cluster's",
+                self.member.name()
+            )],
+            Err(error) => vec![format!("the cluster's certificate authority can't be used: {}", crate::chain(&error))],
+        }
+    }
+
+    fn certify(&self, node: NodeId, request: &str) -> Result<String, String> {
+        let state = self.member.state();
+        let (Some(cluster), Some(named)) = (&state.cluster, state.nodes.get(&node)) else {
+            return Err("it is no longer in the cluster".into());
+        };
+        let ca = rpc::ClusterCa::from_pem(&cluster.ca_key).map_err(|error| crate::chain(&error))?;
+        let hosts = crate::certificates::hosts(&named.name, named.primary_ip, cluster);
+        ca.sign_csr_for(request, cluster.uuid, node.0, &hosts).map_err(|error| crate::chain(&error))
+    }
+
+    async fn answers(&self, address: Ipv4Addr, port: u16) -> bool {
+        let connect = tokio::net::TcpStream::connect((address, port));
+        matches!(tokio::time::timeout(crate::founding::PROBE, connect).await, Ok(Ok(_)))
+    }
+
+    fn new_token(&self) -> Result<(String, String), String> {
+        let token = JoinToken::generate(self.member.identity.ca_fingerprint()).map_err(|error| crate::chain(&error))?;
+        Ok((token.to_string(), token.secret.digest().to_string()))
+    }
+
+    fn now(&self) -> Timestamp {
+        now()
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
+    }
+
+    fn new_uuid(&self) -> Uuid {
+        Uuid::new_v4()
+    }
+}
+
+#[async_trait]
+impl Master for Office {
+    async fn ask(&self, node: NodeId, call: Call, within: Duration) -> Result<Reply, jobs::CallError> {
+        Office::ask(self, node, call, within).await
+    }
+
+    async fn pardon(&self, node: NodeId, life: Life) {
+        self.desk.pardon(node, life).await;
+    }
+
+    fn is_served(&self, node: NodeId) -> bool {
+        self.desk.is_served(node)
+    }
+
+    fn votes(&self) -> Votes {
+        let status = self.log().status();
+        Votes { count: status.voters.len(), joint: status.joint }
+    }
+
+    fn uptime(&self) -> ha::Now {
+        crate::clock::boottime()
+    }
+}

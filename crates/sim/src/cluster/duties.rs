@@ -1,0 +1,178 @@
+//! A master's jobs and its failover, as they ship. They are futures that need no runtime: the world polls them when it has
+//! something for them, and carries out what they leave at their [`Port`].
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+
+use failover::{Ended, Failover, Memory, Sentence};
+use futures::StreamExt as _;
+use futures::channel::oneshot::Sender;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use jobs::agent::Reply;
+use jobs::{CallError, ProposeError, Runner};
+use model::{Applied, NodeId, Proposal, RunId, Timestamp};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+
+use crate::cluster::agent::Order;
+use crate::cluster::daemon::{Message, Token};
+use crate::cluster::members::index;
+use crate::cluster::node::{Input, Role};
+use crate::cluster::port::{Port, Want};
+use crate::cluster::raft::Outcome;
+use crate::cluster::world::{Ev, World};
+
+/// How long a proposal is waited for before its outcome counts as unknown, microseconds; as in `consensus::Config`.
+const PROPOSE: u64 = 1_500_000;
+/// How soon a caller finds out that a connection is broken, microseconds.
+const KEEPALIVE: u64 = 700_000;
+
+/// Who waits for the world.
+enum Waiting {
+    Outcome(Sender<Result<Vec<Applied>, ProposeError>>),
+    Answer { to: usize, until: u64, sender: Sender<Result<Reply, CallError>> },
+    Time { _sender: Sender<()> },
+}
+
+#[derive(Default)]
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// What a master does in one term, besides its leases.
+pub struct Duties {
+    port: Arc<Port>,
+    memory: Arc<Memory>,
+    tasks: FuturesUnordered<BoxFuture<'static, ()>>,
+    woken: Arc<Woken>,
+    waiting: BTreeMap<u64, Waiting>,
+    /// Takes the lives that have ended.
+    pub sentences: UnboundedSender<Sentence>,
+    /// Takes the doubts about nodes.
+    pub doubts: UnboundedSender<ha::suspicion::Effect>,
+}
+
+impl Duties {
+    /// Of a master that has just taken office.
+    pub fn new(term: u64, voters: usize) -> Self {
+        let (port, memory) = (Arc::new(Port::new(term, voters)), Arc::<Memory>::default());
+        let ((sentences, condemned), (doubts, doubted)) = (unbounded_channel(), unbounded_channel());
+        let tasks = FuturesUnordered::<BoxFuture<'static, ()>>::new();
+        tasks.push(Box::pin(Runner::new(port.clone()).run()));
+        let (master, kept) = (Arc::clone(&port), Arc::clone(&memory));
+        tasks.push(Box::pin(async move { Failover { master: &*master, memory: &kept }.run(condemned, doubted).await }));
+        Self { port, memory, tasks, woken: Arc::default(), waiting: BTreeMap::new(), sentences, doubts }
+    }
+
+    /// A node reports that a run has ended there. It will again, for as long as that is so.
+    pub fn hear_of_end(&self, node: NodeId, run: RunId) {
+        let (master, memory) = (Arc::clone(&self.port), Arc::clone(&self.memory));
+        let ended = Ended { run, how: "its process is gone".into() };
+        self.tasks.push(Box::pin(async move {
+            Failover { master: &*master, memory: &memory }.hear_of_end(node, &ended).await;
+        }));
+    }
+
+    /// A proposal was committed.
+    pub fn proposed(&mut self, id: u64, outcome: Outcome) {
+        if let Some(Waiting::Outcome(sender)) = self.waiting.remove(&id) {
+            // Who asked may have lost interest.
+            let _ = sender.send(outcome.map_err(ProposeError::Rejected));
+        }
+    }
+
+    /// A node has answered.
+    pub fn answered(&mut self, id: u64, answer: Result<Reply, CallError>) {
+        if let Some(Waiting::Answer { sender, .. }) = self.waiting.remove(&id) {
+            // Who asked may have lost interest.
+            let _ = sender.send(answer);
+        }
+    }
+
+    /// Lets all go on until they wait for the world.
+    fn poll(&mut self) -> Vec<Want> {
+        let waker = Waker::from(Arc::clone(&self.woken));
+        loop {
+            self.woken.0.store(false, Ordering::Relaxed);
+            let ended = self.tasks.poll_next_unpin(&mut Context::from_waker(&waker)) == Poll::Ready(Some(()));
+            if !ended && !self.woken.0.load(Ordering::Relaxed) {
+                return std::mem::take(&mut self.port.traffic().wants);
+            }
+        }
+    }
+}
+
+impl World {
+    fn duties(&mut self, node: usize) -> Option<&mut Duties> {
+        self.office(node)?.duties.as_mut()
+    }
+
+    /// Tells a master's duties something, if the node is in office, and lets them go on.
+    pub fn tell_duties(&mut self, node: usize, tell: impl FnOnce(&mut Duties)) {
+        let (now, uptime, lease) = (Timestamp(self.now), self.clock(node), self.times.lease);
+        let member = &self.raft.members[node];
+        let (state, applied) = (Arc::clone(&member.state), member.applied as u64);
+        let Some(office) = self.office(node) else { return };
+        let Some(duties) = &mut office.duties else { return };
+        {
+            let mut traffic = duties.port.traffic();
+            let is_served = |id: &NodeId| office.grants.age(*id, uptime).is_some_and(|age| age < lease);
+            traffic.served = state.nodes.keys().copied().filter(is_served).collect();
+            if !Arc::ptr_eq(&traffic.state, &state) {
+                traffic.watchers.clear();
+            }
+            (traffic.state, traffic.applied, traffic.now, traffic.uptime) = (state, applied, now, uptime);
+        }
+        tell(duties);
+        let term = office.term;
+        for want in duties.poll() {
+            self.duties_want(node, term, want);
+        }
+    }
+
+    fn duties_want(&mut self, node: usize, term: u64, want: Want) {
+        let (id, start) = (self.fresh(), self.daemon_start(node));
+        let (waiting, look) = match want {
+            Want::Pardon(of, life) => return self.leases_step(node, ha::grants::Event::Pardoned { node: of, life }),
+            Want::Sleep(time, sender) => {
+                let look = self.machines[node].clock.until(self.clock(node) + time, self.now);
+                (Waiting::Time { _sender: sender }, look)
+            }
+            Want::Propose(commands, sender) => {
+                let proposal =
+                    Proposal { incarnation: self.inc(), office: Some(term), at: Timestamp(self.now), commands };
+                self.propose(node, proposal, start, Token::Duty(id));
+                (Waiting::Outcome(sender), PROPOSE)
+            }
+            Want::Call(to, call, job, within, sender) => {
+                let (to, until) = (index(to), self.now + within.as_micros() as u64);
+                self.send(node, to, Role::Daemon, Message::Order(Box::new(Order { id, term, job, call: *call })));
+                (Waiting::Answer { to, until, sender }, KEEPALIVE)
+            }
+        };
+        self.after(look, Ev::At(node, Role::Daemon, Some(start), Input::Duty(id)));
+        if let Some(duties) = self.duties(node) {
+            duties.waiting.insert(id, waiting);
+        }
+    }
+
+    /// The time is over for which somebody was to wait; a call goes on while its node works on it.
+    pub fn duty_is_due(&mut self, node: usize, id: u64) {
+        let Some(waiting) = self.duties(node).and_then(|duties| duties.waiting.get(&id)) else { return };
+        if let Waiting::Answer { to, until, .. } = *waiting
+            && self.now < until
+            && self.are_linked(node, to)
+            && self.daemon(to).is_some_and(|daemon| daemon.agent.works_on(id))
+        {
+            let start = self.daemon_start(node);
+            return self.after(KEEPALIVE, Ev::At(node, Role::Daemon, Some(start), Input::Duty(id)));
+        }
+        self.tell_duties(node, |duties| drop(duties.waiting.remove(&id)));
+    }
+}

@@ -1,0 +1,34 @@
+//! An administrator who goes on with his work whatever happens. He never forces anything, so nothing may be lost by it.
+
+use model::{ClusterChange, Command, NewJob};
+use serde_json::{Value, json};
+
+use crate::cluster::daemon::Token;
+use crate::cluster::members::name;
+use crate::cluster::world::{Ev, World};
+
+/// A job of one opcode about an instance.
+pub fn job(disk: usize, mut op: Value) -> Command {
+    op["instance_name"] = name(disk).into();
+    Command::SubmitJob(NewJob { ops: vec![(op, String::new())], priority: 0, depends: Vec::new(), user: "root".into() })
+}
+
+/// He types something, and the next thing a while later.
+pub fn act(world: &mut World) {
+    if !world.faults {
+        return;
+    }
+    let next = world.rng.range(100_000, 3_000_000);
+    world.after(next, Ev::Operator);
+    let Some(office) = world.raft.state.office else { return };
+    let manual = world.raft.state.cluster.as_ref().is_some_and(|cluster| !cluster.ha);
+    let disk = world.rng.range(0, world.plan.disks as u64) as usize;
+    let command = match world.rng.range(0, 10) {
+        0..3 if manual => Command::ModifyCluster(ClusterChange { ha: Some(true), ..ClusterChange::default() }),
+        0..5 => job(disk, json!({"OP_ID": "OP_INSTANCE_MIGRATE"})),
+        5..8 => job(disk, json!({"OP_ID": "OP_INSTANCE_FAILOVER"})),
+        8 => job(disk, json!({"OP_ID": "OP_INSTANCE_REBOOT", "reboot_type": "hard"})),
+        _ => job(disk, json!({"OP_ID": "OP_INSTANCE_REBOOT", "reboot_type": "soft"})),
+    };
+    world.ask_to_commit(crate::cluster::members::index(office.node), vec![command], Some(office.term), Token::Office);
+}
