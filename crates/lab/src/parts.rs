@@ -1,9 +1,11 @@
 //! The processes of a node that matter: its daemon, its guard, its guests. To find them, to stop and to end them, to see
 //! what they cost.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::ops::Add;
+use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -148,6 +150,18 @@ impl Node {
         Ok(self.usage_of(&Part::Daemon)? + self.usage_of(&Part::Guard)?)
     }
 
+    /// Bytes of memory that its daemon and its guard have, each page once: what they would need on a machine of their own. The
+    /// sum of their RSS counts the program twice, that of their PSS leaves most of it to the lab's other nodes.
+    pub fn resident(&self) -> Result<u64, Error> {
+        let mut all = BTreeSet::new();
+        for part in [Part::Daemon, Part::Guard] {
+            all.extend(
+                frames(self.need("measure", &part)?.pid).map_err(Error::process("measure", &self.called(&part)))?,
+            );
+        }
+        Ok(all.len() as u64 * PAGE)
+    }
+
     /// What one of its processes has used so far.
     pub fn usage_of(&self, part: &Part) -> Result<Usage, Error> {
         usage(self.need("measure", part)?.pid).map_err(Error::process("measure", &self.called(part)))
@@ -198,6 +212,27 @@ pub(crate) fn command_lines() -> io::Result<Vec<(i32, Vec<String>)>> {
             let words = line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned());
             found.push((pid, words.collect()));
         }
+    }
+    Ok(found)
+}
+
+/// Bytes of a page of memory.
+const PAGE: u64 = 4096;
+
+/// The numbers of the pages of physical memory that a process has (Linux, `admin-guide/mm/pagemap.rst`).
+fn frames(pid: i32) -> io::Result<Vec<u64>> {
+    const PRESENT: u64 = 1 << 63;
+    const NUMBER: u64 = (1 << 55) - 1;
+    let pagemap = fs::File::open(format!("/proc/{pid}/pagemap"))?;
+    let mut found = Vec::new();
+    for line in fs::read_to_string(format!("/proc/{pid}/maps"))?.lines() {
+        let mut bounds = line.split(['-', ' ']).map_while(|hex| u64::from_str_radix(hex, 16).ok());
+        let (Some(from), Some(to)) = (bounds.next(), bounds.next()) else { continue };
+        let mut entries = vec![0; ((to - from) / PAGE * 8) as usize];
+        // What belongs to the kernel reads as nothing.
+        let read = pagemap.read_at(&mut entries, from / PAGE * 8)?;
+        let entries = entries[..read].as_chunks().0.iter().map(|entry| u64::from_ne_bytes(*entry));
+        found.extend(entries.filter(|entry| entry & PRESENT != 0).map(|entry| entry & NUMBER));
     }
     Ok(found)
 }

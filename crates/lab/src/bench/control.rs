@@ -108,7 +108,9 @@ fn idle(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
     let cpu = || nodes.iter().map(|node| Ok(node.usage()?.cpu)).collect::<anyhow::Result<Vec<_>>>();
     thread::sleep(Duration::from_secs(2));
     let (begun, before) = (Instant::now(), cpu()?);
+    let heard = traffic(&nodes[2])?;
     thread::sleep(IDLE);
+    let heard = traffic(&nodes[2])? - heard;
     let (took, after) = (begun.elapsed(), cpu()?);
     let share = |node: usize| vec![(after[node] - before[node]).as_secs_f64() / took.as_secs_f64() * 100.0];
     let peer = Some(Peer { value: 0.08, remark: "the most of a node without its 5-minute cron job, of all daemons" });
@@ -116,6 +118,7 @@ fn idle(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
         Measure::of("CPU when idle, master", "%", share(0), peer),
         Measure::of("CPU when idle, other node", "%", share(1), peer),
         Measure::of("CPU when idle, witness", "%", share(2), None),
+        Measure::of("traffic when idle, both ways, witness", "KiB/s", vec![heard / 1024.0 / took.as_secs_f64()], None),
     ])
 }
 
@@ -188,5 +191,25 @@ fn memory(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
         mib("memory of daemon and guard (RSS), master", master.rss, peer(208.0, "of all daemons, fresh cluster")),
         mib("memory of daemon and guard (RSS), other node", other.rss, peer(88.0, "of all daemons, fresh cluster")),
         mib("memory of daemon and guard (RSS), witness", witness.rss, None),
+        mib("memory of daemon and guard, each page once, witness", lab.node("witness")?.resident()?, None),
+        mib("disk after all that, witness", on_disk(&lab.node("witness")?)?, None),
     ])
+}
+
+/// Bytes that a node has received and sent on its cables.
+fn traffic(node: &Node) -> anyhow::Result<f64> {
+    let counters = node.exec(["cat", "/proc/net/dev"])?.stdout;
+    let cables = counters
+        .lines()
+        .filter_map(|line| line.trim().split_once(':'))
+        .filter(|(name, _)| ["eth0", "up0", "rep"].contains(name));
+    // Eight counters a direction, the bytes first.
+    let bytes = cables.flat_map(|(_, counters)| counters.split_whitespace().step_by(8));
+    bytes.map(|bytes| bytes.parse::<f64>().context("can't read /proc/net/dev")).sum()
+}
+
+/// Bytes that a node's state takes on its disk.
+fn on_disk(node: &Node) -> anyhow::Result<u64> {
+    let said = node.exec(["du", "-sB1", "/var/lib/cardume"])?.stdout;
+    said.split_whitespace().next().and_then(|bytes| bytes.parse().ok()).with_context(|| format!("du says: {said}"))
 }

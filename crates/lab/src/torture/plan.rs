@@ -116,6 +116,7 @@ enum Kind {
     OneWay,
     Loss,
     Narrow,
+    Delay,
     HangDaemon,
     HangGuard,
     HangBoth,
@@ -133,13 +134,14 @@ enum Kind {
 }
 
 /// Those of a single fault.
-const SINGLE: [Kind; 17] = [
+const SINGLE: [Kind; 18] = [
     Kind::Power,
     Kind::Unplugged,
     Kind::OneCable,
     Kind::OneWay,
     Kind::Loss,
     Kind::Narrow,
+    Kind::Delay,
     Kind::HangDaemon,
     Kind::HangGuard,
     Kind::HangBoth,
@@ -226,6 +228,7 @@ fn of_kind(dice: &mut Random, kind: Kind, place: Place) -> Strike {
         Kind::OneWay => Blow::Cable(any, dice.one_of([Cut::Out, Cut::In])),
         Kind::Loss => Blow::Cable(any, Cut::Loses(dice.one_of([5, 20, 50, 80]))),
         Kind::Narrow => Blow::Cable(any, Cut::Narrow),
+        Kind::Delay => Blow::Cable(any, Cut::Long(dice.one_of([10, 50, 200, 1000]))),
         Kind::HangDaemon => Blow::Hang(Target::Daemon),
         Kind::HangGuard => Blow::Hang(Target::Guard),
         Kind::HangBoth => Blow::Hang(Target::Both),
@@ -353,9 +356,9 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_comes_in_twenty_rounds() {
+    fn every_kind_comes_before_any_comes_again() {
         for seed in 0..50 {
-            let all = rounds(seed, 20);
+            let all = rounds(seed, SINGLE.len() + 3);
             let count = |wanted: &dyn Fn(&Round) -> bool| all.iter().filter(|round| wanted(round)).count();
             assert_eq!(count(&|round| matches!(round.scene, Scene::Migration(..))), 1);
             assert_eq!(count(&|round| matches!(round.scene, Scene::Takeover(_))), 1);

@@ -32,6 +32,10 @@ const NODES: [&str; 2] = ["node01", "node02"];
 /// A guest that crashes a third time within ten minutes is moved: before that it is made anew.
 const CRASHES: u32 = 2;
 
+/// A guard waits longer and longer before it starts a daemon, unless the last one has lived for ten seconds. One of
+/// them has passed with the run before.
+const WELL: Duration = Duration::from_secs(9);
+
 pub(super) struct Course<'a> {
     lab: &'a Lab,
     /// How often the guest's disk was looked at.
@@ -60,6 +64,7 @@ impl<'a> Course<'a> {
                 self.typed(&master, &format!("gnt-instance remove -f --shutdown-timeout=0 {NAME}"))?;
                 self.make(&at)?;
             }
+            Row::Daemon if run > 1 => thread::sleep(WELL),
             Row::Qemu | Row::Daemon => {}
         }
         let master = self.whole()?;
