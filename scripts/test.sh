@@ -23,9 +23,9 @@ find_cargo || die 'there is no cargo that is new enough: run scripts/setup.sh'
 cd "$top"
 say 'tests of the guest program'
 (cd guest && cargo test --quiet --locked --target-dir target)
-# The lab's tests start this binary.
+# With the tests comes the binary that the lab starts; built alone it would have other features, and all would be built twice.
 say 'building (debug)'
-cargo build --quiet --locked --workspace --bins
+cargo test --quiet --locked --workspace --no-run
 target/debug/cardume lab image
 say 'tests'
 # shellcheck disable=SC2086 # one argument a word
