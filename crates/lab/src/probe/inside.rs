@@ -19,6 +19,12 @@ pub fn in_console(node: &Node, guest: &str, line: &str, begin: &str, patience: D
     console.write(b"\n")?;
     let prompt = format!("root@{guest}:");
     console.read_until(&prompt, patience)?;
+    // That may have been an old prompt, shown again, and the new one could come after the echo of the line as if it had ended.
+    // What the shell has to work out is neither old nor an echo.
+    let number = rand::random::<u32>();
+    console.write(format!("echo ready $(({number}))\n").as_bytes())?;
+    console.read_until(&format!("ready {number}"), patience)?;
+    console.read_until(&prompt, patience)?;
     console.write(format!("{line}\n").as_bytes())?;
     console.read_until(begin, patience)?;
     let said = console.read_until(&prompt, patience)?;
