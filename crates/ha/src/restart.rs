@@ -46,13 +46,16 @@ pub fn judge(state: &State, instance: InstanceId, now: Timestamp) -> Verdict {
             instance.name
         ));
     }
+    // In manual mode a node that was restarted under it may have writes that no other has (7.2).
+    if instance.disks.iter().filter_map(|disk| disk.mirror.as_ref()).any(|it| state.may_be_ahead(it).is_some()) {
+        return Verdict::Restart;
+    }
     let others = candidates(state, instance);
     if others.iter().all(|it| it.node != here)
         && let Some(other) = others.iter().min_by_key(|it| (it.drained, it.shaken, it.node))
     {
         return Verdict::Leave(other.node);
     }
-    // In manual mode a node that was restarted under it may have writes that no other has (7.2).
     let bound = instance.owner.is_some_and(|owner| state.is_void(owner)) && state.unprotected(instance).is_some();
     if bound || crashes.iter().rev().take_while(|node| **node == here).count() < RESTARTS {
         return Verdict::Restart;

@@ -65,7 +65,8 @@ fn what_was_found_stays_mended() {
     let stuck = [612, 27, 36, 254, 517];
     // From before there were jobs here: they give other runs now.
     let older = [35, 41, 59, 106, 192, 307, 326, 1051, 2053];
-    for seed in alone.into_iter().chain(stuck).chain(older) {
+    let rare = [1195, 1399, 1562, 3065];
+    for seed in alone.into_iter().chain(stuck).chain(older).chain(rare) {
         run(seed);
     }
 }

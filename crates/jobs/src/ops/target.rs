@@ -127,6 +127,12 @@ pub fn check_in_sync(state: &State, instance: &Instance, to: NodeId) -> Result<(
                 "Disk {index} of instance '{name}' is doubtful after a forced recovery of the cluster: nobody knows which replica holds its newest writes; 'gnt-instance failover --ignore-consistency {name}' goes on with what there is"
             )));
         }
+        if let Some(last) = state.may_be_ahead(mirror).filter(|last| *last != to) {
+            return Err(wrong_state(format!(
+                "Node '{}' was restarted under instance '{name}', and may have writes to disk {index} that target node '{node}' lacks; 'gnt-instance startup {name}' lets the two compare",
+                state.node_name(last)
+            )));
+        }
         if !mirror.is_member_on(to) {
             return Err(wrong_state(format!(
                 "Disk {index} of instance '{name}' is degraded: its replica on target node '{node}' is not in sync. Wait for its resync, which 'cardume disk status' shows, and try again"

@@ -49,6 +49,8 @@ const OPEN_TIME: Duration = Duration::from_secs(10);
 const STOP_TIME: Duration = Duration::from_secs(5);
 /// How often a replica is looked at that is to store something.
 const LOOK: Duration = Duration::from_millis(5);
+/// How long a replica may be silent about its release before it is asked again.
+const ASK_AGAIN: Duration = Duration::from_millis(500);
 /// How long a replica may take to say how it is.
 const STATUS_TIME: Duration = Duration::from_secs(1);
 
@@ -405,7 +407,20 @@ impl Keeper {
             slot.progress.send_modify(|progress| progress.released = false);
             driver.event(Event::Release);
         };
-        self.wait(disk, "released", within, ask, |progress| progress.released).await.map(drop)
+        // A replica that is ahead of the log does not listen before its promotion.
+        let again = async {
+            loop {
+                tokio::time::sleep(ASK_AGAIN).await;
+                let slot = self.shared.slots.borrow().by_disk.get(&disk).cloned();
+                let driver = slot.and_then(|slot| slot.driver.borrow().clone());
+                driver.into_iter().for_each(|driver| driver.event(Event::Release));
+            }
+        };
+        tokio::select! {
+            biased;
+            released = self.wait(disk, "released", within, ask, |progress| progress.released) => released.map(drop),
+            never = again => never,
+        }
     }
 
     /// Waits until all replicas of this node are strict, durably; they were told so by [`KeeperConfig::strict`]. Those that
