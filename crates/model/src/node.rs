@@ -56,6 +56,9 @@ pub struct Node {
     /// Outlives its lives.
     #[serde(default)]
     pub armed: bool,
+    /// How often it was disarmed: by this the node tells a disarming from the time before it was armed.
+    #[serde(default)]
+    pub disarmings: u64,
     /// [`Self::life`] was declared dead, and surely runs nothing any more: its machine was switched off or reset, or its guard
     /// has ended everything. Instances without a fence of their own wait for this (protocol, 8.5).
     #[serde(default)]

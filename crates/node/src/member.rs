@@ -710,6 +710,7 @@ mod tests {
             boot: String::new(),
             dead: false,
             armed: false,
+            disarmings: 0,
             off: false,
             watchdog_s: None,
             watchdog_after: Default::default(),

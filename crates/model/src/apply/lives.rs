@@ -349,6 +349,7 @@ impl State {
     fn set_armed(&mut self, id: NodeId, armed: bool, at: Timestamp) {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.armed != armed) else { return };
         node.armed = armed;
+        node.disarmings += u64::from(!armed);
         self.settle_modes();
         self.record(at, Happening::Armed { node: id, armed });
     }

@@ -46,6 +46,7 @@ impl State {
                 boot: String::new(),
                 dead: false,
                 armed: false,
+                disarmings: 0,
                 off: false,
                 watchdog_s: None,
                 watchdog_after: RunId(0),

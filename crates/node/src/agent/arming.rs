@@ -2,7 +2,7 @@
 //!
 //! An armed node may be declared dead without being asked, and a disk of which all nodes are armed is strict. This node does
 //! not hear of either at once. So from the moment at which it says that it is ready, *all* its mirrored disks are strict and
-//! all runs on them are protected, whatever its copy of the log says, until the log says that it is not armed any more.
+//! all runs on them are protected, whatever its copy of the log says, until the log says that it was disarmed since.
 
 use std::io::{self, Write as _};
 use std::path::PathBuf;
@@ -28,13 +28,24 @@ pub(crate) struct Arming {
     changing: Mutex<()>,
 }
 
-/// Since when it is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Since when it is. Ordered by time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Ready {
-    /// It was asked, and the log has not said yet that the node is armed.
-    Asked,
-    /// The log has said so.
-    Armed,
+    /// The mark can't be read; it counts until the node has been armed and disarmed again.
+    Unknown,
+    /// Since this incarnation of the cluster, and so many disarmings of the node.
+    Since(u64, u64),
+}
+
+impl Ready {
+    fn at(state: &State, node: NodeId) -> Self {
+        Self::Since(state.incarnation.n, state.nodes.get(&node).map_or(0, |own| own.disarmings))
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (incarnation, disarmings) = text.trim().split_once(' ')?;
+        Some(Self::Since(incarnation.parse().ok()?, disarmings.parse().ok()?))
+    }
 }
 
 impl Arming {
@@ -53,12 +64,11 @@ impl Arming {
     /// Takes what is stored.
     pub fn read(&self) {
         let ready = match std::fs::read_to_string(&self.mark) {
-            Ok(text) if text.trim() == "armed" => Some(Ready::Armed),
-            Ok(_) => Some(Ready::Asked),
+            Ok(text) => Some(Ready::parse(&text).unwrap_or(Ready::Unknown)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
                 tracing::error!(%error, path = %self.mark.display(), "whether this node is armed can't be read");
-                Some(Ready::Asked)
+                Some(Ready::Unknown)
             }
         };
         self.set(ready);
@@ -85,12 +95,14 @@ impl Arming {
     /// Stores it, then makes it so. Blocking.
     fn store(&self, ready: Ready) -> io::Result<()> {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.get() == Some(Ready::Armed) || self.get() == Some(ready) {
+        if self.get() >= Some(ready) {
             return Ok(());
         }
         let fresh = self.mark.with_extension("new");
         let mut file = std::fs::File::create(&fresh)?;
-        writeln!(file, "{}", if ready == Ready::Armed { "armed" } else { "asked" })?;
+        if let Ready::Since(incarnation, disarmings) = ready {
+            writeln!(file, "{incarnation} {disarmings}")?;
+        }
         file.sync_all()?;
         std::fs::rename(&fresh, &self.mark)?;
         sync_folder(&self.mark)?;
@@ -98,9 +110,14 @@ impl Arming {
         Ok(())
     }
 
-    /// Ends it. What can't be removed ends it all the same; after a restart it would be read again, and be ended again.
-    fn end(&self) -> io::Result<()> {
+    /// Ends it if the node was disarmed since it got ready: news of an earlier disarming may come at any time.
+    /// What can't be removed ends it all the same; after a restart it would be read again, and be ended again.
+    fn end(&self, now: Ready) -> io::Result<()> {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.get().is_none_or(|since| since == Ready::Unknown || since >= now) {
+            return Ok(());
+        }
+        tracing::info!("this node is not armed any more");
         self.set(None);
         match std::fs::remove_file(&self.mark) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -130,10 +147,11 @@ impl Agent {
         if !guard.holds() {
             return refused("this node's guard has no lease yet");
         }
-        self.store_ready(Ready::Asked).await.map_err(|error| {
+        let keeper = self.keeper()?;
+        let Some(newest) = keeper.newest().await else { return refused("the replicated log can't be reached") };
+        self.store_ready(Ready::at(&newest, keeper.node())).await.map_err(|error| {
             Failure::failed(format!("It can't be made durable on this node that it is armed: {error}"))
         })?;
-        let keeper = self.keeper()?;
         keeper.all_strict(STORE).await.map_err(mirror_failed)?;
         let state = keeper.state();
         for (run, carrier) in self.here().await {
@@ -156,49 +174,31 @@ impl Agent {
         let newest = keeper.newest().await.ok_or_else(|| {
             Failure::failed("Whether this node was disarmed is not known here: the replicated log can't be reached")
         })?;
-        if newest.nodes.get(&keeper.node()).is_some_and(|own| own.armed) {
-            // The order comes late: it was armed again.
-            return Err(Failure::refused(ErrorCode::WrongState, "This node is armed"));
-        }
-        self.end_arming();
+        self.follow_arming(&newest, keeper.node()).await;
         self.tell_runs(&newest).await;
         Ok(())
     }
 
     /// Does what the state says of this node: it may have been disarmed without being told.
     pub(crate) async fn follow_arming(&self, state: &State, node: NodeId) {
-        let armed = state.nodes.get(&node).is_some_and(|own| own.armed);
-        match (armed, self.arming.get()) {
-            (true, Some(Ready::Armed)) | (false, None | Some(Ready::Asked)) => {}
-            (true, _) => {
-                if let Err(error) = self.store_ready(Ready::Armed).await {
-                    tracing::error!(%error, "it can't be made durable that this node is armed");
-                    self.arming.set(Some(Ready::Armed));
-                }
+        let now = Ready::at(state, node);
+        if state.nodes.get(&node).is_some_and(|own| own.armed) {
+            if self.arming.get() < Some(now)
+                && let Err(error) = self.store_ready(now).await
+            {
+                tracing::error!(%error, "it can't be made durable that this node is armed");
+                self.arming.set(Some(now));
             }
-            (false, Some(Ready::Armed)) => {
-                // After a restart the first state may be older than what was seen before it.
-                let newest = match self.keeper() {
-                    Ok(keeper) => keeper.newest().await,
-                    Err(_) => None,
-                };
-                if newest.is_some_and(|newest| newest.nodes.get(&node).is_some_and(|own| !own.armed)) {
-                    self.end_arming();
-                }
-            }
+        } else if self.arming.get().is_some_and(|since| since < now)
+            && let Err(error) = self.arming.end(now)
+        {
+            tracing::warn!(%error, "the mark that this node is armed can't be removed");
         }
     }
 
     async fn store_ready(&self, ready: Ready) -> io::Result<()> {
         let arming = std::sync::Arc::clone(&self.arming);
         tokio::task::spawn_blocking(move || arming.store(ready)).await?
-    }
-
-    fn end_arming(&self) {
-        tracing::info!("this node is not armed any more");
-        if let Err(error) = self.arming.end() {
-            tracing::warn!(%error, "the mark that this node is armed can't be removed");
-        }
     }
 
     /// Whether a run is to be stopped when the lease runs out; `None`: it is no instance's by this state.
@@ -270,15 +270,24 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let read = || Arming::new(dir.path());
         assert_eq!((read().get(), read().is_strict()), (None, false));
-        read().store(Ready::Asked).unwrap();
+        read().store(Ready::Since(1, 0)).unwrap();
         let arming = read();
-        assert_eq!((arming.get(), arming.is_strict()), (Some(Ready::Asked), true));
-        arming.store(Ready::Armed).unwrap();
-        arming.store(Ready::Asked).unwrap();
-        assert_eq!(read().get(), Some(Ready::Armed), "asking an armed node again changes nothing");
-        arming.end().unwrap();
+        assert_eq!((arming.get(), arming.is_strict()), (Some(Ready::Since(1, 0)), true));
+        arming.end(Ready::Since(1, 1)).unwrap();
         assert_eq!((arming.get(), arming.is_strict(), read().get()), (None, false, None));
-        arming.end().unwrap();
+    }
+
+    /// The master would commit that the node is armed while its guests outlive their lease.
+    #[test]
+    fn late_news_of_a_disarming_does_not_undo_the_next_arming() {
+        let dir = tempfile::tempdir().unwrap();
+        let arming = Arming::new(dir.path());
+        arming.store(Ready::Since(1, 1)).unwrap();
+        arming.store(Ready::Since(1, 0)).unwrap();
+        arming.end(Ready::Since(1, 1)).unwrap();
+        assert!(arming.is_strict());
+        arming.end(Ready::Since(2, 0)).unwrap();
+        assert!(!arming.is_strict(), "a forced recovery disarms all, and may forget disarmings");
     }
 
     #[test]
@@ -286,11 +295,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let arming = Arming::new(dir.path());
         let mut strict = arming.strict();
-        arming.store(Ready::Asked).unwrap();
+        arming.store(Ready::Since(1, 0)).unwrap();
         assert!(strict.has_changed().unwrap() && *strict.borrow_and_update());
-        arming.store(Ready::Armed).unwrap();
+        arming.store(Ready::Since(1, 1)).unwrap();
         assert!(!strict.has_changed().unwrap());
-        arming.end().unwrap();
+        arming.end(Ready::Since(1, 2)).unwrap();
         assert!(strict.has_changed().unwrap() && !*strict.borrow_and_update());
     }
 
