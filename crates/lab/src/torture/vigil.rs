@@ -30,8 +30,9 @@ const LOAD: [&str; 5] = [
     "echo 'rm -rf /root/$(((n+4)%9)); done' >>/root/load",
     "sync",
 ];
-/// Begins it, once a boot, however often it is typed.
-const BEGIN: &str = "mkdir /run/load && sh /root/load >/run/load/said 2>&1 &";
+/// Begins it, once a boot, however often it is typed. Not as a child of the console's shell: one that ends while that writes
+/// its prompt can interrupt the write, and the prompt never comes.
+const BEGIN: &str = "(mkdir /run/load&&sh /root/load >/run/load/said 2>&1 &)";
 
 /// All guests.
 pub(super) struct Vigil<'a> {
