@@ -115,7 +115,9 @@ impl<'a> Course<'a> {
 
     /// A node with many guests dies.
     fn many(&self, at: &str) -> anyhow::Result<Figures> {
-        let to = other(at);
+        let (to, others) = (other(at), self.others.join(" "));
+        self.typed(to, &format!("gnt-instance startup --force-multiple {others}"))?;
+        self.whole()?;
         let fault = Fault::now();
         self.lab.kill(at)?;
         let names = self.others.iter().map(String::as_str).chain([NAME]);
@@ -123,16 +125,10 @@ impl<'a> Course<'a> {
         let started = names.map(started).collect::<anyhow::Result<Vec<f64>>>()?;
         let first = started.iter().copied().fold(f64::INFINITY, f64::min);
         let last = started.iter().copied().fold(0.0, f64::max);
-        let begun = Instant::now();
+        // Their boots would take most of the benchmark's time.
+        self.typed(to, &format!("gnt-instance shutdown --force-multiple --timeout=0 {others}"))?;
         self.lab.start(at)?;
-        self.whole().context("after the return")?;
-        let whole = ms(begun.elapsed());
-        Ok(vec![
-            ("first_started_ms", first),
-            ("last_started_ms", last),
-            ("first_to_last_ms", last - first),
-            ("whole_again_ms", whole),
-        ])
+        Ok(vec![("first_started_ms", first), ("last_started_ms", last), ("first_to_last_ms", last - first)])
     }
 
     /// Sees to it that there are so many guests beside the one that is watched, all on one node that is not the master.
