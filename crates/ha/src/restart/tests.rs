@@ -76,3 +76,12 @@ fn it_is_not_restarted_on_a_node_that_lacks_its_data() {
     outdate(&mut state, 1, 1);
     assert_eq!(judge(&state, vm(1), Timestamp(NOW)), Verdict::Leave(NodeId(2)));
 }
+
+#[test]
+fn it_waits_for_the_node_that_may_have_written_alone() {
+    let mut state = crashed(&[]);
+    run(&mut state, Command::Disarm { node: NodeId(1) });
+    crate::testing::boot(&mut state, 1, "second");
+    state.nodes.get_mut(&NodeId(1)).unwrap().offline = true;
+    assert_eq!(judge(&state, vm(1), Timestamp(NOW)), Verdict::Restart);
+}

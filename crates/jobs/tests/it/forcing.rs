@@ -301,3 +301,14 @@ fn the_warning_stands_as_long_as_an_operator_would_be_needed() {
     says(of(&|state| state.nodes.get_mut(&NodeId(2)).unwrap().armed = false), "not armed is node02");
     says(of(&|state| state.cluster.as_mut().unwrap().ha = false), "switched off, until 'cardume ha arm'");
 }
+
+#[test]
+fn an_instance_is_not_moved_off_the_node_that_may_have_written_alone() {
+    let lab = Lab::new();
+    in_manual_mode(&lab);
+    create(&lab, "vm1", true);
+    lab.boot(NodeId(4));
+    let failure = lab.run(failover("vm1")).unwrap_err();
+    assert!(failure.text.contains("lets the two compare"), "{failure:?}");
+    assert_eq!(lab.instance("vm1").unwrap().primary, NodeId(4));
+}
