@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::DiskArgs;
 use super::table::columns;
+use crate::takeover::{Fault, recorded};
 use crate::{Cable, Config, Cut, Emulated, Lab};
 
 /// How long disks may take to be in sync.
@@ -29,12 +30,26 @@ const WORK: [(&str, &str, bool); 4] = [
     ("writes in a row of 256 KiB, 4 at a time, MiB/s", "--rw=write --bs=256k --iodepth=4", false),
 ];
 
+/// Where the time of a write goes, in the order of [`cost`].
+const COSTS: [&str; 6] = [
+    "primary: in user space, fio included, us",
+    "primary: in the kernel, us",
+    "primary: context switches",
+    "secondary: in user space, us",
+    "secondary: in the kernel, us",
+    "secondary: context switches",
+];
+/// Writes over which that is averaged.
+const WRITES: u32 = 5000;
+
 /// One thing that was measured, in the order of the runs.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct Row {
     name: &'static str,
     mirror: Vec<f64>,
     kernel: Vec<f64>,
+    /// A server in user space that does nothing but write to its volume.
+    bare: Vec<f64>,
 }
 
 pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
@@ -54,26 +69,34 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
         let said = typed(&lab, "node01", &format!("gnt-instance activate-disks {name}"))?;
         devices.push(device(&lab, &said)?);
     }
-    let mut rows = Vec::new();
+    let bare = bare_server(&lab)?;
+    let (mut rows, mut costs) = (Vec::new(), Vec::new());
     for (name, options, in_requests) in WORK {
-        let mut row = Row { name, mirror: Vec::new(), kernel: Vec::new() };
+        let mut row = Row { name, ..Row::default() };
         for _ in 0..args.runs {
             row.mirror.push(fio(&lab, &devices[0], options, in_requests)?);
             row.kernel.push(fio(&lab, &devices[1], options, in_requests)?);
+            row.bare.push(fio(&lab, &bare, options, in_requests)?);
         }
         say(&format!("{name}: {} and {}", middle(&row.mirror), middle(&row.kernel)));
         rows.push(row);
     }
-    let mut resync = Row { name: "resync of 64 MiB, MiB/s", mirror: Vec::new(), kernel: Vec::new() };
+    let [mirror, kernel, bare] = [&devices[0], &devices[1], &bare].map(|device| cost(&lab, device));
+    for (((name, mirror), kernel), bare) in COSTS.into_iter().zip(mirror?).zip(kernel?).zip(bare?) {
+        costs.push(Row { name, mirror: vec![mirror], kernel: vec![kernel], bare: vec![bare] });
+    }
+    let mut resync = Row { name: "resync of 64 MiB, MiB/s", ..Row::default() };
     for _ in 0..args.runs {
         resync.mirror.push(resynced(&lab, &devices[0], DRIVERS[0].1)?);
         resync.kernel.push(resynced(&lab, &devices[1], DRIVERS[1].1)?);
     }
     rows.push(resync);
+    rows.extend(promotions(&lab)?);
     lab.down()?;
-    say(&table(&rows));
+    say(&table("Mirrored disk", &rows));
+    say(&table("One write of 4 KiB, one at a time", &costs));
     if let Some(path) = &args.json {
-        let report = json!({"machine": crate::machine::describe(), "runs": args.runs, "rows": rows});
+        let report = json!({"machine": crate::machine::describe(), "runs": args.runs, "rows": rows, "costs": costs});
         let text = serde_json::to_string_pretty(&report).context("can't write the results as JSON")?;
         std::fs::write(path, text + "\n").with_context(|| format!("can't write {}", path.display()))?;
     }
@@ -104,6 +127,50 @@ fn device(lab: &Lab, said: &str) -> anyhow::Result<String> {
     let names = exports.lines().filter_map(|line| line.split('\'').nth(1));
     let export = names.into_iter().find(|name| name.starts_with(disk)).context("the disk is not exported")?;
     Ok(format!("--ioengine=nbd --uri='nbd+unix:///{export}?socket={socket}'"))
+}
+
+/// fio's options for a plain volume behind QEMU's own NBD server.
+fn bare_server(lab: &Lab) -> anyhow::Result<String> {
+    typed(lab, "node01", &format!("lvcreate --yes -Wn -Zn -L {SIZE}m -n bare xenvg"))?;
+    typed(
+        lab,
+        "node01",
+        "qemu-nbd --fork -t -e 4 -f raw --cache=none -k /run/bare.nbd /dev/xenvg/bare >/dev/null 2>&1",
+    )?;
+    Ok("--ioengine=nbd --uri='nbd+unix:///?socket=/run/bare.nbd'".to_owned())
+}
+
+/// What both machines do for one write, as their kernels count it.
+fn cost(lab: &Lab, device: &str) -> anyhow::Result<Vec<f64>> {
+    // Times are in ticks of 10 ms: user and nice; system and both kinds of interrupts.
+    const COUNT: &str = r#"awk '/^cpu /{ print $2+$3 "e4", $4+$7+$8 "e4" } /^ctxt /{ print $2 }' /proc/stat"#;
+    let count = || {
+        let said = typed(lab, "node01", COUNT)? + &typed(lab, "node02", COUNT)?;
+        said.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>().context("can't read /proc/stat")
+    };
+    let before = count()?;
+    typed(lab, "node01", &format!("fio --name=cost {device} {} --size={SIZE}m --number_ios={WRITES}", WORK[0].1))?;
+    Ok(count()?.into_iter().zip(before).map(|(after, before)| (after - before) / f64::from(WRITES)).collect())
+}
+
+/// The primary of both disks loses its power, once. Their instances run nothing, so they have started when their disks serve.
+fn promotions(lab: &Lab) -> anyhow::Result<[Row; 2]> {
+    for (_, name) in DRIVERS {
+        typed(lab, "node01", &format!("gnt-instance deactivate-disks {name} && gnt-instance startup {name}"))?;
+        wait_for_sync(lab, name, true)?;
+    }
+    let fault = Fault::now();
+    lab.kill("node01")?;
+    let [mirror, kernel] = DRIVERS.map(|(_, name)| recorded(lab, "node02", "node01", name, fault));
+    let (mirror, kernel) = (mirror?, kernel?);
+    let row = |name, since: Duration| {
+        let ms = |started: Duration| vec![started.saturating_sub(since).as_secs_f64() * 1000.0];
+        Row { name, mirror: ms(mirror.started), kernel: ms(kernel.started), bare: Vec::new() }
+    };
+    Ok([
+        row("death to promotion, leases of 15 s, ms", Duration::ZERO),
+        row("of that after the lease, ms", mirror.declared),
+    ])
 }
 
 /// Requests a second, or MiB.
@@ -162,12 +229,12 @@ fn middle(samples: &[f64]) -> String {
     super::spread::Spread::of(samples.to_vec()).map_or_else(|| "-".to_owned(), |it| format!("{:.0}", it.median))
 }
 
-fn table(rows: &[Row]) -> String {
-    let mut lines = vec![["Mirrored disk", "Cardume", "DRBD 8.4", "Ratio"].map(str::to_owned)];
-    for Row { name, mirror, kernel } in rows {
+fn table(title: &str, rows: &[Row]) -> String {
+    let mut lines = vec![[title, "Cardume", "DRBD 8.4", "Ratio", "qemu-nbd, no replica"].map(str::to_owned)];
+    for Row { name, mirror, kernel, bare } in rows {
         let medians = [mirror, kernel].map(|it| super::spread::Spread::of(it.clone()).map_or(f64::NAN, |it| it.median));
         let ratio = format!("{:.2}", medians[0] / medians[1]);
-        lines.push([(*name).to_owned(), middle(mirror), middle(kernel), ratio]);
+        lines.push([(*name).to_owned(), middle(mirror), middle(kernel), ratio, middle(bare)]);
     }
-    columns(&lines, 1..=3)
+    columns(&lines, 1..=4)
 }
