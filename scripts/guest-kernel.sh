@@ -9,7 +9,7 @@ set -eu
 
 # Order matters: a module comes after those that it needs.
 modules='virtio_ring virtio virtio_pci_legacy_dev virtio_pci_modern_dev virtio_pci virtio_blk
-	failover net_failover virtio_net button evdev'
+	failover net_failover virtio_net virtio_balloon button evdev'
 
 kernel_dir=$cache/guest
 

@@ -35,6 +35,7 @@ fn replica(role: &str, state: &str, other: &str, connection: &str, peer: (&str, 
         verify: None,
         failed: None,
         held: None,
+        generations: None,
     }
 }
 

@@ -112,11 +112,12 @@ pub(crate) fn preparations(state: &State, node: NodeId, rooms: &BTreeMap<NodeId,
     let choices = ha::takeover::rehearse(state, node, rooms).into_iter().filter_map(|choice| {
         let instance = state.instances.get(&choice.instance)?;
         let (to, _) = choice.to.ok()?;
-        // The kernel's DRBD lets only one of two nodes open a disk.
-        let in_kernel = |disk: &Disk| disk.mirror.as_ref().is_some_and(|mirror| mirror.kernel.is_some());
         let idle = should_run(instance)
             && instance.migration.is_none()
-            && !instance.disks.iter().any(in_kernel)
+            // The kernel's DRBD lets only one of two nodes open a disk.
+            && !instance.disks.iter().any(Disk::is_in_kernel)
+            // Its successor is made of a checkpoint.
+            && state.tolerance(instance).is_none()
             && !busy.contains(&instance.name);
         idle.then_some(Command::StandBy { instance: instance.id, to })
     });

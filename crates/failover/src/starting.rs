@@ -16,6 +16,8 @@ use crate::{Failover, Memory, lock};
 pub(crate) const AT_ONCE: usize = 4;
 /// How long a start may take.
 const START: Duration = Duration::from_secs(60);
+/// The same from a checkpoint, and a boot if that fails.
+const REVIVE: Duration = Duration::from_secs(300);
 /// How long the end of a run may take that did not start.
 const STOP: Duration = Duration::from_secs(30);
 /// How often a start is tried on one node.
@@ -137,9 +139,10 @@ impl<'a> Failover<'a> {
             let Some(instance) = still(&state, given) else { return Outcome::Over };
             let spec = Box::new(jobs::ops::spec(&state, instance, &Params::new(), &Params::new()));
             let call = Call::Start { spec, run: given.run, paused: false };
+            let within = if state.tolerance(instance).is_some() { REVIVE } else { START };
             let answer = tokio::select! {
                 biased;
-                answer = self.master.ask(given.node, call, START) => answer,
+                answer = self.master.ask(given.node, call, within) => answer,
                 // Its node has died, too: an answer will never come.
                 () = self.no_longer(given) => return Outcome::Over,
             };

@@ -96,10 +96,12 @@ fn place(state: &State, instance: &Instance, free: &BTreeMap<NodeId, u64>) -> Re
     let has = |candidate: &Candidate| free.get(&candidate.node).copied();
     let all = candidates(state, instance);
     let fits = all.iter().filter(|candidate| has(candidate).is_none_or(|memory| memory >= needs));
+    let backup = state.tolerance(instance).and_then(|it| it.backup);
     let best = fits.min_by_key(|candidate| {
         let memory = has(candidate).unwrap_or(u64::MAX);
         // After a loss of power everywhere it stays at home, if its data is as good there.
-        (candidate.drained, candidate.shaken, candidate.node != instance.primary, Reverse(memory), candidate.node)
+        let (away, boots) = (candidate.node != instance.primary, Some(candidate.node) != backup);
+        (candidate.drained, candidate.shaken, away, boots, Reverse(memory), candidate.node)
     });
     let Some(best) = best else {
         return Err(why_nowhere(state, instance, &all, needs, free));

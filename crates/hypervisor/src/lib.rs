@@ -24,7 +24,7 @@ mod table;
 mod xen;
 
 use std::os::fd::OwnedFd;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use tokio::sync::{broadcast, watch};
@@ -38,11 +38,11 @@ pub use machine::{
     Aio, Boot, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec, NicModel, NicPort, NicSpec, RebootBehavior,
     XenOptions,
 };
-pub use migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
+pub use migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 pub use process::{Pidfd, ProcessId};
 pub use qemu::{Qemu, QemuConfig, QmpError};
 pub use state::{Adopted, Event, EventKind, Gone, LiveState, NodeInfo, Running, Shutdown, StopReason};
-pub use xen::{Domain, Xen, XenConfig};
+pub use xen::{Backup, Checkpoint, Domain, Xen, XenConfig};
 
 /// A way to run virtual machines on this node.
 ///
@@ -95,6 +95,28 @@ pub trait Hypervisor: Send + Sync {
     /// # Errors
     /// [`Error::Qmp`]: the guest goes on with the old size, or sees the new one already.
     async fn resize_disk(&self, run: &str, disk: &DiskSpec, bytes: u64) -> Result<()>;
+
+    /// Asks the guest to give memory back, or to take it again, until it has `mib`. It does so afterwards, if it has a driver
+    /// for it; [`Running::balloon_mib`] follows.
+    ///
+    /// # Errors
+    /// [`Error::BadSpec`] for more than it was started with.
+    async fn balloon(&self, run: &str, mib: u64) -> Result<()>;
+
+    /// Sends checkpoints of the running guest over a connected stream socket to a [`Backup`], and tells `stored` when that has
+    /// one. Ends when nobody listens to `stored` any more, or when the run is needed for something else; the guest goes on.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the backup is lost, or this hypervisor makes none; [`Error::WrongState`] if the guest does not run.
+    async fn send_checkpoints(
+        &self,
+        _run: &str,
+        _stream: OwnedFd,
+        _options: CheckpointOptions,
+        _stored: watch::Sender<Option<Instant>>,
+    ) -> Result<()> {
+        Err(Error::io(format!("make checkpoints under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
+    }
 
     /// Ends the run at once, without asking the guest, and returns when it is gone. A run that is not there is gone.
     ///

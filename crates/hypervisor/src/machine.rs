@@ -208,6 +208,15 @@ pub enum RebootBehavior {
     Exit,
 }
 
+/// Refuses more memory than a guest was started with: a balloon only takes some away, and gives that back.
+pub(crate) fn check_balloon(instance: &str, mib: u64, most: u64) -> Result<()> {
+    if mib <= most {
+        return Ok(());
+    }
+    let problem = format!("it was started with {most} MiB, and can have {mib} MiB only after its next start");
+    Err(Error::BadSpec { instance: instance.to_owned(), problem })
+}
+
 impl MachineSpec {
     /// A machine that boots as said, without disks and network, with ACPI and a serial console.
     pub fn new(

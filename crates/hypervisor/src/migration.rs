@@ -21,6 +21,15 @@ pub struct MigrateOptions {
     pub timeout: Duration,
 }
 
+/// How a run's checkpoints are made.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CheckpointOptions {
+    /// How long the guest runs between two.
+    pub interval: Duration,
+    /// A backup that is silent for this long is given up; the guest may stand still meanwhile.
+    pub silence: Duration,
+}
+
 /// How far the sending of a guest's memory is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct MigrationProgress {

@@ -17,8 +17,11 @@ pub struct Running {
     pub run: String,
     /// What it is doing now.
     pub state: LiveState,
-    /// Memory that the guest has, in MiB.
+    /// Memory that the guest was started with, in MiB.
     pub memory_mib: u64,
+    /// What of that it has given back, in MiB.
+    #[serde(default)]
+    pub balloon_mib: u64,
     /// Virtual CPUs.
     pub vcpus: u32,
     /// What carries it; a fake run has nothing.

@@ -329,6 +329,20 @@ pub enum Call {
         /// Its run.
         run: RunId,
     },
+    /// Asks a running guest to have so much memory. Reply: [`Reply::Done`].
+    Balloon {
+        /// Hypervisor that has it.
+        hypervisor: String,
+        /// Its run.
+        run: RunId,
+        /// MiB.
+        memory_mib: u64,
+    },
+    /// Lets replicas of the kernel's DRBD that are not in sync be overwritten, whatever they hold. Reply: [`Reply::Done`].
+    GiveUpHistory {
+        /// Their disks.
+        disks: Vec<DiskId>,
+    },
     /// Drops the cluster's address. Reply: [`Reply::Done`].
     AddressDown {
         /// Address.
@@ -469,6 +483,8 @@ impl Call {
             Call::Continue { .. } => "continue",
             Call::Stay { .. } => "stay",
             Call::Reset { .. } => "reset",
+            Call::Balloon { .. } => "balloon",
+            Call::GiveUpHistory { .. } => "give_up_history",
             Call::AddressDown { .. } => "address_down",
             Call::CaughtUp { .. } => "caught_up",
             Call::Delay { .. } => "delay",
@@ -630,12 +646,25 @@ pub struct LiveInstance {
     pub instance: String,
     /// Its run.
     pub run: RunId,
-    /// Memory, MiB.
+    /// Memory that it was started with, MiB.
     pub memory_mib: u64,
+    /// What of that it has given back, MiB.
+    #[serde(default)]
+    pub balloon_mib: u64,
     /// Virtual CPUs.
     pub vcpus: u32,
     /// `running`, `paused`, …
     pub state: String,
+    /// Milliseconds since another node stored its last checkpoint; `None` while none are being stored.
+    #[serde(default)]
+    pub checkpoint_age_ms: Option<u64>,
+}
+
+impl LiveInstance {
+    /// Memory that it has now, MiB.
+    pub fn memory_now_mib(&self) -> u64 {
+        self.memory_mib.saturating_sub(self.balloon_mib)
+    }
 }
 
 /// What a node has and runs.

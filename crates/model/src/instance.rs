@@ -130,6 +130,13 @@ pub struct Disk {
     pub volume_group: Option<String>,
 }
 
+impl Disk {
+    /// Whether the kernel's DRBD mirrors it.
+    pub fn is_in_kernel(&self) -> bool {
+        self.mirror.as_ref().is_some_and(|mirror| mirror.kernel.is_some())
+    }
+}
+
 /// A virtual network interface.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Nic {

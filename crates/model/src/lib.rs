@@ -25,6 +25,7 @@ pub mod params;
 pub mod policy;
 mod state;
 pub mod tags;
+mod tolerance;
 mod voters;
 
 #[cfg(feature = "testing")]
@@ -49,4 +50,5 @@ pub use job::{
 pub use node::{Fence, NewNode, Node, NodeChange, NodeRole};
 pub use params::{ParamValue, Params};
 pub use state::{Office, State};
+pub use tolerance::Tolerance;
 pub use voters::voters;

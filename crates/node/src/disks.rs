@@ -124,6 +124,7 @@ mod tests {
             verify: None,
             failed: None,
             held: None,
+            generations: None,
         }
     }
 

@@ -30,6 +30,7 @@ mod recovery;
 mod requests;
 mod settings;
 mod tables;
+mod tolerance;
 mod transport;
 mod trees;
 

@@ -616,6 +616,9 @@ impl rpc::Service for PeerService {
         if path == migration::PATH {
             return member.arrive(member.open_letter(&body)?, upgrade).await;
         }
+        if path == crate::tolerance::PATH {
+            return member.back_up(member.open_letter(&body)?, upgrade).await;
+        }
         if path == migration::FRAMES_PATH {
             return member.await_frames(member.open_letter(&body)?, upgrade).await;
         }

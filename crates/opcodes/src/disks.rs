@@ -76,6 +76,9 @@ pub struct ReplicaReport {
     /// content is no state of the disk, or can't be read.
     #[serde(default)]
     pub held: Option<Version>,
+    /// After the kernel's DRBD has found a split brain: this replica's history, as `drbdadm get-gi` tells it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generations: Option<String>,
 }
 
 /// Another replica, as one sees it.

@@ -198,6 +198,9 @@ fn details(text: &mut String, node: &str, report: &ReplicaReport, paint: Paint) 
     if let Some(why) = &report.failed {
         let _ = writeln!(text, "    {}", paint.word(Mood::Bad, &format!("this replica can't be used: {why}")));
     }
+    if let Some(generations) = &report.generations {
+        let _ = writeln!(text, "    its history, newest first, is not the other one's: {generations}");
+    }
     if report.suspended {
         let why = "the guest is suspended: no replica can take its writes";
         let _ = writeln!(text, "    {}", paint.word(Mood::Bad, why));
@@ -280,6 +283,7 @@ mod tests {
             verify: None,
             failed: None,
             held: None,
+            generations: None,
         }
     }
 

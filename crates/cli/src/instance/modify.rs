@@ -35,6 +35,9 @@ pub(crate) struct ModifyArgs {
     /// Examples: --disk add:size=4g, --disk 1:remove, --disk 0:name=data,mode=ro
     #[arg(long, value_name = "INDEX:CHANGE", value_parser = parameters::named, allow_hyphen_values = true)]
     disk: Vec<Named>,
+    /// Memory that the running guest is to have from now on, between its minmem and maxmem (ballooning). Example: -m 512
+    #[arg(short = 'm', long, value_name = "SIZE", value_parser = memory)]
+    runtime_memory: Option<u64>,
     /// Operating system and variant that it is said to have; its disks stay as they are
     #[arg(short, long, value_name = "OS")]
     os_type: Option<String>,
@@ -58,6 +61,10 @@ pub(crate) struct ModifyArgs {
     ignore_ipolicy: bool,
     #[command(flatten)]
     job: JobOptions,
+}
+
+fn memory(text: &str) -> Result<u64, &'static str> {
+    model::params::parse_mib(text).ok_or("expected a size such as 256, 256m or 1g")
 }
 
 impl ModifyArgs {
@@ -91,6 +98,7 @@ impl ModifyArgs {
             osparams: parameters::all_changes(None, &self.os_parameters)?,
             nics: devices::nic_changes(&self.net)?,
             disks: devices::disk_changes(&self.disk)?,
+            runtime_mem: self.runtime_memory,
             os_name: self.os_type,
             force_variant: self.force_variant,
             offline: if self.offline { Some(true) } else { self.online.then_some(false) },

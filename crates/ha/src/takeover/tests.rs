@@ -292,3 +292,15 @@ fn a_rehearsal_is_the_plan_for_one_node() {
     );
     assert_eq!(rehearse(&state, NodeId(2), &memory), [], "dead already");
 }
+
+#[test]
+fn it_goes_where_its_checkpoint_is_though_another_node_has_more_room() {
+    let mut state = cluster();
+    add(&mut state, 1, 128, 5, &[1, 2, 3]);
+    let to = |state: &State| rehearse(state, NodeId(1), &rooms(&[(2, 500), (3, 900)])).remove(0).to.unwrap().0;
+    assert_eq!(to(&state), NodeId(3));
+    let instance = state.instances.get_mut(&vm(1)).unwrap();
+    instance.hypervisor = "xen-pvm".into();
+    instance.hvparams.insert("ft".into(), model::ParamValue::Bool(true));
+    assert_eq!(to(&state), NodeId(2));
+}

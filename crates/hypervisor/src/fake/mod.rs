@@ -21,7 +21,7 @@ use crate::Hypervisor;
 use crate::accel::{Accelerator, AcceleratorKind};
 use crate::console::{ConsoleStream, Hub};
 use crate::error::{Error, Result};
-use crate::machine::{DiskSpec, MachineSpec};
+use crate::machine::{DiskSpec, MachineSpec, check_balloon};
 use crate::migration::{MigrateOptions, Migrated, MigrationProgress};
 use crate::state::{Adopted, Event, EventKind, LiveState, NodeInfo, Running, Shutdown, StopReason};
 
@@ -143,6 +143,7 @@ impl Fake {
             run: spec.run.clone(),
             state,
             memory_mib: spec.memory_mib,
+            balloon_mib: 0,
             vcpus: spec.vcpus,
             carrier: None,
             machine: MACHINE.into(),
@@ -216,6 +217,14 @@ impl Hypervisor for Fake {
 
     async fn resize_disk(&self, run: &str, _disk: &DiskSpec, _bytes: u64) -> Result<()> {
         self.running(run).map(drop)
+    }
+
+    async fn balloon(&self, run: &str, mib: u64) -> Result<()> {
+        let mut guests = self.guests();
+        let guest = guests.get_mut(run).ok_or_else(|| Error::NoSuchRun { run: run.into() })?;
+        check_balloon(&guest.running.instance, mib, guest.running.memory_mib)?;
+        guest.running.balloon_mib = guest.running.memory_mib - mib;
+        self.write(&guest.running)
     }
 
     async fn destroy(&self, run: &str) -> Result<()> {

@@ -13,6 +13,8 @@ use crate::machine::{Aio, Boot, DiskSource, DiskSpec, MachineSpec, NicModel, Nic
 
 /// The first PCI slot of network interfaces; [`MAX_NICS`](crate::MAX_NICS) follow.
 const FIRST_NIC: usize = 0x03;
+/// The PCI slot of the balloon.
+const BALLOON: usize = 0x0b;
 /// The first PCI slot of disks; [`MAX_DISKS`](crate::MAX_DISKS) follow.
 const FIRST_DISK: usize = 0x0c;
 /// The set of descriptors that holds the console's log; a disk's is its slot.
@@ -114,6 +116,7 @@ fn processor(line: &mut Line, spec: &MachineSpec, around: &Surroundings) {
     line.option("-cpu", spec.cpu_type.as_deref().unwrap_or(best_cpu));
     line.option("-smp", format!("cpus={}", spec.vcpus));
     line.option("-m", format!("size={}M", spec.memory_mib));
+    line.option("-device", format!("virtio-balloon-pci,id=balloon,addr={BALLOON:#04x}"));
 }
 
 fn monitors(line: &mut Line, around: &Surroundings) {
@@ -279,6 +282,7 @@ mod tests {
 -cpu max
 -smp cpus=2
 -m size=256M
+-device virtio-balloon-pci,id=balloon,addr=0x0b
 -rtc base=utc
 -boot menu=off,strict=on
 -chardev socket,id=qmp,fd=10,server=on,wait=off

@@ -215,6 +215,10 @@ impl Hypervisor for Qemu {
         self.run(run)?.resize_disk(disk, bytes).await
     }
 
+    async fn balloon(&self, run: &str, mib: u64) -> Result<()> {
+        self.run(run)?.balloon(mib).await
+    }
+
     async fn destroy(&self, run: &str) -> Result<()> {
         let Some(run) = self.inner.table.settled(run).await else {
             return Ok(());

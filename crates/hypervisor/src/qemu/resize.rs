@@ -1,4 +1,4 @@
-//! Telling a running guest that a disk has grown.
+//! Telling a running guest that a disk has grown, or how much memory it is to have.
 //!
 //! What is in a file, QEMU measures anew when it is told the size. An NBD connection has for ever the size that the server
 //! named at its beginning, so the disk gets a new connection: QEMU finishes what is under way on the old one, goes over to the
@@ -11,12 +11,18 @@ use serde_json::{Value, json};
 use super::command::{nbd, node};
 use super::run::Run;
 use crate::error::Result;
-use crate::machine::{DiskSource, DiskSpec};
+use crate::machine::{DiskSource, DiskSpec, check_balloon};
 
 /// How long QEMU may take for one of the commands: it waits for what the guest has under way on its disks.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 impl Run {
+    /// See [`balloon`](crate::Hypervisor::balloon).
+    pub async fn balloon(&self, mib: u64) -> Result<()> {
+        check_balloon(&self.record.instance, mib, self.record.memory_mib)?;
+        self.tell("balloon", json!({"value": mib << 20})).await.map(drop)
+    }
+
     /// See [`resize_disk`](crate::Hypervisor::resize_disk).
     pub async fn resize_disk(&self, disk: &DiskSpec, bytes: u64) -> Result<()> {
         if let DiskSource::Nbd { socket, export, reconnect_delay_s } = &disk.source {

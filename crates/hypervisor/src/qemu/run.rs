@@ -164,6 +164,9 @@ impl Run {
         let mut migrations = self.status.migrations();
         loop {
             // A QEMU that was stopped by a signal answers when it goes on.
+            if let Ok(said) = self.execute("query-balloon", Duration::MAX).await {
+                self.status.ballooned(&said);
+            }
             if let Err(error) = self.refresh(Duration::MAX).await {
                 tracing::debug!("can't ask for the state: {error}");
             }
@@ -200,6 +203,7 @@ impl Run {
             run: self.record.run.clone(),
             state: self.status.state(),
             memory_mib: self.record.memory_mib,
+            balloon_mib: self.status.memory_mib().map_or(0, |has| self.record.memory_mib.saturating_sub(has)),
             vcpus: self.record.vcpus,
             carrier: Some(self.process.clone().into()),
             machine: self.record.machine.clone(),
@@ -298,7 +302,7 @@ mod tests {
     /// Answers what `follow` asks after each connection.
     async fn answer(server: &mut Server, status: &str) {
         server.greet().await;
-        for answer in [json!({"status": status}), json!({})] {
+        for answer in [json!({}), json!({"status": status}), json!({})] {
             let question = server.hear().await;
             server.say(json!({"return": answer, "id": question["id"]})).await;
         }

@@ -32,6 +32,8 @@ struct Live {
     migration: Part,
     /// Why QEMU said that it shuts down.
     shutdown: Option<String>,
+    /// MiB that the balloon leaves to the guest, if QEMU has said so.
+    memory_mib: Option<u64>,
     /// Counts events.
     changes: u64,
 }
@@ -67,7 +69,8 @@ impl Live {
 impl Status {
     /// Nothing is told yet: the virtual CPUs stand.
     pub fn new(instance: &str, run: &str, events: broadcast::Sender<Event>) -> Status {
-        let live = Live { guest: LiveState::Paused, migration: Part::None, shutdown: None, changes: 0 };
+        let live =
+            Live { guest: LiveState::Paused, migration: Part::None, shutdown: None, memory_mib: None, changes: 0 };
         Status {
             instance: instance.into(),
             run: run.into(),
@@ -95,6 +98,16 @@ impl Status {
     /// Why QEMU said that it shuts down, if it did.
     pub fn shutdown(&self) -> Option<String> {
         self.live().shutdown.clone()
+    }
+
+    /// MiB that the balloon leaves to the guest, if QEMU has said so.
+    pub fn memory_mib(&self) -> Option<u64> {
+        self.live().memory_mib
+    }
+
+    /// Takes in what QEMU says of the balloon, asked or not.
+    pub fn ballooned(&self, said: &serde_json::Value) {
+        self.live().memory_mib = said["actual"].as_u64().map(|bytes| bytes >> 20);
     }
 
     /// Changes whenever QEMU tells something about a migration.
@@ -142,6 +155,9 @@ impl Status {
 
     /// Takes an event of QEMU in.
     pub fn take(&self, event: &QmpEvent) {
+        if event.name == "BALLOON_CHANGE" {
+            return self.ballooned(&event.data);
+        }
         let text = |field: &str| event.data[field].as_str().unwrap_or_default().to_owned();
         let told = {
             let mut live = self.live();

@@ -85,9 +85,9 @@ pub(super) struct Info {
 }
 
 impl Info {
-    /// Whether it runs no instruction now, nor will by itself.
+    /// Whether it runs no instruction now, nor will by itself. One that is suspended goes on after its checkpoint.
     pub fn is_still(self) -> bool {
-        self.dying || self.paused || self.shutdown.is_some()
+        self.dying || self.paused || self.shutdown.is_some_and(|why| why != SUSPENDED)
     }
 
     /// Reads `xen_domctl_getdomaininfo`; `None` if it is another domain's.
@@ -113,6 +113,15 @@ pub(super) fn info(domain: DomainId) -> io::Result<Option<Info>> {
         Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// The memory that it has, in MiB, rounded up; `None` if Xen does not say.
+pub(super) fn memory_mib(domain: DomainId) -> Option<u64> {
+    let mut call = Domctl::new(command::GET_INFO, domain.number);
+    call.execute().ok()?;
+    Info::parse(&call.payload, domain)?;
+    // `tot_pages`, of 4 KiB each.
+    Some(u64::from_ne_bytes(*call.payload[8..].first_chunk()?).div_ceil(256))
 }
 
 /// Stops its CPUs. Xen counts: it takes as many [`unpause`]s until they go on.

@@ -3,7 +3,7 @@
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use uuid::Uuid;
 
@@ -22,6 +22,9 @@ use crate::state::{EventKind, Gone, StopReason};
 
 /// In a run's directory while a guest that ran reboots: its new domain is to go on.
 const REBOOTING: &str = "rebooting";
+
+/// A guest that is suspended for this long, and not for a migration or a checkpoint, will never go on.
+const FORSAKEN: Duration = Duration::from_secs(120);
 
 /// How a domain has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -231,9 +234,10 @@ impl Inner {
 
     /// Finishes what a daemon that died was doing with a run.
     async fn finish(&self, run: &Run) -> Result<()> {
+        let _alone = run.without_checkpoints().await;
         let _turn = run.turn.lock().await;
-        if run.moving() == Some(Moving::Sending) {
-            // The stream died with it.
+        if matches!(run.moving(), None | Some(Moving::Sending)) {
+            // A stream of its memory, or of checkpoints, died with it.
             self.take_back(run).await?;
         }
         self.go_on_after_reboot(run).await
@@ -241,12 +245,21 @@ impl Inner {
 
     /// Waits for a run's end and clears up.
     async fn watch_over(&self, run: &Run) {
+        let mut attended = Instant::now();
         let reason = loop {
             tokio::time::sleep(LOOK).await;
+            if !(run.moving().is_none() && run.suspending.try_read().is_ok() && run.is_suspended()) {
+                attended = Instant::now();
+            } else if attended.elapsed() > FORSAKEN {
+                break StopReason::Crashed {
+                    how: "it has suspended itself when nobody waited for that any more".into(),
+                };
+            }
             if !has_ended(run) {
                 continue;
             }
             // Somebody may just be giving it another domain.
+            let _alone = run.without_checkpoints().await;
             let _turn = run.turn.lock().await;
             if !has_ended(run) {
                 continue;
@@ -367,7 +380,7 @@ pub(super) enum Found {
 }
 
 /// Whether the run's domain has ended. One that can't be asked for is taken for alive; a destination has none yet.
-fn has_ended(run: &Run) -> bool {
+pub(super) fn has_ended(run: &Run) -> bool {
     if run.moving() == Some(Moving::Incoming) {
         return run.is_condemned();
     }

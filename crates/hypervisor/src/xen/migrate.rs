@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::run::{Moving, Run};
-use super::{Inner, disks, domctl, run, xl};
+use super::{Inner, disks, run, xl};
 use crate::error::{Error, Result, with_causes};
 use crate::logs::{self, StartLog};
 use crate::migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
@@ -83,11 +83,31 @@ impl Sender {
     }
 }
 
-/// The pipes to `xl migrate`.
-struct Pipes {
-    memory: pipe::Receiver,
-    /// Has to stay open until `xl` has read what was said.
-    _answers: pipe::Sender,
+/// The pipes to `xl`.
+pub(super) struct Pipes {
+    pub memory: pipe::Receiver,
+    answers: pipe::Sender,
+    holder: ProcessId,
+}
+
+impl Pipes {
+    /// Opens those that a holder has.
+    fn of(holder: ProcessId) -> io::Result<Self> {
+        let memory = pipe::OpenOptions::new().open_receiver(format!("/proc/{}/fd/0", holder.pid))?;
+        let answers = pipe::OpenOptions::new().open_sender(format!("/proc/{}/fd/1", holder.pid))?;
+        Ok(Self { memory, answers, holder })
+    }
+
+    /// From now on they end with this daemon, and `xl` lets the guest go on then.
+    pub fn end_holder(&self) -> io::Result<()> {
+        self.holder.open()?.map_or(Ok(()), |holder| holder.signal(Signal::SIGKILL))
+    }
+
+    /// Lets memory come. The second pipe has to stay open until `xl` has read what was said.
+    pub async fn greet(mut self) -> io::Result<(pipe::Receiver, pipe::Sender)> {
+        self.answers.write_all(GREETING).await?;
+        Ok((self.memory, self.answers))
+    }
 }
 
 /// Why a sending ended without success.
@@ -130,7 +150,7 @@ async fn carry(
     }
 }
 
-fn socket(stream: OwnedFd) -> io::Result<UnixStream> {
+pub(super) fn socket(stream: OwnedFd) -> io::Result<UnixStream> {
     let stream = std::os::unix::net::UnixStream::from(stream);
     stream.set_nonblocking(true)?;
     UnixStream::from_std(stream)
@@ -147,6 +167,7 @@ impl Inner {
     ) -> Result<Migrated> {
         let begun = Instant::now();
         {
+            let _alone = run.without_checkpoints().await;
             let _turn = run.turn.lock().await;
             // A guest takes part in being suspended, and Xen refuses page tables that were caught half changed: it has to run.
             if run.state() != LiveState::Running {
@@ -158,7 +179,7 @@ impl Inner {
         let log = StartLog::from_now(self.config.log_dir.join(format!("{}.log", run.record.instance)));
         let mut phase = MigrationPhase::Setup;
         let sent = async {
-            let pipes = self.start_sending(run).await?;
+            let pipes = self.start_sending(run, &["migrate"]).await?;
             let setup_ms = begun.elapsed().as_millis() as u64;
             phase = MigrationPhase::Transfer;
             let (bytes, stopped) = send(run, pipes, stream, options, progress, &mut phase).await?;
@@ -196,14 +217,19 @@ impl Inner {
         }
     }
 
-    /// Starts `xl migrate`, up to the point at which memory comes. Whatever happens, its processes are noted.
-    async fn start_sending(&self, run: &Run) -> Result<Pipes, Failure> {
-        let ours = |error: Error| Failure::Failed(with_causes(&error));
+    /// Starts `xl` with a command that sends memory, up to where it waits for its greeting.
+    /// Whatever happens, its processes are noted.
+    pub(super) async fn start_sending(&self, run: &Run, how: &[&str]) -> io::Result<Pipes> {
+        let ours = |error: Error| io::Error::other(with_causes(&error));
+        // One that was slow to end is not to be forgotten.
+        if let Some(earlier) = run.dir.read_back::<Sender>(SENDER).map_err(ours)? {
+            earlier.give_back().await?;
+        }
         let note = run.dir.path().join("holder");
         let _ = std::fs::remove_file(&note);
         let log = logs::append(&self.config.log_dir.join(format!("{}.log", run.record.instance)));
         let log = log.map_err(ours)?;
-        let mut command = xl::command(&self.config.xl, &["migrate", "-s", "", &run.record.name, HOLDER]);
+        let mut command = xl::command(&self.config.xl, &[how, &["-s", "", &run.record.name, HOLDER]].concat());
         command.env("HOLDER", &note).stdout(Stdio::from(log.try_clone()?)).stderr(log);
         let mut child = command.spawn()?;
         let xl = ProcessId::of(child.id().unwrap_or_default() as i32)?;
@@ -215,28 +241,27 @@ impl Inner {
                 break ProcessId::of(pid)?;
             }
             if let Some(status) = child.try_wait()? {
-                return Err(Failure::Failed(format!("xl migrate ended with {status}")));
+                return Err(io::Error::other(format!("xl ended with {status}")));
             }
             if Instant::now() > deadline {
-                return Err(Failure::Failed("xl migrate did not begin".into()));
+                return Err(io::Error::other("xl did not begin"));
             }
             tokio::time::sleep(LOOK).await;
         };
         // Its exit is seen by its number; somebody has to take it all the same.
         tokio::spawn(async move { child.wait().await });
-        let pid = holder.pid;
-        run.dir.write(SENDER, &Sender { xl, holder: Some(holder) }).map_err(ours)?;
-        Ok(open_pipes(pid).await?)
+        run.dir.write(SENDER, &Sender { xl, holder: Some(holder.clone()) }).map_err(ours)?;
+        Pipes::of(holder)
     }
 
-    /// Lets a guest that was being sent, or was sent, be as it was before. To be called in the run's turn.
+    /// Lets a guest that was being sent, or was sent, be as it was before. Nobody else may be changing the domain.
     pub(super) async fn take_back(&self, run: &Run) -> Result<()> {
-        let what = format!("take the guest of instance {} back from its migration", run.record.instance);
+        let what = format!("take the guest of instance {} back from xl", run.record.instance);
         if let Some(sender) = run.dir.read_back::<Sender>(SENDER)? {
             sender.give_back().await.map_err(Error::io(what.clone()))?;
             let _ = std::fs::remove_file(run.dir.path().join(SENDER));
         }
-        if run.look().is_ok_and(|info| info.is_some_and(|info| info.shutdown == Some(domctl::SUSPENDED))) {
+        if run.is_suspended() {
             let source = io::Error::other("xl did not let it go on, see its log; 'gnt-instance reboot' starts it anew");
             return Err(Error::io(what)(source));
         }
@@ -309,15 +334,6 @@ impl Inner {
     }
 }
 
-/// Opens the pipes that a holder has, and begins.
-async fn open_pipes(holder: i32) -> io::Result<Pipes> {
-    let memory = pipe::OpenOptions::new().open_receiver(format!("/proc/{holder}/fd/0"))?;
-    widen(&memory);
-    let mut answers = pipe::OpenOptions::new().open_sender(format!("/proc/{holder}/fd/1"))?;
-    answers.write_all(GREETING).await?;
-    Ok(Pipes { memory, _answers: answers })
-}
-
 /// Lets a pipe hold more. It works without.
 fn widen(pipe: &impl std::os::fd::AsFd) {
     let _ = fcntl(pipe, FcntlArg::F_SETPIPE_SZ(PIECE as i32));
@@ -334,7 +350,8 @@ async fn send(
 ) -> Result<(u64, Option<Instant>), Failure> {
     let total = run.record.memory_mib << 20;
     let carried = AtomicU64::new(0);
-    let Pipes { memory, _answers } = pipes;
+    widen(&pipes.memory);
+    let (memory, _answers) = pipes.greet().await?;
     let (mut answers, to) = socket(stream)?.into_split();
     let sending = async {
         carry(memory, to, &carried, options.max_bandwidth).await?;
@@ -358,8 +375,7 @@ async fn send(
         loop {
             tokio::time::sleep(LOOK).await;
             let transferred = carried.load(Ordering::Relaxed);
-            let info = run.look().ok().flatten();
-            if stopped.is_none() && info.is_some_and(|info| info.shutdown == Some(domctl::SUSPENDED)) {
+            if stopped.is_none() && run.is_suspended() {
                 stopped = Some(Instant::now());
                 *phase = MigrationPhase::Switchover;
             }
@@ -378,7 +394,7 @@ async fn send(
 }
 
 /// A reason with the last words of `xl`, which say more.
-fn described(reason: String, log: &StartLog) -> String {
+pub(super) fn described(reason: String, log: &StartLog) -> String {
     let said = log.last_lines();
     if said.is_empty() { reason } else { format!("{reason}; the last words of xl:\n{said}") }
 }

@@ -12,6 +12,7 @@ mod genetlink;
 mod life;
 mod migrate;
 mod nbd;
+mod remus;
 mod run;
 mod xl;
 
@@ -31,14 +32,15 @@ use self::xl::Machine;
 use crate::accel::{Accelerator, AcceleratorKind};
 use crate::console::ConsoleStream;
 use crate::error::{Error, Result, with_causes};
-use crate::machine::{DiskSpec, MachineSpec};
-use crate::migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
+use crate::machine::{DiskSpec, MachineSpec, check_balloon};
+use crate::migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 use crate::rundir::RunDir;
 use crate::state::{Adopted, Event, EventKind, NodeInfo, Running, Shutdown};
 use crate::table::{Claim, Table};
 use crate::{Hypervisor, logs};
 
 pub use self::domain::Domain;
+pub use self::remus::{Backup, Checkpoint};
 
 /// How long `xl` may take to make a domain: it does one after the other, and waits for scripts.
 const START_PATIENCE: Duration = Duration::from_secs(120);
@@ -218,6 +220,7 @@ impl Hypervisor for Xen {
 
     async fn pause(&self, run: &str) -> Result<()> {
         let run = self.run(run)?;
+        let _alone = run.without_checkpoints().await;
         let _turn = run.turn.lock().await;
         if run.moving().is_some() {
             return Err(run.wrong_state("pause"));
@@ -235,6 +238,7 @@ impl Hypervisor for Xen {
 
     async fn shutdown(&self, run: &str, timeout: Duration) -> Result<Shutdown> {
         let run = self.run(run)?;
+        let _alone = run.without_checkpoints().await;
         let deadline = Instant::now() + timeout;
         loop {
             // Without drivers for Xen a guest is asked by its power button.
@@ -253,6 +257,7 @@ impl Hypervisor for Xen {
         let run = self.run(run)?;
         let (inner, instance) = (Arc::clone(&self.inner), run.record.instance.clone());
         let work = async move {
+            let _alone = run.without_checkpoints().await;
             let _turn = run.turn.lock().await;
             if run.moving().is_some() {
                 return Err(run.wrong_state("reset"));
@@ -267,6 +272,24 @@ impl Hypervisor for Xen {
         disks::resize(&run, disk, bytes).await
     }
 
+    async fn balloon(&self, run: &str, mib: u64) -> Result<()> {
+        let run = self.run(run)?;
+        check_balloon(&run.record.instance, mib, run.record.memory_mib)?;
+        xl::ask(&self.inner.config.xl, &["mem-set", &run.record.name, &format!("{mib}m")], ANSWER).await.map(drop)
+    }
+
+    async fn send_checkpoints(
+        &self,
+        run: &str,
+        stream: OwnedFd,
+        options: CheckpointOptions,
+        stored: watch::Sender<Option<std::time::Instant>>,
+    ) -> Result<()> {
+        let run = self.run(run)?;
+        let (inner, instance) = (Arc::clone(&self.inner), run.record.instance.clone());
+        self.detached(instance, async move { inner.send_checkpoints(&run, stream, options, &stored).await }).await
+    }
+
     async fn destroy(&self, run: &str) -> Result<()> {
         let Some(run) = self.inner.table.settled(run).await else {
             return Ok(());
@@ -274,6 +297,7 @@ impl Hypervisor for Xen {
         run.condemn();
         let ending = async {
             run.cancelled.send_replace(true);
+            let _alone = run.without_checkpoints().await;
             let _turn = run.turn.lock().await;
             self.inner.abandon(&run).await;
             self.inner.end_domain(&run.record).await;

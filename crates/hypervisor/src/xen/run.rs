@@ -79,6 +79,10 @@ pub(super) struct Run {
     pub console: Option<Arc<Hub>>,
     /// Who changes the domain does it alone.
     pub turn: tokio::sync::Mutex<()>,
+    /// Held alone while checkpoints are made, and shared by those who can't have that; taken before the turn.
+    pub suspending: tokio::sync::RwLock<()>,
+    /// How many of the latter wait for it.
+    pub wanted_alone: watch::Sender<usize>,
     moving: Mutex<Option<Moving>>,
     /// Its sending is to end.
     pub cancelled: watch::Sender<bool>,
@@ -114,6 +118,8 @@ impl Run {
             dir,
             console,
             turn: tokio::sync::Mutex::default(),
+            suspending: tokio::sync::RwLock::default(),
+            wanted_alone: watch::Sender::new(0),
             moving: Mutex::new(moving),
             cancelled: watch::Sender::new(false),
             killed: AtomicBool::new(false),
@@ -126,6 +132,25 @@ impl Run {
     /// Does something beside the run, as long as this daemon looks after it.
     pub fn until_dropped(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(task);
+    }
+
+    /// Ends its checkpoints, and there are none while the result lives. A guest is asked to suspend itself in the same place as
+    /// to shut down, and Xen notes changed pages for one reader only.
+    pub async fn without_checkpoints(&self) -> tokio::sync::RwLockReadGuard<'_, ()> {
+        struct Waiting<'a>(&'a watch::Sender<usize>);
+        impl Drop for Waiting<'_> {
+            fn drop(&mut self) {
+                self.0.send_modify(|waiting| *waiting -= 1);
+            }
+        }
+        self.wanted_alone.send_modify(|waiting| *waiting += 1);
+        let _waiting = Waiting(&self.wanted_alone);
+        self.suspending.read().await
+    }
+
+    /// Whether the guest has stopped so that its memory can be read.
+    pub fn is_suspended(&self) -> bool {
+        self.look().ok().flatten().is_some_and(|info| info.shutdown == Some(domctl::SUSPENDED))
     }
 
     fn locked(&self) -> MutexGuard<'_, Option<Moving>> {
@@ -161,11 +186,13 @@ impl Run {
 
     /// The run as others see it.
     pub fn running(&self) -> Running {
+        let has = self.domain.id().ok().flatten().and_then(domctl::memory_mib);
         Running {
             instance: self.record.instance.clone(),
             run: self.record.run.clone(),
             state: self.state(),
             memory_mib: self.record.memory_mib,
+            balloon_mib: has.map_or(0, |has| self.record.memory_mib.saturating_sub(has)),
             vcpus: self.record.vcpus,
             carrier: Some(crate::Carrier::Domain(self.domain.clone())),
             machine: self.record.machine.clone(),

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use model::params::{self, ParamDef};
-use model::{AdminState, Command, Instance, InstanceChange, InstanceId, Nic, ParamValue, Params, Provision, State};
-use opcodes::Failure;
+use model::{
+    AdminState, Command, Disk, Instance, InstanceChange, InstanceId, Nic, ParamValue, Params, Provision, State,
+};
 use opcodes::op::{InstanceSetParams, ListAction, NicChange};
+use opcodes::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -23,6 +25,9 @@ pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, H
         return super::convert::convert(ctx, &op, template).await;
     }
     let (plan, told) = ctx.step("check", || plan(ctx, &op)).await?;
+    if let Some(memory_mib) = op.runtime_mem {
+        ctx.step("balloon", || balloon(ctx, &op.instance_name, memory_mib)).await?;
+    }
     match plan {
         Plan::Configuration(instance, change) => {
             ctx.commit("modify", vec![Command::ModifyInstance { instance, change }]).await?;
@@ -30,6 +35,51 @@ pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, H
         Plan::Disks(plan) => swap(ctx, &plan).await?,
     }
     Ok(json!(told))
+}
+
+/// Asks a running guest to have so much memory.
+async fn balloon(ctx: &Context, name: &str, memory_mib: u64) -> Result<(), Halt> {
+    let state = ctx.state();
+    let instance = find(&state, name)?;
+    let facts = super::target::facts(ctx, &state, instance.primary).await?;
+    let Some(live) = facts.instances.iter().find(|live| Some(live.run) == instance.run) else {
+        return Err(wrong_state(format!("Instance '{name}' is not running, so it has no memory to change")).into());
+    };
+    let (more, free) = (memory_mib.saturating_sub(live.memory_now_mib()), facts.memory_free_mib);
+    if more > free {
+        let node = state.node_name(instance.primary);
+        let text =
+            format!("Not enough memory on node {node} for instance {name}: needed {more} MiB, available {free} MiB");
+        return Err(Failure::refused(ErrorCode::InsufficientResources, text).into());
+    }
+    let call = Call::Balloon { hypervisor: instance.hypervisor.clone(), run: live.run, memory_mib };
+    ctx.call(instance.primary, call).await.map(drop)
+}
+
+/// Refuses what an instance can't do as it will be.
+fn check_running(state: &State, next: &Instance, op: &InstanceSetParams) -> Result<(), Failure> {
+    let name = &next.name;
+    if let Some(tolerance) = state.tolerance(next).filter(|_| op.hvparams.keys().any(|it| it.starts_with("ft"))) {
+        if next.secondaries.is_empty() {
+            return Err(wrong_input(format!(
+                "Instance '{name}' has no secondary node that could go on with it; 'gnt-instance modify -t drbd -n NODE {name}' gives it one"
+            )));
+        }
+        if !tolerance.despite_writes && next.disks.iter().any(Disk::is_in_kernel) {
+            return Err(wrong_input(format!(
+                "The kernel's DRBD does not tell whether the disks of instance '{name}' still fit a checkpoint; '-H ft=on,ft_written=resume' goes on from it anyway, which can damage its file systems"
+            )));
+        }
+    }
+    let filled = state.filled_beparams(&next.beparams);
+    let [least, most] =
+        ["minmem", "maxmem"].map(|bound| filled.get(bound).and_then(ParamValue::as_int).map_or(0, i64::unsigned_abs));
+    match op.runtime_mem {
+        Some(mib) if !(least..=most).contains(&mib) => Err(wrong_input(format!(
+            "Instance '{name}' must have between {least} and {most} MiB of memory; '-B minmem=…,maxmem=…' changes these bounds"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// What is to be done.
@@ -53,6 +103,9 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<(Strin
     overlay(&mut after, &beparams);
     check_memory_bounds(&state.filled_beparams(&after))?;
     let mut next = Instance { beparams: after, ..instance.clone() };
+    overlay(&mut next.hvparams, &hvparams);
+    check_running(&state, &next, op)?;
+    told.extend(op.runtime_mem.map(|mib| ("runtime_memory".to_owned(), mib.to_string())));
     for (prefix, changes) in [("hv", &op.hvparams), ("be", &op.beparams), ("os", &op.osparams)] {
         for (name, value) in changes {
             let value = value.as_ref().map_or_else(|| "default".to_owned(), ToString::to_string);

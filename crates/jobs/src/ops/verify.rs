@@ -374,8 +374,14 @@ async fn instance_status(
                 report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
             }
             Some(Ok(facts)) => {
-                let runs = facts.instances.iter().any(|live| Some(live.run) == instance.run);
-                if wanted && !runs {
+                let runs = facts.instances.iter().find(|live| Some(live.run) == instance.run);
+                if runs.is_some_and(|live| live.checkpoint_age_ms.is_none()) && state.tolerance(instance).is_some() {
+                    let (code, kind) = ("EINSTANCENOCHECKPOINT".into(), "instance".into());
+                    let text =
+                        "has ft=on, but no other node stores its checkpoints now: a takeover would boot it".into();
+                    report.problem(&Problem { code, kind, name: instance.name.clone(), text, warning: true }).await?;
+                }
+                if wanted && runs.is_none() {
                     let text = format!("instance not running on its primary node {node}");
                     report.error("EINSTANCEDOWN", "instance", &instance.name, text).await?;
                 }

@@ -294,6 +294,8 @@ impl Machine {
 
     fn facts(&self) -> Facts {
         let live = |(run, guest): (&RunId, &Guest)| LiveInstance {
+            checkpoint_age_ms: None,
+            balloon_mib: 0,
             instance: guest.name.clone(),
             run: *run,
             memory_mib: 128,

@@ -1,17 +1,17 @@
 //! One disk of the kernel's DRBD on this node: what the log says is told to the kernel, what the kernel sees to the log.
 
 use std::fs;
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{Command, DiskId, Instance, KernelDrbd, Mirror, MirrorMode, NodeLife, ReplicaId, RunId, State, Version};
+use model::{Command, DiskId, Instance, KernelDrbd, Mirror, MirrorMode, NodeLife, ReplicaId, RunId, State};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::fence::Fenced;
+use super::marks::{self, ALONE, LAST, MADE, SERVED, SPLIT, device_of, noted_version, write};
 use super::resource::{Config, Resource};
 use super::rules::{self, Known, Step};
 use super::seen::{self, Seen};
@@ -28,9 +28,6 @@ const AGAIN_LATER: Duration = Duration::from_secs(8);
 const STEP: Duration = Duration::from_secs(20);
 /// Where drbdadm notes by which configuration a device was made.
 const DRBDADM: &str = "/run/drbd";
-/// What is written down of a replica that was noted, and of one that DRBD knows.
-const NEW: &str = "new\n";
-const MADE: &str = "made\n";
 
 /// How a disk is doing.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -97,6 +94,8 @@ impl View {
             peer_shaken: other.member.as_ref().is_some_and(|boot| *boot != peer_node.boot),
             alone: place.file(disk, own, ALONE).exists(),
             forked: last.is_some_and(|last| mirror.forces.iter().any(|force| force.base < last && last < force.at)),
+            served: place.file(disk, own, SERVED).exists(),
+            split: place.file(disk, own, SPLIT).exists(),
             grown: device_size(kernel.minor) < size_mib << 20,
         };
         let config = Config {
@@ -106,6 +105,7 @@ impl View {
             two: known.moves,
             rates: views::rates(state, place.node),
             fence: fence_command(place, disk),
+            split: place.file(disk, own, SPLIT),
         };
         Some(Self {
             mirror: mirror.clone(),
@@ -131,9 +131,7 @@ impl View {
             Outcome::Unknown => Err("the log can't be reached".to_owned()),
         }
     }
-}
 
-impl View {
     /// Commits that the other replica is outdated, and notes since which version this one goes on without it: before anything
     /// is answered so.
     async fn outdate_peer(&self, place: &Place, disk: DiskId) -> Result<(), String> {
@@ -166,10 +164,6 @@ fn fence_command(place: &Place, disk: DiskId) -> String {
 }
 
 impl Place {
-    fn file(&self, disk: DiskId, replica: ReplicaId, kind: &str) -> PathBuf {
-        self.folder.join(disk.to_string()).join(format!("{replica}.{kind}"))
-    }
-
     /// Commits that the other replica of a disk is outdated. Also if it is already: what was sent before, and says that it is
     /// in sync, is void then (protocol, J5). Returns when it is known how that ended, however long it takes.
     pub async fn fence(&self, disk: DiskId) -> Fenced {
@@ -218,77 +212,10 @@ impl Place {
     }
 }
 
-/// A mark that writes were answered here without the other node and without the log.
-const ALONE: &str = "alone";
-/// The version since which writes were answered here without the other node. Where that was promoted by force with an older
-/// one, they are no part of the disk's history.
-const LAST: &str = "last";
-
-fn noted_version(place: &Place, disk: DiskId, replica: ReplicaId) -> Option<Version> {
-    let text = fs::read_to_string(place.file(disk, replica, LAST)).ok()?;
-    let (n, v) = text.trim().split_once('.')?;
-    Some(Version { n: n.parse().ok()?, v: v.parse().ok()? })
-}
-
 /// Whether the kernel can read the device's own replica.
 fn has_data(minor: u32) -> bool {
     let text = fs::read_to_string(seen::PROC).unwrap_or_default();
     seen::find(&text, minor).is_some_and(|seen| !matches!(seen.disk, DiskState::Diskless | DiskState::Failed))
-}
-
-/// Writes a small file, durably, as a whole.
-fn write(path: &Path, text: &str) -> std::io::Result<()> {
-    let new = path.with_extension("tmp");
-    let mut file = fs::File::create(&new)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&new, path)?;
-    path.parent().map_or(Ok(()), |folder| fs::File::open(folder)?.sync_all())
-}
-
-/// Notes a new replica, and where its data are.
-pub(super) fn note_new(place: &Place, disk: DiskId, replica: ReplicaId, device: &Path) -> Result<(), KeeperError> {
-    let mark = place.file(disk, replica, "drbd");
-    let failed = |source| KeeperError::Folder { attempt: "write", path: mark.clone(), source };
-    let link = place.file(disk, replica, "data");
-    let make = || {
-        fs::create_dir_all(link.parent().unwrap_or(&place.folder))?;
-        if link.is_symlink() {
-            fs::remove_file(&link)?;
-        }
-        std::os::unix::fs::symlink(device, &link)?;
-        write(&mark, NEW)
-    };
-    make().map_err(failed)
-}
-
-/// Whether it was noted and not forgotten.
-pub(super) fn is_noted(place: &Place, disk: DiskId, replica: ReplicaId) -> bool {
-    place.file(disk, replica, "drbd").exists()
-}
-
-/// The block device of a replica.
-fn device_of(place: &Place, disk: DiskId, replica: ReplicaId) -> Option<PathBuf> {
-    fs::read_link(place.file(disk, replica, "data")).ok()
-}
-
-/// Takes a disk from the kernel and forgets that it was here.
-pub(super) async fn forget(place: &Place, disk: DiskId, replica: ReplicaId) -> Result<(), KeeperError> {
-    let resource = Resource::new(&place.run_dir, disk);
-    resource.down().await.map_err(|why| KeeperError::Drbd { disk, why })?;
-    resource.forget();
-    for kind in ["drbd", ALONE, LAST, "data"] {
-        let path = place.file(disk, replica, kind);
-        match fs::remove_file(&path) {
-            Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
-                return Err(KeeperError::Folder { attempt: "remove", path, source });
-            }
-            _ => {}
-        }
-    }
-    // The other kind of replicas may have something there.
-    let _ = fs::remove_dir(place.folder.join(disk.to_string()));
-    Ok(())
 }
 
 impl Disk {
@@ -422,13 +349,14 @@ impl Disk {
             suspended: false,
             verify: None,
             failed: match seen {
-                Some(_) if forked || alone && part.is_none() => Some(format!(
-                    "it holds writes that are not part of the disk's history; remove {}.{ALONE} and .{LAST} there to give them up",
-                    self.device.with_extension("").display()
-                )),
+                Some(_) if forked || alone && part.is_none() => Some(
+                    "split brain: it holds writes that are not part of the disk's history; 'gnt-instance replace-disks -s' gives them up"
+                        .to_owned(),
+                ),
                 Some(_) => None,
                 None => Some(failed.unwrap_or_else(|| "the kernel's DRBD does not know it yet".to_owned())),
             },
+            generations: fs::read_to_string(self.device.with_extension(SPLIT)).ok().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()),
             held: seen.as_ref().filter(|seen| whole(seen)).map(|_| held),
         }
     }
@@ -498,7 +426,7 @@ impl Minder {
         let text = tokio::fs::read_to_string(seen::PROC).await.map_err(|_| seen::ModuleError::Missing.to_string())?;
         seen::check(&text).map_err(|error| error.to_string())?;
         let seen = seen::find(&text, view.kernel.minor);
-        let Known { alone, forked, .. } = view.known;
+        let (alone, forked) = (view.known.alone, view.known.forked || view.known.is_strange());
         self.progress.send_if_modified(|progress| {
             let now = Progress { seen: seen.clone(), part: view.part, failed: progress.failed.clone(), alone, forked };
             let changed = *progress != now;
@@ -512,6 +440,13 @@ impl Minder {
         if !self.is_own {
             self.claim(view.kernel.minor).await?;
             self.is_own = true;
+        }
+        let split = self.place.file(self.id, view.own, SPLIT);
+        if view.known.split
+            && fs::metadata(&split).is_ok_and(|it| it.len() == 0)
+            && let Ok(generations) = self.resource.ask(&["get-gi"]).await
+        {
+            write(&split, &generations).map_err(|error| format!("{}: {error}", split.display()))?;
         }
         let step = rules::next(view.known, &seen, self.two);
         if step.is_none() || std::mem::replace(&mut self.last, step) == step {
@@ -562,6 +497,10 @@ impl Minder {
     async fn carry_out(&mut self, step: Step, view: &View, seen: &Seen) -> Result<(), String> {
         self.configure(view)?;
         let (place, disk, (peer, peer_life)) = (self.place.clone(), self.id, view.peer);
+        if matches!(step, Step::Promote | Step::PromoteOutdated) && !view.known.served {
+            let mark = place.file(disk, view.own, SERVED);
+            write(&mark, "").map_err(|error| format!("{}: {error}", mark.display()))?;
+        }
         match step {
             Step::AllowTwo(two) => {
                 // Without a connection there is nothing that has options; the next one has them from the file.
@@ -604,7 +543,7 @@ impl Minder {
                     life: peer_life.life,
                 };
                 view.commit(&place, disk, in_sync).await?;
-                self.forget(LAST, view)
+                self.forget(&[LAST], view)
             }
             Step::CommitFailed => {
                 let outdated =
@@ -613,22 +552,15 @@ impl Minder {
             }
             Step::CommitAlone => {
                 view.outdate_peer(&place, disk).await?;
-                self.forget(ALONE, view)
+                self.forget(&[ALONE], view)
             }
-            Step::ForgetAlone => {
-                self.forget(ALONE, view)?;
-                self.forget(LAST, view)
-            }
+            Step::ForgetAlone => self.forget(&[ALONE, LAST], view),
+            Step::ForgetSplit => self.forget(&[SPLIT], view),
+            Step::ForgetServed => self.forget(&[SERVED], view),
         }
     }
 
-    fn forget(&self, kind: &str, view: &View) -> Result<(), String> {
-        let mark = self.place.file(self.id, view.own, kind);
-        match fs::remove_file(&mark) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(format!("{} can't be removed: {error}", mark.display()))
-            }
-            _ => Ok(()),
-        }
+    fn forget(&self, kinds: &[&str], view: &View) -> Result<(), String> {
+        marks::remove(&self.place, self.id, view.own, kinds).map_err(|error| error.to_string())
     }
 }

@@ -15,6 +15,7 @@
 mod content;
 mod disk;
 mod fence;
+mod marks;
 mod resource;
 mod rules;
 mod seen;
@@ -122,12 +123,12 @@ impl Drbd {
 
     /// Whether there is such a replica, known to the log or not.
     pub fn has(&self, disk: DiskId, replica: ReplicaId) -> bool {
-        disk::is_noted(&self.place, disk, replica)
+        marks::is_noted(&self.place, disk, replica)
     }
 
     /// Notes a new replica on a block device; it is made when the log has the disk.
     pub fn create(&self, disk: DiskId, replica: ReplicaId, device: &std::path::Path) -> Result<(), KeeperError> {
-        disk::note_new(&self.place, disk, replica, device)?;
+        marks::note_new(&self.place, disk, replica, device)?;
         self.place.removed().remove(&replica);
         Ok(())
     }
@@ -143,7 +144,13 @@ impl Drbd {
         if let Some(removed) = removed {
             removed.stop().await;
         }
-        disk::forget(&self.place, disk, replica).await
+        marks::forget(&self.place, disk, replica).await
+    }
+
+    /// Lets this node's replica take the other one's history.
+    pub fn give_up(&self, disk: DiskId) -> Result<(), KeeperError> {
+        let missing = || KeeperError::Drbd { disk, why: "this node has no replica of it".to_owned() };
+        marks::give_up(&self.place, disk, self.disk(disk).ok_or_else(missing)?.replica)
     }
 
     /// All of them.

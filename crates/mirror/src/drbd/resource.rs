@@ -31,12 +31,14 @@ pub(super) struct Config {
     pub rates: (u64, u64),
     /// The command that commits that the other node is outdated.
     pub fence: String,
+    /// The file that is made when a split brain is found. DRBD waits for that, so it can't be asked anything meanwhile.
+    pub split: PathBuf,
 }
 
 impl Config {
     fn text(&self, name: DiskId) -> String {
-        let Self { kernel: KernelDrbd { minor, port, secret }, device, nodes, two, rates, fence } = self;
-        let (two, device) = (if *two { "yes" } else { "no" }, device.display());
+        let Self { kernel: KernelDrbd { minor, port, secret }, device, nodes, two, rates, fence, split } = self;
+        let (two, device, split) = (if *two { "yes" } else { "no" }, device.display(), split.display());
         let rate = |bytes: u64| if bytes == 0 { FASTEST } else { (bytes / 1024).clamp(1, FASTEST) };
         let (least, most) = (rate(rates.0), rate(rates.1));
         // Three seconds without an answer are the end of a connection.
@@ -49,7 +51,7 @@ impl Config {
              \tdisk {{\n\t\tfencing resource-and-stonith;\n\t\ton-io-error detach;\n\
              \t\tc-min-rate {least}k;\n\t\tc-max-rate {most}k;\n\t}}\n\
              \toptions {{ on-no-data-accessible suspend-io; }}\n\
-             \thandlers {{ fence-peer \"{fence}\"; }}\n"
+             \thandlers {{\n\t\tfence-peer \"{fence}\";\n\t\tsplit-brain \"touch {split}\";\n\t}}\n"
         );
         for node in nodes {
             text += &format!(
@@ -78,6 +80,11 @@ impl Resource {
     /// # Errors
     /// What it says.
     pub async fn run(&self, words: &[&str]) -> Result<(), String> {
+        self.ask(words).await.map(drop)
+    }
+
+    /// As [`Self::run`], with what it prints.
+    pub async fn ask(&self, words: &[&str]) -> Result<String, String> {
         let mut command = Command::new("drbdadm");
         command.arg("-c").arg(&self.file).args(words).arg(self.disk.to_string());
         command.env("LC_ALL", "C").stdin(std::process::Stdio::null());
@@ -87,7 +94,7 @@ impl Resource {
             _ => failed(&error.to_string()),
         })?;
         if output.status.success() {
-            return Ok(());
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
         let said = String::from_utf8_lossy(&output.stderr);
         Err(failed(&said.lines().map(str::trim).collect::<Vec<_>>().join("; ")))

@@ -7,6 +7,7 @@
 //! - Primary is who the log names. Both are only while a live migration is under way.
 //! - A primary that has lost the other goes on when it is committed that the other is outdated. Who was deposed meanwhile
 //!   gets no such entry, so what it has written since was never answered, and is discarded when it is back.
+//! - Any other second history is kept until an operator gives it up.
 //! - The other is in sync again when that is committed, after it was seen to be connected and up to date.
 
 use crate::keeper::{Connection, DiskState, Role};
@@ -36,6 +37,17 @@ pub struct Known {
     pub forked: bool,
     /// The disk is larger by now than the device.
     pub grown: bool,
+    /// The log has made this node primary, and it was not seen to be an equal secondary since.
+    pub served: bool,
+    /// DRBD has found that the two replicas have different histories.
+    pub split: bool,
+}
+
+impl Known {
+    /// Whether somebody wrote to this replica of whom the log knows nothing.
+    pub fn is_strange(self) -> bool {
+        self.split && !self.served && !self.own_in_sync
+    }
 }
 
 /// A step.
@@ -74,6 +86,10 @@ pub enum Step {
     CommitAlone,
     /// What was answered here alone is on the other node, too.
     ForgetAlone,
+    /// The two have one history again.
+    ForgetSplit,
+    /// Nothing is left of this node's time as a primary that the other one lacks.
+    ForgetServed,
 }
 
 /// The next step, if there is one. `two`: whether both may be primary, if that is known.
@@ -130,13 +146,19 @@ pub fn next(known: Known, seen: &Seen, two: Option<bool>) -> Option<Step> {
     if (known.alone || known.forked) && equal {
         return Some(Step::ForgetAlone);
     }
+    if known.split && equal {
+        return Some(Step::ForgetSplit);
+    }
+    if known.served && equal && !primary {
+        return Some(Step::ForgetServed);
+    }
     // What nobody but this node has is kept until an operator gives it up.
-    let is_fork = (known.alone || known.forked) && !known.owns;
+    let is_fork = (known.alone || known.forked || known.is_strange()) && !known.owns;
     // One that has failed while it was in use is asked again when the log knows that.
     if seen.disk == DiskState::Diskless && !(primary && known.own_in_sync) {
         return Some(Step::Attach);
     }
-    let discard = !known.serves && !known.own_in_sync;
+    let discard = known.served && !known.serves && !known.own_in_sync;
     (seen.connection == Connection::StandAlone && !is_fork).then_some(Step::Connect { discard })
 }
 
@@ -164,6 +186,8 @@ mod tests {
                 alone: has("alone"),
                 forked: has("forked"),
                 grown: has("grown"),
+                served: has("served"),
+                split: has("split"),
             };
             let two = match two {
                 "two" => Some(true),
@@ -227,7 +251,21 @@ mod tests {
             peer | one | WFConnection ro:Primary/Unknown ds:UpToDate/DUnknown C s----- | Disconnect
             peer | one | StandAlone ro:Primary/Unknown ds:UpToDate/DUnknown   s-----   | LetGo
             peer | one | StandAlone ro:Primary/Unknown ds:UpToDate/DUnknown   r-----   | Demote
-            peer | one | StandAlone ro:Secondary/Unknown ds:UpToDate/DUnknown   r----- | Connect { discard: true }
+            peer served | one | StandAlone ro:Secondary/Unknown ds:UpToDate/DUnknown r----- | Connect { discard: true }
+            ",
+        );
+    }
+
+    #[test]
+    fn a_split_brain_that_the_log_does_not_explain_waits_for_an_operator() {
+        check(
+            "
+            peer                    | one | StandAlone ro:Secondary/Unknown ds:UpToDate/DUnknown   r----- | Connect { discard: false }
+            peer split              | one | StandAlone ro:Secondary/Unknown ds:UpToDate/DUnknown   r----- | -
+            serves own split served | one | StandAlone ro:Primary/Unknown ds:UpToDate/Outdated     r----- | Connect { discard: false }
+            peer split served       | one | StandAlone ro:Secondary/Unknown ds:UpToDate/DUnknown   r----- | Connect { discard: true }
+            own peer split served   | one | Connected ro:Secondary/Primary ds:UpToDate/UpToDate C  r----- | ForgetSplit
+            own peer served         | one | Connected ro:Secondary/Primary ds:UpToDate/UpToDate C  r----- | ForgetServed
             ",
         );
     }

@@ -101,6 +101,7 @@ pub(super) struct Actor {
     guests: BTreeMap<RequestId, oneshot::Sender<GuestReply>>,
     numbers: u64,
     counters: Counters,
+    changed: Instant,
     resyncs: Resyncs,
 }
 
@@ -134,6 +135,7 @@ impl Actor {
             guests: BTreeMap::new(),
             numbers: 0,
             counters: Counters::default(),
+            changed: Instant::now(),
             resyncs: Resyncs::default(),
         };
         actor.carry_out()?;
@@ -200,7 +202,7 @@ impl Actor {
                 let linked = self.links.keys().any(|conn| matches!(conn, Conn::In(_)));
                 let resyncs = self.resyncs.report(now);
                 // Who asked may have gone.
-                let _ = answer.send(Report { status, linked, counters: self.counters, resyncs });
+                let _ = answer.send(Report { status, linked, counters: self.counters, changed: self.changed, resyncs });
                 Ok(())
             }
             Message::Backing(answer) => {
@@ -289,6 +291,9 @@ impl Actor {
         for effect in std::mem::take(&mut self.out) {
             match effect {
                 Effect::Io(id, io) => {
+                    if matches!(io, Io::Write { .. }) {
+                        self.changed = Instant::now();
+                    }
                     match &io {
                         Io::Read(range) | Io::Digest(range) => self.counters.read += range.len,
                         Io::Write { content: Content::Data(data), .. } => self.counters.written += data.len() as u64,

@@ -39,6 +39,8 @@ pub(crate) struct Report {
     /// Whether a connection of a primary is open.
     pub linked: bool,
     pub counters: Counters,
+    /// When the last write to the medium began; before the first one, when the replica was opened.
+    pub changed: Instant,
     pub resyncs: BTreeMap<ReplicaId, Resync>,
 }
 

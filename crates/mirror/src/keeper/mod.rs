@@ -217,6 +217,14 @@ impl Keeper {
         Ok(())
     }
 
+    /// Gives up what only this node's replica of a disk of the kernel's DRBD has, after a split brain.
+    ///
+    /// # Errors
+    /// What the file system says.
+    pub fn give_up_in_kernel(&self, disk: DiskId) -> Result<(), KeeperError> {
+        self.drbd.give_up(disk)
+    }
+
     /// Notes a replica for the kernel's DRBD on a block device, which holds zeroes.
     ///
     /// # Errors
@@ -411,7 +419,7 @@ impl Keeper {
         let again = async {
             loop {
                 tokio::time::sleep(ASK_AGAIN).await;
-                let slot = self.shared.slots.borrow().by_disk.get(&disk).cloned();
+                let slot = self.shared.slot(disk);
                 let driver = slot.and_then(|slot| slot.driver.borrow().clone());
                 driver.into_iter().for_each(|driver| driver.event(Event::Release));
             }
@@ -549,6 +557,12 @@ impl Keeper {
         all.extend(kernels.iter().filter_map(|found| Some(found.status(views::find(&state, found.id)?.1))));
         all.sort_by_key(|status| status.disk);
         all
+    }
+
+    /// When the last write to this node's replica of a disk began, or it was opened; `None` if that is not known.
+    pub async fn last_change(&self, disk: DiskId) -> Option<std::time::Instant> {
+        let driver = self.shared.slot(disk)?.driver.borrow().clone()?;
+        Some(driver.report().await?.changed)
     }
 
     /// How far a disk's replica has come, to follow it; `None` if this node has none.

@@ -126,6 +126,8 @@ pub struct ReplicaStatus {
     /// The version under which it last applied or acknowledged anything; `None` while its content is no state of the disk,
     /// or can't be read.
     pub held: Option<Version>,
+    /// After the kernel's DRBD has found a split brain: this replica's history, as `drbdadm get-gi` tells it.
+    pub generations: Option<String>,
 }
 
 impl ReplicaStatus {
@@ -172,6 +174,7 @@ impl ReplicaStatus {
             suspended: progress.suspended,
             verify: status.and_then(|status| status.verify.clone()),
             failed: progress.failed.clone(),
+            generations: None,
             held: status.filter(|status| status.consistent && !status.failed).map(|status| status.ver),
         }
     }

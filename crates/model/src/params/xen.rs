@@ -1,5 +1,5 @@
 //! Parameters of the hypervisors for Xen. Their names are Ganeti's, but for those that Ganeti doesn't have: `domain_type`,
-//! `hap`, `serial_console` and `tsc_mode`.
+//! `ft*`, `hap`, `serial_console` and `tsc_mode`.
 
 use super::ParamKind::{Bool, Choice, Int, Text};
 use super::{ParamDef, def};
@@ -11,6 +11,16 @@ const CPU_CAP: ParamDef =
 const CPU_MASK: ParamDef = def("cpu_mask", Text, "all", "CPUs of the node that it may use, such as 0-3,5");
 const CPU_WEIGHT: ParamDef =
     def("cpu_weight", Int, "256", "its share of CPU time when there is not enough, 1 to 65535");
+const FT: ParamDef =
+    def("ft", Bool, "false", "fault tolerance (Remus): when its node dies it goes on from its last checkpoint");
+const FT_INTERVAL: ParamDef =
+    def("ft_interval", Int, "200", "milliseconds that it runs between two checkpoints, up to 10000");
+const FT_WRITTEN: ParamDef = def(
+    "ft_written",
+    Choice(&["boot", "resume"]),
+    "boot",
+    "what a takeover does if it wrote to a disk after its last checkpoint; 'resume' can damage its file systems",
+);
 const HAP: ParamDef =
     def("hap", Bool, "true", "the hardware translates the guest's page tables; means nothing to a 'pv' domain");
 const TSC_MODE: ParamDef = def(
@@ -34,6 +44,9 @@ pub const XEN_PVM: &[ParamDef] = &[
         "pv",
         "'pvh' has the hardware's help and needs a kernel of Linux 4.11 or later; else it is the same to the guest",
     ),
+    FT,
+    FT_INTERVAL,
+    FT_WRITTEN,
     HAP,
     def("initrd_path", Text, "", "initial RAM disk for kernel_path"),
     def("kernel_args", Text, "ro", "arguments for kernel_path"),
@@ -63,6 +76,9 @@ pub const XEN_HVM: &[ParamDef] = &[
     CPU_CAP,
     CPU_MASK,
     CPU_WEIGHT,
+    FT,
+    FT_INTERVAL,
+    FT_WRITTEN,
     HAP,
     def(
         "nic_type",

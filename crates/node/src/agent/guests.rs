@@ -78,7 +78,10 @@ impl Agent {
             None => {
                 self.over.check(spec, run)?;
                 let machine = self.machine(spec, run, Exporting::Serving).await?;
-                driver.start(&machine).await.map_err(hypervisor_failed)?.carrier
+                match self.revive(spec, &machine).await? {
+                    Some(revived) => revived.carrier,
+                    None => driver.start(&machine).await.map_err(hypervisor_failed)?.carrier,
+                }
             }
         };
         self.unless_over(spec, run).await?;

@@ -17,10 +17,13 @@ impl Agent {
         let mut instances = Vec::new();
         for driver in self.hypervisors.values() {
             instances.extend(driver.list().await.into_iter().filter_map(|running| {
+                let run = run_number(&running.run)?;
                 Some(LiveInstance {
-                    run: run_number(&running.run)?,
+                    run,
+                    checkpoint_age_ms: self.protections.age(run).map(|age| age.as_millis() as u64),
                     instance: running.instance,
                     memory_mib: running.memory_mib,
+                    balloon_mib: running.balloon_mib,
                     vcpus: running.vcpus,
                     state: running.state.to_string(),
                 })

@@ -1,6 +1,7 @@
 //! Does on this node what the master asks.
 
 mod arming;
+mod backups;
 mod copy;
 mod disks;
 mod ends;
@@ -49,6 +50,10 @@ pub struct Agent {
     keeper: Mutex<Option<Arc<Keeper>>>,
     /// Guests whose memory is being sent to other nodes.
     pub(crate) sends: Sends,
+    /// Guests whose checkpoints are being sent to other nodes.
+    pub(crate) protections: crate::tolerance::Protections,
+    /// Checkpoints of other nodes' guests.
+    pub(crate) backups: backups::Backups,
     /// Disks that are shown as files.
     attached: tokio::sync::Mutex<Attached>,
     /// Runs that are not to be made any more.
@@ -117,6 +122,8 @@ impl Agent {
             hypervisors,
             keeper: Mutex::default(),
             sends: Sends::default(),
+            protections: Default::default(),
+            backups: Default::default(),
             attached: Default::default(),
             over: Over::default(),
             standbys: Mutex::new(standbys),
@@ -181,6 +188,15 @@ impl Agent {
             }
             Call::Reset { hypervisor, run, .. } => {
                 self.hypervisor(&hypervisor)?.reset(&run_name(run)).await.map_err(hypervisor_failed)?;
+                Ok(Reply::Done)
+            }
+            Call::Balloon { hypervisor, run, memory_mib } => {
+                self.hypervisor(&hypervisor)?.balloon(&run_name(run), memory_mib).await.map_err(hypervisor_failed)?;
+                Ok(Reply::Done)
+            }
+            Call::GiveUpHistory { disks } => {
+                let keeper = self.keeper()?;
+                disks.into_iter().try_for_each(|disk| keeper.give_up_in_kernel(disk)).map_err(mirror_failed)?;
                 Ok(Reply::Done)
             }
             Call::AddressDown { address, netmask, netdev } => {

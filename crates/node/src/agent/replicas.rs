@@ -47,6 +47,7 @@ fn report(state: &State, status: ReplicaStatus) -> ReplicaReport {
         }),
         failed: status.failed,
         held: status.held,
+        generations: status.generations,
     }
 }
 

@@ -5,7 +5,7 @@ mod record;
 mod sending;
 #[cfg(test)]
 mod tests;
-mod tunnel;
+pub(crate) mod tunnel;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -227,6 +227,7 @@ mod tests {
             verify: None,
             failed: None,
             held: None,
+            generations: None,
         };
         let of_vm5 = |state: &State, me: u64, replicas: &[ReplicaReport]| {
             let risks = risks(state, NodeId(me), replicas);

@@ -133,7 +133,7 @@ pub fn cell(state: &State, live: &Live, runs: &Runs<'_>, instance: &Instance, fi
             Ok(run) => Cell::value(run.is_some()),
             Err(state) => Cell::empty(state),
         },
-        "oper_ram" => sighting().cell(|run| run.memory_mib.into()),
+        "oper_ram" => sighting().cell(|run| run.memory_now_mib().into()),
         "oper_vcpus" => sighting().cell(|run| run.vcpus.into()),
         "admin_state" => Cell::value(instance.want.word()),
         "admin_up" => Cell::value(instance.want == AdminState::Up),

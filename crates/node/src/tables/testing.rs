@@ -213,6 +213,8 @@ pub fn live(state: &State) -> Live {
         let runs = state.instances.values().filter(|instance| instance.primary == NodeId(node));
         let instances = runs.filter_map(|instance| {
             Some(LiveInstance {
+                checkpoint_age_ms: None,
+                balloon_mib: 0,
                 instance: instance.name.clone(),
                 run: instance.run?,
                 memory_mib: state.memory_mib(instance),

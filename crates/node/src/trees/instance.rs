@@ -62,7 +62,14 @@ fn run_state(state: &State, instance: &Instance, sighting: Option<Sighting<'_>>)
             format!("unknown (node {} does not answer)", state.node_name(instance.primary))
         }
     };
-    format!("{configured}, actual state is {actual}")
+    let tolerance = match (sighting, state.tolerance(instance)) {
+        (Some(Sighting::Running(run)), Some(tolerance)) => match tolerance.backup.zip(run.checkpoint_age_ms) {
+            Some((node, age)) => format!(", with a checkpoint of {age} ms ago on {}", state.node_name(node)),
+            None => ", without a checkpoint".to_owned(),
+        },
+        _ => String::new(),
+    };
+    format!("{configured}, actual state is {actual}{tolerance}")
 }
 
 fn nodes(state: &State, instance: &Instance) -> Tree {

@@ -271,6 +271,8 @@ pub struct InstanceSetParams {
     /// Also a variant that it does not list.
     #[serde(default)]
     pub force_variant: bool,
+    /// Memory that the running guest is to have from now on, MiB: between `minmem` and `maxmem`.
+    pub runtime_mem: Option<u64>,
     /// Mark it as offline (`true`) or as stopped again (`false`).
     pub offline: Option<bool>,
     /// Store its disks in another way. Only while it is stopped.

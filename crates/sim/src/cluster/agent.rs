@@ -202,7 +202,15 @@ impl World {
     fn facts(&mut self, node: usize) -> Facts {
         let live = |(run, guest): (&RunId, &Guest)| {
             let state = if guest.state == RunState::Running { "running" } else { "paused" };
-            LiveInstance { instance: name(guest.disk), run: *run, memory_mib: 128, vcpus: 1, state: state.into() }
+            LiveInstance {
+                checkpoint_age_ms: None,
+                balloon_mib: 0,
+                instance: name(guest.disk),
+                run: *run,
+                memory_mib: 128,
+                vcpus: 1,
+                state: state.into(),
+            }
         };
         let instances = self.machines[node].guests.iter().map(live).collect();
         // Sometimes there is no room for a dead node's guests, and it may be back before there is.

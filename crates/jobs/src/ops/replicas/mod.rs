@@ -3,6 +3,7 @@
 //! own node has to go first, because a node has one replica of a disk.
 
 mod check;
+mod split;
 
 use model::{Command, Instance, InstanceId, MirrorReplica, NodeId, ReplicaId, RunId, State, Version};
 use opcodes::Failure;
@@ -50,6 +51,9 @@ pub async fn remove(ctx: &Context, op: InstanceReplica) -> Result<Value, Halt> {
 
 /// Puts new replicas in the place of others.
 pub async fn replace(ctx: &Context, op: InstanceReplaceDisks) -> Result<Value, Halt> {
+    if split::is_meant(&ctx.state(), &op) {
+        return split::resolve(ctx, &op).await;
+    }
     let plan: Option<Plan> = ctx.step("check", || check::replacement(ctx, &op)).await?;
     if let Some(plan) = plan {
         return change(ctx, &plan).await;

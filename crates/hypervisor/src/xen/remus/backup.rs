@@ -1,0 +1,247 @@
+//! The backup's side: the last complete checkpoint of a guest, kept as a file.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+
+use super::stream::{self, END, Frame, PAGE, Part, Reader};
+use super::{SLACK, nod};
+use crate::xen::disks::blocking;
+
+/// Pages in a record, as libxc has it.
+const BATCH: usize = 1024;
+/// Bytes of a checkpoint that are held in memory until it is complete. A larger one overwrites the one before as it comes.
+const ASIDE: usize = 128 << 20;
+
+/// Receives the checkpoints of one run. `M` tells how its disks were at a moment.
+#[derive(Debug)]
+pub struct Backup<M>(Arc<Mutex<Option<Checkpoint<M>>>>);
+
+/// A guest as it was at one moment, but for its disks.
+#[derive(Debug)]
+pub struct Checkpoint<M> {
+    head: Vec<u8>,
+    /// Each page at the place of its number.
+    memory: File,
+    frames: BTreeMap<u64, Frame>,
+    /// The records behind the pages.
+    tail: Vec<u8>,
+    /// When it came, and how the disks were no later than at its moment; `None` while it is not complete.
+    complete: Option<(Instant, M)>,
+}
+
+impl<M> Clone for Backup<M> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<M: Send + 'static> Backup<M> {
+    /// One without a checkpoint yet. Its file is in `folder`, has no name, and gets as large as the guest's memory.
+    ///
+    /// # Errors
+    /// What the file system says.
+    pub fn new(folder: &Path) -> io::Result<Self> {
+        let (memory, frames) = (tempfile::tempfile_in(folder)?, BTreeMap::new());
+        let empty = Checkpoint { head: Vec::new(), memory, frames, tail: Vec::new(), complete: None };
+        Ok(Self(Arc::new(Mutex::new(Some(empty)))))
+    }
+
+    /// Takes in what [`send_checkpoints`](crate::Hypervisor::send_checkpoints) sends. `disks` is asked at the beginning of
+    /// each checkpoint, while the guest stands still. However this ends, also by being dropped, no half of a checkpoint counts as one.
+    ///
+    /// # Errors
+    /// Why it has ended.
+    pub async fn receive<F: Future<Output = M>>(
+        &self,
+        mut primary: impl AsyncRead + AsyncWrite + Unpin,
+        disks: impl Fn() -> F,
+    ) -> io::Result<std::convert::Infallible> {
+        let (mut reader, mut first) = (Reader::default(), true);
+        loop {
+            primary.read_u8().await?;
+            let mark = disks().await;
+            nod(&mut primary).await?;
+            let (mut pages, mut bytes, mut tail) = (Vec::new(), 0, Vec::new());
+            loop {
+                match reader.next(&mut primary).await? {
+                    (Part::Nothing | Part::Head, head) => self.change(move |it| it.head.write_all(&head)).await?,
+                    (Part::Pages, record) => {
+                        bytes += record.len();
+                        pages.push(record);
+                        if first || bytes > ASIDE {
+                            let pages = std::mem::take(&mut pages);
+                            self.change(move |it| {
+                                it.complete = None;
+                                pages.iter().try_for_each(|record| it.store(record))
+                            })
+                            .await?;
+                        }
+                    }
+                    (Part::Processors | Part::Devices, record) => tail.extend(record),
+                    (Part::Turn, _) => tail.extend(END),
+                    (Part::Complete, _) => break,
+                }
+            }
+            self.change(move |it| {
+                pages.iter().try_for_each(|record| it.store(record))?;
+                // So small a checkpoint did not hold the guest up: it may have written before the disks were asked.
+                let late = bytes <= SLACK;
+                let mark = it.complete.take().filter(|_| late).map_or(mark, |(_, earlier)| earlier);
+                (it.tail, it.complete) = (tail, Some((Instant::now(), mark)));
+                Ok(())
+            })
+            .await?;
+            first = false;
+            nod(&mut primary).await?;
+        }
+    }
+
+    /// A change that fails leaves no checkpoint.
+    async fn change(
+        &self,
+        change: impl FnOnce(&mut Checkpoint<M>) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let shared = Arc::clone(&self.0);
+        blocking(move || {
+            let mut place = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut checkpoint = place.take().ok_or_else(|| io::Error::other("the checkpoint was taken"))?;
+            change(&mut checkpoint)?;
+            *place = Some(checkpoint);
+            Ok(())
+        })
+        .await
+    }
+
+    /// The last complete checkpoint, its age, and how the disks were then. No later one is received.
+    pub async fn take(self) -> Option<(Checkpoint<M>, Duration, M)> {
+        let taken = blocking(move || Ok(self.0.lock().unwrap_or_else(PoisonError::into_inner).take()));
+        let mut checkpoint = taken.await.ok()??;
+        let (at, disks) = checkpoint.complete.take()?;
+        Some((checkpoint, at.elapsed(), disks))
+    }
+}
+
+/// Where the data of these frames are in the file, as offsets and lengths: neighbours in one piece.
+fn places(frames: &[Frame]) -> impl Iterator<Item = (u64, usize)> {
+    let runs = frames.chunk_by(|a, b| a.has_data() && b.has_data() && a.number() + 1 == b.number());
+    runs.filter(|run| run[0].has_data()).map(|run| (run[0].number() * PAGE as u64, run.len() * PAGE))
+}
+
+impl<M> Checkpoint<M> {
+    fn store(&mut self, record: &[u8]) -> io::Result<()> {
+        let (frames, mut data) = stream::pages(record)?;
+        for (offset, length) in places(&frames) {
+            self.memory.write_all_at(&data[..length], offset)?;
+            data = &data[length..];
+        }
+        self.frames.extend(frames.into_iter().map(|frame| (frame.number(), frame)));
+        Ok(())
+    }
+
+    /// Writes it as a migration's source would, for [`accept`](crate::Hypervisor::accept). Blocking.
+    ///
+    /// # Errors
+    /// Those of its file and of `to`.
+    pub fn write(self, mut to: impl Write) -> io::Result<()> {
+        to.write_all(&self.head)?;
+        let frames: Vec<Frame> = self.frames.into_values().collect();
+        let mut buffer = vec![0; BATCH * PAGE];
+        for batch in frames.chunks(BATCH) {
+            to.write_all(&stream::before_pages(batch))?;
+            for (offset, length) in places(batch) {
+                self.memory.read_exact_at(&mut buffer[..length], offset)?;
+                to.write_all(&buffer[..length])?;
+            }
+        }
+        to.write_all(&self.tail)?;
+        to.write_all(&END)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use super::stream::{CHECKPOINT, CHECKPOINT_END, INNER_HEADERS, LIBXC_MARKER, XL_MAGIC};
+    use super::*;
+
+    const NOD: [u8; 1] = [0];
+    const NOT_THE_GUESTS: u64 = 0xf << 60;
+    const PAGE_TABLE: u64 = 1 << 60;
+
+    fn record(kind: u32, body: &[u8]) -> Vec<u8> {
+        let mut bytes = [&kind.to_le_bytes(), &(body.len() as u32).to_le_bytes(), body].concat();
+        bytes.resize(bytes.len().next_multiple_of(8), 0);
+        bytes
+    }
+
+    fn head() -> Vec<u8> {
+        let mut inner = [0; INNER_HEADERS];
+        inner[LIBXC_MARKER].fill(0xff);
+        [XL_MAGIC, &[0; 12], &2u32.to_le_bytes(), b"{}", &inner, &record(2, b"static")].concat()
+    }
+
+    /// Each frame with the byte that fills its page.
+    fn pages(list: &[(u64, u8)]) -> Vec<u8> {
+        let frames: Vec<Frame> = list.iter().map(|(frame, _)| Frame(*frame)).collect();
+        let data = list.iter().filter(|(frame, _)| Frame(*frame).has_data()).flat_map(|(_, byte)| [*byte; PAGE]);
+        stream::before_pages(&frames).into_iter().chain(data).collect()
+    }
+
+    /// The processors' record has the type that ends a checkpoint in the other stream, as in Xen.
+    fn sent(list: &[(u64, u8)], state: &[u8]) -> Vec<u8> {
+        [pages(list), record(4, state), record(CHECKPOINT, &[]), record(3, state), record(CHECKPOINT_END, &[])].concat()
+    }
+
+    fn saved(list: &[(u64, u8)], state: &[u8]) -> Vec<u8> {
+        [head(), pages(list), record(4, state), END.to_vec(), record(3, state), END.to_vec()].concat()
+    }
+
+    /// What is left of a stream, and at which checkpoint its disks were asked.
+    async fn kept(stream: &[u8]) -> Option<(Vec<u8>, u32)> {
+        let (backup, asked) = (Backup::new(&std::env::temp_dir()).unwrap(), AtomicU32::new(1));
+        let disks = || std::future::ready(asked.fetch_add(1, Ordering::Relaxed));
+        backup.receive(tokio::io::join(stream, tokio::io::sink()), disks).await.unwrap_err();
+        let (checkpoint, _, mark) = backup.take().await?;
+        let mut image = Vec::new();
+        checkpoint.write(&mut image).unwrap();
+        Some((image, mark))
+    }
+
+    #[tokio::test]
+    async fn wherever_the_primary_dies_its_last_complete_checkpoint_is_left() {
+        let all = [(0, 1), (1, 2), (2, 3), (9, 4)];
+        let first = [NOD.to_vec(), head(), sent(&all, b"one")].concat();
+        let both =
+            [first.clone(), NOD.to_vec(), sent(&[(1 | NOT_THE_GUESTS, 0), (2 | PAGE_TABLE, 7)], b"two")].concat();
+        for end in
+            (0..both.len()).step_by(509).chain(first.len() - 60..first.len() + 60).chain(both.len() - 60..both.len())
+        {
+            let wanted = (end >= first.len()).then(|| saved(&all, b"one"));
+            assert!(kept(&both[..end]).await.map(|it| it.0) == wanted, "after {end} bytes");
+        }
+        let merged = saved(&[(0, 1), (1 | NOT_THE_GUESTS, 0), (2 | PAGE_TABLE, 7), (9, 4)], b"two");
+        assert!(kept(&both).await.unwrap().0 == merged);
+    }
+
+    #[tokio::test]
+    async fn the_disks_count_as_asked_in_time_only_where_the_guest_had_to_wait() {
+        let large: Vec<(u64, u8)> = (0..=(SLACK / PAGE) as u64).map(|frame| (frame, 1)).collect();
+        let (small, large) = (sent(&large[..1], b""), sent(&large, b""));
+        let stream = [&NOD[..], &head(), &large, &NOD, &large, &NOD, &small].concat();
+        assert_eq!(kept(&stream).await.unwrap().1, 2);
+    }
+
+    #[tokio::test]
+    async fn a_checkpoint_that_could_be_applied_only_in_part_leaves_none() {
+        let (good, bad) = (sent(&[(0, 1)], b""), record(stream::PAGE_DATA, &[9, 0, 0, 0, 0, 0, 0, 0]));
+        assert!(kept(&[&NOD[..], &head(), &good, &NOD, &pages(&[(0, 2)]), &bad, &good].concat()).await.is_none());
+    }
+}

@@ -1,0 +1,128 @@
+//! Checkpoints of guests that run on other nodes, and whether a takeover may go on from one.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use hypervisor::{Backup, MachineSpec, Running};
+use jobs::agent::InstanceSpec;
+use model::{DiskId, InstanceId, State};
+use opcodes::Failure;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
+
+use super::{Agent, hypervisor_failed};
+use crate::tolerance::{Origin, lease};
+
+/// Where Xen keeps saved domains. Not beside the log, for which a full disk is worse.
+const FOLDER: &str = "/var/lib/xen";
+/// How long a checkpoint is good for, beyond the leases that pass before a takeover. A guest that went on for longer without
+/// its backup is booted: nobody expects it to come back from so long ago.
+const FRESH: Duration = Duration::from_secs(30);
+/// How long it may take to make a domain of one.
+const RESTORE: Duration = Duration::from_secs(120);
+
+/// When each disk of a guest was changed last; `None` if that is not known of each.
+type Stamps = Option<Vec<Instant>>;
+
+struct Kept {
+    origin: Origin,
+    backup: Backup<Stamps>,
+    /// Its end ends the receiving: a primary that has died does not close the stream.
+    _receiving: oneshot::Sender<()>,
+}
+
+/// What this node keeps for others.
+#[derive(Default)]
+pub(crate) struct Backups(Mutex<BTreeMap<InstanceId, Kept>>);
+
+impl Backups {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Kept>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Forgets those from which nothing will go on here.
+    pub fn sweep(&self, state: &State, here: model::NodeId) {
+        self.lock().retain(|id, Kept { origin, .. }| {
+            let Some(instance) = state.instances.get(id) else { return false };
+            let Some(tolerance) = state.tolerance(instance) else { return false };
+            match instance.owner {
+                _ if instance.run == Some(origin.run) => tolerance.backup == Some(here),
+                Some(owner) => owner.node == here && state.is_void(origin.owner),
+                None => false,
+            }
+        });
+    }
+}
+
+impl Agent {
+    async fn stamps(&self, disks: &[DiskId]) -> Stamps {
+        let keeper = self.keeper().ok()?;
+        futures::future::join_all(disks.iter().map(|disk| keeper.last_change(*disk))).await.into_iter().collect()
+    }
+
+    /// Receives a guest's checkpoints, in the place of earlier ones, until they are of no use any more.
+    pub(crate) async fn keep_checkpoints(
+        &self,
+        origin: Origin,
+        disks: &[DiskId],
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+    ) -> io::Result<()> {
+        let backup = Backup::new(Path::new(FOLDER))?;
+        let (_receiving, over) = oneshot::channel();
+        self.backups.lock().insert(origin.instance, Kept { origin, backup: backup.clone(), _receiving });
+        tokio::select! {
+            ended = backup.receive(stream, || self.stamps(disks)) => ended.map(drop),
+            _ = over => Ok(()),
+        }
+    }
+
+    /// Makes a run, paused, of its predecessor's last checkpoint. `None`: it has to boot. Its disks serve it already, so the
+    /// predecessor writes nothing any more.
+    pub(super) async fn revive(&self, spec: &InstanceSpec, machine: &MachineSpec) -> Result<Option<Running>, Failure> {
+        let Some(Kept { origin, backup, .. }) = self.backups.lock().remove(&spec.id) else { return Ok(None) };
+        let state = self.keeper()?.state();
+        let tolerance = state.instances.get(&spec.id).and_then(|instance| state.tolerance(instance));
+        let Some(tolerance) = tolerance.filter(|_| state.is_void(origin.owner)) else { return Ok(None) };
+        let boots = |why: &str| {
+            tracing::warn!(instance = spec.name, why, "boots although it has ft=on");
+            Ok(None)
+        };
+        let Some((checkpoint, age, then)) = backup.take().await else { return boots("no checkpoint was complete") };
+        if age > FRESH + 3 * lease(&state) + Duration::from_millis(tolerance.interval_ms) {
+            return boots("its last checkpoint is too old");
+        }
+        let disks: Vec<DiskId> = spec.disks.iter().map(|disk| disk.disk.id).collect();
+        if !tolerance.despite_writes && (then.is_none() || then != self.stamps(&disks).await) {
+            return boots("it wrote to a disk after its last checkpoint");
+        }
+        let driver = self.hypervisor(&spec.hypervisor)?;
+        let (ours, its) = UnixStream::pair().map_err(|error| Failure::failed(crate::chain(&error)))?;
+        let restoring = async {
+            let made = driver
+                .start_incoming(&MachineSpec {
+                    machine: Some(origin.machine),
+                    memory_mib: origin.memory_mib,
+                    vcpus: origin.vcpus,
+                    ..machine.clone()
+                })
+                .await?;
+            // What goes wrong here the hypervisor finds out by the end of the stream.
+            tokio::task::spawn_blocking(move || checkpoint.write(ours));
+            driver.accept(&machine.run, its.into(), RESTORE).await.map(|()| made)
+        };
+        match restoring.await {
+            Ok(made) => {
+                tracing::info!(instance = spec.name, ?age, "goes on from its last checkpoint");
+                Ok(Some(made))
+            }
+            Err(error) => {
+                driver.destroy(&machine.run).await.map_err(hypervisor_failed)?;
+                boots(&crate::chain(&error))
+            }
+        }
+    }
+}
