@@ -1,12 +1,12 @@
-//! Disks that a server serves, which comes and goes.
+//! Disks that a server serves, which comes and goes; and one that has the kernel.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use hypervisor::{DiskSource, DiskSpec, Hypervisor, MachineSpec};
+use hypervisor::{Aio, Boot, DiskSource, DiskSpec, Hypervisor, MachineSpec};
 use tokio::io::AsyncWriteExt;
 
-use crate::{Lab, hear, shell, soon};
+use crate::{Lab, hear, path, shell, soon};
 
 /// A server of the one disk, a child of ours.
 struct Server(Child);
@@ -61,4 +61,29 @@ async fn a_guests_requests_wait_while_nobody_serves_its_disk() {
     let marks = std::fs::read_dir("/sys/block").unwrap().flatten();
     let left = marks.filter(|entry| entry.path().join("backend").exists()).count();
     assert_eq!(left, 0, "its device is still there");
+}
+
+#[tokio::test]
+async fn pygrub_finds_the_kernel_on_the_guests_disk() {
+    let (lab, files) = (Lab::new(), tempfile::tempdir_in("/var/tmp").unwrap());
+    let (tree, disk) = (files.path().join("tree"), files.path().join("disk"));
+    std::fs::create_dir_all(tree.join("boot/grub")).unwrap();
+    std::fs::copy(path("XEN_TEST_BZIMAGE"), tree.join("boot/vmlinuz")).unwrap();
+    std::fs::copy(path("XEN_TEST_INITRD"), tree.join("boot/initrd")).unwrap();
+    let menu =
+        "default 0\ntimeout 0\ntitle it\nkernel /boot/vmlinuz console=hvc0 quiet from=menu\ninitrd /boot/initrd\n";
+    std::fs::write(tree.join("boot/grub/menu.lst"), menu).unwrap();
+    assert!(Command::new("mke2fs").arg("-qd").args([&tree, &disk]).arg("32m").status().unwrap().success());
+
+    let source = DiskSource::File { path: disk, direct: false, aio: Aio::Threads };
+    let disks = vec![DiskSpec { id: "disk0".into(), source, read_only: false }];
+    let spec = MachineSpec { disks, boot: Boot::Disk { order: vec!["disk0".into()] }, ..lab.spec("run-1") };
+    let xen = lab.driver();
+    soon("the start", xen.start(&spec)).await.unwrap();
+    xen.resume("run-1").await.unwrap();
+    let mut console = xen.console("run-1").await.unwrap();
+    shell(&mut console).await;
+    console.write_all(b"cat /proc/cmdline\n").await.unwrap();
+    hear(&mut console, "from=menu").await;
+    soon("the end", xen.destroy("run-1")).await.unwrap();
 }

@@ -1,7 +1,8 @@
-//! The driver with real Xen. These tests run in the control domain of a machine with Xen, as root, one at a time:
+//! The driver with real Xen. These tests run in the control domain of a machine with Xen, as root, one at a time;
+//! `make test-emulated` does that on an emulated node:
 //!
 //! ```text
-//! XEN_TEST_KERNEL=/boot/vmlinux XEN_TEST_INITRD=/boot/initrd xen-test --test-threads=1
+//! XEN_TEST_KERNEL=/boot/vmlinux XEN_TEST_BZIMAGE=/boot/vmlinuz XEN_TEST_INITRD=/boot/initrd xen-test --test-threads=1
 //! ```
 //!
 //! The guest is a Linux whose initial RAM disk ends in a shell on the console, as root, with the commands of busybox. A fully
@@ -29,6 +30,10 @@ async fn soon<T>(what: &str, work: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, work).await.unwrap_or_else(|_| panic!("{what} took too long"))
 }
 
+fn path(name: &str) -> PathBuf {
+    std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set")).into()
+}
+
 struct Lab {
     dir: tempfile::TempDir,
 }
@@ -48,7 +53,6 @@ impl Lab {
     }
 
     fn spec(&self, run: &str) -> MachineSpec {
-        let path = |name: &str| PathBuf::from(std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set")));
         let (kernel, initrd) = (path("XEN_TEST_KERNEL"), Some(path("XEN_TEST_INITRD")));
         MachineSpec::new("vm1", run, 96, 1, Boot::Kernel { kernel, initrd, args: "console=hvc0 quiet".into() })
     }
@@ -187,7 +191,10 @@ async fn boots_with_help(driver: fn(XenConfig) -> Xen, pvh: bool, console: &str)
     let xen = driver(lab.config());
     let xen_options = XenOptions { pvh, hap: false, tsc_mode: "native".into(), ..XenOptions::default() };
     let mut spec = MachineSpec { xen: xen_options, memory_mib: 160, ..lab.spec("run-1") };
-    if let Boot::Kernel { args, .. } = &mut spec.boot {
+    if let Boot::Kernel { kernel, args, .. } = &mut spec.boot {
+        if !pvh {
+            *kernel = path("XEN_TEST_BZIMAGE");
+        }
         *args = format!("console={console} quiet");
     }
     let running = soon("the start", xen.start(&spec)).await.unwrap();

@@ -39,8 +39,8 @@ const MEMORY: u32 = 1400;
 const DOM0_MEMORY: u32 = 700;
 /// Size of the disk on which a node has its volume group, in bytes. It takes what is written.
 const VOLUMES: u64 = 8 << 30;
-/// How long such a machine may take to boot. It takes 6 to 25 s on two cores.
-const BOOT: Duration = Duration::from_secs(180);
+/// How long such a machine may take to boot. It takes 6 to 25 s on two good cores, and minutes on busy ones.
+const BOOT: Duration = Duration::from_secs(300);
 /// How long it may take to be switched off.
 const OFF: Duration = Duration::from_secs(90);
 /// The daemon's socket, in the machine and in the namespaces around it.

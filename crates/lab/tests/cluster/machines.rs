@@ -1,51 +1,17 @@
 //! Nodes that are whole machines, with what the machine below lacks: logical volumes and KVM. One has systemd, the other has not.
 
 use std::net::Ipv4Addr;
+use std::time::Instant;
 
 use lab::probe::Continuity;
 use lab::{Cable, Cut};
 
 use crate::support::*;
 use crate::vigil::Moment;
+use crate::volumes::{part_the_disks, volumes};
 
 /// Answers that are waited for before and after something.
 const ANSWERS: usize = 10;
-
-/// Names of the logical volumes of a node.
-fn volumes(cluster: &Cluster, node: &str) -> Vec<String> {
-    cluster.ok(node, "lvs --noheadings -o lv_name xenvg").lines().map(|line| line.trim().to_owned()).collect()
-}
-
-/// Disks that are volumes of one node.
-fn plain(cluster: &Cluster) {
-    let add = "gnt-instance add -t plain -B memory=128 -n node01 --no-start";
-    cluster.ok("node01", &format!("{add} -s 64m -o busybox+default vm2"));
-    let disk = volumes(cluster, "node01");
-    assert!(disk.len() == 1 && disk[0].ends_with(".disk"), "{disk:?}");
-    assert!(cluster.ok("node01", "lvs --noheadings -o lv_tags xenvg").contains("cardume,vm2"));
-    cluster.ok("node01", "gnt-instance grow-disk vm2 0 36m");
-    assert_eq!(cluster.ok("node01", "lvs --noheadings --units m --nosuffix -o lv_size xenvg").trim(), "100.00");
-
-    // Somebody's own volume becomes a disk, and keeps what is on it.
-    cluster.ok("node01", "lvcreate --yes -Wn -Zn -L 32m -n old xenvg && echo precious >/dev/xenvg/old");
-    cluster.refused("node01", &format!("{add} --disk 0:adopt=older vm3"), 1, &["/dev/xenvg/older is missing"]);
-    cluster.ok("node01", &format!("{add} --disk 0:adopt=old vm3"));
-    let path = cluster.ok("node01", "gnt-instance info vm3 | sed -n 's/.*on primary: \\([^ ]*\\) .*/\\1/p'");
-    assert_eq!(cluster.ok("node01", &format!("head -c 8 {}", path.trim())), "precious");
-
-    // One that is lost, and one that nobody knows.
-    cluster.ok("node01", &format!("lvremove --yes {}", path.trim()));
-    cluster.ok("node01", "lvcreate --yes -Wn -Zn -L 4m --addtag cardume -n nobodys.disk xenvg");
-    let verify = cluster.run("node01", "gnt-cluster verify");
-    assert_ne!(verify.code(), 0);
-    assert!(verify.stdout.contains("volume /dev/xenvg/nobodys.disk is unknown"), "{}", verify.stdout);
-    assert!(verify.stdout.contains(&format!("{} is missing", path.trim())), "{}", verify.stdout);
-    cluster.ok("node01", "lvremove --yes xenvg/nobodys.disk");
-    for name in ["vm2", "vm3"] {
-        cluster.ok("node01", &format!("gnt-instance remove -f {name}"));
-    }
-    assert_eq!(volumes(cluster, "node01"), Vec::<String>::new());
-}
 
 /// The guest of a node that loses its power is booted on the other one; the dead node comes back with all that it missed.
 fn outlives(cluster: &Cluster, guest: &Continuity, home: &str) {
@@ -62,8 +28,6 @@ fn outlives(cluster: &Cluster, guest: &Continuity, home: &str) {
 #[test]
 fn emulated_nodes_have_volumes_and_kvm_and_lose_their_page_cache_and_nothing_else() {
     let cluster = emulated(false);
-    plain(&cluster);
-
     let address = Ipv4Addr::new(10, 0, 0, 10);
     cluster.ok("node01", &format!("{ADD_MIRRORED} -n node02:node01 --net 0:ip={address} vm1"));
     for node in ["node01", "node02"] {
@@ -99,14 +63,71 @@ fn moved(cluster: &Cluster, address: Ipv4Addr) -> Continuity {
     guest
 }
 
-/// Guests of Xen on mirrored volumes: moved while they run, and taken over when their node dies.
+/// Waits until `backup` has a checkpoint of vm1 that was made after now.
+fn checkpointed(cluster: &Cluster, backup: &str) {
+    // One may be on its way already, and the next one be begun.
+    for _ in 0..3 {
+        let since = Instant::now();
+        eventually(&format!("{backup} has a new checkpoint"), || {
+            let waited = since.elapsed().as_millis();
+            let said = cluster.run("witness", "gnt-instance info vm1").stdout;
+            let age =
+                said.split_once(&format!(" ms ago on {backup}")).and_then(|(before, _)| before.rsplit(' ').next());
+            age.is_some_and(|age| age.parse::<u128>().unwrap() < waited)
+        });
+    }
+}
+
+/// A guest of Xen on our own mirror. What its shell remembers is nowhere but in its memory.
 #[test]
-fn a_guest_of_xen_is_moved_and_taken_over() {
+fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than_its_checkpoint() {
     let cluster = emulated(true);
-    let guest = moved(&cluster, Ipv4Addr::new(10, 0, 0, 10));
-    outlives(&cluster, &guest, "node02");
+    let address = Ipv4Addr::new(10, 0, 0, 10);
+    assert_eq!(moved(&cluster, address).finish().forgotten(), None);
+    let typed =
+        |line: &str| cluster.in_console("witness", "vm1", &format!("{line}; echo done-$((40+2)) $KEPT"), "done-42");
+
+    for mib in ["112", "128"] {
+        cluster.ok("witness", &format!("gnt-instance modify -B minmem=96 -m {mib} vm1"));
+        eventually("the balloon has its size", || cluster.table("witness", "instance", "oper_ram") == [[mib]]);
+    }
+
+    cluster.ok("witness", "gnt-instance modify -H ft=on,ft_interval=1000 vm1");
+    checkpointed(&cluster, "node01");
+    typed("KEPT=remembered; sync");
+    checkpointed(&cluster, "node01");
+    cluster.kill("node02").unwrap();
+    eventually("it runs on node01", || {
+        cluster.run("witness", "gnt-instance list --separator=: -o pnode,status").stdout.contains("node01:running")
+    });
+    assert!(typed("sync").contains("remembered"));
+    assert!(cluster.run("witness", "gnt-cluster verify").stdout.contains("a takeover would boot it"));
+
+    // Protected again by itself; but with so rare checkpoints its disk is ahead of them.
+    cluster.ok("witness", "gnt-instance modify -H ft_interval=10000 vm1");
+    cluster.start("node02").unwrap();
+    eventually("node02 has a checkpoint", || {
+        cluster.run("witness", "gnt-instance info vm1").stdout.contains("ago on node02")
+    });
+    let guest = Continuity::start(&cluster.client().unwrap(), address).unwrap();
+    guest.wait(ANSWERS, PATIENCE).unwrap();
+    outlives(&cluster, &guest, "node01");
     assert_eq!(guest.finish().forgotten(), None);
     cluster.stop_and_compare("witness", "vm1");
+}
+
+/// The driver's own tests, which need a control domain: all types of domains, the ends of a guest, adoption, failed migrations.
+#[test]
+fn the_driver_for_xen_passes_its_tests() {
+    let tests =
+        std::env::var("CARDUME_XEN_TESTS").expect("the program with these tests; 'make test-emulated' builds it");
+    let cluster = machines(1, true);
+    let node = cluster.at("node01");
+    let copy =
+        node.command(["sh", "-c", "cat >/root/tests && chmod 755 /root/tests"]).input(std::fs::read(tests).unwrap());
+    assert!(copy.timeout(PATIENCE).output().unwrap().status.success());
+    let run = node.command(["sh", "-ec", include_str!("xen-tests.sh")]).timeout(5 * PATIENCE).output().unwrap();
+    assert!(run.status.success(), "{}{}", run.stdout, run.stderr);
 }
 
 /// As in the thesis: Xen on DRBD over LVM. DRBD alone would have two primaries after a partition, and two histories.
@@ -128,7 +149,20 @@ fn the_kernels_drbd_has_two_primaries_during_a_migration_and_at_no_other_time() 
     cluster.wait_for_sync("witness");
     guest.wait(ANSWERS, PATIENCE).unwrap();
     assert_eq!([roles("node01"), roles("node02")], ["ro:Primary", "ro:Secondary"]);
-    assert_eq!(guest.finish().forgotten(), None);
+
+    // The cable for replication, then the public one, too: the guest goes on, and only where it is.
+    let parted = Moment::now();
+    part_the_disks(&cluster);
+    guest.wait(ANSWERS, PATIENCE).unwrap();
+    cluster.cut("node02", Cable::Public, Cut::Both).unwrap();
+    guest.wait(ANSWERS, PATIENCE).unwrap();
+    assert_eq!(guest.boots_since(parted.at), 0);
+    assert!(!cluster.ok("node02", "xl list").contains("vm1"));
+    cluster.heal("node02").unwrap();
+    cluster.wait_for_sync("witness");
+    let history = guest.finish();
+    assert_eq!(history.forgotten(), None);
+    cluster.assert_on_disk("node01", "vm1", &history);
     cluster.stop_and_compare("witness", "vm1");
     cluster.ok("node01", "gnt-instance remove -f vm1");
     assert_eq!([volumes(&cluster, "node01"), volumes(&cluster, "node02")], [Vec::<String>::new(), Vec::new()]);

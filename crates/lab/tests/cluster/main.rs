@@ -23,3 +23,4 @@ mod third;
 mod torture;
 mod unfenced;
 mod vigil;
+mod volumes;

@@ -31,6 +31,16 @@ pub struct Cluster {
     _lock: LabLock,
 }
 
+impl Drop for Cluster {
+    /// With `CARDUME_TEST_HOLD=FILE` the lab of a test that fails stays for a look, as long as that file is there.
+    fn drop(&mut self) {
+        let hold = std::env::var_os("CARDUME_TEST_HOLD").filter(|_| std::thread::panicking());
+        while hold.as_ref().is_some_and(|file| fs::exists(file).unwrap_or(false)) {
+            std::thread::sleep(Duration::from_secs(1));
+        }
+    }
+}
+
 impl Deref for Cluster {
     type Target = Lab;
     fn deref(&self) -> &Lab {
@@ -91,14 +101,19 @@ pub fn formed_with_lease(ms: u32) -> Cluster {
     form(up(2, true), &[&format!("--lease={ms}")])
 }
 
-/// Two nodes that are whole machines, with a volume group each, and a witness that is not. On them is the package that
-/// `CARDUME_PACKAGE` names, or the tests' own program.
-pub fn emulated(xen: bool) -> Cluster {
+/// Nodes that are whole machines, and a witness that is not. On them is the package that `CARDUME_PACKAGE` names, or the tests'
+/// own program.
+pub fn machines(nodes: u8, xen: bool) -> Cluster {
     let lock = lab::lock().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
     let package = std::env::var_os("CARDUME_PACKAGE").map(PathBuf::from);
     let emulated = Some(Emulated { xen, package });
-    let config = Config { dir: DIR.into(), nodes: 2, witness: true, binary: binary(), emulated, ..Config::default() };
-    let cluster = Cluster { lab: Lab::up(config).expect("a lab"), _lock: lock };
+    let config = Config { dir: DIR.into(), nodes, witness: true, binary: binary(), emulated, ..Config::default() };
+    Cluster { lab: Lab::up(config).expect("a lab"), _lock: lock }
+}
+
+/// A cluster of two of them, with a volume group each.
+pub fn emulated(xen: bool) -> Cluster {
+    let cluster = machines(2, xen);
     for node in ["node01", "node02"] {
         cluster.ok(node, "vgcreate xenvg /dev/vdb");
     }

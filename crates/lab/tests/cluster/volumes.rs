@@ -1,0 +1,96 @@
+//! LVM and the kernel's DRBD on emulated nodes. No guest runs, so a debug build is fast enough; `machines.rs` has guests.
+
+use lab::{Cable, Cut};
+
+use crate::support::*;
+
+/// Names of the logical volumes of a node.
+pub fn volumes(cluster: &Cluster, node: &str) -> Vec<String> {
+    cluster.ok(node, "lvs --noheadings -o lv_name xenvg").lines().map(|line| line.trim().to_owned()).collect()
+}
+
+/// Disks that are volumes of one node.
+fn plain(cluster: &Cluster) {
+    let add = "gnt-instance add -t plain -B memory=128 -n node01 --no-start";
+    cluster.ok("node01", &format!("{add} -s 64m -o busybox+default vm2"));
+    let disk = volumes(cluster, "node01");
+    assert!(disk.len() == 1 && disk[0].ends_with(".disk"), "{disk:?}");
+    assert!(cluster.ok("node01", "lvs --noheadings -o lv_tags xenvg").contains("cardume,vm2"));
+    cluster.ok("node01", "gnt-instance grow-disk vm2 0 36m");
+    assert_eq!(cluster.ok("node01", "lvs --noheadings --units m --nosuffix -o lv_size xenvg").trim(), "100.00");
+
+    // Somebody's own volume becomes a disk, and keeps what is on it.
+    cluster.ok("node01", "lvcreate --yes -Wn -Zn -L 32m -n old xenvg && echo precious >/dev/xenvg/old");
+    cluster.refused("node01", &format!("{add} --disk 0:adopt=older vm3"), 1, &["/dev/xenvg/older is missing"]);
+    cluster.ok("node01", &format!("{add} --disk 0:adopt=old vm3"));
+    let path = cluster.ok("node01", "gnt-instance info vm3 | sed -n 's/.*on primary: \\([^ ]*\\) .*/\\1/p'");
+    assert_eq!(cluster.ok("node01", &format!("head -c 8 {}", path.trim())), "precious");
+
+    // One that is lost, and one that nobody knows.
+    cluster.ok("node01", &format!("lvremove --yes {}", path.trim()));
+    cluster.ok("node01", "lvcreate --yes -Wn -Zn -L 4m --addtag cardume -n nobodys.disk xenvg");
+    let verify = cluster.run("node01", "gnt-cluster verify");
+    assert_ne!(verify.code(), 0);
+    assert!(verify.stdout.contains("volume /dev/xenvg/nobodys.disk is unknown"), "{}", verify.stdout);
+    assert!(verify.stdout.contains(&format!("{} is missing", path.trim())), "{}", verify.stdout);
+    cluster.ok("node01", "lvremove --yes xenvg/nobodys.disk");
+    for name in ["vm2", "vm3"] {
+        cluster.ok("node01", &format!("gnt-instance remove -f {name}"));
+    }
+    assert_eq!(volumes(cluster, "node01"), Vec::<String>::new());
+}
+
+/// The cable for replication is pulled and stays so; node01 goes on with vm1's disk.
+pub fn part_the_disks(cluster: &Cluster) {
+    cluster.cut("node02", Cable::Replication, Cut::Both).unwrap();
+    eventually("node02 is outdated", || cluster.disk_reports("witness").is_some_and(|it| it[0].in_sync == ["node01"]));
+}
+
+/// Somebody writes to the outdated replica on node02, behind the cluster's back.
+fn somebody_splits_the_brain(cluster: &Cluster) {
+    let by_force = "drbdsetup disk-options 0 --fencing=dont-care && drbdsetup primary 0 --force";
+    let write = "echo theirs | dd of=/dev/drbd0 bs=4k seek=3000 conv=sync,fsync";
+    // The daemon would undo it at once.
+    let daemon = "pkill -f '^[^ ]*cardume daemon'";
+    let undo = "drbdsetup secondary 0 && drbdsetup disk-options 0 --fencing=resource-and-stonith";
+    cluster
+        .ok("node02", &format!("{daemon} --signal STOP && {by_force} && {write} && {undo} && {daemon} --signal CONT"));
+    cluster.heal("node02").unwrap();
+    eventually("both histories are shown", || {
+        let said = cluster.run("witness", "cardume disk status").stdout;
+        said.contains("split brain") && said.matches("its history").count() == 2
+    });
+    let theirs = "dd if=$(echo /dev/xenvg/*) bs=4k skip=3000 count=1 iflag=direct | head -c 6";
+    assert_eq!(cluster.ok("node02", theirs), "theirs");
+    cluster.ok("node01", "gnt-instance replace-disks -s vm1");
+    assert_ne!(cluster.ok("node02", theirs), "theirs");
+}
+
+#[test]
+fn volumes_of_the_kernels_drbd_move_outlive_a_node_and_keep_a_second_history_until_it_is_given_up() {
+    let cluster = emulated(false);
+    plain(&cluster);
+    let write = |node, word| cluster.ok(node, &format!("echo {word} | dd of=/dev/drbd0 bs=4k conv=sync,fsync"));
+    let read = |node| cluster.run(node, "dd if=/dev/drbd0 bs=4k count=1 iflag=direct | head -n 1").stdout;
+
+    cluster.ok("witness", "gnt-cluster modify -D drbd:driver=kernel");
+    cluster.ok("witness", "gnt-instance add -t drbd -s 32m -H fake -o none --no-install -n node01:node02 vm1");
+    cluster.wait_for_sync("witness");
+    cluster.refused("witness", "gnt-instance replace-disks -s vm1", 1, &["has no split brain"]);
+    part_the_disks(&cluster);
+    write("node01", "ours");
+    somebody_splits_the_brain(&cluster);
+
+    cluster.ok("witness", "gnt-instance migrate -f vm1");
+    assert_eq!(read("node02"), "ours\n");
+    eventually("node01 is secondary", || cluster.ok("node01", "cat /proc/drbd").contains("ro:Secondary/Primary"));
+    write("node02", "last");
+    cluster.kill("node02").unwrap();
+    eventually("node01 has taken over", || read("node01") == "last\n");
+    write("node01", "missed");
+    cluster.start("node02").unwrap();
+    cluster.wait_for_sync("witness");
+    cluster.ok("witness", "gnt-instance failover -f vm1");
+    assert_eq!(read("node02"), "missed\n");
+    cluster.stop_and_compare("witness", "vm1");
+}
