@@ -155,7 +155,7 @@ impl Inner {
     pub(super) async fn boot(&self, run: &Run) -> Result<()> {
         let config = run::config(&run.dir);
         let config = config.to_string_lossy();
-        self.create_domain(run, &["create", "-p", "-e", &config], None).await
+        self.create_domain(run, &["create", "-p", "-e", &config], None, START_PATIENCE).await
     }
 
     /// Has `xl` make the run's domain, paused.
@@ -164,6 +164,7 @@ impl Inner {
         run: &Run,
         arguments: &[&str],
         input: Option<std::fs::File>,
+        within: Duration,
     ) -> Result<()> {
         let record = &run.record;
         let path = self.config.log_dir.join(format!("{}.log", record.instance));
@@ -173,7 +174,7 @@ impl Inner {
         let noted = |error| Error::io(format!("note the domain of instance {}", record.instance))(error);
         // Before it is so: who lets go of the domain meanwhile must not take it for running.
         run.domain.note_paused().map_err(noted)?;
-        let made = xl::run(&self.config.xl, arguments, input, output, &run.dir, START_PATIENCE).await;
+        let made = xl::run(&self.config.xl, arguments, input, output, &run.dir, within).await;
         let made = match made {
             Ok(()) => self.find(&record.name).await.map_err(|error| with_causes(&error)),
             Err(reason) => Err(reason),

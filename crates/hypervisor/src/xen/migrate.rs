@@ -298,7 +298,7 @@ impl Inner {
             let arguments = ["restore", "-p", "-e", &config, "/proc/self/fd/0"];
             let carried = AtomicU64::new(0);
             let made = {
-                let making = self.create_domain(run, &arguments, Some(memory.into()));
+                let making = self.create_domain(run, &arguments, Some(memory.into()), timeout);
                 let carrying = async {
                     // Whatever goes wrong here, `xl` finds out by the end of its memory.
                     let _ = carry(&mut from, end, &carried, None).await;
