@@ -92,7 +92,9 @@ fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than
         eventually("the balloon has its size", || cluster.table("witness", "instance", "oper_ram") == [[mib]]);
     }
 
-    cluster.ok("witness", "gnt-instance modify -H ft=on,ft_interval=1000 vm1");
+    // Its kernel would talk into the shell's answers at each checkpoint.
+    typed("dmesg -n1");
+    cluster.ok("witness", "gnt-instance modify -H ft=on,ft_interval=3000 vm1");
     checkpointed(&cluster, "node01");
     typed("KEPT=remembered; sync");
     checkpointed(&cluster, "node01");

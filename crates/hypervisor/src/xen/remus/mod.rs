@@ -68,7 +68,8 @@ impl Inner {
         if run.state() != LiveState::Running || run.is_condemned() {
             return Err(run.wrong_state(WHAT));
         }
-        let log = StartLog::from_now(self.config.log_dir.join(format!("{}.log", run.record.instance)));
+        let path = self.config.log_dir.join(format!("{}.log", run.record.instance));
+        let log = StartLog::from_now(path.clone());
         let sending = async {
             // Neither frames (-n) nor writes (-d) are held back, which xl wants confirmed (-F).
             let interval = options.interval.as_millis().max(1).to_string();
@@ -76,8 +77,15 @@ impl Inner {
             fcntl(&pipes.memory, FcntlArg::F_SETPIPE_SZ(PIPE as i32))?;
             pipes.end_holder()?;
             let (memory, _answers) = pipes.greet().await?;
+            // xl tells of its progress at each checkpoint, which would be tens of MB a day.
+            let words = std::fs::OpenOptions::new().write(true).open(&path)?;
+            let before = words.metadata()?.len();
+            let done = || {
+                stored.send_replace(Some(Instant::now()));
+                let _ = words.set_len(before);
+            };
             tokio::select! {
-                ended = forward(memory, socket(stream)?, options, stored) => ended.map(drop),
+                ended = forward(memory, socket(stream)?, options, done) => ended.map(drop),
                 _ = wanted.wait_for(|waiting| *waiting > 0) => Ok(()),
                 () = stored.closed() => Ok(()),
             }
@@ -100,7 +108,7 @@ async fn forward(
     memory: pipe::Receiver,
     mut backup: UnixStream,
     options: CheckpointOptions,
-    stored: &watch::Sender<Option<Instant>>,
+    stored: impl Fn(),
 ) -> io::Result<Infallible> {
     let (mut memory, mut reader) = (BufReader::with_capacity(PEEK, memory), Reader::default());
     loop {
@@ -117,7 +125,7 @@ async fn forward(
             }
         }
         heard(options.silence, backup.read_u8()).await?;
-        stored.send_replace(Some(Instant::now()));
+        stored();
     }
 }
 
