@@ -54,8 +54,11 @@ impl<'a> Course<'a> {
 
     /// One fault, from a whole cluster to a whole cluster.
     pub fn run(&mut self, row: Row, run: u32) -> anyhow::Result<Figures> {
+        if row == Row::Ten {
+            return self.many();
+        }
         let master = self.whole()?;
-        self.company(&master, if row == Row::Ten { 9 } else { 0 })?;
+        self.company(&master, 0)?;
         match row {
             Row::Node | Row::Cut | Row::Ten => self.guest_to(&master, other(&master))?,
             Row::Master => self.guest_to(&master, &master)?,
@@ -70,10 +73,9 @@ impl<'a> Course<'a> {
         let master = self.whole()?;
         let at = self.home(&master)?;
         let figures = match row {
-            Row::Node | Row::Master | Row::Cut => self.takeover(row, &at),
+            Row::Node | Row::Master | Row::Cut | Row::Ten => self.takeover(row, &at),
             Row::Qemu => self.crash(&master, &at),
             Row::Daemon => self.daemon(&at),
-            Row::Ten => self.many(&at),
         }?;
         self.whole().context("afterwards")?;
         Ok(figures)
@@ -113,11 +115,17 @@ impl<'a> Course<'a> {
         Ok(figures)
     }
 
-    /// A node with many guests dies.
-    fn many(&self, at: &str) -> anyhow::Result<Figures> {
-        let (to, others) = (other(at), self.others.join(" "));
-        self.typed(to, &format!("gnt-instance startup --force-multiple {others}"))?;
-        self.whole()?;
+    /// A node with many guests dies. Nobody waits for their boots, and the master moves instead of them: ten boots at once
+    /// would take most of the benchmark's time.
+    fn many(&mut self) -> anyhow::Result<Figures> {
+        let master = self.settled()?;
+        let at = &self.home(&master)?;
+        let to = other(at);
+        self.company(to, 9)?;
+        if self.settled()? != to {
+            self.typed(to, "gnt-cluster master-failover")?;
+        }
+        self.settled()?;
         let fault = Fault::now();
         self.lab.kill(at)?;
         let names = self.others.iter().map(String::as_str).chain([NAME]);
@@ -125,10 +133,16 @@ impl<'a> Course<'a> {
         let started = names.map(started).collect::<anyhow::Result<Vec<f64>>>()?;
         let first = started.iter().copied().fold(f64::INFINITY, f64::min);
         let last = started.iter().copied().fold(0.0, f64::max);
-        // Their boots would take most of the benchmark's time.
-        self.typed(to, &format!("gnt-instance shutdown --force-multiple --timeout=0 {others}"))?;
+        let begun = Instant::now();
         self.lab.start(at)?;
-        Ok(vec![("first_started_ms", first), ("last_started_ms", last), ("first_to_last_ms", last - first)])
+        self.settled().context("after the return")?;
+        let whole = ms(begun.elapsed());
+        Ok(vec![
+            ("first_started_ms", first),
+            ("last_started_ms", last),
+            ("first_to_last_ms", last - first),
+            ("whole_again_ms", whole),
+        ])
     }
 
     /// Sees to it that there are so many guests beside the one that is watched, all on one node that is not the master.
@@ -230,9 +244,16 @@ impl<'a> Course<'a> {
         Ok(vec![("acked", acked as f64), ("lost", missing as f64)])
     }
 
-    /// Waits until nothing is wrong: a master that all nodes know, both nodes armed, the disk up to date on both, the guest
-    /// running and answering. Returns the master.
+    /// As [`Self::settled`], and the guest answers.
     fn whole(&self) -> anyhow::Result<String> {
+        let master = self.settled()?;
+        Continuity::start(&self.lab.client()?, ADDRESS)?.wait(5, PATIENCE)?;
+        Ok(master)
+    }
+
+    /// Waits until nothing is wrong: a master that all nodes know, both nodes armed, the disk up to date on both, the guest
+    /// running. Returns the master.
+    fn settled(&self) -> anyhow::Result<String> {
         let mut master = String::new();
         self.until("the cluster is whole", || {
             for node in NODES {
@@ -257,7 +278,6 @@ impl<'a> Course<'a> {
             ensure!(status.trim() == "running", "{NAME}: {status}");
             Ok(())
         })?;
-        Continuity::start(&self.lab.client()?, ADDRESS)?.wait(5, PATIENCE)?;
         Ok(master)
     }
 
