@@ -51,6 +51,11 @@ fn every_promise_is_kept_with_real_consensus() {
 }
 
 #[test]
+fn a_witness_that_was_elected_while_nobody_could_lead_hands_over_later() {
+    cluster::run(Plan { consensus: true, ..plan(10018) }).unwrap_or_else(|why| panic!("{why}"));
+}
+
+#[test]
 fn the_usual_seeds_have_every_size_with_and_without_a_witness() {
     let kinds: std::collections::BTreeSet<&str> = (0..300).map(|seed| Plan::new(seed).kinds).collect();
     assert_eq!(kinds.len(), 1 + 2 * (3..=cluster::MOST_NODES).count(), "{kinds:?}");

@@ -303,9 +303,16 @@ impl Group {
     fn hand_over(&mut self, node: usize, log: Arc<dyn Log>) {
         let mut others = log.status().voters;
         others.remove(&node_id(node));
+        let Some(start) = self.shared.inner().members.get(&node).map(|member| member.start) else { return };
+        let shared = Arc::clone(&self.shared);
         let task = async move {
-            // If nobody can, the next change of its status comes here again.
-            let _ = log.transfer_to_any(&others, PATIENCE).await;
+            // Again and again, as the daemon does.
+            while shared.is_alive(node, start)
+                && log.status().is_leader
+                && log.transfer_to_any(&others, PATIENCE).await.is_err()
+            {
+                Rt::sleep(Duration::from_millis(100)).await;
+            }
         };
         self.runtime.block_on(async { drop(Rt::spawn(task)) });
     }
