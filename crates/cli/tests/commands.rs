@@ -378,8 +378,8 @@ fn lines_that_make_no_command_end_as_in_ganeti() {
             "gnt-instance: error: option -s: invalid value: '4x': write a size such as 512m, 4g or 1.5t\n",
         ),
         (
-            &["gnt-instance", "modify", "-m", "128", "vm"],
-            "error: option -m is not supported by this version of Cardume\n",
+            &["gnt-instance", "modify", "-c", "yes", "vm"],
+            "error: option -c is not supported by this version of Cardume\n",
         ),
         (
             &["gnt-instance", "add", "--forthcoming", "vm"],
