@@ -141,7 +141,8 @@ sed -i -e 's/^\([[:space:]]*\)#* *\(udev_sync\|udev_rules\|obtain_device_list_fr
 mkdir -p "$root/var/cache/cardume"
 rm -rf "$root"/var/cache/apt/* "$root"/var/lib/apt/lists/*
 truncate -s 3G "$work/root.ext4"
-mke2fs -q -t ext4 -L node -O ^has_journal,^metadata_csum -E lazy_itable_init=1 -d "$root" "$work/root.ext4"
+# With a journal: these machines lose their power, and nothing checks the file system when they boot.
+mke2fs -q -t ext4 -L node -O ^metadata_csum -E lazy_itable_init=1 -d "$root" "$work/root.ext4"
 
 mkdir -p "$dir/guest"
 chmod 600 "$work/key"
