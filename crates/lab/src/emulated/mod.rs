@@ -37,6 +37,9 @@ pub(crate) use image::{ensure, tools};
 const MEMORY: u32 = 1400;
 /// What of it Xen leaves to the node's own system.
 const DOM0_MEMORY: u32 = 700;
+/// The processor, without what is slow when it is emulated. With "fast strings" (`erms`, `fsrm`) memory is copied byte by
+/// byte, which halves the speed of a pipe.
+const CPU: &str = "max,-la57,-erms,-fsrm,-smap,-smep,-pku,-pks,-mpx,-umip";
 /// Size of the disk on which a node has its volume group, in bytes. It takes what is written.
 const VOLUMES: u64 = 8 << 30;
 /// How long such a machine may take to boot. It takes 6 to 25 s on two good cores, and minutes on busy ones.
@@ -95,22 +98,25 @@ impl Machine {
         let console = if self.xen { "hvc0" } else { "ttyS0" };
         let arguments = format!(
             "console={console} quiet panic=5 mitigations=off random.trust_cpu=on net.ifnames=0 tsc=reliable \
-             systemd.show_status=no root=/dev/vda rw init={init} lab.name={name} lab.address={address}"
+             init_on_alloc=0 audit=0 systemd.show_status=no root=/dev/vda rw init={init} \
+             lab.name={name} lab.address={address}"
         );
         let mut command: Vec<String> = ["qemu-system-x86_64", "-name", name].map(str::to_owned).to_vec();
         let mut add = |words: &[&str]| command.extend(words.iter().map(|word| (*word).to_owned()));
         add(&["-machine", "pc", "-accel", "tcg,thread=multi,tb-size=512", "-smp", "1", "-m", &MEMORY.to_string()]);
         add(&["-display", "none", "-nodefaults", "-no-user-config", "-serial", "file:/var/log/cardume/console.log"]);
         if self.xen {
+            // Each interrupt empties the emulator's caches: timers are gathered into a hundred a second.
             let xen = format!(
                 "com1=115200 console=com1 dom0_mem={DOM0_MEMORY}M,max:{DOM0_MEMORY}M dom0_max_vcpus=1 dom0_vcpus_pin \
-                 loglvl=warning guest_loglvl=none no-real-mode spec-ctrl=no xpti=no pv-l1tf=no"
+                 loglvl=warning guest_loglvl=none no-real-mode spec-ctrl=no xpti=no pv-l1tf=no bootscrub=0 \
+                 timer_slop=10000000"
             );
             // Without what Xen's interpreter of instructions does not know: the timer's RDTSCP, AVX.
-            add(&["-cpu", "max,-la57,-rdtscp,-avx,-avx2,-xsave", "-kernel", &file("xen"), "-append", &xen]);
+            add(&["-cpu", &format!("{CPU},-rdtscp,-avx,-avx2,-xsave"), "-kernel", &file("xen"), "-append", &xen]);
             add(&["-initrd", &format!("{} {arguments},{}", file("vmlinux"), file("initrd.img"))]);
         } else {
-            add(&["-cpu", "max,-la57", "-kernel", &file("vmlinux"), "-append", &arguments]);
+            add(&["-cpu", CPU, "-kernel", &file("vmlinux"), "-append", &arguments]);
             add(&["-initrd", &file("initrd.img")]);
         }
         // The machine's own page cache is what a pulled plug loses; what QEMU has written the host keeps.

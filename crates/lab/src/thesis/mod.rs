@@ -14,7 +14,7 @@ use crate::{Config, Emulated, Lab};
 use steps::{CHAPTER, Step, Typing};
 
 /// How long a command of the chapter may take: the machines are emulated.
-const PATIENCE: Duration = Duration::from_secs(400);
+const PATIENCE: Duration = Duration::from_secs(900);
 
 /// Ctrl-], which leaves a console.
 const ESCAPE: u8 = 0x1d;

@@ -55,7 +55,7 @@ pub(super) const CHAPTER: &[Step] = &[
             "5.1",
             "make the cluster",
             "gnt-cluster init -s 10.1.0.5 --vg-name=xenvg -D drbd:driver=kernel --lease=15000 --enabled-hypervisors=xen-pvm,xen-hvm \
-             -H xen-pvm:kernel_path=/var/cache/cardume/guest/xen/vmlinux,initrd_path=/var/cache/cardume/guest/xen/initrd.img,root_path=/dev/xvda \
+             -H xen-pvm:kernel_path=/var/cache/cardume/guest/xen/vmlinux,initrd_path=/var/cache/cardume/guest/xen/initrd.img,root_path=/dev/xvda,kernel_args='ro quiet mitigations=off' \
              cluster01",
             &[],
         ),

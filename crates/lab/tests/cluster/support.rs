@@ -123,6 +123,7 @@ pub fn emulated(xen: bool) -> Cluster {
     }
     const KERNEL: &str = "/var/cache/cardume/guest/xen";
     let boot = format!("xen-pvm:kernel_path={KERNEL}/vmlinux,initrd_path={KERNEL}/initrd.img,root_path=/dev/xvda");
+    let boot = format!("{boot},kernel_args=ro quiet mitigations=off");
     cluster.form(&[&usual[..], &["--enabled-hypervisors=xen-pvm", "-H", &boot]].concat()).expect("a cluster");
     cluster
 }
