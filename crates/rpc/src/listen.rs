@@ -15,6 +15,8 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use crate::tls::{Socket, socket};
+
 /// How long a caller may take for TCP and TLS together.
 pub(crate) const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
 /// Handshakes at once. More come only from someone who means harm; without a bound they would use up the process' file
@@ -85,7 +87,7 @@ impl Accept for TcpListener {
 /// `serve` with those that got through the TLS handshake.
 pub(crate) async fn accept_loop<S, F>(mut listener: impl Accept, tls: Arc<ServerConfig>, most: usize, serve: S)
 where
-    S: Fn(TlsStream<TcpStream>, SocketAddr) -> F + Clone + Send + 'static,
+    S: Fn(TlsStream<Socket>, SocketAddr) -> F + Clone + Send + 'static,
     F: Future<Output = ()> + Send,
 {
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES));
@@ -130,9 +132,9 @@ where
     }
 }
 
-async fn handshake(acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+async fn handshake(acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<TlsStream<Socket>> {
     tune(&stream)?;
-    match acceptor.accept(stream).into_fallible().await {
+    match acceptor.accept(socket(stream)).into_fallible().await {
         Ok(stream) => Ok(stream),
         Err((error, mut stream)) => {
             // The caller may be sending already. Closing with its bytes unread would reset the connection and destroy

@@ -17,7 +17,6 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_rustls::server::TlsStream;
@@ -165,7 +164,7 @@ impl Drop for Server {
     }
 }
 
-async fn serve_connection(shared: Arc<Shared>, stream: TlsStream<TcpStream>, from: SocketAddr) {
+async fn serve_connection(shared: Arc<Shared>, stream: TlsStream<crate::tls::Socket>, from: SocketAddr) {
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let peer = match certificate.map(PeerIdentity::of) {
         Some(Ok(peer)) if peer.cluster == shared.cluster => peer,

@@ -13,6 +13,8 @@ use rustls::{
     SignatureScheme,
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio::io::BufReader;
+use tokio::net::TcpStream;
 
 use crate::identity::{Identity, PeerIdentity};
 
@@ -36,6 +38,14 @@ pub struct WrongNode {
     pub expected: PeerIdentity,
     /// Who is there.
     pub found: PeerIdentity,
+}
+
+/// What TLS is spoken over where much may come in.
+pub type Socket = BufReader<TcpStream>;
+
+/// rustls asks for 4 KiB at a time, which would be a system call for each page of a disk or of a guest's memory.
+pub fn socket(stream: TcpStream) -> Socket {
+    BufReader::with_capacity(128 << 10, stream)
 }
 
 /// The one source of cryptography.

@@ -71,7 +71,7 @@ impl Connector {
 
 /// A connection that came in and has said what it is for.
 pub(crate) struct Incoming {
-    pub stream: server::TlsStream<TcpStream>,
+    pub stream: server::TlsStream<rpc::tls::Socket>,
     /// What was read behind the Hello.
     pub received: BytesMut,
     pub hello: Hello,
@@ -121,7 +121,7 @@ where
 /// The TLS handshake, and the first frame.
 async fn meet(acceptor: TlsAcceptor, identity: &Identity, stream: TcpStream) -> Result<(NodeId, Incoming), LinkError> {
     stream.set_nodelay(true)?;
-    let mut stream = acceptor.accept(stream).await?;
+    let mut stream = acceptor.accept(rpc::tls::socket(stream)).await?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let peer = certificate.and_then(|certificate| PeerIdentity::of(certificate).ok());
     let peer = peer.filter(|peer| peer.cluster == identity.cluster_id());
