@@ -21,6 +21,8 @@ use crate::keeper::{Connection, DiskState, KeeperError, PeerStatus, ReplicaStatu
 
 /// How often the kernel is looked at, which does not tell what happens.
 const LOOK: Duration = Duration::from_millis(300);
+/// The same at most, where leases are long.
+const RAREST_LOOK: Duration = Duration::from_secs(1);
 /// Pause after a step that failed, and the longest one after it has failed again and again.
 const AGAIN: Duration = Duration::from_millis(500);
 const AGAIN_LATER: Duration = Duration::from_secs(8);
@@ -403,7 +405,7 @@ impl Minder {
                     again = AGAIN;
                     continue;
                 }
-                Ok(false) => LOOK,
+                Ok(false) => LOOK.mul_f64(views::stretch(&state)).min(RAREST_LOOK),
                 Err(why) => {
                     tracing::debug!(disk = %self.id, why, "a step with the kernel's DRBD failed");
                     self.progress.send_modify(|progress| progress.failed = Some(why));

@@ -109,12 +109,15 @@ impl Minder {
                 self.files.notified().await;
                 continue;
             }
+            let mut engine = config.engine.clone();
+            // Where a node may stand still for longer, so may its replicas: they would be outdated again and again.
+            engine.t_peer_ms = (engine.t_peer_ms as f64 * super::views::stretch(&states.borrow())) as u64;
             let outside = Outside {
                 disk: self.disk,
                 node: config.node,
                 life,
                 boot: config.boot.clone(),
-                engine: config.engine.clone(),
+                engine,
                 authority: self.shared.authority.clone(),
                 connector: self.shared.connector.clone(),
                 lease: config.lease.clone(),

@@ -65,3 +65,8 @@ pub(crate) fn prepared_for(instance: &Instance, me: NodeLife) -> Option<RunId> {
     let coming = instance.migration.filter(|migration| migration.to == me).map(|migration| migration.run);
     coming.or(instance.standby.filter(|standby| standby.to == me).map(|standby| standby.run))
 }
+
+/// See [`model::stretch`].
+pub(crate) fn stretch(state: &State) -> f64 {
+    state.cluster.as_ref().map_or(1.0, |cluster| model::stretch(cluster.lease_ms))
+}
