@@ -44,7 +44,7 @@ const SENDER: &str = "sender.json";
 /// Bytes on their way in one piece: with small ones it takes several times as long.
 const PIECE: usize = 1 << 20;
 /// How often it is looked how far the guest is.
-const LOOK: Duration = Duration::from_millis(20);
+const LOOK: Duration = Duration::from_millis(50);
 /// How long `xl` may take to begin, and to give a guest back.
 const PATIENCE: Duration = Duration::from_secs(30);
 

@@ -54,7 +54,7 @@ const KILL_PATIENCE: Duration = Duration::from_secs(60);
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 
 /// How often something is looked at that Xen doesn't tell. It costs microseconds.
-const LOOK: Duration = Duration::from_millis(100);
+const LOOK: Duration = Duration::from_millis(250);
 
 /// Where Xen's tools and files are.
 #[derive(Debug, Clone)]

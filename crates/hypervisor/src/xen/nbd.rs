@@ -19,7 +19,7 @@ use super::genetlink::{Attributes, Family, u32_of};
 /// How long the server may take to answer while a connection is made.
 const ANSWER: Duration = Duration::from_secs(10);
 /// How often it is looked whether the connection is there.
-const LOOK: Duration = Duration::from_millis(100);
+const LOOK: Duration = Duration::from_millis(250);
 /// The longest pause before a connection is tried again.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// After this time the kernel sees that a request went out on a connection that is lost, and sends it again. In milliseconds.

@@ -22,6 +22,9 @@ use crate::clock::boottime;
 
 /// How often the daemon gives a sign of life.
 const TICK: Duration = Duration::from_millis(100);
+/// The same where leases are longer than usual.
+const TICKS_A_LEASE: u32 = 13;
+const RAREST_TICK: Duration = Duration::from_millis(500);
 /// A guard that has said nothing for that long after the lease ended has not stopped the guests either. It says something at
 /// each tick.
 const SILENCE: Duration = Duration::from_millis(150);
@@ -378,6 +381,10 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
                 if now.saturating_sub(looked) > link.times.guard_silence / 2 {
                     awake = now;
                 }
+                // Where leases are long, machines are slow: a guard that has answered is left in peace for longer.
+                if link.lock().heard >= looked {
+                    ticks.reset_after((link.until.borrow().saturating_sub(now) / TICKS_A_LEASE).clamp(TICK, RAREST_TICK));
+                }
                 looked = now;
                 if now.saturating_sub(link.lock().heard.max(awake)) > link.times.guard_silence {
                     tracing::error!("the guard gives no sign of life; it is killed, for another to be started");
@@ -402,13 +409,13 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
 
 /// Stops protected guests when nobody else does.
 async fn look_after(link: Weak<GuardLink>) {
-    let mut ticks = tokio::time::interval(TICK / 4);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        match link.upgrade() {
-            Some(link) => link.stop_if_nobody_does(boottime()),
-            None => return,
-        }
+    while let Some(link) = link.upgrade() {
+        let (mut until, now) = (link.lease(), boottime());
+        link.stop_if_nobody_does(now);
+        // Nothing is to be done while the lease holds. The limit is for a machine that sleeps, which timers do not count.
+        let due = (link.lock().heard + SILENCE).max(*until.borrow());
+        let left = due.saturating_sub(now).clamp(TICK / 4, link.times.guard_silence);
+        drop(link);
+        let _ = tokio::time::timeout(left, until.changed()).await;
     }
 }
