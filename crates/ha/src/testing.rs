@@ -136,6 +136,7 @@ pub fn add(state: &mut State, number: u64, mib: i64, priority: i64, nodes: &[u64
         run: None,
         migration: None,
         standby: None,
+        network_port: None,
         hypervisor: "fake".into(),
         os: "busybox".into(),
         hvparams: Default::default(),

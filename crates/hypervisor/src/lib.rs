@@ -36,7 +36,7 @@ pub use error::{Error, Result};
 pub use fake::{Fake, FakeConfig};
 pub use machine::{
     Aio, Boot, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec, NicModel, NicPort, NicSpec, RebootBehavior,
-    XenOptions,
+    XenOptions, DiskBus, QemuOptions, Vnc, VncTls,
 };
 pub use migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 pub use process::{Pidfd, ProcessId};
@@ -102,6 +102,22 @@ pub trait Hypervisor: Send + Sync {
     /// # Errors
     /// [`Error::BadSpec`] for more than it was started with.
     async fn balloon(&self, run: &str, mib: u64) -> Result<()>;
+
+    /// Gives the running guest one more interface, in a free slot. `boots`: its firmware could boot from it.
+    ///
+    /// # Errors
+    /// [`Error::Qmp`], after which it is to be [unplugged](Self::unplug_nic); [`Error::Io`] if this hypervisor can't.
+    async fn plug_nic(&self, _run: &str, _nic: &NicSpec, _boots: bool) -> Result<()> {
+        Err(Error::io(format!("add an interface under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
+    }
+
+    /// Asks the guest to let go of an interface, and returns when nothing is left of it. Can be repeated.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the guest does not, or this hypervisor can't.
+    async fn unplug_nic(&self, _run: &str, _id: &str) -> Result<()> {
+        Err(Error::io(format!("remove an interface under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
+    }
 
     /// Sends checkpoints of the running guest over a connected stream socket to a [`Backup`], and tells `stored` when that has
     /// one. Ends when nobody listens to `stored` any more, or when the run is needed for something else; the guest goes on.

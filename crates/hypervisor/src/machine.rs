@@ -29,7 +29,7 @@ pub struct MachineSpec {
     pub boot: Boot,
     /// Disks, in the order of their slots.
     pub disks: Vec<DiskSpec>,
-    /// Network interfaces, in the order of their slots.
+    /// Network interfaces.
     pub nics: Vec<NicSpec>,
     /// The CPU model; `None` is the best that the accelerator offers.
     pub cpu_type: Option<String>,
@@ -41,10 +41,79 @@ pub struct MachineSpec {
     pub serial: bool,
     /// What a reboot of the guest does.
     pub reboot: RebootBehavior,
+    /// Images of CDs, readable for the user that QEMU runs as. Their ids are `cdrom0` and so on.
+    pub cdroms: Vec<PathBuf>,
+    /// Where its screen is shown.
+    pub vnc: Option<Vnc>,
+    /// Its clock has the node's local time.
+    pub localtime: bool,
+    /// What only QEMU knows.
+    pub qemu: QemuOptions,
     /// Further arguments for QEMU, as they are (Ganeti's `kvm_extra`).
     pub extra_args: Vec<String>,
     /// What only Xen knows.
     pub xen: XenOptions,
+}
+
+/// A server for a guest's screen, keyboard and mouse.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Vnc {
+    /// Where it listens; the port is 5900 or above.
+    pub address: std::net::SocketAddr,
+    /// What viewers have to know.
+    pub password: Option<String>,
+    /// How it is encrypted. Only QEMU can.
+    pub tls: Option<VncTls>,
+}
+
+impl Vnc {
+    /// `host:display`.
+    pub(crate) fn display(&self) -> String {
+        std::net::SocketAddr::new(self.address.ip(), self.address.port().saturating_sub(5900)).to_string()
+    }
+}
+
+/// How VNC is encrypted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum VncTls {
+    /// Without certificates: good against who listens, not against who stands in between.
+    Anonymous,
+    /// With certificates.
+    X509 {
+        /// Where they are, readable for the user that QEMU runs as.
+        folder: PathBuf,
+        /// Viewers need one, too.
+        verify: bool,
+    },
+}
+
+/// What only QEMU knows of a machine. Words are those of its command line.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct QemuOptions {
+    /// Sockets, cores in each, threads in each; 0 leaves one to QEMU.
+    pub topology: [u64; 3],
+    /// What the guest sees of its disks.
+    pub disk_bus: DiskBus,
+    /// In the place of the BIOS.
+    pub firmware: Option<PathBuf>,
+    /// Graphics card: `std`.
+    pub vga: Option<String>,
+    /// Pointing device on USB: `tablet`, `mouse`.
+    pub pointer: Option<String>,
+    /// Layout of the viewer's keyboard: `de`.
+    pub keymap: Option<String>,
+}
+
+/// What a guest sees of its disks (Ganeti's `disk_type`).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum DiskBus {
+    /// virtio-blk: `paravirtual`.
+    #[default]
+    Virtio,
+    /// For systems without drivers. It has four places, CDs included.
+    Ide,
+    /// Behind one controller of virtio-scsi.
+    Scsi,
 }
 
 /// What only Xen knows of a machine. Names are those of `xl.cfg`.
@@ -70,8 +139,6 @@ pub struct XenOptions {
     pub pae: bool,
     /// A fully virtualised guest sees what makes Windows faster.
     pub viridian: bool,
-    /// A fully virtualised guest's clock has local time.
-    pub localtime: bool,
 }
 
 impl Default for XenOptions {
@@ -87,7 +154,6 @@ impl Default for XenOptions {
             tsc_mode: "default".into(),
             pae: true,
             viridian: false,
-            localtime: false,
         }
     }
 }
@@ -104,14 +170,14 @@ pub enum Boot {
         /// The kernel's command line.
         args: String,
     },
-    /// The firmware tries these devices, by the ids of disks and network interfaces, in this order.
+    /// The firmware tries these devices, by the ids of disks, CDs and network interfaces, in this order.
     Disk {
         /// Device ids, first choice first.
         order: Vec<String>,
     },
 }
 
-/// A disk: virtio-blk, format raw.
+/// A disk, of the format raw.
 #[derive(Debug, Clone)]
 pub struct DiskSpec {
     /// Its id in the machine and in events: a letter, then letters, digits, `-`, `_` and `.`.
@@ -163,6 +229,8 @@ pub enum Aio {
 pub struct NicSpec {
     /// Its id in the machine; the same alphabet as a disk's.
     pub id: String,
+    /// Its place, below [`MAX_NICS`]: it keeps that while others come and go.
+    pub slot: u8,
     /// Its hardware address, `aa:00:00:fa:3a:3f`.
     pub mac: String,
     /// The node's end.
@@ -240,9 +308,14 @@ impl MachineSpec {
             acpi: true,
             serial: true,
             reboot: RebootBehavior::default(),
-            extra_args: Vec::new(),
+cdroms: Vec::new(), vnc: None, localtime: false, qemu: QemuOptions::default(), extra_args: Vec::new(),
             xen: XenOptions::default(),
         }
+    }
+
+    /// The ids of [`Self::cdroms`].
+    pub fn cdrom_ids(&self) -> Vec<String> {
+        (0..self.cdroms.len()).map(|index| format!("cdrom{index}")).collect()
     }
 
     /// Refuses what no hypervisor could run, or what would mean something else in a path or in an option.
@@ -280,8 +353,9 @@ impl MachineSpec {
         }
         let disks = self.disks.iter().map(|disk| &disk.id);
         let nics = self.nics.iter().map(|nic| &nic.id);
+        let cdroms = self.cdrom_ids();
         let mut ids = BTreeSet::new();
-        for id in disks.chain(nics) {
+        for id in disks.chain(nics).chain(&cdroms) {
             if !is_name(id) || !id.starts_with(|c: char| c.is_ascii_alphabetic()) {
                 return Some(format!("{id:?} is not a device id"));
             }

@@ -16,6 +16,8 @@ pub struct MigrateOptions {
     /// milliseconds. The shorter the better for the guest's users; but a guest that changes much all the time would never
     /// be done, so it is doubled each second, up to sixteen times as long.
     pub downtime_limit: Duration,
+    /// A guest that changes its memory faster than it is sent is slowed down. Only QEMU can.
+    pub throttle: bool,
     /// A migration that isn't done after this time is cancelled. A guest that changes its memory faster than it is
     /// sent is never done.
     pub timeout: Duration,

@@ -12,6 +12,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use network::attachment::Attachment;
 use network::netns::NetNs;
 use network::{Netlink, bridge, tap};
 use nix::sys::signal::Signal;
@@ -90,7 +91,7 @@ async fn open(net: &Netlink, way: &Way) -> Result<[OwnedFd; 2], network::Error> 
     let [own, near, far] = parts(&way.port);
     bridge::create(net, &own, None).await?;
     bridge::attach(net, &own, &way.port).await?;
-    Ok([tap::create(net, &near, &own, "relay").await?, tap::create(net, &far, &way.bridge, "relay").await?])
+    Ok([tap::create(net, &near, &Attachment::bridged(&own), "relay").await?, tap::create(net, &far, &Attachment::bridged(&way.bridge), "relay").await?])
 }
 
 /// Takes frames from one end, and gives them to the other when their time has come.

@@ -198,6 +198,9 @@ pub struct Instance {
     /// A process that stands ready on another node, in case the owner's life ends.
     #[serde(default)]
     pub standby: Option<Standby>,
+    /// TCP port of its screen, on whichever node it runs; the cluster gives one to each that can have a screen.
+    #[serde(default)]
+    pub network_port: Option<u16>,
     /// Hypervisor that runs it.
     pub hypervisor: String,
     /// Operating system, `os+variant`.

@@ -3,6 +3,8 @@
 //! A parameter that is not set for an instance has the cluster's value, and one not set there the built-in default. Only
 //! parameters that have an effect are listed here; another name is refused, not ignored.
 
+mod kvm;
+mod vlan;
 mod xen;
 
 use std::collections::BTreeMap;
@@ -12,6 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::instance::DiskTemplate;
 
+pub use kvm::KVM;
+pub use vlan::Vlans;
 pub use xen::{XEN_HVM, XEN_PVM};
 
 /// Value of a parameter.
@@ -77,6 +81,10 @@ pub enum ParamKind {
     Mib,
     /// Any text.
     Text,
+    /// An IP address, or nothing.
+    Address,
+    /// See [`Vlans`].
+    Vlan,
     /// One of these words.
     Choice(&'static [&'static str]),
 }
@@ -98,21 +106,13 @@ const fn def(name: &'static str, kind: ParamKind, default: &'static str, help: &
     ParamDef { name, kind, default, help }
 }
 
-use ParamKind::{Bool, Choice, Int, Mib, Text};
+use ParamKind::{Address, Bool, Choice, Int, Mib, Text, Vlan};
 
-/// Parameters of the hypervisor `kvm`: QEMU, with KVM where it really runs guests, else its translator (TCG).
-pub const KVM: &[ParamDef] = &[
-    def("acpi", Bool, "true", "the guest has ACPI; without it it can't be asked to shut down"),
-    def("boot_order", Choice(&["disk", "network"]), "disk", "where a guest without its own kernel_path boots from"),
-    def("cpu_type", Text, "", "CPU model of the guest; empty: the most that every node of the same kind can run"),
-    def("initrd_path", Text, "", "initial RAM disk for kernel_path"),
-    def("kernel_args", Text, "ro", "arguments for kernel_path"),
-    def("kernel_path", Text, "", "kernel to boot, a file on the node; empty: boot from the disk"),
-    def("machine_version", Text, "", "QEMU machine type; empty: the newest versioned 'pc' of the node's QEMU"),
-    def("reboot_behavior", Choice(&["reboot", "exit"]), "reboot", "what happens when the guest reboots itself"),
-    def("root_path", Text, "/dev/vda1", "root device given to kernel_path"),
-    def("serial_console", Bool, "true", "the guest has a serial console; gnt-instance console needs it"),
-];
+/// What every hypervisor has that shows its guests a whole PC.
+const CDROM: ParamDef = def("cdrom_image_path", Text, "", "image of a CD, a file on the node");
+const LOCALTIME: ParamDef = def("use_localtime", Bool, "false", "its clock has the node's local time, which Windows wants");
+const VNC_ADDRESS: ParamDef = def("vnc_bind_address", Address, "", "where the node shows its screen: 127.0.0.1, 0.0.0.0; empty: nowhere");
+const VNC_PASSWORD: ParamDef = def("vnc_password_file", Text, "", "file on the node with the password for VNC; eight characters count");
 
 /// Parameters of the hypervisor `fake`, which runs nothing.
 pub const FAKE: &[ParamDef] = &[];
@@ -136,9 +136,9 @@ pub const BACKEND: &[ParamDef] = &[
 
 /// Parameters of a network interface.
 pub const NIC: &[ParamDef] = &[
-    def("link", Text, "br0", "bridge on the node"),
-    def("mode", Choice(&["bridged"]), "bridged", "how it is connected"),
-    def("vlan", Text, "", "VLAN on the bridge"),
+    def("link", Text, "br0", "bridge on the node; if routed, the routing table: main, or a number"),
+    def("mode", Choice(&["bridged", "routed"]), "bridged", "how it is connected"),
+    def("vlan", Vlan, "", "VLANs on the bridge: 7 (untagged), :7:8 (tagged), .7:8 (one of each)"),
 ];
 
 /// Parameters of mirrored disks, for the whole cluster.
@@ -221,7 +221,9 @@ impl ParamDef {
                 .and_then(|mib| i64::try_from(mib).ok())
                 .map(ParamValue::Int)
                 .ok_or_else(|| invalid("expected a size such as 256, 256m or 1g".into())),
-            Text => Ok(ParamValue::Text(text.into())),
+            Address if !text.is_empty() && text.parse::<std::net::IpAddr>().is_err() => Err(invalid("expected an IP address".into())),
+            Vlan if Vlans::parse(text).is_none() => Err(invalid("expected numbers from 1 to 4094, as in 7, :7:8 or .7:8".into())),
+            Text | Address | Vlan => Ok(ParamValue::Text(text.into())),
             Choice(words) if words.contains(&text) => Ok(ParamValue::Text(text.into())),
             Choice(words) => Err(invalid(format!("expected one of {}", words.join(", ")))),
         }

@@ -58,7 +58,7 @@ pub async fn ports(net: &Netlink, bridge: &str) -> Result<Vec<String>, Error> {
     Ok(ports)
 }
 
-fn is_bridge(link: &Link) -> Result<(), Error> {
+pub(crate) fn is_bridge(link: &Link) -> Result<(), Error> {
     match link.kind {
         Some(InfoKind::Bridge) => Ok(()),
         _ => Err(Error::NotABridge(link.name.clone())),

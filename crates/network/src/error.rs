@@ -23,6 +23,10 @@ pub enum Error {
     #[error("network interface {0} is not a bridge")]
     NotABridge(String),
 
+    /// A VLAN is wanted on a bridge that would pass its frames to everybody.
+    #[error("bridge {0} does not keep VLANs apart; 'ip link set {0} type bridge vlan_filtering 1' makes it")]
+    NoVlans(String),
+
     /// An operation on an interface.
     #[error("can't {action} network interface {interface}")]
     Link {

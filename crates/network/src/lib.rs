@@ -16,6 +16,7 @@
 
 pub mod address;
 pub mod arp;
+pub mod attachment;
 pub mod bridge;
 mod error;
 pub mod link;

@@ -1,7 +1,7 @@
 //! What all interfaces have in common: to be found, set up and down, deleted.
 
 use futures::TryStreamExt;
-use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::link::{InfoBridge, InfoData, InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 use rtnetlink::{LinkMessageBuilder, LinkUnspec};
 
 use crate::netlink::{io_error, unless};
@@ -22,6 +22,8 @@ pub(crate) struct Link {
     /// Index of the bridge that it is a port of.
     pub controller: Option<u32>,
     pub up: bool,
+    /// How it is set, if it is a bridge.
+    pub bridge: Vec<InfoBridge>,
 }
 
 impl From<LinkMessage> for Link {
@@ -33,6 +35,7 @@ impl From<LinkMessage> for Link {
             kind: None,
             alias: None,
             controller: None,
+            bridge: Vec::new(),
             up: message.header.flags.contains(LinkFlags::Up),
         };
         for attribute in message.attributes {
@@ -42,10 +45,11 @@ impl From<LinkMessage> for Link {
                 LinkAttribute::IfAlias(alias) => link.alias = Some(alias),
                 LinkAttribute::Controller(index) => link.controller = Some(index),
                 LinkAttribute::LinkInfo(infos) => {
-                    link.kind = infos.into_iter().find_map(|info| match info {
-                        LinkInfo::Kind(kind) => Some(kind),
-                        _ => None,
-                    });
+for info in infos { match info {
+ LinkInfo::Kind(kind) => link.kind = Some(kind),
+ LinkInfo::Data(InfoData::Bridge(settings)) => link.bridge = settings,
+ _ => {}
+}}
                 }
                 _ => {}
             }

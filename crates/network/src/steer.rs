@@ -22,10 +22,10 @@ pub async fn hold(net: &Netlink, tap: &str) -> Result<(), Error> {
 
 /// Directs the frames for a guest to its tap, a port of a bridge, from now on: on this bridge by its table, in the network
 /// around by a frame with the guest's address, from which switches (and the bridge that the guest was on) learn where it
-/// is. Undoes [`hold`]. Repeatable.
+/// is; in `vlan`, if its frames get that tag. Undoes [`hold`]. Repeatable.
 ///
 /// Whatever the guest itself still sends from elsewhere would turn the frames back.
-pub async fn take(net: &Netlink, tap: &str, mac: [u8; 6]) -> Result<(), Error> {
+pub async fn take(net: &Netlink, tap: &str, mac: [u8; 6], vlan: Option<u16>) -> Result<(), Error> {
     let port = port(net, tap).await?;
     // As if the bridge had learnt it: until now it knows the guest behind another of its ports, and a frame that comes in
     // by that very port would not be forwarded at all. Learnt anew if the guest is seen elsewhere later.
@@ -35,7 +35,9 @@ pub async fn take(net: &Netlink, tap: &str, mac: [u8; 6]) -> Result<(), Error> {
     entry.execute().await.map_err(|error| failed(io_error(error)))?;
     flood(net, &port, true).await?;
     let socket = FrameSocket::open().map_err(Error::link("announce a guest on", tap))?;
-    let frame = announcement(mac);
+    let mut frame = announcement(mac).to_vec();
+    // IEEE 802.1Q: behind the two addresses.
+    frame.splice(12..12, vlan.into_iter().flat_map(|id| [0x8100, id]).flat_map(u16::to_be_bytes));
     for other in link::all(net).await? {
         if other.controller != port.controller || other.index == port.index || !other.up {
             continue;

@@ -8,7 +8,8 @@ use std::os::fd::OwnedFd;
 
 use rtnetlink::packet_route::link::InfoKind;
 
-use crate::{Error, Netlink, bridge, link, tun};
+use crate::attachment::Attachment;
+use crate::{Error, Netlink, link, tun};
 
 /// All our taps' names start with this.
 pub const PREFIX: &str = "gnt";
@@ -32,16 +33,14 @@ pub fn name(instance: &str, nic: u8) -> String {
     format!("{PREFIX}{id}-{nic}")
 }
 
-/// Makes a tap for an instance, attaches it to `bridge` and sets it up. The descriptor is closed on exec; the
+/// Makes a tap for an instance, connects it and sets it up. The descriptor is closed on exec; the
 /// caller lets QEMU inherit it.
 ///
 /// Repeatable: a tap that is there already and that no process holds is opened and put in order. One that a
 /// running QEMU holds is refused (`EBUSY`). A tap that could not be completed does not stay behind.
-pub async fn create(net: &Netlink, name: &str, bridge: &str, instance: &str) -> Result<OwnedFd, Error> {
+pub async fn create(net: &Netlink, name: &str, to: &Attachment, instance: &str) -> Result<OwnedFd, Error> {
     link::check_name(name)?;
-    if !bridge::exists(net, bridge).await? {
-        return Err(Error::NoSuchInterface(bridge.to_owned()));
-    }
+    to.check(net).await?;
     let tap = tun::open(name).map_err(Error::link("create", name))?;
     let created = link::get(net, name).await?;
     // A bridge takes on the lowest address among its ports where its own was never set: keep out of the way.
@@ -51,8 +50,7 @@ pub async fn create(net: &Netlink, name: &str, bridge: &str, instance: &str) -> 
     }
     link::change(net, "set the hardware address of", &created, |l| l.address(mac)).await?;
     link::change(net, "name the instance of", &created, |l| l.alias(instance).txqueuelen(QUEUE)).await?;
-    bridge::attach(net, bridge, name).await?;
-    link::set_up(net, name).await?;
+    to.connect(net, name).await?;
     tun::persist(&tap).map_err(Error::link("keep", name))?;
     Ok(tap)
 }

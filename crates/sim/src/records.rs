@@ -78,6 +78,7 @@ pub fn instance(id: InstanceId, name: &str, nodes: &[NodeId], disk: DiskId, size
         run: None,
         migration: None,
         standby: None,
+        network_port: None,
         hypervisor: "kvm".into(),
         os: String::new(),
         hvparams: Default::default(),

@@ -31,6 +31,12 @@ pub(crate) struct ModifyArgs {
     /// Examples: --net add:ip=10.0.0.13, --net 0:link=br1, --net 0:remove
     #[arg(long, value_name = "INDEX:CHANGE", value_parser = parameters::named, allow_hyphen_values = true)]
     net: Vec<Named>,
+    /// Leave the interfaces of the running guest as they are until its next start
+    #[arg(long)]
+    no_hotplug: bool,
+    /// Change them at once, as is usual
+    #[arg(long, conflicts_with = "no_hotplug")]
+    hotplug: bool,
     /// A change of its disks while it is stopped, likewise: add (with a size), remove, or another name or mode (rw, ro).
     /// Examples: --disk add:size=4g, --disk 1:remove, --disk 0:name=data,mode=ro
     #[arg(long, value_name = "INDEX:CHANGE", value_parser = parameters::named, allow_hyphen_values = true)]
@@ -98,6 +104,7 @@ impl ModifyArgs {
             osparams: parameters::all_changes(None, &self.os_parameters)?,
             nics: devices::nic_changes(&self.net)?,
             disks: devices::disk_changes(&self.disk)?,
+            hotplug: if self.no_hotplug { Some(false) } else { self.hotplug.then_some(true) },
             runtime_mem: self.runtime_memory,
             os_name: self.os_type,
             force_variant: self.force_variant,
@@ -107,7 +114,7 @@ impl ModifyArgs {
             ignore_ipolicy: self.ignore_ipolicy,
         };
         let nothing =
-            InstanceSetParams { instance_name, ignore_ipolicy: change.ignore_ipolicy, ..InstanceSetParams::default() };
+            InstanceSetParams { instance_name, ignore_ipolicy: change.ignore_ipolicy, hotplug: change.hotplug, ..InstanceSetParams::default() };
         if change == nothing {
             return Err(Error::message("Please give at least one of the parameters."));
         }

@@ -217,7 +217,7 @@ mod tests {
     }
 
     fn options(timeout: Duration) -> MigrateOptions {
-        MigrateOptions { max_bandwidth: None, downtime_limit: Duration::from_millis(100), timeout }
+        MigrateOptions { max_bandwidth: None, throttle: false, downtime_limit: Duration::from_millis(100), timeout }
     }
 
     fn pair() -> (OwnedFd, OwnedFd) {

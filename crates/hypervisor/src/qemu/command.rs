@@ -9,7 +9,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::accel::AcceleratorKind;
-use crate::machine::{Aio, Boot, DiskSource, DiskSpec, MachineSpec, NicModel, NicSpec, RebootBehavior};
+use crate::machine::{Aio, Boot, DiskBus, VncTls, DiskSource, DiskSpec, MachineSpec, NicModel, NicSpec, RebootBehavior};
 
 /// The first PCI slot of network interfaces; [`MAX_NICS`](crate::MAX_NICS) follow.
 const FIRST_NIC: usize = 0x03;
@@ -17,6 +17,10 @@ const FIRST_NIC: usize = 0x03;
 const BALLOON: usize = 0x0b;
 /// The first PCI slot of disks; [`MAX_DISKS`](crate::MAX_DISKS) follow.
 const FIRST_DISK: usize = 0x0c;
+/// The PCI slot of the SCSI controller.
+const SCSI: usize = FIRST_DISK + crate::MAX_DISKS;
+/// The place of the first CD on the IDE bus, unless a disk is there.
+const FIRST_CDROM: usize = 2;
 /// The set of descriptors that holds the console's log; a disk's is its slot.
 const CONSOLE_SET: usize = 1;
 
@@ -35,6 +39,8 @@ pub(super) struct Surroundings {
     pub disks: Vec<Backing>,
     /// The taps, in the order of the machine's interfaces.
     pub taps: Vec<RawFd>,
+    /// A file with the password for VNC.
+    pub password: Option<RawFd>,
 }
 
 /// How the guest begins.
@@ -74,18 +80,26 @@ pub(super) fn arguments(spec: &MachineSpec, begin: Begin, around: &Surroundings)
         line.option("-uuid", uuid);
     }
     processor(&mut line, spec, around);
-    line.option("-rtc", "base=utc");
+    line.option("-rtc", if spec.localtime { "base=localtime" } else { "base=utc" });
     line.option("-boot", "menu=off,strict=on");
     if spec.reboot == RebootBehavior::Exit {
         line.option("-action", "reboot=shutdown");
     }
     monitors(&mut line, around);
-    boot(&mut line, &spec.boot);
-    for (index, (disk, backing)) in spec.disks.iter().zip(&around.disks).enumerate() {
-        add_disk(&mut line, disk, *backing, FIRST_DISK + index, boot_index(&spec.boot, &disk.id));
+    screen(&mut line, spec, around);
+    if let Some(firmware) = &spec.qemu.firmware {
+        line.option("-bios", firmware.to_string_lossy());
     }
-    for (index, (nic, tap)) in spec.nics.iter().zip(&around.taps).enumerate() {
-        add_nic(&mut line, nic, *tap, FIRST_NIC + index, boot_index(&spec.boot, &nic.id));
+    boot(&mut line, &spec.boot);
+    if spec.qemu.disk_bus == DiskBus::Scsi {
+        line.option("-device", format!("virtio-scsi-pci,id=scsi,addr={SCSI:#04x}"));
+    }
+    for (index, (disk, backing)) in spec.disks.iter().zip(&around.disks).enumerate() {
+        add_disk(&mut line, disk, *backing, spec.qemu.disk_bus, index, boot_index(&spec.boot, &disk.id));
+    }
+    add_cdroms(&mut line, spec);
+    for (nic, tap) in spec.nics.iter().zip(&around.taps) {
+        add_nic(&mut line, nic, *tap, boot_index(&spec.boot, &nic.id));
     }
     line.0.extend(spec.extra_args.iter().cloned());
     line.0
@@ -107,14 +121,16 @@ impl Line {
 fn processor(line: &mut Line, spec: &MachineSpec, around: &Surroundings) {
     // A crash of QEMU must not write the guest's memory to the node's disk.
     let acpi = if spec.acpi { "" } else { ",acpi=off" };
-    line.option("-machine", format!("{},usb=off,dump-guest-core=off{acpi}", around.machine));
+    let usb = if spec.qemu.pointer.is_some() { "on" } else { "off" };
+    line.option("-machine", format!("{},usb={usb},dump-guest-core=off{acpi}", around.machine));
     let (accel, best_cpu) = match around.accelerator {
         AcceleratorKind::Kvm => ("kvm", "host"),
         AcceleratorKind::Tcg | AcceleratorKind::Xen => ("tcg,thread=multi", "max"),
     };
     line.option("-accel", accel);
     line.option("-cpu", spec.cpu_type.as_deref().unwrap_or(best_cpu));
-    line.option("-smp", format!("cpus={}", spec.vcpus));
+    let topology = ["sockets", "cores", "threads"].into_iter().zip(spec.qemu.topology).filter(|(_, count)| *count > 0);
+    line.option("-smp", topology.fold(format!("cpus={}", spec.vcpus), |smp, (name, count)| format!("{smp},{name}={count}")));
     line.option("-m", format!("size={}M", spec.memory_mib));
     line.option("-device", format!("virtio-balloon-pci,id=balloon,addr={BALLOON:#04x}"));
 }
@@ -131,6 +147,35 @@ fn monitors(line: &mut Line, around: &Surroundings) {
             format!("socket,id=serial,fd={socket},server=on,wait=off,logfile=/dev/fdset/{CONSOLE_SET},logappend=on"),
         );
         line.option("-serial", "chardev:serial");
+    }
+}
+
+fn screen(line: &mut Line, spec: &MachineSpec, around: &Surroundings) {
+    if let Some(vga) = &spec.qemu.vga {
+        line.option("-vga", vga);
+    }
+    if let Some(pointer) = &spec.qemu.pointer {
+        line.option("-device", format!("usb-{pointer}"));
+    }
+    let Some(vnc) = &spec.vnc else { return };
+    let mut server = vnc.display();
+    if let Some(fd) = around.password {
+        line.option("-object", format!("secret,id=vnc-password,file=/proc/self/fd/{fd}"));
+        server.push_str(",password-secret=vnc-password");
+    }
+    if let Some(tls) = &vnc.tls {
+        let mut object = match tls {
+            VncTls::Anonymous => json!({"qom-type": "tls-creds-anon"}),
+            VncTls::X509 { folder, verify } => json!({"qom-type": "tls-creds-x509", "dir": folder.to_string_lossy(), "verify-peer": verify}),
+        };
+        object["id"] = "vnc-tls".into();
+        object["endpoint"] = "server".into();
+        line.option("-object", object.to_string());
+        server.push_str(",tls-creds=vnc-tls");
+    }
+    line.option("-vnc", server);
+    if let Some(keymap) = &spec.qemu.keymap {
+        line.option("-k", keymap);
     }
 }
 
@@ -168,7 +213,8 @@ pub(super) fn node(disk: &DiskSpec, direct: bool, mut node: Value) -> Value {
     node
 }
 
-fn add_disk(line: &mut Line, disk: &DiskSpec, backing: Backing, slot: usize, boot_index: String) {
+fn add_disk(line: &mut Line, disk: &DiskSpec, backing: Backing, bus: DiskBus, index: usize, boot_index: String) {
+    let slot = FIRST_DISK + index;
     let (source, direct) = match (&disk.source, backing) {
         (DiskSource::File { direct, aio, .. }, Backing::File(fd) | Backing::Device(fd)) => {
             line.option("-add-fd", format!("set={slot},fd={fd},opaque={}", disk.id));
@@ -190,26 +236,52 @@ fn add_disk(line: &mut Line, disk: &DiskSpec, backing: Backing, slot: usize, boo
     let mut raw = node(disk, direct, json!({"driver": "raw", "node-name": disk.id}));
     raw["file"] = node(disk, direct, source);
     line.option("-blockdev", raw.to_string());
+    let (device, place) = match bus {
+        DiskBus::Virtio => ("virtio-blk-pci", format!("addr={slot:#04x}")),
+        DiskBus::Ide => ("ide-hd", on_ide(index)),
+        DiskBus::Scsi => ("scsi-hd", format!("bus=scsi.0,scsi-id={index}")),
+    };
     // A disk that fails stops the guest rather than telling it: nothing that was acknowledged turns into an error,
     // and the guest goes on when the disk is back.
     line.option(
         "-device",
-        format!("virtio-blk-pci,id={0}-dev,drive={0},addr={slot:#04x},werror=stop,rerror=stop{boot_index}", disk.id),
+        format!("{device},id={0}-dev,drive={0},{place},werror=stop,rerror=stop{boot_index}", disk.id),
     );
 }
 
-fn add_nic(line: &mut Line, nic: &NicSpec, tap: RawFd, slot: usize, boot_index: String) {
-    let model = match nic.model {
+fn on_ide(place: usize) -> String {
+    format!("bus=ide.{},unit={}", place / 2, place % 2)
+}
+
+fn add_cdroms(line: &mut Line, spec: &MachineSpec) {
+    let taken = if spec.qemu.disk_bus == DiskBus::Ide { spec.disks.len() } else { 0 };
+    for ((id, image), place) in spec.cdrom_ids().iter().zip(&spec.cdroms).zip(FIRST_CDROM.max(taken)..) {
+        let file = json!({"driver": "file", "node-name": id, "filename": image.to_string_lossy(), "read-only": true});
+        line.option("-blockdev", file.to_string());
+        line.option("-device", format!("ide-cd,id={id}-dev,drive={id},{}{}", on_ide(place), boot_index(&spec.boot, id)));
+    }
+}
+
+pub(super) fn nic_address(nic: &NicSpec) -> String {
+    format!("{:#04x}", FIRST_NIC + usize::from(nic.slot))
+}
+
+pub(super) fn nic_driver(nic: &NicSpec) -> &'static str {
+    match nic.model {
         NicModel::Virtio => "virtio-net-pci",
         NicModel::E1000 => "e1000",
         NicModel::Rtl8139 => "rtl8139",
-    };
+    }
+}
+
+fn add_nic(line: &mut Line, nic: &NicSpec, tap: RawFd, boot_index: String) {
+    let (model, address) = (nic_driver(nic), nic_address(nic));
     line.option("-netdev", format!("tap,id={},fd={tap}", nic.id));
     // The option ROM (network boot) is a package of its own; only who boots from the interface needs it.
     let rom = if boot_index.is_empty() { ",romfile=" } else { "" };
     line.option(
         "-device",
-        format!("{model},id={0}-dev,netdev={0},mac={1},addr={slot:#04x}{rom}{boot_index}", nic.id, nic.mac),
+        format!("{model},id={0}-dev,netdev={0},mac={1},addr={address}{rom}{boot_index}", nic.id, nic.mac),
     );
 }
 
@@ -230,6 +302,7 @@ mod tests {
             serial: Some((12, 13)),
             disks: vec![],
             taps: vec![],
+            password: None,
         }
     }
 
@@ -238,9 +311,10 @@ mod tests {
         text.replace(" -", "\n-")
     }
 
-    fn nic(id: &str) -> NicSpec {
+    fn nic(slot: u8) -> NicSpec {
         NicSpec {
-            id: id.into(),
+            id: format!("nic{slot}"),
+            slot,
             mac: "aa:00:00:fa:3a:3f".into(),
             port: NicPort::Tap(Arc::new(File::open("/dev/null").unwrap().into())),
             model: NicModel::Virtio,
@@ -265,7 +339,7 @@ mod tests {
                 DiskSpec { id: "disk0".into(), source: file, read_only: false },
                 DiskSpec { id: "disk1".into(), source: nbd, read_only: true },
             ],
-            nics: vec![nic("nic0")],
+            nics: vec![nic(0)],
             ..MachineSpec::new("vm1", "r1", 256, 2, boot)
         };
         let around = Surroundings { disks: vec![Backing::File(14), Backing::Server], taps: vec![15], ..around() };
@@ -314,7 +388,7 @@ mod tests {
             uuid: Some("3b1f".into()),
             reboot: RebootBehavior::Exit,
             disks: vec![DiskSpec { id: "disk0".into(), source: device, read_only: false }],
-            nics: vec![nic("nic0"), nic("nic1")],
+            nics: vec![nic(0), nic(1)],
             extra_args: vec!["-device".into(), "virtio-rng-pci".into()],
             ..MachineSpec::new("vm1", "r1", 64, 1, Boot::Disk { order: vec!["nic1".into(), "disk0".into()] })
         };

@@ -1,13 +1,16 @@
 //! The part of a start that blocks: opens what QEMU needs and starts it.
 //!
 //! QEMU gets its sockets, logs, disks and taps as open descriptors, so its user needs no right to any path but those
-//! of kernel, initial RAM disk and NBD sockets.
+//! of kernel, initial RAM disk, firmware, CDs, certificates for VNC and NBD sockets.
 
 use std::fs::{File, OpenOptions};
-use std::os::fd::{AsRawFd, RawFd};
+use std::io::Write as _;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::time::SystemTime;
+
+use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::QemuConfig;
 use super::capabilities::{Capabilities, spawn_error};
@@ -39,7 +42,7 @@ pub(super) fn launch(
     accelerator: &Accelerator,
 ) -> Result<Launched> {
     let mut held = Vec::new();
-    let mut hold = |fd: std::os::fd::OwnedFd| {
+    let mut hold = |fd: OwnedFd| {
         let number = fd.as_raw_fd();
         held.push(fd);
         number
@@ -62,7 +65,9 @@ pub(super) fn launch(
             Some((file, false)) => Backing::File(hold(file.into())),
         });
     }
-    let taps = spec.nics.iter().map(|nic| tap(&spec.instance, nic)).collect::<Result<Vec<RawFd>>>()?;
+    let password = spec.vnc.as_ref().and_then(|vnc| vnc.password.as_deref()).map(in_memory);
+    let password = password.transpose().map_err(Error::io("hand over the password for VNC"))?.map(hold);
+    let taps = spec.nics.iter().map(|nic| Ok(tap(&spec.instance, nic)?.as_raw_fd())).collect::<Result<Vec<RawFd>>>()?;
     let inherit = held.iter().map(AsRawFd::as_raw_fd).chain(taps.iter().copied()).collect();
     let around = Surroundings {
         accelerator: accelerator.kind,
@@ -72,6 +77,7 @@ pub(super) fn launch(
         serial,
         disks,
         taps,
+        password,
     };
     let arguments = arguments(spec, begin, &around);
     let record = Record {
@@ -109,9 +115,16 @@ pub(super) fn console_log(config: &QemuConfig, instance: &str) -> PathBuf {
     config.log_dir.join(format!("{instance}.console"))
 }
 
-fn tap(instance: &str, nic: &NicSpec) -> Result<RawFd> {
+/// A file without a name: everybody can read a command line.
+fn in_memory(secret: &str) -> std::io::Result<OwnedFd> {
+    let mut file = File::from(memfd_create("secret", MFdFlags::MFD_CLOEXEC)?);
+    file.write_all(secret.as_bytes())?;
+    Ok(file.into())
+}
+
+pub(super) fn tap<'a>(instance: &str, nic: &'a NicSpec) -> Result<&'a OwnedFd> {
     match &nic.port {
-        NicPort::Tap(tap) => Ok(tap.as_raw_fd()),
+        NicPort::Tap(tap) => Ok(tap),
         NicPort::Bridge { .. } => {
             let problem = format!("QEMU needs a tap for {}", nic.id);
             Err(Error::BadSpec { instance: instance.into(), problem })

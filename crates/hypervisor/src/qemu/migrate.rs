@@ -202,6 +202,8 @@ impl Run {
             "downtime-limit": options.downtime_limit.as_millis() as u64,
         });
         let begin = async {
+            let throttle = json!({"capability": "auto-converge", "state": options.throttle});
+            self.command("migrate-set-capabilities", json!({"capabilities": [throttle]})).await?;
             self.prepare(parameters, stream).await?;
             self.command("migrate", json!({"uri": format!("fd:{STREAM}")})).await
         };

@@ -2,6 +2,7 @@
 
 mod capabilities;
 mod command;
+mod hotplug;
 mod launch;
 mod life;
 mod migrate;
@@ -30,7 +31,7 @@ use self::rundir::RunDir;
 use crate::accel::Accelerator;
 use crate::console::ConsoleStream;
 use crate::error::{Error, Result, with_causes};
-use crate::machine::{DiskSpec, MachineSpec};
+use crate::machine::{DiskSpec, MachineSpec, NicSpec};
 use crate::migration::{MigrateOptions, Migrated, MigrationProgress};
 use crate::state::{Adopted, Event, LiveState, NodeInfo, Running, Shutdown};
 use crate::table::{Claim, Table};
@@ -217,6 +218,14 @@ impl Hypervisor for Qemu {
 
     async fn balloon(&self, run: &str, mib: u64) -> Result<()> {
         self.run(run)?.balloon(mib).await
+    }
+
+    async fn plug_nic(&self, run: &str, nic: &NicSpec, boots: bool) -> Result<()> {
+        self.run(run)?.plug_nic(nic, boots).await
+    }
+
+    async fn unplug_nic(&self, run: &str, id: &str) -> Result<()> {
+        self.run(run)?.unplug_nic(id).await
     }
 
     async fn destroy(&self, run: &str) -> Result<()> {

@@ -52,7 +52,7 @@ impl Run {
         Ok(names.filter(|name| name.starts_with(&prefix)).map(str::to_owned).collect())
     }
 
-    async fn tell(&self, command: &str, arguments: Value) -> Result<Value> {
+    pub(super) async fn tell(&self, command: &str, arguments: Value) -> Result<Value> {
         Ok(self.qmp().execute(command, arguments, PATIENCE).await?)
     }
 }

@@ -53,17 +53,27 @@ pub(super) fn write(spec: &MachineSpec, around: &Surroundings<'_>) -> Result<Str
             ("acpi", spec.acpi),
             ("pae", spec.xen.pae),
             ("viridian", spec.xen.viridian),
-            ("localtime", spec.xen.localtime),
-            ("vnc", false),
+            ("localtime", spec.localtime),
+            ("vnc", spec.vnc.is_some()),
         ] {
             text.number(name, on.into());
+        }
+        if let Some(vnc) = &spec.vnc {
+            text.string("vnclisten", &vnc.display())?;
+            text.number("vncunused", 0);
+            text.string("vncpasswd", vnc.password.as_deref().unwrap_or_default())?;
+            text.list("usbdevice", &["tablet".to_owned()])?;
         }
         if spec.serial {
             text.string("serial", "pty")?;
         }
     }
     let disks = spec.disks.iter().zip(around.disks).enumerate();
-    let disks = disks.map(|(index, (disk, path))| disk_line(spec, index, disk, path)).collect::<Result<Vec<_>>>()?;
+    let mut disks = disks.map(|(index, (disk, path))| disk_line(spec, index, disk, path)).collect::<Result<Vec<_>>>()?;
+    // Behind the disks, from the second IDE channel on.
+    for (image, letter) in spec.cdroms.iter().zip(('a'..='z').skip(spec.disks.len().max(2))) {
+        disks.push(format!("format=raw,vdev=hd{letter},devtype=cdrom,access=ro,target={}", in_text(spec, image)?));
+    }
     text.list("disk", &disks)?;
     let nics = spec.nics.iter().map(|nic| nic_line(spec, around.kind, nic)).collect::<Result<Vec<_>>>()?;
     text.list("vif", &nics)?;
@@ -92,7 +102,7 @@ fn boot(text: &mut Text<'_>, kind: Kind) -> Result<()> {
         (Boot::Disk { order }, Kind::Hvm) => {
             let mut letters = String::new();
             for id in order {
-                let letter = if spec.disks.iter().any(|disk| disk.id == *id) { 'c' } else { 'n' };
+                let letter = if spec.disks.iter().any(|disk| disk.id == *id) { 'c' } else if spec.cdrom_ids().contains(id) { 'd' } else { 'n' };
                 if !letters.contains(letter) {
                     letters.push(letter);
                 }
@@ -185,7 +195,7 @@ mod tests {
         let (mac, model) = ("aa:00:00:fa:3a:3f".into(), NicModel::default());
         MachineSpec {
             disks: vec![DiskSpec { id: "disk0".into(), source, read_only: false }],
-            nics: vec![NicSpec { id: "nic0".into(), mac, port, model }],
+            nics: vec![NicSpec { id: "nic0".into(), slot: 0, mac, port, model }],
             ..MachineSpec::new("vm1", "run-7", 128, 2, boot)
         }
     }

@@ -54,7 +54,7 @@ impl Lab {
 
     fn spec(&self, run: &str) -> MachineSpec {
         let (kernel, initrd) = (path("XEN_TEST_KERNEL"), Some(path("XEN_TEST_INITRD")));
-        MachineSpec::new("vm1", run, 96, 1, Boot::Kernel { kernel, initrd, args: "console=hvc0 quiet".into() })
+        MachineSpec::new("vm1", run, 96, 1, Boot::Kernel { kernel, initrd, args: "console=hvc0 quiet mitigations=off".into() })
     }
 }
 
@@ -195,9 +195,21 @@ async fn boots_with_help(driver: fn(XenConfig) -> Xen, pvh: bool, console: &str)
         if !pvh {
             *kernel = path("XEN_TEST_BZIMAGE");
         }
-        *args = format!("console={console} quiet");
+        *args = format!("console={console} quiet mitigations=off");
+    }
+    if !pvh {
+        spec.cdroms.push(path("XEN_TEST_INITRD"));
+        spec.vnc = Some(hypervisor::Vnc { address: ([127, 0, 0, 1], 5907).into(), password: Some("secret".into()), tls: None });
     }
     let running = soon("the start", xen.start(&spec)).await.unwrap();
+    if let Some(vnc) = &spec.vnc {
+        let (mut screen, mut greeting) = (tokio::net::TcpStream::connect(vnc.address).await.unwrap(), [0; 14]);
+        screen.write_all(b"RFB 003.008\n").await.unwrap();
+        screen.read_exact(&mut greeting).await.unwrap();
+        assert_eq!(&greeting, b"RFB 003.008\n\x01\x02", "a password is the only way in");
+        let drives = std::process::Command::new("xl").args(["qemu-monitor-command", "vm1.run-1", "info block"]).output().unwrap();
+        assert!(String::from_utf8_lossy(&drives.stdout).contains("(raw, read-only)"), "{drives:?}");
+    }
     assert_eq!(running.machine, if pvh { "pvh" } else { "hvm" });
     let mut console = xen.console("run-1").await.unwrap();
     xen.resume("run-1").await.unwrap();

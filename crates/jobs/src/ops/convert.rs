@@ -91,6 +91,7 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
         disk_template: op.disk_template,
         remote_node: op.remote_node.clone(),
         ignore_ipolicy: op.ignore_ipolicy,
+        hotplug: op.hotplug,
         ..InstanceSetParams::default()
     };
     if *op != alone {

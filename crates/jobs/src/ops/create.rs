@@ -252,6 +252,7 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
         run: None,
         migration: None,
         standby: None,
+        network_port: None,
         hypervisor,
         os,
         hvparams,

@@ -1,4 +1,4 @@
-//! `OP_INSTANCE_SET_PARAMS`: changes of an instance's configuration, which take effect at its next start, and of its disks.
+//! `OP_INSTANCE_SET_PARAMS`: changes of an instance's configuration, most of which count from its next start, and of its disks.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::create::{check_memory_bounds, checked_ip, checked_mac, nic_network, nic_params, plan_nics};
-use super::instance::{current_run, find};
+use super::instance::{current_run, find, find_id};
+use super::spec::spec;
 use super::swap::{self, swap};
 use super::{disk_list, policy, wrong_input, wrong_state};
 use crate::agent::Call;
 use crate::context::{Context, Halt};
+
+/// How long a guest may take to let go of all its interfaces.
+const HOTPLUG: std::time::Duration = std::time::Duration::from_secs(180);
 
 type Changes = BTreeMap<String, Option<ParamValue>>;
 
@@ -24,17 +28,48 @@ pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, H
     if let Some(template) = op.disk_template {
         return super::convert::convert(ctx, &op, template).await;
     }
-    let (plan, told) = ctx.step("check", || plan(ctx, &op)).await?;
+    let (plan, mut told) = ctx.step("check", || plan(ctx, &op)).await?;
     if let Some(memory_mib) = op.runtime_mem {
         ctx.step("balloon", || balloon(ctx, &op.instance_name, memory_mib)).await?;
     }
     match plan {
-        Plan::Configuration(instance, change) => {
+        Plan::Configuration { instance, change, plugged } => {
             ctx.commit("modify", vec![Command::ModifyInstance { instance, change }]).await?;
+            if !plugged.is_empty() {
+                let done = ctx.step("hotplug", || hotplug(ctx, instance, plugged)).await?;
+                told.push(("hotplug".into(), if done { "done" } else { "failed" }.into()));
+            }
         }
         Plan::Disks(plan) => swap(ctx, &plan).await?,
     }
     Ok(json!(told))
+}
+
+/// Whether the running guest has got these interfaces as they are configured now. If not, it gets them at its next start.
+async fn hotplug(ctx: &Context, id: InstanceId, nics: Vec<String>) -> Result<bool, Halt> {
+    let state = ctx.state();
+    let instance = find_id(&state, id)?;
+    let Some(run) = current_run(&state, instance) else { return Ok(false) };
+    let spec = Box::new(spec(&state, instance, &Params::new(), &Params::new()));
+    match ctx.call_within(instance.primary, Call::Hotplug { spec, run, nics }, HOTPLUG).await {
+        Ok(_) => Ok(true),
+        Err(Halt::Failed(failure)) => {
+            ctx.warn(format!("The change counts only from the next start: {}", failure.text)).await?;
+            Ok(false)
+        }
+        Err(halt) => Err(halt),
+    }
+}
+
+/// Refuses a machine that one of its nodes could not start: that would show only at a takeover.
+async fn check_on_nodes(ctx: &Context, state: &State, next: &Instance) -> Result<(), Halt> {
+    let spec = Box::new(spec(state, next, &Params::new(), &Params::new()));
+    for node in super::nodes_of(next) {
+        if state.nodes.get(&node).is_some_and(|node| !node.offline && !node.dead) {
+            ctx.call(node, Call::CheckInstance { spec: spec.clone(), install: false, force_variant: true }).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Asks a running guest to have so much memory.
@@ -85,8 +120,8 @@ fn check_running(state: &State, next: &Instance, op: &InstanceSetParams) -> Resu
 /// What is to be done.
 #[derive(Serialize, Deserialize)]
 enum Plan {
-    /// Only what the cluster knows changes.
-    Configuration(InstanceId, Box<InstanceChange>),
+    /// What the cluster knows changes, and in the running guest the interfaces that are `plugged`.
+    Configuration { instance: InstanceId, change: Box<InstanceChange>, plugged: Vec<String> },
     /// Also disks.
     Disks(Box<swap::Plan>),
 }
@@ -117,7 +152,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<(Strin
     overlay(&mut next.osparams, &op.osparams);
     // What is only given back can't be wrong.
     if op.os_name.is_some() || !next.os.is_empty() && op.osparams.values().any(Option::is_some) {
-        let spec = Box::new(super::spec::spec(&state, &next, &Params::new(), &Params::new()));
+        let spec = Box::new(spec(&state, &next, &Params::new(), &Params::new()));
         let force_variant = op.force_variant || op.os_name.is_none();
         ctx.call(instance.primary, Call::CheckInstance { spec, install: true, force_variant }).await?;
     }
@@ -139,6 +174,10 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<(Strin
     };
     if let Some(plan) = &disks {
         next.disks.clone_from(&plan.storage.disks);
+    }
+    let adds = op.nics.iter().any(|nic| nic.action != ListAction::Remove) || op.disks.iter().any(|disk| disk.action != ListAction::Remove);
+    if adds || !op.hvparams.is_empty() || op.beparams.contains_key("vcpus") {
+        check_on_nodes(ctx, &state, &next).await?;
     }
     if !op.ignore_ipolicy {
         policy::check(&state, Some(instance), &next)?;
@@ -172,7 +211,12 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<(Strin
     debug_assert_eq!(instance.provision, Provision::Ready);
     let plan = match disks {
         Some(plan) => Plan::Disks(Box::new(swap::Plan { change, ..plan })),
-        None => Plan::Configuration(instance.id, Box::new(change)),
+        None => {
+            let is_hot = op.hotplug != Some(false) && current_run(&state, instance).is_some();
+            let differs = |nic: &&Nic| is_hot && instance.nics.contains(nic) != next.nics.contains(nic);
+            let plugged = instance.nics.iter().chain(&next.nics).filter(differs).map(|nic| nic.uuid.to_string()).collect();
+            Plan::Configuration { instance: instance.id, change: Box::new(change), plugged }
+        }
     };
     Ok((plan, told))
 }

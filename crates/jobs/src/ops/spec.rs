@@ -49,10 +49,12 @@ pub fn spec(state: &State, instance: &Instance, hvparams: &Params, beparams: &Pa
         beparams: state.filled_beparams(&overlaid(&instance.beparams, beparams)),
         osparams: state.osparams_of(instance),
         disks: disks(state, instance),
+        network_port: instance.network_port,
         nics: instance
             .nics
             .iter()
-            .map(|nic| NicRef {
+            .zip(0..)
+            .map(|(nic, slot)| NicRef { slot,
                 mac: nic.mac.clone(),
                 ip: nic.ip.clone(),
                 params: state.nicparams_of(instance, nic),

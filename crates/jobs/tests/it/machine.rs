@@ -287,6 +287,10 @@ impl Machine {
                 None => return Err(Failure::failed(format!("instance '{instance}' is not running"))),
             },
             Call::Leave => self.left = true,
+            Call::Hotplug { spec, run, .. } => {
+                assert_eq!(spec.nics.len(), state.instances[&spec.id].nics.len(), "plugged before it is committed");
+                self.guests.get(run).ok_or_else(|| Failure::failed("it does not run"))?;
+            }
             other => return self.move_guest(other, state),
         }
         Ok(Reply::Done)

@@ -66,7 +66,7 @@ impl Machine {
                         Phase::Arrived => RunState::Paused,
                         Phase::Sent => RunState::PostMigrate,
                     },
-                    machine: "pc-fake-1.0".into(),
+                    machine: "pc-fake-1.0".into(), hardware: None,
                 })));
             }
             Call::Receive { spec, run, migration, machine } => {
@@ -125,9 +125,8 @@ impl Machine {
                     self.moving.quiesced.insert(*id, *migration);
                 }
             }
-            Call::TakeFrames { id, macs } => {
-                assert_eq!(macs.len(), state.instances[id].nics.len());
-                if !self.guests.values().any(|guest| guest.id == *id) {
+            Call::TakeFrames { id, run } => {
+                if !self.guests.get(run).is_some_and(|guest| guest.id == *id) {
                     return Err(Failure::failed("there is no interface for it"));
                 }
                 self.moving.frames.insert(*id);

@@ -526,6 +526,7 @@ fn instance(disk: &TestDisk, nodes: &[usize], mirror: Mirror, size_mib: u64) -> 
         run: None,
         migration: None,
         standby: None,
+        network_port: None,
         hypervisor: "fake".into(),
         os: "none".into(),
         hvparams: Default::default(),

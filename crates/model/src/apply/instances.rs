@@ -11,7 +11,18 @@ use crate::params::{ParamValue, Params};
 use crate::state::State;
 use crate::tags;
 
+/// From VNC's first display up to the ports of the kernel's DRBD.
+const SCREEN_PORTS: std::ops::Range<u16> = 5900..11_000;
+
 impl State {
+    fn give_network_port(&self, instance: &mut Instance) {
+        let defs = crate::params::hypervisor(&instance.hypervisor).unwrap_or_default();
+        if instance.network_port.is_none() && defs.iter().any(|def| def.name == "vnc_bind_address") {
+            let taken: BTreeSet<u16> = self.instances.values().filter_map(|other| other.network_port).collect();
+            instance.network_port = SCREEN_PORTS.into_iter().find(|port| !taken.contains(port));
+        }
+    }
+
     pub(super) fn add_instance(&mut self, new: &Instance, at: Timestamp) -> Result<Applied, Rejection> {
         if self.instance_by_name(&new.name).is_some() {
             return Err(Rejection::Exists { kind: "Instance".into(), name: new.name.clone() });
@@ -31,6 +42,7 @@ impl State {
         }
         let mut instance = Instance { ctime: at, mtime: at, serial_no: 1, tags: BTreeSet::new(), ..new.clone() };
         tags::change(&mut instance.tags, &new.tags, &BTreeSet::new()).map_err(Rejection::Invalid)?;
+        self.give_network_port(&mut instance);
         self.give_addresses(&mut instance)?;
         self.check_nics(&instance, &[])?;
         self.number_mirrors(&mut instance, &[])?;
@@ -123,6 +135,7 @@ impl State {
         if let Some(os) = &change.os {
             next.os.clone_from(os);
         }
+        self.give_network_port(&mut next);
         overlay(&mut next.hvparams, &change.hvparams);
         overlay(&mut next.beparams, &change.beparams);
         overlay(&mut next.osparams, &change.osparams);

@@ -146,6 +146,7 @@ pub fn mirrored(nodes: &str, replicas: u64) -> State {
         run: None,
         migration: None,
         standby: None,
+        network_port: None,
         hypervisor: "kvm".into(),
         os: "busybox".into(),
         hvparams: Default::default(),

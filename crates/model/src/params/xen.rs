@@ -69,10 +69,11 @@ pub const XEN_HVM: &[ParamDef] = &[
     def("blockdev_prefix", Choice(&["hd", "sd", "xvd"]), "hd", "beginning of the disks' names in the guest"),
     def(
         "boot_order",
-        Choice(&["cd", "c", "n", "cn", "nc"]),
+        Choice(&["cd", "dc", "c", "d", "n", "cn", "nc"]),
         "cd",
-        "where it boots from: c is the disk, n the network, d a CD, which there never is",
+        "where it boots from: c is the disk, n the network, d the CD",
     ),
+    super::CDROM,
     CPU_CAP,
     CPU_MASK,
     CPU_WEIGHT,
@@ -90,6 +91,8 @@ pub const XEN_HVM: &[ParamDef] = &[
     REBOOT,
     def("serial_console", Bool, "true", "the guest has a serial console; gnt-instance console needs it"),
     TSC_MODE,
-    def("use_localtime", Bool, "false", "its clock has the node's local time, which Windows wants"),
+    super::LOCALTIME,
     def("viridian", Bool, "false", "it sees what makes Windows faster"),
+    super::VNC_ADDRESS,
+    super::VNC_PASSWORD,
 ];

@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
+use network::attachment::Attachment;
 use network::netns::NetNs;
 use network::{Error, Netlink, address, arp, bridge, link, tap, veth};
 
@@ -67,9 +68,9 @@ fn errors_name_the_interface_and_the_address() {
         assert!(kind.contains("lo is not a bridge"), "{kind}");
         let prefix = address::add(&net, "lo", vip, 77).await.unwrap_err().to_string();
         assert!(prefix.contains("10.0.0.20") && prefix.contains("lo"), "{prefix}");
-        let long = tap::create(&net, "a-name-that-is-too-long", "br0", "i").await.unwrap_err();
+        let long = tap::create(&net, "a-name-that-is-too-long", &Attachment::bridged("br0"), "i").await.unwrap_err();
         assert!(matches!(long, Error::BadName(_)), "{long}");
-        let bridge = tap::create(&net, "gnt0-0", "br9", "i").await.unwrap_err().to_string();
+        let bridge = tap::create(&net, "gnt0-0", &Attachment::bridged("br9"), "i").await.unwrap_err().to_string();
         assert!(bridge.contains("br9"), "{bridge}");
         assert!(tap::list(&net).await?.is_empty(), "a refused tap stays behind");
         Ok(())
@@ -104,7 +105,7 @@ fn tap_is_ready_for_qemu_and_outlives_its_descriptor() {
         bridge::create(&net, "br0", None).await?;
         let instance = "0f3e9c1a-7b52-4f7e-9d5c-2f1f5a0b8c11";
         let name = tap::name(instance, 0);
-        let fd = tap::create(&net, &name, "br0", instance).await?;
+        let fd = tap::create(&net, &name, &Attachment::bridged("br0"), instance).await?;
         assert_eq!(bridge::ports(&net, "br0").await?, [name.as_str()]);
         assert!(link::is_up(&net, &name).await?);
 
@@ -115,14 +116,14 @@ fn tap_is_ready_for_qemu_and_outlives_its_descriptor() {
         assert!(nix::fcntl::FdFlag::from_bits_retain(flags).contains(nix::fcntl::FdFlag::FD_CLOEXEC));
 
         // Held by somebody else: refused, and left alone.
-        assert!(tap::create(&net, &name, "br0", instance).await.is_err());
+        assert!(tap::create(&net, &name, &Attachment::bridged("br0"), instance).await.is_err());
         let ours = tap::Tap { name: name.clone(), instance: Some(instance.to_owned()) };
         assert_eq!(tap::list(&net).await?, std::slice::from_ref(&ours));
 
         // The daemon and QEMU are gone: the tap stays, can be taken up again, and is found for cleaning up.
         drop(fd);
         assert_eq!(tap::list(&net).await?, [ours]);
-        let again = tap::create(&net, &name, "br0", instance).await?;
+        let again = tap::create(&net, &name, &Attachment::bridged("br0"), instance).await?;
         for _ in 0..2 {
             tap::delete(&net, &name).await?;
             assert!(tap::list(&net).await?.is_empty());

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 
+use network::attachment::Attachment;
 use network::netns::NetNs;
 use network::{bridge, link, steer, tap, veth};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -58,7 +59,7 @@ fn bridged(bridge: &'static str, taps: &'static [&'static str]) -> (NetNs, Vec<G
         bridge::create(&net, bridge, None).await?;
         let mut made: Vec<OwnedFd> = Vec::new();
         for name in taps {
-            made.push(tap::create(&net, name, bridge, "an-instance").await?);
+            made.push(tap::create(&net, name, &Attachment::bridged(bridge), "an-instance").await?);
         }
         Ok(made)
     });
@@ -118,7 +119,7 @@ fn a_guest_s_frames_follow_it_and_wait_for_a_late_reader() {
 
     // Turned, twice as by a repeated order: nothing comes to the source any more.
     for _ in 0..2 {
-        target.configure(|net| async move { steer::take(&net, "gntguest-0", GUEST).await }).unwrap();
+        target.configure(|net| async move { steer::take(&net, "gntguest-0", GUEST, None).await }).unwrap();
     }
     for number in 0..MANY {
         client.send(GUEST, CLIENT, number);
@@ -140,6 +141,6 @@ fn a_guest_s_frames_follow_it_and_wait_for_a_late_reader() {
 #[test]
 fn what_is_no_port_of_a_bridge_can_not_be_steered_to() {
     let (node, _) = bridged("br0", &[]);
-    let refused = node.configure(|net| async move { steer::take(&net, "br0", GUEST).await }).unwrap_err();
+    let refused = node.configure(|net| async move { steer::take(&net, "br0", GUEST, None).await }).unwrap_err();
     assert!(refused.to_string().contains("br0"), "{refused}");
 }

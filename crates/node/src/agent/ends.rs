@@ -60,6 +60,7 @@ impl Agent {
                 tracing::warn!(instance = running.instance, %run, "ended: it must not go on here");
                 driver.destroy(&running.run).await.map_err(hypervisor_failed)?;
                 self.records().forget(run);
+                self.hardware().forget(run);
                 if let Some(instance) = state.instance_by_name(&running.instance) {
                     let later = driver.list().await.iter().any(|other| other.instance == running.instance);
                     if !later {

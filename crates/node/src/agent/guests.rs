@@ -7,7 +7,6 @@ use std::time::Duration;
 use hypervisor::{LiveState, Shutdown};
 use jobs::agent::{DiskRef, InstanceSpec, Stopped};
 use model::{InstanceId, RunId, State};
-use network::{Netlink, tap};
 use opcodes::Failure;
 use tokio::sync::OwnedMutexGuard;
 
@@ -86,6 +85,7 @@ impl Agent {
         };
         self.unless_over(spec, run).await?;
         self.before_it_runs(run, carrier).await?;
+        self.route(spec, run).await?;
         if !paused {
             driver.resume(&name).await.map_err(hypervisor_failed)?;
         }
@@ -177,18 +177,6 @@ impl Agent {
         let bytes = disk.disk.size_mib << 20;
         driver.resize_disk(&run_name(run), &in_machine(disk, source), bytes).await.map_err(hypervisor_failed)
     }
-
-    /// Removes the interfaces that were made for an instance.
-    pub(super) async fn remove_taps(&self, instance: &str) -> Result<(), Failure> {
-        let failed = |error: network::Error| Failure::failed(crate::chain(&error));
-        let net = Netlink::open().map_err(failed)?;
-        for found in tap::list(&net).await.map_err(failed)? {
-            if found.instance.as_deref() == Some(instance) {
-                tap::delete(&net, &found.name).await.map_err(failed)?;
-            }
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]
@@ -210,6 +198,7 @@ pub(super) mod tests {
             osparams: Params::new(),
             disks: Vec::new(),
             nics: Vec::new(),
+            network_port: None,
         }
     }
 

@@ -1,75 +1,160 @@
 //! The machine of a run: what an instance's parameters mean to its hypervisor, with disks and interfaces of this node.
 
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
 
-use hypervisor::{Boot, DiskSource, DiskSpec, MachineSpec, NicModel, NicPort, NicSpec, RebootBehavior, XenOptions};
-use jobs::agent::{DiskRef, InstanceSpec, NicRef};
-use model::{DiskAccess, ParamValue, Params, RunId};
-use network::{Netlink, tap};
-use opcodes::Failure;
+use hypervisor::{Aio, Boot, DiskBus, DiskSource, DiskSpec, MachineSpec, QemuOptions, RebootBehavior, Vnc, VncTls, XenOptions};
+use jobs::agent::{DiskRef, Hardware, InstanceSpec};
+use model::{DiskAccess, DiskTemplate, ParamValue, Params, RunId};
+use opcodes::{ErrorCode, Failure};
 
 use super::disks::Exporting;
-use super::{Agent, run_name};
+use super::{Agent, nics, run_name};
+use crate::migration::Records;
+
+/// Parameters that name a CD.
+const CDROMS: [&str; 2] = ["cdrom_image_path", "cdrom2_image_path"];
+/// Disks and CDs that a PC's IDE bus takes.
+const IDE_PLACES: usize = 4;
 
 impl Agent {
+    /// The [`Hardware`] of each run.
+    pub(super) fn hardware(&self) -> Records {
+        Records(self.config.run_dir.join("hardware"))
+    }
+
+    pub(super) fn note_hardware(&self, run: RunId, hardware: &Hardware) -> Result<(), Failure> {
+        self.hardware().write(run, hardware).map_err(|error| Failure::failed(format!("the machine of run {run} can't be noted: {error}")))
+    }
+
+    /// Refuses parameters of which no machine can be made here.
+    pub(super) fn check_machine(&self, spec: &InstanceSpec) -> Result<(), Failure> {
+        check(spec).map_err(|why| self.invalid(&why))
+    }
+
+    fn invalid(&self, why: &str) -> Failure {
+        let text = format!("Hypervisor parameter validation failed on node {}: {why}", self.config.host_name);
+        Failure::refused(ErrorCode::EnvironmentError, text)
+    }
+
     /// The machine of a run, with everything that it needs on this node: disks are exported, interfaces made.
-    pub(super) async fn machine(
-        &self,
-        spec: &InstanceSpec,
-        run: RunId,
-        how: Exporting,
-    ) -> Result<MachineSpec, Failure> {
+    pub(super) async fn machine(&self, spec: &InstanceSpec, run: RunId, how: Exporting) -> Result<MachineSpec, Failure> {
         let memory = number(&spec.beparams, "maxmem");
         let vcpus = u32::try_from(number(&spec.beparams, "vcpus")).unwrap_or(1);
         let hv = &spec.hvparams;
-        // The fake hypervisor needs no network.
-        let nics: &[NicRef] = if spec.hypervisor == "fake" { &[] } else { &spec.nics };
-        let mut machine = MachineSpec::new(&spec.name, run_name(run), memory, vcpus, boot(spec, nics.len()));
+        let mut machine = MachineSpec::new(&spec.name, run_name(run), memory, vcpus, Boot::Disk { order: Vec::new() });
         machine.uuid = Some(spec.id.to_string());
         machine.cpu_type = text(hv, "cpu_type");
         machine.machine = text(hv, "machine_version");
         machine.acpi = flag(hv, "acpi", true);
         machine.serial = flag(hv, "serial_console", true);
+        machine.localtime = flag(hv, "use_localtime", false);
         machine.reboot = match text(hv, "reboot_behavior").as_deref() {
             Some("exit") => RebootBehavior::Exit,
             _ => RebootBehavior::Reboot,
         };
-        machine.xen = xen_options(hv);
+        machine.cdroms = cdroms(hv);
+        machine.vnc = vnc(hv, spec.network_port).map_err(|why| self.invalid(&why))?;
+        machine.extra_args = text(hv, "kvm_extra").unwrap_or_default().split_whitespace().map(str::to_owned).collect();
+        (machine.qemu, machine.xen) = (qemu_options(hv), xen_options(hv));
         let sources = spec.disks.iter().map(|disk| self.source(disk, run, how));
         let sources = futures::future::try_join_all(sources).await?;
-        machine.disks.extend(spec.disks.iter().zip(sources).map(|(disk, source)| in_machine(disk, source)));
-        for (index, nic) in (0u8..).zip(nics) {
-            let port = port(spec, index, nic).await.map_err(|error| Failure::failed(crate::chain(&error)))?;
-            let model = nic_model(hv);
-            machine.nics.push(NicSpec { id: format!("nic{index}"), mac: nic.mac.clone(), port, model });
+        for (disk, source) in spec.disks.iter().zip(sources) {
+            machine.disks.push(in_machine(disk, tuned(hv, disk.template, source)));
         }
+        if spec.hypervisor != "fake" {
+            for nic in &spec.nics {
+                machine.nics.push(nics::make(spec, hv, nic).await?);
+            }
+        }
+        machine.boot = boot(spec, machine.cdrom_ids(), machine.nics.iter().map(|nic| nic.id.clone()).collect());
+        self.note_hardware(run, &Hardware { hvparams: hv.clone(), nics: spec.nics.clone() })?;
         Ok(machine)
     }
 }
 
-/// Whether the hypervisor makes the node's ends of interfaces itself.
-pub(super) fn makes_interfaces(hypervisor: &str) -> bool {
+pub(super) fn is_xen(hypervisor: &str) -> bool {
     hypervisor.starts_with("xen-")
 }
 
-/// The node's end of an interface, on its bridge.
-async fn port(spec: &InstanceSpec, index: u8, nic: &NicRef) -> Result<NicPort, network::Error> {
-    let id = spec.id.to_string();
-    let (interface, bridge) = (tap::name(&id, index), text(&nic.params, "link").unwrap_or_default());
-    if makes_interfaces(&spec.hypervisor) {
-        return Ok(NicPort::Bridge { bridge, interface });
+fn check(spec: &InstanceSpec) -> Result<(), String> {
+    let hv = &spec.hvparams;
+    for name in ["kernel_path", "initrd_path", "uefi_firmware_path"].into_iter().chain(CDROMS) {
+        if let Some(path) = text(hv, name).filter(|path| !Path::new(path).is_file()) {
+            return Err(format!("{name} '{path}' is not a file there"));
+        }
     }
-    let device = tap::create(&Netlink::open()?, &interface, &bridge, &id).await?;
-    Ok(NicPort::Tap(Arc::new(device)))
+    let QemuOptions { topology, disk_bus, .. } = qemu_options(hv);
+    let (vcpus, given) = (number(&spec.beparams, "vcpus"), topology.iter().fold(1u64, |all, it| all.saturating_mul(*it.max(&1))));
+    if !vcpus.is_multiple_of(given) || !topology.contains(&0) && vcpus != given {
+        return Err(format!("cpu_sockets, cpu_cores and cpu_threads don't multiply to its {vcpus} vcpus"));
+    }
+    if disk_bus == DiskBus::Ide && spec.disks.len() + cdroms(hv).len() > IDE_PLACES {
+        return Err(format!("disk_type=ide has room for {IDE_PLACES} disks and CDs"));
+    }
+    if disk_bus == DiskBus::Ide && spec.disks.iter().any(|disk| disk.disk.access == DiskAccess::Ro) {
+        return Err("disk_type=ide has no disks that are only read".into());
+    }
+    if text(hv, "boot_order").as_deref() == Some("cdrom") && (cdroms(hv).is_empty() || text(hv, "kernel_path").is_some()) {
+        return Err("boot_order=cdrom needs a cdrom_image_path, and an empty kernel_path".into());
+    }
+    // An instance that is not made yet has no port.
+    vnc(hv, Some(0)).map(drop)
 }
 
-fn nic_model(hv: &Params) -> NicModel {
-    match text(hv, "nic_type").as_deref() {
-        Some("rtl8139") => NicModel::Rtl8139,
-        Some("e1000") => NicModel::E1000,
-        _ => NicModel::Virtio,
+fn cdroms(hv: &Params) -> Vec<PathBuf> {
+    CDROMS.iter().filter_map(|name| text(hv, name)).map(PathBuf::from).collect()
+}
+
+/// What was meant to protect a screen is never passed over.
+fn vnc(hv: &Params, port: Option<u16>) -> Result<Option<Vnc>, String> {
+    let Some(address) = text(hv, "vnc_bind_address") else { return Ok(None) };
+    let address: std::net::IpAddr = address.parse().map_err(|_| format!("'{address}' is no vnc_bind_address"))?;
+    if !address.is_loopback() && !address.is_unspecified() {
+        return Err(format!("vnc_bind_address has to be one that every node has, 127.0.0.1 or 0.0.0.0, not {address}"));
     }
+    let port = port.ok_or("the instance has no port for VNC; any 'gnt-instance modify' gives it a free one")?;
+    let password = text(hv, "vnc_password_file").map(|path| {
+        let all = std::fs::read_to_string(&path).map_err(|error| format!("vnc_password_file '{path}': {error}"))?;
+        let first = all.lines().next().filter(|line| !line.is_empty());
+        first.map(str::to_owned).ok_or(format!("vnc_password_file '{path}' is empty"))
+    });
+    let tls = match (flag(hv, "vnc_tls", false), text(hv, "vnc_x509_path"), flag(hv, "vnc_x509_verify", false)) {
+        (false, None, false) => None,
+        (true, None, false) => Some(VncTls::Anonymous),
+        (true, Some(folder), verify) if Path::new(&folder).is_dir() => Some(VncTls::X509 { folder: folder.into(), verify }),
+        _ => return Err("certificates for VNC need vnc_tls=true, and a folder as vnc_x509_path".into()),
+    };
+    Ok(Some(Vnc { address: (address, port).into(), password: password.transpose()?, tls }))
+}
+
+fn qemu_options(hv: &Params) -> QemuOptions {
+    let with_screen = |usual: &str| text(hv, "vnc_bind_address").map(|_| usual.to_owned());
+    QemuOptions {
+        topology: ["cpu_sockets", "cpu_cores", "cpu_threads"].map(|name| number(hv, name)),
+        disk_bus: match text(hv, "disk_type").as_deref() {
+            Some("ide") => DiskBus::Ide,
+            Some("scsi-hd") => DiskBus::Scsi,
+            _ => DiskBus::Virtio,
+        },
+        firmware: text(hv, "uefi_firmware_path").map(PathBuf::from),
+        vga: text(hv, "vga").or_else(|| with_screen("std")),
+        pointer: text(hv, "usb_mouse").or_else(|| with_screen("tablet")),
+        keymap: text(hv, "keymap"),
+    }
+}
+
+/// With `disk_cache` and `disk_aio`. A disk that another node may write to is never cached: the cache would not know.
+fn tuned(hv: &Params, template: DiskTemplate, mut source: DiskSource) -> DiskSource {
+    if let DiskSource::File { direct, aio, .. } = &mut source {
+        let is_local = matches!(template, DiskTemplate::File | DiskTemplate::Plain);
+        *direct &= !(is_local && text(hv, "disk_cache").as_deref() == Some("writeback"));
+        *aio = match text(hv, "disk_aio").as_deref() {
+            Some("native") if *direct => Aio::Native,
+            Some("io_uring") => Aio::IoUring,
+            _ => Aio::Threads,
+        };
+    }
+    source
 }
 
 /// A disk as a machine has it.
@@ -79,13 +164,13 @@ pub(super) fn in_machine(disk: &DiskRef, source: DiskSource) -> DiskSpec {
 
 /// Where the guest's system comes from. Xen's paravirtualised guests have another name for the console, and look for their
 /// kernel on the disk with a bootloader.
-fn boot(spec: &InstanceSpec, nics: usize) -> Boot {
+fn boot(spec: &InstanceSpec, cdroms: Vec<String>, nics: Vec<String>) -> Boot {
     let hv = &spec.hvparams;
     match text(hv, "kernel_path").filter(|_| !flag(hv, "use_bootloader", false)) {
         Some(kernel) => {
             let mut args = vec![format!("root={}", text(hv, "root_path").unwrap_or_default())];
             if flag(hv, "serial_console", true) {
-                let console = if makes_interfaces(&spec.hypervisor) { "hvc0" } else { "ttyS0" };
+                let console = if is_xen(&spec.hypervisor) { "hvc0" } else { "ttyS0" };
                 args.push(format!("console={console}"));
             }
             args.extend(text(hv, "kernel_args"));
@@ -97,13 +182,17 @@ fn boot(spec: &InstanceSpec, nics: usize) -> Boot {
         }
         None => {
             let disks: Vec<String> = (0..spec.disks.len()).map(|index| format!("disk{index}")).collect();
-            let nics: Vec<String> = (0..nics).map(|index| format!("nic{index}")).collect();
             let order = match text(hv, "boot_order").as_deref() {
                 Some("network" | "nc") => [nics, disks].concat(),
+                Some("cdrom") => [cdroms, disks, nics].concat(),
                 // Xen's letters say also from what it is never booted.
-                Some("c" | "cd") => disks,
+                Some("c") => disks,
+                Some("d") => cdroms,
+                Some("cd") => [disks, cdroms].concat(),
+                Some("dc") => [cdroms, disks].concat(),
+                Some("cn") => [disks, nics].concat(),
                 Some("n") => nics,
-                _ => [disks, nics].concat(),
+                _ => [disks, cdroms, nics].concat(),
             };
             Boot::Disk { order }
         }
@@ -127,12 +216,11 @@ fn xen_options(hv: &Params) -> XenOptions {
         tsc_mode: text(hv, "tsc_mode").unwrap_or(usual.tsc_mode),
         pae: flag(hv, "pae", usual.pae),
         viridian: flag(hv, "viridian", usual.viridian),
-        localtime: flag(hv, "use_localtime", usual.localtime),
     }
 }
 
 /// A parameter's text; `None` if it is empty or not set.
-fn text(params: &Params, name: &str) -> Option<String> {
+pub(super) fn text(params: &Params, name: &str) -> Option<String> {
     params.get(name).and_then(ParamValue::as_text).filter(|text| !text.is_empty()).map(str::to_owned)
 }
 
@@ -151,15 +239,46 @@ mod tests {
     use super::*;
     use crate::agent::guests::tests::vm1;
 
+    /// A guest of QEMU with four CPUs, and parameters as they are typed.
+    fn kvm(typed: &str) -> InstanceSpec {
+        let given = typed.split(',').filter_map(|pair| pair.split_once('='));
+        let given = given.map(|(name, value)| (name.to_owned(), ParamValue::Text(value.into()))).collect();
+        let hvparams = params::fill(params::KVM, &[&params::check(params::KVM, &given).unwrap()]);
+        InstanceSpec { hvparams, beparams: [("vcpus".into(), ParamValue::Int(4))].into(), ..vm1() }
+    }
+
     #[test]
     fn a_guest_boots_from_what_it_has() {
-        let spec = vm1();
-        let order = |nics| match boot(&spec, nics) {
-            Boot::Disk { order } => order,
-            other => panic!("{other:?}"),
-        };
-        assert_eq!(order(0), Vec::<String>::new());
-        assert_eq!(order(2), ["nic0", "nic1"]);
+        let tried = |typed| boot(&kvm(typed), vec!["cdrom0".into()], vec!["nic1".into()]);
+        assert_eq!(tried(""), Boot::Disk { order: vec!["cdrom0".into(), "nic1".into()] });
+        assert_eq!(tried("boot_order=network"), Boot::Disk { order: vec!["nic1".into()] });
+    }
+
+    #[test]
+    fn parameters_that_make_no_machine_are_refused() {
+        assert_eq!(check(&kvm("cpu_sockets=2,vnc_bind_address=::1,vnc_tls=true")), Ok(()));
+        for (typed, why) in [
+            ("cpu_cores=3", "4 vcpus"),
+            ("cpu_sockets=1,cpu_cores=2,cpu_threads=1", "4 vcpus"),
+            ("cdrom2_image_path=/", "not a file"),
+            ("boot_order=cdrom", "needs a cdrom_image_path"),
+            ("vnc_bind_address=10.0.0.5", "every node"),
+            ("vnc_bind_address=0.0.0.0,vnc_password_file=/dev/null", "is empty"),
+            ("vnc_bind_address=0.0.0.0,vnc_x509_path=/", "need vnc_tls"),
+            ("vnc_bind_address=0.0.0.0,vnc_tls=true,vnc_x509_verify=true", "vnc_x509_path"),
+        ] {
+            assert!(check(&kvm(typed)).is_err_and(|said| said.contains(why)), "{typed}");
+        }
+    }
+
+    #[test]
+    fn only_disks_of_one_node_are_cached() {
+        let file = |direct, aio| DiskSource::File { path: "/disk".into(), direct, aio };
+        let hv = kvm("disk_cache=writeback,disk_aio=native").hvparams;
+        assert_eq!(tuned(&hv, DiskTemplate::Plain, file(true, Aio::Threads)), file(false, Aio::Threads));
+        for shared in [DiskTemplate::Drbd, DiskTemplate::SharedFile] {
+            assert_eq!(tuned(&hv, shared, file(true, Aio::Threads)), file(true, Aio::Native));
+        }
     }
 
     #[test]
@@ -169,10 +288,10 @@ mod tests {
             let given = params::check(params::XEN_PVM, &given.collect()).unwrap();
             InstanceSpec { hypervisor: "xen-pvm".into(), hvparams: params::fill(params::XEN_PVM, &[&given]), ..vm1() }
         };
-        let Boot::Kernel { args, .. } = boot(&given(&[("kernel_path", "/boot/vmlinuz")]), 0) else { panic!() };
+        let Boot::Kernel { args, .. } = boot(&given(&[("kernel_path", "/boot/vmlinuz")]), vec![], vec![]) else { panic!() };
         assert_eq!(args, "root=/dev/xvda1 console=hvc0 ro");
         let by_loader = given(&[("kernel_path", "/boot/vmlinuz"), ("use_bootloader", "true"), ("domain_type", "pvh")]);
-        assert!(matches!(boot(&by_loader, 0), Boot::Disk { .. }));
+        assert!(matches!(boot(&by_loader, vec![], vec![]), Boot::Disk { .. }));
         let options = xen_options(&by_loader.hvparams);
         assert_eq!(options, XenOptions { pvh: true, ..XenOptions::default() });
     }

@@ -5,14 +5,12 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use hypervisor::LiveState;
 use jobs::agent::{InstanceSpec, LiveRun, RunState, Sending};
-use model::{DiskId, InstanceId, RunId, State, Uuid};
-use network::{Netlink, steer, tap};
+use model::{DiskId, RunId, State, Uuid};
 use opcodes::Failure;
 use tokio::time::Instant;
 
 use super::disks::Exporting;
-use super::machine::makes_interfaces;
-use super::{Agent, hypervisor_failed, mirror_failed, run_name};
+use super::{Agent, hypervisor_failed, mirror_failed, nics, run_name};
 use crate::migration::{Records, judged};
 
 /// How long all disks of a guest may take to come to rest, or to serve the guest's new run. Who asks waits longer, so that
@@ -82,7 +80,7 @@ impl Agent {
     pub(super) async fn look_at_run(&self, hypervisor: &str, run: RunId) -> Result<Option<LiveRun>, Failure> {
         let name = run_name(run);
         let found = self.hypervisor(hypervisor)?.list().await.into_iter().find(|running| running.run == name);
-        Ok(found.map(|running| LiveRun { state: run_state(running.state), machine: running.machine }))
+        Ok(found.map(|running| LiveRun { state: run_state(running.state), machine: running.machine, hardware: self.hardware().get(run) }))
     }
 
     /// Makes the destination. A second call for the same run finds it made.
@@ -100,12 +98,7 @@ impl Agent {
         self.over.check(spec, run)?;
         let mut destination = self.machine(spec, run, Exporting::Standby).await?;
         destination.machine = Some(machine);
-        if !destination.nics.is_empty() && !makes_interfaces(&spec.hypervisor) {
-            let net = Netlink::open().map_err(network_failed)?;
-            for index in (0u8..).take(destination.nics.len()) {
-                steer::hold(&net, &tap::name(&spec.id.to_string(), index)).await.map_err(network_failed)?;
-            }
-        }
+        nics::hold(spec).await?;
         tracing::info!(instance = spec.name, %run, %migration, "waits for the memory of a guest");
         let made = self.hypervisor(&spec.hypervisor)?.start_incoming(&destination).await.map_err(hypervisor_failed)?;
         self.unless_over(spec, run).await?;
@@ -143,24 +136,6 @@ impl Agent {
         let keeper = self.keeper()?;
         let all = disks.iter().map(|disk| keeper.quiesce(*disk, migration, DISKS));
         try_join_all(all).await.map(drop).map_err(mirror_failed)
-    }
-
-    pub(crate) async fn take_frames(&self, id: InstanceId, macs: &[String]) -> Result<(), Failure> {
-        let net = Netlink::open().map_err(network_failed)?;
-        let instance = id.to_string();
-        let here = tap::list(&net).await.map_err(network_failed)?;
-        for (index, mac) in (0u8..).zip(macs) {
-            let name = tap::name(&instance, index);
-            // A hypervisor without a network has none, and Xen makes others, whose guest tells the network itself where it is.
-            if !here.iter().any(|tap| tap.name == name) {
-                continue;
-            }
-            let mac = hardware_address(mac).ok_or_else(|| {
-                Failure::failed(format!("'{mac}' is no hardware address: its frames can't be directed"))
-            })?;
-            steer::take(&net, &name, mac).await.map_err(network_failed)?;
-        }
-        Ok(())
     }
 
     /// The guest goes on here: its disks are this node's now.
@@ -260,21 +235,11 @@ fn run_state(state: LiveState) -> RunState {
     }
 }
 
-/// `aa:00:00:fa:3a:3f`.
-fn hardware_address(text: &str) -> Option<[u8; 6]> {
-    let bytes: Result<Vec<u8>, _> = text.split(':').map(|byte| u8::from_str_radix(byte, 16)).collect();
-    bytes.ok()?.try_into().ok()
-}
-
-fn network_failed(error: network::Error) -> Failure {
-    Failure::failed(crate::chain(&error))
-}
-
 #[cfg(test)]
 mod tests {
     use model::{Life, Migration, NodeId, NodeLife, RunId, Uuid};
 
-    use super::{Standing, hardware_address};
+    use super::Standing;
     use crate::tables::testing;
 
     #[test]
@@ -291,11 +256,4 @@ mod tests {
         assert_eq!(Standing::of(&state, run, second), Standing::Undecided);
     }
 
-    #[test]
-    fn hardware_addresses_are_read() {
-        assert_eq!(hardware_address("aa:00:00:fA:3a:3f"), Some([0xaa, 0, 0, 0xfa, 0x3a, 0x3f]));
-        for bad in ["", "aa:00:00:fa:3a", "aa:00:00:fa:3a:3f:00", "aa:00:00:fa:3a:3x", "aa:00:00:fa:3a:333"] {
-            assert_eq!(hardware_address(bad), None, "{bad}");
-        }
-    }
 }

@@ -11,6 +11,7 @@ mod guests;
 mod look;
 mod machine;
 mod migration;
+mod nics;
 mod programs;
 mod remote;
 mod replicas;
@@ -183,6 +184,7 @@ impl Agent {
                     self.remove_taps(&id.to_string()).await?;
                 }
                 self.records().forget(run);
+                self.hardware().forget(run);
                 self.end_run(&disks, run, release).await?;
                 Ok(Reply::Stopped(how))
             }
@@ -190,6 +192,7 @@ impl Agent {
                 self.hypervisor(&hypervisor)?.reset(&run_name(run)).await.map_err(hypervisor_failed)?;
                 Ok(Reply::Done)
             }
+            Call::Hotplug { spec, run, nics } => self.hotplug(&spec, run, &nics).await.map(|()| Reply::Done),
             Call::Balloon { hypervisor, run, memory_mib } => {
                 self.hypervisor(&hypervisor)?.balloon(&run_name(run), memory_mib).await.map_err(hypervisor_failed)?;
                 Ok(Reply::Done)
@@ -227,7 +230,7 @@ impl Agent {
             Call::LookAtSending { hypervisor, run, migration, wait_ms } => {
                 self.look_at_sending(&hypervisor, run, migration, wait_ms).await.map(Reply::Sending)
             }
-            Call::TakeFrames { id, macs } => self.take_frames(id, &macs).await.map(|()| Reply::Done),
+            Call::TakeFrames { id, run } => self.take_frames(id, run).await.map(|()| Reply::Done),
             Call::Continue { hypervisor, run, disks, paused, .. } => {
                 self.go_on(&hypervisor, run, &disks, paused).await.map(|()| Reply::Done)
             }

@@ -1,11 +1,8 @@
 //! Operating systems on this node: which there are, and installing one.
 
-use std::path::Path;
-
 use images::{DiskEnv, Environment, NicEnv};
 use jobs::agent::{InstanceSpec, SystemInfo, SystemScript};
-use model::{DiskTemplate, ParamValue, RunId};
-use network::{Netlink, bridge};
+use model::{DiskTemplate, RunId};
 use opcodes::{ErrorCode, Failure};
 
 use super::{Agent, storage_failed};
@@ -69,27 +66,8 @@ impl Agent {
                 )
             })?;
         }
-        let environment = |text: String| Failure::refused(ErrorCode::EnvironmentError, text);
-        let net = Netlink::open().map_err(|error| environment(crate::chain(&error)))?;
-        for nic in &spec.nics {
-            let link = nic.params.get("link").and_then(ParamValue::as_text).unwrap_or_default();
-            if !bridge::exists(&net, link).await.unwrap_or(false) {
-                return Err(environment(format!(
-                    "Error checking bridges on destination node '{}': Missing bridges {link}",
-                    self.config.host_name
-                )));
-            }
-        }
-        for name in ["kernel_path", "initrd_path"] {
-            let path = spec.hvparams.get(name).and_then(ParamValue::as_text).unwrap_or_default();
-            if !path.is_empty() && !Path::new(path).is_file() {
-                return Err(environment(format!(
-                    "Hypervisor parameter validation failed on node {}: {name} '{path}' is not a file there",
-                    self.config.host_name
-                )));
-            }
-        }
-        Ok(())
+        self.check_nics(spec).await?;
+        self.check_machine(spec)
     }
 
     /// Runs a script of the operating system on the instance's disks. Mirrored ones are shown to it in `run`, and stay so.

@@ -49,8 +49,8 @@ pub struct Arrival {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Frames {
     id: InstanceId,
-    /// Its hardware addresses, in the order of its interfaces.
-    macs: Vec<String>,
+    /// The run at the destination.
+    run: RunId,
 }
 
 /// What is to be sent where.
@@ -93,7 +93,8 @@ impl Member {
         };
         let found = state.instances.values().find(|found| found.run == Some(run));
         let frames =
-            found.map(|found| Frames { id: found.id, macs: found.nics.iter().map(|nic| nic.mac.clone()).collect() });
+            found.map(|found| Frames { id: found.id, run: to_run });
+        let hvparams = found.map(|found| state.hvparams_of(found, &found.hvparams)).unwrap_or_default();
         let written = |error: serde_json::Error| Failure::failed(crate::chain(&error));
         let arrival = self.letter(Arrival { hypervisor: hypervisor.clone(), run: to_run });
         let arrival = serde_json::to_vec(&arrival).map_err(written)?.into();
@@ -106,6 +107,7 @@ impl Member {
             run,
             migration,
             mode,
+            options: sending::options(&hvparams),
             fault_points: self.config.fault_points.clone(),
         };
         let live = self.agent.runs().await;
@@ -133,10 +135,10 @@ impl Member {
     /// The destination's end of the other stream: lets the guest's frames come as soon as the source says that it stands
     /// still, which is before its last memory is here. The master orders it later, in any case.
     pub(crate) async fn await_frames(&self, frames: Option<Frames>, upgrade: Upgrade) -> Result<(), Fault> {
-        let Some(Frames { id, macs }) = frames else { return Ok(()) };
+        let Some(Frames { id, run }) = frames else { return Ok(()) };
         let Ok(mut stream) = upgrade.accept().await else { return Ok(()) };
         if matches!(stream.read(&mut [0]).await, Ok(1))
-            && let Err(failure) = self.agent.take_frames(id, &macs).await
+            && let Err(failure) = self.agent.take_frames(id, run).await
         {
             tracing::debug!(%failure, "a guest's frames could not be directed here early");
         }

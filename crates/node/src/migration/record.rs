@@ -15,7 +15,7 @@ pub struct Record {
     pub paused: bool,
 }
 
-/// A folder of them, one for each run; on a tmpfs, because neither outlives the kernel.
+/// A folder of records of one kind, one for each run; on a tmpfs, because neither outlives the kernel.
 #[derive(Clone, Debug)]
 pub struct Records(pub PathBuf);
 
@@ -26,12 +26,16 @@ impl Records {
 
     /// The record of a run, if it is of this migration.
     pub fn read(&self, run: RunId, migration: Uuid) -> Option<Record> {
-        let record: Record = serde_json::from_slice(&std::fs::read(self.path(run)).ok()?).ok()?;
-        (record.migration == migration).then_some(record)
+        self.get(run).filter(|record: &Record| record.migration == migration)
+    }
+
+    /// The record of a run.
+    pub fn get<T: serde::de::DeserializeOwned>(&self, run: RunId) -> Option<T> {
+        serde_json::from_slice(&std::fs::read(self.path(run)).ok()?).ok()
     }
 
     /// Makes a run's record, whole or not at all.
-    pub fn write(&self, run: RunId, record: Record) -> io::Result<()> {
+    pub fn write(&self, run: RunId, record: impl Serialize) -> io::Result<()> {
         std::fs::create_dir_all(&self.0)?;
         let new = self.0.join(format!("{run}.new"));
         std::fs::write(&new, serde_json::to_vec(&record)?)?;

@@ -28,6 +28,17 @@ const DOWNTIME: Duration = Duration::from_millis(20);
 /// How often a sending that is cancelled is told so: it may have been about to begin.
 const INSIST: Duration = Duration::from_millis(50);
 
+/// How a guest with these parameters is sent.
+pub fn options(hvparams: &model::Params) -> MigrateOptions {
+    let number = |name| hvparams.get(name)?.as_int().map(i64::unsigned_abs).filter(|number| *number > 0);
+    MigrateOptions {
+        max_bandwidth: number("migration_bandwidth").map(|mib| mib.saturating_mul(1 << 20)),
+        downtime_limit: number("migration_downtime").map_or(DOWNTIME, Duration::from_millis),
+        throttle: hvparams.get("migration_caps").is_some_and(|caps| caps.as_text() == Some("auto-converge")),
+        timeout: MOST,
+    }
+}
+
 /// What is to be sent.
 pub struct Order {
     pub driver: Arc<dyn Hypervisor>,
@@ -37,6 +48,7 @@ pub struct Order {
     pub run: RunId,
     pub migration: Uuid,
     pub mode: MigrationMode,
+    pub options: MigrateOptions,
     pub fault_points: Option<PathBuf>,
 }
 
@@ -219,12 +231,11 @@ impl Order {
             self.driver.pause(&name).await?;
         }
         let (progress, mut told) = watch::channel(MigrationProgress::default());
-        let options = MigrateOptions { max_bandwidth: None, downtime_limit: DOWNTIME, timeout: MOST };
         if entry.is_cancelled() {
             let (instance, phase) = (self.instance.clone(), hypervisor::MigrationPhase::Setup);
             return Err(hypervisor::Error::Cancelled { instance, run: name, phase });
         }
-        let mut sending = std::pin::pin!(self.driver.migrate_out(&name, end, &options, progress));
+        let mut sending = std::pin::pin!(self.driver.migrate_out(&name, end, &self.options, progress));
         let sent = loop {
             tokio::select! {
                 sent = &mut sending => break sent,

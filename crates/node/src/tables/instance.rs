@@ -184,7 +184,7 @@ pub fn cell(state: &State, live: &Live, runs: &Runs<'_>, instance: &Instance, fi
         "nic_mode" => first_nic(mode),
         "nic.modes" => nics(mode),
         // No hypervisor has a graphical console yet.
-        "network_port" => Cell::empty(CellState::Unavailable),
+        "network_port" => instance.network_port.map_or(Cell::empty(CellState::Unavailable), Cell::value),
         "tags" => list(instance.tags.iter().map(String::as_str)),
         "ctime" => Cell::value(timestamp(instance.ctime)),
         "mtime" => Cell::value(timestamp(instance.mtime)),

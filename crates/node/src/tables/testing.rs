@@ -53,6 +53,7 @@ fn instance(number: u64, primary: u64, mib: i64, disk_mib: u64) -> Instance {
         run: None,
         migration: None,
         standby: None,
+        network_port: None,
         hypervisor: "kvm".into(),
         os: "busybox+default".into(),
         hvparams: Params::from([("kernel_path".into(), ParamValue::Text("/boot/vmlinuz-guest".into()))]),

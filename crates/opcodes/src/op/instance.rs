@@ -263,6 +263,8 @@ pub struct InstanceSetParams {
     /// Changes of network interfaces.
     #[serde(default)]
     pub nics: Vec<NicChange>,
+    /// Whether a running guest gets them at once; unless this is `false`.
+    pub hotplug: Option<bool>,
     /// Changes of disks. Only while it is stopped.
     #[serde(default)]
     pub disks: Vec<DiskChange>,

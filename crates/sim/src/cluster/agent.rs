@@ -154,7 +154,7 @@ impl World {
             }
             Call::LookAtRun { run, .. } => {
                 return Ok(Reply::Run(
-                    self.run_state(node, *run).map(|state| LiveRun { state, machine: String::new() }),
+                    self.run_state(node, *run).map(|state| LiveRun { state, machine: String::new(), hardware: None }),
                 ));
             }
             Call::Send { run, migration, to, to_run, .. } => {

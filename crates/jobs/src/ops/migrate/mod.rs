@@ -20,7 +20,7 @@ use super::failover;
 use super::instance::{current_run, find};
 use super::target::{ask_owner, check_in_sync, check_room, target};
 use super::wrong_state;
-use crate::agent::{Call, Reply, RunState};
+use crate::agent::{Call, Hardware, Reply, RunState};
 use crate::context::{Context, Halt};
 
 /// Names of steps whose results count.
@@ -50,6 +50,7 @@ struct Guest {
     machine: String,
     memory_mib: u64,
     vcpus: u32,
+    hardware: Option<Hardware>,
 }
 
 /// A plan with the run that the instance gets at the destination.
@@ -179,7 +180,7 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
         Some(live) => (live.memory_mib, live.vcpus),
         None => return stopped("not running".to_owned()),
     };
-    let guest = Guest { machine: live.machine, memory_mib, vcpus };
+    let guest = Guest { machine: live.machine, memory_mib, vcpus, hardware: live.hardware };
     Ok(Some(Plan {
         id: instance.id,
         name: name.clone(),

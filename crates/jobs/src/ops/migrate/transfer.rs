@@ -79,9 +79,8 @@ pub async fn transfer(ctx: &Context, trip: &Trip, mode: MigrationMode) -> Result
     let figures = watch(ctx, trip, hypervisor, named(sending, unsent)?).await?;
 
     let disks = mirrored(instance);
-    let macs = instance.nics.iter().map(|nic| nic.mac.clone()).collect();
     let quiesce = Call::Quiesce { migration: plan.migration, disks };
-    let frames = Call::TakeFrames { id: plan.id, macs };
+    let frames = Call::TakeFrames { id: plan.id, run: trip.to_run };
     // The guest stands still from here on.
     let (arrived, quiesced, frames) = futures::join!(
         arrived(ctx, trip, hypervisor),
@@ -107,13 +106,13 @@ fn named<T>(outcome: Result<T, Halt>, what: impl FnOnce() -> String) -> Result<T
     })
 }
 
-/// The instance with the memory and the CPUs that it was started with.
+/// The instance with the machine that it has now.
 fn as_it_runs(mut spec: InstanceSpec, trip: &Trip) -> InstanceSpec {
     let guest = &trip.plan.guest;
     let memory = i64::try_from(guest.memory_mib).unwrap_or(i64::MAX);
     spec.beparams.insert("maxmem".to_owned(), ParamValue::Int(memory));
     spec.beparams.insert("vcpus".to_owned(), ParamValue::Int(i64::from(guest.vcpus)));
-    spec
+    spec.with(guest.hardware.clone())
 }
 
 /// Waits until all of the guest's memory is at the destination.

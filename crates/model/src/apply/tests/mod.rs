@@ -34,6 +34,7 @@ fn instance(id: InstanceId, name: &str, primary: u64) -> Instance {
         run: None,
         migration: None,
         standby: None,
+        network_port: None,
         hypervisor: "fake".into(),
         os: "busybox+default".into(),
         hvparams: Default::default(),

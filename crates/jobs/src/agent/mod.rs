@@ -1,78 +1,16 @@
 //! What the master asks of a node. Every call can be repeated: a second one finds the work done.
 
+mod spec;
+
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use model::{Disk, DiskId, DiskTemplate, Fence, InstanceId, NodeId, Params, RunId, State, Uuid};
+use model::{DiskId, DiskTemplate, Fence, InstanceId, NodeId, RunId, State, Uuid};
 use opcodes::disks::ReplicaReport;
 use opcodes::op::MigrationMode;
 use serde::{Deserialize, Serialize};
 
-/// A disk, as the node that holds it has to know it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct DiskRef {
-    /// Name of its instance; part of its path.
-    pub instance: String,
-    /// Its place in the instance.
-    pub index: usize,
-    /// How it is stored.
-    pub template: DiskTemplate,
-    /// Folder for files.
-    pub file_storage_dir: String,
-    /// It.
-    pub disk: Disk,
-    /// A new replica takes space as guests write; else all of it at once. Only of mirrored disks.
-    #[serde(default)]
-    pub sparse: bool,
-    /// Over how many devices of the volume group a new one is spread. Only of volumes.
-    #[serde(default)]
-    pub stripes: u32,
-    /// Name of a volume that is to become this disk, or is to be given back. Only of volumes.
-    #[serde(default)]
-    pub adopt: Option<String>,
-}
-
-/// A network interface with the parameters that hold.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct NicRef {
-    /// Hardware address.
-    pub mac: String,
-    /// Address that the guest is told to use.
-    pub ip: Option<String>,
-    /// `mode`, `link`, `vlan`.
-    pub params: Params,
-    /// Identity.
-    pub uuid: String,
-    /// Name.
-    pub name: Option<String>,
-}
-
-/// An instance with all parameters that hold: what is needed to start it or to run its operating system's scripts.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct InstanceSpec {
-    /// Identity.
-    pub id: InstanceId,
-    /// Name.
-    pub name: String,
-    /// Name of its primary node.
-    pub primary: String,
-    /// Names of the nodes that hold further replicas.
-    pub secondaries: Vec<String>,
-    /// Hypervisor.
-    pub hypervisor: String,
-    /// Operating system.
-    pub os: String,
-    /// Hypervisor parameters that hold.
-    pub hvparams: Params,
-    /// Back-end parameters that hold.
-    pub beparams: Params,
-    /// Parameters of the operating system's scripts.
-    pub osparams: Params,
-    /// Disks.
-    pub disks: Vec<DiskRef>,
-    /// Network interfaces.
-    pub nics: Vec<NicRef>,
-}
+pub use self::spec::{DiskRef, Hardware, InstanceSpec, NicRef};
 
 /// A request to a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -289,8 +227,8 @@ pub enum Call {
     TakeFrames {
         /// The instance at the destination.
         id: InstanceId,
-        /// Its hardware addresses, in the order of its interfaces.
-        macs: Vec<String>,
+        /// Its run there.
+        run: RunId,
     },
     /// After the handover was committed: serves the disks to the destination's run, lets the guest go on there and
     /// announces it (H6, H7). Reply: [`Reply::Done`].
@@ -328,6 +266,16 @@ pub enum Call {
         instance: String,
         /// Its run.
         run: RunId,
+    },
+    /// Makes some interfaces of a running guest as they are configured: there, gone, or connected elsewhere. Reply:
+    /// [`Reply::Done`].
+    Hotplug {
+        /// The instance.
+        spec: Box<InstanceSpec>,
+        /// Its run.
+        run: RunId,
+        /// Identities of these interfaces.
+        nics: Vec<String>,
     },
     /// Asks a running guest to have so much memory. Reply: [`Reply::Done`].
     Balloon {
@@ -483,6 +431,7 @@ impl Call {
             Call::Continue { .. } => "continue",
             Call::Stay { .. } => "stay",
             Call::Reset { .. } => "reset",
+            Call::Hotplug { .. } => "hotplug",
             Call::Balloon { .. } => "balloon",
             Call::GiveUpHistory { .. } => "give_up_history",
             Call::AddressDown { .. } => "address_down",
@@ -729,6 +678,8 @@ pub struct LiveRun {
     pub state: RunState,
     /// Its versioned machine type.
     pub machine: String,
+    /// The rest of its machine, where its node has a note of that.
+    pub hardware: Option<Hardware>,
 }
 
 /// What a run is doing, as far as a migration cares.

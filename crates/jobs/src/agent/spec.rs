@@ -1,0 +1,94 @@
+//! An instance as a node has to know it.
+
+use model::{Disk, DiskTemplate, InstanceId, Params};
+use serde::{Deserialize, Serialize};
+
+/// A disk, as the node that holds it has to know it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DiskRef {
+    /// Name of its instance; part of its path.
+    pub instance: String,
+    /// Its place in the instance.
+    pub index: usize,
+    /// How it is stored.
+    pub template: DiskTemplate,
+    /// Folder for files.
+    pub file_storage_dir: String,
+    /// It.
+    pub disk: Disk,
+    /// A new replica takes space as guests write; else all of it at once. Only of mirrored disks.
+    #[serde(default)]
+    pub sparse: bool,
+    /// Over how many devices of the volume group a new one is spread. Only of volumes.
+    #[serde(default)]
+    pub stripes: u32,
+    /// Name of a volume that is to become this disk, or is to be given back. Only of volumes.
+    #[serde(default)]
+    pub adopt: Option<String>,
+}
+
+/// A network interface with the parameters that hold.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NicRef {
+    /// Its place in the machine: at a start that in the list, but it stays while others are plugged in and out.
+    pub slot: u8,
+    /// Hardware address.
+    pub mac: String,
+    /// Address that the guest is told to use.
+    pub ip: Option<String>,
+    /// `mode`, `link`, `vlan`.
+    pub params: Params,
+    /// Identity.
+    pub uuid: String,
+    /// Name.
+    pub name: Option<String>,
+}
+
+/// An instance with all parameters that hold: what is needed to start it or to run its operating system's scripts.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct InstanceSpec {
+    /// Identity.
+    pub id: InstanceId,
+    /// Name.
+    pub name: String,
+    /// Name of its primary node.
+    pub primary: String,
+    /// Names of the nodes that hold further replicas.
+    pub secondaries: Vec<String>,
+    /// Hypervisor.
+    pub hypervisor: String,
+    /// Operating system.
+    pub os: String,
+    /// Hypervisor parameters that hold.
+    pub hvparams: Params,
+    /// Back-end parameters that hold.
+    pub beparams: Params,
+    /// Parameters of the operating system's scripts.
+    pub osparams: Params,
+    /// Disks.
+    pub disks: Vec<DiskRef>,
+    /// Network interfaces.
+    pub nics: Vec<NicRef>,
+    /// TCP port of its screen.
+    pub network_port: Option<u16>,
+}
+
+/// What a run's machine is made of, whatever was configured since it was started.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hardware {
+    /// Hypervisor parameters, with those of that one start.
+    pub hvparams: Params,
+    /// Network interfaces.
+    pub nics: Vec<NicRef>,
+}
+
+impl InstanceSpec {
+    /// The machine that is to take over the memory of one with that hardware, if that is known.
+    pub fn with(self, hardware: Option<Hardware>) -> Self {
+        match hardware {
+            Some(Hardware { hvparams, nics }) => Self { hvparams, nics, ..self },
+            None => self,
+        }
+    }
+}
+

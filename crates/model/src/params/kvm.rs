@@ -1,0 +1,41 @@
+//! Parameters of the hypervisor `kvm`. Their names are Ganeti's, which has none for UEFI.
+
+use super::ParamKind::{Bool, Choice, Int, Text};
+use super::{CDROM, LOCALTIME, ParamDef, VNC_ADDRESS, VNC_PASSWORD, def};
+
+/// Parameters of the hypervisor `kvm`: QEMU, with KVM where it really runs guests, else its translator (TCG).
+pub const KVM: &[ParamDef] = &[
+    def("acpi", Bool, "true", "the guest has ACPI; without it it can't be asked to shut down"),
+    def("boot_order", Choice(&["disk", "cdrom", "network"]), "disk", "what is tried first without a kernel_path"),
+    def("cdrom2_image_path", Text, "", "image of a second CD, such as one with drivers"),
+    CDROM,
+    def("cpu_cores", Int, "0", "cores in a socket; 0: what vcpus leaves"),
+    def("cpu_sockets", Int, "0", "sockets; 0: what vcpus leaves"),
+    def("cpu_threads", Int, "0", "threads in a core; 0: what vcpus leaves"),
+    def("cpu_type", Text, "", "CPU model of the guest; empty: the most that every node of the same kind can run"),
+    def("disk_aio", Choice(&["threads", "native", "io_uring"]), "threads", "how files and volumes are asked"),
+    def("disk_cache", Choice(&["default", "none", "writeback"]), "default", "writeback: disks that only one node has go through its page cache"),
+    def("disk_type", Choice(&["paravirtual", "ide", "scsi-hd"]), "paravirtual", "disks that the guest sees"),
+    def("initrd_path", Text, "", "initial RAM disk for kernel_path"),
+    def("kernel_args", Text, "ro", "arguments for kernel_path"),
+    def("kernel_path", Text, "", "kernel to boot, a file on the node; empty: boot from the disk"),
+    def("keymap", Text, "", "layout of the keyboard behind VNC: de, pt, en-us"),
+    def("kvm_extra", Text, "", "further arguments for QEMU, with blanks between them"),
+    def("machine_version", Text, "", "QEMU machine type; empty: the newest versioned 'pc' of the node's QEMU"),
+    def("migration_bandwidth", Int, "0", "MiB a second that a migration may take; 0: no limit"),
+    def("migration_caps", Choice(&["", "auto-converge"]), "", "auto-converge: a guest that is too busy to be migrated is slowed down"),
+    def("migration_downtime", Int, "20", "milliseconds that a migration may stop it, at first"),
+    def("nic_type", Choice(&["paravirtual", "e1000", "rtl8139"]), "paravirtual", "network cards that the guest sees"),
+    def("reboot_behavior", Choice(&["reboot", "exit"]), "reboot", "what happens when the guest reboots itself"),
+    def("root_path", Text, "/dev/vda1", "root device given to kernel_path"),
+    def("serial_console", Bool, "true", "the guest has a serial console; gnt-instance console needs it"),
+    def("uefi_firmware_path", Text, "", "firmware in the place of a BIOS: /usr/share/ovmf/OVMF.fd"),
+    def("usb_mouse", Choice(&["", "mouse", "tablet"]), "", "pointing device on USB; empty: a tablet with VNC"),
+    LOCALTIME,
+    def("vga", Choice(&["", "none", "std", "cirrus", "vmware"]), "", "graphics card; empty: std with VNC"),
+    VNC_ADDRESS,
+    VNC_PASSWORD,
+    def("vnc_tls", Bool, "false", "VNC is encrypted"),
+    def("vnc_x509_path", Text, "", "folder on the node with ca-cert.pem, server-cert.pem and server-key.pem"),
+    def("vnc_x509_verify", Bool, "false", "viewers need a certificate of that authority"),
+];
