@@ -130,7 +130,7 @@ mod tests {
     use opcodes::wire::{Join, Query, Resource, Submit};
 
     fn submit(ops: Vec<Opcode>) -> Request {
-        Request::Submit(Submit { ops, priority: 0, depends: Vec::new() })
+        Request::Submit(Submit { ops, ..Submit::default() })
     }
 
     #[test]

@@ -121,8 +121,7 @@ async fn submit(session: &mut Session, args: SubmitArgs) -> Result<u8, Error> {
     let mut ids = Vec::new();
     for (file, ops) in &jobs {
         for _ in 0..args.job_repeat {
-            let submit = Submit { ops: ops.clone(), priority: args.job.priority(), depends: Vec::new() };
-            ids.push((session.client.submit(submit).await?, file.clone()));
+            ids.push((follow::submit(session, ops.clone(), &args.job).await?, file.clone()));
         }
     }
     if args.job.submit {
@@ -150,8 +149,8 @@ async fn expect(session: &mut Session, what: &str, id: JobId, wanted: JobStatus)
 async fn test(session: &mut Session) -> Result<u8, Error> {
     let submit = |ops: Vec<TestDelay>, depends: Vec<(JobId, Vec<JobStatus>)>| Submit {
         ops: ops.into_iter().map(Opcode::TestDelay).collect(),
-        priority: 0,
         depends,
+        ..Submit::default()
     };
     let broken = TestDelay { on_nodes: vec!["no-such-node".into()], ..waiting(0.0) };
     let client = &session.client;

@@ -53,6 +53,9 @@ pub(crate) struct RuleArgs {
     /// Place of the rule: 0 is asked first
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     priority: u32,
+    /// Why there is this rule
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
 }
 
 #[derive(Args)]
@@ -125,7 +128,7 @@ async fn set(session: &mut Session, uuid: Option<Uuid>, args: RuleArgs) -> Resul
         priority: args.priority,
         predicates: args.predicates.as_array().cloned().unwrap_or_default(),
         action: args.action,
-        reason_trail: Vec::new(),
+        reason_trail: args.reason.iter().map(|text| serde_json::json!(opcodes::reason::Reason::of_user(text))).collect(),
     });
     if let Some(Value::String(id)) = follow::one(session, op, &JobOptions::default()).await? {
         session.say(id)?;

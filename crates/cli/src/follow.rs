@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use model::{Job, JobId, JobStatus};
 use opcodes::format::ctime;
-use opcodes::wire::Submit;
+use opcodes::reason::Reason;
+use opcodes::wire::{Request, Submit};
 use opcodes::{Failure, Opcode};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -136,11 +137,13 @@ pub(crate) fn result(job: &Job) -> Result<Vec<Value>, Failure> {
 }
 
 /// Queues opcodes as one job.
-async fn submit(session: &Session, ops: Vec<Opcode>, options: &JobOptions) -> Result<JobId, CallError> {
-    session.client.submit(Submit { ops, priority: options.priority(), depends: vec![] }).await
+pub(crate) async fn submit(session: &Session, ops: Vec<Opcode>, options: &JobOptions) -> Result<JobId, CallError> {
+    let reason = options.reason.as_deref().map(Reason::of_user).into_iter().collect();
+    let job = Submit { ops, priority: options.priority(), depends: vec![], reason };
+    session.client.call(&if options.dry_run { Request::Try(job) } else { Request::Submit(job) }).await
 }
 
-/// Queues one opcode and follows it. Gives its result, or `None` where the job was only to be submitted.
+/// Queues one opcode and follows it. Gives its result, or `None` where the job was only to be submitted, or tried.
 ///
 /// # Errors
 /// As [`follow`]; and if the job fails, why.
@@ -176,8 +179,8 @@ async fn follow_one(
     if options.print_jobid {
         session.say(id)?;
     }
-    let job = follow(session, id, quiet).await?;
-    Ok(Some(result(&job)?.pop().unwrap_or(Value::Null)))
+    let job = follow(session, id, quiet && !options.dry_run).await?;
+    Ok(Some(result(&job)?.pop().unwrap_or(Value::Null)).filter(|result| !(options.dry_run && result.is_null())))
 }
 
 /// Queues one job for each named object and follows them in turn. Gives how many failed.

@@ -17,6 +17,12 @@ pub(crate) struct JobOptions {
     /// Priority of the job: low, normal or high
     #[arg(long, value_name = "PRIORITY", value_parser = ["low", "normal", "high"])]
     pub priority: Option<String>,
+    /// Only check whether it could be done
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Why; kept with the job. Of jobs with the same reason rate-limit:N:LABEL, N run at once
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
 }
 
 impl JobOptions {

@@ -48,7 +48,7 @@ fn the_log_of_a_job_is_written_as_it_comes() {
         "",
     );
     let asked = daemon.asked();
-    let Request::Submit(Submit { ops, priority: 0, depends }) = &asked[0] else { panic!("{:?}", asked[0]) };
+    let Request::Submit(Submit { ops, priority: 0, depends, .. }) = &asked[0] else { panic!("{:?}", asked[0]) };
     assert!(depends.is_empty());
     let [Opcode::InstanceCreate(create)] = &ops[..] else { panic!("{ops:?}") };
     assert_eq!((create.instance_name.as_str(), create.disk_template), ("fake1", Some(DiskTemplate::Diskless)));

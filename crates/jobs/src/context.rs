@@ -6,10 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use model::{Applied, Command, Job, JobChange, JobId, Life, NodeId, Op, State, Timestamp, Uuid};
-use opcodes::{ErrorCode, Failure};
+use opcodes::reason::{Reason, TRAIL};
+use opcodes::{ErrorCode, Failure, Opcode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::agent::{Call, Reply};
 use crate::entry::Entry;
@@ -94,6 +95,20 @@ impl Context {
     /// Who asked for the job.
     pub fn user(&self) -> String {
         self.state().jobs.get(&self.job).map_or_else(String::new, |job| job.user.clone())
+    }
+
+    /// What queues a job for the same user, with the same priority and reasons, after those that it `depends` on.
+    pub fn offspring(&self, opcodes: Vec<Opcode>, depends: &[JobId]) -> Command {
+        let (mut trail, name) = self.with_op(|op| (Reason::trail(&op.input), op.input["OP_ID"].as_str().unwrap_or_default().to_lowercase())).unwrap_or_default();
+        trail.push(Reason(format!("gnt:opcode:{name}"), format!("job={};index={}", self.job, self.op), 0).dated(self.now()));
+        let ops = opcodes.into_iter().map(|opcode| {
+            let mut input = json!(opcode);
+            input[TRAIL] = json!(trail);
+            (input, opcode.summary())
+        });
+        let priority = self.state().jobs.get(&self.job).map_or(0, |job| job.priority);
+        let depends = depends.iter().map(|id| (*id, Vec::new())).collect();
+        Command::SubmitJob(model::NewJob { ops: ops.collect(), priority, depends, user: self.user() })
     }
 
     /// The job that it belongs to.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use model::{FilterAction, Job, JobFilter, JobId, State};
 use opcodes::filter::Filter;
+use opcodes::reason::Reason;
 use serde_json::{Value, json};
 
 /// Refuses predicates that can't be understood.
@@ -18,6 +19,7 @@ pub fn check(predicates: &[Value]) -> Result<(), String> {
 enum Predicate {
     Job(Filter),
     Opcode(Filter),
+    Reason(Filter),
 }
 
 fn read(predicate: &Value, watermark: JobId) -> Result<Predicate, String> {
@@ -30,8 +32,8 @@ fn read(predicate: &Value, watermark: JobId) -> Result<Predicate, String> {
     match name.as_str() {
         "jobid" => Filter::from_wire(&with_watermark(condition, watermark)).map(Predicate::Job),
         "opcode" => Filter::from_wire(condition).map(Predicate::Opcode),
-        "reason" => Err("Jobs have no reasons in Cardume, so no rule can be about them".into()),
-        other => Err(format!("There is no predicate '{other}'; there are jobid and opcode")),
+        "reason" => Filter::from_wire(condition).map(Predicate::Reason),
+        other => Err(format!("There is no predicate '{other}'; there are jobid, opcode and reason")),
     }
 }
 
@@ -77,7 +79,7 @@ impl<'a> Rules<'a> {
                 continue;
             }
             match rule.action {
-                FilterAction::Accept => return Verdict::Begin,
+                FilterAction::Accept => break,
                 FilterAction::Pause => return Verdict::Wait,
                 FilterAction::Reject => return Verdict::Refuse(format!("Rejected by job filter {id}")),
                 FilterAction::Continue => {}
@@ -89,14 +91,26 @@ impl<'a> Rules<'a> {
                 }
             }
         }
-        Verdict::Begin
+        let is_full = |reason: Reason| {
+            let others = running.iter().filter_map(|id| state.jobs.get(id));
+            reason.rate_limit().is_some_and(|limit| others.filter(|other| reasons(other).any(|it| it.1 == reason.1)).count() >= limit)
+        };
+        if reasons(job).any(is_full) { Verdict::Wait } else { Verdict::Begin }
     }
+}
+
+fn reasons(job: &Job) -> impl Iterator<Item = Reason> {
+    job.ops.iter().flat_map(|op| Reason::trail(&op.input))
 }
 
 fn applies(predicates: &[Predicate], job: &Job) -> bool {
     predicates.iter().all(|predicate| match predicate {
         Predicate::Job(filter) => filter.holds(&|field| (field == "id").then(|| json!(job.id))),
         Predicate::Opcode(filter) => job.ops.iter().any(|op| filter.holds(&|field| op.input.get(field).cloned())),
+        Predicate::Reason(filter) => reasons(job).any(|Reason(source, reason, timestamp)| {
+            let entry = json!({"source": source, "reason": reason, "timestamp": timestamp});
+            filter.holds(&|field| entry.get(field).cloned())
+        }),
     })
 }
 
@@ -110,7 +124,6 @@ mod tests {
         for (bad, said) in [
             (json!("jobid"), "no predicate"),
             (json!(["jobid", ["~", "id", 1]]), "no operator"),
-            (json!(["reason", ["?", "reason"]]), "no reasons"),
             (json!(["user", ["?", "user"]]), "There is no predicate 'user'"),
         ] {
             assert!(check(std::slice::from_ref(&bad)).unwrap_err().contains(said), "{bad}");

@@ -103,7 +103,9 @@ same((info["name"], info["master"], info["default_hypervisor"]), ("cluster01", "
 same(connect("cluster01").GetInfo(), info)
 # The machine may have others.
 same("busybox+default" in rapi.GetOperatingSystems(), True)
-done(rapi.RedistributeConfig(reason="a test"))
+reasoned = rapi.RedistributeConfig(reason="a test")
+done(reasoned)
+same(rapi.GetJobStatus(reasoned)["ops"][0]["reason"][0][:2], ["gnt:user", "a test"])
 done(rapi.ModifyCluster(diskparams={"drbd": {"sparse": True}}))
 same(rapi.GetInfo()["diskparams"]["drbd"]["sparse"], True)
 same(rapi.GetClusterTags(), [])

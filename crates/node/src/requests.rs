@@ -311,12 +311,16 @@ async fn confirmed(member: &Arc<Member>) -> Result<Arc<State>, Failure> {
 
 /// Queues a job; a dry one only checks.
 async fn queue(office: &Office, submit: Submit, user: &str, is_dry: bool) -> Result<JobId, Failure> {
+    let trail: Vec<_> = submit.reason.into_iter().map(|reason| reason.dated(jobs::World::now(office))).collect();
     let mut ops = Vec::new();
     for op in &submit.ops {
         let mut input = serde_json::to_value(op)
             .map_err(|error| Failure::failed(format!("the opcode can't be written: {error}")))?;
         if is_dry {
             input[jobs::DRY_RUN] = true.into();
+        }
+        if !trail.is_empty() {
+            input[opcodes::reason::TRAIL] = to_json(&trail)?;
         }
         let summary = op.summary();
         ops.push((input, if is_dry { format!("{summary} (dry run)") } else { summary }));

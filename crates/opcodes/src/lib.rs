@@ -9,6 +9,7 @@ pub mod fields;
 pub mod filter;
 pub mod format;
 pub mod op;
+pub mod reason;
 pub mod wire;
 
 pub use failure::{ErrorCode, Failure, FailureKind};

@@ -311,7 +311,7 @@ pub struct Join {
 }
 
 /// Parameters of [`Request::Submit`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Submit {
     /// Done one after the other.
     pub ops: Vec<Opcode>,
@@ -321,6 +321,9 @@ pub struct Submit {
     /// Jobs that must have ended before, and in which state.
     #[serde(default)]
     pub depends: Vec<(JobId, Vec<JobStatus>)>,
+    /// Why.
+    #[serde(default)]
+    pub reason: Vec<crate::reason::Reason>,
 }
 
 /// Reply to [`Request::Job`]: the job, its log cut to what is new.

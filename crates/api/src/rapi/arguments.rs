@@ -9,7 +9,7 @@ use super::opcode;
 use super::problem::Problem;
 use super::table::{Argument, Endpoint, Kind, Operation, Parameters};
 
-/// Arguments that each path takes: why it is asked, for the log, and whether it is only tried.
+/// Arguments that each path takes: why it is asked, and whether it is only tried.
 pub const REASON: Argument = Argument { name: "reason", parameter: "reason", kind: Kind::Text };
 pub const DRY_RUN: Argument = Argument { name: "dry-run", parameter: "dry-run", kind: Kind::Flag };
 
@@ -78,6 +78,7 @@ pub fn opcodes(
         return Err(Problem::not_built(format!("the operation {}", operation.opcode)));
     }
     let dry_run = arguments.remove("dry-run");
+    common.extend(arguments.remove_entry("reason"));
     let mut parameters = (operation.read)(body)?;
     for (theirs, ours) in operation.renamed {
         if let Some(value) = parameters.remove(*theirs)

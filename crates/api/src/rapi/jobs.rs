@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use model::{Job, JobId, JobStatus, Op, Timestamp};
+use opcodes::reason::{Reason, TRAIL};
 use opcodes::wire::{Request, Submit};
 use opcodes::{Failure, Opcode};
 use serde_json::{Map, Value, json};
@@ -141,7 +142,12 @@ pub async fn submit(asker: &Asker, ops: Vec<Opcode>, common: &mut Parameters, aw
         value => serde_json::from_value(value)
             .map_err(|_| Problem::bad("'depends' has to be a list of jobs and states: [[17, [\"success\"]]]"))?,
     };
-    let submit = Submit { ops, priority, depends };
+    let reason = match common.remove(TRAIL).unwrap_or_default() {
+        Value::Null => Vec::new(),
+        Value::String(text) => vec![Reason::of_user(&text)],
+        trail => serde_json::from_value(trail).map_err(|_| Problem::bad("'reason' has to be a text, or a list of [source, text, time]"))?,
+    };
+    let submit = Submit { ops, priority, depends, reason };
     let is_dry = common.get("dry_run") == Some(&json!(true));
     let id: JobId = asker.ask(if is_dry { Request::Try(submit) } else { Request::Submit(submit) }).await?;
     if !awaited {

@@ -107,14 +107,14 @@ async fn serve(rapi: &Rapi, endpoint: &'static Endpoint, request: Request) -> Re
     let path =
         RawPathParams::from_request_parts(&mut parts, &()).await.map_err(|_| Problem::bad("The path is not UTF-8"))?;
     let path: Vec<String> = path.iter().map(|(_, value)| value.to_owned()).collect();
-    let mut arguments = arguments::read(endpoint, &parts.uri)?;
+    let arguments = arguments::read(endpoint, &parts.uri)?;
     // A stranger has nothing to say, and who only looks little.
     let body = match endpoint.role {
         Role::Anyone => Value::Null,
         Role::Read => read(&parts.headers, body, READ_LIMIT).await?,
         _ => read(&parts.headers, body, BODY_LIMIT).await?,
     };
-    if let Some(reason) = arguments.remove("reason").filter(|_| endpoint.role != Role::Anyone) {
+    if let Some(reason) = arguments.get("reason").filter(|_| endpoint.role != Role::Anyone) {
         let what = endpoint.path;
         tracing::info!(target: "audit", user = asker.name, path = ?path, request = what, %reason, "a reason was given");
     }

@@ -100,7 +100,7 @@ impl FailoverArgs {
         };
         let work = instances.into_iter().map(|name| (name.clone(), op(&name))).collect();
         let failed = follow::each(session, work, &self.job, true).await?;
-        if self.job.submit {
+        if self.job.submit || self.job.dry_run {
             return Ok(u8::from(failed > 0));
         }
         if failed == 0 {

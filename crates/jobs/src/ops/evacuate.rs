@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use model::{Applied, Command, DiskTemplate, Instance, NewJob, NodeId, Provision, State};
+use model::{Applied, DiskTemplate, Instance, NodeId, Provision, State};
 use opcodes::op::{
     EvacuationMode, InstanceCreate, InstanceMigrate, InstanceReplaceDisks, NodeEvacuate, NodeMigrate, ReplaceMode,
 };
@@ -177,17 +177,7 @@ fn complete(state: &State) -> impl Iterator<Item = &Instance> {
 
 /// Queues all jobs at once, each with its opcodes.
 pub async fn submit(ctx: &Context, jobs: Vec<Vec<Opcode>>) -> Result<Value, Halt> {
-    let user = ctx.state().jobs.get(&ctx.job()).map_or_else(String::new, |job| job.user.clone());
-    let command = |opcodes: Vec<Opcode>| {
-        let ops = opcodes.into_iter().map(|opcode| {
-            let summary = opcode.summary();
-            let input = serde_json::to_value(opcode).map_err(|error| Failure::failed(error.to_string()))?;
-            Ok((input, summary))
-        });
-        let ops = ops.collect::<Result<Vec<_>, Failure>>()?;
-        Ok(Command::SubmitJob(NewJob { ops, priority: 0, depends: Vec::new(), user: user.clone() }))
-    };
-    let commands = jobs.into_iter().map(command).collect::<Result<Vec<_>, Failure>>()?;
+    let commands = jobs.into_iter().map(|opcodes| ctx.offspring(opcodes, &[])).collect();
     Ok(submitted(ctx.commit("jobs", commands).await?))
 }
 

@@ -2,7 +2,9 @@
 
 use model::{ClusterChange, Command, JobFilter, JobId, Timestamp};
 use opcodes::op::{QueueChangePriority, QueueReplaceFilter, WatcherSetPause};
-use serde_json::Value;
+use opcodes::reason::Reason;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
 
 use super::wrong_input;
 use crate::context::{Context, Halt};
@@ -23,12 +25,13 @@ pub async fn change_priority(ctx: &Context, op: QueueChangePriority) -> Result<V
 pub async fn replace_filter(ctx: &Context, op: QueueReplaceFilter) -> Result<Value, Halt> {
     filters::check(&op.predicates).map_err(wrong_input)?;
     let id = ctx.step("choose", || async { Ok(op.uuid.unwrap_or_else(|| ctx.new_uuid())) }).await?;
+    let dated = |entry: Value| Reason::deserialize(&entry).map_or(entry, |reason| json!(reason.dated(ctx.now())));
     let filter = Box::new(JobFilter {
         priority: op.priority,
         predicates: op.predicates,
         action: op.action,
         watermark: JobId(0),
-        reason_trail: op.reason_trail,
+        reason_trail: op.reason_trail.into_iter().map(dated).collect(),
     });
     ctx.commit("filter", vec![Command::SetFilter { id, filter }]).await?;
     Ok(id.to_string().into())

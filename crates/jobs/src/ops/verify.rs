@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use model::{Applied, Command, Comparison, DiskTemplate, Instance, JobId, NewJob, NodeId, Provision, State, params};
+use model::{Applied, Comparison, DiskTemplate, Instance, JobId, NodeId, Provision, State, params};
 use opcodes::disks::ReplicaReport;
 use opcodes::op::{OptionalCheck, Verify, VerifyGroup};
 use opcodes::{Failure, Opcode};
@@ -24,21 +24,15 @@ const CLOCK_SKEW: f64 = 150.0;
 
 /// Submits one job for the configuration and one for each group.
 pub async fn submit(ctx: &Context, op: Verify) -> Result<Value, Halt> {
-    let job = |opcode: Opcode, depends: &[JobId]| {
-        let summary = opcode.summary();
-        let input = serde_json::to_value(opcode).map_err(|error| Failure::failed(error.to_string()))?;
-        let user = ctx.state().jobs.get(&ctx.job()).map_or_else(String::new, |job| job.user.clone());
-        let depends = depends.iter().map(|id| (*id, Vec::new())).collect();
-        Ok::<_, Halt>(Command::SubmitJob(NewJob { ops: vec![(input, summary)], priority: 0, depends, user }))
-    };
-    let mut ids = queued(ctx.commit("config", vec![job(Opcode::ClusterVerifyConfig(op.clone()), &[])?]).await?);
+    let job = |opcode, depends: &[JobId]| ctx.offspring(vec![opcode], depends);
+    let mut ids = queued(ctx.commit("config", vec![job(Opcode::ClusterVerifyConfig(op.clone()), &[])]).await?);
     let state = ctx.state();
     let groups = state.groups.values().map(|group| {
         let options = op.clone();
         let opcode = Opcode::ClusterVerifyGroup(VerifyGroup { group_name: group.name.clone(), options });
         job(opcode, &ids)
     });
-    let groups = groups.collect::<Result<Vec<_>, _>>()?;
+    let groups = groups.collect();
     ids.extend(queued(ctx.commit("groups", groups).await?));
     let jobs: Vec<Value> = ids.into_iter().map(|id| json!([true, id])).collect();
     Ok(json!({ "jobs": jobs }))

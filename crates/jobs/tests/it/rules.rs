@@ -71,8 +71,8 @@ fn rules_pause_refuse_and_limit_jobs() {
 #[test]
 fn a_rule_that_means_nothing_is_refused() {
     let lab = Lab::new();
-    let refused = lab.run(rule(FilterAction::Pause, json!([["reason", ["?", "reason"]]]))).unwrap_err().text;
-    assert!(refused.contains("Jobs have no reasons"), "{refused}");
+    let refused = lab.run(rule(FilterAction::Pause, json!([["mood", ["?", "mood"]]]))).unwrap_err().text;
+    assert!(refused.contains("There is no predicate 'mood'"), "{refused}");
     assert!(lab.state().filters.is_empty());
 }
 

@@ -148,7 +148,7 @@ fn jobs(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
 /// A job that does nothing, from its submission to the news of its success, in milliseconds.
 fn no_op(api: &Api) -> anyhow::Result<f64> {
     let delay = TestDelay { duration: 0.0, on_master: true, on_nodes: Vec::new(), repeat: 0, no_locks: false };
-    let submit = Submit { ops: vec![Opcode::TestDelay(delay)], priority: 0, depends: Vec::new() };
+    let submit = Submit { ops: vec![Opcode::TestDelay(delay)], ..Submit::default() };
     let begun = Instant::now();
     let id: model::JobId = api.call(&Request::Submit(submit))?;
     let mut status = Some(JobStatus::Queued);

@@ -14,6 +14,7 @@ mod migration;
 mod mirrors;
 mod moves;
 mod rapi;
+mod reasons;
 mod recovery;
 mod site;
 mod support;

@@ -4,9 +4,6 @@ use rpc::{ClusterCa, Identity};
 
 use crate::support::*;
 
-const ADD_FAKE: &str =
-    "gnt-instance add -H fake -o busybox+default --no-install --no-name-check --no-ip-check --no-nics";
-
 /// Puts a program for a shell on a node.
 fn program(cluster: &Cluster, node: &str, path: &str, text: &str) {
     let (folder, _) = path.rsplit_once('/').unwrap();

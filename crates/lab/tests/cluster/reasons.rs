@@ -1,0 +1,40 @@
+//! Options that every job has: `--dry-run` and `--reason`, and what the queue makes of reasons.
+
+use crate::support::*;
+
+#[test]
+fn jobs_are_tried_and_have_reasons_by_which_they_wait_or_are_refused() {
+    let cluster = formed(2, false);
+    let ok = |line: &str| cluster.ok("node01", line);
+    ok(&format!("{ADD_FAKE} -t drbd -s 16m -n node01:node02 vm1"));
+    let before = cluster.configuration("node01");
+    for line in [
+        &format!("{ADD_FAKE} -t file -s 16m -n node02 vm2"),
+        "gnt-instance shutdown vm1",
+        "gnt-instance modify -B memory=256 vm1",
+        "gnt-instance remove -f vm1",
+        "gnt-node migrate -f node01",
+        "gnt-node failover -f node01",
+        "gnt-cluster modify -B vcpus=2",
+    ] {
+        let said = ok(&format!("{line} --dry-run"));
+        assert!(said.ends_with("nothing was changed\n"), "{line}: {said}");
+    }
+    cluster.refused("node01", "gnt-node remove --dry-run node02", 1, &["vm1"]);
+    assert_eq!(cluster.configuration("node01"), before);
+
+    let submit = |reason: &str| ok(&format!("gnt-debug delay --submit --no-locks --reason={reason} 3600")).replace("JobID:", "").trim().to_owned();
+    let status = |job: &str| ok(&format!("gnt-job list --no-headers -o status {job}")).trim().to_owned();
+    let [first, second, other] = ["rate-limit:1:night", "rate-limit:1:night", "rate-limit:1:day"].map(submit);
+    eventually("a later job has passed it", || status(&first) == "running" && status(&other) == "running");
+    assert_eq!(status(&second), "queued");
+    ok(&format!("gnt-job cancel -f --kill --yes-do-it {first}"));
+    eventually("it is the second one's turn", || status(&second) == "running");
+
+    // The node's job passes; the one that it submits has its reason.
+    let rule = r#"[["reason", ["=", "reason", "a whim"]], ["opcode", ["=", "OP_ID", "OP_INSTANCE_MIGRATE"]]]"#;
+    ok(&format!("gnt-filter add --action=REJECT --reason=exams --predicates='{rule}'"));
+    assert!(ok("gnt-filter list").contains("exams"));
+    cluster.refused("node01", "gnt-node migrate -f --reason='a whim' node01", 1, &["Rejected by job filter"]);
+    ok("gnt-node migrate -f --reason=smoke node01");
+}

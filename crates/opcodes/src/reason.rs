@@ -1,0 +1,34 @@
+//! The reason trail: who wanted an opcode, and why. Jobs that a job submits inherit it.
+
+use model::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The parameter of every opcode that has its trail.
+pub const TRAIL: &str = "reason";
+
+/// Who says so (`gnt:user`), what, and when in nanoseconds since 1970.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reason(pub String, pub String, pub u64);
+
+impl Reason {
+    /// What a user gives, who leaves the time to the master.
+    pub fn of_user(text: &str) -> Self {
+        Self("gnt:user".into(), text.into(), 0)
+    }
+
+    /// With that time, unless it has one.
+    pub fn dated(self, now: Timestamp) -> Self {
+        Self(self.0, self.1, if self.2 == 0 { now.0.saturating_mul(1000) } else { self.2 })
+    }
+
+    /// The trail in an opcode's input.
+    pub fn trail(input: &Value) -> Vec<Self> {
+        input.get(TRAIL).and_then(|trail| Vec::deserialize(trail).ok()).unwrap_or_default()
+    }
+
+    /// Of `rate-limit:3:label`: how many jobs with this very text may run at once.
+    pub fn rate_limit(&self) -> Option<usize> {
+        self.1.strip_prefix("rate-limit:")?.split_once(':')?.0.parse().ok().filter(|limit| *limit > 0)
+    }
+}
