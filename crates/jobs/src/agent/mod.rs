@@ -558,6 +558,9 @@ pub enum FenceAction {
 /// What a node is to be checked for.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct VerifyRequest {
+    /// Instances that it has to be able to start.
+    #[serde(default)]
+    pub instances: Vec<InstanceSpec>,
     /// Bridges that have to exist.
     pub bridges: Vec<String>,
     /// Hypervisors that have to work.

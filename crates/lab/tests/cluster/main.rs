@@ -23,5 +23,6 @@ mod takeover;
 mod third;
 mod torture;
 mod unfenced;
+mod verify;
 mod vigil;
 mod volumes;

@@ -70,6 +70,11 @@ impl Agent {
                 Err(failure) => node("ENODEHV", failure.text, false),
             }
         }
+        for spec in &request.instances {
+            if let Err(failure) = self.check_machine(spec) {
+                node("ENODEHV", format!("instance {} could not be started: {}", spec.name, failure.text), false);
+            }
+        }
         let net = Netlink::open().map_err(|error| Failure::failed(crate::chain(&error)))?;
         let mut missing = Vec::new();
         for name in &request.bridges {
@@ -99,16 +104,13 @@ impl Agent {
         }
         let (mirrored, disks): (Vec<&DiskRef>, Vec<&DiskRef>) =
             request.disks.iter().partition(|disk| disk.template == DiskTemplate::Drbd);
+        let mut orphans = Vec::new();
         if !request.volumes.is_empty() {
             let group = Path::new(&request.volumes);
             let plain = disks.iter().filter(|disk| disk.template == DiskTemplate::Plain);
             let known = plain.map(|disk| Ok(self.disk(disk)?.0)).collect::<Result<Vec<_>, Failure>>()?;
             match storage::Lvm.orphans(group, &known).await {
-                Ok(orphans) => {
-                    for orphan in orphans {
-                        node("ENODEORPHANLV", format!("volume {} is unknown", orphan.display()), true);
-                    }
-                }
+                Ok(found) => orphans.extend(found),
                 Err(error) => node("ENODELVM", crate::chain(&error), false),
             }
         }
@@ -116,10 +118,13 @@ impl Agent {
             let files = disks.iter().filter(|disk| disk.template != DiskTemplate::Plain);
             let known = files.map(|disk| Ok(self.disk(disk)?.0)).collect::<Result<Vec<_>, Failure>>()?;
             let folder = Path::new(&request.file_storage_dir);
-            let orphans = storage::File::LOCAL.orphans(folder, &known).await.map_err(super::storage_failed)?;
-            for orphan in orphans {
-                node("ENODEORPHANLV", format!("volume {} is unknown", orphan.display()), true);
+            match storage::File::LOCAL.orphans(folder, &known).await {
+                Ok(found) => orphans.extend(found),
+                Err(error) => node("ENODEFILESTORAGEPATHUNUSABLE", crate::chain(&error), false),
             }
+        }
+        for orphan in orphans {
+            node("ENODEORPHANLV", format!("volume {} is unknown", orphan.display()), true);
         }
         let mut lacking = Vec::new();
         for disk in disks {

@@ -1,16 +1,19 @@
 //! `OP_CLUSTER_VERIFY`: looks for what is wrong, and says what it looked at. Takes no locks while nodes are asked.
 
+mod instances;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use model::{Applied, Comparison, DiskTemplate, Instance, JobId, NodeId, Provision, State, params};
+use model::{Applied, DiskTemplate, JobId, NodeId, Params, Provision, State, params};
 use opcodes::disks::ReplicaReport;
 use opcodes::op::{OptionalCheck, Verify, VerifyGroup};
 use opcodes::{Failure, Opcode};
 use serde_json::{Value, json};
 
-use super::spec::disks;
-use super::{policy, spare};
+use super::spec::{disks, spec};
+use self::instances::{instance_status, mirror_status};
+use super::spare;
 use crate::agent::{Call, Facts, FailedHook, Problem, Reply, VerifyRequest};
 use crate::context::{Context, Halt};
 use crate::hooks;
@@ -79,6 +82,10 @@ impl<'a> Report<'a> {
         self.problem(&problem).await
     }
 
+    async fn warning(&mut self, code: &str, kind: &str, name: &str, text: String) -> Result<(), Halt> {
+        self.problem(&Problem { code: code.into(), kind: kind.into(), name: name.into(), text, warning: true }).await
+    }
+
     async fn notice(&self, text: impl std::fmt::Display) -> Result<(), Halt> {
         self.ctx.say(format!("  - NOTICE: {text}")).await
     }
@@ -113,8 +120,7 @@ pub async fn config(ctx: &Context, op: Verify) -> Result<Value, Halt> {
     }
     if let Some(why) = standing_warning(&state) {
         let text = format!("there is no automatic failover: {why}");
-        let (code, kind, name) = ("ECLUSTERHA".into(), "cluster".into(), cluster.name.clone());
-        report.problem(&Problem { code, kind, name, text, warning: true }).await?;
+        report.warning("ECLUSTERHA", "cluster", &cluster.name, text).await?;
     }
     report.stage("Verifying cluster certificate files").await?;
     for text in ctx.world().check_certificates() {
@@ -240,8 +246,10 @@ async fn look(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId) -> Res
         let here = state.instances.values().filter(|it| it.primary == id || it.secondaries.contains(&id));
         let mut bridges = BTreeSet::from([cluster.netdev.clone()]);
         for instance in here {
-            let links = instance.nics.iter().map(|nic| state.filled_nicparams(&nic.params));
+            let links = instance.nics.iter().map(|nic| state.nicparams_of(instance, nic));
+            let links = links.filter(|nic| nic.get("mode").is_some_and(|mode| mode.as_text() == Some("bridged")));
             bridges.extend(links.filter_map(|nic| nic.get("link").map(ToString::to_string)));
+            request.instances.push(spec(state, instance, &Params::new(), &Params::new()));
             // Of mirrored disks their keepers are asked.
             if instance.provision == Provision::Ready && instance.disk_template != DiskTemplate::Drbd {
                 request.disks.extend(disks(state, instance));
@@ -269,6 +277,14 @@ fn with_code<'a>(
     problems.values().flatten().flatten().filter(move |problem| problem.code == code)
 }
 
+fn why(error: &CallError) -> Result<&str, Halt> {
+    match error {
+        CallError::Unreachable(why) => Ok(why),
+        CallError::Failed(failure) => Ok(&failure.text),
+        CallError::Deposed => Err(Halt::Interrupted),
+    }
+}
+
 async fn node_status(
     report: &mut Report<'_>,
     ctx: &Context,
@@ -294,12 +310,7 @@ async fn node_status(
             }
             None => {}
             Some(Err(error)) => {
-                let why = match error {
-                    CallError::Unreachable(why) => why.clone(),
-                    CallError::Failed(failure) => failure.text.clone(),
-                    CallError::Deposed => return Err(Halt::Interrupted),
-                };
-                report.error("ENODERPC", "node", &name, format!("while contacting node: {why}")).await?;
+                report.error("ENODERPC", "node", &name, format!("while contacting node: {}", why(error)?)).await?;
             }
             Some(Ok(facts)) => {
                 let skew = (facts.time as f64 - ctx.now().0 as f64).abs() / 1e6;
@@ -309,10 +320,14 @@ async fn node_status(
                 }
             }
         }
-        if let Some(Ok(problems)) = problems.get(id) {
-            for problem in problems.iter().filter(|problem| problem.code != "ENODEORPHANLV") {
-                report.problem(problem).await?;
+        match problems.get(id) {
+            None => {}
+            Some(Ok(problems)) => {
+                for problem in problems.iter().filter(|problem| problem.code != "ENODEORPHANLV") {
+                    report.problem(problem).await?;
+                }
             }
+            Some(Err(error)) => report.error("ENODERPC", "node", &name, format!("unable to verify node: {}", why(error)?)).await?,
         }
     }
     Ok(())
@@ -336,160 +351,6 @@ async fn spare_memory(
         report.error("ENODEN1", "node", &state.node_name(shortage.node), text).await?;
     }
     Ok(())
-}
-
-async fn instance_status(
-    report: &mut Report<'_>,
-    state: &State,
-    members: &[NodeId],
-    facts: &BTreeMap<NodeId, Result<Facts, CallError>>,
-) -> Result<(), Halt> {
-    for instance in state.instances.values().filter(|instance| members.contains(&instance.primary)) {
-        if report.options.verbose {
-            report.stage(format!("Verifying instance {}", instance.name)).await?;
-        }
-        let violations = policy::violations(state, instance);
-        if !violations.is_empty() {
-            let (code, kind) = ("EINSTANCEPOLICY".into(), "instance".into());
-            let text = violations.join(", ");
-            report.problem(&Problem { code, kind, name: instance.name.clone(), text, warning: true }).await?;
-        }
-        let node = state.node_name(instance.primary);
-        let wanted = instance.want == model::AdminState::Up;
-        match facts.get(&instance.primary) {
-            None if wanted => {
-                let dead = state.nodes.get(&instance.primary).is_some_and(|node| node.dead && !node.offline);
-                let how = if dead { "dead" } else { "offline" };
-                let text = format!("is marked as running and lives on {how} node {node}");
-                report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
-            }
-            Some(Err(CallError::Unreachable(_))) if wanted => {
-                let text = format!("is marked as running and lives on node {node}, which does not answer");
-                report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
-            }
-            Some(Ok(facts)) => {
-                let runs = facts.instances.iter().find(|live| Some(live.run) == instance.run);
-                if runs.is_some_and(|live| live.checkpoint_age_ms.is_none()) && state.tolerance(instance).is_some() {
-                    let (code, kind) = ("EINSTANCENOCHECKPOINT".into(), "instance".into());
-                    let text =
-                        "has ft=on, but no other node stores its checkpoints now: a takeover would boot it".into();
-                    report.problem(&Problem { code, kind, name: instance.name.clone(), text, warning: true }).await?;
-                }
-                if wanted && runs.is_none() {
-                    let text = format!("instance not running on its primary node {node}");
-                    report.error("EINSTANCEDOWN", "instance", &instance.name, text).await?;
-                }
-            }
-            _ => {}
-        }
-    }
-    for (id, facts) in facts {
-        for live in facts.iter().flat_map(|facts| &facts.instances) {
-            let known = state.instances.values().find(|instance| instance.run == Some(live.run));
-            let node = state.node_name(*id);
-            match known {
-                None => {
-                    let text = format!("node is running unknown instance {}", live.instance);
-                    report.error("ENODEORPHANINSTANCE", "node", &node, text).await?;
-                }
-                Some(instance) if instance.primary != *id => {
-                    let text = format!("instance should not run on node {node}");
-                    report.error("EINSTANCEWRONGNODE", "instance", &instance.name, text).await?;
-                }
-                Some(_) => {}
-            }
-        }
-    }
-    Ok(())
-}
-
-/// What is wrong with the replicas of mirrored disks.
-async fn mirror_status(
-    report: &mut Report<'_>,
-    state: &State,
-    members: &[NodeId],
-    reports: &BTreeMap<NodeId, Result<Vec<ReplicaReport>, CallError>>,
-) -> Result<(), Halt> {
-    let here = |instance: &&Instance| {
-        instance.disk_template == DiskTemplate::Drbd
-            && instance.provision == Provision::Ready
-            && members.contains(&instance.primary)
-    };
-    for instance in state.instances.values().filter(here) {
-        let offline = instance.secondaries.iter().filter(|id| state.nodes.get(id).is_none_or(|node| node.offline));
-        let offline: Vec<String> = offline.map(|id| state.node_name(*id)).collect();
-        if !offline.is_empty() {
-            let text = format!("instance has offline secondary node(s) {}", offline.join(", "));
-            report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
-        }
-        let is_dead = |id: &&NodeId| state.nodes.get(id).is_some_and(|node| node.dead && !node.offline);
-        let dead: Vec<String> = instance.secondaries.iter().filter(is_dead).map(|id| state.node_name(*id)).collect();
-        if !dead.is_empty() {
-            let text = format!("instance has dead secondary node(s) {}", dead.join(", "));
-            report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
-        }
-        for (index, disk) in instance.disks.iter().enumerate() {
-            let compared = disk.mirror.as_ref().and_then(|mirror| mirror.compared);
-            if let Some(Comparison { differing, .. }) = compared.filter(|compared| compared.differing > 0) {
-                let text = format!(
-                    "the replicas of disk/{index} differed in {} KiB when they were last compared; 'cardume disk verify \
-                     --repair {}' copies what differs from the primary node",
-                    differing.div_ceil(1024),
-                    instance.name
-                );
-                report.error("EINSTANCEFAULTYDISK", "instance", &instance.name, text).await?;
-            }
-            for (rid, replica) in disk.mirror.iter().flat_map(|mirror| &mirror.replicas) {
-                let Some(answer) = reports.get(&replica.node) else { continue };
-                let found = match answer {
-                    Ok(reports) => reports.iter().find(|it| it.disk == disk.id && it.replica == *rid),
-                    // That the node does not answer is said of the node.
-                    Err(CallError::Unreachable(_)) => continue,
-                    Err(CallError::Deposed) => return Err(Halt::Interrupted),
-                    Err(CallError::Failed(_)) => None,
-                };
-                let node = state.node_name(replica.node);
-                for (text, warning) in replica_problems(index, &node, replica.member.is_some(), found) {
-                    let (code, kind) = ("EINSTANCEFAULTYDISK".into(), "instance".into());
-                    report.problem(&Problem { code, kind, name: instance.name.clone(), text, warning }).await?;
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
-/// What is wrong with one replica, and whether it is only worth a warning.
-fn replica_problems(index: usize, node: &str, in_sync: bool, report: Option<&ReplicaReport>) -> Vec<(String, bool)> {
-    let Some(report) = report else {
-        return vec![(
-            format!("couldn't retrieve status for disk/{index} on {node}: no such replica is open there"),
-            false,
-        )];
-    };
-    if let Some(why) = &report.failed {
-        return vec![(format!("disk/{index} on {node} can't be used: {why}"), false)];
-    }
-    let mut problems = Vec::new();
-    if !in_sync {
-        // As in Ganeti: what is being mended is only warned of.
-        let mending =
-            report.peers.iter().any(|peer| peer.connection == "SyncTarget" || peer.connection == "SyncSource");
-        problems.push((
-            format!("disk/{index} on {node} is degraded; local disk state is '{}'", report.state.to_lowercase()),
-            mending,
-        ));
-    }
-    // Only a primary needs its peers.
-    let served = report.peers.iter().filter(|_| report.role == "Primary");
-    for peer in served.filter(|peer| !["Connected", "SyncSource", "SyncTarget"].contains(&peer.connection.as_str())) {
-        let why = peer.refused.as_ref().map_or_else(String::new, |why| format!(": {why}"));
-        problems.push((
-            format!("disk/{index} on {node} is not connected to {} ({}{why})", peer.node, peer.connection),
-            false,
-        ));
-    }
-    problems
 }
 
 async fn notes(report: &Report<'_>, state: &State, members: &[NodeId]) -> Result<(), Halt> {

@@ -1,0 +1,45 @@
+//! `gnt-cluster verify --error-codes`: a fault is caused, and its code is seen.
+
+use crate::support::*;
+
+/// On which node, how it is caused, how the finding begins, how it is mended.
+const FAULTS: &[[&str; 4]] = &[
+    ["node02", "ip link del br7", "ERROR:ENODENET:node:node02:missing bridges: br7", "ip link add br7 type bridge"],
+    ["node02", "rm /run/cd.iso", "ERROR:ENODEHV:node:node02:instance vm3", "touch /run/cd.iso"],
+    ["node02", "mv $FILES/vm2 /run", "ERROR:EINSTANCEMISSINGDISK:instance:vm2", "mv /run/vm2 $FILES"],
+    ["node02", "cp -r $FILES/vm2 $FILES/vm9", "WARNING:ENODEORPHANLV:node:node02", "rm -r $FILES/vm9"],
+    ["node02", "mkdir -p $HOOKS && cp /bin/false $HOOKS", "ERROR:ENODEHOOKS:node:node02", "rm -r $HOOKS"],
+    ["node01", "gnt-group add far && gnt-group assign-nodes --force far node02", "WARNING:EINSTANCESPLITGROUPS:instance:vm1", "gnt-group assign-nodes default node02"],
+    ["node01", "gnt-instance modify --ignore-ipolicy -B vcpus=9 vm2", "WARNING:EINSTANCEPOLICY:instance:vm2", "gnt-instance modify -B vcpus=1 vm2"],
+];
+const PLACES: &str = "FILES=/srv/ganeti/file-storage HOOKS=/run/hooks/cluster-verify-post.d";
+
+#[test]
+fn each_fault_has_its_code() {
+    let cluster = formed(2, true);
+    let ok = |line: &str| cluster.ok("node01", line);
+    cluster.ok("node02", "ip link add br7 type bridge && touch /run/cd.iso");
+    ok(&format!("{ADD_FAKE} -t drbd -s 16m -n node01:node02 vm1"));
+    ok(&format!("{ADD_FAKE} -t file -s 16m -n node02 vm2"));
+    ok("gnt-instance add -t diskless -o none --no-install --no-start --net 0:link=br7 -H kvm:cdrom_image_path=/run/cd.iso -n node02 vm3");
+    let verify = |options: &str| cluster.run("node01", &format!("gnt-cluster verify --error-codes {options}"));
+    let finds = |finding: &str| eventually(finding, || verify("").stdout.contains(finding));
+
+    for [node, cause, finding, mend] in FAULTS {
+        eventually(&format!("all is well before {finding}"), || !verify("").stdout.contains(":E"));
+        cluster.ok(node, &format!("{PLACES}; {cause}"));
+        let found = verify("");
+        assert!(found.stdout.contains(finding), "{finding} is not in\n{}", found.stdout);
+        assert_eq!(found.code(), i32::from(finding.starts_with("ERROR")), "{}", found.stdout);
+        assert_eq!(verify(&format!("--ignore-errors={}", finding.split(':').nth(1).unwrap())).code(), 0);
+        cluster.ok(node, &format!("{PLACES}; {mend}"));
+    }
+
+    ok("gnt-instance startup --paused vm3 && gnt-cluster watcher pause 1h");
+    cluster.ok("node02", "for p in /proc/[0-9]*; do ! grep -qs qemu $p/comm || kill -9 ${p#/proc/}; done");
+    finds("ERROR:EINSTANCEDOWN:instance:vm3");
+    cluster.kill("node02").unwrap();
+    for finding in ["ENODERPC:node:node02", "EINSTANCEBADNODE:instance:vm2", "EINSTANCEFAULTYDISK:instance:vm1"] {
+        finds(finding);
+    }
+}
