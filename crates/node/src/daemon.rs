@@ -290,6 +290,7 @@ impl Daemon {
         let mut duties = JoinSet::new();
         duties.spawn(self.essential("informing the guard", crate::guard::attend(Arc::clone(&member))));
         duties.spawn(self.essential("sending checkpoints", crate::tolerance::protect(Arc::clone(&member))));
+        duties.spawn(crate::ssconf::keep(Arc::clone(&member)));
         duties.spawn(self.essential("leading", crate::office::lead(Arc::clone(&member))));
         duties.spawn(self.essential("reporting this boot", crate::lives::report_boot(Arc::clone(&member))));
         duties.spawn(self.essential("reporting guests that end", crate::lives::report_ends(Arc::clone(&member))));

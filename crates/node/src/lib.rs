@@ -29,6 +29,7 @@ pub mod priority;
 mod recovery;
 mod requests;
 mod settings;
+mod ssconf;
 mod tables;
 mod tolerance;
 mod transport;

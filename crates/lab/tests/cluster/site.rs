@@ -28,6 +28,9 @@ fn hooks_know_what_is_done_and_may_refuse_it() {
         assert!(told.lines().any(|said| said == format!("GANETI_{line}")), "{line} is not in\n{told}");
     }
 
+    let facts = "cd /run/cardume/ssconf && cat ssconf_master_node ssconf_instance_list ssconf_online_nodes";
+    eventually("scripts can read what there is", || cluster.run("node03", facts).stdout == "node01\nweb1\nnode01\nnode02\nnode03\n");
+
     let verify = cluster.run("node01", "gnt-cluster verify");
     assert_eq!(verify.code(), 1);
     for found in ["  - ERROR: node node03: Script cluster-verify-post.d/raid failed, output:", "      disk 3 is broken"]

@@ -1,0 +1,95 @@
+//! Ganeti's `ssconf_*`: small files on every node from which hooks and scripts read what the cluster is, also without a master.
+//! Cardume itself never reads them.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use model::{Node, State};
+
+use crate::member::Member;
+
+/// The least time between two looks at the state, which changes with each line of a job's log.
+const LOOK: Duration = Duration::from_millis(500);
+
+/// The folder, which is there as long as somebody keeps it true.
+struct Folder(PathBuf);
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        // It may never have been made.
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// Keeps the files as the state is, while this node is a member.
+pub async fn keep(member: Arc<Member>) {
+    let (folder, mut views) = (Folder(member.config.run_dir.join("ssconf")), member.log.watch());
+    let mut written = BTreeMap::new();
+    loop {
+        let state = Arc::clone(&views.borrow_and_update().state);
+        for (key, text) in files(&state) {
+            if written.get(&key) != Some(&text) {
+                match write(&folder.0, &key, &text) {
+                    Ok(()) => drop(written.insert(key, text)),
+                    Err(error) => tracing::warn!(key, %error, "an ssconf file can't be written"),
+                }
+            }
+        }
+        drop(state);
+        tokio::time::sleep(LOOK).await;
+        if views.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn write(folder: &Path, key: &str, text: &str) -> io::Result<()> {
+    fs::create_dir_all(folder)?;
+    let new = folder.join(".new");
+    fs::write(&new, text)?;
+    fs::rename(new, folder.join(format!("ssconf_{key}")))
+}
+
+fn lines<T: std::fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
+    items.into_iter().fold(String::new(), |text, item| text + &format!("{item}\n"))
+}
+
+fn files(state: &State) -> Vec<(String, String)> {
+    let Some(cluster) = &state.cluster else { return Vec::new() };
+    let nodes = || state.nodes.values();
+    let names = |which: fn(&&Node) -> bool| lines(nodes().filter(which).map(|node| &node.name));
+    let mut instances: Vec<_> = state.instances.values().map(|instance| &instance.name).collect();
+    instances.sort();
+    let fixed = [
+        ("cluster_name", lines([&cluster.name])),
+        ("cluster_tags", lines(&cluster.tags)),
+        ("file_storage_dir", lines([&cluster.file_storage_dir])),
+        ("shared_file_storage_dir", lines([&cluster.shared_file_storage_dir])),
+        ("hypervisor_list", lines(&cluster.hypervisors)),
+        ("instance_list", lines(instances)),
+        ("master_candidates", names(|node| node.master_candidate)),
+        ("master_candidates_ips", lines(nodes().filter(|node| node.master_candidate).map(|node| node.primary_ip))),
+        ("master_ip", lines([cluster.address])),
+        ("master_netdev", lines([&cluster.netdev])),
+        ("master_netmask", lines([cluster.netmask])),
+        ("master_node", lines(state.office.iter().map(|office| state.node_name(office.node)))),
+        ("networks", lines(state.networks.iter().map(|(id, network)| format!("{id} {}", network.name)))),
+        ("node_list", names(|_| true)),
+        ("node_primary_ips", lines(nodes().map(|node| format!("{} {}", node.name, node.primary_ip)))),
+        ("node_secondary_ips", lines(nodes().map(|node| format!("{} {}", node.name, node.secondary_ip)))),
+        ("node_vm_capable", lines(nodes().map(|node| format!("{}={}", node.name, model::ParamValue::Bool(node.vm_capable))))),
+        ("nodegroups", lines(state.groups.iter().map(|(id, group)| format!("{id} {}", group.name)))),
+        ("offline_nodes", names(|node| node.offline)),
+        ("online_nodes", names(|node| !node.offline)),
+        ("primary_ip_family", lines([libc::AF_INET])),
+        ("release_version", lines([crate::VERSION])),
+    ];
+    let hypervisors = model::params::HYPERVISORS.iter().map(|(name, _)| {
+        let params = state.filled_hvparams(name, &BTreeMap::new());
+        (format!("hvparams_{name}"), lines(params.iter().map(|(name, value)| format!("{name}={value}"))))
+    });
+    fixed.into_iter().map(|(key, text)| (key.to_owned(), text)).chain(hypervisors).collect()
+}
