@@ -26,6 +26,9 @@ has ping || want iputils-ping
 # Tests look at our NBD server with these.
 has nbdinfo || want libnbd-bin
 has socat || want socat
+# Guests with UEFI, and certificates for their screens.
+[ -e /usr/share/ovmf/OVMF.fd ] || want ovmf
+has openssl || want openssl
 has xz || want xz-utils
 # Emulated nodes of the lab: what builds their image, and the way into them.
 has mmdebstrap || want mmdebstrap

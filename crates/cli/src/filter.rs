@@ -128,7 +128,11 @@ async fn set(session: &mut Session, uuid: Option<Uuid>, args: RuleArgs) -> Resul
         priority: args.priority,
         predicates: args.predicates.as_array().cloned().unwrap_or_default(),
         action: args.action,
-        reason_trail: args.reason.iter().map(|text| serde_json::json!(opcodes::reason::Reason::of_user(text))).collect(),
+        reason_trail: args
+            .reason
+            .iter()
+            .map(|text| serde_json::json!(opcodes::reason::Reason::of_user(text)))
+            .collect(),
     });
     if let Some(Value::String(id)) = follow::one(session, op, &JobOptions::default()).await? {
         session.say(id)?;

@@ -35,8 +35,8 @@ pub use console::ConsoleStream;
 pub use error::{Error, Result};
 pub use fake::{Fake, FakeConfig};
 pub use machine::{
-    Aio, Boot, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec, NicModel, NicPort, NicSpec, RebootBehavior,
-    XenOptions, DiskBus, QemuOptions, Vnc, VncTls,
+    Aio, Boot, DiskBus, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec, NicModel, NicPort, NicSpec,
+    QemuOptions, RebootBehavior, Vnc, VncTls, XenOptions,
 };
 pub use migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 pub use process::{Pidfd, ProcessId};

@@ -308,7 +308,11 @@ impl MachineSpec {
             acpi: true,
             serial: true,
             reboot: RebootBehavior::default(),
-cdroms: Vec::new(), vnc: None, localtime: false, qemu: QemuOptions::default(), extra_args: Vec::new(),
+            cdroms: Vec::new(),
+            vnc: None,
+            localtime: false,
+            qemu: QemuOptions::default(),
+            extra_args: Vec::new(),
             xen: XenOptions::default(),
         }
     }

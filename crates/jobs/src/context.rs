@@ -99,8 +99,12 @@ impl Context {
 
     /// What queues a job for the same user, with the same priority and reasons, after those that it `depends` on.
     pub fn offspring(&self, opcodes: Vec<Opcode>, depends: &[JobId]) -> Command {
-        let (mut trail, name) = self.with_op(|op| (Reason::trail(&op.input), op.input["OP_ID"].as_str().unwrap_or_default().to_lowercase())).unwrap_or_default();
-        trail.push(Reason(format!("gnt:opcode:{name}"), format!("job={};index={}", self.job, self.op), 0).dated(self.now()));
+        let (mut trail, name) = self
+            .with_op(|op| (Reason::trail(&op.input), op.input["OP_ID"].as_str().unwrap_or_default().to_lowercase()))
+            .unwrap_or_default();
+        trail.push(
+            Reason(format!("gnt:opcode:{name}"), format!("job={};index={}", self.job, self.op), 0).dated(self.now()),
+        );
         let ops = opcodes.into_iter().map(|opcode| {
             let mut input = json!(opcode);
             input[TRAIL] = json!(trail);

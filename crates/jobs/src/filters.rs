@@ -93,7 +93,9 @@ impl<'a> Rules<'a> {
         }
         let is_full = |reason: Reason| {
             let others = running.iter().filter_map(|id| state.jobs.get(id));
-            reason.rate_limit().is_some_and(|limit| others.filter(|other| reasons(other).any(|it| it.1 == reason.1)).count() >= limit)
+            reason
+                .rate_limit()
+                .is_some_and(|limit| others.filter(|other| reasons(other).any(|it| it.1 == reason.1)).count() >= limit)
         };
         if reasons(job).any(is_full) { Verdict::Wait } else { Verdict::Begin }
     }

@@ -91,7 +91,10 @@ async fn open(net: &Netlink, way: &Way) -> Result<[OwnedFd; 2], network::Error> 
     let [own, near, far] = parts(&way.port);
     bridge::create(net, &own, None).await?;
     bridge::attach(net, &own, &way.port).await?;
-    Ok([tap::create(net, &near, &Attachment::bridged(&own), "relay").await?, tap::create(net, &far, &Attachment::bridged(&way.bridge), "relay").await?])
+    Ok([
+        tap::create(net, &near, &Attachment::bridged(&own), "relay").await?,
+        tap::create(net, &far, &Attachment::bridged(&way.bridge), "relay").await?,
+    ])
 }
 
 /// Takes frames from one end, and gives them to the other when their time has come.

@@ -110,9 +110,12 @@ use ParamKind::{Address, Bool, Choice, Int, Mib, Text, Vlan};
 
 /// What every hypervisor has that shows its guests a whole PC.
 const CDROM: ParamDef = def("cdrom_image_path", Text, "", "image of a CD, a file on the node");
-const LOCALTIME: ParamDef = def("use_localtime", Bool, "false", "its clock has the node's local time, which Windows wants");
-const VNC_ADDRESS: ParamDef = def("vnc_bind_address", Address, "", "where the node shows its screen: 127.0.0.1, 0.0.0.0; empty: nowhere");
-const VNC_PASSWORD: ParamDef = def("vnc_password_file", Text, "", "file on the node with the password for VNC; eight characters count");
+const LOCALTIME: ParamDef =
+    def("use_localtime", Bool, "false", "its clock has the node's local time, which Windows wants");
+const VNC_ADDRESS: ParamDef =
+    def("vnc_bind_address", Address, "", "where the node shows its screen: 127.0.0.1, 0.0.0.0; empty: nowhere");
+const VNC_PASSWORD: ParamDef =
+    def("vnc_password_file", Text, "", "file on the node with the password for VNC; eight characters count");
 
 /// Parameters of the hypervisor `fake`, which runs nothing.
 pub const FAKE: &[ParamDef] = &[];
@@ -221,8 +224,12 @@ impl ParamDef {
                 .and_then(|mib| i64::try_from(mib).ok())
                 .map(ParamValue::Int)
                 .ok_or_else(|| invalid("expected a size such as 256, 256m or 1g".into())),
-            Address if !text.is_empty() && text.parse::<std::net::IpAddr>().is_err() => Err(invalid("expected an IP address".into())),
-            Vlan if Vlans::parse(text).is_none() => Err(invalid("expected numbers from 1 to 4094, as in 7, :7:8 or .7:8".into())),
+            Address if !text.is_empty() && text.parse::<std::net::IpAddr>().is_err() => {
+                Err(invalid("expected an IP address".into()))
+            }
+            Vlan if Vlans::parse(text).is_none() => {
+                Err(invalid("expected numbers from 1 to 4094, as in 7, :7:8 or .7:8".into()))
+            }
             Text | Address | Vlan => Ok(ParamValue::Text(text.into())),
             Choice(words) if words.contains(&text) => Ok(ParamValue::Text(text.into())),
             Choice(words) => Err(invalid(format!("expected one of {}", words.join(", ")))),

@@ -69,14 +69,16 @@ impl Attachment {
             Self::Bridged { bridge, untagged, tagged } => {
                 bridge::attach(net, bridge, tap).await?;
                 if self.has_vlans() {
-                    let set = set_vlans(net, &link::get(net, bridge).await?.bridge, port.index, *untagged, tagged).await;
+                    let set =
+                        set_vlans(net, &link::get(net, bridge).await?.bridge, port.index, *untagged, tagged).await;
                     set.map_err(io_error).map_err(Error::link("set the VLANs of", tap))?;
                 }
             }
             Self::Routed { .. } => {
                 link::set_mac(net, tap, ROUTER).await?;
                 for setting in ["proxy_arp", "forwarding"] {
-                    std::fs::write(format!("/proc/sys/net/ipv4/conf/{tap}/{setting}"), "1").map_err(Error::link("route for", tap))?;
+                    std::fs::write(format!("/proc/sys/net/ipv4/conf/{tap}/{setting}"), "1")
+                        .map_err(Error::link("route for", tap))?;
                 }
             }
         }
@@ -94,7 +96,13 @@ impl Attachment {
     }
 }
 
-async fn set_vlans(net: &Netlink, bridge: &[InfoBridge], port: u32, untagged: Option<u16>, tagged: &[u16]) -> Result<(), rtnetlink::Error> {
+async fn set_vlans(
+    net: &Netlink,
+    bridge: &[InfoBridge],
+    port: u32,
+    untagged: Option<u16>,
+    tagged: &[u16],
+) -> Result<(), rtnetlink::Error> {
     let (links, plain) = (net.handle().link(), BridgeVlanInfoFlags::empty());
     for setting in bridge {
         // Every new port is in it, and most often the node itself.

@@ -45,11 +45,13 @@ impl From<LinkMessage> for Link {
                 LinkAttribute::IfAlias(alias) => link.alias = Some(alias),
                 LinkAttribute::Controller(index) => link.controller = Some(index),
                 LinkAttribute::LinkInfo(infos) => {
-for info in infos { match info {
- LinkInfo::Kind(kind) => link.kind = Some(kind),
- LinkInfo::Data(InfoData::Bridge(settings)) => link.bridge = settings,
- _ => {}
-}}
+                    for info in infos {
+                        match info {
+                            LinkInfo::Kind(kind) => link.kind = Some(kind),
+                            LinkInfo::Data(InfoData::Bridge(settings)) => link.bridge = settings,
+                            _ => {}
+                        }
+                    }
                 }
                 _ => {}
             }

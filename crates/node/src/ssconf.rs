@@ -80,7 +80,10 @@ fn files(state: &State) -> Vec<(String, String)> {
         ("node_list", names(|_| true)),
         ("node_primary_ips", lines(nodes().map(|node| format!("{} {}", node.name, node.primary_ip)))),
         ("node_secondary_ips", lines(nodes().map(|node| format!("{} {}", node.name, node.secondary_ip)))),
-        ("node_vm_capable", lines(nodes().map(|node| format!("{}={}", node.name, model::ParamValue::Bool(node.vm_capable))))),
+        (
+            "node_vm_capable",
+            lines(nodes().map(|node| format!("{}={}", node.name, model::ParamValue::Bool(node.vm_capable)))),
+        ),
         ("nodegroups", lines(state.groups.iter().map(|(id, group)| format!("{id} {}", group.name)))),
         ("offline_nodes", names(|node| node.offline)),
         ("online_nodes", names(|node| !node.offline)),

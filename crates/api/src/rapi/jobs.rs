@@ -145,7 +145,8 @@ pub async fn submit(asker: &Asker, ops: Vec<Opcode>, common: &mut Parameters, aw
     let reason = match common.remove(TRAIL).unwrap_or_default() {
         Value::Null => Vec::new(),
         Value::String(text) => vec![Reason::of_user(&text)],
-        trail => serde_json::from_value(trail).map_err(|_| Problem::bad("'reason' has to be a text, or a list of [source, text, time]"))?,
+        trail => serde_json::from_value(trail)
+            .map_err(|_| Problem::bad("'reason' has to be a text, or a list of [source, text, time]"))?,
     };
     let submit = Submit { ops, priority, depends, reason };
     let is_dry = common.get("dry_run") == Some(&json!(true));

@@ -113,8 +113,12 @@ impl ModifyArgs {
             remote_node: self.node,
             ignore_ipolicy: self.ignore_ipolicy,
         };
-        let nothing =
-            InstanceSetParams { instance_name, ignore_ipolicy: change.ignore_ipolicy, hotplug: change.hotplug, ..InstanceSetParams::default() };
+        let nothing = InstanceSetParams {
+            instance_name,
+            ignore_ipolicy: change.ignore_ipolicy,
+            hotplug: change.hotplug,
+            ..InstanceSetParams::default()
+        };
         if change == nothing {
             return Err(Error::message("Please give at least one of the parameters."));
         }

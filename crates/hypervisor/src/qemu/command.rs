@@ -9,7 +9,9 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::accel::AcceleratorKind;
-use crate::machine::{Aio, Boot, DiskBus, VncTls, DiskSource, DiskSpec, MachineSpec, NicModel, NicSpec, RebootBehavior};
+use crate::machine::{
+    Aio, Boot, DiskBus, DiskSource, DiskSpec, MachineSpec, NicModel, NicSpec, RebootBehavior, VncTls,
+};
 
 /// The first PCI slot of network interfaces; [`MAX_NICS`](crate::MAX_NICS) follow.
 const FIRST_NIC: usize = 0x03;
@@ -130,7 +132,10 @@ fn processor(line: &mut Line, spec: &MachineSpec, around: &Surroundings) {
     line.option("-accel", accel);
     line.option("-cpu", spec.cpu_type.as_deref().unwrap_or(best_cpu));
     let topology = ["sockets", "cores", "threads"].into_iter().zip(spec.qemu.topology).filter(|(_, count)| *count > 0);
-    line.option("-smp", topology.fold(format!("cpus={}", spec.vcpus), |smp, (name, count)| format!("{smp},{name}={count}")));
+    line.option(
+        "-smp",
+        topology.fold(format!("cpus={}", spec.vcpus), |smp, (name, count)| format!("{smp},{name}={count}")),
+    );
     line.option("-m", format!("size={}M", spec.memory_mib));
     line.option("-device", format!("virtio-balloon-pci,id=balloon,addr={BALLOON:#04x}"));
 }
@@ -166,7 +171,9 @@ fn screen(line: &mut Line, spec: &MachineSpec, around: &Surroundings) {
     if let Some(tls) = &vnc.tls {
         let mut object = match tls {
             VncTls::Anonymous => json!({"qom-type": "tls-creds-anon"}),
-            VncTls::X509 { folder, verify } => json!({"qom-type": "tls-creds-x509", "dir": folder.to_string_lossy(), "verify-peer": verify}),
+            VncTls::X509 { folder, verify } => {
+                json!({"qom-type": "tls-creds-x509", "dir": folder.to_string_lossy(), "verify-peer": verify})
+            }
         };
         object["id"] = "vnc-tls".into();
         object["endpoint"] = "server".into();
@@ -258,7 +265,10 @@ fn add_cdroms(line: &mut Line, spec: &MachineSpec) {
     for ((id, image), place) in spec.cdrom_ids().iter().zip(&spec.cdroms).zip(FIRST_CDROM.max(taken)..) {
         let file = json!({"driver": "file", "node-name": id, "filename": image.to_string_lossy(), "read-only": true});
         line.option("-blockdev", file.to_string());
-        line.option("-device", format!("ide-cd,id={id}-dev,drive={id},{}{}", on_ide(place), boot_index(&spec.boot, id)));
+        line.option(
+            "-device",
+            format!("ide-cd,id={id}-dev,drive={id},{}{}", on_ide(place), boot_index(&spec.boot, id)),
+        );
     }
 }
 

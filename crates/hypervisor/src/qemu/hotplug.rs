@@ -22,11 +22,13 @@ impl Run {
     /// See [`plug_nic`](crate::Hypervisor::plug_nic).
     pub async fn plug_nic(&self, nic: &NicSpec, boots: bool) -> Result<()> {
         let id = &nic.id;
-        let tap = tap(&self.record.instance, nic)?.try_clone().map_err(Error::io(format!("hand over the tap of {id}")))?;
+        let tap =
+            tap(&self.record.instance, nic)?.try_clone().map_err(Error::io(format!("hand over the tap of {id}")))?;
         self.qmp().give(id, tap, PATIENCE).await?;
         self.tell("netdev_add", json!({"type": "tap", "id": id, "fd": id})).await?;
         let (driver, addr) = (nic_driver(nic), nic_address(nic));
-        let mut device = json!({"driver": driver, "id": format!("{id}-dev"), "netdev": id, "mac": nic.mac, "addr": addr});
+        let mut device =
+            json!({"driver": driver, "id": format!("{id}-dev"), "netdev": id, "mac": nic.mac, "addr": addr});
         if !boots {
             // As on the command line, by which the destination of a migration makes it.
             device["romfile"] = "".into();
@@ -47,7 +49,9 @@ impl Run {
                     Ok(_) => "the guest does not let go of it".to_owned(),
                 };
                 if Instant::now() > deadline {
-                    return Err(Error::io(format!("unplug {id} of instance {}", self.record.instance))(io::Error::other(why)));
+                    return Err(Error::io(format!("unplug {id} of instance {}", self.record.instance))(
+                        io::Error::other(why),
+                    ));
                 }
                 tokio::time::sleep(ASK_AGAIN).await;
             }

@@ -69,7 +69,8 @@ pub(super) fn write(spec: &MachineSpec, around: &Surroundings<'_>) -> Result<Str
         }
     }
     let disks = spec.disks.iter().zip(around.disks).enumerate();
-    let mut disks = disks.map(|(index, (disk, path))| disk_line(spec, index, disk, path)).collect::<Result<Vec<_>>>()?;
+    let mut disks =
+        disks.map(|(index, (disk, path))| disk_line(spec, index, disk, path)).collect::<Result<Vec<_>>>()?;
     // Behind the disks, from the second IDE channel on.
     for (image, letter) in spec.cdroms.iter().zip(('a'..='z').skip(spec.disks.len().max(2))) {
         disks.push(format!("format=raw,vdev=hd{letter},devtype=cdrom,access=ro,target={}", in_text(spec, image)?));
@@ -102,7 +103,13 @@ fn boot(text: &mut Text<'_>, kind: Kind) -> Result<()> {
         (Boot::Disk { order }, Kind::Hvm) => {
             let mut letters = String::new();
             for id in order {
-                let letter = if spec.disks.iter().any(|disk| disk.id == *id) { 'c' } else if spec.cdrom_ids().contains(id) { 'd' } else { 'n' };
+                let letter = if spec.disks.iter().any(|disk| disk.id == *id) {
+                    'c'
+                } else if spec.cdrom_ids().contains(id) {
+                    'd'
+                } else {
+                    'n'
+                };
                 if !letters.contains(letter) {
                     letters.push(letter);
                 }

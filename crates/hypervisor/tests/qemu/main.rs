@@ -297,7 +297,8 @@ async fn a_guest_boots_over_nbd_with_a_network_card_and_a_read_only_disk() {
             DiskSpec { id: "disk1".into(), source: file, read_only: true },
         ],
         nics: vec![NicSpec {
-            id: "nic0".into(), slot: 0,
+            id: "nic0".into(),
+            slot: 0,
             mac: "aa:00:00:fa:3a:3f".into(),
             port: NicPort::Tap(Arc::new(tap())),
             model: NicModel::Virtio,

@@ -54,7 +54,13 @@ impl Lab {
 
     fn spec(&self, run: &str) -> MachineSpec {
         let (kernel, initrd) = (path("XEN_TEST_KERNEL"), Some(path("XEN_TEST_INITRD")));
-        MachineSpec::new("vm1", run, 96, 1, Boot::Kernel { kernel, initrd, args: "console=hvc0 quiet mitigations=off".into() })
+        MachineSpec::new(
+            "vm1",
+            run,
+            96,
+            1,
+            Boot::Kernel { kernel, initrd, args: "console=hvc0 quiet mitigations=off".into() },
+        )
     }
 }
 
@@ -199,7 +205,11 @@ async fn boots_with_help(driver: fn(XenConfig) -> Xen, pvh: bool, console: &str)
     }
     if !pvh {
         spec.cdroms.push(path("XEN_TEST_INITRD"));
-        spec.vnc = Some(hypervisor::Vnc { address: ([127, 0, 0, 1], 5907).into(), password: Some("secret".into()), tls: None });
+        spec.vnc = Some(hypervisor::Vnc {
+            address: ([127, 0, 0, 1], 5907).into(),
+            password: Some("secret".into()),
+            tls: None,
+        });
     }
     let running = soon("the start", xen.start(&spec)).await.unwrap();
     if let Some(vnc) = &spec.vnc {
@@ -207,7 +217,10 @@ async fn boots_with_help(driver: fn(XenConfig) -> Xen, pvh: bool, console: &str)
         screen.write_all(b"RFB 003.008\n").await.unwrap();
         screen.read_exact(&mut greeting).await.unwrap();
         assert_eq!(&greeting, b"RFB 003.008\n\x01\x02", "a password is the only way in");
-        let drives = std::process::Command::new("xl").args(["qemu-monitor-command", "vm1.run-1", "info block"]).output().unwrap();
+        let drives = std::process::Command::new("xl")
+            .args(["qemu-monitor-command", "vm1.run-1", "info block"])
+            .output()
+            .unwrap();
         assert!(String::from_utf8_lossy(&drives.stdout).contains("(raw, read-only)"), "{drives:?}");
     }
     assert_eq!(running.machine, if pvh { "pvh" } else { "hvm" });

@@ -10,7 +10,12 @@ use tokio::sync::watch;
 use crate::{Lab, PATIENCE, hear, shell, soon};
 
 fn options() -> MigrateOptions {
-    MigrateOptions { max_bandwidth: None, throttle: false, downtime_limit: Duration::from_millis(300), timeout: PATIENCE }
+    MigrateOptions {
+        max_bandwidth: None,
+        throttle: false,
+        downtime_limit: Duration::from_millis(300),
+        timeout: PATIENCE,
+    }
 }
 
 async fn state(driver: &hypervisor::Xen) -> Option<LiveState> {

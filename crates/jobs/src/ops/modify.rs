@@ -175,7 +175,8 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<(Strin
     if let Some(plan) = &disks {
         next.disks.clone_from(&plan.storage.disks);
     }
-    let adds = op.nics.iter().any(|nic| nic.action != ListAction::Remove) || op.disks.iter().any(|disk| disk.action != ListAction::Remove);
+    let adds = op.nics.iter().any(|nic| nic.action != ListAction::Remove)
+        || op.disks.iter().any(|disk| disk.action != ListAction::Remove);
     if adds || !op.hvparams.is_empty() || op.beparams.contains_key("vcpus") {
         check_on_nodes(ctx, &state, &next).await?;
     }
@@ -214,7 +215,8 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<(Strin
         None => {
             let is_hot = op.hotplug != Some(false) && current_run(&state, instance).is_some();
             let differs = |nic: &&Nic| is_hot && instance.nics.contains(nic) != next.nics.contains(nic);
-            let plugged = instance.nics.iter().chain(&next.nics).filter(differs).map(|nic| nic.uuid.to_string()).collect();
+            let plugged =
+                instance.nics.iter().chain(&next.nics).filter(differs).map(|nic| nic.uuid.to_string()).collect();
             Plan::Configuration { instance: instance.id, change: Box::new(change), plugged }
         }
     };

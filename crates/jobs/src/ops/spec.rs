@@ -54,7 +54,8 @@ pub fn spec(state: &State, instance: &Instance, hvparams: &Params, beparams: &Pa
             .nics
             .iter()
             .zip(0..)
-            .map(|(nic, slot)| NicRef { slot,
+            .map(|(nic, slot)| NicRef {
+                slot,
                 mac: nic.mac.clone(),
                 ip: nic.ip.clone(),
                 params: state.nicparams_of(instance, nic),

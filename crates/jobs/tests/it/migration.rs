@@ -66,7 +66,8 @@ impl Machine {
                         Phase::Arrived => RunState::Paused,
                         Phase::Sent => RunState::PostMigrate,
                     },
-                    machine: "pc-fake-1.0".into(), hardware: None,
+                    machine: "pc-fake-1.0".into(),
+                    hardware: None,
                 })));
             }
             Call::Receive { spec, run, migration, machine } => {

@@ -5,10 +5,12 @@
 mod commands;
 mod faults;
 mod guests;
+mod hardware;
 mod interruptions;
 mod loss;
 mod losses;
 mod machines;
+mod malformed;
 mod membership;
 mod migration;
 mod mirrors;

@@ -23,7 +23,12 @@ fn jobs_are_tried_and_have_reasons_by_which_they_wait_or_are_refused() {
     cluster.refused("node01", "gnt-node remove --dry-run node02", 1, &["vm1"]);
     assert_eq!(cluster.configuration("node01"), before);
 
-    let submit = |reason: &str| ok(&format!("gnt-debug delay --submit --no-locks --reason={reason} 3600")).replace("JobID:", "").trim().to_owned();
+    let submit = |reason: &str| {
+        ok(&format!("gnt-debug delay --submit --no-locks --reason={reason} 3600"))
+            .replace("JobID:", "")
+            .trim()
+            .to_owned()
+    };
     let status = |job: &str| ok(&format!("gnt-job list --no-headers -o status {job}")).trim().to_owned();
     let [first, second, other] = ["rate-limit:1:night", "rate-limit:1:night", "rate-limit:1:day"].map(submit);
     eventually("a later job has passed it", || status(&first) == "running" && status(&other) == "running");

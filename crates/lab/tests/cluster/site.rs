@@ -29,7 +29,9 @@ fn hooks_know_what_is_done_and_may_refuse_it() {
     }
 
     let facts = "cd /run/cardume/ssconf && cat ssconf_master_node ssconf_instance_list ssconf_online_nodes";
-    eventually("scripts can read what there is", || cluster.run("node03", facts).stdout == "node01\nweb1\nnode01\nnode02\nnode03\n");
+    eventually("scripts can read what there is", || {
+        cluster.run("node03", facts).stdout == "node01\nweb1\nnode01\nnode02\nnode03\n"
+    });
 
     let verify = cluster.run("node01", "gnt-cluster verify");
     assert_eq!(verify.code(), 1);

@@ -9,8 +9,18 @@ const FAULTS: &[[&str; 4]] = &[
     ["node02", "mv $FILES/vm2 /run", "ERROR:EINSTANCEMISSINGDISK:instance:vm2", "mv /run/vm2 $FILES"],
     ["node02", "cp -r $FILES/vm2 $FILES/vm9", "WARNING:ENODEORPHANLV:node:node02", "rm -r $FILES/vm9"],
     ["node02", "mkdir -p $HOOKS && cp /bin/false $HOOKS", "ERROR:ENODEHOOKS:node:node02", "rm -r $HOOKS"],
-    ["node01", "gnt-group add far && gnt-group assign-nodes --force far node02", "WARNING:EINSTANCESPLITGROUPS:instance:vm1", "gnt-group assign-nodes default node02"],
-    ["node01", "gnt-instance modify --ignore-ipolicy -B vcpus=9 vm2", "WARNING:EINSTANCEPOLICY:instance:vm2", "gnt-instance modify -B vcpus=1 vm2"],
+    [
+        "node01",
+        "gnt-group add far && gnt-group assign-nodes --force far node02",
+        "WARNING:EINSTANCESPLITGROUPS:instance:vm1",
+        "gnt-group assign-nodes default node02",
+    ],
+    [
+        "node01",
+        "gnt-instance modify --ignore-ipolicy -B vcpus=9 vm2",
+        "WARNING:EINSTANCEPOLICY:instance:vm2",
+        "gnt-instance modify -B vcpus=1 vm2",
+    ],
 ];
 const PLACES: &str = "FILES=/srv/ganeti/file-storage HOOKS=/run/hooks/cluster-verify-post.d";
 
@@ -21,7 +31,9 @@ fn each_fault_has_its_code() {
     cluster.ok("node02", "ip link add br7 type bridge && touch /run/cd.iso");
     ok(&format!("{ADD_FAKE} -t drbd -s 16m -n node01:node02 vm1"));
     ok(&format!("{ADD_FAKE} -t file -s 16m -n node02 vm2"));
-    ok("gnt-instance add -t diskless -o none --no-install --no-start --net 0:link=br7 -H kvm:cdrom_image_path=/run/cd.iso -n node02 vm3");
+    ok(
+        "gnt-instance add -t diskless -o none --no-install --no-start --net 0:link=br7 -H kvm:cdrom_image_path=/run/cd.iso -n node02 vm3",
+    );
     let verify = |options: &str| cluster.run("node01", &format!("gnt-cluster verify --error-codes {options}"));
     let finds = |finding: &str| eventually(finding, || verify("").stdout.contains(finding));
 

@@ -40,6 +40,25 @@ fn plain(cluster: &Cluster) {
     assert_eq!(volumes(cluster, "node01"), Vec::<String>::new());
 }
 
+/// These nodes' kernels know VLANs, which that of the machine below may not.
+fn vlans(cluster: &Cluster) {
+    let ok = |line: &str| cluster.ok("node01", line);
+    let of_tap = || {
+        ok("bridge vlan show dev $(ls /sys/class/net/br7/brif)")
+            .split_whitespace()
+            .skip(3)
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
+    ok("ip link add br7 up type bridge vlan_filtering 1");
+    ok("gnt-instance add -t diskless -o none --no-install --no-start --net 0:link=br7,vlan=.7:8 -n node01 vm2");
+    ok("gnt-instance startup --paused vm2");
+    assert_eq!(of_tap(), "7 PVID Egress Untagged 8");
+    ok("gnt-instance modify --net 0:vlan=:9 vm2");
+    assert_eq!(of_tap(), "9");
+    ok("gnt-instance remove -f --shutdown-timeout=0 vm2");
+}
+
 /// The cable for replication is pulled and stays so; node01 goes on with vm1's disk.
 pub fn part_the_disks(cluster: &Cluster) {
     cluster.cut("node02", Cable::Replication, Cut::Both).unwrap();
@@ -70,6 +89,7 @@ fn somebody_splits_the_brain(cluster: &Cluster) {
 fn volumes_of_the_kernels_drbd_move_outlive_a_node_and_keep_a_second_history_until_it_is_given_up() {
     let cluster = emulated(false);
     plain(&cluster);
+    vlans(&cluster);
     let write = |node, word| cluster.ok(node, &format!("echo {word} | dd of=/dev/drbd0 bs=4k conv=sync,fsync"));
     let read = |node| cluster.run(node, "dd if=/dev/drbd0 bs=4k count=1 iflag=direct | head -n 1").stdout;
 

@@ -30,7 +30,9 @@ mod tests {
 
     #[test]
     fn access_trunk_and_hybrid_ports_are_read() {
-        for (text, untagged, tagged) in [("", None, vec![]), ("7", Some(7), vec![]), (":7:8", None, vec![7, 8]), (".7:4094", Some(7), vec![4094])] {
+        for (text, untagged, tagged) in
+            [("", None, vec![]), ("7", Some(7), vec![]), (":7:8", None, vec![7, 8]), (".7:4094", Some(7), vec![4094])]
+        {
             assert_eq!(Vlans::parse(text), Some(Vlans { untagged, tagged }));
         }
         for bad in ["0", "4095", ".", ":", "7:", ":.7", "7:7", "seven"] {

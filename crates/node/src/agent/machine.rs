@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use hypervisor::{Aio, Boot, DiskBus, DiskSource, DiskSpec, MachineSpec, QemuOptions, RebootBehavior, Vnc, VncTls, XenOptions};
+use hypervisor::{
+    Aio, Boot, DiskBus, DiskSource, DiskSpec, MachineSpec, QemuOptions, RebootBehavior, Vnc, VncTls, XenOptions,
+};
 use jobs::agent::{DiskRef, Hardware, InstanceSpec};
 use model::{DiskAccess, DiskTemplate, ParamValue, Params, RunId};
 use opcodes::{ErrorCode, Failure};
@@ -23,7 +25,9 @@ impl Agent {
     }
 
     pub(super) fn note_hardware(&self, run: RunId, hardware: &Hardware) -> Result<(), Failure> {
-        self.hardware().write(run, hardware).map_err(|error| Failure::failed(format!("the machine of run {run} can't be noted: {error}")))
+        self.hardware()
+            .write(run, hardware)
+            .map_err(|error| Failure::failed(format!("the machine of run {run} can't be noted: {error}")))
     }
 
     /// Refuses parameters of which no machine can be made here.
@@ -37,7 +41,12 @@ impl Agent {
     }
 
     /// The machine of a run, with everything that it needs on this node: disks are exported, interfaces made.
-    pub(super) async fn machine(&self, spec: &InstanceSpec, run: RunId, how: Exporting) -> Result<MachineSpec, Failure> {
+    pub(super) async fn machine(
+        &self,
+        spec: &InstanceSpec,
+        run: RunId,
+        how: Exporting,
+    ) -> Result<MachineSpec, Failure> {
         let memory = number(&spec.beparams, "maxmem");
         let vcpus = u32::try_from(number(&spec.beparams, "vcpus")).unwrap_or(1);
         let hv = &spec.hvparams;
@@ -84,7 +93,8 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
         }
     }
     let QemuOptions { topology, disk_bus, .. } = qemu_options(hv);
-    let (vcpus, given) = (number(&spec.beparams, "vcpus"), topology.iter().fold(1u64, |all, it| all.saturating_mul(*it.max(&1))));
+    let (vcpus, given) =
+        (number(&spec.beparams, "vcpus"), topology.iter().fold(1u64, |all, it| all.saturating_mul(*it.max(&1))));
     if !vcpus.is_multiple_of(given) || !topology.contains(&0) && vcpus != given {
         return Err(format!("cpu_sockets, cpu_cores and cpu_threads don't multiply to its {vcpus} vcpus"));
     }
@@ -94,7 +104,9 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     if disk_bus == DiskBus::Ide && spec.disks.iter().any(|disk| disk.disk.access == DiskAccess::Ro) {
         return Err("disk_type=ide has no disks that are only read".into());
     }
-    if text(hv, "boot_order").as_deref() == Some("cdrom") && (cdroms(hv).is_empty() || text(hv, "kernel_path").is_some()) {
+    if text(hv, "boot_order").as_deref() == Some("cdrom")
+        && (cdroms(hv).is_empty() || text(hv, "kernel_path").is_some())
+    {
         return Err("boot_order=cdrom needs a cdrom_image_path, and an empty kernel_path".into());
     }
     // An instance that is not made yet has no port.
@@ -121,7 +133,9 @@ fn vnc(hv: &Params, port: Option<u16>) -> Result<Option<Vnc>, String> {
     let tls = match (flag(hv, "vnc_tls", false), text(hv, "vnc_x509_path"), flag(hv, "vnc_x509_verify", false)) {
         (false, None, false) => None,
         (true, None, false) => Some(VncTls::Anonymous),
-        (true, Some(folder), verify) if Path::new(&folder).is_dir() => Some(VncTls::X509 { folder: folder.into(), verify }),
+        (true, Some(folder), verify) if Path::new(&folder).is_dir() => {
+            Some(VncTls::X509 { folder: folder.into(), verify })
+        }
         _ => return Err("certificates for VNC need vnc_tls=true, and a folder as vnc_x509_path".into()),
     };
     Ok(Some(Vnc { address: (address, port).into(), password: password.transpose()?, tls }))
@@ -288,7 +302,9 @@ mod tests {
             let given = params::check(params::XEN_PVM, &given.collect()).unwrap();
             InstanceSpec { hypervisor: "xen-pvm".into(), hvparams: params::fill(params::XEN_PVM, &[&given]), ..vm1() }
         };
-        let Boot::Kernel { args, .. } = boot(&given(&[("kernel_path", "/boot/vmlinuz")]), vec![], vec![]) else { panic!() };
+        let Boot::Kernel { args, .. } = boot(&given(&[("kernel_path", "/boot/vmlinuz")]), vec![], vec![]) else {
+            panic!()
+        };
         assert_eq!(args, "root=/dev/xvda1 console=hvc0 ro");
         let by_loader = given(&[("kernel_path", "/boot/vmlinuz"), ("use_bootloader", "true"), ("domain_type", "pvh")]);
         assert!(matches!(boot(&by_loader, vec![], vec![]), Boot::Disk { .. }));

@@ -80,7 +80,11 @@ impl Agent {
     pub(super) async fn look_at_run(&self, hypervisor: &str, run: RunId) -> Result<Option<LiveRun>, Failure> {
         let name = run_name(run);
         let found = self.hypervisor(hypervisor)?.list().await.into_iter().find(|running| running.run == name);
-        Ok(found.map(|running| LiveRun { state: run_state(running.state), machine: running.machine, hardware: self.hardware().get(run) }))
+        Ok(found.map(|running| LiveRun {
+            state: run_state(running.state),
+            machine: running.machine,
+            hardware: self.hardware().get(run),
+        }))
     }
 
     /// Makes the destination. A second call for the same run finds it made.
@@ -255,5 +259,4 @@ mod tests {
         assert_eq!(Standing::of(&state, run, first), Standing::MovesOtherwise);
         assert_eq!(Standing::of(&state, run, second), Standing::Undecided);
     }
-
 }

@@ -32,7 +32,9 @@ fn attachment(nic: &NicRef) -> Result<Attachment, Failure> {
     };
     let table = match link.as_str() {
         "" | "main" => MAIN_TABLE,
-        number => number.parse().map_err(|_| wrong("is routed, so its link is a routing table: link=main, or a number"))?,
+        number => {
+            number.parse().map_err(|_| wrong("is routed, so its link is a routing table: link=main, or a number"))?
+        }
     };
     Ok(Attachment::Routed { address, table })
 }
@@ -41,7 +43,10 @@ fn attachment(nic: &NicRef) -> Result<Attachment, Failure> {
 fn bridge_for_xen(to: &Attachment) -> Result<String, Failure> {
     match to {
         Attachment::Bridged { bridge, .. } if !to.has_vlans() => Ok(bridge.clone()),
-        _ => Err(Failure::refused(ErrorCode::WrongInput, "Interfaces of Xen guests are bridged and have no 'vlan'; make a bridge for the VLAN, and name it as 'link'")),
+        _ => Err(Failure::refused(
+            ErrorCode::WrongInput,
+            "Interfaces of Xen guests are bridged and have no 'vlan'; make a bridge for the VLAN, and name it as 'link'",
+        )),
     }
 }
 
@@ -112,7 +117,9 @@ impl Agent {
     /// Leads packets to the routed interfaces of a guest that runs here from now on.
     pub(super) async fn route(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
         for nic in self.nics_of(run) {
-            if let to @ Attachment::Routed { .. } = attachment(&nic)? && has_taps(spec) {
+            if let to @ Attachment::Routed { .. } = attachment(&nic)?
+                && has_taps(spec)
+            {
                 to.route(&netlink()?, &tap_of(spec.id, &nic)).await.map_err(network_failed)?;
             }
         }
@@ -133,7 +140,9 @@ impl Agent {
                 Failure::failed(format!("'{}' is no hardware address: its frames can't be directed", nic.mac))
             })?;
             let taken = match attachment(&nic)? {
-                Attachment::Bridged { untagged, tagged, .. } => steer::take(&net, &name, mac, untagged.or(tagged.first().copied())).await,
+                Attachment::Bridged { untagged, tagged, .. } => {
+                    steer::take(&net, &name, mac, untagged.or(tagged.first().copied())).await
+                }
                 routed => routed.route(&net, &name).await,
             };
             taken.map_err(network_failed)?;
@@ -148,7 +157,8 @@ impl Agent {
             return Err(Failure::failed(format!("there is no hotplug under {}", spec.hypervisor)));
         }
         let (driver, name, net) = (self.hypervisor(&spec.hypervisor)?, run_name(run), netlink()?);
-        let mut now: Hardware = self.hardware().get(run).ok_or_else(|| Failure::failed("its node has no note of how it was started"))?;
+        let mut now: Hardware =
+            self.hardware().get(run).ok_or_else(|| Failure::failed("its node has no note of how it was started"))?;
         let is_same = |a: &NicRef, b: &NicRef| (&a.uuid, &a.mac) == (&b.uuid, &b.mac);
         let goes = |old: &NicRef| meant.contains(&old.uuid) && !spec.nics.iter().any(|new| is_same(old, new));
         while let Some(place) = now.nics.iter().position(goes) {
@@ -169,10 +179,14 @@ impl Agent {
                 *old = NicRef { slot: old.slot, ..new.clone() };
             } else {
                 let slot = (0u8..).take(MAX_NICS).find(|slot| now.nics.iter().all(|it| it.slot != *slot));
-                let new = NicRef { slot: slot.ok_or_else(|| Failure::failed("its machine has no free slot"))?, ..new.clone() };
+                let new = NicRef {
+                    slot: slot.ok_or_else(|| Failure::failed("its machine has no free slot"))?,
+                    ..new.clone()
+                };
                 // What an attempt has left that was cut short.
                 driver.unplug_nic(&name, &id(&new)).await.map_err(hypervisor_failed)?;
-                let (nic, boots) = (make(spec, &now.hvparams, &new).await?, text(&now.hvparams, "kernel_path").is_none());
+                let (nic, boots) =
+                    (make(spec, &now.hvparams, &new).await?, text(&now.hvparams, "kernel_path").is_none());
                 driver.plug_nic(&name, &nic, boots).await.map_err(hypervisor_failed)?;
                 now.nics.push(new);
             }

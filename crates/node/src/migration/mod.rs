@@ -92,8 +92,7 @@ impl Member {
             return Err(Failure::failed(format!("the memory of {instance} can't be sent: node {to} is not known")));
         };
         let found = state.instances.values().find(|found| found.run == Some(run));
-        let frames =
-            found.map(|found| Frames { id: found.id, run: to_run });
+        let frames = found.map(|found| Frames { id: found.id, run: to_run });
         let hvparams = found.map(|found| state.hvparams_of(found, &found.hvparams)).unwrap_or_default();
         let written = |error: serde_json::Error| Failure::failed(crate::chain(&error));
         let arrival = self.letter(Arrival { hypervisor: hypervisor.clone(), run: to_run });

@@ -153,9 +153,11 @@ impl World {
                 self.end_run(node, disk_of(disks[0].disk.id), *run, true, begun)?;
             }
             Call::LookAtRun { run, .. } => {
-                return Ok(Reply::Run(
-                    self.run_state(node, *run).map(|state| LiveRun { state, machine: String::new(), hardware: None }),
-                ));
+                return Ok(Reply::Run(self.run_state(node, *run).map(|state| LiveRun {
+                    state,
+                    machine: String::new(),
+                    hardware: None,
+                })));
             }
             Call::Send { run, migration, to, to_run, .. } => {
                 self.begin_transfer(node, *run, *migration, *to, *to_run);

@@ -24,7 +24,7 @@ pub(super) async fn instance_status(
         let violations = policy::violations(state, instance);
         if !violations.is_empty() {
             let text = violations.join(", ");
-report.warning("EINSTANCEPOLICY", "instance", &instance.name, text).await?;
+            report.warning("EINSTANCEPOLICY", "instance", &instance.name, text).await?;
         }
         if instance.secondaries.iter().any(|node| !members.contains(node)) {
             let text = "instance has primary and secondary nodes in different groups".into();
@@ -48,7 +48,7 @@ report.warning("EINSTANCEPOLICY", "instance", &instance.name, text).await?;
                 if runs.is_some_and(|live| live.checkpoint_age_ms.is_none()) && state.tolerance(instance).is_some() {
                     let text =
                         "has ft=on, but no other node stores its checkpoints now: a takeover would boot it".into();
-report.warning("EINSTANCENOCHECKPOINT", "instance", &instance.name, text).await?;
+                    report.warning("EINSTANCENOCHECKPOINT", "instance", &instance.name, text).await?;
                 }
                 if wanted && runs.is_none() {
                     let text = format!("instance not running on its primary node {node}");
@@ -166,4 +166,3 @@ fn replica_problems(index: usize, node: &str, in_sync: bool, report: Option<&Rep
     }
     problems
 }
-

@@ -11,9 +11,9 @@ use opcodes::op::{OptionalCheck, Verify, VerifyGroup};
 use opcodes::{Failure, Opcode};
 use serde_json::{Value, json};
 
-use super::spec::{disks, spec};
 use self::instances::{instance_status, mirror_status};
 use super::spare;
+use super::spec::{disks, spec};
 use crate::agent::{Call, Facts, FailedHook, Problem, Reply, VerifyRequest};
 use crate::context::{Context, Halt};
 use crate::hooks;
@@ -327,7 +327,9 @@ async fn node_status(
                     report.problem(problem).await?;
                 }
             }
-            Some(Err(error)) => report.error("ENODERPC", "node", &name, format!("unable to verify node: {}", why(error)?)).await?,
+            Some(Err(error)) => {
+                report.error("ENODERPC", "node", &name, format!("unable to verify node: {}", why(error)?)).await?
+            }
         }
     }
     Ok(())

@@ -1,0 +1,11 @@
+# What a node needs to show a guest's screen over TLS, and a CD with nothing on it.
+set -e
+mkdir /run/screen
+cd /run/screen
+new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc'
+$new -subj /CN=screens -keyout ca-key.pem -out ca-cert.pem
+$new -subj /CN=node01 -keyout server-key.pem -out server-cert.pem -CA ca-cert.pem -CAkey ca-key.pem \
+	-addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:node01
+chmod 644 server-key.pem
+(umask 077 && echo sesame >password)
+truncate -s 1M empty.iso

@@ -1,0 +1,36 @@
+"""usage: viewer.py PORT PASSWORD. Logs in to a screen on node01 by VeNCrypt (RFC 6143 within TLS), and says its name."""
+
+import socket
+import ssl
+import subprocess
+import sys
+
+port, password = sys.argv[1:]
+VENCRYPT, X509_WITH_PASSWORD = b"\x13", (261).to_bytes(4, "big")
+server = socket.create_connection(("node01", int(port)), timeout=60)
+
+
+def read(count):
+    return b"".join(server.recv(1) for _ in range(count))
+
+
+# It offers one way in, and no weaker one beside it.
+for offer, answer in [
+    (b"RFB 003.008\n", b"RFB 003.008\n"),
+    (b"\1" + VENCRYPT, VENCRYPT),
+    (b"\0\2", b"\0\2"),
+    (b"\0\1" + X509_WITH_PASSWORD, X509_WITH_PASSWORD),
+    (b"\1", b""),
+]:
+    assert read(len(offer)) == offer, offer
+    server.sendall(answer)
+server = ssl.create_default_context(cafile="/run/screen/ca-cert.pem").wrap_socket(server, server_hostname="node01")
+
+# DES, with the bits of each byte of the key reversed; three times the same key is one DES.
+key = bytes(int(f"{byte:08b}"[::-1], 2) for byte in password.encode().ljust(8, b"\0"))
+server.sendall(subprocess.check_output(["openssl", "enc", "-des-ede3", "-nopad", "-K", key.hex() * 3], input=read(16)))
+if read(4) == bytes(4):
+    server.sendall(b"\1")
+    print(read(int.from_bytes(read(24)[20:], "big")).decode())
+else:
+    print("refused")
