@@ -23,6 +23,7 @@ pub mod network;
 mod node;
 pub mod params;
 pub mod policy;
+pub mod shared;
 mod state;
 pub mod tags;
 mod tolerance;

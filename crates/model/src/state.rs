@@ -12,6 +12,7 @@ use crate::ids::{GroupId, InstanceId, JobId, NetworkId, NodeId, Timestamp, Uuid}
 use crate::incarnation::{ForkPoint, Incarnation};
 use crate::instance::{DiskTemplate, Instance, Nic};
 use crate::job::Job;
+use crate::shared::SharedMap;
 use crate::network::Network;
 use crate::node::{Node, NodeRole};
 use crate::params::{self, Params};
@@ -52,9 +53,9 @@ pub struct State {
     #[serde(default)]
     pub networks: BTreeMap<NetworkId, Network>,
     /// Instances.
-    pub instances: BTreeMap<InstanceId, Instance>,
+    pub instances: SharedMap<InstanceId, Instance>,
     /// Jobs that are not archived.
-    pub jobs: BTreeMap<JobId, Job>,
+    pub jobs: SharedMap<JobId, Job>,
     /// Highest number of a node given so far.
     pub last_node: u64,
     /// Highest number of a job given so far.

@@ -99,7 +99,7 @@ fn digest(state: &State) -> u64 {
     let mut hasher = DefaultHasher::new();
     (state.incarnation, state.last_job, state.last_node).hash(&mut hasher);
     state.office.map(|office| (office.node, office.term)).hash(&mut hasher);
-    for (id, job) in &state.jobs {
+    for (id, job) in state.jobs.iter() {
         (id.0, &job.user, job.status.word()).hash(&mut hasher);
     }
     hasher.finish()

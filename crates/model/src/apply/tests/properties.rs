@@ -267,7 +267,7 @@ fn rank(status: JobStatus) -> u8 {
 }
 
 fn check_step(before: &State, after: &State, commands: &[Command]) {
-    for (id, old) in &before.jobs {
+    for (id, old) in before.jobs.iter() {
         let Some(new) = after.jobs.get(id) else { continue };
         assert!(!old.status.is_final() || old.status == new.status, "job {id} ended twice");
         assert_eq!(new.status.is_final(), new.end.is_some());
@@ -281,7 +281,7 @@ fn check_step(before: &State, after: &State, commands: &[Command]) {
             }
         }
     }
-    for (id, new) in &after.instances {
+    for (id, new) in after.instances.iter() {
         let old = before.instances.get(id).and_then(|old| old.owner);
         let own = |owner| matches!(commands, [Command::Own { .. } | Command::Takeover { .. }]) && after.is_void(owner);
         assert!(new.owner == old || !new.owner.is_some_and(own), "{} was given to a dead life", new.name);
@@ -293,7 +293,7 @@ fn check_step(before: &State, after: &State, commands: &[Command]) {
         };
         assert!(node.armed || !armed_before || commands.iter().any(disarmed), "node {id} lost its arms");
     }
-    for (id, old) in &before.instances {
+    for (id, old) in before.instances.iter() {
         let Some(new) = after.instances.get(id) else { continue };
         // Only one command can take the right to run an instance from a living owner: the giving back of that run.
         if let (Some(owner), Some(run)) = (old.owner, old.run)
