@@ -159,6 +159,10 @@ waiting = rapi.ShutdownInstance("vm1", depends=[[DELAY, ["success"]]])
 same(rapi.CancelJob(waiting)[0], True)
 same(rapi.GetJobStatus(waiting)["status"], "canceled")
 same(instance()["status"], "running")
+for static, runs in (True, None), (False, "up"):
+    described = done(rapi.GetInstanceInfo("vm1", static=static))[0]["vm1"]
+    same((described["run_state"], described["be_actual"]["maxmem"]), (runs, instance()["beparams"]["maxmem"]))
+    same([disk["size"] for disk in described["disks"]], instance()["disk.sizes"])
 tried = rapi.ShutdownInstance("vm1", dry_run=True)
 done(tried)
 assert "nothing was changed" in rapi.GetJobStatus(tried)["oplog"][0][-1][3]
@@ -241,7 +245,6 @@ assert place.startswith("/") and size > 0, (place, size)
 failed("names a fence agent", rapi.PowercycleNode("node02"))
 
 # --- what is not there yet ----------------------------------------------------------------------------
-not_there("the operation OP_INSTANCE_QUERY_DATA", "GetInstanceInfo", "vm1", static=True)
 not_there("the operation OP_BACKUP_PREPARE", "PrepareExport", "vm1", "local")
 not_there("the operation OP_NODE_MODIFY_STORAGE", "ModifyNodeStorageUnits", "node01", "lvm-pv", "sda", allocatable=True)
 not_there("the operation OP_REPAIR_NODE_STORAGE", "RepairNodeStorageUnits", "node01", "lvm-vg", "vg")

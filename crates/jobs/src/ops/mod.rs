@@ -9,6 +9,7 @@ mod convert;
 mod create;
 mod crypto;
 mod delay;
+mod describe;
 mod disk_list;
 mod disks;
 mod evacuate;
@@ -76,6 +77,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         | Opcode::ClusterCopyFile(_)
         | Opcode::NodeQueryStorage(_)
         | Opcode::NodeQueryVols(_)
+        | Opcode::InstanceQueryData(_)
         | Opcode::QueueSetDrainFlag(_)
         | Opcode::QueueChangePriority(_)
         | Opcode::QueueReplaceFilter(_)
@@ -247,6 +249,7 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::ClusterRunCommand(op) => remote::command(ctx, op).await,
         Opcode::ClusterCopyFile(op) => remote::copy(ctx, op).await,
         Opcode::NodeQueryStorage(op) => storage::storage(ctx, op).await,
+        Opcode::InstanceQueryData(op) => describe::instances(ctx, op).await,
         Opcode::NodeQueryVols(op) => storage::volumes(ctx, &op),
         Opcode::RestrictedCommand(op) => remote::restricted(ctx, op).await,
         Opcode::NodePowercycle(op) => power::powercycle(ctx, op).await,

@@ -33,16 +33,17 @@ fn row(fields: &[String], values: &Value) -> Result<Value, Failure> {
     fields.iter().map(value).collect::<Result<Vec<_>, _>>().map(Value::from)
 }
 
-/// The folder for files, and the one for replicas of mirrored disks.
+/// The folder for files, or the volume group.
 pub async fn storage(ctx: &Context, op: NodeQueryStorage) -> Result<Value, Halt> {
-    if let Some(kind) = op.storage_type.as_deref().filter(|kind| *kind != "file") {
-        return Err(wrong_input(format!(
-            "Storage of type '{kind}' is not listed, only 'file' is; 'vgs' shows a node's volume groups"
-        ))
-        .into());
-    }
     let state = ctx.state();
-    let folder = state.cluster.as_ref().map_or("", |cluster| cluster.file_storage_dir.as_str());
+    let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
+    let kind = op.storage_type.as_deref().unwrap_or("file");
+    let place = match kind {
+        "file" => &cluster.file_storage_dir,
+        "lvm-vg" if cluster.volume_group.is_empty() => return Ok(json!([])),
+        "lvm-vg" => &cluster.volume_group,
+        _ => return Err(wrong_input(format!("Storage of type '{kind}' is not listed, only 'file' and 'lvm-vg' are")).into()),
+    };
     let mut rows = Vec::new();
     for (node, name) in chosen(&state, &op.nodes)? {
         if state.nodes[&node].offline {
@@ -57,12 +58,12 @@ pub async fn storage(ctx: &Context, op: NodeQueryStorage) -> Result<Value, Halt>
             }
             Err(halt) => return Err(halt),
         };
-        if op.name.as_deref().is_some_and(|wanted| wanted != folder) {
+        if op.name.as_deref().is_some_and(|wanted| wanted != place) {
             continue;
         }
-        let (size, free) = (facts.disk_total_mib, facts.disk_free_mib);
+        let (size, free) = match kind { "file" => (facts.disk_total_mib, facts.disk_free_mib), _ => (facts.volumes_total_mib, facts.volumes_free_mib) };
         let values = json!({
-            "node": name, "type": "file", "name": folder, "size": size, "used": size.saturating_sub(free), "free": free,
+            "node": name, "type": kind, "name": place, "size": size, "used": size.saturating_sub(free), "free": free,
             "allocatable": true,
         });
         rows.push(row(&op.output_fields, &values)?);

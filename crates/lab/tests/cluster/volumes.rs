@@ -18,6 +18,8 @@ fn plain(cluster: &Cluster) {
     assert!(cluster.ok("node01", "lvs --noheadings -o lv_tags xenvg").contains("cardume,vm2"));
     cluster.ok("node01", "gnt-instance grow-disk vm2 0 36m");
     assert_eq!(cluster.ok("node01", "lvs --noheadings --units m --nosuffix -o lv_size xenvg").trim(), "100.00");
+    let used = "gnt-node list-storage -t lvm-vg --no-headers --separator=: -o name,used node01";
+    eventually("the group's space is listed", || cluster.ok("node01", used) == "xenvg:100\n");
 
     // Somebody's own volume becomes a disk, and keeps what is on it.
     cluster.ok("node01", "lvcreate --yes -Wn -Zn -L 32m -n old xenvg && echo precious >/dev/xenvg/old");

@@ -50,7 +50,7 @@ impl Opcode {
             | Opcode::ClusterCopyFile(_)
             | Opcode::NodeEvacuate(_)
             | Opcode::NodeQueryStorage(_)
-            | Opcode::NodeQueryVols(_)
+            | Opcode::NodeQueryVols(_) | Opcode::InstanceQueryData(_)
             | Opcode::RestrictedCommand(_)
             | Opcode::NodePowercycle(_)
             | Opcode::OobCommand(_)

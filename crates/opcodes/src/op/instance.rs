@@ -286,6 +286,17 @@ pub struct InstanceSetParams {
     pub ignore_ipolicy: bool,
 }
 
+/// Parameters of `OP_INSTANCE_QUERY_DATA`. The result has a description of each, by its name.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct InstanceQueryData {
+    /// Their names; none: all.
+    #[serde(default)]
+    pub instances: Vec<String>,
+    /// Their nodes are not asked whether they run.
+    #[serde(default, rename = "static")]
+    pub is_static: bool,
+}
+
 /// Parameters of `OP_INSTANCE_RENAME`. The result is the new name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct InstanceRename {

@@ -128,6 +128,9 @@ pub enum Opcode {
     /// Space for disks on nodes.
     #[serde(rename = "OP_NODE_QUERY_STORAGE")]
     NodeQueryStorage(NodeQueryStorage),
+    /// All that is known of instances.
+    #[serde(rename = "OP_INSTANCE_QUERY_DATA")]
+    InstanceQueryData(InstanceQueryData),
     /// Disks on nodes.
     #[serde(rename = "OP_NODE_QUERYVOLS")]
     NodeQueryVols(NodeQueryVols),
@@ -278,6 +281,7 @@ impl Opcode {
             Opcode::ClusterRunCommand(_) => "OP_CLUSTER_RUN_COMMAND",
             Opcode::ClusterCopyFile(_) => "OP_CLUSTER_COPY_FILE",
             Opcode::NodeQueryStorage(_) => "OP_NODE_QUERY_STORAGE",
+            Opcode::InstanceQueryData(_) => "OP_INSTANCE_QUERY_DATA",
             Opcode::NodeQueryVols(_) => "OP_NODE_QUERYVOLS",
             Opcode::RestrictedCommand(_) => "OP_RESTRICTED_COMMAND",
             Opcode::NodePowercycle(_) => "OP_NODE_POWERCYCLE",
@@ -352,7 +356,7 @@ impl Opcode {
             Opcode::ClusterRunCommand(op) => Some(op.command.clone()),
             Opcode::ClusterCopyFile(op) => Some(op.filename.clone()),
             Opcode::NodeQueryStorage(_) => None,
-            Opcode::NodeQueryVols(_) => None,
+            Opcode::NodeQueryVols(_) | Opcode::InstanceQueryData(_) => None,
             Opcode::RestrictedCommand(op) => Some(op.command.clone()),
             Opcode::NodePowercycle(op) => Some(op.node_name.clone()),
             Opcode::OobCommand(_) => None,
