@@ -29,6 +29,7 @@ has socat || want socat
 # Guests with UEFI, and certificates for their screens.
 [ -e /usr/share/ovmf/OVMF.fd ] || want ovmf
 has openssl || want openssl
+has curl || want curl
 has xz || want xz-utils
 # Emulated nodes of the lab: what builds their image, and the way into them.
 has mmdebstrap || want mmdebstrap

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use model::{Job, JobStatus};
+use model::{Job, JobId, JobStatus};
 use opcodes::Opcode;
 use opcodes::op::TestDelay;
 use opcodes::wire::{Request, Submit};
@@ -56,13 +56,16 @@ pub(super) fn run(args: &ControlArgs) -> anyhow::Result<ExitCode> {
     measures.extend(memory(&lab)?);
     lab.down()?;
 
-    say(&format!("\n{}\nGaneti: {PEER}.\n", table(&measures)));
+    say(&format!("\n{}", table(&measures)));
+    let crowd = super::crowd::measure(args)?;
+    say(&format!("\n{}\nGaneti: {PEER}.\n", table(&crowd)));
     if let Some(path) = &args.json {
         let report = json!({
             "machine": crate::machine::describe(),
             "hypervisor": if real { "kvm" } else { "fake" },
             "peer": PEER,
             "measures": measures,
+            "crowd": {"instances": args.instances, "measures": crowd},
         });
         let text = serde_json::to_string_pretty(&report).context("can't write the results as JSON")?;
         std::fs::write(path, text + "\n").with_context(|| format!("can't write {}", path.display()))?;
@@ -70,13 +73,13 @@ pub(super) fn run(args: &ControlArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn say(text: &str) {
+pub(super) fn say(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
 /// Runs a command that has to succeed, and returns how long it took, in milliseconds. Entering the node's namespaces is
 /// part of it.
-fn timed(node: &Node, line: &str) -> anyhow::Result<f64> {
+pub(super) fn timed(node: &Node, line: &str) -> anyhow::Result<f64> {
     let output = node.exec(line.split(' '))?;
     if !output.status.success() {
         bail!("'{line}' on {} failed: {}", node.name, output.stderr);
@@ -147,18 +150,29 @@ fn jobs(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
 
 /// A job that does nothing, from its submission to the news of its success, in milliseconds.
 fn no_op(api: &Api) -> anyhow::Result<f64> {
-    let delay = TestDelay { duration: 0.0, on_master: true, on_nodes: Vec::new(), repeat: 0, no_locks: false };
-    let submit = Submit { ops: vec![Opcode::TestDelay(delay)], ..Submit::default() };
     let begun = Instant::now();
-    let id: model::JobId = api.call(&Request::Submit(submit))?;
+    succeeds(api, submit(api, nothing())?)?;
+    Ok(begun.elapsed().as_secs_f64() * 1000.0)
+}
+
+pub(super) fn nothing() -> Opcode {
+    Opcode::TestDelay(TestDelay { on_master: true, ..TestDelay::default() })
+}
+
+pub(super) fn submit(api: &Api, op: Opcode) -> anyhow::Result<JobId> {
+    Ok(api.call(&Request::Submit(Submit { ops: vec![op], ..Submit::default() }))?)
+}
+
+/// Waits for a job's end.
+pub(super) fn succeeds(api: &Api, id: JobId) -> anyhow::Result<()> {
     let mut status = Some(JobStatus::Queued);
     loop {
         let job: Job = api.call(&Request::Job { id, after: u64::MAX, status, wait: 20 })?;
         if job.status == JobStatus::Success {
-            return Ok(begun.elapsed().as_secs_f64() * 1000.0);
+            return Ok(());
         }
         if job.status.is_final() {
-            bail!("job {id} ended as '{}'", job.status.word());
+            bail!("job {id} ended as '{}': {}", job.status.word(), job.ops[0].result);
         }
         status = Some(job.status);
     }

@@ -3,6 +3,7 @@
 
 mod bare;
 mod control;
+mod crowd;
 mod disk;
 mod failover;
 mod migrate;
@@ -38,6 +39,9 @@ struct ControlArgs {
     /// Also write the results to a file, as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+    /// Instances in the second part, which has four nodes
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    instances: u32,
     /// What runs the three instances: real guests, or none
     #[arg(long, value_enum, default_value_t = Hypervisor::Kvm)]
     hypervisor: Hypervisor,

@@ -33,7 +33,7 @@ fn jobs_are_tried_and_have_reasons_by_which_they_wait_or_are_refused() {
     let [first, second, other] = ["rate-limit:1:night", "rate-limit:1:night", "rate-limit:1:day"].map(submit);
     eventually("a later job has passed it", || status(&first) == "running" && status(&other) == "running");
     assert_eq!(status(&second), "queued");
-    ok(&format!("gnt-job cancel -f --kill --yes-do-it {first}"));
+    ok(&format!("gnt-job cancel -f --kill {first}"));
     eventually("it is the second one's turn", || status(&second) == "running");
 
     // The node's job passes; the one that it submits has its reason.
