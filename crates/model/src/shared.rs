@@ -14,28 +14,50 @@ pub struct SharedMap<K, V>(Arc<BTreeMap<K, Arc<V>>>);
 
 #[allow(missing_docs, reason = "they are those of BTreeMap")]
 impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
-    pub fn len(&self) -> usize { self.0.len() }
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
 
-    pub fn is_empty(&self) -> bool { self.0.is_empty() }
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 
-    pub fn contains_key(&self, key: &K) -> bool { self.0.contains_key(key) }
+    pub fn contains_key(&self, key: &K) -> bool {
+        self.0.contains_key(key)
+    }
 
-    pub fn get(&self, key: &K) -> Option<&V> { self.0.get(key).map(Arc::as_ref) }
+    pub fn get(&self, key: &K) -> Option<&V> {
+        self.0.get(key).map(Arc::as_ref)
+    }
 
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + Clone { self.0.iter().map(|(key, value)| (key, value.as_ref())) }
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + Clone {
+        self.0.iter().map(|(key, value)| (key, value.as_ref()))
+    }
 
-    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> { self.0.keys() }
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
+        self.0.keys()
+    }
 
-    pub fn values(&self) -> Values<'_, K, V> { Values(self.0.values()) }
+    pub fn values(&self) -> Values<'_, K, V> {
+        Values(self.0.values())
+    }
 
-    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> { Arc::make_mut(&mut self.0).get_mut(key).map(Arc::make_mut) }
+    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        Arc::make_mut(&mut self.0).get_mut(key).map(Arc::make_mut)
+    }
 
     /// Copies each value that it comes past.
-    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> { Arc::make_mut(&mut self.0).values_mut().map(Arc::make_mut) }
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        Arc::make_mut(&mut self.0).values_mut().map(Arc::make_mut)
+    }
 
-    pub fn insert(&mut self, key: K, value: V) { Arc::make_mut(&mut self.0).insert(key, Arc::new(value)); }
+    pub fn insert(&mut self, key: K, value: V) {
+        Arc::make_mut(&mut self.0).insert(key, Arc::new(value));
+    }
 
-    pub fn remove(&mut self, key: &K) { Arc::make_mut(&mut self.0).remove(key); }
+    pub fn remove(&mut self, key: &K) {
+        Arc::make_mut(&mut self.0).remove(key);
+    }
 }
 
 /// The values of a [`SharedMap`], in the order of their keys.
@@ -45,25 +67,35 @@ pub struct Values<'a, K, V>(std::collections::btree_map::Values<'a, K, Arc<V>>);
 impl<'a, K, V> Iterator for Values<'a, K, V> {
     type Item = &'a V;
 
-    fn next(&mut self) -> Option<&'a V> { self.0.next().map(Arc::as_ref) }
+    fn next(&mut self) -> Option<&'a V> {
+        self.0.next().map(Arc::as_ref)
+    }
 }
 
 impl<K, V> DoubleEndedIterator for Values<'_, K, V> {
-    fn next_back(&mut self) -> Option<Self::Item> { self.0.next_back().map(Arc::as_ref) }
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.0.next_back().map(Arc::as_ref)
+    }
 }
 
 impl<K, V> Default for SharedMap<K, V> {
-    fn default() -> Self { Self(Arc::default()) }
+    fn default() -> Self {
+        Self(Arc::default())
+    }
 }
 
 impl<K: Ord, V> std::ops::Index<&K> for SharedMap<K, V> {
     type Output = V;
 
-    fn index(&self, key: &K) -> &V { &self.0[key] }
+    fn index(&self, key: &K) -> &V {
+        &self.0[key]
+    }
 }
 
 impl<K: Ord + Clone + Serialize, V: Clone + Serialize> Serialize for SharedMap<K, V> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> { to.collect_map(self.iter()) }
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_map(self.iter())
+    }
 }
 
 impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for SharedMap<K, V> {

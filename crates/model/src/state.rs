@@ -12,10 +12,10 @@ use crate::ids::{GroupId, InstanceId, JobId, NetworkId, NodeId, Timestamp, Uuid}
 use crate::incarnation::{ForkPoint, Incarnation};
 use crate::instance::{DiskTemplate, Instance, Nic};
 use crate::job::Job;
-use crate::shared::SharedMap;
 use crate::network::Network;
 use crate::node::{Node, NodeRole};
 use crate::params::{self, Params};
+use crate::shared::SharedMap;
 
 /// Who leads. Being Raft's leader is not permission to act: this is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -30,7 +30,8 @@ pub async fn instances(ctx: &Context, op: InstanceQueryData) -> Result<Value, Ha
 /// `None` if its node does not say.
 async fn runs(ctx: &Context, state: &State, instance: &Instance) -> Option<bool> {
     let Some(run) = current_run(state, instance) else { return Some(false) };
-    match ctx.call_once(instance.primary, Call::LookAtRun { hypervisor: instance.hypervisor.clone(), run }, LOOK).await {
+    match ctx.call_once(instance.primary, Call::LookAtRun { hypervisor: instance.hypervisor.clone(), run }, LOOK).await
+    {
         Ok(Reply::Run(live)) => Some(live.is_some()),
         _ => None,
     }

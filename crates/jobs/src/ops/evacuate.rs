@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use model::{Applied, DiskTemplate, Instance, NodeId, Provision, State};
+use opcodes::Opcode;
 use opcodes::op::{
     EvacuationMode, InstanceCreate, InstanceMigrate, InstanceReplaceDisks, NodeEvacuate, NodeMigrate, ReplaceMode,
 };
-use opcodes::{Failure, Opcode};
 use serde_json::{Value, json};
 
 use super::target::facts;

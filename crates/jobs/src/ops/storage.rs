@@ -42,7 +42,11 @@ pub async fn storage(ctx: &Context, op: NodeQueryStorage) -> Result<Value, Halt>
         "file" => &cluster.file_storage_dir,
         "lvm-vg" if cluster.volume_group.is_empty() => return Ok(json!([])),
         "lvm-vg" => &cluster.volume_group,
-        _ => return Err(wrong_input(format!("Storage of type '{kind}' is not listed, only 'file' and 'lvm-vg' are")).into()),
+        _ => {
+            return Err(
+                wrong_input(format!("Storage of type '{kind}' is not listed, only 'file' and 'lvm-vg' are")).into()
+            );
+        }
     };
     let mut rows = Vec::new();
     for (node, name) in chosen(&state, &op.nodes)? {
@@ -61,7 +65,10 @@ pub async fn storage(ctx: &Context, op: NodeQueryStorage) -> Result<Value, Halt>
         if op.name.as_deref().is_some_and(|wanted| wanted != place) {
             continue;
         }
-        let (size, free) = match kind { "file" => (facts.disk_total_mib, facts.disk_free_mib), _ => (facts.volumes_total_mib, facts.volumes_free_mib) };
+        let (size, free) = match kind {
+            "file" => (facts.disk_total_mib, facts.disk_free_mib),
+            _ => (facts.volumes_total_mib, facts.volumes_free_mib),
+        };
         let values = json!({
             "node": name, "type": kind, "name": place, "size": size, "used": size.saturating_sub(free), "free": free,
             "allocatable": true,

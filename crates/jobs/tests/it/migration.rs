@@ -127,7 +127,7 @@ impl Machine {
                 }
             }
             Call::TakeFrames { id, run } => {
-                if !self.guests.get(run).is_some_and(|guest| guest.id == *id) {
+                if self.guests.get(run).is_none_or(|guest| guest.id != *id) {
                     return Err(Failure::failed("there is no interface for it"));
                 }
                 self.moving.frames.insert(*id);

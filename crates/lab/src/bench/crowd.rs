@@ -32,7 +32,9 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     lab.form(&["--enabled-hypervisors=fake", "--master-netdev=br0"])?;
     let node = lab.node("node01")?;
     let api = Api::of(&node)?;
-    let ms = |name, samples, peer: Option<f64>| Measure::of(name, "ms", samples, peer.map(|value| Peer { value, remark: "with up to 100 instances" }));
+    let ms = |name, samples, peer: Option<f64>| {
+        Measure::of(name, "ms", samples, peer.map(|value| Peer { value, remark: "with up to 100 instances" }))
+    };
     let typed = |line| (0..TIMES).map(|_| timed(&node, line)).collect::<anyhow::Result<Vec<_>>>();
 
     let creations = (1..=args.instances).map(creation).collect::<Result<Vec<_>, _>>()?;
@@ -52,8 +54,17 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
         let seconds = said.stdout.parse::<f64>().ok().filter(|_| said.status.success());
         anyhow::Ok(seconds.with_context(|| format!("curl says: {}", said.stderr))? * 1000.0)
     };
-    measures.push(ms("GET /2/instances?bulk=1, one curl", (0..TIMES).map(|_| bulk()).collect::<Result<_, _>>()?, Some(204.0)));
-    measures.push(Measure::of("memory of daemon and guard (RSS), master", "MiB", vec![(node.usage()?.rss >> 20) as f64], None));
+    measures.push(ms(
+        "GET /2/instances?bulk=1, one curl",
+        (0..TIMES).map(|_| bulk()).collect::<Result<_, _>>()?,
+        Some(204.0),
+    ));
+    measures.push(Measure::of(
+        "memory of daemon and guard (RSS), master",
+        "MiB",
+        vec![(node.usage()?.rss >> 20) as f64],
+        None,
+    ));
     lab.kill("node04")?;
     measures.push(ms("gnt-instance list, from a node's death on", typed("gnt-instance list")?, None));
     lab.down()?;

@@ -366,7 +366,7 @@ fn how_an_instance_is_now() {
 fn an_instance_that_was_removed_is_remembered() {
     let mut stage = Stage::new();
     stage.note(Happening::NotTakenOver { instance: stage.id("vm5"), name: "vm5".into(), reason: "no room".into() });
-    stage.state.instances.clear();
+    stage.state.instances = Default::default();
     let why = stage.why("vm5");
     assert_eq!(why.now, ["vm5 is not in the cluster any more."]);
     assert_eq!(why.events.len(), 1);
