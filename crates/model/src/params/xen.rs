@@ -31,6 +31,8 @@ const TSC_MODE: ParamDef = def(
 );
 
 /// Parameters of the hypervisor `xen-pvm`: guests that know that they run on Xen.
+///
+/// It must have no `serial_console`: debootstrap's definition would put the login on `ttyS0` instead of `hvc0`.
 pub const XEN_PVM: &[ParamDef] = &[
     def("blockdev_prefix", Choice(&["xvd", "sd", "hd"]), "xvd", "beginning of the disks' names in the guest"),
     def("bootloader_args", Text, "", "arguments for bootloader_path"),
@@ -53,7 +55,6 @@ pub const XEN_PVM: &[ParamDef] = &[
     def("kernel_path", Text, "", "kernel to boot, a file on the node; empty: the bootloader finds one"),
     REBOOT,
     def("root_path", Text, "/dev/xvda1", "root device given to kernel_path"),
-    def("serial_console", Bool, "true", "its console is served; gnt-instance console needs it"),
     TSC_MODE,
     def("use_bootloader", Bool, "false", "the bootloader finds the kernel, whatever kernel_path is"),
 ];
