@@ -81,7 +81,7 @@ pub enum ParamKind {
     Mib,
     /// Any text.
     Text,
-    /// An IP address, or nothing.
+    /// An IP address on which every node can listen, or nothing.
     Address,
     /// See [`Vlans`].
     Vlan,
@@ -224,8 +224,11 @@ impl ParamDef {
                 .and_then(|mib| i64::try_from(mib).ok())
                 .map(ParamValue::Int)
                 .ok_or_else(|| invalid("expected a size such as 256, 256m or 1g".into())),
-            Address if !text.is_empty() && text.parse::<std::net::IpAddr>().is_err() => {
-                Err(invalid("expected an IP address".into()))
+            Address
+                if !text.is_empty()
+                    && !text.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback() || ip.is_unspecified()) =>
+            {
+                Err(invalid("expected an address that every node has: 127.0.0.1, 0.0.0.0, ::1 or ::".into()))
             }
             Vlan if Vlans::parse(text).is_none() => {
                 Err(invalid("expected numbers from 1 to 4094, as in 7, :7:8 or .7:8".into()))
@@ -369,6 +372,7 @@ mod tests {
         let given = |name: &str, value: &str| Params::from([(name.to_owned(), ParamValue::Text(value.into()))]);
         assert_eq!(check(BACKEND, &given("nosuchparam", "1")), Err(ParamError::Unknown("nosuchparam".into())));
         assert!(check(BACKEND, &given("vcpus", "-1")).is_err());
+        assert!(check(KVM, &given("vnc_bind_address", "10.0.0.5")).is_err());
         assert!(check(KVM, &given("acpi", "perhaps")).is_err());
         assert!(check(KVM, &given("boot_order", "floppy")).is_err());
     }

@@ -74,12 +74,9 @@ impl Attachment {
                     set.map_err(io_error).map_err(Error::link("set the VLANs of", tap))?;
                 }
             }
-            Self::Routed { .. } => {
+            Self::Routed { table, .. } => {
                 link::set_mac(net, tap, ROUTER).await?;
-                for setting in ["proxy_arp", "forwarding"] {
-                    std::fs::write(format!("/proc/sys/net/ipv4/conf/{tap}/{setting}"), "1")
-                        .map_err(Error::link("route for", tap))?;
-                }
+                be_router(tap, *table).map_err(Error::link("route for", tap))?;
             }
         }
         link::set_up(net, tap).await
@@ -94,6 +91,19 @@ impl Attachment {
         let added = net.handle().route().add(route.build()).replace().execute().await;
         added.map_err(io_error).map_err(Error::address("route", address, tap))
     }
+}
+
+/// The guest is not trusted: it can't give its node routes, nor, where the main table knows it, send in another's name.
+fn be_router(tap: &str, table: u32) -> std::io::Result<()> {
+    let set = |family, name, on| {
+        std::fs::write(format!("/proc/sys/net/{family}/conf/{tap}/{name}"), if on { "1" } else { "0" })
+    };
+    if std::fs::exists("/proc/sys/net/ipv6")? {
+        set("ipv6", "disable_ipv6", true)?;
+    }
+    let settings =
+        [("accept_redirects", false), ("rp_filter", table == MAIN_TABLE), ("proxy_arp", true), ("forwarding", true)];
+    settings.into_iter().try_for_each(|(name, on)| set("ipv4", name, on))
 }
 
 async fn set_vlans(

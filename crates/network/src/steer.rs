@@ -39,7 +39,9 @@ pub async fn take(net: &Netlink, tap: &str, mac: [u8; 6], vlan: Option<u16>) -> 
     // IEEE 802.1Q: behind the two addresses.
     frame.splice(12..12, vlan.into_iter().flat_map(|id| [0x8100, id]).flat_map(u16::to_be_bytes));
     for other in link::all(net).await? {
-        if other.controller != port.controller || other.index == port.index || !other.up {
+        // This frame goes past the bridge's filter, and other guests may be in other VLANs.
+        let is_stranger = vlan.is_some() && other.name.starts_with(crate::tap::PREFIX);
+        if is_stranger || other.controller != port.controller || other.index == port.index || !other.up {
             continue;
         }
         match socket.send(other.index, &frame) {

@@ -311,6 +311,7 @@ async fn confirmed(member: &Arc<Member>) -> Result<Arc<State>, Failure> {
 
 /// Queues a job; a dry one only checks.
 async fn queue(office: &Office, submit: Submit, user: &str, is_dry: bool) -> Result<JobId, Failure> {
+    opcodes::reason::Reason::check(&submit.reason)?;
     let trail: Vec<_> = submit.reason.into_iter().map(|reason| reason.dated(jobs::World::now(office))).collect();
     let mut ops = Vec::new();
     for op in &submit.ops {

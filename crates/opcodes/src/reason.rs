@@ -4,8 +4,13 @@ use model::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::{ErrorCode, Failure};
+
 /// The parameter of every opcode that has its trail.
 pub const TRAIL: &str = "reason";
+
+/// Entries that a client may give, and bytes of each: all nodes keep them.
+const MOST: (usize, usize) = (16, 1024);
 
 /// Who says so (`gnt:user`), what, and when in nanoseconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,6 +20,25 @@ impl Reason {
     /// What a user gives, who leaves the time to the master.
     pub fn of_user(text: &str) -> Self {
         Self("gnt:user".into(), text.into(), 0)
+    }
+
+    /// Looks at a trail that a client gives.
+    ///
+    /// # Errors
+    /// It is too long, or speaks in the name of a job.
+    pub fn check(trail: &[Self]) -> Result<(), Failure> {
+        let (entries, bytes) = MOST;
+        if trail.len() <= entries
+            && trail
+                .iter()
+                .all(|Self(source, text, _)| source.len() + text.len() <= bytes && !source.starts_with("gnt:opcode"))
+        {
+            return Ok(());
+        }
+        let text = format!(
+            "A job has {entries} reasons of {bytes} bytes at the most, and only jobs are the source 'gnt:opcode'"
+        );
+        Err(Failure::refused(ErrorCode::WrongInput, text))
     }
 
     /// With that time, unless it has one.

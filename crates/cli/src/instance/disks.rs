@@ -118,6 +118,10 @@ impl ReplaceArgs {
         } else {
             ops.push(Opcode::InstanceReplaceDisks(op));
         }
+        if self.on_primary && self.job.dry_run {
+            session.warn("Only the migration is tried: what follows it can't be checked before it");
+            ops.truncate(1);
+        }
         follow::together(session, ops, &self.job).await?;
         Ok(0)
     }

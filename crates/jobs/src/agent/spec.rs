@@ -80,14 +80,23 @@ pub struct Hardware {
     pub hvparams: Params,
     /// Network interfaces.
     pub nics: Vec<NicRef>,
+    /// A slot that may or may not have an interface: one was being plugged in or out, and that has not ended.
+    pub unsure: Option<u8>,
 }
 
 impl InstanceSpec {
     /// The machine that is to take over the memory of one with that hardware, if that is known.
     pub fn with(self, hardware: Option<Hardware>) -> Self {
-        match hardware {
-            Some(Hardware { hvparams, nics }) => Self { hvparams, nics, ..self },
-            None => self,
+        let Some(Hardware { mut hvparams, nics, .. }) = hardware else { return self };
+        // The guest does not see which files these are, and those of its start may be gone.
+        for name in ["kernel_path", "initrd_path", "vnc_password_file", "vnc_x509_path"] {
+            if let (Some(old), Some(new)) = (hvparams.get_mut(name), self.hvparams.get(name))
+                && old.as_text() != Some("")
+                && new.as_text() != Some("")
+            {
+                old.clone_from(new);
+            }
         }
+        Self { hvparams, nics, ..self }
     }
 }

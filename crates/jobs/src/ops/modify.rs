@@ -1,6 +1,7 @@
 //! `OP_INSTANCE_SET_PARAMS`: changes of an instance's configuration, most of which count from its next start, and of its disks.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use model::params::{self, ParamDef};
 use model::{
@@ -18,9 +19,12 @@ use super::swap::{self, swap};
 use super::{disk_list, policy, wrong_input, wrong_state};
 use crate::agent::Call;
 use crate::context::{Context, Halt};
+use crate::world::CallError;
 
+/// How long a node may take to look at a change.
+const LOOK: Duration = Duration::from_secs(10);
 /// How long a guest may take to let go of all its interfaces.
-const HOTPLUG: std::time::Duration = std::time::Duration::from_secs(180);
+const HOTPLUG: Duration = Duration::from_secs(180);
 
 type Changes = BTreeMap<String, Option<ParamValue>>;
 
@@ -66,7 +70,15 @@ async fn check_on_nodes(ctx: &Context, state: &State, next: &Instance) -> Result
     let spec = Box::new(spec(state, next, &Params::new(), &Params::new()));
     for node in super::nodes_of(next) {
         if state.nodes.get(&node).is_some_and(|node| !node.offline && !node.dead) {
-            ctx.call(node, Call::CheckInstance { spec: spec.clone(), install: false, force_variant: true }).await?;
+            let check = Call::CheckInstance { spec: spec.clone(), install: false, force_variant: true };
+            match ctx.call_once(node, check, LOOK).await {
+                Ok(_) => {}
+                Err(CallError::Failed(failure)) => return Err(failure.into()),
+                Err(CallError::Deposed) => return Err(Halt::Interrupted),
+                Err(CallError::Unreachable(why)) => {
+                    ctx.warn(format!("Node '{}' could not check the change: {why}", state.node_name(node))).await?
+                }
+            }
         }
     }
     Ok(())

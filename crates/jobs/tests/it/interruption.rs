@@ -199,6 +199,15 @@ fn cases() -> Vec<Case> {
             },
         ),
         case(
+            "instance set_params, with hotplug",
+            running,
+            || modify("vm1"),
+            |lab, job| {
+                assert_eq!(lab.outcome(job).unwrap()[2], serde_json::json!(["hotplug", "done"]));
+                assert_eq!(lab.instance("vm1").unwrap().nics.len(), 2);
+            },
+        ),
+        case(
             "instance set_params",
             stopped,
             || modify("vm1"),

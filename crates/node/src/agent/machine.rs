@@ -76,7 +76,7 @@ impl Agent {
             }
         }
         machine.boot = boot(spec, machine.cdrom_ids(), machine.nics.iter().map(|nic| nic.id.clone()).collect());
-        self.note_hardware(run, &Hardware { hvparams: hv.clone(), nics: spec.nics.clone() })?;
+        self.note_hardware(run, &Hardware { hvparams: hv.clone(), nics: spec.nics.clone(), unsure: None })?;
         Ok(machine)
     }
 }
@@ -109,8 +109,7 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     {
         return Err("boot_order=cdrom needs a cdrom_image_path, and an empty kernel_path".into());
     }
-    // An instance that is not made yet has no port.
-    vnc(hv, Some(0)).map(drop)
+    vnc(hv, None).map(drop)
 }
 
 fn cdroms(hv: &Params) -> Vec<PathBuf> {
@@ -121,10 +120,6 @@ fn cdroms(hv: &Params) -> Vec<PathBuf> {
 fn vnc(hv: &Params, port: Option<u16>) -> Result<Option<Vnc>, String> {
     let Some(address) = text(hv, "vnc_bind_address") else { return Ok(None) };
     let address: std::net::IpAddr = address.parse().map_err(|_| format!("'{address}' is no vnc_bind_address"))?;
-    if !address.is_loopback() && !address.is_unspecified() {
-        return Err(format!("vnc_bind_address has to be one that every node has, 127.0.0.1 or 0.0.0.0, not {address}"));
-    }
-    let port = port.ok_or("the instance has no port for VNC; any 'gnt-instance modify' gives it a free one")?;
     let password = text(hv, "vnc_password_file").map(|path| {
         let all = std::fs::read_to_string(&path).map_err(|error| format!("vnc_password_file '{path}': {error}"))?;
         let first = all.lines().next().filter(|line| !line.is_empty());
@@ -138,7 +133,8 @@ fn vnc(hv: &Params, port: Option<u16>) -> Result<Option<Vnc>, String> {
         }
         _ => return Err("certificates for VNC need vnc_tls=true, and a folder as vnc_x509_path".into()),
     };
-    Ok(Some(Vnc { address: (address, port).into(), password: password.transpose()?, tls }))
+    let password = password.transpose()?;
+    Ok(port.map(|port| Vnc { address: (address, port).into(), password, tls }))
 }
 
 fn qemu_options(hv: &Params) -> QemuOptions {
@@ -276,7 +272,6 @@ mod tests {
             ("cpu_sockets=1,cpu_cores=2,cpu_threads=1", "4 vcpus"),
             ("cdrom2_image_path=/", "not a file"),
             ("boot_order=cdrom", "needs a cdrom_image_path"),
-            ("vnc_bind_address=10.0.0.5", "every node"),
             ("vnc_bind_address=0.0.0.0,vnc_password_file=/dev/null", "is empty"),
             ("vnc_bind_address=0.0.0.0,vnc_x509_path=/", "need vnc_tls"),
             ("vnc_bind_address=0.0.0.0,vnc_tls=true,vnc_x509_verify=true", "vnc_x509_path"),

@@ -8,7 +8,7 @@ use jobs::agent::{Hardware, InstanceSpec, NicRef};
 use model::params::Vlans;
 use model::{InstanceId, Params, RunId};
 use network::attachment::{Attachment, MAIN_TABLE};
-use network::{Netlink, steer, tap};
+use network::{Netlink, link, steer, tap};
 use opcodes::{ErrorCode, Failure};
 
 use super::machine::{is_xen, text};
@@ -60,8 +60,8 @@ fn tap_of(instance: InstanceId, nic: &NicRef) -> String {
 }
 
 /// Its id in the machine.
-fn id(nic: &NicRef) -> String {
-    format!("nic{}", nic.slot)
+fn id(slot: u8) -> String {
+    format!("nic{slot}")
 }
 
 /// An interface with the node's end of it.
@@ -78,7 +78,7 @@ pub(super) async fn make(spec: &InstanceSpec, hv: &Params, nic: &NicRef) -> Resu
         Some("e1000") => NicModel::E1000,
         _ => NicModel::Virtio,
     };
-    Ok(NicSpec { id: id(nic), slot: nic.slot, mac: nic.mac.clone(), port, model })
+    Ok(NicSpec { id: id(nic.slot), slot: nic.slot, mac: nic.mac.clone(), port, model })
 }
 
 /// Keeps what bridges flood away from a guest that is still on another node.
@@ -159,22 +159,22 @@ impl Agent {
         let (driver, name, net) = (self.hypervisor(&spec.hypervisor)?, run_name(run), netlink()?);
         let mut now: Hardware =
             self.hardware().get(run).ok_or_else(|| Failure::failed("its node has no note of how it was started"))?;
+        self.clear_unsure(spec, run, &mut now).await?;
         let is_same = |a: &NicRef, b: &NicRef| (&a.uuid, &a.mac) == (&b.uuid, &b.mac);
         let goes = |old: &NicRef| meant.contains(&old.uuid) && !spec.nics.iter().any(|new| is_same(old, new));
         while let Some(place) = now.nics.iter().position(goes) {
-            let old = now.nics.remove(place);
-            driver.unplug_nic(&name, &id(&old)).await.map_err(hypervisor_failed)?;
-            tap::delete(&net, &tap_of(spec.id, &old)).await.map_err(network_failed)?;
-            self.note_hardware(run, &now)?;
+            now.unsure = Some(now.nics.remove(place).slot);
+            self.clear_unsure(spec, run, &mut now).await?;
         }
         for new in &spec.nics {
             if !meant.contains(&new.uuid) {
                 continue;
             }
             if let Some(old) = now.nics.iter_mut().find(|old| is_same(old, new)) {
-                let to = attachment(new)?;
-                if to != attachment(old)? {
-                    to.connect(&net, &tap_of(spec.id, old)).await.map_err(network_failed)?;
+                let (to, tap) = (attachment(new)?, tap_of(spec.id, old));
+                // One that is down was left so by a change that failed.
+                if to != attachment(old)? || !link::is_up(&net, &tap).await.map_err(network_failed)? {
+                    to.connect(&net, &tap).await.map_err(network_failed)?;
                 }
                 *old = NicRef { slot: old.slot, ..new.clone() };
             } else {
@@ -183,8 +183,7 @@ impl Agent {
                     slot: slot.ok_or_else(|| Failure::failed("its machine has no free slot"))?,
                     ..new.clone()
                 };
-                // What an attempt has left that was cut short.
-                driver.unplug_nic(&name, &id(&new)).await.map_err(hypervisor_failed)?;
+                self.note_hardware(run, &Hardware { unsure: Some(new.slot), ..now.clone() })?;
                 let (nic, boots) =
                     (make(spec, &now.hvparams, &new).await?, text(&now.hvparams, "kernel_path").is_none());
                 driver.plug_nic(&name, &nic, boots).await.map_err(hypervisor_failed)?;
@@ -193,6 +192,20 @@ impl Agent {
             self.note_hardware(run, &now)?;
         }
         self.route(spec, run).await
+    }
+
+    /// Empties the slot that is [`Hardware::unsure`]. A guest that does not let go has no cable there any more.
+    async fn clear_unsure(&self, spec: &InstanceSpec, run: RunId, now: &mut Hardware) -> Result<(), Failure> {
+        let Some(slot) = now.unsure else { return Ok(()) };
+        self.note_hardware(run, now)?;
+        let (net, tap) = (netlink()?, tap::name(&spec.id.to_string(), slot));
+        if link::exists(&net, &tap).await.map_err(network_failed)? {
+            link::set_down(&net, &tap).await.map_err(network_failed)?;
+        }
+        self.hypervisor(&spec.hypervisor)?.unplug_nic(&run_name(run), &id(slot)).await.map_err(hypervisor_failed)?;
+        tap::delete(&net, &tap).await.map_err(network_failed)?;
+        now.unsure = None;
+        self.note_hardware(run, now)
     }
 
     /// Removes the interfaces that were made for an instance.

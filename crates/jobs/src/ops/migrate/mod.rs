@@ -174,6 +174,9 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
         ))
         .into());
     }
+    if live.hardware.as_ref().is_some_and(|hardware| hardware.unsure.is_some()) {
+        return stopped("in the middle of a hotplug that failed".to_owned());
+    }
     room?;
     let facts = facts?;
     let (memory_mib, vcpus) = match facts.instances.iter().find(|live| live.run == run) {
