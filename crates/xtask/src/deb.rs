@@ -194,7 +194,7 @@ Maintainer: {maintainer}
 Installed-Size: {size}
 Depends: {libraries}, adduser
 Recommends: qemu-system-x86, e2fsprogs
-Suggests: busybox-static, fence-agents, iproute2, lvm2
+Suggests: busybox-static, fence-agents, iproute2, lvm2, ovmf
 Conflicts: ganeti
 Section: admin
 Priority: optional
