@@ -103,7 +103,18 @@ impl Machine {
         );
         let mut command: Vec<String> = ["qemu-system-x86_64", "-name", name].map(str::to_owned).to_vec();
         let mut add = |words: &[&str]| command.extend(words.iter().map(|word| (*word).to_owned()));
-        add(&["-machine", "pc", "-accel", "tcg,thread=multi,tb-size=512", "-smp", "1", "-m", &MEMORY.to_string()]);
+        // Under Xen one is for guests: beside two that boot, its scripts for a disk took longer than xl waits.
+        let processors = if self.xen { "2" } else { "1" };
+        add(&[
+            "-machine",
+            "pc",
+            "-accel",
+            "tcg,thread=multi,tb-size=512",
+            "-smp",
+            processors,
+            "-m",
+            &MEMORY.to_string(),
+        ]);
         add(&["-display", "none", "-nodefaults", "-no-user-config", "-serial", "file:/var/log/cardume/console.log"]);
         if self.xen {
             // Each interrupt empties the emulator's caches: timers are gathered into a hundred a second.

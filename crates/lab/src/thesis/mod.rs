@@ -117,7 +117,10 @@ fn carry_out(lab: &Lab, screen: &mut Screen, step: &Step) -> anyhow::Result<()> 
         Typing::SwitchOn => {
             screen.note(&format!("{} is switched on again", step.node));
             lab.start(step.node)?;
-            Ok(lab.wait_for_daemon(step.node)?)
+            lab.wait_for_daemon(step.node)?;
+            Ok(lab.wait_for_status(step.node, "another master", PATIENCE, |it| {
+                it.has_master && it.master.as_deref() != Some(step.node)
+            })?)
         }
     }
 }

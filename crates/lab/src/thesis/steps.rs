@@ -55,7 +55,7 @@ pub(super) const CHAPTER: &[Step] = &[
             "5.1",
             "make the cluster",
             "gnt-cluster init -s 10.1.0.5 --vg-name=xenvg -D drbd:driver=kernel --lease=15000 --enabled-hypervisors=xen-pvm,xen-hvm \
-             -H xen-pvm:kernel_path=/var/cache/cardume/guest/xen/vmlinux,initrd_path=/var/cache/cardume/guest/xen/initrd.img,root_path=/dev/xvda,kernel_args='ro quiet mitigations=off' \
+             -H xen-pvm:kernel_path=/var/cache/cardume/guest/xen/vmlinux,initrd_path=/var/cache/cardume/guest/xen/initrd.img,root_path=/dev/xvda,cpu_mask=1,kernel_args='ro quiet mitigations=off' \
              cluster01",
             &[],
         ),
@@ -176,5 +176,6 @@ pub(super) const CHAPTER: &[Step] = &[
     command("5.5, figure 27", "all run again", "gnt-instance list", &["running"]),
     Step { node: "node02", how: Typing::SwitchOn, ..command("5.5, figure 28", "the dead node comes back", "", &[]) },
     command("5.5", "it hears how the cluster is now", "gnt-cluster redist-conf", &[]),
+    command("5.5", "both are there", "gnt-node list", &["node02"]),
     command("5.5", "who leads", "gnt-cluster getmaster", &["node01"]),
 ];
