@@ -392,7 +392,19 @@ impl Daemon {
         if held.voters.contains(&id) && held.state.nodes.len() > 1 {
             let own = Greeting::new(held.incarnation, &held.state);
             let client = Client::new(Arc::clone(&identity));
-            let answers = greet_all(&client, &own, &held.state, id, self.config.node_port, GREETING).await;
+            // The only voter needs nobody to become master, and after a boot would start its guests anew: it asks for longer.
+            let was_off = held.state.nodes.get(&id).is_some_and(|node| node.boot != self.config.boot);
+            let patience =
+                if was_off && held.voters.len() == 1 { crate::tolerance::lease(&held.state) } else { Duration::ZERO };
+            let begun = tokio::time::Instant::now();
+            let answers = loop {
+                let answers =
+                    greet_all(&client, &own, &held.state, id, self.config.node_port, GREETING.max(patience)).await;
+                if !answers.is_empty() || begun.elapsed() >= patience {
+                    break answers;
+                }
+                tokio::time::sleep(GREET_AGAIN).await;
+            };
             let verdict = rejoin::judge(&own, &held.state, id, &self.config.boot, held.highest_seen, &answers);
             if verdict != Verdict::GoOn {
                 drop(store);
