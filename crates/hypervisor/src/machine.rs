@@ -60,7 +60,7 @@ pub struct MachineSpec {
 pub struct Vnc {
     /// Where it listens; the port is 5900 or above.
     pub address: std::net::SocketAddr,
-    /// What viewers have to know.
+    /// What viewers have to know. Only QEMU asks.
     pub password: Option<String>,
     /// How it is encrypted. Only QEMU can.
     pub tls: Option<VncTls>,

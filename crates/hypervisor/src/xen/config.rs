@@ -59,9 +59,11 @@ pub(super) fn write(spec: &MachineSpec, around: &Surroundings<'_>) -> Result<Str
             text.number(name, on.into());
         }
         if let Some(vnc) = &spec.vnc {
+            if vnc.password.is_some() || vnc.tls.is_some() {
+                return Err(bad(spec, "VNC can't be protected: Debian builds Xen's QEMU without ciphers".into()));
+            }
             text.string("vnclisten", &vnc.display())?;
             text.number("vncunused", 0);
-            text.string("vncpasswd", vnc.password.as_deref().unwrap_or_default())?;
             text.list("usbdevice", &["tablet".to_owned()])?;
         }
         if spec.serial {
