@@ -37,8 +37,8 @@ use crate::state::{EventKind, LiveState};
 const GREETING: &[u8] = b"xl migration receiver ready, send binary domain data.\n";
 /// What a destination answers when it has everything; anything else is its last words.
 const DONE: u8 = 0;
-/// Waits with the pipes. Its number is all that it says, and not into a pipe.
-const HOLDER: &str = "echo $$ >\"$HOLDER\"; exec sleep infinity";
+/// Waits with the pipes. It says its number from a subshell: its own output must be the pipe whenever somebody has read that.
+const HOLDER: &str = "(echo $$>\"$HOLDER\");exec sleep infinity";
 /// In a run's directory: who sends its memory.
 const SENDER: &str = "sender.json";
 /// Bytes on their way in one piece: with small ones it takes several times as long.
