@@ -114,8 +114,6 @@ const LOCALTIME: ParamDef =
     def("use_localtime", Bool, "false", "its clock has the node's local time, which Windows wants");
 const VNC_ADDRESS: ParamDef =
     def("vnc_bind_address", Address, "", "where the node shows its screen: 127.0.0.1, 0.0.0.0; empty: nowhere");
-const VNC_PASSWORD: ParamDef =
-    def("vnc_password_file", Text, "", "file on the node with the password for VNC; eight characters count");
 
 /// Parameters of the hypervisor `fake`, which runs nothing.
 pub const FAKE: &[ParamDef] = &[];

@@ -1,7 +1,7 @@
 //! Parameters of the hypervisor `kvm`. Their names are Ganeti's, which has none for UEFI.
 
 use super::ParamKind::{Bool, Choice, Int, Text};
-use super::{CDROM, LOCALTIME, ParamDef, VNC_ADDRESS, VNC_PASSWORD, def};
+use super::{CDROM, LOCALTIME, ParamDef, VNC_ADDRESS, def};
 
 /// Parameters of the hypervisor `kvm`: QEMU, with KVM where it really runs guests, else its translator (TCG).
 pub const KVM: &[ParamDef] = &[
@@ -44,7 +44,7 @@ pub const KVM: &[ParamDef] = &[
     LOCALTIME,
     def("vga", Choice(&["", "none", "std", "cirrus", "vmware"]), "", "graphics card; empty: std with VNC"),
     VNC_ADDRESS,
-    VNC_PASSWORD,
+    def("vnc_password_file", Text, "", "file on the node with the password for VNC; eight characters count"),
     def("vnc_tls", Bool, "false", "VNC is encrypted"),
     def("vnc_x509_path", Text, "", "folder on the node with ca-cert.pem, server-cert.pem and server-key.pem"),
     def("vnc_x509_verify", Bool, "false", "viewers need a certificate of that authority"),

@@ -95,5 +95,4 @@ pub const XEN_HVM: &[ParamDef] = &[
     super::LOCALTIME,
     def("viridian", Bool, "false", "it sees what makes Windows faster"),
     super::VNC_ADDRESS,
-    super::VNC_PASSWORD,
 ];
