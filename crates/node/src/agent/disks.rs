@@ -39,6 +39,11 @@ pub(super) enum Exporting {
     Standby,
 }
 
+/// [`SERVE`], or more where leases are long because machines are slow.
+fn patience(keeper: &mirror::keeper::Keeper) -> Duration {
+    SERVE.max(4 * crate::tolerance::lease(&keeper.state()))
+}
+
 impl Agent {
     pub(super) async fn create_disk(&self, disk: &DiskRef) -> Result<(), Failure> {
         let Some(mirror) = mirror_of(disk)? else {
@@ -116,11 +121,12 @@ impl Agent {
         let keeper = self.keeper()?;
         if in_kernel(disk) {
             let standby = how == Exporting::Standby;
-            let path = keeper.kernel_device(disk.disk.id, run, standby, SERVE).await.map_err(mirror_failed)?;
+            let path =
+                keeper.kernel_device(disk.disk.id, run, standby, patience(&keeper)).await.map_err(mirror_failed)?;
             return Ok(DiskSource::File { path, direct: true, aio: hypervisor::Aio::default() });
         }
         let export = match how {
-            Exporting::Serving => keeper.serving(disk.disk.id, run, SERVE).await,
+            Exporting::Serving => keeper.serving(disk.disk.id, run, patience(&keeper)).await,
             Exporting::Standby => keeper.standby(disk.disk.id, run).await,
         };
         let export = export.map_err(mirror_failed)?;
@@ -142,9 +148,9 @@ impl Agent {
         let (id, run) = (disk.disk.id, run.ok_or_else(|| no_run(disk))?);
         let keeper = self.keeper()?;
         if in_kernel(disk) {
-            return keeper.kernel_device(id, run, false, SERVE).await.map_err(mirror_failed);
+            return keeper.kernel_device(id, run, false, patience(&keeper)).await.map_err(mirror_failed);
         }
-        keeper.serving(id, run, SERVE).await.map_err(mirror_failed)?;
+        keeper.serving(id, run, patience(&keeper)).await.map_err(mirror_failed)?;
         let mut attached = self.attached.lock().await;
         if let Some((_, mount)) = attached.get(&id).filter(|(shown, _)| *shown == run) {
             return Ok(mount.path());
@@ -245,10 +251,10 @@ impl Agent {
         }
         let keeper = self.keeper()?;
         if in_kernel(disk) {
-            let path = keeper.kernel_device(disk.disk.id, run, false, SERVE).await;
+            let path = keeper.kernel_device(disk.disk.id, run, false, patience(&keeper)).await;
             return path.map(Side::File).map_err(mirror_failed);
         }
-        keeper.serving(disk.disk.id, run, SERVE).await.map_err(mirror_failed)?;
+        keeper.serving(disk.disk.id, run, patience(&keeper)).await.map_err(mirror_failed)?;
         Ok(Side::Device(keeper.device(disk.disk.id, run).map_err(mirror_failed)?))
     }
 
