@@ -195,29 +195,17 @@ async fn a_guest_that_the_guard_kills_is_cleared_away() {
 async fn boots_with_help(driver: fn(XenConfig) -> Xen, pvh: bool, console: &str) {
     let lab = Lab::new();
     let xen = driver(lab.config());
-    let xen_options = XenOptions { pvh, hap: false, tsc_mode: "native".into(), ..XenOptions::default() };
+    let xen_options =
+        XenOptions { pvh, cpus: "1".into(), hap: false, tsc_mode: "native".into(), ..XenOptions::default() };
     let mut spec = MachineSpec { xen: xen_options, memory_mib: 160, ..lab.spec("run-1") };
     if let Boot::Kernel { kernel, args, .. } = &mut spec.boot {
         if !pvh {
             *kernel = path("XEN_TEST_BZIMAGE");
         }
-        *args = format!("console={console} quiet mitigations=off");
-    }
-    if !pvh {
-        spec.cdroms.push(path("XEN_TEST_INITRD"));
-        spec.vnc = Some(hypervisor::Vnc { address: ([127, 0, 0, 1], 5907).into(), password: None, tls: None });
+        // Each look at a PCI slot is a trip to the device model, and Linux would look at thousands.
+        *args = format!("console={console} quiet mitigations=off pci=noearly iommu=off");
     }
     let running = soon("the start", xen.start(&spec)).await.unwrap();
-    if let Some(vnc) = &spec.vnc {
-        let (mut screen, mut greeting) = (tokio::net::TcpStream::connect(vnc.address).await.unwrap(), [0; 12]);
-        screen.read_exact(&mut greeting).await.unwrap();
-        assert_eq!(&greeting, b"RFB 003.008\n");
-        let drives = std::process::Command::new("xl")
-            .args(["qemu-monitor-command", "vm1.run-1", "info block"])
-            .output()
-            .unwrap();
-        assert!(String::from_utf8_lossy(&drives.stdout).contains("(raw, read-only)"), "{drives:?}");
-    }
     assert_eq!(running.machine, if pvh { "pvh" } else { "hvm" });
     let mut console = xen.console("run-1").await.unwrap();
     xen.resume("run-1").await.unwrap();
@@ -233,4 +221,24 @@ async fn a_paravirtualised_guest_in_a_container_of_the_hardware_boots() {
 #[tokio::test]
 async fn a_guest_with_a_whole_pc_around_it_boots() {
     boots_with_help(Xen::hvm, false, "ttyS0").await;
+}
+
+#[tokio::test]
+async fn a_whole_pc_has_a_screen_and_a_cd() {
+    let lab = Lab::new();
+    let (xen, address) = (Xen::hvm(lab.config()), ([127, 0, 0, 1], 5907).into());
+    let spec = MachineSpec {
+        boot: Boot::Disk { order: vec!["cdrom0".into()] },
+        cdroms: vec![path("XEN_TEST_INITRD")],
+        vnc: Some(hypervisor::Vnc { address, password: None, tls: None }),
+        ..lab.spec("run-5")
+    };
+    soon("the start", xen.start(&spec)).await.unwrap();
+    let mut greeting = [0; 12];
+    tokio::net::TcpStream::connect(address).await.unwrap().read_exact(&mut greeting).await.unwrap();
+    assert_eq!(&greeting, b"RFB 003.008\n");
+    let drives =
+        std::process::Command::new("xl").args(["qemu-monitor-command", "vm1.run-5", "info block"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&drives.stdout).contains("(raw, read-only)"), "{drives:?}");
+    xen.destroy("run-5").await.unwrap();
 }
