@@ -195,15 +195,13 @@ async fn a_guest_that_the_guard_kills_is_cleared_away() {
 async fn boots_with_help(driver: fn(XenConfig) -> Xen, pvh: bool, console: &str) {
     let lab = Lab::new();
     let xen = driver(lab.config());
-    let xen_options =
-        XenOptions { pvh, cpus: "1".into(), hap: false, tsc_mode: "native".into(), ..XenOptions::default() };
+    let xen_options = XenOptions { pvh, hap: false, tsc_mode: "native".into(), ..XenOptions::default() };
     let mut spec = MachineSpec { xen: xen_options, memory_mib: 160, ..lab.spec("run-1") };
     if let Boot::Kernel { kernel, args, .. } = &mut spec.boot {
         if !pvh {
             *kernel = path("XEN_TEST_BZIMAGE");
         }
-        // Each look at a PCI slot is a trip to the device model, and Linux would look at thousands.
-        *args = format!("console={console} quiet mitigations=off pci=noearly iommu=off");
+        *args = format!("console={console} quiet mitigations=off");
     }
     let running = soon("the start", xen.start(&spec)).await.unwrap();
     assert_eq!(running.machine, if pvh { "pvh" } else { "hvm" });
