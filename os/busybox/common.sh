@@ -59,7 +59,16 @@ write_interfaces() {
 			echo "iface eth$n inet manual"
 			echo "	up ip link set eth$n up"
 			;;
-		*[!0-9.]*) die "NIC $n: '$ip' is not an IPv4 address" ;;
+		*[!0-9a-f.:]*) die "NIC $n: '$ip' is not an IP address" ;;
+		*:*)
+			subnet=$(nic "$n" NETWORK_SUBNET6)
+			gateway=$(nic "$n" NETWORK_GATEWAY6)
+			prefix=${subnet##*/}
+			echo "iface eth$n inet6 static"
+			echo "	address $ip"
+			echo "	netmask ${prefix:-64}"
+			[ -z "$gateway" ] || echo "	gateway $gateway"
+			;;
 		*)
 			echo "iface eth$n inet static"
 			echo "	address $ip"

@@ -165,7 +165,7 @@ mod tests {
     fn the_log_says_what_was_asked_and_keeps_secrets() {
         let join = Request::Join(Join { address: "10.0.0.5".into(), token: "secret".into() });
         assert_eq!(describe(&join), "join 10.0.0.5");
-        let op = Opcode::NodeRemove { node_name: "node02".into() };
+        let op = Opcode::NodeRemove(opcodes::op::NodeRemove { node_name: "node02".into() });
         assert_eq!(describe(&submit(vec![op.clone(), op])), "submit NODE_REMOVE(node02), NODE_REMOVE(node02)");
     }
 

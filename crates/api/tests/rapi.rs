@@ -316,7 +316,7 @@ async fn bad_input_is_refused_with_a_sentence_and_changes_nothing() {
         ("POST", "/2/instances", json!({"__version__": 0, "name": "vm2"}), 400, "__version__"),
         ("POST", "/2/instances", json!({"name": "vm2", "instance_name": "vm3"}), 400, "'instance_name'"),
         ("POST", "/2/instances", json!({"name": "vm2", "memory": 128}), 400, "'memory'"),
-        ("PUT", "/2/nodes/node01/storage/repair?name=x", Value::Null, 501, "OP_REPAIR_NODE_STORAGE"),
+        ("PUT", "/2/nodes/node01/storage/repair?name=x", Value::Null, 400, "'storage_type'"),
         ("GET", "/2/instances/vm9", Value::Null, 404, "'vm9'"),
         ("GET", "/2/instances/vm*", Value::Null, 404, "'vm*'"),
         ("GET", "/2/jobs/x", Value::Null, 404, "'x'"),

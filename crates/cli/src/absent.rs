@@ -14,12 +14,6 @@ pub(crate) const ABSENT: &[(&str, &str, &str)] = &[
     ),
     (
         "gnt-cluster",
-        "epo",
-        "There is no emergency power off; 'gnt-node evacuate' or 'gnt-instance shutdown' empty a node, 'gnt-node modify \
-         --offline=yes' marks it, and 'gnt-node power off' switches it off",
-    ),
-    (
-        "gnt-cluster",
         "repair-disk-sizes",
         "The sizes of disks are part of what the nodes agree on, so there is nothing to repair; 'gnt-cluster verify' compares \
          them with what is on the nodes",
@@ -28,16 +22,6 @@ pub(crate) const ABSENT: &[(&str, &str, &str)] = &[
         "gnt-cluster",
         "upgrade",
         "Nodes are upgraded one after the other: replace the binary and restart its daemon; guests go on meanwhile",
-    ),
-    (
-        "gnt-node",
-        "modify-storage",
-        "No storage can be closed for new disks; 'gnt-node modify --drained=yes' keeps new instances off a node",
-    ),
-    (
-        "gnt-node",
-        "repair-storage",
-        "Volume groups are repaired on the node itself, by LVM's 'vgreduce --removemissing'",
     ),
     (
         "gnt-debug",

@@ -2,7 +2,7 @@
 
 use clap::{Args, Parser, Subcommand};
 use opcodes::Opcode;
-use opcodes::op::{BackupExport, BackupRemove, DEFAULT_SHUTDOWN_TIMEOUT};
+use opcodes::op::{BackupExport, BackupRemove};
 use opcodes::wire::Resource;
 use serde_json::Value;
 
@@ -32,7 +32,7 @@ pub(crate) enum Command {
         gnt-backup import -n node01 vm1\n  gnt-backup import --src-dir=vm1 -t drbd -n node01:node02 vm1copy")]
     Import(Box<ImportArgs>),
     /// Lists the exports
-    List(ListArgs),
+    List(ExportsArgs),
     /// Lists the columns that 'list' can show
     ListFields(ListFieldsArgs),
     /// Removes the exports of an instance
@@ -44,18 +44,8 @@ pub(crate) struct ExportArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// The node that gets the export. Example: -n node02
-    #[arg(short, long, value_name = "NODE", required = true)]
-    node: Option<String>,
-    /// Refuse it if the instance runs, instead of stopping it
-    #[arg(long)]
-    noshutdown: bool,
-    /// How long the guest has to shut down by itself, in seconds; 0 ends it at once
-    #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_SHUTDOWN_TIMEOUT)]
-    shutdown_timeout: u32,
-    /// Remove the instance afterwards
-    #[arg(long)]
-    remove_instance: bool,
+    #[command(flatten)]
+    op: BackupExport,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -73,6 +63,15 @@ pub(crate) struct ImportArgs {
 }
 
 #[derive(Args)]
+pub(crate) struct ExportsArgs {
+    /// Only those on this node; may be given several times
+    #[arg(short, long, value_name = "NODE", conflicts_with = "names")]
+    node: Vec<String>,
+    #[command(flatten)]
+    list: ListArgs,
+}
+
+#[derive(Args)]
 pub(crate) struct RemoveArgs {
     /// Name that the instance had
     #[arg(value_name = "INSTANCE")]
@@ -86,7 +85,7 @@ impl Command {
         match self {
             Command::Export(args) => export(session, args).await,
             Command::Import(args) => args.add.import(session, args.src_node, args.src_dir).await,
-            Command::List(args) => listing::list(session, Resource::Export, args.names, &args.options).await,
+            Command::List(args) => list(session, args).await,
             Command::ListFields(args) => listing::list_fields(session, Resource::Export, &args.names, &args.options),
             Command::Remove(args) => {
                 let [instance_name] = usage::exactly("remove", args.args)?;
@@ -97,15 +96,17 @@ impl Command {
     }
 }
 
+async fn list(session: &mut Session, ExportsArgs { node, mut list }: ExportsArgs) -> Result<u8, Error> {
+    if !node.is_empty() {
+        let nodes = listing::existing(session, Resource::Node, node).await?;
+        list.names = vec![nodes.iter().map(|node| format!("node == \"{node}\"")).collect::<Vec<_>>().join(" or ")];
+    }
+    listing::list(session, Resource::Export, list.names, &list.options).await
+}
+
 async fn export(session: &mut Session, args: ExportArgs) -> Result<u8, Error> {
     let [instance_name] = usage::exactly("export", args.args)?;
-    let op = Opcode::BackupExport(BackupExport {
-        instance_name,
-        target_node: args.node.unwrap_or_default(),
-        shutdown: !args.noshutdown,
-        shutdown_timeout: args.shutdown_timeout,
-        remove_instance: args.remove_instance,
-    });
+    let op = Opcode::BackupExport(BackupExport { instance_name, ..args.op });
     match follow::one(session, op, &args.job).await? {
         None => Ok(0),
         Some(result) => Ok(u8::from(result.get(0) != Some(&Value::Bool(true)))),

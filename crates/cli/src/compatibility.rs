@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use crate::{absent, definition};
+use crate::{absent, definition, foreign};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -72,5 +72,29 @@ fn other_names_are_what_the_page_says() {
 fn every_tool_has_a_definition() {
     for (_, tool) in crate::tools() {
         assert!(definition(tool).is_some(), "{tool} has no manual page and no completions");
+    }
+}
+
+#[test]
+fn every_option_is_ours_or_has_an_answer_that_is_on_the_page() {
+    let mut unanswered = Vec::new();
+    for line in foreign::GANETI.lines() {
+        let [tool, name, options @ ..] = &line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let Some(ours) = definition(tool).unwrap().find_subcommand(name).cloned() else { continue };
+        let lacking = foreign::lacking(tool, &ours);
+        let silent = lacking.iter().map(|it| it.get_id().as_str()).filter(|it| foreign::answer(name, it).is_none());
+        unanswered.extend(silent.map(|option| format!("{tool} {name} --{option}")));
+        let whole = ours.args(lacking);
+        for (short, long) in options.iter().filter_map(|it| it.trim_end_matches('=').split_once("/--")) {
+            if !whole.get_arguments().any(|it| it.get_long() == Some(long) && it.get_short() == short.chars().nth(1)) {
+                unanswered.push(format!("{tool} {name} {short}"));
+            }
+        }
+        whole.debug_assert();
+    }
+    assert!(unanswered.is_empty(), "{unanswered:#?}");
+    let page = std::fs::read_to_string(root().join("docs/ganeti-compatibility.md")).unwrap();
+    for answer in foreign::ANSWERS {
+        assert!(page.contains(answer.why), "{}", answer.why);
     }
 }

@@ -1,11 +1,13 @@
 //! `gnt-debug`.
 
+use std::time::{Duration, Instant};
+
 use clap::{Args, Parser, Subcommand};
 use model::{JobId, JobStatus};
 use opcodes::Opcode;
 use opcodes::op::TestDelay;
 use opcodes::wire::{Resource, Submit};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::error::Error;
 use crate::listing::ListArgs;
@@ -25,7 +27,7 @@ pub(crate) enum Command {
     #[command(after_help = "EXAMPLES\n  gnt-debug delay 0\n  gnt-debug delay --no-master -n node02 1.5")]
     Delay(DelayArgs),
     /// Shows what jobs have locked, and what they wait for
-    Locks(ListArgs),
+    Locks(LocksArgs),
     /// Submits jobs that are written as JSON: each file has a list of opcodes
     #[command(after_help = "EXAMPLES\n  \
         echo '[{\"OP_ID\": \"OP_TEST_DELAY\", \"duration\": 1}]' | gnt-debug submit-job -")]
@@ -39,20 +41,19 @@ pub(crate) struct DelayArgs {
     /// How long, in seconds; fractions are allowed
     #[arg(value_name = "SECONDS", allow_negative_numbers = true)]
     args: Vec<String>,
-    /// Don't wait on the master
-    #[arg(long)]
-    no_master: bool,
-    /// Wait on this node too; may be given several times
-    #[arg(short = 'n', value_name = "NODE")]
-    nodes: Vec<String>,
-    /// How often. Example: -r 3
-    #[arg(short, long, value_name = "NUMBER", default_value_t = 0)]
-    repeat: u32,
-    /// Take no locks
-    #[arg(short = 'l', long)]
-    no_locks: bool,
+    #[command(flatten)]
+    op: TestDelay,
     #[command(flatten)]
     job: JobOptions,
+}
+
+#[derive(Args)]
+pub(crate) struct LocksArgs {
+    /// Show them again and again, after so many seconds
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    interval: Option<u64>,
+    #[command(flatten)]
+    list: ListArgs,
 }
 
 #[derive(Args)]
@@ -63,6 +64,12 @@ pub(crate) struct SubmitArgs {
     /// Submit each job so many times
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     job_repeat: u32,
+    /// Have each job do its opcodes so many times
+    #[arg(long, value_name = "NUMBER", default_value_t = 1)]
+    op_repeat: u16,
+    /// Say how long it all took
+    #[arg(long)]
+    timing_stats: bool,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -81,7 +88,12 @@ impl Command {
     pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         match self {
             Command::Delay(args) => delay(session, args).await,
-            Command::Locks(args) => listing::list(session, Resource::Lock, args.names, &args.options).await,
+            Command::Locks(args) => loop {
+                let code = listing::list(session, Resource::Lock, args.list.names.clone(), &args.list.options).await?;
+                let Some(seconds) = args.interval else { break Ok(code) };
+                session.flush()?;
+                tokio::time::sleep(Duration::from_secs(seconds)).await;
+            },
             Command::SubmitJob(args) => submit(session, args).await,
             Command::TestJobqueue(args) => {
                 usage::none("test-jobqueue", &args.args)?;
@@ -97,13 +109,7 @@ async fn delay(session: &mut Session, args: DelayArgs) -> Result<u8, Error> {
     let Some(duration) = duration else {
         return Err(Error::message(format!("'{seconds}' is no number of seconds")));
     };
-    let op = Opcode::TestDelay(TestDelay {
-        duration,
-        on_master: !args.no_master,
-        on_nodes: args.nodes,
-        repeat: args.repeat,
-        no_locks: args.no_locks,
-    });
+    let op = Opcode::TestDelay(TestDelay { duration, ..args.op });
     follow::one(session, op, &args.job).await?;
     Ok(0)
 }
@@ -111,30 +117,28 @@ async fn delay(session: &mut Session, args: DelayArgs) -> Result<u8, Error> {
 async fn submit(session: &mut Session, args: SubmitArgs) -> Result<u8, Error> {
     let files = usage::some("submit-job", args.args)?;
     // All are read before any is submitted.
-    let mut jobs: Vec<(String, Vec<Opcode>)> = Vec::new();
+    let mut jobs = Vec::new();
     for file in files {
-        let text = tags::read(session, &file)?;
-        let ops =
-            serde_json::from_str(&text).map_err(|error| Error::message(format!("'{file}' is no job: {error}")))?;
-        jobs.push((file, ops));
+        let ops = opcodes(&tags::read(session, &file)?)
+            .map_err(|why| Error::message(format!("'{file}' is no job: {why}")))?;
+        let job = (file, vec![ops; args.op_repeat.into()].concat());
+        jobs.extend((0..args.job_repeat).map(|_| job.clone()));
     }
-    let mut ids = Vec::new();
-    for (file, ops) in &jobs {
-        for _ in 0..args.job_repeat {
-            ids.push((follow::submit(session, ops.clone(), &args.job).await?, file.clone()));
-        }
+    let (begun, count) = (Instant::now(), jobs.len());
+    let failed = follow::each(session, jobs, &args.job, false).await?;
+    if args.timing_stats {
+        session.say(format_args!("{count} job(s) in {:.3} s", begun.elapsed().as_secs_f64()))?;
     }
-    if args.job.submit {
-        for (id, _) in ids {
-            session.say(format_args!("JobID: {id}"))?;
-        }
-        return Ok(0);
-    }
-    let mut failed = false;
-    for (id, file) in ids {
-        failed |= follow::wait(session, id, Some(&file)).await?.is_none();
-    }
-    Ok(u8::from(failed))
+    Ok(u8::from(failed > 0))
+}
+
+fn opcodes(text: &str) -> Result<Vec<Opcode>, String> {
+    let all: Vec<Map<String, Value>> = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let read = |mut one: Map<String, Value>| match one.remove("OP_ID") {
+        Some(Value::String(id)) => Opcode::read(&id, one),
+        _ => Err("each opcode needs its name as 'OP_ID'".to_owned()),
+    };
+    all.into_iter().map(read).collect()
 }
 
 /// What a job has to come to.

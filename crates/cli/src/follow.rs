@@ -189,14 +189,14 @@ async fn follow_one(
 /// As [`follow`].
 pub(crate) async fn each(
     session: &mut Session,
-    work: Vec<(String, Opcode)>,
+    work: Vec<(String, Vec<Opcode>)>,
     options: &JobOptions,
     announce: bool,
 ) -> Result<usize, Error> {
     let mut jobs = Vec::with_capacity(work.len());
     let mut failed = 0;
-    for (name, op) in work {
-        match submit(session, vec![op], options).await {
+    for (name, ops) in work {
+        match submit(session, ops, options).await {
             Ok(id) => jobs.push((id, Some(name))),
             // What is queued already goes on, so it is followed also when a later one is refused.
             Err(CallError::Refused(failure)) => {

@@ -12,8 +12,8 @@ use serde_json::Value;
 use crate::cluster::disk_parameters;
 use crate::error::Error;
 use crate::listing::{ListArgs, ListFieldsArgs};
-use crate::options::JobOptions;
-use crate::parameters::{self, Named, Settings};
+use crate::options::{JobOptions, NodeParameters};
+use crate::parameters::{self, Named};
 use crate::policy::{self, PolicyArgs};
 use crate::session::Session;
 use crate::tags::{self, Change};
@@ -78,9 +78,8 @@ pub(crate) struct ChangeArgs {
     /// Parameters of a disk template that differ from the cluster's. Example: -D drbd:sparse=yes
     #[arg(short = 'D', long, value_name = "TEMPLATE:PARAMETERS", value_parser = parameters::named)]
     disk_parameters: Vec<Named>,
-    /// Parameters of nodes; there are none yet
-    #[arg(long, value_name = "PARAMETERS", value_parser = parameters::settings)]
-    node_parameters: Vec<Settings>,
+    #[command(flatten)]
+    parameters: NodeParameters,
     #[command(flatten)]
     policy: PolicyArgs,
     #[command(flatten)]
@@ -143,12 +142,11 @@ pub(crate) struct EvacuateArgs {
     /// Name of the group
     #[arg(value_name = "GROUP")]
     args: Vec<String>,
-    /// Group to go to; may be given several times. All others are considered unless given
-    #[arg(long, value_name = "GROUP")]
-    to: Vec<String>,
     /// Don't ask
     #[arg(short, long)]
     force: bool,
+    #[command(flatten)]
+    op: GroupEvacuate,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -158,7 +156,7 @@ impl Command {
         match self {
             Command::Add(args) => {
                 let (alloc_policy, diskparams) = (args.alloc_policy(), disk_parameters(&args.disk_parameters)?);
-                let ndparams = parameters::all_changes(None, &args.node_parameters)?;
+                let ndparams = args.parameters.changes()?;
                 let ipolicy = args.policy.change()?;
                 let [group_name] = usage::exactly("add", args.args)?;
                 let op = GroupAdd { group_name, alloc_policy, ndparams, diskparams, ipolicy };
@@ -167,7 +165,7 @@ impl Command {
             }
             Command::Modify(args) => {
                 let (alloc_policy, diskparams) = (args.alloc_policy(), disk_parameters(&args.disk_parameters)?);
-                let ndparams = parameters::all_changes(None, &args.node_parameters)?;
+                let ndparams = args.parameters.changes()?;
                 let ipolicy = args.policy.change()?;
                 let [group_name] = usage::exactly("modify", args.args)?;
                 let name = group_name.clone();
@@ -210,8 +208,7 @@ async fn evacuate(session: &mut Session, args: EvacuateArgs) -> Result<u8, Error
     let [group_name] = usage::exactly("evacuate", args.args)?;
     let question = format!("All instances of group {group_name} will be moved to others. Continue?");
     confirm::confirm(session, args.force, &question, "--force")?;
-    let target_groups = (!args.to.is_empty()).then_some(args.to);
-    let op = Opcode::GroupEvacuate(GroupEvacuate { group_name, target_groups });
+    let op = Opcode::GroupEvacuate(GroupEvacuate { group_name, ..args.op });
     match follow::submitting(session, op, &args.job).await? {
         None => Ok(0),
         Some((_, 0)) => {
@@ -249,6 +246,7 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
         "ipolicy",
         "custom_ipolicy",
         "tags",
+        "custom_ndparams",
     ];
     let columns: Vec<String> = columns.map(str::to_owned).into();
     let table = listing::query(session, Resource::Group, columns, listing::names(args.names)).await?;
@@ -261,7 +259,7 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
             ("UUID", text(1)),
             ("Allocation policy", text(2)),
             ("Nodes", tree_of(value(3))),
-            ("Node parameters", tree_of(value(4))),
+            ("Node parameters", with_defaults(value(4), value(10))),
             ("Disk parameters", inherited(value(5), value(6))),
             ("Instance policy", policy),
             ("Tags", text(9)),
@@ -274,12 +272,12 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
 /// Parameters by template; `default (…)` where they are the cluster's.
 fn inherited(filled: &Value, own: &Value) -> Tree {
     let templates = filled.as_object().into_iter().flatten().filter(|(_, params)| params != &&serde_json::json!({}));
-    Tree::map(templates.map(|(template, params)| {
-        let params = params.as_object().into_iter().flatten().map(|(name, value)| {
-            let shown = opcodes::format::value(value);
-            let is_own = own.get(template).is_some_and(|own| own.get(name).is_some());
-            (name.as_str(), Tree::Text(if is_own { shown } else { format!("default ({shown})") }))
-        });
-        (template.as_str(), Tree::map(params))
+    Tree::map(templates.map(|(template, params)| (template.as_str(), with_defaults(params, &own[template]))))
+}
+
+fn with_defaults(filled: &Value, own: &Value) -> Tree {
+    Tree::map(filled.as_object().into_iter().flatten().map(|(name, value)| {
+        let shown = opcodes::format::value(value);
+        (name.as_str(), Tree::Text(if own.get(name).is_some() { shown } else { format!("default ({shown})") }))
     }))
 }

@@ -24,6 +24,7 @@ mod disk;
 mod error;
 mod filter;
 mod follow;
+mod foreign;
 mod group;
 mod ha;
 mod instance;

@@ -103,6 +103,26 @@ pub(crate) async fn chosen(
     Ok(table)
 }
 
+/// The names of the objects that have this in a column, or among what is in it.
+pub(crate) async fn having(
+    session: &Session,
+    what: Resource,
+    field: &str,
+    wanted: &[String],
+) -> Result<Vec<String>, Error> {
+    let table = query(session, what, vec!["name".into(), field.into()], None).await?;
+    let is_wanted = |value: &Value| wanted.iter().any(|it| value == it);
+    let has = |Cell(_, value): &Cell| value.as_array().map_or(is_wanted(value), |all| all.iter().any(is_wanted));
+    let rows = table.data.iter().filter(|row| row.get(1).is_some_and(has));
+    Ok(rows.filter_map(|row| text(row.first())).map(str::to_owned).collect())
+}
+
+/// The names of these objects, or of all; one that is not there is an error.
+pub(crate) async fn existing(session: &Session, what: Resource, given: Vec<String>) -> Result<Vec<String>, Error> {
+    let table = query(session, what, vec!["name".into()], names(given)).await?;
+    Ok(table.data.iter().filter_map(|row| text(row.first())).map(str::to_owned).collect())
+}
+
 /// Lists objects. Exit code 14 if a column is unknown.
 pub(crate) async fn list(
     session: &mut Session,
@@ -156,7 +176,7 @@ pub(crate) fn list_fields(
     options: &TableArgs,
 ) -> Result<u8, Error> {
     let all: Vec<Field> = match wanted {
-        [] => fields::all(what).iter().map(fields::FieldDef::field).collect(),
+        [] => fields::all(what),
         names => names.iter().map(|name| fields::column(what, name)).collect(),
     };
     let column = |title: &str| Field {

@@ -1,10 +1,9 @@
 //! `gnt-network`.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::Ipv4Addr;
 
 use clap::{Args, Parser, Subcommand};
-use model::network::Subnet;
 use opcodes::Opcode;
 use opcodes::op::{
     NetworkAdd, NetworkConnect, NetworkDisconnect, NetworkRemove, NetworkRename, NetworkSetParams, TagKind,
@@ -42,7 +41,7 @@ pub(crate) enum Command {
     /// Changes an IP network
     #[command(after_help = "EXAMPLES\n  gnt-network modify --add-reserved-ips=10.1.0.7,10.1.0.8 lan\n  \
         gnt-network modify --gateway=none lan")]
-    Modify(ModifyArgs),
+    Modify(Box<ModifyArgs>),
     /// Takes an IP network away; it must not be connected to any group
     Remove(PlainArgs),
     /// Gives an IP network another name
@@ -67,30 +66,14 @@ pub(crate) struct AddArgs {
     /// Name of the network
     #[arg(value_name = "NETWORK")]
     args: Vec<String>,
-    /// Its addresses, /16 to /30. Example: --network=10.1.0.0/24
-    #[arg(long, value_name = "ADDRESS/LENGTH")]
-    network: Option<Subnet>,
-    /// Address of its router
-    #[arg(long, value_name = "ADDRESS")]
-    gateway: Option<Ipv4Addr>,
-    /// The IPv6 network beside it. Example: --network6=2001:db8::/64
-    #[arg(long, value_name = "ADDRESS/LENGTH")]
-    network6: Option<String>,
-    /// IPv6 address of its router
-    #[arg(long, value_name = "ADDRESS")]
-    gateway6: Option<Ipv6Addr>,
-    /// First three octets of the hardware addresses in it. Example: -m aa:00:01
-    #[arg(short, long, value_name = "OCTETS")]
-    mac_prefix: Option<String>,
     /// Addresses that others use, with commas between them
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     add_reserved_ips: Vec<Ipv4Addr>,
-    /// Don't reserve the addresses of nodes and of the cluster that are in it
-    #[arg(long)]
-    no_conflicts_check: bool,
     /// Tags, with commas between them
     #[arg(long, value_name = "TAGS", value_delimiter = ',')]
     tags: Vec<String>,
+    #[command(flatten)]
+    op: NetworkAdd,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -100,24 +83,14 @@ pub(crate) struct ModifyArgs {
     /// Name of the network
     #[arg(value_name = "NETWORK")]
     args: Vec<String>,
-    /// Address of its router; none takes it away
-    #[arg(long, value_name = "ADDRESS")]
-    gateway: Option<String>,
-    /// The IPv6 network beside it; none takes it away
-    #[arg(long, value_name = "ADDRESS/LENGTH")]
-    network6: Option<String>,
-    /// IPv6 address of its router; none takes it away
-    #[arg(long, value_name = "ADDRESS")]
-    gateway6: Option<String>,
-    /// First three octets of new hardware addresses in it; none: the cluster's
-    #[arg(short, long, value_name = "OCTETS")]
-    mac_prefix: Option<String>,
     /// Addresses that others use from now on, with commas between them
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     add_reserved_ips: Vec<Ipv4Addr>,
     /// Addresses that instances may have from now on
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     remove_reserved_ips: Vec<Ipv4Addr>,
+    #[command(flatten)]
+    op: NetworkSetParams,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -168,12 +141,9 @@ impl Command {
                 let [network_name] = usage::exactly("modify", args.args)?;
                 let op = NetworkSetParams {
                     network_name,
-                    gateway: args.gateway,
-                    network6: args.network6,
-                    gateway6: args.gateway6,
-                    mac_prefix: args.mac_prefix,
                     add_reserved_ips: addresses(args.add_reserved_ips),
                     remove_reserved_ips: addresses(args.remove_reserved_ips),
+                    ..args.op
                 };
                 follow::one(session, Opcode::NetworkSetParams(op), &args.job).await?;
                 Ok(0)
@@ -210,19 +180,11 @@ impl Command {
 
 async fn add(session: &mut Session, args: AddArgs) -> Result<u8, Error> {
     let [network_name] = usage::exactly("add", args.args)?;
-    let Some(network) = args.network else {
-        return Err(Error::message("The --network option must be given, as in --network=10.1.0.0/24"));
-    };
     let op = NetworkAdd {
         network_name,
-        network,
-        gateway: args.gateway,
-        network6: args.network6,
-        gateway6: args.gateway6,
-        mac_prefix: args.mac_prefix,
         add_reserved_ips: addresses(args.add_reserved_ips),
-        conflicts_check: !args.no_conflicts_check,
         tags: args.tags.into_iter().filter(|tag| !tag.is_empty()).collect(),
+        ..args.op
     };
     follow::one(session, Opcode::NetworkAdd(op), &args.job).await?;
     Ok(0)
@@ -269,8 +231,7 @@ async fn with_groups(
         let rows = table.data.iter().flatten().filter_map(|cell| cell.1.as_array()).flatten();
         groups = rows.filter_map(|row| row.get(0).and_then(Value::as_str)).map(str::to_owned).collect();
     } else if groups.is_empty() {
-        let table = listing::query(session, Resource::Group, vec!["name".into()], None).await?;
-        groups = table.data.iter().filter_map(|row| listing::text(row.first())).map(str::to_owned).collect();
+        groups = listing::existing(session, Resource::Group, Vec::new()).await?;
     }
     Ok((network, groups))
 }

@@ -1,9 +1,15 @@
 //! Options that many commands share.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
-use model::DiskTemplate;
+use model::params::{NODE, ParamError};
+use model::{DiskTemplate, ParamValue};
 use opcodes::format::Units;
+pub(crate) use opcodes::op::yes_no;
 use opcodes::{ErrorCode, Failure};
+
+use crate::parameters::{self, Settings};
 
 /// Options of commands that submit a job.
 #[derive(Args, Clone, Debug, Default)]
@@ -33,6 +39,20 @@ impl JobOptions {
             Some("high") => -10,
             _ => 0,
         }
+    }
+}
+
+/// The option of the cluster, of groups and of nodes.
+#[derive(Args)]
+pub(crate) struct NodeParameters {
+    /// Parameters of nodes: oob_program, spindle_count. Example: --node-parameters=spindle_count=4
+    #[arg(long, value_name = "PARAMETERS", value_parser = parameters::settings)]
+    node_parameters: Vec<Settings>,
+}
+
+impl NodeParameters {
+    pub fn changes(&self) -> Result<BTreeMap<String, Option<ParamValue>>, ParamError> {
+        parameters::all_changes(Some(NODE), &self.node_parameters)
     }
 }
 
@@ -74,15 +94,6 @@ impl ListOptions {
     /// The unit that was chosen.
     pub fn units(&self) -> Option<Units> {
         self.units.as_deref().and_then(Units::from_letter)
-    }
-}
-
-/// Reads yes or no.
-pub(crate) fn yes_no(text: &str) -> Result<bool, String> {
-    match text.to_ascii_lowercase().as_str() {
-        "yes" | "true" => Ok(true),
-        "no" | "false" => Ok(false),
-        _ => Err("write yes or no".into()),
     }
 }
 

@@ -9,39 +9,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory, Parser};
 use opcodes::format::wrap;
 
-use crate::absent;
 use crate::error::Error;
-
-/// Ganeti's long options; one of them that a command here does not take is refused as such, and not as a typing mistake.
-const GANETI_OPTIONS: &str = "absolute add-uids all allocatable allow-failover archived auto auto-promote \
-    backend-parameters blacklisted candidate-pool-size cleanup cluster-domain-secret commit communication compress \
-    compression-tools count data-collector-interval debug-simulate-errors default-iallocator default-iallocator-params dir \
-    disk disk-parameters disk-state disk-template disks drained drbd-usermode-helper dry-run early-release \
-    enabled-data-collectors enabled-disk-templates enabled-hypervisors error error-codes evac-mode ext-params failure-only \
-    file-driver file-storage-dir filter finished force force-join force-multiple force-variant forthcoming from \
-    gluster-storage-dir groups helper-shutdown-timeout helper-startup-timeout hidden hypervisor-parameters hypervisor-state \
-    iallocator ignore-consistency ignore-errors ignore-failures ignore-hvversions ignore-ipolicy ignore-offline \
-    ignore-offline-nodes ignore-secondaries ignore-size ignore-soft-errors ignore-status install-image instance \
-    instance-communication-network interruptible interval ip-check ipolicy-bounds-specs ipolicy-disk-templates \
-    ipolicy-spindle-ratio ipolicy-std-specs ipolicy-vcpu-ratio kill mac-prefix maintain-node-health master-candidate \
-    master-capable master-netdev master-netmask max-running-jobs max-tracked-jobs memory migration-mode mode \
-    modify-etc-hosts name-check net new-cluster-certificate new-cluster-domain-secret new-confd-hmac-key \
-    new-node-certificates new-primary new-rapi-certificate new-secondary new-spice-certificate new-ssh-keys nic-parameters \
-    nics no-conflicts-check no-etc-hosts no-headers no-hotplug no-hv-param-assessment no-install no-ip-check no-locks \
-    no-master no-name-check no-nics no-node-setup no-nplus1-mem no-remember no-runtime-changes no-ssh-init \
-    no-ssh-key-check no-start no-strict no-voting no-wait-for-sync node node-group node-parameters node-powered node-tags \
-    non-live offline on on-primary on-secondary online oob-timeout opportunistic-locking os-parameters \
-    os-parameters-private os-parameters-secret os-size os-type paused pending power-delay prealloc-wipe-disks \
-    pri-node-tags primary primary-ip-version primary-only priority print-jobid queued rapi-certificate readd reason \
-    remove-uids repeat reserved-lvs resume roman running runtime-memory sec-node-tags secondary secondary-ip \
-    secondary-only select-os separator shared-file-storage-dir show-cmd show-machine-names shutdown-timeout \
-    specs-cpu-count specs-disk-count specs-disk-size specs-mem-size specs-nic-count spice-ca-certificate \
-    spice-certificate spindle-use ssh-key-bits ssh-key-type static storage-type submit sync tags target-groups \
-    target-node timeout to type uid-pool units use-external-mip-script use-replication-network user-shutdown vcpus \
-    verbose verify-ssh-clutter vg-name vm-capable wait-for-sync waiting ya-rly yes yes-do-it zeroing-image output debug";
-
-/// Ganeti's short options.
-const GANETI_LETTERS: &str = "BCDFHIMNOacdefgilmnoprstvy";
+use crate::{absent, foreign};
 
 /// The definition of a tool's command line, under the name that is typed.
 pub(crate) fn definition<T: CommandFactory>(tool: &str) -> Command {
@@ -71,6 +40,11 @@ pub(crate) fn parse<T: Parser>(tool: &str, args: Vec<OsString>) -> Result<T, Err
             }
         }
     }
+    let mut lacking = Vec::new();
+    if let Some(typed) = first.and_then(|name| command.find_subcommand_mut(name)) {
+        lacking = foreign::lacking(tool, typed);
+        *typed = std::mem::take(typed).args(&lacking);
+    }
     let line = std::iter::once(OsString::from(tool)).chain(args.iter().cloned());
     let matches = command.try_get_matches_from_mut(line).map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp => usage(error.render().to_string(), true, 0),
@@ -79,6 +53,9 @@ pub(crate) fn parse<T: Parser>(tool: &str, args: Vec<OsString>) -> Result<T, Err
         }
         _ => usage(option_error(&mut command, tool, &args, &error), false, 2),
     })?;
+    if let Some(why) = matches.subcommand().and_then(|(name, typed)| foreign::refusal(&lacking, name, typed)) {
+        return Err(usage(format!("{tool}: error: {why}"), false, 2));
+    }
     T::from_arg_matches(&matches).map_err(|error| usage(error.render().to_string(), false, 2))
 }
 
@@ -141,9 +118,6 @@ fn option_error(command: &mut Command, tool: &str, args: &[OsString], error: &cl
     };
     let typed = typed(args, &word(ContextKind::InvalidArg));
     let what = match error.kind() {
-        ErrorKind::UnknownArgument if is_ganeti_option(&typed) => {
-            format!("option {typed} is not supported by this version of Cardume")
-        }
         ErrorKind::UnknownArgument => match word(ContextKind::SuggestedArg) {
             near if near.is_empty() => format!("no such option: {typed}"),
             near => format!("no such option: {typed} (there is {near})"),
@@ -210,13 +184,6 @@ const SHORT_FORMS: &[(char, &str)] = &[
     ('t', "disk-template"),
     ('t', "type"),
 ];
-
-fn is_ganeti_option(option: &str) -> bool {
-    match option.strip_prefix("--") {
-        Some(long) => GANETI_OPTIONS.split_whitespace().any(|known| known == long),
-        None => option.strip_prefix('-').is_some_and(|letter| letter.len() == 1 && GANETI_LETTERS.contains(letter)),
-    }
-}
 
 /// The arguments of a command, if there are `N` of them.
 ///

@@ -377,14 +377,6 @@ fn lines_that_make_no_command_end_as_in_ganeti() {
             &["gnt-instance", "add", "-s", "4x", "vm"],
             "gnt-instance: error: option -s: invalid value: '4x': write a size such as 512m, 4g or 1.5t\n",
         ),
-        (
-            &["gnt-instance", "modify", "-c", "yes", "vm"],
-            "error: option -c is not supported by this version of Cardume\n",
-        ),
-        (
-            &["gnt-instance", "add", "--forthcoming", "vm"],
-            "error: option --forthcoming is not supported by this version of Cardume\n",
-        ),
         (&["gnt-instance", "add", "--disc", "0:size=1g", "vm"], "error: no such option: --disc (there is --disk)\n"),
         (
             &["gnt-node", "modify", "-O", "maybe", "node1"],

@@ -35,7 +35,7 @@ pub use console::ConsoleStream;
 pub use error::{Error, Result};
 pub use fake::{Fake, FakeConfig};
 pub use machine::{
-    Aio, Boot, DiskBus, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec, NicModel, NicPort, NicSpec,
+    Aio, Boot, DiskBus, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec, NicModel, NicPort, NicSpec, Plug,
     QemuOptions, RebootBehavior, Vnc, VncTls, XenOptions,
 };
 pub use migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
@@ -103,20 +103,20 @@ pub trait Hypervisor: Send + Sync {
     /// [`Error::BadSpec`] for more than it was started with.
     async fn balloon(&self, run: &str, mib: u64) -> Result<()>;
 
-    /// Gives the running guest one more interface, in a free slot. `boots`: its firmware could boot from it.
+    /// Gives the running guest one more device, in a free slot.
     ///
     /// # Errors
-    /// [`Error::Qmp`], after which it is to be [unplugged](Self::unplug_nic); [`Error::Io`] if this hypervisor can't.
-    async fn plug_nic(&self, _run: &str, _nic: &NicSpec, _boots: bool) -> Result<()> {
-        Err(Error::io(format!("add an interface under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
+    /// [`Error::Qmp`], after which it is to be [unplugged](Self::unplug); [`Error::Io`] if this hypervisor can't.
+    async fn plug(&self, _run: &str, _what: Plug<'_>) -> Result<()> {
+        Err(Error::io(format!("add a device under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
     }
 
-    /// Asks the guest to let go of an interface, and returns when nothing is left of it. Can be repeated.
+    /// Asks the guest to let go of an interface or a disk, and returns when nothing is left of it. Can be repeated.
     ///
     /// # Errors
     /// [`Error::Io`] if the guest does not, or this hypervisor can't.
-    async fn unplug_nic(&self, _run: &str, _id: &str) -> Result<()> {
-        Err(Error::io(format!("remove an interface under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
+    async fn unplug(&self, _run: &str, _id: &str) -> Result<()> {
+        Err(Error::io(format!("remove a device under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
     }
 
     /// Sends checkpoints of the running guest over a connected stream socket to a [`Backup`], and tells `stored` when that has

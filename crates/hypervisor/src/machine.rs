@@ -102,6 +102,10 @@ pub struct QemuOptions {
     pub pointer: Option<String>,
     /// Layout of the viewer's keyboard: `de`.
     pub keymap: Option<String>,
+    /// Virtual CPUs up to which more can be plugged in; 0: none can.
+    pub max_vcpus: u64,
+    /// Those that were plugged into the source of a migration, beyond [`MachineSpec::vcpus`].
+    pub added_vcpus: u32,
 }
 
 /// What a guest sees of its disks (Ganeti's `disk_type`).
@@ -182,6 +186,8 @@ pub enum Boot {
 pub struct DiskSpec {
     /// Its id in the machine and in events: a letter, then letters, digits, `-`, `_` and `.`.
     pub id: String,
+    /// Its place under QEMU, below [`MAX_DISKS`]: it keeps that while others come and go.
+    pub slot: u8,
     /// Where its content is.
     pub source: DiskSource,
     /// The guest can't write to it.
@@ -242,9 +248,9 @@ pub struct NicSpec {
 /// The node's end of a network interface.
 #[derive(Debug, Clone)]
 pub enum NicPort {
-    /// For QEMU: a tap's descriptor. QEMU gets a copy; drop all others after the start, for a tap that isn't persistent
+    /// For QEMU: a tap's descriptors, one a queue. QEMU gets copies; drop all others after the start, for a tap that isn't persistent
     /// vanishes with its last descriptor.
-    Tap(Arc<OwnedFd>),
+    Tap(Arc<[OwnedFd]>),
     /// For Xen, whose kernel makes the node's end itself.
     Bridge {
         /// The bridge that it is added to.
@@ -264,6 +270,22 @@ pub enum NicModel {
     E1000,
     /// Realtek 8139.
     Rtl8139,
+}
+
+/// What is given to a running guest.
+#[derive(Debug, Clone, Copy)]
+pub enum Plug<'a> {
+    /// A network interface.
+    Nic {
+        /// It.
+        nic: &'a NicSpec,
+        /// Its firmware could boot from it.
+        boots: bool,
+    },
+    /// A disk, on the bus that the machine has.
+    Disk(&'a DiskSpec, DiskBus),
+    /// The virtual CPU with that number, from 0, unless it is there.
+    Cpu(u32),
 }
 
 /// What a reboot of the guest does (Ganeti's `reboot_behavior`).

@@ -17,6 +17,11 @@ pub(crate) struct RunDir {
 }
 
 impl RunDir {
+    /// The one with that path.
+    pub fn at(path: PathBuf) -> RunDir {
+        RunDir { path }
+    }
+
     /// Where the run's directory is, whether it is there or not.
     pub fn of(run_dir: &Path, run: &str) -> RunDir {
         RunDir { path: run_dir.join(run) }

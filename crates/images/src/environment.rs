@@ -80,6 +80,8 @@ pub struct NicEnv {
     pub name: Option<String>,
     /// What the guest sees: `paravirtual`, `e1000` … (hypervisor parameter `nic_type`).
     pub frontend: String,
+    /// Variables of its IP network: `NETWORK_SUBNET`.
+    pub network: BTreeMap<String, String>,
 }
 
 impl Environment {
@@ -135,6 +137,9 @@ impl Environment {
             set("LINK", nic.link.clone());
             set("UUID", nic.uuid.clone());
             set("FRONTEND_TYPE", nic.frontend.clone());
+            for (name, value) in &nic.network {
+                set(name, value.clone());
+            }
             if nic.mode == "bridged" {
                 set("BRIDGE", nic.link.clone());
             }

@@ -47,6 +47,7 @@ impl Installed {
 
     fn environment(&self, instance: &str, size_mib: u64) -> Environment {
         let nic = |mac: &str, ip: Option<&str>| NicEnv {
+            network: Default::default(),
             mac: mac.into(),
             ip: ip.map(str::to_owned),
             mode: "bridged".into(),

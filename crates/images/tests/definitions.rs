@@ -153,6 +153,7 @@ fn a_script_is_told_everything_about_its_instance() {
         backend: "file:loop".to_owned(),
     };
     let nic = NicEnv {
+        network: Default::default(),
         mac: "aa:00:00:00:00:01".to_owned(),
         ip: Some("10.0.0.10".to_owned()),
         mode: "bridged".to_owned(),

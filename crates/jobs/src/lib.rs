@@ -26,4 +26,4 @@ pub use handle::{Console, Handle};
 pub use runner::Runner;
 pub use standing::standing_warning;
 pub use threshold::DRY_RUN;
-pub use world::{CallError, ProposeError, World};
+pub use world::{CallError, ProposeError, Quorum, World};

@@ -14,7 +14,7 @@ use tokio::sync::OnceCell;
 use crate::agent::{Call, Reply};
 use crate::context::{Context, Halt};
 use crate::hooks::Hooks;
-use crate::world::{CallError, ProposeError, World};
+use crate::world::{CallError, ProposeError, Quorum, World};
 
 /// The parameter of an opcode that asks for a dry run.
 pub const DRY_RUN: &str = "dry_run";
@@ -101,6 +101,7 @@ fn is_look(call: &Call) -> bool {
         Call::Ping
             | Call::Facts { .. }
             | Call::MeasureVolume { .. }
+            | Call::PhysicalVolumes { .. }
             | Call::Systems
             | Call::Verify(_)
             | Call::CheckInstance { .. }
@@ -151,6 +152,10 @@ impl World for Threshold {
 
     fn applied_index(&self) -> u64 {
         self.world.applied_index()
+    }
+
+    fn quorum(&self) -> Quorum {
+        self.world.quorum()
     }
 
     fn conflicts(&self) -> Vec<String> {

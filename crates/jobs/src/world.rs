@@ -29,6 +29,15 @@ pub enum CallError {
     Deposed,
 }
 
+/// What only the master knows of votes and leases.
+#[derive(Clone, Debug, Default)]
+pub struct Quorum {
+    /// Who votes.
+    pub voters: Vec<NodeId>,
+    /// Nodes whose guards have not renewed their leases in time.
+    pub unleased: Vec<NodeId>,
+}
+
 /// The outside.
 #[async_trait]
 pub trait World: Send + Sync + 'static {
@@ -71,6 +80,11 @@ pub trait World: Send + Sync + 'static {
 
     /// Index in the log of the newest applied entry.
     fn applied_index(&self) -> u64;
+
+    /// How votes and leases are.
+    fn quorum(&self) -> Quorum {
+        Quorum::default()
+    }
 
     /// What an operator has to decide about nodes that went apart from this one by forced recovery.
     fn conflicts(&self) -> Vec<String> {

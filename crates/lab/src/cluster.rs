@@ -508,8 +508,7 @@ impl Record {
             vec![member(SWITCH.to_owned(), Role::Switch, None), member(client, Role::Client, Some(address))];
         for (index, (name, address)) in layout::nodes(config.nodes, config.witness).into_iter().enumerate() {
             let emulated = config.emulated.as_ref().filter(|_| index < usize::from(config.nodes));
-            // Of two nodes one has systemd and the other has not: Cardume has to live with both.
-            let machine = emulated.map(|emulated| Machine { xen: emulated.xen, systemd: index % 2 == 0 });
+            let machine = emulated.map(|emulated| Machine::new(emulated.xen, index, config.nodes));
             members.push(Member { machine, ..member(name, Role::Node, Some(address)) });
         }
         let owner = Process::current().map_err(Error::process("find", "this program"))?;

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 /// The most nodes that the address plan has room for.
-pub(crate) const MAX_NODES: u8 = 64;
+pub(crate) const MAX_NODES: u8 = 100;
 
 /// The switch's place in the record. It has no address.
 pub(crate) const SWITCH: &str = "switch";
@@ -27,7 +27,9 @@ pub(crate) fn nodes(count: u8, witness: bool) -> Vec<(String, Ipv4Addr)> {
     let number = |n: u8| match n {
         1 | 2 => 4 + n,
         3 | 4 => 5 + n,
-        _ => 30 + n,
+        5..=64 => 30 + n,
+        // Behind the client's.
+        _ => 40 + n,
     };
     let mut nodes: Vec<(String, Ipv4Addr)> =
         (1..=count).map(|n| (format!("node{n:02}"), Ipv4Addr::new(10, 0, 0, number(n)))).collect();

@@ -18,7 +18,6 @@ DELAY = int(os.environ["DELAY"])
 
 methods = {name for name in dir(GanetiRapiClient) if name[0].isupper() and callable(getattr(GanetiRapiClient, name))}
 called = set()
-missing = []
 
 
 class Client(GanetiRapiClient):
@@ -76,12 +75,6 @@ def refused(code, words, method, *args, **kwargs):
         assert error.code == code and words in str(error), f"{method}: {error.code} {error}"
     else:
         raise AssertionError(f"{method} was not refused, but answered {answer!r}: update this test")
-
-
-def not_there(what, method, *args, **kwargs):
-    """One that Cardume does not have yet."""
-    refused(501, f"501 Not Implemented: Cardume does not have {what} yet", method, *args, **kwargs)
-    missing.append(method)
 
 
 def instance():
@@ -207,7 +200,12 @@ done(rapi.RenameInstance("vm3", "vm1", name_check=False, ip_check=False))
 done(rapi.ReinstallInstance("vm1", os="busybox+default", no_startup=True))
 same(instance()["status"], "ADMIN_down")
 failed("is still there on node 'node01'", rapi.RecreateInstanceDisks("vm1", disks=[0]))
+same(done(rapi.PrepareExport("vm1", "local")), [None])
+refused(501, "exports with 'mode'", "PrepareExport", "vm1", "remote")
 same(done(rapi.ExportInstance("vm1", "local", "node02", shutdown=True)), [[True, [True]]])
+done(rapi.CreateInstance("import", "vm3", "file", [], [{}], src_path="vm1", pnode="node02", start=False, no_install=True))
+same(rapi.GetInstance("vm3")["disk.sizes"], instance()["disk.sizes"])
+done(rapi.DeleteInstance("vm3"))
 done(rapi.DeleteInstance("vm2", shutdown_timeout=5))
 
 # --- groups and networks ------------------------------------------------------------------------------
@@ -243,11 +241,9 @@ same(rapi.GetFilters(), [])
 [[[place, size]]] = done(rapi.GetNodeStorageUnits("node01", "file", "name,size"))
 assert place.startswith("/") and size > 0, (place, size)
 failed("names a fence agent", rapi.PowercycleNode("node02"))
-
-# --- what is not there yet ----------------------------------------------------------------------------
-not_there("the operation OP_BACKUP_PREPARE", "PrepareExport", "vm1", "local")
-not_there("the operation OP_NODE_MODIFY_STORAGE", "ModifyNodeStorageUnits", "node01", "lvm-pv", "sda", allocatable=True)
-not_there("the operation OP_REPAIR_NODE_STORAGE", "RepairNodeStorageUnits", "node01", "lvm-vg", "vg")
+# These nodes have no LVM; volumes.rs has.
+failed("'sda' is not among", rapi.ModifyNodeStorageUnits("node01", "lvm-pv", "sda", allocatable=True))
+failed("'vg' is not among", rapi.RepairNodeStorageUnits("node01", "lvm-vg", "vg"))
 
 # --- the end ------------------------------------------------------------------------------------------
 done(rapi.DeleteInstance("vm1", shutdown_timeout=5))
@@ -261,4 +257,4 @@ rapi = connect("witness")
 refused(421, "is a witness", "GetInfo")
 
 same(called, methods)
-print(f"{len(methods)} methods were called; not there yet: {len(missing)} ({', '.join(missing)})")
+print(f"{len(methods)} methods were called")

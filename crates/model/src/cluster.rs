@@ -185,6 +185,13 @@ pub struct ClusterChange {
     /// Tags to take away.
     #[serde(default)]
     pub remove_tags: BTreeSet<String>,
+    /// Node parameters to set (`Some`) or to give back to the level above (`None`).
+    #[serde(default)]
+    pub ndparams: BTreeMap<String, Option<ParamValue>>,
+    /// See [`Cluster::file_storage_dir`].
+    pub file_storage_dir: Option<String>,
+    /// See [`Cluster::shared_file_storage_dir`].
+    pub shared_file_storage_dir: Option<String>,
 }
 
 /// Permission for one machine to join as one node, used once.

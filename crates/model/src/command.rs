@@ -17,6 +17,7 @@ use crate::node::{Fence, NewNode, NodeChange};
 /// A change of the state that somebody asks for.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[allow(clippy::large_enum_variant, reason = "a batch has few, and none is kept")]
 pub enum Command {
     /// Makes the cluster, with its first node. The first entry of a log.
     Init {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::Timestamp;
@@ -10,7 +11,7 @@ use crate::params::{ParamValue, Params};
 use crate::policy::{OwnPolicy, PolicyChange};
 
 /// Whether new instances are put on the nodes of a group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AllocPolicy {
     /// Yes.
@@ -81,4 +82,7 @@ pub struct GroupChange {
     /// Tags to take away.
     #[serde(default)]
     pub remove_tags: BTreeSet<String>,
+    /// Node parameters to set (`Some`) or to give back to the level above (`None`).
+    #[serde(default)]
+    pub ndparams: BTreeMap<String, Option<ParamValue>>,
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{Migration, Mirror};
@@ -43,7 +44,7 @@ impl AdminState {
 }
 
 /// How an instance's disks are stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DiskTemplate {
     /// No disks.
@@ -99,7 +100,7 @@ impl FromStr for DiskTemplate {
 }
 
 /// Whether the guest may write to a disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DiskAccess {
     /// It may read and write.
@@ -290,6 +291,9 @@ pub struct InstanceChange {
     /// Tags to take away.
     #[serde(default)]
     pub remove_tags: BTreeSet<String>,
+    /// The run under which [`Self::storage`] may add disks, which it is given at once, and take away those that its guest has let
+    /// go of. Without it disks change only while nobody owns the instance.
+    pub under: Option<RunId>,
 }
 
 impl InstanceChange {

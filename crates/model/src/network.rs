@@ -7,6 +7,7 @@ use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{GroupId, Timestamp};
@@ -19,7 +20,7 @@ const PREFIXES: std::ops::RangeInclusive<u8> = 16..=30;
 pub const POOL: &str = "pool";
 
 /// A range of IPv4 addresses, `10.0.0.0/24`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String", into = "String")]
 pub struct Subnet {
     first: Ipv4Addr,
@@ -92,12 +93,14 @@ impl FromStr for Subnet {
 /// # Errors
 /// What is wrong with it.
 pub fn subnet6(text: &str) -> Result<String, String> {
-    let parts = text.split_once('/').and_then(|(first, prefix)| {
-        let prefix = prefix.parse::<u8>().ok().filter(|prefix| *prefix <= 128)?;
-        Some((first.parse::<Ipv6Addr>().ok()?, prefix))
-    });
-    let (first, prefix) = parts.ok_or_else(|| format!("'{text}' is no IPv6 network; write it as in 2001:db8::/64"))?;
+    let (first, prefix) =
+        parts6(text).ok_or_else(|| format!("'{text}' is no IPv6 network; write it as in 2001:db8::/64"))?;
     Ok(format!("{first}/{prefix}"))
+}
+
+fn parts6(text: &str) -> Option<(Ipv6Addr, u32)> {
+    let (first, prefix) = text.split_once('/')?;
+    Some((first.parse().ok()?, prefix.parse().ok().filter(|prefix| *prefix <= 128)?))
 }
 
 /// What can be changed of a network.
@@ -106,7 +109,7 @@ pub struct NetworkSettings {
     /// Address of the router; nobody is given it.
     #[serde(default)]
     pub gateway: Option<Ipv4Addr>,
-    /// The IPv6 network, `2001:db8::/64`. Told to guests' scripts only.
+    /// The IPv6 network, `2001:db8::/64`.
     #[serde(default)]
     pub network6: Option<String>,
     /// Its router.
@@ -125,8 +128,8 @@ pub struct NetworkSettings {
 pub struct Network {
     /// Its name, unique in the cluster.
     pub name: String,
-    /// Its addresses.
-    pub subnet: Subnet,
+    /// Its IPv4 addresses; `None`: it has only [`NetworkSettings::network6`].
+    pub subnet: Option<Subnet>,
     /// What can be changed.
     pub settings: NetworkSettings,
     /// The groups whose nodes can reach it, and by which parameters of an interface.
@@ -144,9 +147,40 @@ pub struct Network {
 }
 
 impl Network {
+    /// Its IPv4 addresses, in order.
+    pub fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
+        self.subnet.into_iter().flat_map(|subnet| (0..subnet.size()).map(move |place| subnet.address(place)))
+    }
+
+    /// Whether an IPv4 address is one of them.
+    pub fn has(&self, address: Ipv4Addr) -> bool {
+        self.subnet.is_some_and(|subnet| subnet.place(address).is_some())
+    }
+
+    /// The IPv6 address that an interface gives itself here (RFC 4291, appendix A); `None` unless the prefix leaves 64 bits.
+    pub fn eui64(&self, mac: &str) -> Option<Ipv6Addr> {
+        let (first, _) = parts6(self.settings.network6.as_deref()?).filter(|(_, prefix)| *prefix <= 64)?;
+        let mac = u128::from_str_radix(&mac.replace(':', ""), 16).ok()? ^ (2 << 40);
+        Some(((first.to_bits() >> 64 << 64) | (mac >> 24 << 40) | (0xfffe << 24) | (mac & 0xff_ffff)).into())
+    }
+
+    /// As [`Self::reason_against`], for an address of either family as an interface has it.
+    pub fn refuses(&self, ip: &str) -> Option<String> {
+        let Ok(address) = ip.parse::<Ipv6Addr>() else { return self.reason_against(ip.parse().ok()?) };
+        let is_in = |(first, prefix): (Ipv6Addr, u32)| (first.to_bits() ^ address.to_bits()).leading_zeros() >= prefix;
+        if !self.settings.network6.as_deref().and_then(parts6).is_some_and(is_in) {
+            return Some(format!("Address {address} is not in network '{}'", self.name));
+        }
+        (self.settings.gateway6 == Some(address))
+            .then(|| format!("Address {address} is that of the gateway of network '{}'", self.name))
+    }
+
     /// Why no instance may have that address; `None`: it may, if no other one has it.
     pub fn reason_against(&self, address: Ipv4Addr) -> Option<String> {
-        let (name, subnet) = (&self.name, self.subnet);
+        let name = &self.name;
+        let Some(subnet) = self.subnet else {
+            return Some(format!("Address {address} is not in network '{name}', which has only IPv6"));
+        };
         let Some(place) = subnet.place(address) else {
             return Some(format!("Address {address} is not in network '{name}' ({subnet})"));
         };

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{GroupId, Life, RunId, Timestamp, Uuid};
-use crate::params::Params;
+use crate::params::{ParamValue, Params};
 
 /// A node, as it is configured, and what the cluster knows of its current boot.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -130,6 +130,9 @@ pub struct NodeChange {
     /// Tags to take away.
     #[serde(default)]
     pub remove_tags: BTreeSet<String>,
+    /// Node parameters to set (`Some`) or to give back to the level above (`None`).
+    #[serde(default)]
+    pub ndparams: BTreeMap<String, Option<ParamValue>>,
 }
 
 /// What a node is in the cluster, Ganeti's words and letters.

@@ -10,6 +10,7 @@ mod xen;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::instance::DiskTemplate;
@@ -19,7 +20,7 @@ pub use vlan::Vlans;
 pub use xen::{XEN_HVM, XEN_PVM};
 
 /// Value of a parameter.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum ParamValue {
     /// Yes or no; shown as `True` and `False`, as in Ganeti.
@@ -133,6 +134,12 @@ pub const BACKEND: &[ParamDef] = &[
     def("minmem", Mib, "128", "least memory, MiB"),
     def("spindle_use", Int, "1", "how much of a node's disk activity it is expected to take"),
     def("vcpus", Int, "1", "virtual CPUs"),
+];
+
+/// Parameters of a node; it has its group's, and that the cluster's.
+pub const NODE: &[ParamDef] = &[
+    def("oob_program", Text, "", "program on the master that switches the node from outside, by Ganeti's interface"),
+    def("spindle_count", Int, "1", "devices for disks; times the policy's spindle ratio, what instances may use"),
 ];
 
 /// Parameters of a network interface.

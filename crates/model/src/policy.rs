@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -15,7 +16,7 @@ use crate::params::Params;
 use crate::state::State;
 
 /// Something of which an instance has more or less. Memory and disks are measured in MiB.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Spec {
     /// Virtual CPUs.
@@ -60,7 +61,7 @@ impl fmt::Display for Spec {
 pub type Specs = BTreeMap<Spec, u64>;
 
 /// The least and the most that an instance may have.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Bounds {
     /// The least.
     pub min: Specs,
@@ -69,7 +70,7 @@ pub struct Bounds {
 }
 
 /// How many times over something of a node may be given away, in thousandths, so that every node has the same number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "f64", into = "f64")]
 pub struct Ratio(u64);
 
@@ -146,7 +147,7 @@ pub struct OwnPolicy {
 }
 
 /// A change of [`OwnPolicy`]: absent parts stay, `null` and `"default"` give one back to the level above.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct PolicyChange {
     /// See [`Policy::minmax`].

@@ -173,6 +173,19 @@ impl State {
         params::fill(params::disk(template), &[cluster, group])
     }
 
+    /// Node parameters that hold in a group, or in the cluster, where these are set.
+    pub fn filled_ndparams(&self, group: Option<GroupId>, own: &Params) -> Params {
+        let cluster = self.cluster.iter().map(|cluster| &cluster.ndparams);
+        let group = group.and_then(|group| self.groups.get(&group)).map(|group| &group.ndparams);
+        params::fill(params::NODE, &cluster.chain(group).chain([own]).collect::<Vec<_>>())
+    }
+
+    /// The value that a parameter has for a node.
+    pub fn ndparam(&self, node: NodeId, name: &str) -> Option<params::ParamValue> {
+        let node = self.nodes.get(&node)?;
+        self.filled_ndparams(Some(node.group), &node.ndparams).remove(name)
+    }
+
     /// The group of a node.
     pub fn group_of(&self, node: NodeId) -> Option<GroupId> {
         self.nodes.get(&node).map(|node| node.group)

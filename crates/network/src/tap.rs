@@ -39,9 +39,34 @@ pub fn name(instance: &str, nic: u8) -> String {
 /// Repeatable: a tap that is there already and that no process holds is opened and put in order. One that a
 /// running QEMU holds is refused (`EBUSY`). A tap that could not be completed does not stay behind.
 pub async fn create(net: &Netlink, name: &str, to: &Attachment, instance: &str) -> Result<OwnedFd, Error> {
+    make(net, name, to, instance, false).await
+}
+
+/// As [`create`], with a descriptor for each queue; at least one. A tap with several that a process holds is taken from it.
+pub async fn with_queues(
+    net: &Netlink,
+    name: &str,
+    to: &Attachment,
+    instance: &str,
+    count: u64,
+) -> Result<Vec<OwnedFd>, Error> {
+    let first = make(net, name, to, instance, count > 1).await;
+    std::iter::once(first)
+        .chain((1..count).map(|_| tun::open(name, true).map_err(Error::link("add a queue to", name))))
+        .collect()
+}
+
+async fn make(net: &Netlink, name: &str, to: &Attachment, instance: &str, several: bool) -> Result<OwnedFd, Error> {
     link::check_name(name)?;
     to.check(net).await?;
-    let tap = tun::open(name).map_err(Error::link("create", name))?;
+    let mut tap = tun::open(name, false);
+    // One with several queues would be shared with whoever holds it still, and no tap changes its kind: it is made anew.
+    if tap.as_ref().map_or_else(|error| error.raw_os_error() == Some(libc::EINVAL), |_| several) {
+        drop(tap);
+        delete(net, name).await?;
+        tap = tun::open(name, several);
+    }
+    let tap = tap.map_err(Error::link("create", name))?;
     let created = link::get(net, name).await?;
     // A bridge takes on the lowest address among its ports where its own was never set: keep out of the way.
     let mut mac = created.mac.clone();

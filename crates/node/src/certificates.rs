@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use jobs::agent::FilePart;
-use model::Cluster;
+use jobs::agent::{FilePart, Problem};
+use model::{Cluster, Timestamp};
 use opcodes::Failure;
 use rpc::{Identity, IdentityError, NodeKey, Papers};
 
@@ -43,6 +43,24 @@ impl Certificates {
             }
         };
         Self { home, identity, key: Mutex::default(), api }
+    }
+
+    /// Which of them end soon: as in Ganeti a warning 30 days before, an error 7 days before.
+    pub fn problems(&self, now: Timestamp) -> Vec<Problem> {
+        let all = [(self.identity.papers(), "the node"), (&self.api, "the remote API")];
+        let problem = |(papers, of): (&Papers, &str)| {
+            let days = (papers.expiry()? - (now.0 / 1_000_000).cast_signed()).div_euclid(86_400);
+            let when = if days < 0 { "has expired".to_owned() } else { format!("expires in {days} day(s)") };
+            let text = format!("the certificate of {of}, or its authority's, {when}; see 'gnt-cluster renew-crypto'");
+            (days < 30).then(|| Problem {
+                code: "ECLUSTERCERT".into(),
+                kind: "node".into(),
+                name: String::new(),
+                text,
+                warning: days >= 7,
+            })
+        };
+        all.into_iter().filter_map(problem).collect()
     }
 
     /// Makes a new key, and a request for a certificate in PEM.

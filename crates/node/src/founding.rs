@@ -171,7 +171,7 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Founding, Failure> 
         beparams: checked("Back-end parameters", params::check(params::BACKEND, &init.beparams))?,
         nicparams: checked("Interface parameters", params::check(params::NIC, &init.nicparams))?,
         diskparams,
-        ndparams: Params::new(),
+        ndparams: checked("Node parameters", params::check(params::NODE, &init.ndparams))?,
         ipolicy,
         disk_templates,
         file_storage_dir,

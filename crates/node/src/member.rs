@@ -276,6 +276,9 @@ impl Member {
                 self.tell_to_leave();
                 Ok(Reply::Done)
             }
+            Call::Verify(request) => {
+                Ok(Reply::Problems([self.agent.verify(&request).await?, self.certificates.problems(now())].concat()))
+            }
             Call::RequestCertificate => self.certificates.request(&self.name()).map(Reply::Request),
             Call::TakeCertificate { certificate } => self.certificates.take(&certificate).map(|()| Reply::Done),
             Call::TakeApiCertificate { file } => self.certificates.take_api(file.as_ref()).map(|()| Reply::Done),

@@ -44,7 +44,7 @@ pub fn of_cluster(state: &State) -> Value {
         "beparams": { "default": state.filled_beparams(&none) },
         "nicparams": { "default": state.filled_nicparams(&none) },
         "diskparams": diskparams,
-        "ndparams": cluster.ndparams,
+        "ndparams": state.filled_ndparams(None, &none),
         "osparams": osparams,
         "os_hvp": os_hvp,
         "hidden_os": os(|settings| settings.hidden),

@@ -1,24 +1,28 @@
 //! The columns that can be asked for, with Ganeti's names and titles.
 
+use std::collections::BTreeSet;
+
+use model::params::{HYPERVISORS, ParamKind};
+
 use crate::wire::{Field, FieldKind, Resource};
 
 /// Definition of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FieldDef {
+struct FieldDef {
     /// Its name in requests.
-    pub name: &'static str,
+    name: &'static str,
     /// Its heading.
-    pub title: &'static str,
+    title: &'static str,
     /// Its kind: sizes are numbers of MiB, times are numbers of seconds since 1970 with a fraction, [`FieldKind::Other`]
     /// is a list or a dictionary.
-    pub kind: FieldKind,
+    kind: FieldKind,
     /// What it holds.
-    pub doc: &'static str,
+    doc: &'static str,
 }
 
 impl FieldDef {
     /// As it is sent with a table.
-    pub fn field(&self) -> Field {
+    fn field(&self) -> Field {
         Field { name: self.name.into(), title: self.title.into(), kind: self.kind, doc: self.doc.into() }
     }
 }
@@ -29,8 +33,30 @@ const fn def(name: &'static str, title: &'static str, kind: FieldKind, doc: &'st
 
 use FieldKind::{Bool, Number, Other, Text, Timestamp, Unit};
 
+/// What is said of a column of Ganeti that can be asked for, so that its scripts work, and is always empty.
+pub const NO_VALUE: &str = "Has no value in Cardume";
+
+/// Columns that are one element of another, such as `disk.size/0` of `disk.sizes`: name, title, kind, that other, how many.
+const ELEMENTS: &[(&str, &str, FieldKind, &str, usize)] = &[
+    ("disk.name", "DiskName", Text, "disk.names", 16),
+    ("disk.size", "Disk", Unit, "disk.sizes", 16),
+    ("disk.spindles", "DiskSpindles", Number, "disk.spindles", 16),
+    ("disk.uuid", "DiskUUID", Text, "disk.uuids", 16),
+    ("nic.bridge", "NicBridge", Text, "nic.bridges", 8),
+    ("nic.ip", "NicIP", Text, "nic.ips", 8),
+    ("nic.link", "NicLink", Text, "nic.links", 8),
+    ("nic.mac", "NicMAC", Text, "nic.macs", 8),
+    ("nic.mode", "NicMode", Text, "nic.modes", 8),
+    ("nic.name", "NicName", Text, "nic.names", 8),
+    ("nic.network", "NicNetwork", Text, "nic.networks", 8),
+    ("nic.network.name", "NicNetworkName", Text, "nic.networks.names", 8),
+    ("nic.uuid", "NicUUID", Text, "nic.uuids", 8),
+    ("nic.vlan", "NicVLAN", Text, "nic.vlans", 8),
+];
+
 const INSTANCE: &[FieldDef] = &[
     def("admin_state", "InstanceState", Text, "What the administrator wants: up, down or offline"),
+    def("admin_state_source", "InstanceStateSource", Text, NO_VALUE),
     def("admin_up", "Autostart", Bool, "Whether the administrator wants it to run"),
     def("be/always_failover", "be/always_failover", Bool, "Whether it is stopped and started instead of migrated"),
     def("be/auto_balance", "Auto_balance", Bool, "Whether memory is kept free for it"),
@@ -41,6 +67,7 @@ const INSTANCE: &[FieldDef] = &[
     def("be/vcpus", "ConfigVCPUs", Number, "Virtual CPUs, as configured"),
     def("beparams", "BackendParameters", Other, "Back-end parameters that hold, defaults included"),
     def("bridge", "NicBridge/0", Text, "Bridge of the first network interface"),
+    def("console", "Console", Other, "How to get to its console, while it runs"),
     def("ctime", "CTime", Timestamp, "When it was made"),
     def("custom_beparams", "CustomBackendParameters", Other, "Back-end parameters that differ from the cluster's"),
     def("custom_hvparams", "CustomHypervisorParameters", Other, "Hypervisor parameters that differ from the cluster's"),
@@ -54,6 +81,7 @@ const INSTANCE: &[FieldDef] = &[
     def("disk.count", "Disks", Number, "Number of disks"),
     def("disk.names", "Disk_names", Other, "Name of each disk"),
     def("disk.sizes", "Disk_sizes", Other, "Size of each disk, in MiB"),
+    def("disk.spindles", "Disk_spindles", Other, NO_VALUE),
     def("disk.uuids", "Disk_UUIDs", Other, "Identity of each disk"),
     def("disk_template", "Disk_template", Text, "How its disks are stored"),
     def("disk_usage", "DiskUsage", Unit, "Space that its disks may take on each of its nodes"),
@@ -113,14 +141,19 @@ const INSTANCE: &[FieldDef] = &[
 
 const NODE: &[FieldDef] = &[
     def("bootid", "BootID", Text, "Identity of the present boot of its kernel"),
+    def("cnodes", "CNodes", Number, "NUMA nodes"),
+    def("cnos", "CNOs", Number, "Logical processors that the node itself may use"),
+    def("csockets", "CSockets", Number, "Sockets of processors"),
     def("ctime", "CTime", Timestamp, "When it was added"),
     def("ctotal", "CTotal", Number, "Logical processors"),
     def("custom_ndparams", "CustomNodeParameters", Other, "Node parameters that are its own"),
     def("dfree", "DFree", Unit, "Space that is free for disks"),
+    def("disk_state", "DiskState", Other, NO_VALUE),
     def("drained", "Drained", Bool, "Whether it takes no new instances"),
     def("dtotal", "DTotal", Unit, "Space for disks, free or not"),
     def("group", "Group", Text, "Its group"),
     def("group.uuid", "GroupUUID", Text, "Identity of its group"),
+    def("hv_state", "HypervisorState", Other, NO_VALUE),
     def("master", "IsMaster", Bool, "Whether it is the master"),
     def("master_candidate", "MasterC", Bool, "Whether it may become master now"),
     def("master_capable", "MasterCapable", Bool, "Whether it may be a master candidate"),
@@ -129,6 +162,14 @@ const NODE: &[FieldDef] = &[
     def("mtime", "MTime", Timestamp, "When its configuration was last changed"),
     def("mtotal", "MTotal", Unit, "Memory of the machine"),
     def("name", "Node", Text, "Its name"),
+    def("ndp/cpu_speed", "ndp/cpu_speed", Number, NO_VALUE),
+    def("ndp/exclusive_storage", "ExclusiveStorage", Bool, NO_VALUE),
+    def("ndp/oob_program", "OutOfBandProgram", Other, "Program that switches a node from outside"),
+    def("ndp/ovs", "OpenvSwitch", Bool, NO_VALUE),
+    def("ndp/ovs_link", "OpenvSwitchLink", Other, NO_VALUE),
+    def("ndp/ovs_name", "OpenvSwitchName", Other, NO_VALUE),
+    def("ndp/spindle_count", "SpindleCount", Number, "Devices for disks in a node"),
+    def("ndp/ssh_port", "ndp/ssh_port", Number, NO_VALUE),
     def("ndparams", "NodeParameters", Other, "Node parameters that hold"),
     def("offline", "Offline", Bool, "Whether it is marked as away"),
     def("pinst_cnt", "Pinst", Number, "Number of instances that have it as primary node"),
@@ -140,6 +181,8 @@ const NODE: &[FieldDef] = &[
     def("sinst_cnt", "Sinst", Number, "Number of instances that have a further replica here"),
     def("sinst_list", "SecInstances", Other, "Instances that have a further replica here"),
     def("sip", "SecondaryIP", Text, "Its address for replication"),
+    def("spfree", "SpFree", Number, NO_VALUE),
+    def("sptotal", "SpTotal", Number, NO_VALUE),
     def("tags", "Tags", Other, "Its tags"),
     def("uuid", "UUID", Text, "Its identity, never given again"),
     def("vm_capable", "VMCapable", Bool, "Whether it may run instances"),
@@ -174,6 +217,7 @@ const OS: &[FieldDef] = &[
     def("os_hvp", "OsHypervisorParams", Other, "Parameters of hypervisors that are set for its instances"),
     def("osparams", "OsParameters", Other, "Parameters for its scripts that are set for the cluster"),
     def("parameters", "Parameters", Other, "Parameters that its scripts take, with what they mean"),
+    def("trusted", "Trusted", Bool, "Whether its scripts run on the node itself; all do"),
     def("valid", "Valid", Bool, "Whether every node that runs instances has it, complete"),
     def("variants", "Variants", Other, "Its variants"),
 ];
@@ -193,6 +237,14 @@ const GROUP: &[FieldDef] = &[
     def("ipolicy", "InstancePolicy", Other, "The instance policy that holds"),
     def("mtime", "MTime", Timestamp, "When it was last changed"),
     def("name", "Group", Text, "Its name"),
+    def("ndp/cpu_speed", "ndp/cpu_speed", Number, NO_VALUE),
+    def("ndp/exclusive_storage", "ExclusiveStorage", Bool, NO_VALUE),
+    def("ndp/oob_program", "OutOfBandProgram", Other, "Program that switches a node from outside"),
+    def("ndp/ovs", "OpenvSwitch", Bool, NO_VALUE),
+    def("ndp/ovs_link", "OpenvSwitchLink", Other, NO_VALUE),
+    def("ndp/ovs_name", "OpenvSwitchName", Other, NO_VALUE),
+    def("ndp/spindle_count", "SpindleCount", Number, "Devices for disks in a node"),
+    def("ndp/ssh_port", "ndp/ssh_port", Number, NO_VALUE),
     def("ndparams", "NDParams", Other, "Node parameters that hold"),
     def("node_cnt", "Nodes", Number, "Number of its nodes"),
     def("node_list", "NodeList", Other, "Its nodes"),
@@ -252,18 +304,62 @@ const EXPORT: &[FieldDef] = &[
 ];
 
 const CLUSTER: &[FieldDef] = &[
+    def("architecture", "ArchInfo", Other, "Word size and processor of the master"),
+    def("cluster_name", "Name", Text, "Its name"),
+    def("config_version", "ConfigVersion", Number, NO_VALUE),
     def("ctime", "CTime", Timestamp, "When it was made"),
     def("drain_flag", "QueueDrained", Bool, "Whether no new jobs are taken"),
+    def("export_version", "ExportVersion", Number, NO_VALUE),
     def("master_node", "Master", Text, "The master"),
     def("mtime", "MTime", Timestamp, "When its configuration was last changed"),
     def("name", "Name", Text, "Its name"),
+    def("os_api_version", "OsApiVersion", Number, "Version of the interface to the scripts of operating systems"),
+    def("protocol_version", "ProtocolVersion", Number, NO_VALUE),
+    def("software_version", "SoftwareVersion", Text, "Version of the master's program"),
     def("tags", "Tags", Other, "Its tags"),
     def("uuid", "UUID", Text, "Its identity"),
+    def("vcs_version", "VCSVersion", Text, NO_VALUE),
+    def("volume_group_name", "VgName", Text, "Volume group for disks"),
     def("watcher_pause", "WatcherPause", Timestamp, "Until when instances that end are left alone"),
 ];
 
 /// All columns of a kind of object, by name.
-pub fn all(what: Resource) -> &'static [FieldDef] {
+pub fn all(what: Resource) -> Vec<Field> {
+    let mut names: BTreeSet<String> = plain(what).iter().map(|field| field.name.to_owned()).collect();
+    names.extend(ELEMENTS.iter().flat_map(|(name, .., count)| (0..*count).map(move |index| format!("{name}/{index}"))));
+    names.extend(HYPERVISORS.iter().flat_map(|(_, all)| *all).map(|parameter| format!("hv/{}", parameter.name)));
+    names.iter().filter_map(|name| definition(what, name)).collect()
+}
+
+/// For a column of instances that is a part of another one: that one, and the key or the index in it.
+pub fn part_of(name: &str) -> Option<(&'static str, &str)> {
+    match name.split_once('/')? {
+        ("hv", key) => Some(("hvparams", key)),
+        (name, index) => ELEMENTS.iter().find(|(it, ..)| *it == name).map(|(_, _, _, whole, _)| (*whole, index)),
+    }
+}
+
+fn part(name: &str) -> Option<Field> {
+    let (whole, key) = part_of(name)?;
+    let (title, kind, doc) = match ELEMENTS.iter().find(|(_, _, _, it, _)| *it == whole) {
+        Some((_, title, kind, _, count)) => {
+            let index = key.parse::<usize>().ok().filter(|index| index < count)?;
+            (format!("{title}/{index}"), *kind, format!("Element {index} of {whole}"))
+        }
+        None => {
+            let parameter = HYPERVISORS.iter().flat_map(|(_, all)| *all).find(|it| it.name == key)?;
+            let kind = match parameter.kind {
+                ParamKind::Bool => Bool,
+                ParamKind::Int => Number,
+                _ => Text,
+            };
+            (name.to_owned(), kind, format!("Hypervisor parameter: {}", parameter.help))
+        }
+    };
+    Some(Field { name: name.into(), title, kind, doc })
+}
+
+fn plain(what: Resource) -> &'static [FieldDef] {
     match what {
         Resource::Instance => INSTANCE,
         Resource::Node => NODE,
@@ -295,15 +391,18 @@ pub fn defaults(what: Resource) -> &'static [&'static str] {
 }
 
 /// The column of that name; `None` if there is none.
-pub fn definition(what: Resource, name: &str) -> Option<&'static FieldDef> {
-    let fields = all(what);
-    fields.binary_search_by(|field| field.name.cmp(name)).ok().map(|index| &fields[index])
+pub fn definition(what: Resource, name: &str) -> Option<Field> {
+    let fields = plain(what);
+    match fields.binary_search_by(|field| field.name.cmp(name)) {
+        Ok(index) => Some(fields[index].field()),
+        Err(_) => part(name).filter(|_| what == Resource::Instance),
+    }
 }
 
 /// The column of that name as it is sent with a table; one of kind [`FieldKind::Unknown`] if there is none.
 pub fn column(what: Resource, name: &str) -> Field {
     match definition(what, name) {
-        Some(definition) => definition.field(),
+        Some(field) => field,
         None => Field {
             name: name.into(),
             title: name.into(),
@@ -334,10 +433,10 @@ mod tests {
     fn every_column_is_found_by_its_name_and_the_defaults_exist() {
         for what in Resource::ALL {
             let mut last = "";
-            for field in all(what) {
+            for field in plain(what) {
                 assert!(last < field.name, "{} is out of order", field.name);
                 last = field.name;
-                assert_eq!(definition(what, field.name), Some(field));
+                assert_eq!(definition(what, field.name), Some(field.field()));
                 assert!(!field.doc.is_empty() && !field.title.contains(' '), "{}", field.name);
             }
             for name in defaults(what) {

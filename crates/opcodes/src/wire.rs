@@ -299,6 +299,9 @@ pub struct Init {
     /// Parts of the instance policy that differ from the built-in one.
     #[serde(default)]
     pub ipolicy: PolicyChange,
+    /// Parameters of nodes.
+    #[serde(default)]
+    pub ndparams: Params,
 }
 
 /// Parameters of [`Request::Join`].

@@ -5,7 +5,6 @@ use axum::http::Uri;
 use opcodes::Opcode;
 use serde_json::{Value, json};
 
-use super::opcode;
 use super::problem::Problem;
 use super::table::{Argument, Endpoint, Kind, Operation, Parameters};
 
@@ -66,7 +65,7 @@ fn convert(kind: Kind, text: &str) -> Option<Value> {
 /// The opcodes that a request is about. What concerns the job is put into `common`.
 ///
 /// # Errors
-/// 400 for what they don't take, 501 for one that Cardume does not have.
+/// 400 for what they don't take.
 pub fn opcodes(
     operation: &Operation,
     path: &[String],
@@ -74,9 +73,6 @@ pub fn opcodes(
     body: Value,
     common: &mut Parameters,
 ) -> Result<Vec<Opcode>, Problem> {
-    if !opcode::exists(operation.opcode) {
-        return Err(Problem::not_built(format!("the operation {}", operation.opcode)));
-    }
     let dry_run = arguments.remove("dry-run");
     common.extend(arguments.remove_entry("reason"));
     let mut parameters = (operation.read)(body)?;
@@ -108,5 +104,8 @@ pub fn opcodes(
         parameters.insert(name, value);
     }
     let steps = (operation.shape)(parameters)?;
-    steps.into_iter().map(|(name, parameters)| opcode::build(name.unwrap_or(operation.opcode), parameters)).collect()
+    steps
+        .into_iter()
+        .map(|(name, parameters)| Opcode::read(name.unwrap_or(operation.opcode), parameters).map_err(Problem::bad))
+        .collect()
 }

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use jobs::Handle;
-use opcodes::fields;
-use opcodes::wire::{CellState, Query, Request, Resource, Table};
+use opcodes::wire::{Cell, Query, Request, Resource, Table};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
@@ -63,18 +62,9 @@ impl Asker {
         fields: &[&str],
         names: Option<Vec<String>>,
     ) -> Result<Vec<Map<String, Value>>, Problem> {
-        let known = fields.iter().filter(|name| fields::definition(what, name).is_some());
-        let table = self.table(what, known.map(|name| (*name).to_owned()).collect(), names).await?;
-        let object = |row: &Vec<opcodes::wire::Cell>| {
-            let mut object: Map<_, _> = fields.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
-            for (field, cell) in table.fields.iter().zip(row) {
-                if cell.state() == CellState::Normal {
-                    object.insert(field.name.clone(), cell.1.clone());
-                }
-            }
-            object
-        };
-        Ok(table.data.iter().map(object).collect())
+        let table = self.table(what, fields.iter().map(|name| (*name).to_owned()).collect(), names).await?;
+        let object = |row: Vec<Cell>| fields.iter().zip(row).map(|(name, cell)| ((*name).to_owned(), cell.1)).collect();
+        Ok(table.data.into_iter().map(object).collect())
     }
 
     /// One object.

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | who asks, and whether they may | `login`, `users` |
 //! | the body and what is in the URL | `arguments`, `shapes` |
-//! | a change: the opcode, submitted as a job | `opcode`, `jobs` |
+//! | a change: the opcode, submitted as a job | `jobs` |
 //! | a question: tables of the daemon | `objects` |
 //! | a refusal | `problem` |
 //!
@@ -17,7 +17,6 @@ mod asker;
 mod jobs;
 mod login;
 mod objects;
-mod opcode;
 mod openapi;
 mod page;
 mod problem;

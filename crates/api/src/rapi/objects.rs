@@ -22,7 +22,7 @@ pub async fn list(asker: &Asker, of: &Collection, arguments: &Parameters) -> Res
     if arguments.get("bulk") == Some(&json!(true)) {
         let mut objects = asker.objects(what, of.fields, None).await?;
         objects.iter_mut().filter(|_| what == Resource::Job).for_each(jobs::split_times);
-        return Ok(json!(objects));
+        return Ok(objects.into());
     }
     let objects = asker.objects(what, &[of.key], None).await?;
     let short = |object: &Map<String, Value>| {
@@ -82,21 +82,12 @@ pub async fn node_role(asker: &Asker, name: &str) -> Result<Value, Problem> {
 
 /// How to get to an instance's console: by SSH to its node, and the command there.
 pub async fn console(asker: &Asker, name: &str) -> Result<Value, Problem> {
-    let instance = asker.object(Resource::Instance, "Instance", &["pnode", "oper_state"], name).await?;
+    let instance = asker.object(Resource::Instance, "Instance", &["console", "oper_state"], name).await?;
     if instance["oper_state"] != true {
         let text = format!("Instance '{name}' does not run, so it has no console");
         return Err(Problem::new(StatusCode::NOT_FOUND, text));
     }
-    Ok(json!({
-        "instance": name,
-        "kind": "ssh",
-        "host": instance["pnode"],
-        "user": "root",
-        "command": ["gnt-instance", "console", name],
-        "port": null,
-        "display": null,
-        "message": null,
-    }))
+    Ok(instance["console"].clone())
 }
 
 /// A table, with Ganeti's filter.
@@ -148,7 +139,7 @@ pub async fn query(asker: &Asker, name: &str, mut arguments: Parameters, body: V
 pub fn query_fields(name: &str, arguments: &Parameters) -> Result<Value, Problem> {
     let what = resource(name)?;
     let fields: Vec<_> = match arguments.get("fields").and_then(Value::as_array) {
-        None => fields::all(what).iter().map(fields::FieldDef::field).collect(),
+        None => fields::all(what),
         Some(names) => names.iter().filter_map(Value::as_str).map(|name| fields::column(what, name)).collect(),
     };
     Ok(json!({ "fields": fields }))

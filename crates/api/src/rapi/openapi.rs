@@ -2,10 +2,10 @@
 
 use std::sync::LazyLock;
 
+use opcodes::op::Definition;
 use serde_json::{Map, Value, json};
 
 use super::arguments::{DRY_RUN, REASON};
-use super::opcode;
 use super::table::{self, Action, Argument, Endpoint, Kind};
 use super::users::Role;
 
@@ -80,9 +80,6 @@ fn method(endpoint: &Endpoint) -> Value {
     }
     if let Some(opcode) = endpoint.opcode() {
         method["x-opcode"] = json!(opcode);
-        if !opcode::exists(opcode) {
-            method["description"] = json!("Cardume does not have this operation yet: the answer is 501.");
-        }
     }
     if let Some(schema) = body(endpoint) {
         method["requestBody"] = json!({ "content": { "application/json": { "schema": schema } } });
@@ -123,41 +120,21 @@ fn body(endpoint: &Endpoint) -> Option<Value> {
         }
         _ => return None,
     };
-    let (mut properties, mut required) = (Map::new(), Vec::new());
-    for parameter in opcode::parameters(operation.opcode) {
-        let name = parameter.name.as_str();
-        let in_url = operation.path.contains(&name)
-            || operation.fixed.iter().any(|(fixed, _)| *fixed == name)
-            || endpoint.arguments.iter().any(|argument| argument.parameter == name);
-        if in_url {
-            continue;
-        }
-        if parameter.required {
-            required.push(json!(name));
-        }
-        properties.insert(name.into(), schema(&parameter));
-    }
-    if properties.is_empty() {
-        return None;
-    }
+    let in_body = |name: &str| {
+        !operation.path.contains(&name)
+            && operation.fixed.iter().all(|(fixed, _)| *fixed != name)
+            && endpoint.arguments.iter().all(|argument| argument.parameter != name)
+    };
+    let all = Definition::of(operation.opcode)?.schema();
+    let mut properties = all["properties"].as_object()?.clone();
+    properties.retain(|name, _| in_body(name));
     let mut schema = json!({ "type": "object", "properties": properties });
+    let required = all["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let required: Vec<&str> = required.filter(|name| in_body(name)).collect();
     if !required.is_empty() {
         schema["required"] = json!(required);
     }
-    Some(schema)
-}
-
-fn schema(parameter: &opcode::Parameter) -> Value {
-    let (kind, value) = match &parameter.example {
-        // Of what is absent by default, the type can't be told.
-        Value::Null => return json!({ "nullable": true }),
-        value @ Value::Bool(_) => ("boolean", value),
-        value @ Value::Number(_) => ("number", value),
-        value @ Value::String(_) => ("string", value),
-        Value::Array(_) => return json!({ "type": "array", "items": {} }),
-        Value::Object(_) => return json!({ "type": "object" }),
-    };
-    if parameter.required { json!({ "type": kind }) } else { json!({ "type": kind, "default": value }) }
+    (!properties.is_empty()).then_some(schema)
 }
 
 #[cfg(test)]
@@ -179,7 +156,9 @@ mod tests {
         assert_eq!(grow["requestBody"]["content"]["application/json"]["schema"]["required"], json!(["amount"]));
         assert_eq!(grow["parameters"][1]["name"], "disk");
         let timeout = &paths["/2/instances/{instance}/shutdown"]["put"]["requestBody"]["content"]["application/json"];
-        assert_eq!(timeout["schema"]["properties"]["timeout"], json!({"type": "number", "default": 120}));
+        let timeout = &timeout["schema"]["properties"]["timeout"];
+        assert_eq!((&timeout["type"], &timeout["default"]), (&json!("integer"), &json!(120)));
+        assert!(table::all().filter_map(Endpoint::opcode).all(|id| Definition::of(id).is_some()));
         assert_eq!(paths["/version"]["get"]["security"], json!([]));
     }
 }

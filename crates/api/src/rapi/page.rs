@@ -8,8 +8,8 @@ pub fn page() -> String {
         "# Methods of the remote API\n\n\
          Made of the table from which the daemon takes its routes; a test keeps it in step. How to use them is in \
          [rapi.md](rapi.md). *Role* is what a user needs at least. A method with an opcode submits it as a job and answers \
-         the job's number; its body is a JSON object with the opcode's parameters. `GET /2/openapi.json` tells which they \
-         are, and which opcodes are not there yet: those answer 501.\n\n\
+         the job's number; its body is a JSON object with the [opcode's parameters](opcodes.md), which `GET /2/openapi.json` \
+         tells, too.\n\n\
          | method | path | role | what it does | opcode | in the URL |\n|---|---|---|---|---|---|\n",
     );
     for endpoint in table::all() {

@@ -78,15 +78,8 @@ pub fn creation(mut parameters: Parameters) -> Result<Steps, Problem> {
         Some(version) if version == json!(1) => {}
         Some(version) => return Err(Problem::bad(format!("'__version__' is {version}; only 1 is understood"))),
     }
-    match parameters.get("mode").map(Value::as_str) {
-        None => {}
-        Some(Some("create")) => {
-            parameters.remove("mode");
-        }
-        Some(Some(mode @ ("import" | "remote-import"))) => {
-            return Err(Problem::not_built(format!("the mode '{mode}' for new instances")));
-        }
-        Some(_) => return Err(Problem::bad("'mode' has to be \"create\"")),
+    if parameters.get("mode").is_some_and(|mode| mode == "remote-import") {
+        return Err(Problem::not_built("imports from other clusters".to_owned()));
     }
     one(parameters)
 }

@@ -1,6 +1,7 @@
 //! `gnt-cluster`.
 
 mod crypto;
+mod epo;
 mod modify;
 mod queue;
 mod remote;
@@ -11,13 +12,13 @@ use std::net::Ipv4Addr;
 use clap::{Args, Parser, Subcommand};
 use model::params::{BACKEND, NIC, disk, hypervisor};
 use model::{DiskTemplate, JobId, ParamValue, Params};
-use opcodes::op::{ClusterRename, OptionalCheck, TagKind, Verify};
+use opcodes::op::{ClusterRename, OptionalCheck, TagKind, VerifyCluster};
 use opcodes::wire::{Init, NodeStatus, Request, Tree};
 use opcodes::{ErrorCode, Failure, Opcode};
 use serde_json::{Value, json};
 
 use crate::error::Error;
-use crate::options::JobOptions;
+use crate::options::{JobOptions, NodeParameters};
 use crate::parameters::{self, Named, Settings};
 use crate::policy::{self, PolicyArgs, SplitArgs, StandardArgs};
 use crate::session::Session;
@@ -58,7 +59,7 @@ pub(crate) enum Command {
     /// Looks for mirrored disks that have lost a replica
     #[command(after_help = "Ends with 1 if there is one. 'cardume disk status' shows each disk in detail.\n\n\
         EXAMPLES\n  gnt-cluster verify-disks")]
-    VerifyDisks(NoArgs),
+    VerifyDisks(GroupArgs),
     /// Prints the name of the master, also of a dead one
     Getmaster(JsonArgs),
     /// Ends successfully if there is a master that a majority follows
@@ -120,12 +121,28 @@ pub(crate) enum Command {
     /// Prints the 'init' line that makes a cluster with the same bounds for the sizes of instances
     #[command(after_help = "EXAMPLES\n  gnt-cluster show-ispecs-cmd")]
     ShowIspecsCmd(NoArgs),
+    /// Emergency power off: stops the instances of nodes and switches the nodes off; or undoes that
+    #[command(
+        after_help = "What it stops gets the tag 'epo', by which --on finds it. The master, witnesses and nodes that are \
+        marked offline are left as they are. Ends with 1 if another node could not be switched.\n\nEXAMPLES\n  gnt-cluster epo --all\n  gnt-cluster epo --on --all\n  \
+        gnt-cluster epo --groups rack2"
+    )]
+    Epo(epo::EpoArgs),
     /// Ends the cluster; it must have no instances and no other nodes
     Destroy(DestroyArgs),
 }
 
 #[derive(Args)]
 pub(crate) struct NoArgs {
+    #[arg(hide = true)]
+    args: Vec<String>,
+}
+
+#[derive(Args)]
+pub(crate) struct GroupArgs {
+    /// Only those of this group's instances
+    #[arg(short = 'g', long, value_name = "GROUP")]
+    node_group: Option<String>,
     #[arg(hide = true)]
     args: Vec<String>,
 }
@@ -198,22 +215,17 @@ pub(crate) struct InitArgs {
     standard: StandardArgs,
     #[command(flatten)]
     split: SplitArgs,
+    #[command(flatten)]
+    parameters: NodeParameters,
 }
 
 #[derive(Args)]
 pub(crate) struct VerifyArgs {
-    /// Say what is looked at
-    #[arg(short, long)]
-    verbose: bool,
-    /// Write each finding with its code, for scripts
-    #[arg(long)]
-    error_codes: bool,
-    /// Only warn of findings with this code; may be given several times. Example: -I ENODEN1
-    #[arg(short = 'I', long, value_name = "CODE", value_delimiter = ',')]
-    ignore_errors: Vec<String>,
     /// Don't look whether the memory would do if a node were lost
     #[arg(long)]
     no_nplus1_mem: bool,
+    #[command(flatten)]
+    op: VerifyCluster,
     #[command(flatten)]
     job: JobOptions,
     /// Print JSON
@@ -274,6 +286,7 @@ impl Command {
     pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         match self {
             Command::Init(args) => init(session, *args).await,
+            Command::Epo(args) => args.run(session).await,
             Command::Modify(args) => args.run(session).await,
             Command::Rename(args) => {
                 let [name] = usage::exactly("rename", args.args)?;
@@ -303,7 +316,7 @@ impl Command {
             Command::Verify(args) => verify(session, args).await,
             Command::VerifyDisks(args) => {
                 usage::none("verify-disks", &args.args)?;
-                crate::disk::verify_all(session).await
+                crate::disk::verify_all(session, args.node_group).await
             }
             Command::Getmaster(args) => getmaster(session, args).await,
             Command::MasterPing(args) => {
@@ -322,7 +335,7 @@ impl Command {
             Command::RedistConf(args) => {
                 usage::none("redist-conf", &args.args)?;
                 let _ = args.yes_do_it;
-                follow::one(session, Opcode::ClusterRedistConf {}, &args.job).await?;
+                follow::one(session, Opcode::ClusterRedistConf(opcodes::op::Nothing {}), &args.job).await?;
                 Ok(0)
             }
             Command::Version(args) => version(session, args),
@@ -395,6 +408,7 @@ async fn init(session: &mut Session, args: InitArgs) -> Result<u8, Error> {
         hvparams,
         beparams: parameters::all(Some(BACKEND), &args.backend_parameters)?,
         nicparams: parameters::all(Some(NIC), &args.nic_parameters)?,
+        ndparams: args.parameters.changes()?.into_iter().filter_map(set).collect(),
         diskparams,
         file_storage_dir: args.file_storage_dir,
         shared_file_storage_dir: args.shared_file_storage_dir,
@@ -444,14 +458,10 @@ fn version(session: &mut Session, args: JsonArgs) -> Result<u8, Error> {
     Ok(0)
 }
 
-async fn verify(session: &mut Session, args: VerifyArgs) -> Result<u8, Error> {
+async fn verify(session: &mut Session, mut args: VerifyArgs) -> Result<u8, Error> {
     usage::none("verify", &args.args)?;
-    let op = Opcode::ClusterVerify(Verify {
-        verbose: args.verbose,
-        error_codes: args.error_codes,
-        ignore_errors: args.ignore_errors,
-        skip_checks: args.no_nplus1_mem.then_some(OptionalCheck::SpareMemory).into_iter().collect(),
-    });
+    args.op.options.skip_checks.extend(args.no_nplus1_mem.then_some(OptionalCheck::SpareMemory));
+    let op = Opcode::ClusterVerify(args.op);
     // The first job only submits the ones that do the work.
     let Some(result) = follow::quietly(session, op, &args.job).await? else { return Ok(0) };
     let taken: Result<Vec<JobId>, String> = follow::submitted(&result)?.into_iter().collect();

@@ -10,7 +10,7 @@ use opcodes::{ErrorCode, Failure};
 
 use super::{disk_parameters, template};
 use crate::error::Error;
-use crate::options::JobOptions;
+use crate::options::{JobOptions, NodeParameters};
 use crate::parameters::{self, Named, Settings};
 use crate::policy::{PolicyArgs, StandardArgs};
 use crate::session::Session;
@@ -30,28 +30,17 @@ pub(crate) struct ModifyArgs {
     /// Usual parameters of network interfaces. Example: -N link=br1
     #[arg(short = 'N', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     nic_parameters: Vec<Settings>,
-    /// How many nodes are master candidates at the most
-    #[arg(short = 'C', long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
-    candidate_pool_size: Option<u32>,
-    /// How many jobs run at once
-    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
-    max_running_jobs: Option<u32>,
-    /// First three octets of the hardware addresses of new interfaces. Example: -m aa:00:01
-    #[arg(short, long, value_name = "OCTETS")]
-    mac_prefix: Option<String>,
-    /// Hypervisors that may be used, the usual one first. Example: --enabled-hypervisors=kvm,fake
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
-    enabled_hypervisors: Option<Vec<String>>,
     /// Disk templates that may be used, the usual one first. Example: --enabled-disk-templates=drbd,file
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     enabled_disk_templates: Option<Vec<String>>,
-    /// LVM volume group for new disks, which every node has to have; empty: none. Example: --vg-name=xenvg
-    #[arg(long, value_name = "NAME")]
-    vg_name: Option<String>,
     #[command(flatten)]
     policy: PolicyArgs,
     #[command(flatten)]
     standard: StandardArgs,
+    #[command(flatten)]
+    op: ClusterSetParams,
+    #[command(flatten)]
+    parameters: NodeParameters,
     #[command(flatten)]
     job: JobOptions,
     #[arg(hide = true)]
@@ -74,13 +63,9 @@ impl ModifyArgs {
             beparams: parameters::all_changes(Some(BACKEND), &self.backend_parameters)?,
             nicparams: parameters::all_changes(Some(NIC), &self.nic_parameters)?,
             diskparams: disk_parameters(&self.disk_parameters)?,
-            candidate_pool_size: self.candidate_pool_size,
-            max_running_jobs: self.max_running_jobs,
-            mac_prefix: self.mac_prefix,
-            enabled_hypervisors: self.enabled_hypervisors,
+            ndparams: self.parameters.changes()?,
             enabled_disk_templates: templates.transpose()?,
-            vg_name: self.vg_name,
-            ..ClusterSetParams::default()
+            ..self.op
         };
         if op == ClusterSetParams::default() {
             let text = "Please give at least one of the parameters.";

@@ -28,6 +28,8 @@ pub(crate) struct CommandArgs {
     /// Only show nodes where it failed
     #[arg(long)]
     failure_only: bool,
+    #[command(flatten)]
+    job: JobOptions,
 }
 
 #[derive(Args)]
@@ -41,6 +43,8 @@ pub(crate) struct CopyArgs {
     /// Only to the nodes of this group
     #[arg(short = 'g', long, value_name = "GROUP")]
     node_group: Option<String>,
+    #[command(flatten)]
+    job: JobOptions,
 }
 
 /// Between the outputs of two nodes, as in Ganeti.
@@ -49,7 +53,7 @@ pub(crate) const LINE: &str = "------------------------------------------------"
 pub(super) async fn command(session: &mut Session, args: CommandArgs) -> Result<u8, Error> {
     let words = usage::some("command", args.args)?;
     let op = ClusterRunCommand { command: words.join(" "), nodes: args.node, group_name: args.node_group };
-    let result = follow::quietly(session, Opcode::ClusterRunCommand(op), &JobOptions::default()).await?;
+    let result = follow::quietly(session, Opcode::ClusterRunCommand(op), &args.job).await?;
     let mut failed = false;
     for row in result.iter().filter_map(Value::as_array).flatten() {
         let node = row.get(0).and_then(Value::as_str).unwrap_or_default();
@@ -87,7 +91,7 @@ pub(super) async fn copy(session: &mut Session, args: CopyArgs) -> Result<u8, Er
         nodes: args.node,
         group_name: args.node_group,
     };
-    let result = follow::quietly(session, Opcode::ClusterCopyFile(op), &JobOptions::default()).await?;
+    let result = follow::quietly(session, Opcode::ClusterCopyFile(op), &args.job).await?;
     let mut failed = false;
     for row in result.iter().filter_map(Value::as_array).flatten() {
         if let (Some(node), Some(why)) = (row.get(0).and_then(Value::as_str), row.get(1).and_then(Value::as_str)) {

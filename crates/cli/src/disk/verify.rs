@@ -4,10 +4,12 @@ use clap::Args;
 use opcodes::Opcode;
 use opcodes::disks::{DiskComparison, DiskReport};
 use opcodes::op::InstanceVerifyDisks;
+use opcodes::wire::Resource;
 use serde::Deserialize;
 
 use super::status::reports;
 use crate::error::Error;
+use crate::listing;
 use crate::options::JobOptions;
 use crate::session::Session;
 use crate::{follow, usage};
@@ -78,8 +80,13 @@ fn difference(instance: &str, disk: &DiskComparison) -> String {
 }
 
 /// Says which mirrored disks have lost a replica, and what to do about each. Exit code 1 if there is one.
-pub(crate) async fn all(session: &mut Session) -> Result<u8, Error> {
-    let disks = reports(session, &[]).await?;
+pub(crate) async fn all(session: &mut Session, group: Option<String>) -> Result<u8, Error> {
+    let mut disks = reports(session, &[]).await?;
+    if let Some(group) = group {
+        let groups = listing::existing(session, Resource::Group, vec![group]).await?;
+        let there = listing::having(session, Resource::Instance, "pnode.group", &groups).await?;
+        disks.retain(|disk| there.contains(&disk.instance));
+    }
     let mut silent: Vec<(&str, &str)> = Vec::new();
     let mut degraded: Vec<&DiskReport> = Vec::new();
     for disk in &disks {

@@ -43,12 +43,6 @@ pub(crate) struct AddArgs {
     /// No network interfaces
     #[arg(long, conflicts_with = "net")]
     no_nics: bool,
-    /// Operating system and variant; 'gnt-os list' shows them. Example: -o busybox+default
-    #[arg(short, long, value_name = "OS")]
-    os_type: Option<String>,
-    /// Also a variant that the operating system does not list
-    #[arg(long)]
-    force_variant: bool,
     /// Parameters for the operating system's scripts. Example: -O filesystem=ext4
     #[arg(short = 'O', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     os_parameters: Vec<Settings>,
@@ -56,9 +50,6 @@ pub(crate) struct AddArgs {
     /// Example: -n node01:node02
     #[arg(short, long, value_name = "NODE[:NODE]")]
     node: Option<String>,
-    /// Where the cluster chooses: only nodes of this group
-    #[arg(short = 'g', long, value_name = "GROUP", conflicts_with = "node")]
-    node_group: Option<String>,
     /// Have the cluster choose the nodes, as it does without -n; the name does not matter
     #[arg(short = 'I', long, value_name = "NAME", conflicts_with = "node")]
     iallocator: Option<String>,
@@ -68,30 +59,11 @@ pub(crate) struct AddArgs {
     /// Hypervisor and its parameters. Example: -H kvm:kernel_path=/boot/vmlinuz,root_path=/dev/vda
     #[arg(short = 'H', long, value_name = "NAME[:PARAMETERS]", value_parser = parameters::named)]
     hypervisor_parameters: Option<Named>,
-    /// Don't start it
-    #[arg(long)]
-    no_start: bool,
-    /// Leave its disks empty; its first start is up to you
-    #[arg(long)]
-    no_install: bool,
-    /// Make it although its address answers already
-    #[arg(long)]
-    no_ip_check: bool,
-    /// Make it although its name can't be resolved
-    #[arg(long)]
-    no_name_check: bool,
-    /// Refuse it if its address answers already (this is so unless --no-ip-check is given)
-    #[arg(long, conflicts_with = "no_ip_check")]
-    ip_check: bool,
-    /// Refuse it if its name can't be resolved (this is so unless --no-name-check is given)
-    #[arg(long, conflicts_with = "no_name_check")]
-    name_check: bool,
     /// Tags, with commas between them. Example: --tags=web,prod
     #[arg(long, value_name = "TAGS", value_delimiter = ',')]
     tags: Vec<String>,
-    /// Make it whatever the instance policy says
-    #[arg(long)]
-    ignore_ipolicy: bool,
+    #[command(flatten)]
+    op: InstanceCreate,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -158,25 +130,15 @@ impl AddArgs {
             instance_name,
             pnode,
             snode,
-            group_name: self.node_group,
             disk_template,
             disks,
             nics: if self.no_nics { Vec::new() } else { devices::nics(&self.net)? },
-            os_type: self.os_type,
-            force_variant: self.force_variant,
             osparams: parameters::all(None, &self.os_parameters)?,
             hypervisor: hypervisor_name,
             hvparams,
             beparams: parameters::all(Some(BACKEND), &self.backend_parameters)?,
-            start: !self.no_start,
-            no_install: self.no_install,
-            ip_check: !self.no_ip_check,
-            name_check: !self.no_name_check,
             tags: self.tags.into_iter().filter(|tag| !tag.is_empty()).collect::<BTreeSet<_>>(),
-            mode: CreateMode::Create,
-            src_node: None,
-            src_path: None,
-            ignore_ipolicy: self.ignore_ipolicy,
+            ..self.op
         })
     }
 }

@@ -19,10 +19,6 @@ pub(crate) struct ReplaceArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// Give it this node as secondary node: the disks are copied there, then the old secondary's replicas are removed.
-    /// Example: -n node03
-    #[arg(short, long, value_name = "NODE")]
-    new_secondary: Option<String>,
     /// Make the replicas on its present secondary node anew
     #[arg(short = 's', long)]
     on_secondary: bool,
@@ -36,9 +32,8 @@ pub(crate) struct ReplaceArgs {
     /// will do
     #[arg(short = 'I', long, value_name = "NAME")]
     iallocator: Option<String>,
-    /// Do it whatever the instance policy says
-    #[arg(long)]
-    ignore_ipolicy: bool,
+    #[command(flatten)]
+    op: InstanceReplaceDisks,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -48,12 +43,8 @@ pub(crate) struct GrowArgs {
     /// Name of the instance, index of the disk (from 0), and by how much it grows (512m, 4g; a number alone is MiB)
     #[arg(value_names = ["INSTANCE", "DISK", "AMOUNT"], num_args = 0..)]
     args: Vec<String>,
-    /// AMOUNT is the size that the disk has afterwards
-    #[arg(long)]
-    absolute: bool,
-    /// Do it whatever the instance policy says
-    #[arg(long)]
-    ignore_ipolicy: bool,
+    #[command(flatten)]
+    op: InstanceGrowDisk,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -63,9 +54,8 @@ pub(crate) struct ActivateArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// Wait until all replicas are in sync
-    #[arg(long)]
-    wait_for_sync: bool,
+    #[command(flatten)]
+    op: InstanceActivateDisks,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -75,9 +65,8 @@ pub(crate) struct DeactivateArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// Even if somebody has them open
-    #[arg(short, long)]
-    force: bool,
+    #[command(flatten)]
+    op: InstanceDeactivateDisks,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -90,25 +79,19 @@ impl ReplaceArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name] = usage::exactly("replace-disks", self.args)?;
         let chosen = [
-            (self.new_secondary.is_some() || self.iallocator.is_some(), ReplaceMode::NewSecondary),
+            (self.op.remote_node.is_some() || self.iallocator.is_some(), ReplaceMode::NewSecondary),
             (self.on_secondary || self.on_primary, ReplaceMode::OnSecondary),
             (self.auto, ReplaceMode::Auto),
         ];
         let mut modes = chosen.into_iter().filter(|(on, _)| *on).map(|(_, mode)| mode);
-        let both = self.new_secondary.is_some() && self.iallocator.is_some() || self.on_secondary && self.on_primary;
+        let both = self.op.remote_node.is_some() && self.iallocator.is_some() || self.on_secondary && self.on_primary;
         let (Some(mode), None, false) = (modes.next(), modes.next(), both) else {
             return Err(wrong("One and only one of the -n, -I, -s, -p and -a options must be passed"));
         };
-        let mut op = InstanceReplaceDisks {
-            instance_name,
-            mode,
-            remote_node: self.new_secondary,
-            old_secondary: None,
-            ignore_ipolicy: self.ignore_ipolicy,
-        };
+        let mut op = InstanceReplaceDisks { mode, instance_name, ..self.op };
         let mut ops = Vec::new();
         if self.on_primary {
-            let [there, back] = trip(session, &op.instance_name, self.ignore_ipolicy).await?;
+            let [there, back] = trip(session, &op.instance_name, op.ignore_ipolicy).await?;
             op.old_secondary.clone_from(&back.target_node);
             ops.extend([
                 Opcode::InstanceMigrate(there),
@@ -154,13 +137,7 @@ impl GrowArgs {
         let disk = index.parse().map_err(|_| wrong(format!("Invalid disk index '{disk}': write a number from 0")))?;
         let amount =
             options::size(&amount).map_err(|why| wrong(format!("Invalid amount '{amount}' to grow by: {why}")))?;
-        let op = InstanceGrowDisk {
-            instance_name,
-            disk,
-            amount,
-            absolute: self.absolute,
-            ignore_ipolicy: self.ignore_ipolicy,
-        };
+        let op = InstanceGrowDisk { disk, amount, instance_name, ..self.op };
         follow::one(session, Opcode::InstanceGrowDisk(op), &self.job).await?;
         Ok(0)
     }
@@ -169,7 +146,7 @@ impl GrowArgs {
 impl ActivateArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name] = usage::exactly("activate-disks", self.args)?;
-        let op = InstanceActivateDisks { instance_name, wait_for_sync: self.wait_for_sync };
+        let op = InstanceActivateDisks { instance_name, ..self.op };
         let result = follow::one(session, Opcode::InstanceActivateDisks(op), &self.job).await?;
         for disk in result.as_ref().and_then(Value::as_array).into_iter().flatten() {
             let part = |index| disk.get(index).map(opcodes::format::value).unwrap_or_default();
@@ -182,7 +159,7 @@ impl ActivateArgs {
 impl DeactivateArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name] = usage::exactly("deactivate-disks", self.args)?;
-        let op = InstanceDeactivateDisks { instance_name, force: self.force };
+        let op = InstanceDeactivateDisks { instance_name, ..self.op };
         follow::one(session, Opcode::InstanceDeactivateDisks(op), &self.job).await?;
         Ok(0)
     }

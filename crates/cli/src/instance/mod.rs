@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use opcodes::Opcode;
-use opcodes::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceRemove, TagKind};
+use opcodes::op::{InstanceRemove, TagKind};
 use opcodes::wire::{Request, Resource, Tree};
 
 use crate::error::Error;
@@ -193,12 +193,8 @@ pub(crate) struct RemoveArgs {
     /// Don't ask
     #[arg(short, long)]
     force: bool,
-    /// How long the guest has to shut down by itself, in seconds. Example: --shutdown-timeout=0
-    #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_SHUTDOWN_TIMEOUT)]
-    shutdown_timeout: u32,
-    /// Go on although its node does not answer or its disks can't be removed
-    #[arg(long)]
-    ignore_failures: bool,
+    #[command(flatten)]
+    op: InstanceRemove,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -266,11 +262,7 @@ async fn remove(session: &mut Session, args: RemoveArgs) -> Result<u8, Error> {
     let question =
         format!("Instance {instance_name} will be removed, and all data on its disks will be lost. Continue?");
     confirm::confirm(session, args.force, &question, "--force")?;
-    let op = Opcode::InstanceRemove(InstanceRemove {
-        instance_name,
-        shutdown_timeout: args.shutdown_timeout,
-        ignore_failures: args.ignore_failures,
-    });
+    let op = Opcode::InstanceRemove(InstanceRemove { instance_name, ..args.op });
     follow::one(session, op, &args.job).await?;
     Ok(0)
 }

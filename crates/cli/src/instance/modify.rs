@@ -31,25 +31,19 @@ pub(crate) struct ModifyArgs {
     /// Examples: --net add:ip=10.0.0.13, --net 0:link=br1, --net 0:remove
     #[arg(long, value_name = "INDEX:CHANGE", value_parser = parameters::named, allow_hyphen_values = true)]
     net: Vec<Named>,
-    /// Leave the interfaces of the running guest as they are until its next start
+    /// Leave interfaces, disks and CPUs of the running guest as they are until its next start
     #[arg(long)]
     no_hotplug: bool,
     /// Change them at once, as is usual
     #[arg(long, conflicts_with = "no_hotplug")]
     hotplug: bool,
-    /// A change of its disks while it is stopped, likewise: add (with a size), remove, or another name or mode (rw, ro).
+    /// A change of its disks, likewise: add (with a size), remove, or another name or mode (rw, ro).
     /// Examples: --disk add:size=4g, --disk 1:remove, --disk 0:name=data,mode=ro
     #[arg(long, value_name = "INDEX:CHANGE", value_parser = parameters::named, allow_hyphen_values = true)]
     disk: Vec<Named>,
     /// Memory that the running guest is to have from now on, between its minmem and maxmem (ballooning). Example: -m 512
     #[arg(short = 'm', long, value_name = "SIZE", value_parser = memory)]
     runtime_memory: Option<u64>,
-    /// Operating system and variant that it is said to have; its disks stay as they are
-    #[arg(short, long, value_name = "OS")]
-    os_type: Option<String>,
-    /// Also a variant that the operating system does not list
-    #[arg(long, requires = "os_type")]
-    force_variant: bool,
     /// Mark it as not to be started, so that no memory is kept free for it
     #[arg(long)]
     offline: bool,
@@ -59,12 +53,8 @@ pub(crate) struct ModifyArgs {
     /// Store its disks in another way: file or drbd; only while it is stopped. Example: -t drbd -n node02
     #[arg(short = 't', long, value_name = "TEMPLATE", value_parser = template())]
     disk_template: Option<String>,
-    /// The secondary node that the template drbd needs
-    #[arg(short, long, value_name = "NODE", requires = "disk_template")]
-    node: Option<String>,
-    /// Do it whatever the instance policy says
-    #[arg(long)]
-    ignore_ipolicy: bool,
+    #[command(flatten)]
+    op: InstanceSetParams,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -92,7 +82,7 @@ impl ModifyArgs {
     fn change(self) -> Result<InstanceSetParams, Error> {
         let [instance_name] = usage::exactly("modify", self.args)?;
         let disk_template = disk_template(self.disk_template.as_deref())?;
-        if disk_template == Some(DiskTemplate::Drbd) && self.node.is_none() {
+        if disk_template == Some(DiskTemplate::Drbd) && self.op.remote_node.is_none() {
             return Err(Error::message(
                 "Changing the disk template to a mirrored one requires specifying a secondary node",
             ));
@@ -106,12 +96,9 @@ impl ModifyArgs {
             disks: devices::disk_changes(&self.disk)?,
             hotplug: if self.no_hotplug { Some(false) } else { self.hotplug.then_some(true) },
             runtime_mem: self.runtime_memory,
-            os_name: self.os_type,
-            force_variant: self.force_variant,
             offline: if self.offline { Some(true) } else { self.online.then_some(false) },
             disk_template,
-            remote_node: self.node,
-            ignore_ipolicy: self.ignore_ipolicy,
+            ..self.op
         };
         let nothing = InstanceSetParams {
             instance_name,

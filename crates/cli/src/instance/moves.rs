@@ -2,7 +2,7 @@
 
 use clap::Args;
 use opcodes::Opcode;
-use opcodes::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceFailover, InstanceMigrate, MigrationMode};
+use opcodes::op::{InstanceFailover, InstanceMigrate, MigrationMode};
 
 use crate::error::Error;
 use crate::options::JobOptions;
@@ -20,18 +20,8 @@ pub(crate) struct MigrateArgs {
     /// Pause the guest while its memory is sent: it stands still for longer, but nothing is sent twice
     #[arg(long)]
     non_live: bool,
-    /// Only clear up after a migration that was interrupted: finds out where the guest runs, and ends what is left over
-    #[arg(long)]
-    cleanup: bool,
-    /// The secondary node to go to, where it has two. Example: -n node03
-    #[arg(short = 'n', long, value_name = "NODE", conflicts_with = "cleanup")]
-    target_node: Option<String>,
-    /// Where it can't be migrated (it does not run, say), fail it over instead
-    #[arg(long, conflicts_with = "cleanup")]
-    allow_failover: bool,
-    /// Do it whatever the instance policy says
-    #[arg(long)]
-    ignore_ipolicy: bool,
+    #[command(flatten)]
+    op: InstanceMigrate,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -44,19 +34,8 @@ pub(crate) struct FailoverArgs {
     /// Don't ask
     #[arg(short, long)]
     force: bool,
-    /// The instance's node is off, and does not come back soon: start the instance from the other node's replicas, whatever
-    /// they may lack. What its node wrote alone is lost
-    #[arg(long)]
-    ignore_consistency: bool,
-    /// The secondary node to go to, where it has two. Example: -n node03
-    #[arg(short = 'n', long, value_name = "NODE")]
-    target_node: Option<String>,
-    /// How long the guest has to shut down by itself, in seconds; 0 ends it at once. Example: --shutdown-timeout=300
-    #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_SHUTDOWN_TIMEOUT)]
-    shutdown_timeout: u32,
-    /// Do it whatever the instance policy says
-    #[arg(long)]
-    ignore_ipolicy: bool,
+    #[command(flatten)]
+    op: InstanceFailover,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -64,7 +43,7 @@ pub(crate) struct FailoverArgs {
 impl MigrateArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name] = usage::exactly("migrate", self.args)?;
-        let what = if self.cleanup {
+        let what = if self.op.cleanup {
             "will be recovered from a failed migration. Note that the migration procedure (including cleanup)"
         } else {
             "will be migrated. Note that migration"
@@ -75,12 +54,9 @@ impl MigrateArgs {
         );
         confirm::confirm(session, self.force, &question, "--force")?;
         let op = Opcode::InstanceMigrate(InstanceMigrate {
+            mode: if self.non_live { MigrationMode::NonLive } else { self.op.mode },
             instance_name,
-            mode: if self.non_live { MigrationMode::NonLive } else { MigrationMode::Live },
-            cleanup: self.cleanup,
-            allow_failover: self.allow_failover,
-            target_node: self.target_node,
-            ignore_ipolicy: self.ignore_ipolicy,
+            ..self.op
         });
         follow::one(session, op, &self.job).await?;
         Ok(0)
@@ -94,16 +70,10 @@ impl FailoverArgs {
             "Failover will happen to image {instance_name}. This requires a shutdown of the instance. Continue?"
         );
         confirm::confirm(session, self.force, &question, "--force")?;
-        if self.ignore_consistency {
+        if self.op.ignore_consistency {
             confirm::confirm(session, self.force, &confirm::node_is_off("its node"), "--force")?;
         }
-        let op = Opcode::InstanceFailover(InstanceFailover {
-            instance_name,
-            shutdown_timeout: self.shutdown_timeout,
-            ignore_consistency: self.ignore_consistency,
-            target_node: self.target_node,
-            ignore_ipolicy: self.ignore_ipolicy,
-        });
+        let op = Opcode::InstanceFailover(InstanceFailover { instance_name, ..self.op });
         follow::one(session, op, &self.job).await?;
         Ok(0)
     }

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use model::params::BACKEND;
-use opcodes::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceReboot, InstanceShutdown, InstanceStartup, RebootType};
+use opcodes::op::{InstanceReboot, InstanceShutdown, InstanceStartup};
 use opcodes::wire::{Cell, Resource};
 use opcodes::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
@@ -41,6 +41,12 @@ pub(crate) struct Selection {
     /// The names are tags: all instances that have a node with one of them as primary or secondary node
     #[arg(long, group = "selection")]
     node_tags: bool,
+    /// The names are tags: all instances whose primary node has one of them
+    #[arg(long, group = "selection")]
+    pri_node_tags: bool,
+    /// The names are tags: all instances that have a secondary node with one of them
+    #[arg(long, group = "selection")]
+    sec_node_tags: bool,
     /// Don't ask although it is about several instances
     #[arg(long)]
     force_multiple: bool,
@@ -50,21 +56,14 @@ pub(crate) struct Selection {
 pub(crate) struct StartupArgs {
     #[command(flatten)]
     selection: Selection,
-    /// Start although the node is drained
-    #[arg(short, long)]
-    force: bool,
     /// Hypervisor parameters for this start only. Example: -H kernel_args=single
     #[arg(short = 'H', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     hypervisor_parameters: Vec<Settings>,
     /// Memory and virtual CPUs for this start only. Example: -B memory=512
     #[arg(short = 'B', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     backend_parameters: Vec<Settings>,
-    /// Don't note that it shall run from now on
-    #[arg(long)]
-    no_remember: bool,
-    /// Leave it paused
-    #[arg(long)]
-    paused: bool,
+    #[command(flatten)]
+    op: InstanceStartup,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -73,15 +72,8 @@ pub(crate) struct StartupArgs {
 pub(crate) struct ShutdownArgs {
     #[command(flatten)]
     selection: Selection,
-    /// Don't ask whether it runs first
-    #[arg(short, long)]
-    force: bool,
-    /// How long the guest has to shut down by itself, in seconds; 0 ends it at once. Example: --timeout=300
-    #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_SHUTDOWN_TIMEOUT)]
-    timeout: u32,
-    /// Don't note that it shall not run from now on
-    #[arg(long)]
-    no_remember: bool,
+    #[command(flatten)]
+    op: InstanceShutdown,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -90,12 +82,8 @@ pub(crate) struct ShutdownArgs {
 pub(crate) struct RebootArgs {
     #[command(flatten)]
     selection: Selection,
-    /// soft: the guest restarts in the same hypervisor process; hard: in a new one; full: as shutdown and startup
-    #[arg(short = 't', long = "type", value_name = "TYPE", value_parser = ["soft", "hard", "full"], default_value = "hard")]
-    reboot_type: String,
-    /// How long the guest has to shut down by itself, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_SHUTDOWN_TIMEOUT)]
-    shutdown_timeout: u32,
+    #[command(flatten)]
+    op: InstanceReboot,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -106,12 +94,10 @@ impl StartupArgs {
         let beparams = parameters::all(Some(BACKEND), &self.backend_parameters)?;
         let op = |instance_name| {
             Opcode::InstanceStartup(InstanceStartup {
-                instance_name,
                 hvparams: hvparams.clone(),
                 beparams: beparams.clone(),
-                startup_paused: self.paused,
-                no_remember: self.no_remember,
-                force: self.force,
+                instance_name,
+                ..self.op
             })
         };
         self.selection.run(session, "startup", op, &self.job).await
@@ -120,32 +106,14 @@ impl StartupArgs {
 
 impl ShutdownArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let op = |instance_name| {
-            Opcode::InstanceShutdown(InstanceShutdown {
-                instance_name,
-                timeout: self.timeout,
-                no_remember: self.no_remember,
-                force: self.force,
-            })
-        };
+        let op = |instance_name| Opcode::InstanceShutdown(InstanceShutdown { instance_name, ..self.op });
         self.selection.run(session, "shutdown", op, &self.job).await
     }
 }
 
 impl RebootArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let reboot_type = match self.reboot_type.as_str() {
-            "soft" => RebootType::Soft,
-            "full" => RebootType::Full,
-            _ => RebootType::Hard,
-        };
-        let op = |instance_name| {
-            Opcode::InstanceReboot(InstanceReboot {
-                instance_name,
-                reboot_type,
-                shutdown_timeout: self.shutdown_timeout,
-            })
-        };
+        let op = |instance_name| Opcode::InstanceReboot(InstanceReboot { instance_name, ..self.op });
         self.selection.run(session, "reboot", op, &self.job).await
     }
 }
@@ -159,7 +127,7 @@ impl Selection {
         op: impl Fn(String) -> Opcode,
         job: &JobOptions,
     ) -> Result<u8, Error> {
-        let by_name = !(self.all || self.node || self.primary || self.secondary || self.tags || self.node_tags);
+        let by_name = !(self.all || self.node || self.primary || self.secondary || self.tags || self.by_node_tags());
         if self.all != self.names.is_empty() {
             let text = if self.all {
                 "No names are given together with --all"
@@ -185,8 +153,12 @@ impl Selection {
             );
             confirm::confirm(session, self.force_multiple, &question, "--force-multiple")?;
         }
-        let work = chosen.into_iter().map(|name| (name.clone(), op(name))).collect();
+        let work = chosen.into_iter().map(|name| (name.clone(), vec![op(name)])).collect();
         Ok(u8::from(follow::each(session, work, job, several).await? > 0))
+    }
+
+    fn by_node_tags(&self) -> bool {
+        self.node_tags || self.pri_node_tags || self.sec_node_tags
     }
 
     /// Whether a cell with tags has one of those that are named.
@@ -195,18 +167,14 @@ impl Selection {
         tags.into_iter().any(|tag| self.names.iter().any(|wanted| wanted == tag))
     }
 
-    /// Names of the nodes that have one of the tags that are named.
-    async fn tagged_nodes(&self, session: &Session) -> Result<Vec<String>, Error> {
-        let fields = ["name", "tags"].map(str::to_owned);
-        let table = listing::query(session, Resource::Node, fields.into(), None).await?;
-        let tagged = table.data.iter().filter(|row| self.has_tag(row.get(1)));
-        Ok(tagged.filter_map(|row| listing::text(row.first())).map(str::to_owned).collect())
-    }
-
     /// Names of the chosen instances, as the cluster has them.
     async fn choose(&self, session: &Session, by_name: bool) -> Result<Vec<String>, Error> {
         let fields = ["name", "pnode", "snodes", "tags"].map(str::to_owned);
-        let tagged = if self.node_tags { self.tagged_nodes(session).await? } else { Vec::new() };
+        let nodes = if self.by_node_tags() {
+            listing::having(session, Resource::Node, "tags", &self.names).await?
+        } else {
+            self.names.clone()
+        };
         let names = by_name.then(|| self.names.clone());
         let table = match listing::query(session, Resource::Instance, fields.into(), names).await {
             Ok(table) => table,
@@ -217,14 +185,14 @@ impl Selection {
         let mut chosen = Vec::new();
         for row in &table.data {
             let Some(name) = listing::text(row.first()) else { continue };
-            let on = |node: &str| self.names.iter().chain(&tagged).any(|wanted| wanted == node);
+            let on = |node: &str| nodes.iter().any(|wanted| wanted == node);
             let primary = listing::text(row.get(1)).is_some_and(on);
             let secondaries = row.get(2).and_then(|cell| cell.1.as_array());
             let secondary = secondaries.is_some_and(|nodes| nodes.iter().filter_map(Value::as_str).any(on));
             let wanted = by_name
                 || self.all
-                || (primary && (self.primary || self.node || self.node_tags))
-                || (secondary && (self.secondary || self.node || self.node_tags))
+                || (primary && (self.primary || self.pri_node_tags || self.node || self.node_tags))
+                || (secondary && (self.secondary || self.sec_node_tags || self.node || self.node_tags))
                 || (self.tags && self.has_tag(row.get(3)));
             if wanted {
                 chosen.push(name.to_owned());

@@ -2,8 +2,7 @@
 
 use clap::Args;
 use opcodes::op::{
-    DEFAULT_SHUTDOWN_TIMEOUT, InstanceChangeGroup, InstanceMove, InstanceMultiAlloc, InstanceRecreateDisks,
-    InstanceReinstall, InstanceRename, RecreatedDisk,
+    InstanceChangeGroup, InstanceMove, InstanceRecreateDisks, InstanceReinstall, InstanceRename, RecreatedDisk,
 };
 use opcodes::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
@@ -20,12 +19,8 @@ pub(crate) struct RenameArgs {
     /// Name of the instance, and the new name
     #[arg(value_name = "INSTANCE NAME")]
     args: Vec<String>,
-    /// Rename it although the new name can't be resolved
-    #[arg(long)]
-    no_name_check: bool,
-    /// Rename it although the address of the new name answers already
-    #[arg(long)]
-    no_ip_check: bool,
+    #[command(flatten)]
+    op: InstanceRename,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -33,12 +28,8 @@ pub(crate) struct RenameArgs {
 impl RenameArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name, new_name] = usage::exactly("rename", self.args)?;
-        let op = InstanceRename {
-            instance_name,
-            new_name,
-            name_check: !self.no_name_check,
-            ip_check: !self.no_ip_check && !self.no_name_check,
-        };
+        let op =
+            InstanceRename { new_name, ip_check: self.op.ip_check && self.op.name_check, instance_name, ..self.op };
         follow::one(session, Opcode::InstanceRename(op), &self.job).await?;
         Ok(0)
     }
@@ -51,15 +42,11 @@ pub(crate) struct ReinstallArgs {
     /// Don't ask
     #[arg(short, long)]
     force: bool,
-    /// Another operating system and variant. Example: -o busybox+default
-    #[arg(short, long, value_name = "OS")]
-    os_type: Option<String>,
-    /// Also a variant that the operating system does not list
-    #[arg(long)]
-    force_variant: bool,
     /// Parameters for the operating system's scripts. Example: -O filesystem=ext4
     #[arg(short = 'O', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     os_parameters: Vec<Settings>,
+    #[command(flatten)]
+    op: InstanceReinstall,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -71,14 +58,10 @@ impl ReinstallArgs {
         confirm::confirm(session, self.force, question, "--force")?;
         let osparams = parameters::all(None, &self.os_parameters)?;
         let op = |instance_name| {
-            let (os_type, osparams) = (self.os_type.clone(), osparams.clone());
-            let force_variant = self.force_variant;
             Opcode::InstanceReinstall(InstanceReinstall {
+                osparams: osparams.clone(),
                 instance_name,
-                os_type,
-                osparams,
-                force_variant,
-                shutdown: false,
+                ..self.op.clone()
             })
         };
         self.selection.run(session, "reinstall", op, &self.job).await
@@ -133,18 +116,11 @@ pub(crate) struct MoveArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// Where it goes. Example: -n node02
-    #[arg(short, long, value_name = "NODE", required = true)]
-    node: Option<String>,
     /// Don't ask
     #[arg(short, long)]
     force: bool,
-    /// How long the guest has to shut down by itself, in seconds; 0 ends it at once
-    #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_SHUTDOWN_TIMEOUT)]
-    shutdown_timeout: u32,
-    /// Do it whatever the instance policy says
-    #[arg(long)]
-    ignore_ipolicy: bool,
+    #[command(flatten)]
+    op: InstanceMove,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -155,13 +131,7 @@ impl MoveArgs {
         let question =
             format!("Instance {instance_name} will be moved. This requires a shutdown of the instance. Continue?");
         confirm::confirm(session, self.force, &question, "--force")?;
-        let target_node = self.node.unwrap_or_default();
-        let op = InstanceMove {
-            instance_name,
-            target_node,
-            shutdown_timeout: self.shutdown_timeout,
-            ignore_ipolicy: self.ignore_ipolicy,
-        };
+        let op = InstanceMove { instance_name, ..self.op };
         follow::one(session, Opcode::InstanceMove(op), &self.job).await?;
         Ok(0)
     }
@@ -172,9 +142,8 @@ pub(crate) struct GroupArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// Group to go to; may be given several times. All others are considered unless given
-    #[arg(long, value_name = "GROUP")]
-    to: Vec<String>,
+    #[command(flatten)]
+    op: InstanceChangeGroup,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -182,9 +151,7 @@ pub(crate) struct GroupArgs {
 impl GroupArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name] = usage::exactly("change-group", self.args)?;
-        let target_groups = (!self.to.is_empty()).then_some(self.to);
-        let op =
-            Opcode::InstanceChangeGroup(InstanceChangeGroup { instance_name: instance_name.clone(), target_groups });
+        let op = Opcode::InstanceChangeGroup(InstanceChangeGroup { instance_name: instance_name.clone(), ..self.op });
         match follow::submitting(session, op, &self.job).await? {
             Some((_, 0)) => session.say(format_args!("Instance '{instance_name}' successfully relocated."))?,
             Some(_) => return Ok(1),
@@ -209,12 +176,9 @@ impl BatchArgs {
         let text = tags::read(session, &file)?;
         let wrong = |why: String| Error::message(format!("Can't parse the instance definition file: {why}"));
         let list: Value = serde_json::from_str(&text).map_err(|error| wrong(error.to_string()))?;
-        let instances = list.as_array().ok_or_else(|| wrong("it has to be a list".into()))?;
-        let instances = instances.iter().enumerate().map(|(index, instance)| {
-            serde_json::from_value(instance.clone()).map_err(|error| wrong(format!("instance {index}: {error}")))
-        });
-        let op = InstanceMultiAlloc { instances: instances.collect::<Result<_, _>>()? };
-        match follow::submitting(session, Opcode::InstanceMultiAlloc(op), &self.job).await? {
+        let parameters = [("instances".to_owned(), list)].into_iter().collect();
+        let op = Opcode::read("OP_INSTANCE_MULTI_ALLOC", parameters).map_err(wrong)?;
+        match follow::submitting(session, op, &self.job).await? {
             Some((_, failed)) => Ok(u8::from(failed > 0)),
             None => Ok(0),
         }

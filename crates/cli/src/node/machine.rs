@@ -1,16 +1,29 @@
-//! `gnt-node health`, `power`, `powercycle`, `list-storage`, `volumes` and `list-drbd`: the machines and what is on them.
+//! `gnt-node health`, `power`, `powercycle`, `*-storage`, `volumes` and `list-drbd`: the machines and what is on them.
 
 use clap::Args;
 use opcodes::Opcode;
 use opcodes::disks::DiskReport;
-use opcodes::op::{NodePowercycle, NodeQueryStorage, NodeQueryVols, OobAction, OobCommand};
+use opcodes::op::{
+    NodeModifyStorage, NodePowercycle, NodeQueryStorage, NodeQueryVols, OobAction, OobCommand, RepairNodeStorage,
+};
 use opcodes::wire::{Cell, CellState, Field, FieldKind, Request, Table};
 use serde_json::Value;
 
 use crate::error::Error;
-use crate::options::{JobOptions, ListOptions, TableArgs};
+use crate::options::{JobOptions, ListOptions, TableArgs, yes_no};
 use crate::session::Session;
 use crate::{confirm, follow, listing, usage};
+
+#[derive(Args)]
+struct OobOptions {
+    /// How long an oob_program may take, in seconds
+    #[arg(long, value_name = "SECONDS")]
+    oob_timeout: Option<u16>,
+    #[command(flatten)]
+    table: TableArgs,
+    #[command(flatten)]
+    job: JobOptions,
+}
 
 #[derive(Args)]
 pub(crate) struct HealthArgs {
@@ -18,7 +31,7 @@ pub(crate) struct HealthArgs {
     #[arg(value_name = "NODE")]
     names: Vec<String>,
     #[command(flatten)]
-    table: TableArgs,
+    oob: OobOptions,
 }
 
 #[derive(Args)]
@@ -36,7 +49,7 @@ pub(crate) struct PowerArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 2.0)]
     power_delay: f64,
     #[command(flatten)]
-    table: TableArgs,
+    oob: OobOptions,
 }
 
 #[derive(Args)]
@@ -44,12 +57,11 @@ pub(crate) struct PowercycleArgs {
     /// Name of the node
     #[arg(value_name = "NODE")]
     args: Vec<String>,
-    /// Also the master
-    #[arg(short, long)]
-    force: bool,
     /// Don't ask
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    op: NodePowercycle,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -59,11 +71,29 @@ pub(crate) struct StorageArgs {
     /// Only these nodes
     #[arg(value_name = "NODE")]
     names: Vec<String>,
-    /// Kind of storage; there is file only
+    /// Kind of storage: file, lvm-vg or lvm-pv
     #[arg(short = 't', long, value_name = "TYPE")]
     storage_type: Option<String>,
     #[command(flatten)]
     options: ListOptions,
+}
+
+#[derive(Args)]
+pub(crate) struct UnitArgs {
+    /// Name of the node, kind of storage, and its name, as 'list-storage' shows them
+    #[arg(value_name = "NODE TYPE NAME")]
+    args: Vec<String>,
+    #[command(flatten)]
+    job: JobOptions,
+}
+
+#[derive(Args)]
+pub(crate) struct ModifyUnitArgs {
+    /// Whether new disks may be put on it
+    #[arg(long, value_name = "YES/NO", value_parser = yes_no)]
+    allocatable: Option<bool>,
+    #[command(flatten)]
+    unit: UnitArgs,
 }
 
 #[derive(Args)]
@@ -91,19 +121,28 @@ fn column((name, title, kind): &(&str, &str, FieldKind)) -> Field {
 
 const POWER: [(&str, &str, FieldKind); 2] = [("node", "Node", FieldKind::Text), ("status", "Status", FieldKind::Text)];
 
-/// Asks fence agents for something, and shows what comes of it. Exit code 1 where a node gave no good answer.
-async fn ask(session: &mut Session, op: OobCommand, table: &TableArgs) -> Result<u8, Error> {
-    let command = op.command;
-    let result = follow::one(session, Opcode::OobCommand(op), &JobOptions::default()).await?.unwrap_or_default();
-    let rows: Vec<Vec<Cell>> = serde_json::from_value(result)
-        .map_err(|error| Error::message(format!("The answer can't be understood: {error}")))?;
-    let word = |cell: &Cell| match (&cell.1, command) {
-        (Value::Bool(true), _) => Cell::value("on"),
-        (Value::Bool(false), _) => Cell::value("off"),
+/// Asks for something of machines from outside: each one's name, and what came of it.
+pub(crate) async fn out_of_band(
+    session: &mut Session,
+    op: OobCommand,
+    job: &JobOptions,
+) -> Result<Vec<[Cell; 2]>, Error> {
+    let Some(result) = follow::one(session, Opcode::OobCommand(op), job).await? else { return Ok(Vec::new()) };
+    serde_json::from_value(result).map_err(|error| Error::message(format!("The answer can't be understood: {error}")))
+}
+
+/// Shows that. Exit code 1 where a node gave no good answer.
+async fn ask(session: &mut Session, op: OobCommand, OobOptions { table, job, .. }: &OobOptions) -> Result<u8, Error> {
+    let rows = out_of_band(session, op, job).await?;
+    if rows.is_empty() {
+        return Ok(0);
+    }
+    let word = |cell: &Cell| match cell.1 {
+        Value::Bool(true) => Cell::value("on"),
+        Value::Bool(false) => Cell::value("off"),
         _ => cell.clone(),
     };
-    let good =
-        |row: &Vec<Cell>| row.get(1).is_some_and(|cell| cell.state() == CellState::Normal && cell.1 != "CRITICAL");
+    let good = |[_, cell]: &[Cell; 2]| cell.state() == CellState::Normal && cell.1 != "CRITICAL";
     let code = u8::from(!rows.iter().all(good));
     let data = rows.iter().map(|row| row.iter().map(word).collect()).collect();
     let shown = Table { fields: POWER.iter().map(column).collect(), data };
@@ -113,9 +152,14 @@ async fn ask(session: &mut Session, op: OobCommand, table: &TableArgs) -> Result
 
 impl HealthArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let op =
-            OobCommand { node_names: self.names, command: OobAction::Health, ignore_status: false, power_delay: 0.0 };
-        ask(session, op, &self.table).await
+        let op = OobCommand {
+            node_names: self.names,
+            command: OobAction::Health,
+            ignore_status: false,
+            power_delay: 0.0,
+            timeout: self.oob.oob_timeout,
+        };
+        ask(session, op, &self.oob).await
     }
 }
 
@@ -140,8 +184,14 @@ impl PowerArgs {
             let question = format!("Power {word} for {}. Continue?", node_names.join(", "));
             confirm::confirm(session, self.force, &question, "--force")?;
         }
-        let op = OobCommand { node_names, command, ignore_status: self.ignore_status, power_delay: self.power_delay };
-        ask(session, op, &self.table).await
+        let op = OobCommand {
+            node_names,
+            command,
+            ignore_status: self.ignore_status,
+            power_delay: self.power_delay,
+            timeout: self.oob.oob_timeout,
+        };
+        ask(session, op, &self.oob).await
     }
 }
 
@@ -150,7 +200,7 @@ impl PowercycleArgs {
         let [node_name] = usage::exactly("powercycle", self.args)?;
         let question = format!("Are you sure you want to hard powercycle node {node_name}?");
         confirm::confirm(session, self.yes, &question, "--yes")?;
-        let op = Opcode::NodePowercycle(NodePowercycle { node_name, force: self.force });
+        let op = Opcode::NodePowercycle(NodePowercycle { node_name, ..self.op });
         if let Some(Value::String(said)) = follow::one(session, op, &self.job).await? {
             session.say(said)?;
         }
@@ -212,6 +262,23 @@ impl StorageArgs {
             name: None,
         });
         rows(session, fields, op, &self.options).await
+    }
+}
+
+impl UnitArgs {
+    pub(super) async fn repair(self, session: &mut Session) -> Result<u8, Error> {
+        let [node_name, storage_type, name] = usage::exactly("repair-storage", self.args)?;
+        let op = RepairNodeStorage { node_name, storage_type, name };
+        follow::one(session, Opcode::RepairNodeStorage(op), &self.job).await.map(|_| 0)
+    }
+}
+
+impl ModifyUnitArgs {
+    pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+        let [node_name, storage_type, name] = usage::exactly("modify-storage", self.unit.args)?;
+        let changes = self.allocatable.map(|it| ("allocatable".to_owned(), it)).into_iter().collect();
+        let op = NodeModifyStorage { node_name, storage_type, name, changes };
+        follow::one(session, Opcode::NodeModifyStorage(op), &self.unit.job).await.map(|_| 0)
     }
 }
 

@@ -4,18 +4,18 @@ mod machine;
 mod moves;
 mod restricted;
 
-use std::net::Ipv4Addr;
-
-use clap::{ArgAction, Args, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use opcodes::Opcode;
 use opcodes::op::{NodeAdd, NodeSetParams, TagKind};
 use opcodes::wire::{Request, Resource, Tree};
 
 use crate::error::Error;
-use crate::options::{JobOptions, ListOptions, TableArgs, yes_no};
+use crate::options::{JobOptions, ListOptions, NodeParameters, TableArgs};
 use crate::session::Session;
 use crate::tags::{self, Change};
 use crate::{follow, listing, usage};
+
+pub(crate) use machine::out_of_band;
 
 #[derive(Parser)]
 pub(crate) struct Tool {
@@ -59,10 +59,10 @@ pub(crate) enum Command {
         gnt-node evacuate -p node02            its instances, not the second replicas that it holds\n  \
         gnt-node evacuate -s -n node03 node02  the second replicas, to node03")]
     Evacuate(moves::EvacuateArgs),
-    /// Shows how machines are, as their fence agents say
-    #[command(after_help = "Of a node without a fence agent nothing is known; 'cardume ha fence' names one.")]
+    /// Shows how machines are, as their oob_program or fence agent says
+    #[command(after_help = "Of a node with neither nothing is known; 'cardume ha fence' names an agent.")]
     Health(machine::HealthArgs),
-    /// Switches machines on and off by their fence agents, or shows whether they are on
+    /// Switches machines on and off by their oob_program or fence agent, or shows whether they are on
     #[command(
         after_help = "EXAMPLES\n  gnt-node power status\n  gnt-node power off node02\n  gnt-node power on node02 node03"
     )]
@@ -79,6 +79,12 @@ pub(crate) enum Command {
     Restricted(restricted::RestrictedArgs),
     /// Shows where disks are kept on nodes, and what is free there
     ListStorage(machine::StorageArgs),
+    /// Opens or closes a physical volume for new disks
+    #[command(after_help = "EXAMPLES\n  gnt-node modify-storage --allocatable=no node02 lvm-pv /dev/sdb1")]
+    ModifyStorage(machine::ModifyUnitArgs),
+    /// Takes physical volumes that are lost, and that no disk is on any more, out of a volume group
+    #[command(after_help = "EXAMPLES\n  gnt-node repair-storage node02 lvm-vg xenvg")]
+    RepairStorage(machine::UnitArgs),
     /// Shows the disks that are on nodes
     Volumes(machine::VolumesArgs),
     /// Shows the mirrored disks that have a replica on a node
@@ -96,21 +102,10 @@ pub(crate) struct AddArgs {
     /// Name of the new node
     #[arg(value_name = "NODE")]
     args: Vec<String>,
-    /// Its address; resolved from the name unless given
-    #[arg(long, value_name = "ADDRESS")]
-    primary_ip: Option<Ipv4Addr>,
-    /// Its address on the network for replication
-    #[arg(short, long, value_name = "ADDRESS")]
-    secondary_ip: Option<Ipv4Addr>,
-    /// Group to put it in
-    #[arg(short = 'g', long, value_name = "GROUP")]
-    node_group: Option<String>,
-    /// Whether it may become master: yes or no
-    #[arg(long, value_name = "YES/NO", value_parser = yes_no, action = ArgAction::Set, default_value = "yes")]
-    master_capable: bool,
-    /// Whether it may run instances: yes or no
-    #[arg(long, value_name = "YES/NO", value_parser = yes_no, action = ArgAction::Set, default_value = "yes")]
-    vm_capable: bool,
+    #[command(flatten)]
+    op: NodeAdd,
+    #[command(flatten)]
+    parameters: NodeParameters,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -148,27 +143,10 @@ pub(crate) struct ModifyArgs {
     /// Name of the node
     #[arg(value_name = "NODE")]
     args: Vec<String>,
-    /// Whether it may become master now: yes or no
-    #[arg(short = 'C', long, value_name = "YES/NO", value_parser = yes_no)]
-    master_candidate: Option<bool>,
-    /// Whether it takes no new instances: yes or no
-    #[arg(short = 'D', long, value_name = "YES/NO", value_parser = yes_no)]
-    drained: Option<bool>,
-    /// Whether it is marked as away: yes or no
-    #[arg(short = 'O', long, value_name = "YES/NO", value_parser = yes_no)]
-    offline: Option<bool>,
-    /// Whether it may be a master candidate: yes or no
-    #[arg(long, value_name = "YES/NO", value_parser = yes_no)]
-    master_capable: Option<bool>,
-    /// Whether it may run instances: yes or no
-    #[arg(long, value_name = "YES/NO", value_parser = yes_no)]
-    vm_capable: Option<bool>,
-    /// Its address on the network for replication
-    #[arg(short, long, value_name = "ADDRESS")]
-    secondary_ip: Option<Ipv4Addr>,
-    /// Go on in spite of warnings
-    #[arg(short, long)]
-    force: bool,
+    #[command(flatten)]
+    op: NodeSetParams,
+    #[command(flatten)]
+    parameters: NodeParameters,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -195,7 +173,7 @@ impl Command {
             Command::Modify(args) => modify(session, args).await,
             Command::Remove(args) => {
                 let [node_name] = usage::exactly("remove", args.args)?;
-                follow::one(session, Opcode::NodeRemove { node_name }, &args.job).await?;
+                follow::one(session, Opcode::NodeRemove(opcodes::op::NodeRemove { node_name }), &args.job).await?;
                 Ok(0)
             }
             Command::Migrate(args) => args.run(session).await,
@@ -206,6 +184,8 @@ impl Command {
             Command::Powercycle(args) => args.run(session).await,
             Command::Restricted(args) => args.run(session).await,
             Command::ListStorage(args) => args.run(session).await,
+            Command::ModifyStorage(args) => args.run(session).await,
+            Command::RepairStorage(args) => args.repair(session).await,
             Command::Volumes(args) => args.run(session).await,
             Command::ListDrbd(args) => args.run(session).await,
             Command::AddTags(args) => tags::change(session, TagKind::Node, Change::Add, args).await,
@@ -217,31 +197,15 @@ impl Command {
 
 async fn add(session: &mut Session, args: AddArgs) -> Result<u8, Error> {
     let [node_name] = usage::exactly("add", args.args)?;
-    let op = Opcode::NodeAdd(NodeAdd {
-        node_name,
-        primary_ip: args.primary_ip,
-        secondary_ip: args.secondary_ip,
-        group: args.node_group,
-        master_capable: args.master_capable,
-        vm_capable: args.vm_capable,
-    });
+    let op = Opcode::NodeAdd(NodeAdd { node_name, ndparams: args.parameters.changes()?, ..args.op });
     follow::one(session, op, &args.job).await?;
     Ok(0)
 }
 
 async fn modify(session: &mut Session, args: ModifyArgs) -> Result<u8, Error> {
     let [node_name] = usage::exactly("modify", args.args)?;
-    let change = NodeSetParams {
-        node_name: node_name.clone(),
-        master_candidate: args.master_candidate,
-        offline: args.offline,
-        drained: args.drained,
-        master_capable: args.master_capable,
-        vm_capable: args.vm_capable,
-        secondary_ip: args.secondary_ip,
-        force: args.force,
-    };
-    let nothing = NodeSetParams { node_name: node_name.clone(), force: args.force, ..NodeSetParams::default() };
+    let change = NodeSetParams { node_name: node_name.clone(), ndparams: args.parameters.changes()?, ..args.op };
+    let nothing = NodeSetParams { node_name: node_name.clone(), force: change.force, ..NodeSetParams::default() };
     if change == nothing {
         return Err(Error::message("Please give at least one of the parameters."));
     }

@@ -40,12 +40,8 @@ pub(crate) struct MigrateArgs {
     /// Pause the guests while their memory is sent
     #[arg(long)]
     non_live: bool,
-    /// Fail over what can't be migrated, because it does not run
-    #[arg(long)]
-    allow_failover: bool,
-    /// Do it whatever the instance policy says
-    #[arg(long)]
-    ignore_ipolicy: bool,
+    #[command(flatten)]
+    op: NodeMigrate,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -67,9 +63,8 @@ pub(crate) struct EvacuateArgs {
     /// Both (this is so unless another choice is made)
     #[arg(short, long, group = "what")]
     all: bool,
-    /// Node for the second replicas; chosen by free space unless given. Example: -n node03
-    #[arg(short, long, value_name = "NODE")]
-    new_secondary: Option<String>,
+    #[command(flatten)]
+    op: NodeEvacuate,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -98,7 +93,7 @@ impl FailoverArgs {
                 ignore_ipolicy: false,
             })
         };
-        let work = instances.into_iter().map(|name| (name.clone(), op(&name))).collect();
+        let work = instances.into_iter().map(|name| (name.clone(), vec![op(&name)])).collect();
         let failed = follow::each(session, work, &self.job, true).await?;
         if self.job.submit || self.job.dry_run {
             return Ok(u8::from(failed > 0));
@@ -124,9 +119,8 @@ impl MigrateArgs {
         }
         let question = format!("Migrate instance(s) {}?", instances.join(", "));
         confirm::confirm(session, self.force, &question, "--force")?;
-        let mode = if self.non_live { MigrationMode::NonLive } else { MigrationMode::Live };
-        let op =
-            NodeMigrate { node_name, mode, allow_failover: self.allow_failover, ignore_ipolicy: self.ignore_ipolicy };
+        let mode = if self.non_live { MigrationMode::NonLive } else { self.op.mode };
+        let op = NodeMigrate { node_name, mode, ..self.op };
         let done = follow::submitting(session, Opcode::NodeMigrate(op), &self.job).await?;
         summary(session, done, "migrated", "node migration")
     }
@@ -152,7 +146,7 @@ impl EvacuateArgs {
         }
         let question = format!("Relocate instance(s) {} from node {node_name}?", instances.join(", "));
         confirm::confirm(session, self.force, &question, "--force")?;
-        let op = NodeEvacuate { node_name, mode, remote_node: self.new_secondary };
+        let op = NodeEvacuate { node_name, mode, ..self.op };
         let done = follow::submitting(session, Opcode::NodeEvacuate(op), &self.job).await?;
         summary(session, done, "evacuated", "evacuation")
     }

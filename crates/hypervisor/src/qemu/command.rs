@@ -3,6 +3,7 @@
 //! Devices have fixed places on the PCI bus, so that a guest finds its disks and interfaces under the same names when
 //! another one was added or removed, and so that both ends of a migration agree.
 
+use std::fmt::Display;
 use std::os::fd::RawFd;
 use std::path::Path;
 
@@ -39,8 +40,8 @@ pub(super) struct Surroundings {
     pub serial: Option<(RawFd, RawFd)>,
     /// What each disk is behind its descriptor; in the order of the machine's disks.
     pub disks: Vec<Backing>,
-    /// The taps, in the order of the machine's interfaces.
-    pub taps: Vec<RawFd>,
+    /// The queues of the taps, in the order of the machine's interfaces.
+    pub taps: Vec<Vec<RawFd>>,
     /// A file with the password for VNC.
     pub password: Option<RawFd>,
 }
@@ -96,12 +97,12 @@ pub(super) fn arguments(spec: &MachineSpec, begin: Begin, around: &Surroundings)
     if spec.qemu.disk_bus == DiskBus::Scsi {
         line.option("-device", format!("virtio-scsi-pci,id=scsi,addr={SCSI:#04x}"));
     }
-    for (index, (disk, backing)) in spec.disks.iter().zip(&around.disks).enumerate() {
-        add_disk(&mut line, disk, *backing, spec.qemu.disk_bus, index, boot_index(&spec.boot, &disk.id));
+    for (disk, backing) in spec.disks.iter().zip(&around.disks) {
+        add_disk(&mut line, disk, *backing, spec.qemu.disk_bus, boot_index(&spec.boot, &disk.id));
     }
     add_cdroms(&mut line, spec);
     for (nic, tap) in spec.nics.iter().zip(&around.taps) {
-        add_nic(&mut line, nic, *tap, boot_index(&spec.boot, &nic.id));
+        add_nic(&mut line, nic, tap, boot_index(&spec.boot, &nic.id));
     }
     line.0.extend(spec.extra_args.iter().cloned());
     line.0
@@ -130,11 +131,31 @@ fn processor(line: &mut Line, spec: &MachineSpec, around: &Surroundings) {
         AcceleratorKind::Tcg | AcceleratorKind::Xen => ("tcg,thread=multi", "max"),
     };
     line.option("-accel", accel);
-    line.option("-cpu", spec.cpu_type.as_deref().unwrap_or(best_cpu));
-    let topology = ["sockets", "cores", "threads"].into_iter().zip(spec.qemu.topology).filter(|(_, count)| *count > 0);
+    let cpu = spec.cpu_type.as_deref().unwrap_or(best_cpu);
+    line.option("-cpu", cpu);
+    let (most, [sockets, mut cores, mut threads]) = (spec.qemu.max_vcpus, spec.qemu.topology);
+    if most > 0 {
+        // Nothing is left to QEMU: the place of each CPU has to be known here.
+        if cores == 0 {
+            cores = most.checked_div(sockets * threads.max(1)).unwrap_or(1).max(1);
+        }
+        if threads == 0 {
+            threads = most.checked_div(sockets * cores).unwrap_or(1).max(1);
+        }
+        let model = cpu.split(',').next().unwrap_or(cpu);
+        for index in (spec.vcpus..spec.vcpus + spec.qemu.added_vcpus).map(u64::from) {
+            let (socket, core, thread) = (index / threads / cores, index / threads % cores, index % threads);
+            line.option(
+                "-device",
+                format!("{model}-x86_64-cpu,id=cpu{index},socket-id={socket},core-id={core},thread-id={thread}"),
+            );
+        }
+    }
+    let counts = [("maxcpus", most), ("sockets", sockets), ("cores", cores), ("threads", threads)];
+    let given = counts.into_iter().filter(|(_, count)| *count > 0);
     line.option(
         "-smp",
-        topology.fold(format!("cpus={}", spec.vcpus), |smp, (name, count)| format!("{smp},{name}={count}")),
+        given.fold(format!("cpus={}", spec.vcpus), |smp, (name, count)| format!("{smp},{name}={count}")),
     );
     line.option("-m", format!("size={}M", spec.memory_mib));
     line.option("-device", format!("virtio-balloon-pci,id=balloon,addr={BALLOON:#04x}"));
@@ -220,40 +241,46 @@ pub(super) fn node(disk: &DiskSpec, direct: bool, mut node: Value) -> Value {
     node
 }
 
-fn add_disk(line: &mut Line, disk: &DiskSpec, backing: Backing, bus: DiskBus, index: usize, boot_index: String) {
-    let slot = FIRST_DISK + index;
-    let (source, direct) = match (&disk.source, backing) {
-        (DiskSource::File { direct, aio, .. }, Backing::File(fd) | Backing::Device(fd)) => {
-            line.option("-add-fd", format!("set={slot},fd={fd},opaque={}", disk.id));
-            let driver = if matches!(backing, Backing::Device(_)) { "host_device" } else { "file" };
+/// The block nodes of a disk. Its file, or block device, is in that set of descriptors.
+pub(super) fn blockdev(disk: &DiskSpec, set: impl Display, is_device: bool) -> Value {
+    let (source, direct) = match &disk.source {
+        DiskSource::File { direct, aio, .. } => {
+            let driver = if is_device { "host_device" } else { "file" };
             let aio = match aio {
                 Aio::Threads => "threads",
                 Aio::Native => "native",
                 Aio::IoUring => "io_uring",
             };
-            let file = json!({"driver": driver, "filename": format!("/dev/fdset/{slot}"), "aio": aio});
-            (file, *direct)
+            (json!({"driver": driver, "filename": format!("/dev/fdset/{set}"), "aio": aio}), *direct)
         }
-        (DiskSource::Nbd { socket, export, reconnect_delay_s }, _) => {
-            // The server has the disk; a cache on this side would only copy.
-            (nbd(socket, export, *reconnect_delay_s), true)
-        }
-        (DiskSource::File { .. }, Backing::Server) => return,
+        // The server has the disk; a cache on this side would only copy.
+        DiskSource::Nbd { socket, export, reconnect_delay_s } => (nbd(socket, export, *reconnect_delay_s), true),
     };
     let mut raw = node(disk, direct, json!({"driver": "raw", "node-name": disk.id}));
     raw["file"] = node(disk, direct, source);
-    line.option("-blockdev", raw.to_string());
+    raw
+}
+
+/// What the guest sees of a disk, as `-device` takes it.
+pub(super) fn disk_device(disk: &DiskSpec, bus: DiskBus) -> String {
+    let slot = usize::from(disk.slot);
     let (device, place) = match bus {
-        DiskBus::Virtio => ("virtio-blk-pci", format!("addr={slot:#04x}")),
-        DiskBus::Ide => ("ide-hd", on_ide(index)),
-        DiskBus::Scsi => ("scsi-hd", format!("bus=scsi.0,scsi-id={index}")),
+        DiskBus::Virtio => ("virtio-blk-pci", format!("addr={:#04x}", FIRST_DISK + slot)),
+        DiskBus::Ide => ("ide-hd", on_ide(slot)),
+        DiskBus::Scsi => ("scsi-hd", format!("bus=scsi.0,scsi-id={slot}")),
     };
     // A disk that fails stops the guest rather than telling it: nothing that was acknowledged turns into an error,
     // and the guest goes on when the disk is back.
-    line.option(
-        "-device",
-        format!("{device},id={0}-dev,drive={0},{place},werror=stop,rerror=stop{boot_index}", disk.id),
-    );
+    format!("{device},id={0}-dev,drive={0},{place},werror=stop,rerror=stop", disk.id)
+}
+
+fn add_disk(line: &mut Line, disk: &DiskSpec, backing: Backing, bus: DiskBus, boot_index: String) {
+    let set = FIRST_DISK + usize::from(disk.slot);
+    if let Backing::File(fd) | Backing::Device(fd) = backing {
+        line.option("-add-fd", format!("set={set},fd={fd},opaque={}", disk.id));
+    }
+    line.option("-blockdev", blockdev(disk, set, matches!(backing, Backing::Device(_))).to_string());
+    line.option("-device", disk_device(disk, bus) + &boot_index);
 }
 
 fn on_ide(place: usize) -> String {
@@ -272,27 +299,30 @@ fn add_cdroms(line: &mut Line, spec: &MachineSpec) {
     }
 }
 
-pub(super) fn nic_address(nic: &NicSpec) -> String {
-    format!("{:#04x}", FIRST_NIC + usize::from(nic.slot))
-}
-
-pub(super) fn nic_driver(nic: &NicSpec) -> &'static str {
-    match nic.model {
+/// What the guest sees of an interface, as `-device` takes it.
+pub(super) fn nic_device(nic: &NicSpec, queues: usize, boots: bool) -> String {
+    let model = match nic.model {
         NicModel::Virtio => "virtio-net-pci",
         NicModel::E1000 => "e1000",
         NicModel::Rtl8139 => "rtl8139",
-    }
+    };
+    let address = FIRST_NIC + usize::from(nic.slot);
+    // An interrupt for each direction of each queue, one for control, one for changes.
+    let queues = if queues > 1 { format!(",mq=on,vectors={}", 2 * queues + 2) } else { String::new() };
+    // The option ROM (network boot) is a package of its own; only who boots from the interface needs it.
+    let rom = if boots { "" } else { ",romfile=" };
+    format!("{model},id={0}-dev,netdev={0},mac={1},addr={address:#04x}{queues}{rom}", nic.id, nic.mac)
 }
 
-fn add_nic(line: &mut Line, nic: &NicSpec, tap: RawFd, boot_index: String) {
-    let (model, address) = (nic_driver(nic), nic_address(nic));
-    line.option("-netdev", format!("tap,id={},fd={tap}", nic.id));
-    // The option ROM (network boot) is a package of its own; only who boots from the interface needs it.
-    let rom = if boot_index.is_empty() { ",romfile=" } else { "" };
-    line.option(
-        "-device",
-        format!("{model},id={0}-dev,netdev={0},mac={1},addr={address}{rom}{boot_index}", nic.id, nic.mac),
-    );
+/// The option by which a tap is given its descriptors, and its value.
+pub(super) fn tap_option(queues: &[impl ToString]) -> (&'static str, String) {
+    (if queues.len() > 1 { "fds" } else { "fd" }, queues.iter().map(ToString::to_string).collect::<Vec<_>>().join(":"))
+}
+
+fn add_nic(line: &mut Line, nic: &NicSpec, tap: &[RawFd], boot_index: String) {
+    let (option, descriptors) = tap_option(tap);
+    line.option("-netdev", format!("tap,id={},{option}={descriptors}", nic.id));
+    line.option("-device", nic_device(nic, tap.len(), !boot_index.is_empty()) + &boot_index);
 }
 
 #[cfg(test)]
@@ -326,7 +356,7 @@ mod tests {
             id: format!("nic{slot}"),
             slot,
             mac: "aa:00:00:fa:3a:3f".into(),
-            port: NicPort::Tap(Arc::new(File::open("/dev/null").unwrap().into())),
+            port: NicPort::Tap(Arc::new([File::open("/dev/null").unwrap().into()])),
             model: NicModel::Virtio,
         }
     }
@@ -346,13 +376,13 @@ mod tests {
         };
         let spec = MachineSpec {
             disks: vec![
-                DiskSpec { id: "disk0".into(), source: file, read_only: false },
-                DiskSpec { id: "disk1".into(), source: nbd, read_only: true },
+                DiskSpec { id: "disk0".into(), slot: 0, source: file, read_only: false },
+                DiskSpec { id: "disk1".into(), slot: 1, source: nbd, read_only: true },
             ],
             nics: vec![nic(0)],
             ..MachineSpec::new("vm1", "r1", 256, 2, boot)
         };
-        let around = Surroundings { disks: vec![Backing::File(14), Backing::Server], taps: vec![15], ..around() };
+        let around = Surroundings { disks: vec![Backing::File(14), Backing::Server], taps: vec![vec![15]], ..around() };
         let want = r#"
 -S
 -nodefaults
@@ -397,7 +427,7 @@ mod tests {
             cpu_type: Some("EPYC,-svm".into()),
             uuid: Some("3b1f".into()),
             reboot: RebootBehavior::Exit,
-            disks: vec![DiskSpec { id: "disk0".into(), source: device, read_only: false }],
+            disks: vec![DiskSpec { id: "disk0".into(), slot: 0, source: device, read_only: false }],
             nics: vec![nic(0), nic(1)],
             extra_args: vec!["-device".into(), "virtio-rng-pci".into()],
             ..MachineSpec::new("vm1", "r1", 64, 1, Boot::Disk { order: vec!["nic1".into(), "disk0".into()] })
@@ -406,7 +436,7 @@ mod tests {
             accelerator: AcceleratorKind::Kvm,
             serial: None,
             disks: vec![Backing::Device(14)],
-            taps: vec![15, 16],
+            taps: vec![vec![15], vec![16]],
             ..around()
         };
         let text = lines(&spec, &around);

@@ -1,61 +1,121 @@
-//! Network interfaces that come and go while the guest runs.
+//! Devices that come and go while the guest runs.
 
 use std::io;
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::command::{nic_address, nic_driver};
-use super::launch::tap;
+use super::command::{blockdev, disk_device, nic_device, tap_option};
+use super::launch::{open_disk, tap};
 use super::qmp::QmpError;
 use super::run::Run;
 use crate::error::{Error, Result};
-use crate::machine::NicSpec;
+use crate::machine::Plug;
 
 /// How long a guest may take to let go of a device.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// It is asked again after this time: one that was still booting missed it.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 
+/// A value of `-device` as the monitor takes it: a device has to be the very one that the destination of a migration makes.
+fn as_json(device: &str) -> Value {
+    let typed = |value: &str| match value {
+        "on" => json!(true),
+        _ => value.parse::<u32>().map_or_else(|_| json!(value), Value::from),
+    };
+    let properties = device.split(',').map(|part| part.split_once('=').unwrap_or(("driver", part)));
+    properties.map(|(name, value)| (name, typed(value))).collect()
+}
+
 impl Run {
-    /// See [`plug_nic`](crate::Hypervisor::plug_nic).
-    pub async fn plug_nic(&self, nic: &NicSpec, boots: bool) -> Result<()> {
-        let id = &nic.id;
-        let tap =
-            tap(&self.record.instance, nic)?.try_clone().map_err(Error::io(format!("hand over the tap of {id}")))?;
-        self.qmp().give(id, tap, PATIENCE).await?;
-        self.tell("netdev_add", json!({"type": "tap", "id": id, "fd": id})).await?;
-        let (driver, addr) = (nic_driver(nic), nic_address(nic));
-        let mut device =
-            json!({"driver": driver, "id": format!("{id}-dev"), "netdev": id, "mac": nic.mac, "addr": addr});
-        if !boots {
-            // As on the command line, by which the destination of a migration makes it.
-            device["romfile"] = "".into();
-        }
+    /// See [`plug`](crate::Hypervisor::plug).
+    pub async fn plug(&self, what: Plug<'_>) -> Result<()> {
+        let instance = &self.record.instance;
+        let device = match what {
+            Plug::Nic { nic, boots } => {
+                let mut names = Vec::new();
+                for queue in tap(instance, nic)? {
+                    let name = format!("{}-{}", nic.id, names.len());
+                    let copy = queue.try_clone().map_err(Error::io(format!("hand over the tap of {}", nic.id)))?;
+                    self.qmp().give(&name, copy, PATIENCE).await?;
+                    names.push(name);
+                }
+                let (option, descriptors) = tap_option(&names);
+                self.tell("netdev_add", json!({"type": "tap", "id": nic.id, option: descriptors})).await?;
+                as_json(&nic_device(nic, names.len(), boots))
+            }
+            Plug::Disk(disk, bus) => {
+                let (set, is_device) = match open_disk(instance, disk)? {
+                    Some((file, is_device)) => {
+                        (self.qmp().give_file(&disk.id, file.into(), PATIENCE).await?, is_device)
+                    }
+                    None => (Value::Null, false),
+                };
+                self.tell("blockdev-add", blockdev(disk, set, is_device)).await?;
+                as_json(&disk_device(disk, bus))
+            }
+            Plug::Cpu(index) => {
+                let mut places = self.list("query-hotpluggable-cpus").await?;
+                places.sort_by_key(|place| ["socket-id", "core-id", "thread-id"].map(|id| place["props"][id].as_u64()));
+                let problem = format!("it has no place for CPU {index}");
+                let place = places.get(index as usize).ok_or(Error::BadSpec { instance: instance.clone(), problem })?;
+                if place.get("qom-path").is_some() {
+                    return Ok(());
+                }
+                let mut device = place["props"].clone();
+                (device["driver"], device["id"]) = (place["type"].clone(), format!("cpu{index}").into());
+                device
+            }
+        };
         self.tell("device_add", device).await.map(drop)
     }
 
-    /// See [`unplug_nic`](crate::Hypervisor::unplug_nic).
-    pub async fn unplug_nic(&self, id: &str) -> Result<()> {
+    /// See [`unplug`](crate::Hypervisor::unplug).
+    pub async fn unplug(&self, id: &str) -> Result<()> {
         let deadline = Instant::now() + PATIENCE;
+        loop {
+            let why = match self.take_apart(id).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => "the guest does not let go of it".to_owned(),
+                // Some versions refuse to ask twice, and a disk is in use for a moment after its device is gone.
+                Err(QmpError::Refused { desc, .. }) => desc,
+                Err(error) => return Err(error.into()),
+            };
+            if Instant::now() > deadline {
+                return Err(Error::io(format!("unplug {id} of instance {}", self.record.instance))(io::Error::other(
+                    why,
+                )));
+            }
+            tokio::time::sleep(ASK_AGAIN).await;
+        }
+    }
+
+    /// Removes the device, and then what is behind it. Whether nothing is left.
+    async fn take_apart(&self, id: &str) -> std::result::Result<bool, QmpError> {
         for (command, id) in [("device_del", format!("{id}-dev")), ("netdev_del", id.to_owned())] {
-            loop {
-                let why = match self.qmp().execute(command, json!({"id": id}), PATIENCE).await {
-                    Err(QmpError::Refused { class, .. }) if class == "DeviceNotFound" => break,
-                    // Some versions refuse to ask twice.
-                    Err(QmpError::Refused { desc, .. }) => desc,
-                    Err(error) => return Err(error.into()),
-                    Ok(_) => "the guest does not let go of it".to_owned(),
-                };
-                if Instant::now() > deadline {
-                    return Err(Error::io(format!("unplug {id} of instance {}", self.record.instance))(
-                        io::Error::other(why),
-                    ));
-                }
-                tokio::time::sleep(ASK_AGAIN).await;
+            match self.qmp().execute(command, json!({"id": id}), PATIENCE).await {
+                Err(QmpError::Refused { class, .. }) if class == "DeviceNotFound" => {}
+                asked => return asked.map(|_| false),
             }
         }
-        Ok(())
+        let nodes = self.list("query-named-block-nodes").await?;
+        let mut names: Vec<&str> = nodes.iter().filter_map(|node| node["node-name"].as_str()).collect();
+        // The disk before the connection that it got when it grew.
+        names.retain(|name| name.split('-').next() == Some(id));
+        names.sort_unstable();
+        for name in names {
+            self.qmp().execute("blockdev-del", json!({"node-name": name}), PATIENCE).await?;
+        }
+        for set in self.list("query-fdsets").await? {
+            if set["fds"][0]["opaque"] == id {
+                self.qmp().execute("remove-fd", json!({"fdset-id": set["fdset-id"]}), PATIENCE).await?;
+            }
+        }
+        Ok(true)
+    }
+
+    async fn list(&self, query: &str) -> std::result::Result<Vec<Value>, QmpError> {
+        Ok(self.qmp().execute(query, json!({}), PATIENCE).await?.as_array().cloned().unwrap_or_default())
     }
 }

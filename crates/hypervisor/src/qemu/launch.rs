@@ -67,8 +67,9 @@ pub(super) fn launch(
     }
     let password = spec.vnc.as_ref().and_then(|vnc| vnc.password.as_deref()).map(in_memory);
     let password = password.transpose().map_err(Error::io("hand over the password for VNC"))?.map(hold);
-    let taps = spec.nics.iter().map(|nic| Ok(tap(&spec.instance, nic)?.as_raw_fd())).collect::<Result<Vec<RawFd>>>()?;
-    let inherit = held.iter().map(AsRawFd::as_raw_fd).chain(taps.iter().copied()).collect();
+    let taps = spec.nics.iter().map(|nic| Ok(tap(&spec.instance, nic)?.iter().map(AsRawFd::as_raw_fd).collect()));
+    let taps = taps.collect::<Result<Vec<Vec<RawFd>>>>()?;
+    let inherit = held.iter().map(AsRawFd::as_raw_fd).chain(taps.concat()).collect();
     let around = Surroundings {
         accelerator: accelerator.kind,
         machine: spec.machine.clone().unwrap_or_else(|| capabilities.machine.clone()),
@@ -122,7 +123,7 @@ fn in_memory(secret: &str) -> std::io::Result<OwnedFd> {
     Ok(file.into())
 }
 
-pub(super) fn tap<'a>(instance: &str, nic: &'a NicSpec) -> Result<&'a OwnedFd> {
+pub(super) fn tap<'a>(instance: &str, nic: &'a NicSpec) -> Result<&'a [OwnedFd]> {
     match &nic.port {
         NicPort::Tap(tap) => Ok(tap),
         NicPort::Bridge { .. } => {
@@ -133,7 +134,7 @@ pub(super) fn tap<'a>(instance: &str, nic: &'a NicSpec) -> Result<&'a OwnedFd> {
 }
 
 /// Opens a disk's file, and says whether it is a block device.
-fn open_disk(instance: &str, disk: &DiskSpec) -> Result<Option<(File, bool)>> {
+pub(super) fn open_disk(instance: &str, disk: &DiskSpec) -> Result<Option<(File, bool)>> {
     let DiskSource::File { path, direct, .. } = &disk.source else {
         return Ok(None);
     };

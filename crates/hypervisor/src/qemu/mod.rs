@@ -31,7 +31,7 @@ use self::rundir::RunDir;
 use crate::accel::Accelerator;
 use crate::console::ConsoleStream;
 use crate::error::{Error, Result, with_causes};
-use crate::machine::{DiskSpec, MachineSpec, NicSpec};
+use crate::machine::{DiskSpec, MachineSpec, Plug};
 use crate::migration::{MigrateOptions, Migrated, MigrationProgress};
 use crate::state::{Adopted, Event, LiveState, NodeInfo, Running, Shutdown};
 use crate::table::{Claim, Table};
@@ -220,12 +220,12 @@ impl Hypervisor for Qemu {
         self.run(run)?.balloon(mib).await
     }
 
-    async fn plug_nic(&self, run: &str, nic: &NicSpec, boots: bool) -> Result<()> {
-        self.run(run)?.plug_nic(nic, boots).await
+    async fn plug(&self, run: &str, what: Plug<'_>) -> Result<()> {
+        self.run(run)?.plug(what).await
     }
 
-    async fn unplug_nic(&self, run: &str, id: &str) -> Result<()> {
-        self.run(run)?.unplug_nic(id).await
+    async fn unplug(&self, run: &str, id: &str) -> Result<()> {
+        self.run(run)?.unplug(id).await
     }
 
     async fn destroy(&self, run: &str) -> Result<()> {

@@ -160,6 +160,11 @@ impl Qmp {
         self.request("getfd", json!({"fdname": name}), Some(descriptor), timeout).await.map(drop)
     }
 
+    /// Hands a file over as a new set of descriptors with that label, and says its number.
+    pub async fn give_file(&self, label: &str, file: OwnedFd, timeout: Duration) -> Result<Value, QmpError> {
+        self.request("add-fd", json!({"opaque": label}), Some(file), timeout).await.map(|set| set["fdset-id"].clone())
+    }
+
     async fn request(
         &self,
         command: &str,

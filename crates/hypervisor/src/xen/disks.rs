@@ -8,7 +8,7 @@ use std::fs;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
@@ -111,13 +111,27 @@ pub(super) fn are_busy(disks: &[Backing]) -> bool {
         devices.push(disk.path.clone());
         in_flight(&devices)
     };
-    disks.iter().any(|disk| busy(disk).unwrap_or(false))
+    disks.iter().any(|disk| is_suspended(&disk.path) || busy(disk).unwrap_or(false))
 }
 
-/// Waits until it is not.
-pub(super) async fn rest(disks: &[Backing]) {
-    while are_busy(disks) {
-        tokio::time::sleep(LOOK).await;
+/// Whether it is a device of DRBD that stands still. Requests wait before it then, where no counter sees them.
+fn is_suspended(device: &Path) -> bool {
+    let Some(minor) = device.to_str().and_then(|path| path.strip_prefix("/dev/drbd")) else { return false };
+    let all = fs::read_to_string("/proc/drbd").unwrap_or_default();
+    let line = all.lines().find(|line| line.trim_start().starts_with(&format!("{minor}: ")));
+    line.and_then(|line| line.split_whitespace().next_back()).is_some_and(|flags| flags.starts_with('s'))
+}
+
+/// Blocks until it has not been for two looks in a row, because one request may follow the other; `false` if that takes too long.
+pub(super) fn rest(disks: &[Backing], patience: Duration) -> bool {
+    let (begun, mut was_busy) = (Instant::now(), false);
+    loop {
+        let is_busy = are_busy(disks);
+        if !(is_busy || was_busy) || begun.elapsed() > patience {
+            return !is_busy;
+        }
+        was_busy = is_busy;
+        std::thread::sleep(LOOK);
     }
 }
 

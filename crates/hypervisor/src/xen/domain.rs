@@ -15,6 +15,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::domctl::{self, DomainId, Info};
+use super::run::Record;
+use super::{REST_PATIENCE, disks};
+use crate::rundir::RunDir;
 
 /// The file with the present domain.
 const DOMAIN: &str = "domain";
@@ -109,7 +112,13 @@ impl Domain {
         self.hold()?;
         let Some(id) = self.id()? else { return Ok(()) };
         // Its memory is given back page by page; nobody has to wait for that.
+        let dir = RunDir::at(self.domain.clone());
         let ending = move || {
+            // Nor for its disks: one that goes with requests under way stays open for ever, and DRBD could never be secondary
+            // again. The daemon ends those when it hears what the guard has heard, which may be later.
+            if let Ok(Some(record)) = Record::read(&dir) {
+                disks::rest(&record.disks, 4 * REST_PATIENCE);
+            }
             if let Err(error) = domctl::destroy(id) {
                 tracing::error!(domain = %id, %error, "a domain can't be ended");
             }

@@ -205,7 +205,8 @@ impl Inner {
         if disks::are_busy(disks) {
             // Else it makes new ones. One that has ended can't be paused.
             let _ = xl::ask(&self.config.xl, &["pause", name], ANSWER).await;
-            if tokio::time::timeout(REST_PATIENCE, disks::rest(disks)).await.is_err() {
+            let disks = disks.clone();
+            if !tokio::task::spawn_blocking(move || disks::rest(&disks, REST_PATIENCE)).await.unwrap_or(false) {
                 tracing::warn!(
                     domain = name,
                     "its disks don't answer; they may stay in use until this machine boots anew"

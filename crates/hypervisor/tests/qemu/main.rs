@@ -293,14 +293,14 @@ async fn a_guest_boots_over_nbd_with_a_network_card_and_a_read_only_disk() {
     let file = DiskSource::File { path: second, direct: false, aio: Aio::Threads };
     let spec = MachineSpec {
         disks: vec![
-            DiskSpec { id: "disk0".into(), source: nbd, read_only: false },
-            DiskSpec { id: "disk1".into(), source: file, read_only: true },
+            DiskSpec { id: "disk0".into(), slot: 0, source: nbd, read_only: false },
+            DiskSpec { id: "disk1".into(), slot: 1, source: file, read_only: true },
         ],
         nics: vec![NicSpec {
             id: "nic0".into(),
             slot: 0,
             mac: "aa:00:00:fa:3a:3f".into(),
-            port: NicPort::Tap(Arc::new(tap())),
+            port: NicPort::Tap(Arc::new([tap()])),
             model: NicModel::Virtio,
         }],
         uuid: Some("9f9c4b0e-3a55-4bd5-8a3c-0b0f7c2b4d11".into()),
@@ -324,8 +324,8 @@ async fn a_guest_is_shown_that_its_disks_have_grown_while_it_runs() {
     };
     size(&second, 1);
     let file = DiskSource::File { path: second.clone(), direct: true, aio: Aio::Threads };
-    let disk = |id: &str, source| DiskSpec { id: id.into(), source, read_only: false };
-    let spec = MachineSpec { disks: vec![disk("disk0", nbd), disk("disk1", file.clone())], ..lab.spec() };
+    let disk = |slot, source| DiskSpec { id: format!("disk{slot}"), slot, source, read_only: false };
+    let spec = MachineSpec { disks: vec![disk(0, nbd), disk(1, file.clone())], ..lab.spec() };
     let driver = Qemu::new(lab.config());
     soon("the start", driver.start(&spec)).await.unwrap();
     driver.resume("run-1").await.unwrap();
@@ -337,7 +337,7 @@ async fn a_guest_is_shown_that_its_disks_have_grown_while_it_runs() {
         // A server of this kind knows only the size that the disk had at its start.
         let (server, nbd) = lab.serve_disk_at(&format!("nbd{mib}.sock"));
         servers.push(server);
-        for disk in [disk("disk0", nbd), disk("disk1", file.clone())] {
+        for disk in [disk(0, nbd), disk(1, file.clone())] {
             // Whoever lost the answer asks again.
             for _ in 0..2 {
                 soon("the new size", driver.resize_disk("run-1", &disk, mib << 20)).await.unwrap();

@@ -1,16 +1,17 @@
 //! What the master asks of a node. Every call can be repeated: a second one finds the work done.
 
+mod reply;
 mod spec;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use model::{DiskId, DiskTemplate, Fence, InstanceId, NodeId, RunId, State, Uuid};
-use opcodes::disks::ReplicaReport;
 use opcodes::op::MigrationMode;
 use serde::{Deserialize, Serialize};
 
-pub use self::spec::{DiskRef, Hardware, InstanceSpec, NicRef};
+pub use self::reply::*;
+pub use self::spec::{Device, DiskRef, Hardware, InstanceSpec, NicRef, PluggedDisk, Slot};
 
 /// A request to a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -267,15 +268,15 @@ pub enum Call {
         /// Its run.
         run: RunId,
     },
-    /// Makes some interfaces of a running guest as they are configured: there, gone, or connected elsewhere. Reply:
+    /// Makes some devices of a running guest as they are configured: there, gone, or connected elsewhere. Reply:
     /// [`Reply::Done`].
     Hotplug {
         /// The instance.
         spec: Box<InstanceSpec>,
         /// Its run.
         run: RunId,
-        /// Identities of these interfaces.
-        nics: Vec<String>,
+        /// They.
+        devices: Vec<Device>,
     },
     /// Asks a running guest to have so much memory. Reply: [`Reply::Done`].
     Balloon {
@@ -377,6 +378,34 @@ pub enum Call {
         /// What.
         action: FenceAction,
     },
+    /// Runs the program that switches a node from outside. Reply: [`Reply::Output`], with its standard output alone.
+    OutOfBand {
+        /// Its path.
+        program: String,
+        /// What it is to do, `power-on`.
+        command: String,
+        /// Name of that node.
+        node: String,
+        /// Seconds after which it is ended.
+        timeout: u16,
+    },
+    /// The devices of a volume group. Reply: [`Reply::Units`].
+    PhysicalVolumes {
+        /// Its name.
+        group: String,
+    },
+    /// Opens or closes one of them for new volumes. Reply: [`Reply::Done`].
+    SetAllocatable {
+        /// Its path.
+        device: String,
+        /// Which of the two.
+        allocatable: bool,
+    },
+    /// Takes those out of it that are lost and hold no volume. Reply: [`Reply::Done`].
+    RepairGroup {
+        /// Its name.
+        group: String,
+    },
     /// Makes a new key for the node, and a request for a certificate. Reply: [`Reply::Request`].
     RequestCertificate,
     /// Takes the certificate that came of the last request, for all connections from now on. Reply: [`Reply::Done`].
@@ -451,6 +480,10 @@ impl Call {
             Call::RequestCertificate => "request_certificate",
             Call::TakeCertificate { .. } => "take_certificate",
             Call::TakeApiCertificate { .. } => "take_api_certificate",
+            Call::OutOfBand { .. } => "out_of_band",
+            Call::PhysicalVolumes { .. } => "physical_volumes",
+            Call::SetAllocatable { .. } => "set_allocatable",
+            Call::RepairGroup { .. } => "repair_group",
             Call::Arm => "arm",
             Call::Disarm => "disarm",
             Call::Leave => "leave",
@@ -574,224 +607,11 @@ pub struct VerifyRequest {
     pub volumes: String,
     /// Names and addresses of nodes that have to be reachable.
     pub peers: BTreeMap<String, Ipv4Addr>,
-}
-
-/// A finding of a verification.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Problem {
-    /// Ganeti's code, `ENODEHV`.
-    pub code: String,
-    /// `node`, `instance` or `cluster`.
-    pub kind: String,
-    /// Name of the object.
-    pub name: String,
-    /// What is wrong.
-    pub text: String,
-    /// Only a warning.
-    pub warning: bool,
-}
-
-/// An instance that a hypervisor has.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct LiveInstance {
-    /// Name.
-    pub instance: String,
-    /// Its run.
-    pub run: RunId,
-    /// Memory that it was started with, MiB.
-    pub memory_mib: u64,
-    /// What of that it has given back, MiB.
+    /// Folder that it has to share with the others.
+    pub shared_file_storage_dir: Option<String>,
+    /// Programs that it would run as the master.
     #[serde(default)]
-    pub balloon_mib: u64,
-    /// Virtual CPUs.
-    pub vcpus: u32,
-    /// `running`, `paused`, …
-    pub state: String,
-    /// Milliseconds since another node stored its last checkpoint; `None` while none are being stored.
-    #[serde(default)]
-    pub checkpoint_age_ms: Option<u64>,
-}
-
-impl LiveInstance {
-    /// Memory that it has now, MiB.
-    pub fn memory_now_mib(&self) -> u64 {
-        self.memory_mib.saturating_sub(self.balloon_mib)
-    }
-}
-
-/// What a node has and runs.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Facts {
-    /// Memory of the machine, MiB.
-    pub memory_total_mib: u64,
-    /// Memory that is free or can be freed, MiB.
-    pub memory_free_mib: u64,
-    /// Memory that the node itself uses, MiB.
-    pub memory_node_mib: u64,
-    /// Space for disks, MiB.
-    pub disk_total_mib: u64,
-    /// Free space for disks, MiB.
-    pub disk_free_mib: u64,
-    /// Free space for replicas of mirrored disks, MiB.
-    #[serde(default)]
-    pub mirror_free_mib: u64,
-    /// Space of the volume group, MiB; 0 without one.
-    #[serde(default)]
-    pub volumes_total_mib: u64,
-    /// What of it is free, MiB.
-    #[serde(default)]
-    pub volumes_free_mib: u64,
-    /// CPUs.
-    pub cpus: u32,
-    /// Identity of the boot.
-    pub boot: String,
-    /// The time on the node, microseconds since 1970.
-    pub time: u64,
-    /// Version of the daemon.
-    pub version: String,
-    /// What runs guests, and why: `tcg (…)`.
-    pub accelerator: String,
-    /// Instances.
-    pub instances: Vec<LiveInstance>,
-}
-
-/// An operating system on a node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct SystemInfo {
-    /// Its name, without a variant.
-    pub name: String,
-    /// Where it is.
-    pub path: String,
-    /// Whether it can be used.
-    pub valid: bool,
-    /// Why not.
-    pub diagnosis: String,
-    /// Its variants.
-    pub variants: Vec<String>,
-    /// Versions of the interface.
-    pub api_versions: Vec<u32>,
-    /// Parameters: name and help.
-    pub parameters: Vec<(String, String)>,
-}
-
-/// A run, as its hypervisor sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LiveRun {
-    /// What it is doing.
-    pub state: RunState,
-    /// Its versioned machine type.
-    pub machine: String,
-    /// The rest of its machine, where its node has a note of that.
-    pub hardware: Option<Hardware>,
-}
-
-/// What a run is doing, as far as a migration cares.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum RunState {
-    /// The guest runs.
-    Running,
-    /// It is stopped and can be let go on.
-    Paused,
-    /// Its memory is being sent.
-    Migrating,
-    /// All of it was sent; the guest is stopped.
-    PostMigrate,
-    /// A destination, whose memory is not all here.
-    Incoming,
-    /// It is about to be gone.
-    Ending,
-}
-
-/// How far a run was sent.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Sending {
-    /// It is under way.
-    Active {
-        /// Bytes sent.
-        transferred: u64,
-        /// Bytes still to be sent.
-        remaining: u64,
-        /// Bytes of memory that the guest has.
-        total: u64,
-    },
-    /// The source rests, the destination has it all.
-    Complete {
-        /// Milliseconds that all of it took; `None`: a restarted daemon does not know.
-        total_ms: Option<u64>,
-        /// Milliseconds of it in which the guest stood still.
-        downtime_ms: Option<u64>,
-        /// Bytes of memory sent.
-        bytes: u64,
-        /// Whether the guest was paused before, and is to stay so.
-        paused: bool,
-    },
-    /// It failed, or was cancelled; the guest goes on at the source, unless its run has ended.
-    Failed {
-        /// Why.
-        why: String,
-    },
-}
-
-/// How an instance was stopped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Stopped {
-    /// The guest shut itself down.
-    Clean,
-    /// It did not in time, and was ended.
-    Forced,
-    /// It was not running.
-    NotRunning,
-}
-
-/// A node's answer.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Reply {
-    /// See [`Call::Fence`]: whether the machine is on.
-    Powered(bool),
-    /// It is done.
-    Done,
-    /// See [`Call::MeasureVolume`]: a size in MiB.
-    Mib(u64),
-    /// See [`Call::Facts`].
-    Facts(Box<Facts>),
-    /// See [`Call::RunHooks`]: those that failed.
-    Hooks(Vec<FailedHook>),
-    /// See [`Call::RunCommand`] and [`Call::RunRestricted`].
-    Output {
-        /// Its exit code; `None`: a signal ended it.
-        code: Option<i32>,
-        /// What it wrote, to both streams; the beginning of it if it was long.
-        text: String,
-    },
-    /// See [`Call::ReadFile`].
-    File(FilePart),
-    /// See [`Call::RequestCertificate`]: PEM.
-    Request(String),
-    /// See [`Call::ReadExport`]; `None`: there is none.
-    Export(Option<String>),
-    /// See [`Call::RemoveExport`]: whether there was one.
-    Removed(bool),
-    /// See [`Call::Exports`].
-    Names(Vec<String>),
-    /// See [`Call::Verify`].
-    Problems(Vec<Problem>),
-    /// See [`Call::Systems`].
-    Systems(Vec<SystemInfo>),
-    /// See [`Call::Stop`].
-    Stopped(Stopped),
-    /// See [`Call::AttachDisks`].
-    Paths(Vec<String>),
-    /// See [`Call::Replicas`].
-    Replicas(Vec<ReplicaReport>),
-    /// SHA-256 of each [`DIGEST_CHUNK`] bytes of the disk, hexadecimal.
-    Digests(Vec<String>),
-    /// See [`Call::LookAtRun`]; `None`: there is no such run.
-    Run(Option<LiveRun>),
-    /// See [`Call::Send`].
-    Sending(Sending),
+    pub oob_programs: Vec<String>,
 }
 
 /// Folder for exported instances, on each node.

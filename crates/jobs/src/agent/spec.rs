@@ -1,6 +1,6 @@
 //! An instance as a node has to know it.
 
-use model::{Disk, DiskTemplate, InstanceId, Params};
+use model::{Disk, DiskAccess, DiskId, DiskTemplate, InstanceId, Params};
 use serde::{Deserialize, Serialize};
 
 /// A disk, as the node that holds it has to know it.
@@ -25,6 +25,9 @@ pub struct DiskRef {
     /// Name of a volume that is to become this disk, or is to be given back. Only of volumes.
     #[serde(default)]
     pub adopt: Option<String>,
+    /// Its place in the machine: see [`NicRef::slot`].
+    #[serde(default)]
+    pub slot: u8,
 }
 
 /// A network interface with the parameters that hold.
@@ -42,6 +45,9 @@ pub struct NicRef {
     pub uuid: String,
     /// Name.
     pub name: Option<String>,
+    /// What scripts and hooks are told of its IP network, by Ganeti's names: `NETWORK_SUBNET`.
+    #[serde(default)]
+    pub network: super::Variables,
 }
 
 /// An instance with all parameters that hold: what is needed to start it or to run its operating system's scripts.
@@ -71,6 +77,9 @@ pub struct InstanceSpec {
     pub nics: Vec<NicRef>,
     /// TCP port of its screen.
     pub network_port: Option<u16>,
+    /// Those of its `vcpus` that were plugged in after its start.
+    #[serde(default)]
+    pub added_vcpus: u32,
 }
 
 /// What a run's machine is made of, whatever was configured since it was started.
@@ -80,14 +89,57 @@ pub struct Hardware {
     pub hvparams: Params,
     /// Network interfaces.
     pub nics: Vec<NicRef>,
-    /// A slot that may or may not have an interface: one was being plugged in or out, and that has not ended.
-    pub unsure: Option<u8>,
+    /// Disks.
+    pub disks: Vec<PluggedDisk>,
+    /// Virtual CPUs that were plugged in.
+    pub added_vcpus: u32,
+    /// A slot that may or may not have a device: one was being plugged in or out, and that has not ended.
+    pub unsure: Option<Slot>,
+}
+
+/// A disk that a machine has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PluggedDisk {
+    /// Which.
+    pub id: DiskId,
+    /// Where.
+    pub slot: u8,
+    /// Whether the guest may write.
+    pub access: DiskAccess,
+}
+
+impl From<&DiskRef> for PluggedDisk {
+    fn from(disk: &DiskRef) -> Self {
+        Self { id: disk.disk.id, slot: disk.slot, access: disk.disk.access }
+    }
+}
+
+/// A place in a machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Slot {
+    /// For a network interface.
+    Nic(u8),
+    /// For a disk.
+    Disk(u8),
+    /// For a virtual CPU.
+    Cpu(u32),
+}
+
+/// What a hotplug is about.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Device {
+    /// The network interface of that identity.
+    Nic(String),
+    /// That disk.
+    Disk(DiskId),
+    /// The number of virtual CPUs.
+    Cpus,
 }
 
 impl InstanceSpec {
     /// The machine that is to take over the memory of one with that hardware, if that is known.
     pub fn with(self, hardware: Option<Hardware>) -> Self {
-        let Some(Hardware { mut hvparams, nics, .. }) = hardware else { return self };
+        let Some(Hardware { mut hvparams, nics, disks, added_vcpus, .. }) = hardware else { return self };
         // The guest does not see which files these are, and those of its start may be gone.
         for name in ["kernel_path", "initrd_path", "vnc_password_file", "vnc_x509_path"] {
             if let (Some(old), Some(new)) = (hvparams.get_mut(name), self.hvparams.get(name))
@@ -97,6 +149,11 @@ impl InstanceSpec {
                 old.clone_from(new);
             }
         }
-        Self { hvparams, nics, ..self }
+        let plugged = |it: &PluggedDisk| {
+            let mut disk = self.disks.iter().find(|disk| disk.disk.id == it.id)?.clone();
+            (disk.slot, disk.disk.access) = (it.slot, it.access);
+            Some(disk)
+        };
+        Self { hvparams, nics, disks: disks.iter().filter_map(plugged).collect(), added_vcpus, ..self }
     }
 }

@@ -141,7 +141,7 @@ impl Hooks {
         };
         match (&self.opcode, instance) {
             (Opcode::NodeAdd(_), _) => state.nodes.keys().copied().collect(),
-            (Opcode::NodeRemove { node_name }, _) => {
+            (Opcode::NodeRemove(opcodes::op::NodeRemove { node_name }), _) => {
                 state.nodes.iter().filter(|(_, node)| node.name != *node_name).map(|(id, _)| *id).collect()
             }
             (Opcode::NodeSetParams(op), _) => state.node_by_name(&op.node_name).map(|(id, _)| id).into_iter().collect(),

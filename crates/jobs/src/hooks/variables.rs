@@ -101,6 +101,7 @@ fn of_instance(spec: &InstanceSpec, instance: &Instance) -> Variables {
             ("LINK", parameter("link")),
             ("BRIDGE", if parameter("mode") == "bridged" { parameter("link") } else { String::new() }),
         ];
+        given.extend(nic.network.iter().map(|(name, value)| (format!("INSTANCE_NIC{index}_{name}"), value.clone())));
         given.extend(of_nic.map(|(name, value)| (format!("INSTANCE_NIC{index}_{name}"), value)));
     }
     for (kind, parameters) in [("BE", &spec.beparams), ("HV", &spec.hvparams)] {

@@ -142,6 +142,7 @@ async fn copy(ctx: &Context, op: &BackupExport, plan: &Plan) -> Result<(), Halt>
             timeout: op.shutdown_timeout,
             no_remember: false,
             force: false,
+            ignore_offline_nodes: false,
         };
         instance::shutdown(&ctx.within("stop"), stop).await?;
     }

@@ -23,7 +23,7 @@ pub async fn change(ctx: &Context, op: InstanceChangeGroup) -> Result<Value, Hal
     let state = ctx.state();
     let instance = instance::find(&state, &op.instance_name)?;
     let from = state.group_of(instance.primary);
-    move_all(ctx, &state, &[instance], from, op.target_groups.as_deref()).await
+    submit(ctx, moves(ctx, &state, &[instance], from, op.target_groups.as_deref()).await?).await
 }
 
 pub async fn evacuate(ctx: &Context, op: GroupEvacuate) -> Result<Value, Halt> {
@@ -34,16 +34,26 @@ pub async fn evacuate(ctx: &Context, op: GroupEvacuate) -> Result<Value, Halt> {
     let from = find_group(&state, &op.group_name)?;
     let there = |it: &&Instance| it.provision == Provision::Ready && state.group_of(it.primary) == Some(from);
     let instances: Vec<&Instance> = state.instances.values().filter(there).collect();
-    move_all(ctx, &state, &instances, Some(from), op.target_groups.as_deref()).await
+    let mut jobs = moves(ctx, &state, &instances, Some(from), op.target_groups.as_deref()).await?;
+    for step in jobs.iter_mut().flatten().filter(|_| op.force_failover) {
+        if let Opcode::InstanceMigrate(migration) = step {
+            *step = Opcode::InstanceFailover(super::migrate::instead(migration));
+        }
+    }
+    if op.sequential && !jobs.is_empty() {
+        jobs = vec![jobs.concat()];
+    }
+    submit(ctx, jobs).await
 }
 
-async fn move_all(
+/// The opcodes for each instance.
+async fn moves(
     ctx: &Context,
     state: &State,
     instances: &[&Instance],
     from: Option<GroupId>,
     to: Option<&[String]>,
-) -> Result<Value, Halt> {
+) -> Result<Vec<Vec<Opcode>>, Halt> {
     let groups: BTreeSet<GroupId> = match to {
         Some(names) => names.iter().map(|name| find_group(state, name)).collect::<Result<_, _>>()?,
         None => state.groups.keys().copied().filter(|id| Some(*id) != from).collect(),
@@ -71,7 +81,7 @@ async fn move_all(
     if !stuck.is_empty() {
         return Err(wrong_state(format!("Unable to move instances {}", stuck.join(", "))).into());
     }
-    submit(ctx, jobs).await
+    Ok(jobs)
 }
 
 /// What brings an instance to these nodes.

@@ -58,6 +58,9 @@ fn planned(state: &State, op: &ClusterSetParams) -> Result<ClusterChange, Failur
         nicparams: op.nicparams.clone(),
         diskparams: op.diskparams.clone(),
         ipolicy: op.ipolicy.clone(),
+        ndparams: op.ndparams.clone(),
+        file_storage_dir: op.file_storage_dir.clone(),
+        shared_file_storage_dir: op.shared_file_storage_dir.clone(),
         os: systems(state, op)?,
         ..ClusterChange::default()
     };

@@ -475,7 +475,7 @@ pub fn checked_ip(ip: &str) -> Result<String, Failure> {
     if ip == POOL {
         return Ok(POOL.to_owned());
     }
-    match ip.parse::<std::net::Ipv4Addr>() {
+    match ip.parse::<std::net::IpAddr>() {
         Ok(ip) => Ok(ip.to_string()),
         Err(_) => Err(wrong_input(format!("Invalid IP address '{ip}'"))),
     }

@@ -1,8 +1,8 @@
-//! Changes in the list of a stopped instance's disks: one more, one less, another name, or written to no more.
+//! Changes in the list of an instance's disks: one more, one less, another name, or written to no more.
 
 use model::{DiskAccess, DiskTemplate, Instance, InstanceChange, NewStorage, NodeId, State};
 use opcodes::Failure;
-use opcodes::op::{DiskChange, DiskRequest, ListAction};
+use opcodes::op::{DiskChange, DiskRequest, InstanceSetParams, ListAction};
 
 use super::create::{MAX_DISKS, new_disk};
 use super::mirrors::{self, check_room, holders, nodes_of};
@@ -16,7 +16,7 @@ pub async fn plan(
     ctx: &Context,
     state: &State,
     instance: &Instance,
-    changes: &[DiskChange],
+    op: &InstanceSetParams,
     told: &mut Vec<(String, String)>,
 ) -> Result<Plan, Halt> {
     let (name, template) = (&instance.name, instance.disk_template);
@@ -26,7 +26,7 @@ pub async fn plan(
         );
     }
     let mut next = instance.clone();
-    for change in changes {
+    for change in &op.disks {
         apply(ctx, state, &mut next, change, told)?;
     }
     match next.disks.len() {
@@ -38,7 +38,15 @@ pub async fn plan(
         }
         _ => {}
     }
-    check_unused(ctx, instance, "change its disks").await?;
+    let needs_a_stop = op.disks.iter().any(|change| match change.action {
+        ListAction::Add => false,
+        ListAction::Remove => op.hotplug == Some(false),
+        ListAction::Modify => change.disk.mode.is_some(),
+    });
+    let under = if needs_a_stop { None } else { super::hotplug::guest(ctx, state, instance).await? };
+    if under.is_none() {
+        check_unused(ctx, instance, "change its disks").await?;
+    }
     let had = |id| instance.disks.iter().any(|disk| disk.id == id);
     let fresh: Vec<usize> = (0..next.disks.len()).filter(|index| !had(next.disks[*index].id)).collect();
     let needed: u64 = fresh.iter().map(|index| next.disks[*index].size_mib).sum();
@@ -50,7 +58,7 @@ pub async fn plan(
     let old = disks(state, instance).into_iter().filter(gone);
     let old = old.map(|disk| (disk.clone(), holders(instance, &disk.disk))).collect();
     let storage = NewStorage { template, disks: next.disks, primary: None, secondaries: next.secondaries };
-    Ok(Plan { id: instance.id, storage, change: InstanceChange::default(), fresh, old })
+    Ok(Plan { id: instance.id, storage, change: InstanceChange { under, ..InstanceChange::default() }, fresh, old })
 }
 
 fn apply(

@@ -23,6 +23,7 @@ pub async fn migrate(ctx: &Context, op: NodeMigrate) -> Result<Value, Halt> {
         vec![Opcode::InstanceMigrate(InstanceMigrate {
             instance_name: instance.name.clone(),
             mode: op.mode,
+            target_node: op.target_node.clone(),
             allow_failover: op.allow_failover,
             ignore_ipolicy: op.ignore_ipolicy,
             ..InstanceMigrate::default()

@@ -1,27 +1,20 @@
 //! Node groups: making, changing, removing them, and who is in them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use model::policy::PolicyChange;
-use model::{Command, Group, GroupChange, GroupId, Instance, NodeChange, NodeId, ParamValue, State, Timestamp};
+use model::{Command, Group, GroupChange, GroupId, Instance, NodeChange, NodeId, State, Timestamp};
 use opcodes::Failure;
 use opcodes::op::{GroupAdd, GroupAssignNodes, GroupRename, GroupSetParams};
 use serde_json::{Value, json};
 
+use super::modify::in_words;
 use super::{find_node, mirrors, policy, wrong_input, wrong_state};
 use crate::context::{Context, Halt};
 
 /// The group of that name.
 pub fn find_group(state: &State, name: &str) -> Result<GroupId, Failure> {
     state.group_by_name(name).map(|(id, _)| id).ok_or_else(|| Failure::unknown("Group", name))
-}
-
-/// Nodes have no parameters here, so none can be set.
-fn check_node_parameters(given: &BTreeMap<String, Option<ParamValue>>) -> Result<(), Failure> {
-    match given.keys().next() {
-        Some(name) => Err(wrong_input(format!("Unknown parameter '{name}': nodes have no parameters in Cardume"))),
-        None => Ok(()),
-    }
 }
 
 pub fn check_group_name(name: &str) -> Result<(), Failure> {
@@ -34,7 +27,6 @@ pub fn check_group_name(name: &str) -> Result<(), Failure> {
 
 pub async fn add(ctx: &Context, op: GroupAdd) -> Result<Value, Halt> {
     check_group_name(&op.group_name)?;
-    check_node_parameters(&op.ndparams)?;
     let id = ctx.step("choose", || async { Ok(GroupId(ctx.new_uuid())) }).await?;
     let group = Group {
         name: op.group_name,
@@ -47,7 +39,8 @@ pub async fn add(ctx: &Context, op: GroupAdd) -> Result<Value, Halt> {
         serial_no: 0,
         tags: Default::default(),
     };
-    let change = GroupChange { diskparams: op.diskparams, ipolicy: op.ipolicy, ..GroupChange::default() };
+    let change =
+        GroupChange { ndparams: op.ndparams, diskparams: op.diskparams, ipolicy: op.ipolicy, ..GroupChange::default() };
     let mut commands = vec![Command::AddGroup { id, group: Box::new(group) }];
     if change != GroupChange::default() {
         commands.push(Command::ModifyGroup { group: id, change: Box::new(change) });
@@ -57,17 +50,17 @@ pub async fn add(ctx: &Context, op: GroupAdd) -> Result<Value, Halt> {
 }
 
 pub async fn set_params(ctx: &Context, op: GroupSetParams) -> Result<Value, Halt> {
-    check_node_parameters(&op.ndparams)?;
-    if op.alloc_policy.is_none() && op.diskparams.is_empty() && op.ipolicy == PolicyChange::default() {
+    if op.alloc_policy.is_none()
+        && op.ndparams.is_empty()
+        && op.diskparams.is_empty()
+        && op.ipolicy == PolicyChange::default()
+    {
         return Err(wrong_input("Please pass at least one modification").into());
     }
-    let mut told = Vec::new();
+    let mut told = in_words("ndparams", &op.ndparams);
     told.extend(op.alloc_policy.map(|policy| ("alloc_policy".to_owned(), policy.word().to_owned())));
     for (template, changes) in &op.diskparams {
-        for (name, value) in changes {
-            let value = value.as_ref().map_or_else(|| "default".to_owned(), ToString::to_string);
-            told.push((format!("diskparams/{template}/{name}"), value));
-        }
+        told.extend(in_words(&format!("diskparams/{template}"), changes));
     }
     for (part, value) in json!(op.ipolicy).as_object().into_iter().flatten() {
         let value = if value.is_null() { "default".to_owned() } else { value.to_string() };
@@ -76,6 +69,7 @@ pub async fn set_params(ctx: &Context, op: GroupSetParams) -> Result<Value, Halt
     let group = ctx.step("find", || async { Ok(find_group(&ctx.state(), &op.group_name)?) }).await?;
     let change = GroupChange {
         alloc_policy: op.alloc_policy,
+        ndparams: op.ndparams,
         diskparams: op.diskparams,
         ipolicy: op.ipolicy,
         ..GroupChange::default()

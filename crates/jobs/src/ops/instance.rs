@@ -229,7 +229,28 @@ async fn stop(
     Ok(Some(how))
 }
 
+/// Notes what is wanted of an instance whose node is marked offline. Whether it is such a one.
+async fn only_noted(ctx: &Context, name: &str, want: Option<AdminState>) -> Result<bool, Halt> {
+    let away = ctx
+        .step("offline", || async {
+            let state = ctx.state();
+            let instance = find(&state, name)?;
+            Ok((check_online(&state, instance).is_err() && instance.want != AdminState::Offline).then_some(instance.id))
+        })
+        .await?;
+    let Some(instance) = away else { return Ok(false) };
+    let change = Box::new(InstanceChange { want, ..InstanceChange::default() });
+    ctx.commit("noted", vec![Command::ModifyInstance { instance, change }]).await?;
+    ctx.warn(format!("The node of instance '{name}' is marked offline, so nothing was started or stopped")).await?;
+    Ok(true)
+}
+
 pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> {
+    if op.ignore_offline_nodes
+        && only_noted(ctx, &op.instance_name, (!op.no_remember).then_some(AdminState::Up)).await?
+    {
+        return Ok(Value::Null);
+    }
     let id = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -268,6 +289,10 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> 
 }
 
 pub async fn shutdown(ctx: &Context, op: InstanceShutdown) -> Result<Value, Halt> {
+    let want = (!op.no_remember).then_some(AdminState::Down);
+    if op.ignore_offline_nodes && only_noted(ctx, &op.instance_name, want).await? {
+        return Ok(Value::Null);
+    }
     let (id, run) = ctx
         .step("check", || async {
             let state = ctx.state();
@@ -279,7 +304,6 @@ pub async fn shutdown(ctx: &Context, op: InstanceShutdown) -> Result<Value, Halt
             Ok((instance.id, run))
         })
         .await?;
-    let want = (!op.no_remember).then_some(AdminState::Down);
     if let Some(Stopped::Forced) = stop(ctx, id, run, op.timeout, want).await? {
         ctx.warn(format!(
             "Instance '{}' did not shut down within {} seconds and was ended",

@@ -16,6 +16,7 @@ mod evacuate;
 mod failover;
 mod force;
 mod groups;
+mod hotplug;
 mod instance;
 mod migrate;
 mod mirrors;
@@ -66,16 +67,21 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         nodes.map(|id| (Lock::Node(id), Mode::Shared)).collect()
     };
     match opcode {
+        // No disk is to be on its way into the old folder.
+        Opcode::ClusterSetParams(op) if op.file_storage_dir.is_some() || op.shared_file_storage_dir.is_some() => {
+            wants.insert(Lock::Cluster, Mode::Exclusive);
+        }
         Opcode::ClusterVerify(_)
         | Opcode::ClusterVerifyConfig(_)
         | Opcode::ClusterVerifyGroup(_)
         | Opcode::ClusterSetParams(_)
-        | Opcode::ClusterRedistConf {}
+        | Opcode::ClusterRedistConf(_)
         | Opcode::ClusterRenewCrypto(_)
         | Opcode::InstanceMultiAlloc(_)
         | Opcode::ClusterRunCommand(_)
         | Opcode::ClusterCopyFile(_)
         | Opcode::NodeQueryStorage(_)
+        | Opcode::BackupPrepare(_)
         | Opcode::NodeQueryVols(_)
         | Opcode::InstanceQueryData(_)
         | Opcode::QueueSetDrainFlag(_)
@@ -147,7 +153,8 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
             wants.insert(Lock::NodeName(op.node_name.clone()), Mode::Exclusive);
         }
         // By name as well: a node that is still being added has its number already.
-        Opcode::NodeSetParams(opcodes::op::NodeSetParams { node_name, .. }) | Opcode::NodeRemove { node_name } => {
+        Opcode::NodeSetParams(opcodes::op::NodeSetParams { node_name, .. })
+        | Opcode::NodeRemove(opcodes::op::NodeRemove { node_name }) => {
             wants.insert(Lock::NodeName(node_name.clone()), Mode::Exclusive);
             wants.extend(node(node_name).map(|lock| (lock, Mode::Exclusive)));
         }
@@ -183,7 +190,9 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
                 wants.extend(homes(&op.instance_name));
             }
         }
-        Opcode::NodeMigrate(opcodes::op::NodeMigrate { node_name, .. })
+        Opcode::NodeModifyStorage(opcodes::op::NodeModifyStorage { node_name, .. })
+        | Opcode::RepairNodeStorage(opcodes::op::RepairNodeStorage { node_name, .. })
+        | Opcode::NodeMigrate(opcodes::op::NodeMigrate { node_name, .. })
         | Opcode::NodeEvacuate(opcodes::op::NodeEvacuate { node_name, .. }) => {
             wants.extend(node(node_name).map(|lock| (lock, Mode::Shared)));
         }
@@ -222,10 +231,10 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::ClusterVerifyConfig(op) => verify::config(ctx, op).await,
         Opcode::ClusterVerifyGroup(op) => verify::group(ctx, op).await,
         Opcode::ClusterSetParams(op) => cluster::set_params(ctx, op).await,
-        Opcode::ClusterRedistConf {} => cluster::redistribute(ctx).await,
+        Opcode::ClusterRedistConf(_) => cluster::redistribute(ctx).await,
         Opcode::NodeAdd(op) => nodes::add(ctx, op).await,
         Opcode::NodeSetParams(op) => nodes::set_params(ctx, op).await,
-        Opcode::NodeRemove { node_name } => nodes::remove(ctx, &node_name).await,
+        Opcode::NodeRemove(op) => nodes::remove(ctx, &op.node_name).await,
         Opcode::InstanceCreate(op) => create::create(ctx, *op).await,
         Opcode::InstanceStartup(op) => instance::startup(ctx, op).await,
         Opcode::InstanceShutdown(op) => instance::shutdown(ctx, op).await,
@@ -250,6 +259,9 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::ClusterCopyFile(op) => remote::copy(ctx, op).await,
         Opcode::NodeQueryStorage(op) => storage::storage(ctx, op).await,
         Opcode::InstanceQueryData(op) => describe::instances(ctx, op).await,
+        Opcode::NodeModifyStorage(op) => storage::modify(ctx, op).await,
+        Opcode::RepairNodeStorage(op) => storage::repair(ctx, op).await,
+        Opcode::BackupPrepare(op) => Ok(instance::find(&ctx.state(), &op.instance_name).map(|_| Value::Null)?),
         Opcode::NodeQueryVols(op) => storage::volumes(ctx, &op),
         Opcode::RestrictedCommand(op) => remote::restricted(ctx, op).await,
         Opcode::NodePowercycle(op) => power::powercycle(ctx, op).await,

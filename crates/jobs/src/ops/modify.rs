@@ -13,18 +13,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::create::{check_memory_bounds, checked_ip, checked_mac, nic_network, nic_params, plan_nics};
-use super::instance::{current_run, find, find_id};
+use super::instance::{current_run, find};
 use super::spec::spec;
 use super::swap::{self, swap};
-use super::{disk_list, policy, wrong_input, wrong_state};
-use crate::agent::Call;
+use super::{disk_list, hotplug, policy, wrong_input, wrong_state};
+use crate::agent::{Call, Device};
 use crate::context::{Context, Halt};
 use crate::world::CallError;
 
 /// How long a node may take to look at a change.
 const LOOK: Duration = Duration::from_secs(10);
-/// How long a guest may take to let go of all its interfaces.
-const HOTPLUG: Duration = Duration::from_secs(180);
 
 type Changes = BTreeMap<String, Option<ParamValue>>;
 
@@ -32,37 +30,22 @@ pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, H
     if let Some(template) = op.disk_template {
         return super::convert::convert(ctx, &op, template).await;
     }
-    let (plan, mut told) = ctx.step("check", || plan(ctx, &op)).await?;
+    let (plan, plugged, mut told) = ctx.step("check", || plan(ctx, &op)).await?;
     if let Some(memory_mib) = op.runtime_mem {
         ctx.step("balloon", || balloon(ctx, &op.instance_name, memory_mib)).await?;
     }
-    match plan {
-        Plan::Configuration { instance, change, plugged } => {
+    let instance = match plan {
+        Plan::Configuration { instance, change } => {
             ctx.commit("modify", vec![Command::ModifyInstance { instance, change }]).await?;
-            if !plugged.is_empty() {
-                let done = ctx.step("hotplug", || hotplug(ctx, instance, plugged)).await?;
-                told.push(("hotplug".into(), if done { "done" } else { "failed" }.into()));
-            }
+            instance
         }
-        Plan::Disks(plan) => swap(ctx, &plan).await?,
+        Plan::Disks(plan) => swap(ctx, &plan).await.map(|()| plan.id)?,
+    };
+    if !plugged.is_empty() {
+        let done = ctx.step("hotplug", || hotplug::follow(ctx, instance, plugged)).await?;
+        told.push(("hotplug".into(), if done { "done" } else { "failed" }.into()));
     }
     Ok(json!(told))
-}
-
-/// Whether the running guest has got these interfaces as they are configured now. If not, it gets them at its next start.
-async fn hotplug(ctx: &Context, id: InstanceId, nics: Vec<String>) -> Result<bool, Halt> {
-    let state = ctx.state();
-    let instance = find_id(&state, id)?;
-    let Some(run) = current_run(&state, instance) else { return Ok(false) };
-    let spec = Box::new(spec(&state, instance, &Params::new(), &Params::new()));
-    match ctx.call_within(instance.primary, Call::Hotplug { spec, run, nics }, HOTPLUG).await {
-        Ok(_) => Ok(true),
-        Err(Halt::Failed(failure)) => {
-            ctx.warn(format!("The change counts only from the next start: {}", failure.text)).await?;
-            Ok(false)
-        }
-        Err(halt) => Err(halt),
-    }
 }
 
 /// Refuses a machine that one of its nodes could not start: that would show only at a takeover.
@@ -132,14 +115,14 @@ fn check_running(state: &State, next: &Instance, op: &InstanceSetParams) -> Resu
 /// What is to be done.
 #[derive(Serialize, Deserialize)]
 enum Plan {
-    /// What the cluster knows changes, and in the running guest the interfaces that are `plugged`.
-    Configuration { instance: InstanceId, change: Box<InstanceChange>, plugged: Vec<String> },
+    /// What the cluster knows changes.
+    Configuration { instance: InstanceId, change: Box<InstanceChange> },
     /// Also disks.
     Disks(Box<swap::Plan>),
 }
 
-/// What is to be done, and what is said of it.
-async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<(String, String)>), Halt> {
+/// What is to be done, what a running guest gets of it, and what is said of it.
+async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device>, Vec<(String, String)>), Halt> {
     let state = ctx.state();
     let instance = find(&state, &op.instance_name)?;
     let mut told = Vec::new();
@@ -154,10 +137,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<(Strin
     check_running(&state, &next, op)?;
     told.extend(op.runtime_mem.map(|mib| ("runtime_memory".to_owned(), mib.to_string())));
     for (prefix, changes) in [("hv", &op.hvparams), ("be", &op.beparams), ("os", &op.osparams)] {
-        for (name, value) in changes {
-            let value = value.as_ref().map_or_else(|| "default".to_owned(), ToString::to_string);
-            told.push((format!("{prefix}/{name}"), value));
-        }
+        told.extend(in_words(prefix, changes));
     }
     let mut change = InstanceChange { hvparams, beparams, osparams: op.osparams.clone(), ..InstanceChange::default() };
     next.os = op.os_name.clone().unwrap_or(next.os);
@@ -180,9 +160,9 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<(Strin
         next.nics.clone_from(&nics);
         change.nics = Some(nics);
     }
-    let disks = match &op.disks[..] {
-        [] => None,
-        changes => Some(disk_list::plan(ctx, &state, instance, changes, &mut told).await?),
+    let disks = match op.disks.is_empty() {
+        true => None,
+        false => Some(disk_list::plan(ctx, &state, instance, op, &mut told).await?),
     };
     if let Some(plan) = &disks {
         next.disks.clone_from(&plan.storage.disks);
@@ -223,16 +203,23 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<(Strin
     }
     debug_assert_eq!(instance.provision, Provision::Ready);
     let plan = match disks {
-        Some(plan) => Plan::Disks(Box::new(swap::Plan { change, ..plan })),
-        None => {
-            let is_hot = op.hotplug != Some(false) && current_run(&state, instance).is_some();
-            let differs = |nic: &&Nic| is_hot && instance.nics.contains(nic) != next.nics.contains(nic);
-            let plugged =
-                instance.nics.iter().chain(&next.nics).filter(differs).map(|nic| nic.uuid.to_string()).collect();
-            Plan::Configuration { instance: instance.id, change: Box::new(change), plugged }
+        Some(plan) => {
+            Plan::Disks(Box::new(swap::Plan { change: InstanceChange { under: plan.change.under, ..change }, ..plan }))
         }
+        None => Plan::Configuration { instance: instance.id, change: Box::new(change) },
     };
-    Ok((plan, told))
+    if let Plan::Disks(plan) = &plan {
+        // What will be refused is refused before a guest loses a disk for it.
+        super::after(ctx, &state, plan.command()).map_err(Failure::from)?;
+    }
+    let is_hot = op.hotplug != Some(false) && current_run(&state, instance).is_some();
+    Ok((plan, if is_hot { hotplug::differences(&state, instance, &next) } else { Vec::new() }, told))
+}
+
+/// What is said of changes of parameters.
+pub fn in_words(prefix: &str, changes: &Changes) -> Vec<(String, String)> {
+    let said = |value: &Option<ParamValue>| value.as_ref().map_or_else(|| "default".to_owned(), ToString::to_string);
+    changes.iter().map(|(name, value)| (format!("{prefix}/{name}"), said(value))).collect()
 }
 
 /// Checks values; `memory` stands for both bounds.

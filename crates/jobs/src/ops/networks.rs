@@ -37,8 +37,8 @@ pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<Value, Halt> {
             check_group_name(&op.network_name)?;
             let state = ctx.state();
             let mut reserved = op.add_reserved_ips.clone().unwrap_or_default();
-            if op.conflicts_check {
-                reserved.extend(own_addresses(&state).into_iter().filter(|it| op.network.place(*it).is_some()));
+            if let Some(subnet) = op.network.filter(|_| op.conflicts_check) {
+                reserved.extend(own_addresses(&state).into_iter().filter(|it| subnet.place(*it).is_some()));
             }
             let settings = NetworkSettings {
                 gateway: op.gateway,
@@ -138,11 +138,10 @@ pub async fn connect(ctx: &Context, op: NetworkConnect) -> Result<Value, Halt> {
             let (network, group) =
                 (find_network(&state, &op.network_name)?, find_group(&state, &op.group_name)?);
             if op.conflicts_check {
-                let subnet = state.networks[&network].subnet;
                 let instances = state.instances.values().filter(|it| state.group_of(it.primary) == Some(group));
                 let mut nics = instances.flat_map(|it| it.nics.iter().map(move |nic| (it, nic)));
                 let inside = |ip: &Option<String>| {
-                    ip.as_ref().and_then(|ip| ip.parse().ok()).is_some_and(|ip| subnet.place(ip).is_some())
+                    ip.as_ref().and_then(|ip| ip.parse().ok()).is_some_and(|ip| state.networks[&network].has(ip))
                 };
                 if let Some((instance, nic)) = nics.find(|(_, nic)| nic.network.is_none() && inside(&nic.ip)) {
                     return Err(wrong_state(format!(

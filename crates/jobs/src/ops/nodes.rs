@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use model::{Command, NewNode, NodeChange, NodeId, State, Timestamp, Uuid};
+use model::{Command, NewNode, Node, NodeChange, NodeId, State, Timestamp, Uuid, params};
 use opcodes::op::{NodeAdd, NodeSetParams};
 use opcodes::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::modify::{checked, in_words};
 use super::{find_node, wrong_input, wrong_state};
 use crate::agent::Call;
 use crate::context::{Context, Halt};
@@ -28,6 +29,68 @@ struct Plan {
 }
 
 pub async fn add(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
+    checked(params::NODE, &op.ndparams)?;
+    if op.readd {
+        return readd(ctx, op).await;
+    }
+    let change = NodeChange { ndparams: op.ndparams.clone(), ..NodeChange::default() };
+    admit(ctx, op, change).await
+}
+
+/// A node that still knows the cluster only loses its marks. One that was installed anew has forgotten how it voted, so it must
+/// not come back under its old number: it is removed, and joins with what was set for it.
+async fn readd(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
+    let (id, old, answers) = ctx.step("old", || returning(ctx, &op)).await?;
+    let ndparams =
+        old.ndparams.into_iter().map(|(name, value)| (name, Some(value))).chain(op.ndparams.clone()).collect();
+    let change = NodeChange {
+        offline: Some(false),
+        drained: Some(false),
+        group: Some(old.group),
+        add_tags: old.tags,
+        secondary_ip: op.secondary_ip,
+        ndparams,
+        ..NodeChange::default()
+    };
+    if answers {
+        return ctx.commit("back", vec![Command::ModifyNode { node: id, change }]).await.map(|_| Value::Null);
+    }
+    remove(&ctx.within("removal"), &op.node_name).await?;
+    let op = NodeAdd {
+        primary_ip: op.primary_ip.or(Some(old.primary_ip)),
+        secondary_ip: op.secondary_ip.or(Some(old.secondary_ip)),
+        master_capable: old.master_capable,
+        vm_capable: old.vm_capable,
+        ..op
+    };
+    admit(ctx, op, change).await
+}
+
+/// The node that is to come back, and whether it answers.
+async fn returning(ctx: &Context, op: &NodeAdd) -> Result<(NodeId, Node, bool), Halt> {
+    let (state, name) = (ctx.state(), &op.node_name);
+    let id = find_node(&state, name)?;
+    let mut node = state.nodes[&id].clone();
+    let answers = match ctx.ask_briefly(id, Call::Ping, Duration::from_secs(2)).await {
+        Err(CallError::Deposed) => return Err(Halt::Interrupted),
+        answer => answer.is_ok(),
+    };
+    if !answers && !op.reinstalled {
+        let text = format!("Node '{name}' does not answer. If it has lost its state, --reinstalled lets it join anew");
+        return Err(wrong_state(text).into());
+    }
+    if answers && op.primary_ip.is_some_and(|address| address != node.primary_ip) {
+        return Err(wrong_input(format!("Node '{name}' is a member still, and keeps its address")).into());
+    }
+    // Whoever may read sees a job's record, and a fence agent's options have passwords.
+    if node.fence.take().is_some() && !answers {
+        ctx.warn(format!("Its fence agent has to be named again, by 'cardume ha fence {name}'")).await?;
+    }
+    Ok((id, node, answers))
+}
+
+/// Lets a machine join, and makes that change to the node that it becomes.
+async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Value, Halt> {
     let plan = ctx.step("check", || plan(ctx, &op)).await?;
     let add = Command::AddToken {
         id: plan.token,
@@ -58,6 +121,9 @@ pub async fn add(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
         return Err(Failure::failed(format!("'{}' joined, but then could not be reached: {why}", op.node_name)).into());
     }
     ctx.propose(vec![Command::DropToken { id: plan.token }]).await?;
+    if change != NodeChange::default() {
+        ctx.commit("settings", vec![Command::ModifyNode { node, change }]).await?;
+    }
     let state = ctx.state();
     let note = match state.nodes.get(&node) {
         Some(node) if node.is_witness() => "Node will be a witness: it votes and runs no instances",
@@ -148,24 +214,36 @@ async fn settle(ctx: &Context, node: NodeId) -> Result<Result<(), String>, Halt>
 
 pub async fn set_params(ctx: &Context, op: NodeSetParams) -> Result<Value, Halt> {
     let (node, change) = ctx.step("check", || plan_change(ctx, &op)).await?;
-    ctx.commit("modify", vec![Command::ModifyNode { node, change }]).await?;
-    let told: Vec<(&str, String)> = [
-        ("master_capable", op.master_capable.map(|value| value.to_string())),
-        ("vm_capable", op.vm_capable.map(|value| value.to_string())),
-        ("master_candidate", op.master_candidate.map(|value| value.to_string())),
-        ("offline", op.offline.map(|value| value.to_string())),
-        ("drained", op.drained.map(|value| value.to_string())),
-        ("secondary_ip", op.secondary_ip.map(|value| value.to_string())),
-    ]
-    .into_iter()
-    .filter_map(|(name, value)| value.map(|value| (name, value)))
-    .map(|(name, value)| match value.as_str() {
-        "true" => (name, "True".to_owned()),
-        "false" => (name, "False".to_owned()),
-        _ => (name, value),
-    })
-    .collect();
-    Ok(json!(told))
+    let (state, mut commands) = (ctx.state(), vec![Command::ModifyNode { node, change }]);
+    if op.auto_promote
+        && let Ok(next) = super::after(ctx, &state, commands[0].clone())
+    {
+        commands.extend(promotions(&next, node));
+    }
+    ctx.commit("modify", commands).await?;
+    let flags = [
+        ("master_capable", op.master_capable),
+        ("vm_capable", op.vm_capable),
+        ("master_candidate", op.master_candidate),
+        ("offline", op.offline),
+        ("drained", op.drained),
+        ("powered", op.powered),
+    ];
+    let flags =
+        flags.into_iter().filter_map(|(name, on)| Some((name.to_owned(), model::ParamValue::Bool(on?).to_string())));
+    let address = op.secondary_ip.map(|address| ("secondary_ip".to_owned(), address.to_string()));
+    Ok(json!(flags.chain(address).chain(in_words("ndparams", &op.ndparams)).collect::<Vec<_>>()))
+}
+
+/// What fills the pool of master candidates with other nodes than that one.
+fn promotions(state: &State, except: NodeId) -> Vec<Command> {
+    let pool = state.cluster.as_ref().map_or(0, |cluster| cluster.candidate_pool_size as usize);
+    let room = pool.saturating_sub(state.nodes.values().filter(|node| node.master_candidate).count());
+    let able = state.nodes.iter().filter(|(id, node)| {
+        **id != except && node.master_capable && !node.dead && state.role(**id) == Some(model::NodeRole::Regular)
+    });
+    let change = NodeChange { master_candidate: Some(true), ..NodeChange::default() };
+    able.take(room).map(|(id, _)| Command::ModifyNode { node: *id, change: change.clone() }).collect()
 }
 
 async fn plan_change(ctx: &Context, op: &NodeSetParams) -> Result<(NodeId, NodeChange), Halt> {
@@ -178,6 +256,8 @@ async fn plan_change(ctx: &Context, op: &NodeSetParams) -> Result<(NodeId, NodeC
         offline: op.offline,
         drained: op.drained,
         secondary_ip: op.secondary_ip,
+        powered: op.powered,
+        ndparams: op.ndparams.clone(),
         ..NodeChange::default()
     };
     if change == NodeChange::default() {

@@ -59,18 +59,18 @@ fn spindles(size: &Size) -> u64 {
     if size.template.is_anywhere() { 0 } else { size.spindles }
 }
 
-/// What is left to give of a node's virtual CPUs and disk activity; nodes are taken to have one device.
+/// What is left to give of a node's virtual CPUs and disk activity.
 fn left_to_give(state: &State, node: NodeId, cpus: u32) -> (u64, u64) {
     let policy = state.policy(state.group_of(node));
-    let (mut vcpus, mut shares) = (policy.vcpu_ratio.of(cpus.into()), policy.spindle_ratio.of(1));
-    for instance in state.instances.values().filter(|instance| instance.want != AdminState::Offline) {
+    let devices = state.ndparam(node, "spindle_count").and_then(|it| it.as_int()).map_or(1, i64::unsigned_abs);
+    let (mut vcpus, mut shares) = (policy.vcpu_ratio.of(cpus.into()), policy.spindle_ratio.of(devices));
+    let here = state.instances.values().filter(|it| it.primary == node || it.secondaries.contains(&node));
+    for instance in here.filter(|instance| instance.want != AdminState::Offline) {
         let size = state.size_of(instance);
         if instance.primary == node {
             vcpus = vcpus.saturating_sub(size.cpus);
         }
-        if instance.primary == node || instance.secondaries.contains(&node) {
-            shares = shares.saturating_sub(spindles(&size));
-        }
+        shares = shares.saturating_sub(spindles(&size));
     }
     (vcpus, shares)
 }

@@ -1,4 +1,4 @@
-//! `OP_OOB_COMMAND` and `OP_NODE_POWERCYCLE`: what is asked of machines from outside, by their fence agents.
+//! `OP_OOB_COMMAND` and `OP_NODE_POWERCYCLE`: what is asked of machines from outside, by their `oob_program` or fence agent.
 
 use std::time::Duration;
 
@@ -22,6 +22,37 @@ async fn ask(ctx: &Context, fence: &Fence, action: FenceAction) -> Result<bool, 
         Reply::Powered(on) => Ok(on),
         other => Err(super::instance::unexpected(&other)),
     }
+}
+
+/// The program that switches a node, if it has one.
+pub fn oob_program(state: &model::State, node: NodeId) -> Option<String> {
+    state.ndparam(node, "oob_program").map(|path| path.to_string()).filter(|path| !path.is_empty())
+}
+
+/// Has the master run it, by Ganeti's interface: the command and the node's name are its arguments, and it answers in JSON.
+async fn run(ctx: &Context, program: String, node: &Node, op: &OobCommand) -> Result<Cell, Halt> {
+    let Some(office) = ctx.state().office else { return Err(Halt::Interrupted) };
+    let (command, timeout) = (json!(op.command).as_str().unwrap_or_default().to_owned(), op.timeout.unwrap_or(60));
+    let call = Call::OutOfBand { program, command, node: node.name.clone(), timeout };
+    let text = match ctx.call_within(office.node, call, PATIENCE + Duration::from_secs(timeout.into())).await? {
+        Reply::Output { text, .. } => text,
+        other => return Err(super::instance::unexpected(&other)),
+    };
+    let riddle = || Failure::failed(format!("the answer of its oob_program is not understood: {:.200}", text.trim()));
+    let said: Value = serde_json::from_str(&text).unwrap_or_default();
+    Ok(match op.command {
+        OobAction::PowerStatus => Cell::value(said["powered"].as_bool().ok_or_else(riddle)?),
+        OobAction::Health => {
+            let mut items: Vec<(String, String)> = serde_json::from_value(said).map_err(|_| riddle())?;
+            items.retain(|(_, status)| status != "OK");
+            for (item, status) in &items {
+                ctx.warn(format!("Item '{item}' on node '{}' has status '{status}'", node.name)).await?;
+            }
+            let worst = ["CRITICAL", "WARNING"].into_iter().find(|it| items.iter().any(|(_, status)| status == it));
+            Cell::value(worst.unwrap_or(if items.is_empty() { "OK" } else { "UNKNOWN" }))
+        }
+        _ => Cell::value("done"),
+    })
 }
 
 pub async fn oob(ctx: &Context, op: OobCommand) -> Result<Value, Halt> {
@@ -57,14 +88,14 @@ pub async fn oob(ctx: &Context, op: OobCommand) -> Result<Value, Halt> {
         if index > 0 && op.command == OobAction::PowerOn && op.power_delay > 0.0 {
             ctx.world().sleep(Duration::from_secs_f64(op.power_delay.min(3600.0))).await;
         }
-        rows.push(json!([Cell::value(node.name.as_str()), one(ctx, id, node, op.command).await?]));
+        rows.push(json!([Cell::value(node.name.as_str()), one(ctx, id, node, &op).await?]));
     }
     Ok(rows.into())
 }
 
 /// What comes of it for one node: a cell.
-async fn one(ctx: &Context, id: NodeId, node: &Node, command: OobAction) -> Result<Cell, Halt> {
-    let Some(fence) = &node.fence else { return Ok(Cell::empty(CellState::Unavailable)) };
+async fn one(ctx: &Context, id: NodeId, node: &Node, op: &OobCommand) -> Result<Cell, Halt> {
+    let command = op.command;
     let action = match command {
         OobAction::PowerOn => FenceAction::PowerOn,
         OobAction::PowerOff => FenceAction::PowerOff,
@@ -78,17 +109,28 @@ async fn one(ctx: &Context, id: NodeId, node: &Node, command: OobAction) -> Resu
         return Ok(Cell::empty(CellState::NoData));
     }
     let asked = async {
-        Ok(ask(ctx, fence, action).await.map_err(|halt| match halt {
+        let answer = match (oob_program(&ctx.state(), id), &node.fence) {
+            (Some(program), _) => run(ctx, program, node, op).await,
+            (None, Some(fence)) => ask(ctx, fence, action).await.map(|on| match command {
+                OobAction::PowerStatus => Cell::value(on),
+                // A machine that is off is not well, whatever else its board may tell.
+                OobAction::Health => Cell::value(if on { "OK" } else { "CRITICAL" }),
+                _ => Cell::value("done"),
+            }),
+            (None, None) => Ok(Cell::empty(CellState::Unavailable)),
+        };
+        Ok(answer.map_err(|halt| match halt {
             Halt::Failed(failure) => Some(failure),
             Halt::Interrupted => None,
         }))
     };
-    let answer: Result<bool, Option<Failure>> = match action {
+    let answer: Result<Cell, Option<Failure>> = match action {
         FenceAction::Status => asked.await?,
         _ => ctx.step(&step, || asked).await?,
     };
-    let on = match answer {
-        Ok(on) => on,
+    let cell = match answer {
+        Ok(cell) if cell.state() != CellState::Normal => return Ok(cell),
+        Ok(cell) => cell,
         Err(None) => return Err(Halt::Interrupted),
         Err(Some(failure)) => {
             ctx.warn(format!("Node '{}': {}", node.name, failure.text)).await?;
@@ -98,18 +140,13 @@ async fn one(ctx: &Context, id: NodeId, node: &Node, command: OobAction) -> Resu
     let powered = match command {
         OobAction::PowerOn | OobAction::PowerCycle => true,
         OobAction::PowerOff => false,
-        OobAction::PowerStatus | OobAction::Health => on,
+        OobAction::PowerStatus | OobAction::Health => cell.1.as_bool().unwrap_or(node.powered),
     };
     if powered != node.powered {
         let change = NodeChange { powered: Some(powered), ..NodeChange::default() };
         ctx.propose(vec![Command::ModifyNode { node: id, change }]).await?;
     }
-    Ok(match command {
-        OobAction::PowerStatus => Cell::value(on),
-        // A machine that is off is not well, whatever else its board may tell.
-        OobAction::Health => Cell::value(if on { "OK" } else { "CRITICAL" }),
-        _ => Cell::value("done"),
-    })
+    Ok(cell)
 }
 
 pub async fn powercycle(ctx: &Context, op: NodePowercycle) -> Result<Value, Halt> {

@@ -26,7 +26,8 @@ pub async fn reinstall(ctx: &Context, op: InstanceReinstall) -> Result<Value, Ha
         .await?;
     if op.shutdown {
         let (instance_name, timeout) = (op.instance_name.clone(), DEFAULT_SHUTDOWN_TIMEOUT);
-        let stop = InstanceShutdown { instance_name, timeout, no_remember: false, force: false };
+        let stop =
+            InstanceShutdown { instance_name, timeout, no_remember: false, force: false, ignore_offline_nodes: false };
         shutdown(&ctx.within("stop"), stop).await?;
     }
     if op.os_type.is_some() || !op.osparams.is_empty() {

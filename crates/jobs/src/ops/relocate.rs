@@ -79,8 +79,13 @@ pub async fn relocate(ctx: &Context, op: InstanceMove) -> Result<Value, Halt> {
 async fn carry_out(ctx: &Context, op: &InstanceMove, template: DiskTemplate) -> Result<(), Halt> {
     let name = || op.instance_name.clone();
     ctx.say(format!(" - INFO: Shutting down instance {}", op.instance_name)).await?;
-    let stop =
-        InstanceShutdown { instance_name: name(), timeout: op.shutdown_timeout, no_remember: false, force: false };
+    let stop = InstanceShutdown {
+        instance_name: name(),
+        timeout: op.shutdown_timeout,
+        no_remember: false,
+        force: false,
+        ignore_offline_nodes: false,
+    };
     instance::shutdown(&ctx.within("stop"), stop).await?;
     let as_template = |template, remote_node| InstanceSetParams {
         instance_name: name(),

@@ -1,8 +1,8 @@
 //! What a node has to know of an instance, with all parameters filled in.
 
-use model::{Disk, Instance, ParamValue, Params, State};
+use model::{Disk, Instance, NetworkId, ParamValue, Params, State};
 
-use crate::agent::{DiskRef, InstanceSpec, NicRef};
+use crate::agent::{DiskRef, InstanceSpec, NicRef, Variables};
 
 /// The disks of an instance.
 pub fn disks(state: &State, instance: &Instance) -> Vec<DiskRef> {
@@ -17,10 +17,11 @@ pub fn disks(state: &State, instance: &Instance) -> Vec<DiskRef> {
     instance
         .disks
         .iter()
-        .enumerate()
-        .map(|(index, disk)| DiskRef {
+        .zip(0u8..)
+        .map(|(disk, slot)| DiskRef {
             instance: instance.name.clone(),
-            index,
+            index: slot.into(),
+            slot,
             template: instance.disk_template,
             file_storage_dir: folder(disk),
             disk: disk.clone(),
@@ -49,6 +50,7 @@ pub fn spec(state: &State, instance: &Instance, hvparams: &Params, beparams: &Pa
         beparams: state.filled_beparams(&overlaid(&instance.beparams, beparams)),
         osparams: state.osparams_of(instance),
         disks: disks(state, instance),
+        added_vcpus: 0,
         network_port: instance.network_port,
         nics: instance
             .nics
@@ -61,7 +63,24 @@ pub fn spec(state: &State, instance: &Instance, hvparams: &Params, beparams: &Pa
                 params: state.nicparams_of(instance, nic),
                 uuid: nic.uuid.to_string(),
                 name: nic.name.clone(),
+                network: nic.network.and_then(|id| network(state, id)).unwrap_or_default(),
             })
             .collect(),
     }
+}
+
+fn network(state: &State, id: NetworkId) -> Option<Variables> {
+    let network = state.networks.get(&id)?;
+    let settings = network.settings.clone();
+    let all = [
+        ("NAME", Some(network.name.clone())),
+        ("UUID", Some(id.to_string())),
+        ("TAGS", Some(network.tags.iter().cloned().collect::<Vec<_>>().join(" "))),
+        ("SUBNET", network.subnet.map(String::from)),
+        ("GATEWAY", settings.gateway.map(|it| it.to_string())),
+        ("SUBNET6", settings.network6),
+        ("GATEWAY6", settings.gateway6.map(|it| it.to_string())),
+        ("MAC_PREFIX", settings.mac_prefix),
+    ];
+    Some(all.into_iter().filter_map(|(name, value)| Some((format!("NETWORK_{name}"), value?))).collect())
 }

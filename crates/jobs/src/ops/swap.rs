@@ -1,4 +1,4 @@
-//! Other disks for a stopped instance, in place of some that it has or besides them: the new ones are made first, one entry gives
+//! Other disks for an instance, in place of some that it has or besides them: the new ones are made first, one entry gives
 //! them to the instance, and what it has no more is removed then.
 
 use model::{Command, Instance, InstanceChange, InstanceId, NewStorage, NodeId, State};
@@ -33,6 +33,14 @@ pub struct Plan {
     pub old: Vec<(DiskRef, Vec<NodeId>)>,
 }
 
+impl Plan {
+    /// The entry that decides it.
+    pub fn command(&self) -> Command {
+        let change = Box::new(InstanceChange { storage: Some(self.storage.clone()), ..self.change.clone() });
+        Command::ModifyInstance { instance: self.id, change }
+    }
+}
+
 /// Refuses what the disks of an instance are not to be had for while anybody uses them.
 pub async fn check_unused(ctx: &Context, instance: &Instance, doing: &str) -> Result<(), Halt> {
     match check_not_running(ctx, instance, doing).await? {
@@ -53,6 +61,9 @@ pub async fn swap(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
             outcome => return outcome,
         },
     };
+    if ctx.is_open("unplug") || ctx.is_done("unplug") {
+        ctx.warn("No disk was removed, but the guest may lack one that was to go, until its next start").await?;
+    }
     remove(ctx, fresh(&ctx.state(), plan)?).await?;
     Err(failure.into())
 }
@@ -64,8 +75,11 @@ async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
             ctx.step(&step, || async { ctx.call(node, call).await.map(drop) }).await?;
         }
     }
-    let change = Box::new(InstanceChange { storage: Some(plan.storage.clone()), ..plan.change.clone() });
-    ctx.commit("swap", vec![Command::ModifyInstance { instance: plan.id, change }]).await?;
+    if let Some(run) = plan.change.under.filter(|_| !plan.old.is_empty()) {
+        let old = plan.old.iter().map(|(disk, _)| disk.disk.id).collect();
+        ctx.step("unplug", || super::hotplug::take(ctx, plan.id, run, old)).await?;
+    }
+    ctx.commit("swap", vec![plan.command()]).await?;
     ctx.step("removed", || remove(ctx, plan.old.clone())).await
 }
 

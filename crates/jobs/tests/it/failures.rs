@@ -193,7 +193,8 @@ fn a_node_that_can_not_be_told_to_leave_is_removed_with_a_warning() {
 fn an_opcode_of_a_newer_version_is_an_error() {
     let lab = Lab::new();
     for input in [json!({"OP_ID": "OP_FROM_THE_FUTURE"}), json!({}), json!(null), json!({"OP_ID": "OP_NODE_ADD"})] {
-        let id = lab.submit_job(&[Opcode::ClusterRedistConf {}], |job| job.ops[0].0 = input.clone());
+        let id =
+            lab.submit_job(&[Opcode::ClusterRedistConf(opcodes::op::Nothing {})], |job| job.ops[0].0 = input.clone());
         lab.take_office(1).settle();
         let failure = lab.outcome(id).unwrap_err();
         assert!(failure.text.starts_with("this version does not know the opcode: "), "{failure}");

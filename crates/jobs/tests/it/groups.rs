@@ -110,7 +110,13 @@ fn instances_go_to_another_group() {
     };
     assert_eq!(nodes("vm1"), [4, 5]);
     assert!(lab.machine(4).runs("vm1") || lab.machine(5).runs("vm1"));
-    lab.run(Opcode::GroupEvacuate(GroupEvacuate { group_name: "default".into(), target_groups: None })).unwrap();
+    lab.run(Opcode::GroupEvacuate(GroupEvacuate {
+        group_name: "default".into(),
+        target_groups: None,
+        sequential: false,
+        force_failover: false,
+    }))
+    .unwrap();
     assert!([4, 5].contains(&nodes("vm2")[0]));
     let same = InstanceChangeGroup { instance_name: "vm1".into(), target_groups: Some(vec!["rack2".into()]) };
     assert!(lab.run(Opcode::InstanceChangeGroup(same)).unwrap_err().text.contains("can't be left for itself"));

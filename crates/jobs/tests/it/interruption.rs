@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use model::{JobId, JobStatus};
 use opcodes::Opcode;
-use opcodes::op::{RebootType, TestDelay, Verify};
+use opcodes::op::{RebootType, TestDelay};
 use serde_json::json;
 
 use crate::lab::{Fault, Lab, Stop};
@@ -286,7 +286,7 @@ fn cases() -> Vec<Case> {
         case(
             "verify",
             running,
-            || Opcode::ClusterVerify(Verify::default()),
+            || Opcode::ClusterVerify(Default::default()),
             |lab, job| {
                 success(lab, job);
                 let ids = lab.outcome(job).unwrap();
@@ -297,7 +297,7 @@ fn cases() -> Vec<Case> {
                 }
             },
         ),
-        case("redist-conf", nothing, || Opcode::ClusterRedistConf {}, success),
+        case("redist-conf", nothing, || Opcode::ClusterRedistConf(opcodes::op::Nothing {}), success),
         case(
             "delay",
             nothing,

@@ -307,6 +307,9 @@ impl Machine {
             state: if guest.paused { "paused".into() } else { "running".into() },
         };
         Facts {
+            cpus_of_node: 4,
+            cpu_nodes: 1,
+            cpu_sockets: 1,
             memory_free_mib: self.memory_free_mib,
             disk_free_mib: self.disk_free_mib,
             mirror_free_mib: self.mirror_free_mib,

@@ -36,6 +36,7 @@ pub fn shutdown(name: &str) -> Opcode {
         timeout: 30,
         no_remember: false,
         force: false,
+        ignore_offline_nodes: false,
     })
 }
 
@@ -73,7 +74,7 @@ pub fn node_modify(name: &str, change: serde_json::Value) -> Opcode {
 }
 
 pub fn node_remove(name: &str) -> Opcode {
-    Opcode::NodeRemove { node_name: name.into() }
+    Opcode::NodeRemove(opcodes::op::NodeRemove { node_name: name.into() })
 }
 
 /// The guest of an instance: its run, whether it is paused, how often it was reset.
@@ -377,7 +378,7 @@ fn a_verification_is_a_job_for_the_configuration_and_one_for_each_group() {
     let lab = Lab::new();
     lab.run(created("vm1", true)).unwrap();
     let before = lab.state().last_job;
-    let jobs = lab.run(Opcode::ClusterVerify(Verify::default())).unwrap();
+    let jobs = lab.run(Opcode::ClusterVerify(Default::default())).unwrap();
     let (config, group) = (before + 2, before + 3);
     assert_eq!(jobs, json!({"jobs": [[true, config], [true, group]]}));
     for job in [config, group] {
@@ -404,7 +405,7 @@ fn the_configuration_is_waited_for_on_every_node_that_is_not_offline() {
     lab.run(node_modify("node04", json!({"offline": true}))).unwrap();
     lab.fault("caught_up", 1, Fault::Refused);
     lab.take_journal();
-    let id = lab.submit(Opcode::ClusterRedistConf {});
+    let id = lab.submit(Opcode::ClusterRedistConf(opcodes::op::Nothing {}));
     lab.take_office(1).settle();
     lab.outcome(id).unwrap();
     assert_eq!(lab.take_journal().len(), 2);

@@ -127,7 +127,13 @@ fn machines_are_switched_by_their_fence_agents() {
     lab.apply(vec![Command::SetFence { node: NodeId(4), fence: Some(fence) }]).unwrap();
     let power = |nodes: &[&str], command| {
         let node_names = nodes.iter().map(|name| (*name).to_owned()).collect();
-        lab.run(Opcode::OobCommand(OobCommand { node_names, command, ignore_status: false, power_delay: 0.0 }))
+        lab.run(Opcode::OobCommand(OobCommand {
+            node_names,
+            command,
+            ignore_status: false,
+            power_delay: 0.0,
+            timeout: None,
+        }))
     };
     let status = power(&["node02", "node04"], OobAction::PowerStatus).unwrap();
     assert_eq!(status, json!([[[0, "node02"], [3, null]], [[0, "node04"], [0, true]]]));

@@ -30,6 +30,25 @@ const MIB: f64 = 1024.0 * 1024.0;
 
 pub(super) fn run(args: &ControlArgs) -> anyhow::Result<ExitCode> {
     let real = args.hypervisor == Hypervisor::Kvm;
+    let measures = if args.nodes.is_none() { small(args, real)? } else { Vec::new() };
+    let crowd = super::crowd::measure(args)?;
+    say(&format!("\n{}\nGaneti: {PEER}.\n", table(&crowd)));
+    if let Some(path) = &args.json {
+        let report = json!({
+            "machine": crate::machine::describe(),
+            "hypervisor": if real { "kvm" } else { "fake" },
+            "peer": PEER,
+            "measures": measures,
+            "crowd": {"nodes": args.nodes.unwrap_or(super::crowd::NODES), "instances": args.instances, "measures": crowd},
+        });
+        let text = serde_json::to_string_pretty(&report).context("can't write the results as JSON")?;
+        std::fs::write(path, text + "\n").with_context(|| format!("can't write {}", path.display()))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The first part: the cluster of the thesis.
+fn small(args: &ControlArgs, real: bool) -> anyhow::Result<Vec<Measure>> {
     let mut config = Config { dir: args.dir.clone(), ..Config::default() };
     let mut parameters = String::new();
     if real {
@@ -57,20 +76,7 @@ pub(super) fn run(args: &ControlArgs) -> anyhow::Result<ExitCode> {
     lab.down()?;
 
     say(&format!("\n{}", table(&measures)));
-    let crowd = super::crowd::measure(args)?;
-    say(&format!("\n{}\nGaneti: {PEER}.\n", table(&crowd)));
-    if let Some(path) = &args.json {
-        let report = json!({
-            "machine": crate::machine::describe(),
-            "hypervisor": if real { "kvm" } else { "fake" },
-            "peer": PEER,
-            "measures": measures,
-            "crowd": {"instances": args.instances, "measures": crowd},
-        });
-        let text = serde_json::to_string_pretty(&report).context("can't write the results as JSON")?;
-        std::fs::write(path, text + "\n").with_context(|| format!("can't write {}", path.display()))?;
-    }
-    Ok(ExitCode::SUCCESS)
+    Ok(measures)
 }
 
 pub(super) fn say(text: &str) {

@@ -39,7 +39,10 @@ struct ControlArgs {
     /// Also write the results to a file, as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Instances in the second part, which has four nodes
+    /// Only the second part, with so many nodes instead of four
+    #[arg(long, value_parser = clap::value_parser!(u8).range(3..))]
+    nodes: Option<u8>,
+    /// Instances in the second part
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     instances: u32,
     /// What runs the three instances: real guests, or none

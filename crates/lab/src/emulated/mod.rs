@@ -69,6 +69,8 @@ pub(crate) struct Machine {
     pub xen: bool,
     /// Its first process is systemd; else a small script.
     pub systemd: bool,
+    /// How many processors it has.
+    pub processors: u8,
 }
 
 /// The machine's disks, as QEMU sees them in the node's namespaces. They are in its state directory.
@@ -76,6 +78,15 @@ const ROOT: &str = "/var/lib/cardume/root.qcow2";
 const DATA: &str = "/var/lib/cardume/volumes.raw";
 
 impl Machine {
+    /// The one with that index, of so many.
+    pub fn new(xen: bool, index: usize, count: u8) -> Self {
+        // In a cluster under Xen one is for guests: beside two that boot, its scripts for a disk took longer than xl waits. But
+        // with two, the BIOS of a fully virtualised guest takes minutes, where it takes seconds with one.
+        let processors = if xen && count > 1 { 2 } else { 1 };
+        // Of two nodes one has systemd and the other has not: Cardume has to live with both.
+        Self { xen, systemd: index.is_multiple_of(2), processors }
+    }
+
     /// Makes its disks, if it has none yet.
     pub fn make_disks(self, files: &Files, name: &str) -> Result<(), Error> {
         let place = |path: &str| files.state(name).join(Path::new(path).file_name().unwrap_or_default());
@@ -103,15 +114,13 @@ impl Machine {
         );
         let mut command: Vec<String> = ["qemu-system-x86_64", "-name", name].map(str::to_owned).to_vec();
         let mut add = |words: &[&str]| command.extend(words.iter().map(|word| (*word).to_owned()));
-        // Under Xen one is for guests: beside two that boot, its scripts for a disk took longer than xl waits.
-        let processors = if self.xen { "2" } else { "1" };
         add(&[
             "-machine",
             "pc",
             "-accel",
             "tcg,thread=multi,tb-size=512",
             "-smp",
-            processors,
+            &self.processors.to_string(),
             "-m",
             &MEMORY.to_string(),
         ]);

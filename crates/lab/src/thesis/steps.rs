@@ -176,6 +176,15 @@ pub(super) const CHAPTER: &[Step] = &[
     command("5.5, figure 27", "all run again", "gnt-instance list", &["running"]),
     Step { node: "node02", how: Typing::SwitchOn, ..command("5.5, figure 28", "the dead node comes back", "", &[]) },
     command("5.5", "it hears how the cluster is now", "gnt-cluster redist-conf", &[]),
+    Step {
+        printed: "",
+        ..command(
+            "5.5",
+            "it says what it has",
+            "timeout 120 sh -c 'while gnt-node list | grep -qF \"?\"; do sleep 1; done'",
+            &[],
+        )
+    },
     command("5.5", "both are there", "gnt-node list", &["node02"]),
     command("5.5", "who leads", "gnt-cluster getmaster", &["node01"]),
 ];

@@ -37,6 +37,7 @@ fn ganetis_commands_do_what_they_say() {
     spare_memory(&cluster);
     queue(&cluster);
     networks(&cluster);
+    only_ipv6(&cluster);
     nodes(&cluster);
     groups(&cluster);
     systems(&cluster);
@@ -61,6 +62,8 @@ fn tags(cluster: &Cluster) {
     );
     assert_eq!(cell(cluster, "instance", "tags", "web1"), "ssd");
     cluster.ok("node01", "gnt-instance startup --force-multiple --tags ssd");
+    mentions(cluster, "gnt-instance startup --force-multiple --sec-node-tags fast", &["web2"]);
+    cluster.refused("node01", "gnt-instance startup --force-multiple --pri-node-tags fast", 1, &["does not match"]);
     let running = |cluster: &Cluster| cluster.status_of("node01", "web1").as_deref() == Some("running");
     assert!(running(cluster));
     cluster.refused("node01", "gnt-node remove-tags node02 fast slow", 1, &["Tag(s) 'slow' not found"]);
@@ -170,17 +173,24 @@ fn queue(cluster: &Cluster) {
         &format!("gnt-job list --no-headers -o id 'status == \"success\" and id == {job}'"),
         &format!("{job}\n"),
     );
-    let held = cluster.ok("node01", "gnt-debug delay --submit --no-master -n node03 20").trim().replace("JobID: ", "");
+    let held = cluster.ok("node01", "gnt-debug delay --submit --no-master -n node03 60").trim().replace("JobID: ", "");
     eventually("the job has its lock", || {
         let locks = cluster.ok("node01", "gnt-debug locks --no-headers --separator='|'");
         locks.lines().any(|line| line.starts_with("node/") && line.contains("|exclusive|") && line.contains(&held))
     });
     cluster.ok("node01", "echo '[{\"OP_ID\": \"OP_TEST_DELAY\", \"duration\": 0}]' | gnt-debug submit-job -");
+    for (opcode, why) in
+        [("OP_TEST_DELAY", "does not take the parameter 'repaet'"), ("OP_QUERY", "is no job in Cardume")]
+    {
+        let job = format!(r#"[{{"OP_ID": "{opcode}", "duration": 0, "repaet": 2}}]"#);
+        cluster.refused("node01", &format!("echo '{job}' | gnt-debug submit-job -"), 1, &[why]);
+    }
     let tried = cluster.ok("node01", "gnt-debug test-jobqueue");
     assert_eq!(tried.lines().filter(|line| line.starts_with("ok: ")).count(), 6, "{tried}");
     assert!(cluster.ok("node01", "gnt-job autoarchive all").starts_with("Archived "));
     assert_eq!(cluster.table("node01", "job", "status"), [["running"]]);
-    cluster.ok("node01", &format!("gnt-job wait {held}"));
+    cluster.ok("node01", &format!("gnt-job cancel --kill {held}"));
+    cluster.wait_for_jobs("node01");
 
     says(cluster, "gnt-cluster watcher info", "The watcher is not paused.\n");
     mentions(cluster, "gnt-cluster watcher pause 1h", &["The watcher is paused until "]);
@@ -210,6 +220,23 @@ fn networks(cluster: &Cluster) {
     assert_eq!(cluster.ok("node01", "gnt-network list-fields map").lines().count(), 2);
 }
 
+fn only_ipv6(cluster: &Cluster) {
+    cluster.refused("node01", "gnt-network add six", 1, &["needs addresses"]);
+    cluster
+        .ok("node01", "gnt-network add --network6=2001:db8::/64 --gateway6=2001:db8::1 six && gnt-network connect six");
+    let add =
+        "gnt-instance add -H fake -o busybox+default --no-start -t file -s 128m -n node01 vm1 --net 0:network=six";
+    for (ip, why) in [("10.9.0.3", "only IPv6"), ("2001:db9::2", "is not in network"), ("2001:db8:0::1", "gateway")] {
+        cluster.refused("node01", &format!("{add},ip={ip}"), 1, &[why]);
+    }
+    cluster.ok("node01", &format!("{add},ip=pool,mac=aa:00:00:12:34:56"));
+    assert_eq!(cell(cluster, "instance", "nic.network.name/0,nic.ip/1,disk.size/0 --separator=:", "vm1"), "six:-:128");
+    let told = "debugfs -R 'cat /etc/network/interfaces' /srv/ganeti/file-storage/vm1/*.disk0";
+    mentions(cluster, told, &["address 2001:db8::a800:ff:fe12:3456", "netmask 64", "gateway 2001:db8::1"]);
+    cluster.refused("node01", "gnt-network modify --network6=2001:db9::/64 six", 1, &["in use by instance 'vm1'"]);
+    cluster.ok("node01", "gnt-instance remove -f vm1");
+}
+
 fn nodes(cluster: &Cluster) {
     mentions(cluster, "gnt-node list-storage", &["node01 file", "/srv/ganeti/file-storage"]);
     let volumes = cluster.ok("node01", "gnt-node volumes --no-headers -o node,instance");
@@ -224,7 +251,20 @@ fn nodes(cluster: &Cluster) {
     assert!(cluster.ok("node01", "gnt-os list").contains("busybox+default"));
     cluster.ok("node01", "gnt-cluster modify -B vcpus=3 --max-running-jobs=30");
     assert_eq!(cell(cluster, "instance", "be/vcpus", "web1"), "3");
-    cluster.ok("node01", "gnt-cluster modify -B vcpus=default");
+    cluster.ok("node01", "gnt-cluster modify -B vcpus=default --shared-file-storage-dir=/mnt/all");
+    mentions(cluster, "gnt-cluster info", &["/mnt/all"]);
+    cluster.refused(
+        "node01",
+        "gnt-cluster modify --file-storage-dir=/mnt/own",
+        1,
+        &["The disks of instance 'web1' are in"],
+    );
+    cluster.refused(
+        "node01",
+        "gnt-instance modify -c yes web1",
+        2,
+        &["--communication does not exist in Cardume: there"],
+    );
 }
 
 fn groups(cluster: &Cluster) {
@@ -235,12 +275,13 @@ fn groups(cluster: &Cluster) {
     cluster.refused("node01", "gnt-group remove rack2", 1, &["has the following nodes: node03"]);
     cluster.ok("node01", "gnt-group modify --alloc-policy=preferred -D drbd:sparse=yes rack2");
     mentions(cluster, "gnt-group info rack2", &["Allocation policy: preferred", "sparse: True", "- node03"]);
+    assert!(!cluster.ok("node01", "gnt-cluster verify -g rack2").contains("'default'"));
     cluster.ok("node01", "gnt-group rename rack2 rack3");
 
     // Its disk is copied; it runs before and after.
     cluster.ok("node01", "gnt-instance change-group --to=rack3 web1");
     assert_eq!(cell(cluster, "instance", "pnode,disk_template,status", "web1"), "node03 file running");
-    cluster.ok("node01", "gnt-group evacuate -f --to=default rack3");
+    cluster.ok("node01", "gnt-group evacuate -f -I hail --early-release --sequential --to=default rack3");
     assert_eq!(cell(cluster, "instance", "pnode.group,status", "web1"), "default running");
     cluster.ok("node01", "gnt-group assign-nodes default node03");
     cluster.ok("node01", "gnt-group remove rack3");
@@ -297,7 +338,8 @@ fn backups(cluster: &Cluster) {
     cluster.refused("node01", "gnt-backup export --noshutdown -n node03 app1", 1, &["there are no snapshots"]);
     cluster.ok("node01", "gnt-backup export -n node03 app1");
     assert_eq!(cell(cluster, "instance", "status", "app1"), "running");
-    says(cluster, "gnt-backup list --no-headers", "node03 app1\n");
+    says(cluster, "gnt-backup list --no-headers -n node02 -n node03", "node03 app1\n");
+    says(cluster, "gnt-backup list --no-headers -n node02", "");
     assert_eq!(cluster.ok("node01", "gnt-backup list-fields export").lines().count(), 2);
     let import = "gnt-backup import --src-dir=app1 -t file -n node02 --no-name-check --no-ip-check --no-start app2";
     cluster.ok("node01", import);
@@ -313,7 +355,7 @@ fn looks(cluster: &Cluster) {
         ("gnt-cluster show", &["Cluster name: cluster01", "Tags: owner:ops"][..]),
         ("gnt-cluster version", &["Software version", "OS api version: 20"]),
         ("gnt-cluster redist-conf", &[]),
-        ("gnt-cluster verify-disks", &[]),
+        ("gnt-cluster verify-disks -g default", &[]),
         ("gnt-node info node02", &["Node name: node02", "- web2"]),
         ("gnt-node show node03", &["Node name: node03"]),
         ("gnt-node list-fields mfree", &["mfree"]),
@@ -369,7 +411,6 @@ fn everywhere(cluster: &Cluster) {
     cluster.ok("node01", "gnt-cluster rename -f cluster01");
 
     for (line, why) in [
-        ("gnt-cluster epo", "There is no emergency power off"),
         ("gnt-storage diagnose", "There are no external storage providers"),
         ("gnt-debug allocator", "the cluster itself chooses nodes"),
     ] {

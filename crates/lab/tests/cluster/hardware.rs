@@ -14,16 +14,24 @@ fn configure(cluster: &Cluster, mac: &str, address: &str) {
     inside(cluster, &format!("{find}; ip link set $d up; ip address add {address}/24 dev $d"));
 }
 
+/// Waits in the guest for a disk of that size, and names it `$d`.
+fn disk_of(mib: u64) -> String {
+    format!("until f=$(grep -lx {} /sys/block/vd*/size); do sleep 0.1; done; d=/dev/$(basename ${{f%/*}})", mib << 11)
+}
+
+#[track_caller]
+fn hotplug(cluster: &Cluster, change: &str) {
+    let said = cluster.ok("node01", &format!("gnt-instance modify {change} vm1"));
+    assert!(said.contains("hotplug -> done"), "{said}");
+}
+
 #[test]
-fn interfaces_come_and_go_under_a_guest_which_migrates_as_it_is_whatever_is_configured() {
+fn devices_come_and_go_under_a_guest_which_migrates_as_it_is_whatever_is_configured() {
     let cluster = formed(2, false);
     let ok = |line: &str| cluster.ok("node01", line);
-    let plug = |change: &str| {
-        let said = ok(&format!("gnt-instance modify --net {change} vm1"));
-        assert!(said.contains("hotplug -> done"), "{said}");
-    };
+    let plug = |change: &str| hotplug(&cluster, &format!("--net {change}"));
     let reaches = |node, address| cluster.run(node, &format!("ping -c1 -W1 {address}")).status.success();
-    let machine = "kvm:cpu_sockets=2,vnc_bind_address=127.0.0.1,kvm_extra='-smbios type=1\\,serial=ours'";
+    let machine = "kvm:cpu_sockets=4,cpu_max=4,virtio_net_queues=2,vnc_bind_address=127.0.0.1,kvm_extra='-smbios type=1\\,serial=ours'";
     ok(&format!("{ADD_MIRRORED},vcpus=2 -H {machine} -n node01:node02 --net 0:ip=10.0.0.10 vm1"));
     let seen =
         inside(&cluster, "KEPT=remembered; grep physical.id /proc/cpuinfo; cat /sys/class/dmi/id/product_serial");
@@ -53,17 +61,36 @@ fn interfaces_come_and_go_under_a_guest_which_migrates_as_it_is_whatever_is_conf
         eventually("it is bridged and routed", || reaches(node, "10.7.0.2") && reaches(node, "-I 10.8.0.1 10.8.0.2"))
     };
     is_on("node01");
+    assert!(inside(&cluster, "ls /sys/class/net/eth1/queues").contains("rx-1"));
+
+    hotplug(&cluster, "--disk add:size=8m --disk add:size=16m -B vcpus=3");
+    inside(&cluster, "until echo 1 >/sys/devices/system/cpu/cpu2/online; do sleep 0.1; done");
+    inside(&cluster, &format!("{}; echo precious | dd of=$d conv=fsync", disk_of(16)));
+    cluster.refused("node01", "gnt-instance modify --no-hotplug --disk 1:remove vm1", 1, &["is running"]);
+    // The one that has grown goes with its second connection, and the other is not in the slot of its index then.
+    ok("gnt-instance grow-disk vm1 1 4m");
+    hotplug(&cluster, "--disk 1:remove");
+    ok("gnt-instance grow-disk vm1 1 8m");
+    cluster.at("node01").kill_daemon().unwrap();
+    cluster.wait_for_master("node01");
 
     ok(
-        "gnt-instance modify --no-hotplug --net add -H nic_type=e1000,vnc_bind_address=,migration_caps=auto-converge,migration_bandwidth=200 vm1",
+        "gnt-instance modify --no-hotplug --disk 0:add,size=4m --net add -H nic_type=e1000,vnc_bind_address=,migration_caps=auto-converge,migration_bandwidth=200 vm1",
     );
     for (from, to) in [("node01", "node02"), ("node02", "node01")] {
         ok("gnt-instance migrate -f vm1");
         is_on(to);
         assert!(!cluster.ok(from, "ip route").contains("10.8.0.2"));
     }
-    assert!(inside(&cluster, "echo $KEPT").contains("remembered"));
+    let read = "$(dd if=$d bs=4k count=1 iflag=direct status=none | head -n1)";
+    let seen = inside(
+        &cluster,
+        &format!("{}; echo $KEPT $(grep -c ^proc /proc/cpuinfo) $(ls /dev/vd? | wc -l) {read}", disk_of(24)),
+    );
+    assert!(seen.contains("remembered 3 2 precious"), "{seen}");
+    assert_eq!(cluster.table("node01", "instance", "oper_vcpus"), [["3"]]);
     cluster.assert_whole("node01");
+    cluster.stop_and_compare("node01", "vm1");
 }
 
 #[test]
@@ -90,6 +117,14 @@ fn uefi_tries_the_cd_first_on_a_screen_that_only_its_owner_sees() {
         console.read_until("QEMU DVD-ROM", PATIENCE).unwrap();
         console.read_until(seen_as, PATIENCE).unwrap();
         assert_eq!([view("sesame"), view("barley")], ["QEMU (vm1)\n", "refused\n"]);
+        let added = ok("gnt-instance modify --disk add:size=8m vm1");
+        assert_eq!(added.contains("hotplug -> done"), disk != "ide", "{added}");
+        if disk == "ide" {
+            cluster.refused("node01", "gnt-instance modify --disk 0:remove vm1", 1, &["can't be plugged in or out"]);
+        }
+        hotplug(&cluster, "--disk 1:remove");
+        assert_eq!(cluster.table("node01", "instance", "disk.sizes"), [["16"]]);
+        assert!(!ok("ls -l /proc/[0-9]*/fd; ls -R /srv/ganeti/file-storage").contains(".disk1"));
         ok("gnt-instance shutdown --timeout=0 vm1");
     }
 }

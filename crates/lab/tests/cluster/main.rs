@@ -15,6 +15,7 @@ mod membership;
 mod migration;
 mod mirrors;
 mod moves;
+mod power;
 mod rapi;
 mod reasons;
 mod recovery;

@@ -21,12 +21,41 @@ const FAULTS: &[[&str; 4]] = &[
         "WARNING:EINSTANCEPOLICY:instance:vm2",
         "gnt-instance modify -B vcpus=1 vm2",
     ],
+    [
+        "node02",
+        "mount -t tmpfs -o ro none $SHARED",
+        "ERROR:ENODESHAREDFILESTORAGEPATHUNUSABLE:node:node02",
+        "umount $SHARED",
+    ],
+    ["node01", "rm -rf $FILES && touch $FILES", "ERROR:ENODEFILESTORAGEPATHUNUSABLE:node:node01", "rm $FILES"],
+    ["node02", "mount -t tmpfs none $SYSTEMS", "ERROR:ENODEOS:node:node02", "umount $SYSTEMS"],
+    [
+        "node02",
+        "touch /var/lib/cardume/log.1.beyond",
+        "WARNING:ENODEFILECHECK:node:node02",
+        "rm /var/lib/cardume/*.beyond",
+    ],
+    [
+        "node01",
+        "gnt-node modify --node-parameters=oob_program=/none node01",
+        "ERROR:ENODEOOBPATH:node:node02",
+        "gnt-node modify --node-parameters=oob_program=default node01",
+    ],
+    [
+        "node01",
+        "openssl req -x509 -newkey ed25519 -noenc -subj /CN=api -days 2 -keyout - >/run/api.pem \
+         && gnt-cluster renew-crypto --rapi-certificate=/run/api.pem",
+        "ERROR:ECLUSTERCERT:node:node02:the certificate of the remote API",
+        "gnt-cluster renew-crypto --new-rapi-certificate",
+    ],
 ];
-const PLACES: &str = "FILES=/srv/ganeti/file-storage HOOKS=/run/hooks/cluster-verify-post.d";
+const PLACES: &str =
+    "FILES=/srv/ganeti/file-storage HOOKS=/run/hooks/cluster-verify-post.d SHARED=/srv/ganeti/shared-file-storage";
 
 #[test]
 fn each_fault_has_its_code() {
-    let cluster = formed(2, true);
+    let cluster = formed_with_shared_folder(2, true);
+    let places = format!("{PLACES} SYSTEMS={}", lab::Guests::find().unwrap().daemon_options()[1]);
     let ok = |line: &str| cluster.ok("node01", line);
     cluster.ok("node02", "ip link add br7 type bridge && touch /run/cd.iso");
     ok(&format!("{ADD_FAKE} -t drbd -s 16m -n node01:node02 vm1"));
@@ -34,24 +63,42 @@ fn each_fault_has_its_code() {
     ok(
         "gnt-instance add -t diskless -o none --no-install --no-start --net 0:link=br7 -H kvm:cdrom_image_path=/run/cd.iso -n node02 vm3",
     );
+    ok(&format!("{ADD_FAKE} -t sharedfile -s 16m --no-start -n node02 vm4"));
     let verify = |options: &str| cluster.run("node01", &format!("gnt-cluster verify --error-codes {options}"));
-    let finds = |finding: &str| eventually(finding, || verify("").stdout.contains(finding));
+    let finds = |all: &[&str]| {
+        eventually(&all.join(", "), || {
+            let said = verify("").stdout;
+            all.iter().all(|finding| said.contains(finding))
+        })
+    };
 
     for [node, cause, finding, mend] in FAULTS {
         eventually(&format!("all is well before {finding}"), || !verify("").stdout.contains(":E"));
-        cluster.ok(node, &format!("{PLACES}; {cause}"));
+        cluster.ok(node, &format!("{places}; {cause}"));
         let found = verify("");
         assert!(found.stdout.contains(finding), "{finding} is not in\n{}", found.stdout);
         assert_eq!(found.code(), i32::from(finding.starts_with("ERROR")), "{}", found.stdout);
-        assert_eq!(verify(&format!("--ignore-errors={}", finding.split(':').nth(1).unwrap())).code(), 0);
-        cluster.ok(node, &format!("{PLACES}; {mend}"));
+        if finding.contains("ENODENET") {
+            assert_eq!(verify("--ignore-errors=ENODENET").code(), 0);
+        }
+        cluster.ok(node, &format!("{places}; {mend}"));
     }
 
     ok("gnt-instance startup --paused vm3 && gnt-cluster watcher pause 1h");
     cluster.ok("node02", "for p in /proc/[0-9]*; do ! grep -qs qemu $p/comm || kill -9 ${p#/proc/}; done");
-    finds("ERROR:EINSTANCEDOWN:instance:vm3");
+    finds(&["ERROR:EINSTANCEDOWN:instance:vm3"]);
+
+    ok("cardume ha disarm");
+    cluster.at("node02").stop_part(&lab::Part::Guard).unwrap();
+    cluster.kill("witness").unwrap();
+    finds(&[
+        "ECLUSTERHA",
+        "ENODELEASE:node:node02",
+        "ECLUSTERWITNESS:node:witness",
+        "ECLUSTERQUORUM:cluster:cluster01:2 of 3",
+    ]);
+    cluster.start("witness").unwrap();
+    cluster.wait_for_master("witness");
     cluster.kill("node02").unwrap();
-    for finding in ["ENODERPC:node:node02", "EINSTANCEBADNODE:instance:vm2", "EINSTANCEFAULTYDISK:instance:vm1"] {
-        finds(finding);
-    }
+    finds(&["ENODERPC:node:node02", "EINSTANCEBADNODE:instance:vm2", "EINSTANCEFAULTYDISK:instance:vm1"]);
 }

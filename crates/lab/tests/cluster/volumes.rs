@@ -31,7 +31,12 @@ fn plain(cluster: &Cluster) {
     // One that is lost, and one that nobody knows.
     cluster.ok("node01", &format!("lvremove --yes {}", path.trim()));
     cluster.ok("node01", "lvcreate --yes -Wn -Zn -L 4m --addtag cardume -n nobodys.disk xenvg");
-    let verify = cluster.run("node01", "gnt-cluster verify");
+    cluster.ok("node02", "vgrename xenvg other && date -s '10 minutes'");
+    let verify = cluster.run("node01", "gnt-cluster verify --error-codes");
+    cluster.ok("node02", "vgrename other xenvg && date -s '10 minutes ago'");
+    for code in ["ENODELVM:node:node02", "ENODETIME:node:node02"] {
+        assert!(verify.stdout.contains(code), "{}", verify.stdout);
+    }
     assert_ne!(verify.code(), 0);
     assert!(verify.stdout.contains("volume /dev/xenvg/nobodys.disk is unknown"), "{}", verify.stdout);
     assert!(verify.stdout.contains(&format!("{} is missing", path.trim())), "{}", verify.stdout);
@@ -40,6 +45,22 @@ fn plain(cluster: &Cluster) {
         cluster.ok("node01", &format!("gnt-instance remove -f {name}"));
     }
     assert_eq!(volumes(cluster, "node01"), Vec::<String>::new());
+}
+
+/// A second device of the group is closed, and then lost.
+fn devices(cluster: &Cluster) {
+    let listed = || {
+        cluster.ok("witness", "gnt-node list-storage -t lvm-pv --no-headers --separator=: -o name,allocatable node02")
+    };
+    cluster.ok(
+        "node02",
+        "modprobe loop && truncate -s 16M /run/pv && losetup /dev/loop5 /run/pv && vgextend xenvg /dev/loop5",
+    );
+    cluster.ok("witness", "gnt-node modify-storage --allocatable=no node02 lvm-pv /dev/loop5");
+    assert_eq!(listed(), "/dev/vdb:Y\n/dev/loop5:N\n");
+    cluster.ok("node02", "losetup -d /dev/loop5");
+    cluster.ok("witness", "gnt-node repair-storage node02 lvm-vg xenvg");
+    assert_eq!(listed(), "/dev/vdb:Y\n");
 }
 
 /// These nodes' kernels know VLANs, which that of the machine below may not.
@@ -91,6 +112,7 @@ fn somebody_splits_the_brain(cluster: &Cluster) {
 fn volumes_of_the_kernels_drbd_move_outlive_a_node_and_keep_a_second_history_until_it_is_given_up() {
     let cluster = emulated(false);
     plain(&cluster);
+    devices(&cluster);
     vlans(&cluster);
     let write = |node, word| cluster.ok(node, &format!("echo {word} | dd of=/dev/drbd0 bs=4k conv=sync,fsync"));
     let read = |node| cluster.run(node, "dd if=/dev/drbd0 bs=4k count=1 iflag=direct | head -n 1").stdout;

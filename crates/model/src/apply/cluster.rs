@@ -8,6 +8,7 @@ use crate::group::{AllocPolicy, Group};
 use crate::history::Happening;
 use crate::ids::{GroupId, NodeId, Timestamp, Uuid};
 use crate::incarnation::{ForkPoint, Incarnation};
+use crate::instance::DiskTemplate;
 use crate::node::NewNode;
 use crate::params;
 use crate::policy::{OwnPolicy, Policy, PolicyChange};
@@ -141,6 +142,19 @@ impl State {
             }
             next.disk_templates.clone_from(templates);
         }
+        for (template, folder, new) in [
+            (DiskTemplate::File, &mut next.file_storage_dir, &change.file_storage_dir),
+            (DiskTemplate::SharedFile, &mut next.shared_file_storage_dir, &change.shared_file_storage_dir),
+        ] {
+            let Some(new) = new.as_ref().filter(|new| *new != folder) else { continue };
+            if !new.starts_with('/') {
+                return Err(Rejection::Invalid(format!("The folder for disks, '{new}', has to be an absolute path")));
+            }
+            if let Some(instance) = self.instances.values().find(|instance| instance.disk_template == template) {
+                return Err(Rejection::State(format!("The disks of instance '{}' are in {folder}", instance.name)));
+            }
+            folder.clone_from(new);
+        }
         if let Some(group) = &change.volume_group {
             next.volume_group.clone_from(group);
         }
@@ -159,6 +173,7 @@ impl State {
         let invalid = |error: params::ParamError| Rejection::Invalid(error.to_string());
         params::change(params::BACKEND, &mut next.beparams, &change.beparams).map_err(invalid)?;
         params::change(params::NIC, &mut next.nicparams, &change.nicparams).map_err(invalid)?;
+        params::change(params::NODE, &mut next.ndparams, &change.ndparams).map_err(invalid)?;
         if *change.ipolicy != PolicyChange::default() {
             next.ipolicy.change(&change.ipolicy, &next.disk_templates).map_err(Rejection::Invalid)?;
             let filled = Policy::fill(&next.disk_templates, &next.ipolicy, &OwnPolicy::default());

@@ -28,7 +28,7 @@ impl Mirror {
     }
 
     /// A new primary: the next epoch.
-    fn promote(&mut self, n: u64, owner: NodeLife, run: RunId) {
+    pub(super) fn promote(&mut self, n: u64, owner: NodeLife, run: RunId) {
         self.epoch = Epoch { n, e: self.epoch.e + 1 };
         self.primary = Some(owner);
         self.run = Some(run);
@@ -53,7 +53,8 @@ impl State {
     }
 
     fn mirror_mut(&mut self, disk: DiskId) -> Result<&mut Mirror, Rejection> {
-        let mut disks = self.instances.values_mut().flat_map(|instance| &mut instance.disks);
+        let id = self.instance_of(disk)?.id;
+        let mut disks = self.instances.get_mut(&id).into_iter().flat_map(|instance| &mut instance.disks);
         disks.find(|it| it.id == disk).and_then(|it| it.mirror.as_mut()).ok_or_else(|| unknown("Mirrored disk", disk))
     }
 
@@ -446,19 +447,22 @@ impl State {
 
     /// What a new owner is given with the instance.
     pub(super) fn own_mirrors(&mut self, id: InstanceId, owner: NodeLife, run: RunId) {
-        let (n, boot) = (self.incarnation.n, self.boot(owner.node));
-        let dead: BTreeSet<NodeId> = self.nodes.iter().filter(|(_, node)| node.dead).map(|(id, _)| *id).collect();
-        let Some(instance) = self.instances.get_mut(&id) else { return };
+        let Some(mut instance) = self.instances.get(&id).cloned() else { return };
         for mirror in instance.disks.iter_mut().filter_map(|disk| disk.mirror.as_mut()) {
-            let own = mirror.replicas.values_mut().find(|replica| replica.node == owner.node);
-            if let Some(own) = own {
-                own.member = Some(boot.clone());
-            }
-            let gone: Vec<ReplicaId> =
-                mirror.replicas.iter().filter(|(_, it)| dead.contains(&it.node)).map(|(rid, _)| *rid).collect();
-            mirror.leave(&gone);
+            self.ready_for(mirror, owner.node);
         }
-        give(instance, n, owner, run);
+        give(&mut instance, self.incarnation.n, owner, run);
+        self.instances.insert(id, instance);
+    }
+
+    /// The members with which `node` begins as a disk's primary: itself in this boot, and none that is dead.
+    pub(super) fn ready_for(&self, mirror: &mut Mirror, node: NodeId) {
+        if let Some(own) = mirror.replicas.values_mut().find(|replica| replica.node == node) {
+            own.member = Some(self.boot(node));
+        }
+        let dead = mirror.replicas.iter().filter(|(_, it)| self.nodes.get(&it.node).is_some_and(|node| node.dead));
+        let gone: Vec<ReplicaId> = dead.map(|(rid, _)| *rid).collect();
+        mirror.leave(&gone);
     }
 
     /// The disks of an instance that its owner gave back.

@@ -59,6 +59,8 @@ impl State {
             let filled = Policy::fill(&cluster.disk_templates, &cluster.ipolicy, &next.ipolicy);
             filled.check().map_err(Rejection::Invalid)?;
         }
+        params::change(params::NODE, &mut next.ndparams, &change.ndparams)
+            .map_err(|error| Rejection::Invalid(error.to_string()))?;
         tags::change(&mut next.tags, &change.add_tags, &change.remove_tags).map_err(Rejection::Invalid)?;
         touch(&mut next.serial_no, &mut next.mtime, at);
         self.groups.insert(id, next);

@@ -102,7 +102,23 @@ impl State {
             next.primary = node;
         }
         if let Some(storage) = &change.storage {
-            if next.owner.is_some_and(|owner| !self.is_void(owner)) {
+            let owner = next.owner.filter(|owner| !self.is_void(*owner));
+            let in_place = storage.template == next.disk_template
+                && storage.primary.is_none()
+                && storage.secondaries == next.secondaries
+                && next.migration.is_none();
+            // Once that run is over, another one may have what was unplugged; or it may come back, and lack what is new.
+            let is_allowed = match change.under {
+                Some(run) => owner.is_some() && next.run == Some(run) && in_place,
+                None => owner.is_none(),
+            };
+            if !is_allowed && change.under.is_some() {
+                return Err(Rejection::State(format!(
+                    "Instance '{}' has stopped or moved meanwhile; try again",
+                    next.name
+                )));
+            }
+            if !is_allowed {
                 return Err(Rejection::State(format!(
                     "Instance '{}' is running, its disks can't be replaced by others",
                     next.name
@@ -119,7 +135,7 @@ impl State {
             next.disks.clone_from(&storage.disks);
             next.secondaries.clone_from(&storage.secondaries);
             let old = |disk: &Disk| instance.disks.iter().find(|old| old.id == disk.id);
-            if next.disks.iter().all(|disk| old(disk).is_none()) {
+            if owner.is_none() && next.disks.iter().all(|disk| old(disk).is_none()) {
                 next.owner = None;
                 next.run = None;
             }
@@ -131,6 +147,19 @@ impl State {
             }
             self.check_new_mirrors(&next, &instance.disks)?;
             self.number_mirrors(&mut next, &instance.disks)?;
+            if let Some((owner, run)) = owner.zip(change.under) {
+                for mirror in
+                    next.disks.iter_mut().filter(|disk| old(disk).is_none()).filter_map(|disk| disk.mirror.as_mut())
+                {
+                    self.ready_for(mirror, owner.node);
+                    if mirror.kernel.is_some() && mirror.in_sync().len() < 2 {
+                        return Err(Rejection::State(
+                            "A disk of the kernel's DRBD begins only with both of its nodes".into(),
+                        ));
+                    }
+                    mirror.promote(self.incarnation.n, owner, run);
+                }
+            }
         }
         if let Some(os) = &change.os {
             next.os.clone_from(os);

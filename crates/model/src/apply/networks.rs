@@ -50,14 +50,15 @@ impl State {
         if let Some(settings) = &change.settings {
             check_settings(network, settings)?;
             next.settings.clone_from(settings);
-            let used = self.used_addresses(id, None);
-            let taken = |address: &&Ipv4Addr| next.reason_against(**address).is_some();
-            if let Some(address) = used.iter().find(taken) {
-                return Err(Rejection::State(format!(
-                    "Address {address} of network '{}' is in use by instance '{}'",
-                    next.name,
-                    self.user_of(id, *address)
-                )));
+            for instance in self.instances.values() {
+                let mut used =
+                    instance.nics.iter().filter(|nic| nic.network == Some(id)).filter_map(|nic| nic.ip.as_ref());
+                if let Some(address) = used.find(|ip| next.refuses(ip).is_some()) {
+                    return Err(Rejection::State(format!(
+                        "Address {address} of network '{}' is in use by instance '{}'",
+                        next.name, instance.name
+                    )));
+                }
             }
         }
         for (group, netparams) in &change.connect {
@@ -126,11 +127,6 @@ impl State {
         others.flat_map(|instance| &instance.nics).filter_map(|nic| address_in(network, nic)).collect()
     }
 
-    fn user_of(&self, network: NetworkId, address: Ipv4Addr) -> &str {
-        let has = |instance: &&Instance| instance.nics.iter().any(|nic| address_in(network, nic) == Some(address));
-        self.instances.values().find(has).map_or("", |instance| instance.name.as_str())
-    }
-
     /// Gives out the addresses that an instance's interfaces want from their networks' pools: the lowest that are free.
     pub(super) fn give_addresses(&self, instance: &mut Instance) -> Result<(), Rejection> {
         for index in 0..instance.nics.len() {
@@ -143,6 +139,13 @@ impl State {
                     "An address from a pool needs a network; name it as in --net 0:ip=pool,network=NAME".into(),
                 ));
             };
+            if network.subnet.is_none() {
+                let nic = &mut instance.nics[index];
+                let narrow =
+                    || Rejection::Invalid(format!("Network '{}' is smaller than a /64; name an address", network.name));
+                nic.ip = Some(network.eui64(&nic.mac).ok_or_else(narrow)?.to_string());
+                continue;
+            }
             let mut used = self.used_addresses(id, Some(instance));
             used.extend(instance.nics.iter().filter_map(|nic| address_in(id, nic)));
             // Nobody knows where interfaces without a network are, so theirs count everywhere.
@@ -150,7 +153,7 @@ impl State {
             used.extend(
                 all.filter(|nic| nic.network.is_none()).filter_map(|nic| nic.ip.as_deref()?.parse::<Ipv4Addr>().ok()),
             );
-            let mut all = (0..network.subnet.size()).map(|place| network.subnet.address(place));
+            let mut all = network.addresses();
             let free = all.find(|address| !used.contains(address) && network.reason_against(*address).is_none());
             let Some(free) = free else {
                 return Err(Rejection::State(format!("Network '{}' has no free address left", network.name)));
@@ -189,8 +192,7 @@ impl State {
                     network.name, network.name
                 )));
             }
-            let address = nic.ip.as_deref().and_then(|ip| ip.parse().ok());
-            if let Some(why) = address.and_then(|address| network.reason_against(address)) {
+            if let Some(why) = nic.ip.as_deref().and_then(|ip| network.refuses(ip)) {
                 return Err(Rejection::Invalid(why));
             }
         }
@@ -205,11 +207,13 @@ fn address_in(network: NetworkId, nic: &Nic) -> Option<Ipv4Addr> {
 
 /// Refuses a gateway or reserved addresses that are not the network's.
 fn check_settings(network: &Network, settings: &NetworkSettings) -> Result<(), Rejection> {
-    let (name, subnet) = (&network.name, network.subnet);
-    match settings.gateway.iter().chain(&settings.reserved).find(|address| subnet.place(**address).is_none()) {
-        Some(address) => Err(Rejection::Invalid(format!("Address {address} is not in network '{name}' ({subnet})"))),
-        None => Ok(()),
+    if network.subnet.is_none() && settings.network6.is_none() {
+        return Err(Rejection::Invalid(
+            "A network needs addresses: --network=10.1.0.0/24, --network6=2001:db8::/64, or both".into(),
+        ));
     }
+    let foreign = settings.gateway.iter().chain(&settings.reserved).find(|address| !network.has(**address));
+    foreign.and_then(|address| network.reason_against(*address)).map_or(Ok(()), |why| Err(Rejection::Invalid(why)))
 }
 
 #[cfg(test)]
@@ -225,7 +229,7 @@ mod tests {
         let reserved = [Ipv4Addr::new(10, 1, 1, 2)].into();
         Box::new(Network {
             name: "lan".into(),
-            subnet: "10.1.1.0/29".parse().unwrap(),
+            subnet: "10.1.1.0/29".parse().ok(),
             settings: NetworkSettings { gateway, reserved, ..NetworkSettings::default() },
             groups: Default::default(),
             ctime: Timestamp(0),

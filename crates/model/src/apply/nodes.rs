@@ -7,7 +7,7 @@ use crate::ids::{Life, NodeId, RunId, Timestamp, Uuid};
 use crate::instance::NodeLife;
 use crate::node::{NewNode, Node, NodeChange};
 use crate::state::State;
-use crate::tags;
+use crate::{params, tags};
 
 impl State {
     pub(super) fn insert_node(&mut self, new: &NewNode, at: Timestamp) -> Result<NodeId, Rejection> {
@@ -155,6 +155,8 @@ impl State {
         if let Some(powered) = change.powered {
             next.powered = powered;
         }
+        params::change(params::NODE, &mut next.ndparams, &change.ndparams)
+            .map_err(|error| Rejection::Invalid(error.to_string()))?;
         tags::change(&mut next.tags, &change.add_tags, &change.remove_tags).map_err(Rejection::Invalid)?;
 
         if next.master_candidate && !next.master_capable {

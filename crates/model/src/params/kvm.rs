@@ -1,4 +1,4 @@
-//! Parameters of the hypervisor `kvm`. Their names are Ganeti's, which has none for UEFI.
+//! Parameters of the hypervisor `kvm`. Their names are Ganeti's, which has none for UEFI and no `cpu_max`.
 
 use super::ParamKind::{Bool, Choice, Int, Text};
 use super::{CDROM, LOCALTIME, ParamDef, VNC_ADDRESS, def};
@@ -10,6 +10,7 @@ pub const KVM: &[ParamDef] = &[
     def("cdrom2_image_path", Text, "", "image of a second CD, such as one with drivers"),
     CDROM,
     def("cpu_cores", Int, "0", "cores in a socket; 0: what vcpus leaves"),
+    def("cpu_max", Int, "0", "virtual CPUs up to which more can be plugged in; 0: none can"),
     def("cpu_sockets", Int, "0", "sockets; 0: what vcpus leaves"),
     def("cpu_threads", Int, "0", "threads in a core; 0: what vcpus leaves"),
     def("cpu_type", Text, "", "CPU model of the guest; empty: the most that every node of the same kind can run"),
@@ -43,6 +44,7 @@ pub const KVM: &[ParamDef] = &[
     def("usb_mouse", Choice(&["", "mouse", "tablet"]), "", "pointing device on USB; empty: a tablet with VNC"),
     LOCALTIME,
     def("vga", Choice(&["", "none", "std", "cirrus", "vmware"]), "", "graphics card; empty: std with VNC"),
+    def("virtio_net_queues", Int, "1", "pairs of queues of each paravirtual network card, 32 at the most"),
     VNC_ADDRESS,
     def("vnc_password_file", Text, "", "file on the node with the password for VNC; eight characters count"),
     def("vnc_tls", Bool, "false", "VNC is encrypted"),

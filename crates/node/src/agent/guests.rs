@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hypervisor::{LiveState, Shutdown};
-use jobs::agent::{DiskRef, InstanceSpec, Stopped};
+use jobs::agent::{DiskRef, Hardware, InstanceSpec, Stopped};
 use model::{InstanceId, RunId, State};
 use opcodes::Failure;
 use tokio::sync::OwnedMutexGuard;
@@ -172,6 +172,14 @@ impl Agent {
 
     /// Shows a running guest that a disk has grown.
     pub(super) async fn show_size(&self, hypervisor: &str, run: RunId, disk: &DiskRef) -> Result<(), Failure> {
+        let slot = match self.hardware().get::<Hardware>(run) {
+            Some(now) => now.disks.iter().find(|it| it.id == disk.disk.id).map(|it| (it.slot, it.access)),
+            None => Some((disk.slot, disk.disk.access)),
+        };
+        // The guest gets it at its next start.
+        let Some(place) = slot else { return Ok(()) };
+        let disk = &mut disk.clone();
+        (disk.slot, disk.disk.access) = place;
         let source = self.source(disk, run, Exporting::Serving).await?;
         let driver = self.hypervisor(hypervisor)?;
         let bytes = disk.disk.size_mib << 20;
@@ -199,6 +207,7 @@ pub(super) mod tests {
             disks: Vec::new(),
             nics: Vec::new(),
             network_port: None,
+            added_vcpus: 0,
         }
     }
 

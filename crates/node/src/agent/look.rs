@@ -1,8 +1,9 @@
 //! What this node has, runs, and lacks.
 
 use std::path::Path;
+use std::sync::LazyLock;
 
-use jobs::agent::{DiskRef, Facts, LiveInstance, Problem, VerifyRequest};
+use jobs::agent::{DiskRef, Facts, Hardware, LiveInstance, Problem, VerifyRequest};
 use model::DiskTemplate;
 use network::{Netlink, bridge};
 use opcodes::Failure;
@@ -11,6 +12,9 @@ use storage::Template as _;
 use super::resources::Resources;
 use super::{Agent, run_number};
 
+/// Under Xen fewer than the machine has.
+static CPUS: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+
 impl Agent {
     pub(super) async fn facts(&self, folder: &Path, volumes: &str, soon: bool) -> Result<Facts, Failure> {
         let Resources { info, files, mirrors, group } = self.resources(folder, volumes, soon).await?;
@@ -18,13 +22,14 @@ impl Agent {
         for driver in self.hypervisors.values() {
             instances.extend(driver.list().await.into_iter().filter_map(|running| {
                 let run = run_number(&running.run)?;
+                let hardware = (driver.name() == "kvm").then(|| self.hardware().get::<Hardware>(run)).flatten();
                 Some(LiveInstance {
                     run,
                     checkpoint_age_ms: self.protections.age(run).map(|age| age.as_millis() as u64),
                     instance: running.instance,
                     memory_mib: running.memory_mib,
                     balloon_mib: running.balloon_mib,
-                    vcpus: running.vcpus,
+                    vcpus: running.vcpus + hardware.map_or(0, |it| it.added_vcpus),
                     state: running.state.to_string(),
                 })
             }));
@@ -39,6 +44,9 @@ impl Agent {
             volumes_total_mib: group.map_or(0, |group| group.total_mib),
             volumes_free_mib: group.map_or(0, |group| group.free_mib),
             cpus: info.cpus,
+            cpus_of_node: *CPUS,
+            cpu_nodes: info.cpu_nodes,
+            cpu_sockets: info.cpu_sockets,
             boot: self.config.boot.clone(),
             time: crate::member::now().0,
             version: crate::VERSION.into(),
@@ -55,7 +63,7 @@ impl Agent {
         found.map(|entry| entry.path()).collect()
     }
 
-    pub(super) async fn verify(&self, request: &VerifyRequest) -> Result<Vec<Problem>, Failure> {
+    pub(crate) async fn verify(&self, request: &VerifyRequest) -> Result<Vec<Problem>, Failure> {
         let mut problems = Vec::new();
         let mut node = |code: &str, text: String, warning: bool| {
             problems.push(Problem { code: code.into(), kind: "node".into(), name: String::new(), text, warning });
@@ -74,6 +82,16 @@ impl Agent {
             if let Err(failure) = self.check_machine(spec) {
                 node("ENODEHV", format!("instance {} could not be started: {}", spec.name, failure.text), false);
             }
+        }
+        for program in &request.oob_programs {
+            if let Err(failure) = super::programs::check_program(program.as_ref()) {
+                node("ENODEOOBPATH", format!("oob_program {}", failure.text), false);
+            }
+        }
+        if let Some(folder) = request.shared_file_storage_dir.as_deref()
+            && let Err(error) = nix::unistd::access(folder, nix::unistd::AccessFlags::W_OK)
+        {
+            node("ENODESHAREDFILESTORAGEPATHUNUSABLE", format!("{folder}: {}", error.desc()), false);
         }
         let net = Netlink::open().map_err(|error| Failure::failed(crate::chain(&error)))?;
         let mut missing = Vec::new();

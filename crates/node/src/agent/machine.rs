@@ -48,7 +48,7 @@ impl Agent {
         how: Exporting,
     ) -> Result<MachineSpec, Failure> {
         let memory = number(&spec.beparams, "maxmem");
-        let vcpus = u32::try_from(number(&spec.beparams, "vcpus")).unwrap_or(1);
+        let vcpus = u32::try_from(number(&spec.beparams, "vcpus")).unwrap_or(1).saturating_sub(spec.added_vcpus);
         let hv = &spec.hvparams;
         let mut machine = MachineSpec::new(&spec.name, run_name(run), memory, vcpus, Boot::Disk { order: Vec::new() });
         machine.uuid = Some(spec.id.to_string());
@@ -64,7 +64,8 @@ impl Agent {
         machine.cdroms = cdroms(hv);
         machine.vnc = vnc(hv, spec.network_port).map_err(|why| self.invalid(&why))?;
         machine.extra_args = text(hv, "kvm_extra").unwrap_or_default().split_whitespace().map(str::to_owned).collect();
-        (machine.qemu, machine.xen) = (qemu_options(hv), xen_options(hv));
+        (machine.qemu, machine.xen) =
+            (QemuOptions { added_vcpus: spec.added_vcpus, ..qemu_options(hv) }, xen_options(hv));
         let sources = spec.disks.iter().map(|disk| self.source(disk, run, how));
         let sources = futures::future::try_join_all(sources).await?;
         for (disk, source) in spec.disks.iter().zip(sources) {
@@ -76,7 +77,11 @@ impl Agent {
             }
         }
         machine.boot = boot(spec, machine.cdrom_ids(), machine.nics.iter().map(|nic| nic.id.clone()).collect());
-        self.note_hardware(run, &Hardware { hvparams: hv.clone(), nics: spec.nics.clone(), unsure: None })?;
+        let (disks, nics) = (spec.disks.iter().map(Into::into).collect(), spec.nics.clone());
+        self.note_hardware(
+            run,
+            &Hardware { hvparams: hv.clone(), nics, disks, added_vcpus: spec.added_vcpus, unsure: None },
+        )?;
         Ok(machine)
     }
 }
@@ -92,9 +97,17 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
             return Err(format!("{name} '{path}' is not a file there"));
         }
     }
-    let QemuOptions { topology, disk_bus, .. } = qemu_options(hv);
-    let (vcpus, given) =
-        (number(&spec.beparams, "vcpus"), topology.iter().fold(1u64, |all, it| all.saturating_mul(*it.max(&1))));
+    let QemuOptions { topology, disk_bus, max_vcpus, .. } = qemu_options(hv);
+    if (1..number(&spec.beparams, "vcpus")).contains(&max_vcpus) || max_vcpus > 255 {
+        return Err(format!("cpu_max={max_vcpus} has to be between its vcpus and 255"));
+    }
+    if number(hv, "virtio_net_queues") > 32 {
+        return Err("virtio_net_queues can be 32 at the most".into());
+    }
+    let (vcpus, given) = (
+        number(&spec.beparams, "vcpus").max(max_vcpus),
+        topology.iter().fold(1u64, |all, it| all.saturating_mul(*it.max(&1))),
+    );
     if !vcpus.is_multiple_of(given) || !topology.contains(&0) && vcpus != given {
         return Err(format!("cpu_sockets, cpu_cores and cpu_threads don't multiply to its {vcpus} vcpus"));
     }
@@ -137,10 +150,12 @@ fn vnc(hv: &Params, port: Option<u16>) -> Result<Option<Vnc>, String> {
     Ok(port.map(|port| Vnc { address: (address, port).into(), password, tls }))
 }
 
-fn qemu_options(hv: &Params) -> QemuOptions {
+pub(super) fn qemu_options(hv: &Params) -> QemuOptions {
     let with_screen = |usual: &str| text(hv, "vnc_bind_address").map(|_| usual.to_owned());
     QemuOptions {
         topology: ["cpu_sockets", "cpu_cores", "cpu_threads"].map(|name| number(hv, name)),
+        max_vcpus: number(hv, "cpu_max"),
+        added_vcpus: 0,
         disk_bus: match text(hv, "disk_type").as_deref() {
             Some("ide") => DiskBus::Ide,
             Some("scsi-hd") => DiskBus::Scsi,
@@ -154,7 +169,7 @@ fn qemu_options(hv: &Params) -> QemuOptions {
 }
 
 /// With `disk_cache` and `disk_aio`. A disk that another node may write to is never cached: the cache would not know.
-fn tuned(hv: &Params, template: DiskTemplate, mut source: DiskSource) -> DiskSource {
+pub(super) fn tuned(hv: &Params, template: DiskTemplate, mut source: DiskSource) -> DiskSource {
     if let DiskSource::File { direct, aio, .. } = &mut source {
         let is_local = matches!(template, DiskTemplate::File | DiskTemplate::Plain);
         *direct &= !(is_local && text(hv, "disk_cache").as_deref() == Some("writeback"));
@@ -167,9 +182,13 @@ fn tuned(hv: &Params, template: DiskTemplate, mut source: DiskSource) -> DiskSou
     source
 }
 
+pub(super) fn disk_id(slot: u8) -> String {
+    format!("disk{slot}")
+}
+
 /// A disk as a machine has it.
 pub(super) fn in_machine(disk: &DiskRef, source: DiskSource) -> DiskSpec {
-    DiskSpec { id: format!("disk{}", disk.index), source, read_only: disk.disk.access == DiskAccess::Ro }
+    DiskSpec { id: disk_id(disk.slot), slot: disk.slot, source, read_only: disk.disk.access == DiskAccess::Ro }
 }
 
 /// Where the guest's system comes from. Xen's paravirtualised guests have another name for the console, and look for their
@@ -191,7 +210,7 @@ fn boot(spec: &InstanceSpec, cdroms: Vec<String>, nics: Vec<String>) -> Boot {
             }
         }
         None => {
-            let disks: Vec<String> = (0..spec.disks.len()).map(|index| format!("disk{index}")).collect();
+            let disks: Vec<String> = spec.disks.iter().map(|disk| disk_id(disk.slot)).collect();
             let order = match text(hv, "boot_order").as_deref() {
                 Some("network" | "nc") => [nics, disks].concat(),
                 Some("cdrom") => [cdroms, disks, nics].concat(),
@@ -238,7 +257,7 @@ fn flag(params: &Params, name: &str, default: bool) -> bool {
     params.get(name).and_then(ParamValue::as_bool).unwrap_or(default)
 }
 
-fn number(params: &Params, name: &str) -> u64 {
+pub(super) fn number(params: &Params, name: &str) -> u64 {
     params.get(name).and_then(ParamValue::as_int).and_then(|number| u64::try_from(number).ok()).unwrap_or(0)
 }
 
@@ -269,6 +288,7 @@ mod tests {
         assert_eq!(check(&kvm("cpu_sockets=2,vnc_bind_address=::1,vnc_tls=true")), Ok(()));
         for (typed, why) in [
             ("cpu_cores=3", "4 vcpus"),
+            ("cpu_max=3", "between its vcpus"),
             ("cpu_sockets=1,cpu_cores=2,cpu_threads=1", "4 vcpus"),
             ("cdrom2_image_path=/", "not a file"),
             ("boot_order=cdrom", "needs a cdrom_image_path"),

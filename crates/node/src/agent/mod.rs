@@ -8,6 +8,7 @@ mod ends;
 mod exports;
 pub(crate) mod fencing;
 mod guests;
+mod hotplug;
 mod look;
 mod machine;
 mod migration;
@@ -24,7 +25,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hypervisor::{ConsoleStream, Fake, FakeConfig, Hypervisor, LiveState, Qemu, QemuConfig, Xen, XenConfig};
-use jobs::agent::{Call, DiskRef, Reply};
+use jobs::agent::{Call, DiskRef, Reply, StorageUnit};
 use mirror::keeper::{Keeper, KeeperError};
 use model::RunId;
 use opcodes::{ErrorCode, Failure};
@@ -142,7 +143,6 @@ impl Agent {
                 let facts = self.facts(Path::new(&file_storage_dir), &volumes, soon).await;
                 facts.map(|facts| Reply::Facts(Box::new(facts)))
             }
-            Call::Verify(request) => self.verify(&request).await.map(Reply::Problems),
             Call::Systems => self.systems().await.map(Reply::Systems),
             Call::CheckInstance { spec, install, force_variant } => {
                 self.check_instance(&spec, install, force_variant).await.map(|()| Reply::Done)
@@ -168,6 +168,25 @@ impl Agent {
                 programs::hooks(&self.config, &names, phase, &variables).await.map(Reply::Hooks)
             }
             Call::RunRestricted { command } => programs::restricted(&self.config, &command).await,
+            Call::OutOfBand { program, command, node, timeout } => {
+                programs::out_of_band(program.as_ref(), [&command, &node], timeout).await
+            }
+            Call::PhysicalVolumes { group } => {
+                let found = storage::lvm::physical_volumes(&group).await.map_err(storage_failed)?;
+                let unit = |storage::lvm::PhysicalVolume { name, space, allocatable }| StorageUnit {
+                    name,
+                    size_mib: space.total_mib,
+                    free_mib: space.free_mib,
+                    allocatable,
+                };
+                Ok(Reply::Units(found.into_iter().map(unit).collect()))
+            }
+            Call::SetAllocatable { device, allocatable } => {
+                storage::lvm::set_allocatable(&device, allocatable).await.map(|()| Reply::Done).map_err(storage_failed)
+            }
+            Call::RepairGroup { group } => {
+                storage::lvm::repair(&group).await.map(|()| Reply::Done).map_err(storage_failed)
+            }
             Call::RunCommand { command } => remote::command(&command).await,
             Call::ReadFile { path, offset } => remote::read(path.into(), offset).await.map(Reply::File),
             Call::WriteFile { path, copy, offset, part } => {
@@ -192,7 +211,7 @@ impl Agent {
                 self.hypervisor(&hypervisor)?.reset(&run_name(run)).await.map_err(hypervisor_failed)?;
                 Ok(Reply::Done)
             }
-            Call::Hotplug { spec, run, nics } => self.hotplug(&spec, run, &nics).await.map(|()| Reply::Done),
+            Call::Hotplug { spec, run, devices } => self.hotplug(&spec, run, &devices).await.map(|()| Reply::Done),
             Call::Balloon { hypervisor, run, memory_mib } => {
                 self.hypervisor(&hypervisor)?.balloon(&run_name(run), memory_mib).await.map_err(hypervisor_failed)?;
                 Ok(Reply::Done)
@@ -242,6 +261,7 @@ impl Agent {
             Call::Disarm => self.disarm().await.map(|()| Reply::Done),
             // With the connections and the state of the member.
             Call::Send { .. }
+            | Call::Verify(_)
             | Call::CaughtUp { .. }
             | Call::RequestCertificate
             | Call::TakeCertificate { .. }

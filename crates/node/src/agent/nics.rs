@@ -1,21 +1,20 @@
-//! The node's ends of guests' network interfaces: made, moved here by a migration, plugged in and out.
+//! The node's ends of guests' network interfaces: made, and moved here by a migration.
 
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 
-use hypervisor::{MAX_NICS, NicModel, NicPort, NicSpec};
+use hypervisor::{NicModel, NicPort, NicSpec};
 use jobs::agent::{Hardware, InstanceSpec, NicRef};
 use model::params::Vlans;
 use model::{InstanceId, Params, RunId};
 use network::attachment::{Attachment, MAIN_TABLE};
-use network::{Netlink, link, steer, tap};
+use network::{Netlink, steer, tap};
 use opcodes::{ErrorCode, Failure};
 
-use super::machine::{is_xen, text};
-use super::{Agent, hypervisor_failed, run_name};
+use super::Agent;
+use super::machine::{is_xen, number, text};
 
 /// Where an interface leads.
-fn attachment(nic: &NicRef) -> Result<Attachment, Failure> {
+pub(super) fn attachment(nic: &NicRef) -> Result<Attachment, Failure> {
     let wrong = |why: &str| Failure::refused(ErrorCode::WrongInput, format!("Interface {} {why}", nic.mac));
     let [mode, link, vlan] = ["mode", "link", "vlan"].map(|name| text(&nic.params, name).unwrap_or_default());
     if mode != "routed" {
@@ -27,8 +26,10 @@ fn attachment(nic: &NicRef) -> Result<Attachment, Failure> {
     }
     let address = match nic.ip.as_deref() {
         // It is only being checked; the cluster gives it one.
-        Some(model::network::POOL) => Ipv4Addr::UNSPECIFIED,
-        ip => ip.and_then(|ip| ip.parse().ok()).ok_or_else(|| wrong("is routed, so it needs an address: ip=…"))?,
+        Some(model::network::POOL) if nic.network.contains_key("NETWORK_SUBNET") => Ipv4Addr::UNSPECIFIED,
+        ip => {
+            ip.and_then(|ip| ip.parse().ok()).ok_or_else(|| wrong("is routed, so it needs an address of IPv4: ip=…"))?
+        }
     };
     let table = match link.as_str() {
         "" | "main" => MAIN_TABLE,
@@ -55,28 +56,29 @@ fn has_taps(spec: &InstanceSpec) -> bool {
     spec.hypervisor == "kvm"
 }
 
-fn tap_of(instance: InstanceId, nic: &NicRef) -> String {
+pub(super) fn tap_of(instance: InstanceId, nic: &NicRef) -> String {
     tap::name(&instance.to_string(), nic.slot)
 }
 
 /// Its id in the machine.
-fn id(slot: u8) -> String {
+pub(super) fn id(slot: u8) -> String {
     format!("nic{slot}")
 }
 
 /// An interface with the node's end of it.
 pub(super) async fn make(spec: &InstanceSpec, hv: &Params, nic: &NicRef) -> Result<NicSpec, Failure> {
     let (interface, to) = (tap_of(spec.id, nic), attachment(nic)?);
-    let port = if has_taps(spec) {
-        let device = tap::create(&netlink()?, &interface, &to, &spec.id.to_string()).await;
-        NicPort::Tap(Arc::new(device.map_err(network_failed)?))
-    } else {
-        NicPort::Bridge { bridge: bridge_for_xen(&to)?, interface }
-    };
     let model = match text(hv, "nic_type").as_deref() {
         Some("rtl8139") => NicModel::Rtl8139,
         Some("e1000") => NicModel::E1000,
         _ => NicModel::Virtio,
+    };
+    let port = if has_taps(spec) {
+        let queues = if model == NicModel::Virtio { number(hv, "virtio_net_queues") } else { 1 };
+        let device = tap::with_queues(&netlink()?, &interface, &to, &spec.id.to_string(), queues).await;
+        NicPort::Tap(device.map_err(network_failed)?.into())
+    } else {
+        NicPort::Bridge { bridge: bridge_for_xen(&to)?, interface }
     };
     Ok(NicSpec { id: id(nic.slot), slot: nic.slot, mac: nic.mac.clone(), port, model })
 }
@@ -150,64 +152,6 @@ impl Agent {
         Ok(())
     }
 
-    /// See [`jobs::agent::Call::Hotplug`]. The note of the run's hardware follows each change, so a repetition goes on from there.
-    pub(super) async fn hotplug(&self, spec: &InstanceSpec, run: RunId, meant: &[String]) -> Result<(), Failure> {
-        let _turn = self.making.take(run).await;
-        if !has_taps(spec) {
-            return Err(Failure::failed(format!("there is no hotplug under {}", spec.hypervisor)));
-        }
-        let (driver, name, net) = (self.hypervisor(&spec.hypervisor)?, run_name(run), netlink()?);
-        let mut now: Hardware =
-            self.hardware().get(run).ok_or_else(|| Failure::failed("its node has no note of how it was started"))?;
-        self.clear_unsure(spec, run, &mut now).await?;
-        let is_same = |a: &NicRef, b: &NicRef| (&a.uuid, &a.mac) == (&b.uuid, &b.mac);
-        let goes = |old: &NicRef| meant.contains(&old.uuid) && !spec.nics.iter().any(|new| is_same(old, new));
-        while let Some(place) = now.nics.iter().position(goes) {
-            now.unsure = Some(now.nics.remove(place).slot);
-            self.clear_unsure(spec, run, &mut now).await?;
-        }
-        for new in &spec.nics {
-            if !meant.contains(&new.uuid) {
-                continue;
-            }
-            if let Some(old) = now.nics.iter_mut().find(|old| is_same(old, new)) {
-                let (to, tap) = (attachment(new)?, tap_of(spec.id, old));
-                // One that is down was left so by a change that failed.
-                if to != attachment(old)? || !link::is_up(&net, &tap).await.map_err(network_failed)? {
-                    to.connect(&net, &tap).await.map_err(network_failed)?;
-                }
-                *old = NicRef { slot: old.slot, ..new.clone() };
-            } else {
-                let slot = (0u8..).take(MAX_NICS).find(|slot| now.nics.iter().all(|it| it.slot != *slot));
-                let new = NicRef {
-                    slot: slot.ok_or_else(|| Failure::failed("its machine has no free slot"))?,
-                    ..new.clone()
-                };
-                self.note_hardware(run, &Hardware { unsure: Some(new.slot), ..now.clone() })?;
-                let (nic, boots) =
-                    (make(spec, &now.hvparams, &new).await?, text(&now.hvparams, "kernel_path").is_none());
-                driver.plug_nic(&name, &nic, boots).await.map_err(hypervisor_failed)?;
-                now.nics.push(new);
-            }
-            self.note_hardware(run, &now)?;
-        }
-        self.route(spec, run).await
-    }
-
-    /// Empties the slot that is [`Hardware::unsure`]. A guest that does not let go has no cable there any more.
-    async fn clear_unsure(&self, spec: &InstanceSpec, run: RunId, now: &mut Hardware) -> Result<(), Failure> {
-        let Some(slot) = now.unsure else { return Ok(()) };
-        self.note_hardware(run, now)?;
-        let (net, tap) = (netlink()?, tap::name(&spec.id.to_string(), slot));
-        if link::exists(&net, &tap).await.map_err(network_failed)? {
-            link::set_down(&net, &tap).await.map_err(network_failed)?;
-        }
-        self.hypervisor(&spec.hypervisor)?.unplug_nic(&run_name(run), &id(slot)).await.map_err(hypervisor_failed)?;
-        tap::delete(&net, &tap).await.map_err(network_failed)?;
-        now.unsure = None;
-        self.note_hardware(run, now)
-    }
-
     /// Removes the interfaces that were made for an instance.
     pub(super) async fn remove_taps(&self, instance: &str) -> Result<(), Failure> {
         let net = netlink()?;
@@ -220,7 +164,7 @@ impl Agent {
     }
 }
 
-fn netlink() -> Result<Netlink, Failure> {
+pub(super) fn netlink() -> Result<Netlink, Failure> {
     Netlink::open().map_err(network_failed)
 }
 
@@ -230,7 +174,7 @@ fn hardware_address(text: &str) -> Option<[u8; 6]> {
     bytes.ok()?.try_into().ok()
 }
 
-fn network_failed(error: network::Error) -> Failure {
+pub(super) fn network_failed(error: network::Error) -> Failure {
     Failure::failed(crate::chain(&error))
 }
 

@@ -1,10 +1,12 @@
-//! Programs of the site's own: hooks, and what may be run with `gnt-node restricted-command`.
+//! Programs of the site's own: hooks, `oob_program`, and what may be run with `gnt-node restricted-command`.
 
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
 
 use jobs::agent::{FailedHook, HookPhase, Reply, Variables};
 use opcodes::Failure;
@@ -15,6 +17,9 @@ use crate::config::Config;
 
 /// Where such programs find others; the daemon's own may have anything in it.
 const PATH: &str = "/sbin:/bin:/usr/sbin:/usr/bin";
+
+/// How long one hook may take. One that hangs holds the locks of its job.
+const HOOK: Duration = Duration::from_secs(900);
 
 /// Version of the interface between hooks and the cluster (Ganeti's).
 const HOOKS_VERSION: &str = "2";
@@ -40,7 +45,9 @@ pub async fn hooks(
             ]);
             command.env("GANETI_DATA_DIR", &config.state_dir);
             let script = format!("{folder}/{}", path.file_name().unwrap_or_default().to_string_lossy());
-            let output = match remote::output(&mut command).await {
+            let ended = tokio::time::timeout(HOOK, remote::output(&mut command)).await;
+            let late = |_| Err(io::Error::other(format!("it was ended after {} minutes", HOOK.as_secs() / 60)));
+            let output = match ended.unwrap_or_else(late) {
                 Ok((Some(0), text)) => {
                     tracing::info!(script, output = text.trim(), "a hook was run");
                     continue;
@@ -101,10 +108,36 @@ pub async fn restricted(config: &Config, name: &str) -> Result<Reply, Failure> {
     }
     let path = dir.join(name);
     check(dir, Metadata::is_dir, "a folder")?;
-    check(&path, |meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0, "a program")?;
+    check_program(&path)?;
     let run = remote::output(&mut program(&path)).await;
     let (code, text) = run.map_err(|error| Failure::failed(format!("'{name}' can't be run: {error}")))?;
     Ok(Reply::Output { code, text })
+}
+
+/// See [`jobs::agent::Call::OutOfBand`].
+pub async fn out_of_band(path: &Path, arguments: [&str; 2], seconds: u16) -> Result<Reply, Failure> {
+    check_program(path)?;
+    let failed = |why: String| Failure::failed(format!("{}: {why}", path.display()));
+    let mut command = Command::new(path);
+    command.args(arguments).env_clear().env("PATH", PATH).stdin(Stdio::null()).kill_on_drop(true);
+    let ended = tokio::time::timeout(Duration::from_secs(seconds.into()), command.output()).await;
+    match ended.map_err(|_| failed(format!("has not ended within {seconds} s")))? {
+        Ok(output) if output.status.success() => {
+            Ok(Reply::Output { code: Some(0), text: String::from_utf8_lossy(&output.stdout).into_owned() })
+        }
+        Ok(output) => {
+            Err(failed(format!("{}: {:.500}", output.status, String::from_utf8_lossy(&output.stderr).trim())))
+        }
+        Err(error) => Err(failed(error.to_string())),
+    }
+}
+
+/// Refuses what root should not run.
+pub fn check_program(path: &Path) -> Result<(), Failure> {
+    if path.is_relative() {
+        return Err(Failure::failed(format!("'{}' is no absolute path", path.display())));
+    }
+    check(path, |meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0, "a program")
 }
 
 /// Refuses what somebody else than root could have put there.

@@ -138,6 +138,7 @@ fn environment_of(spec: &InstanceSpec, disks: Vec<DiskEnv>) -> Environment {
             frontend: FRONTEND.into(),
             uuid: nic.uuid.clone(),
             name: nic.name.clone(),
+            network: nic.network.clone(),
         }
     });
     Environment {

@@ -105,6 +105,11 @@ impl World for Office {
         self.log().view().index
     }
 
+    fn quorum(&self) -> jobs::Quorum {
+        let unleased = self.member.state().nodes.keys().copied().filter(|id| !self.desk.is_served(*id)).collect();
+        jobs::Quorum { voters: self.log().status().voters.iter().copied().collect(), unleased }
+    }
+
     fn conflicts(&self) -> Vec<String> {
         self.member.conflicts()
     }

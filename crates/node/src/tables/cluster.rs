@@ -13,7 +13,11 @@ pub fn all(state: &State) -> Vec<(String, &Cluster)> {
 /// One cell.
 pub fn cell(state: &State, cluster: &Cluster, field: &str) -> Cell {
     match field {
-        "name" => Cell::value(cluster.name.as_str()),
+        "architecture" | "os_api_version" | "software_version" => {
+            Cell::value(crate::settings::of_cluster(state)[field].take())
+        }
+        "volume_group_name" => optional(Some(cluster.volume_group.as_str()).filter(|name| !name.is_empty())),
+        "name" | "cluster_name" => Cell::value(cluster.name.as_str()),
         "uuid" => Cell::value(cluster.uuid.to_string()),
         "master_node" => optional(state.office.map(|office| state.node_name(office.node))),
         "drain_flag" => Cell::value(cluster.drained),

@@ -27,8 +27,11 @@ pub fn cell(state: &State, id: GroupId, group: &Group, field: &str) -> Cell {
         "node_list" => list(nodes()),
         "pinst_cnt" => Cell::value(instances().len()),
         "pinst_list" => list(instances()),
-        // Nothing can be set for nodes.
-        "ndparams" | "custom_ndparams" => dictionary(&group.ndparams),
+        "ndparams" => dictionary(&state.filled_ndparams(None, &group.ndparams)),
+        "ndp/oob_program" | "ndp/spindle_count" => {
+            super::parameter(&state.filled_ndparams(None, &group.ndparams), field)
+        }
+        "custom_ndparams" => dictionary(&group.ndparams),
         "custom_diskparams" => Cell::value(
             group.diskparams.iter().map(|(it, params)| (it.name().to_owned(), json!(params))).collect::<Map<_, _>>(),
         ),

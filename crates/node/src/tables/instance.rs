@@ -21,7 +21,7 @@ pub fn homes(instance: &Instance) -> impl Iterator<Item = NodeId> + '_ {
 
 /// Whether only the node of an instance knows what that column shows.
 pub fn is_live(field: &str) -> bool {
-    matches!(field, "status" | "oper_state" | "oper_ram" | "oper_vcpus")
+    matches!(field, "status" | "console" | "oper_state" | "oper_ram" | "oper_vcpus")
 }
 
 /// What the hypervisors have, by the name of the instance.
@@ -135,6 +135,7 @@ pub fn cell(state: &State, live: &Live, runs: &Runs<'_>, instance: &Instance, fi
         },
         "oper_ram" => sighting().cell(|run| run.memory_now_mib().into()),
         "oper_vcpus" => sighting().cell(|run| run.vcpus.into()),
+        "console" => sighting().cell(|_| console(&instance.name, &state.node_name(instance.primary))),
         "admin_state" => Cell::value(instance.want.word()),
         "admin_up" => Cell::value(instance.want == AdminState::Up),
         "hypervisor" => Cell::value(instance.hypervisor.as_str()),
@@ -183,14 +184,30 @@ pub fn cell(state: &State, live: &Live, runs: &Runs<'_>, instance: &Instance, fi
         "custom_nicparams" => nics(|_, _, nic| json!(nic.params)),
         "nic_mode" => first_nic(mode),
         "nic.modes" => nics(mode),
-        // No hypervisor has a graphical console yet.
         "network_port" => instance.network_port.map_or(Cell::empty(CellState::Unavailable), Cell::value),
         "tags" => list(instance.tags.iter().map(String::as_str)),
         "ctime" => Cell::value(timestamp(instance.ctime)),
         "mtime" => Cell::value(timestamp(instance.mtime)),
         "serial_no" => Cell::value(instance.serial_no),
-        _ => Cell::empty(CellState::Unknown),
+        _ => opcodes::fields::part_of(field).map_or(Cell::empty(CellState::Unknown), |(whole, key)| {
+            let Cell(_, whole) = cell(state, live, runs, instance, whole);
+            optional(whole.pointer(&format!("/{key}")).filter(|value| !value.is_null()).cloned())
+        }),
     }
+}
+
+/// The way to a console: by SSH to the node, and the command there.
+fn console(name: &str, node: &str) -> Value {
+    json!({
+        "instance": name,
+        "kind": "ssh",
+        "host": node,
+        "user": "root",
+        "command": ["gnt-instance", "console", name],
+        "port": null,
+        "display": null,
+        "message": null,
+    })
 }
 
 /// Something about an instance's interface.

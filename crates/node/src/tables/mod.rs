@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jobs::agent::{Facts, SystemInfo};
 use jobs::locks::LockRow;
 use model::{NodeId, State};
-use opcodes::wire::{Cell, CellState, Query, Resource, Table};
+use opcodes::wire::{Cell, CellState, Field, Query, Resource, Table};
 use opcodes::{Failure, fields};
 
 pub use instance::{Runs, Sighting, all as instances};
@@ -156,7 +156,13 @@ pub fn table(state: &State, live: &Live, query: &Query) -> Result<Table, Failure
 }
 
 fn rows<T>(query: &Query, chosen: Vec<T>, cell: impl Fn(&T, &str) -> Cell) -> Vec<Vec<Cell>> {
-    chosen.iter().map(|object| query.fields.iter().map(|field| cell(object, field)).collect()).collect()
+    let columns: Vec<_> = query.fields.iter().map(|name| fields::definition(query.what, name)).collect();
+    let cell = |object, column: &Option<Field>| match column {
+        None => Cell::empty(CellState::Unknown),
+        Some(field) if field.doc == fields::NO_VALUE => Cell::empty(CellState::Unavailable),
+        Some(field) => cell(object, &field.name),
+    };
+    chosen.iter().map(|object| columns.iter().map(|column| cell(object, column)).collect()).collect()
 }
 
 /// A cell whose value may be missing because it makes no sense for the object.
@@ -169,6 +175,11 @@ fn dictionary(params: &model::Params) -> Cell {
     Cell::value(
         params.iter().map(|(name, value)| (name.clone(), serde_json::json!(value))).collect::<serde_json::Map<_, _>>(),
     )
+}
+
+/// A cell with one of them: `ndp/spindle_count`.
+fn parameter(params: &model::Params, field: &str) -> Cell {
+    optional(field.split_once('/').and_then(|(_, name)| params.get(name)).map(|value| serde_json::json!(value)))
 }
 
 /// A cell with names.
@@ -194,7 +205,8 @@ mod tests {
         let state = testing::cluster();
         let live = testing::live(&state);
         for what in Resource::ALL {
-            let fields: Vec<&str> = fields::all(what).iter().map(|field| field.name).collect();
+            let all = fields::all(what);
+            let fields: Vec<&str> = all.iter().map(|field| field.name.as_str()).collect();
             let table = table(&state, &live, &query(what, &fields, None)).unwrap();
             assert!(!table.data.is_empty(), "{what:?}");
             for (column, field) in table.fields.iter().enumerate() {

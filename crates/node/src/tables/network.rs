@@ -16,7 +16,7 @@ pub fn all(state: &State) -> Vec<(String, (NetworkId, &Network))> {
 /// Its addresses in order: `X` is taken, a dot is free.
 fn map(state: &State, id: NetworkId, network: &Network) -> String {
     let used = state.used_addresses(id, None);
-    let addresses = (0..network.subnet.size()).map(|place| network.subnet.address(place));
+    let addresses = network.addresses();
     let taken = |address| used.contains(&address) || network.reason_against(address).is_some();
     addresses.map(|address| if taken(address) { 'X' } else { '.' }).collect()
 }
@@ -32,7 +32,7 @@ pub fn cell(state: &State, id: NetworkId, network: &Network, field: &str) -> Cel
     match field {
         "name" => Cell::value(network.name.as_str()),
         "uuid" => Cell::value(id.to_string()),
-        "network" => Cell::value(network.subnet.to_string()),
+        "network" => optional(network.subnet.map(String::from)),
         "gateway" => optional(settings.gateway.map(|address| address.to_string())),
         "network6" => optional(settings.network6.clone()),
         "gateway6" => optional(settings.gateway6.map(|address| address.to_string())),

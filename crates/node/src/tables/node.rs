@@ -17,7 +17,10 @@ pub fn all(state: &State) -> Vec<(String, (NodeId, &Node))> {
 
 /// Whether only the node itself knows what that column shows.
 pub fn is_live(field: &str) -> bool {
-    matches!(field, "bootid" | "ctotal" | "dfree" | "dtotal" | "mfree" | "mnode" | "mtotal")
+    matches!(
+        field,
+        "bootid" | "cnodes" | "cnos" | "csockets" | "ctotal" | "dfree" | "dtotal" | "mfree" | "mnode" | "mtotal"
+    )
 }
 
 /// Which instances each node has: by primary node, and by further replicas. Names are in natural order.
@@ -54,6 +57,14 @@ impl<'a> Instances<'a> {
     }
 }
 
+/// All space and what is free: of the volume group, where there is one.
+fn space(facts: &Facts) -> (u64, u64) {
+    match facts.volumes_total_mib {
+        0 => (facts.disk_total_mib, facts.disk_free_mib),
+        total => (total, facts.volumes_free_mib),
+    }
+}
+
 /// One cell.
 pub fn cell(state: &State, live: &Live, instances: &Instances<'_>, id: NodeId, node: &Node, field: &str) -> Cell {
     let fact = |value: fn(&Facts) -> Value| match live.facts(state, id) {
@@ -63,6 +74,7 @@ pub fn cell(state: &State, live: &Live, instances: &Instances<'_>, id: NodeId, n
         Asked::NoAnswer => Cell::empty(CellState::NoData),
         Asked::Answer(facts) => Cell::value(value(facts)),
     };
+    let ndparams = || state.filled_ndparams(Some(node.group), &node.ndparams);
     match field {
         "name" => Cell::value(node.name.as_str()),
         "uuid" => Cell::value(node.uuid.to_string()),
@@ -70,8 +82,9 @@ pub fn cell(state: &State, live: &Live, instances: &Instances<'_>, id: NodeId, n
         "sip" => Cell::value(node.secondary_ip.to_string()),
         "group" => optional(state.groups.get(&node.group).map(|group| group.name.as_str())),
         "group.uuid" => Cell::value(node.group.to_string()),
-        // Nothing can be set for single nodes.
-        "ndparams" | "custom_ndparams" => dictionary(&node.ndparams),
+        "ndparams" => dictionary(&ndparams()),
+        "ndp/oob_program" | "ndp/spindle_count" => super::parameter(&ndparams(), field),
+        "custom_ndparams" => dictionary(&node.ndparams),
         "role" => optional(state.role(id).map(|role| role.letter().to_string())),
         "master" => Cell::value(state.role(id) == Some(NodeRole::Master)),
         "master_candidate" => Cell::value(node.master_candidate),
@@ -86,8 +99,11 @@ pub fn cell(state: &State, live: &Live, instances: &Instances<'_>, id: NodeId, n
         "sinst_list" => list(instances.secondary(id).iter().copied()),
         "bootid" => fact(|facts| facts.boot.as_str().into()),
         "ctotal" => fact(|facts| facts.cpus.into()),
-        "dtotal" => fact(|facts| facts.disk_total_mib.into()),
-        "dfree" => fact(|facts| facts.disk_free_mib.into()),
+        "cnodes" => fact(|facts| facts.cpu_nodes.into()),
+        "csockets" => fact(|facts| facts.cpu_sockets.into()),
+        "cnos" => fact(|facts| facts.cpus_of_node.into()),
+        "dtotal" => fact(|facts| space(facts).0.into()),
+        "dfree" => fact(|facts| space(facts).1.into()),
         "mtotal" => fact(|facts| facts.memory_total_mib.into()),
         "mnode" => fact(|facts| facts.memory_node_mib.into()),
         "mfree" => fact(|facts| facts.memory_free_mib.into()),

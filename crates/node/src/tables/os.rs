@@ -97,6 +97,7 @@ pub fn cell(system: &System, field: &str) -> Cell {
             Cell::value(serde_json::Value::Object(system.settings.hvparams.iter().map(of).collect()))
         }
         "osparams" => dictionary(&system.settings.osparams),
+        "trusted" => Cell::value(true),
         "valid" => Cell::value(system.valid),
         "hidden" => Cell::value(system.settings.hidden),
         "blacklisted" => Cell::value(system.settings.blacklisted),

@@ -174,7 +174,7 @@ pub fn cluster() -> State {
     let lan = model::NetworkId(Uuid::from_u128(0x1a));
     let network = model::network::Network {
         name: "lan".into(),
-        subnet: "10.9.0.0/29".parse().unwrap(),
+        subnet: "10.9.0.0/29".parse().ok(),
         settings: model::network::NetworkSettings {
             gateway: Some(Ipv4Addr::new(10, 9, 0, 1)),
             reserved: [Ipv4Addr::new(10, 9, 0, 2)].into(),
@@ -224,6 +224,9 @@ pub fn live(state: &State) -> Live {
             })
         });
         Asked::Answer(Facts {
+            cpus_of_node: 4,
+            cpu_nodes: 1,
+            cpu_sockets: 1,
             memory_total_mib: 8000,
             memory_free_mib: 7000,
             memory_node_mib: 500,

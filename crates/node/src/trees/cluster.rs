@@ -43,6 +43,7 @@ pub fn cluster_info(state: &State, voters: &BTreeSet<NodeId>, os_search_path: &[
         entry("Hidden OSes", os_names(|settings| settings.hidden)),
         entry("Blacklisted OSes", os_names(|settings| settings.blacklisted)),
         under("Cluster parameters", parameters(cluster, os_search_path)),
+        under("Default node parameters", values(&state.filled_ndparams(None, &Params::new()))),
         under("Default instance parameters", by_default(&state.filled_beparams(&Params::new()))),
         under("Default nic parameters", by_default(&state.filled_nicparams(&Params::new()))),
         under("Default disk parameters", disks(state, cluster)),

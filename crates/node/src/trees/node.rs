@@ -4,7 +4,7 @@ use model::State;
 use opcodes::Failure;
 use opcodes::wire::Tree;
 
-use super::{entry, truth, under};
+use super::{entry, inherited, truth, under};
 use crate::tables::{self, Instances};
 
 /// What `gnt-node info` shows of the nodes that are named, in that order; of all without names.
@@ -30,6 +30,8 @@ pub fn node_info(state: &State, names: &[String]) -> Result<Tree, Failure> {
             entries.push(under("primary for instances", list(instances.primary(id))));
             entries.push(under("secondary for instances", list(instances.secondary(id))));
         }
+        let filled = state.filled_ndparams(Some(node.group), &node.ndparams);
+        entries.push(under("node parameters", inherited(&node.ndparams, &filled)));
         Tree::Map(entries)
     });
     Ok(Tree::List(nodes.collect()))
@@ -62,6 +64,9 @@ mod tests {
                 "  offline: False",
                 "  master_capable: False",
                 "  vm_capable: False",
+                "  node parameters: ",
+                "    oob_program: default ()",
+                "    spindle_count: default (1)",
                 "- Node name: node01",
                 "  primary ip: 10.0.0.5",
                 "  secondary ip: 10.1.0.5",
@@ -76,6 +81,9 @@ mod tests {
                 "    - vm5",
                 "    - vm10",
                 "  secondary for instances: ",
+                "  node parameters: ",
+                "    oob_program: default ()",
+                "    spindle_count: default (1)",
                 "",
             ]
             .join("\n")

@@ -1,30 +1,45 @@
 //! Operations on exported instances.
 
+use clap::Args;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{shutdown_timeout, yes};
 
 /// Parameters of `OP_BACKUP_EXPORT`. The result is `[true, [true, …]]`: all, and each disk.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct BackupExport {
     /// Name of the instance.
+    #[arg(skip)]
     pub instance_name: String,
     /// The node that gets the export.
+    #[arg(short = 'n', long = "node", value_name = "NODE")]
     pub target_node: String,
     /// Stop the instance while its disks are copied. Has to be so while it runs.
     #[serde(default = "yes")]
+    #[arg(long = "noshutdown", action = clap::ArgAction::SetFalse)]
+    #[arg(help = "Refuse it if the instance runs, instead of stopping it")]
     pub shutdown: bool,
-    /// Seconds that the guest has to shut down by itself; then it is ended.
+    /// How long the guest has to shut down by itself, in seconds; 0 ends it at once.
     #[serde(default = "shutdown_timeout")]
+    #[arg(long, value_name = "SECONDS", default_value_t = shutdown_timeout())]
     pub shutdown_timeout: u32,
     /// Remove the instance afterwards.
     #[serde(default)]
+    #[arg(long)]
     pub remove_instance: bool,
 }
 
 /// Parameters of `OP_BACKUP_REMOVE`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupRemove {
     /// Name that the instance had.
+    pub instance_name: String,
+}
+
+/// Parameters of `OP_BACKUP_PREPARE`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupPrepare {
+    /// Name of the instance.
     pub instance_name: String,
 }

@@ -1,9 +1,11 @@
 //! Operations on the disks of instances.
 
+use clap::Args;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// What a replacement of disks replaces.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ReplaceMode {
     /// The replica goes to another node.
     #[default]
@@ -18,25 +20,30 @@ pub enum ReplaceMode {
 }
 
 /// Parameters of `OP_INSTANCE_REPLACE_DISKS`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceReplaceDisks {
     /// Its name.
+    #[arg(skip)]
     pub instance_name: String,
     /// What is replaced.
     #[serde(default)]
+    #[arg(skip)]
     pub mode: ReplaceMode,
-    /// The new secondary node; chosen by free space if absent.
+    /// Give it this node as secondary node: the disks are copied there, then the old secondary's replicas are removed.
+    #[arg(short = 'n', long = "new-secondary", value_name = "NODE")]
     pub remote_node: Option<String>,
     /// The secondary node whose replicas are replaced; needed only where there are two (not a parameter of Ganeti).
     #[serde(default)]
+    #[arg(skip)]
     pub old_secondary: Option<String>,
-    /// Whatever the instance policy says.
+    /// Do it whatever the instance policy says.
     #[serde(default)]
+    #[arg(long)]
     pub ignore_ipolicy: bool,
 }
 
 /// Parameters of `OP_INSTANCE_ADD_REPLICA` and `OP_INSTANCE_REMOVE_REPLICA`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceReplica {
     /// Name of the instance.
     pub instance_name: String,
@@ -45,45 +52,54 @@ pub struct InstanceReplica {
 }
 
 /// Parameters of `OP_INSTANCE_GROW_DISK`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceGrowDisk {
     /// Its name.
+    #[arg(skip)]
     pub instance_name: String,
     /// Which disk, from 0.
+    #[arg(skip)]
     pub disk: usize,
     /// By how many MiB, or to how many.
+    #[arg(skip)]
     pub amount: u64,
-    /// `amount` is the new size.
+    /// AMOUNT is the size that the disk has afterwards.
     #[serde(default)]
+    #[arg(long)]
     pub absolute: bool,
-    /// Whatever the instance policy says.
+    /// Do it whatever the instance policy says.
     #[serde(default)]
+    #[arg(long)]
     pub ignore_ipolicy: bool,
 }
 
 /// Parameters of `OP_INSTANCE_ACTIVATE_DISKS`. The result is a list of `[node, name, path]`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceActivateDisks {
     /// Its name.
+    #[arg(skip)]
     pub instance_name: String,
     /// Wait until all replicas are in sync.
     #[serde(default)]
+    #[arg(long)]
     pub wait_for_sync: bool,
 }
 
 /// Parameters of `OP_INSTANCE_DEACTIVATE_DISKS`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceDeactivateDisks {
     /// Its name.
+    #[arg(skip)]
     pub instance_name: String,
     /// Even if somebody has them open.
     #[serde(default)]
+    #[arg(short, long)]
     pub force: bool,
 }
 
 /// Parameters of `OP_INSTANCE_VERIFY_DISKS`. The result is `{"disks": […]}`, a
 /// [`DiskComparison`](crate::disks::DiskComparison) for each.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceVerifyDisks {
     /// Its name.
     pub instance_name: String,
@@ -93,7 +109,7 @@ pub struct InstanceVerifyDisks {
 }
 
 /// Parameters of `OP_INSTANCE_RECREATE_DISKS`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceRecreateDisks {
     /// Its name.
     pub instance_name: String,
@@ -106,7 +122,7 @@ pub struct InstanceRecreateDisks {
 }
 
 /// What is different of a disk that is made anew.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RecreatedDisk {
     /// Size in MiB.
     pub size: Option<u64>,

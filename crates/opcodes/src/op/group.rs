@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use clap::Args;
 use model::policy::PolicyChange;
 use model::{AllocPolicy, DiskTemplate, ParamValue};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Parameters of `OP_GROUP_ADD`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupAdd {
     /// Its name.
     pub group_name: String,
@@ -25,7 +27,7 @@ pub struct GroupAdd {
 }
 
 /// Parameters of `OP_GROUP_SET_PARAMS`; absent ones stay, `null` gives one back to the cluster's.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupSetParams {
     /// Its name.
     pub group_name: String,
@@ -43,14 +45,14 @@ pub struct GroupSetParams {
 }
 
 /// Parameters of `OP_GROUP_REMOVE`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupRemove {
     /// Its name.
     pub group_name: String,
 }
 
 /// Parameters of `OP_GROUP_RENAME`. The result is the new name.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupRename {
     /// Its name.
     pub group_name: String,
@@ -59,7 +61,7 @@ pub struct GroupRename {
 }
 
 /// Parameters of `OP_GROUP_ASSIGN_NODES`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupAssignNodes {
     /// The group that they come to.
     pub group_name: String,
@@ -71,10 +73,20 @@ pub struct GroupAssignNodes {
 }
 
 /// Parameters of `OP_GROUP_EVACUATE`. The result is `{"jobs": [[true, 17], …]}`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct GroupEvacuate {
     /// Its name.
+    #[arg(skip)]
     pub group_name: String,
-    /// Names of the groups that its instances may go to; absent: all others.
+    /// Group to go to; may be given several times. All others are considered unless given.
+    #[arg(long = "to", value_name = "GROUP")]
     pub target_groups: Option<Vec<String>>,
+    /// Move one instance after the other, and stop at the first that fails.
+    #[serde(default)]
+    #[arg(long)]
+    pub sequential: bool,
+    /// Stop and start instances instead of migrating them.
+    #[serde(default)]
+    #[arg(long)]
+    pub force_failover: bool,
 }

@@ -3,67 +3,86 @@
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use clap::Args;
 use model::network::Subnet;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::yes;
 
 /// Parameters of `OP_NETWORK_ADD`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct NetworkAdd {
     /// Its name.
+    #[arg(skip)]
     pub network_name: String,
-    /// Its addresses, `10.0.0.0/24`.
-    pub network: Subnet,
+    /// Its addresses, /16 to /30, as in 10.1.0.0/24.
+    #[arg(long, value_name = "ADDRESS/LENGTH")]
+    pub network: Option<Subnet>,
     /// Address of its router.
+    #[arg(long, value_name = "ADDRESS")]
     pub gateway: Option<Ipv4Addr>,
-    /// The IPv6 network beside it, `2001:db8::/64`.
+    /// Its IPv6 addresses, beside those or alone, as in 2001:db8::/64.
+    #[arg(long, value_name = "ADDRESS/LENGTH")]
     pub network6: Option<String>,
-    /// Its router.
+    /// IPv6 address of its router.
+    #[arg(long, value_name = "ADDRESS")]
     pub gateway6: Option<Ipv6Addr>,
-    /// First three octets of the hardware addresses in it.
+    /// First three octets of the hardware addresses in it, as in aa:00:01.
+    #[arg(short, long, value_name = "OCTETS")]
     pub mac_prefix: Option<String>,
     /// Addresses that others use.
     #[serde(default)]
+    #[arg(skip)]
     pub add_reserved_ips: Option<BTreeSet<Ipv4Addr>>,
     /// Reserve the addresses of the nodes and of the cluster that are in it.
     #[serde(default = "yes")]
+    #[arg(long = "no-conflicts-check", action = clap::ArgAction::SetFalse)]
+    #[arg(help = "Don't reserve the addresses of nodes and of the cluster that are in it")]
     pub conflicts_check: bool,
     /// Tags.
     #[serde(default)]
+    #[arg(skip)]
     pub tags: BTreeSet<String>,
 }
 
 /// Parameters of `OP_NETWORK_SET_PARAMS`; absent ones stay. `none` takes a text away.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct NetworkSetParams {
     /// Its name.
+    #[arg(skip)]
     pub network_name: String,
-    /// Address of its router.
+    /// Address of its router; none takes it away.
+    #[arg(long, value_name = "ADDRESS")]
     pub gateway: Option<String>,
-    /// The IPv6 network.
+    /// The IPv6 network beside it; none takes it away.
+    #[arg(long, value_name = "ADDRESS/LENGTH")]
     pub network6: Option<String>,
-    /// Its router.
+    /// IPv6 address of its router; none takes it away.
+    #[arg(long, value_name = "ADDRESS")]
     pub gateway6: Option<String>,
-    /// First three octets of the hardware addresses in it.
+    /// First three octets of new hardware addresses in it; none: the cluster's.
+    #[arg(short, long, value_name = "OCTETS")]
     pub mac_prefix: Option<String>,
     /// Addresses that others use from now on.
     #[serde(default)]
+    #[arg(skip)]
     pub add_reserved_ips: Option<BTreeSet<Ipv4Addr>>,
     /// Addresses that instances may have from now on.
     #[serde(default)]
+    #[arg(skip)]
     pub remove_reserved_ips: Option<BTreeSet<Ipv4Addr>>,
 }
 
 /// Parameters of `OP_NETWORK_REMOVE`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkRemove {
     /// Its name.
     pub network_name: String,
 }
 
 /// Parameters of `OP_NETWORK_RENAME`. The result is the new name.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkRename {
     /// Its name.
     pub network_name: String,
@@ -72,7 +91,7 @@ pub struct NetworkRename {
 }
 
 /// Parameters of `OP_NETWORK_CONNECT`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkConnect {
     /// The group whose nodes can reach it.
     pub group_name: String,
@@ -90,7 +109,7 @@ pub struct NetworkConnect {
 }
 
 /// Parameters of `OP_NETWORK_DISCONNECT`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkDisconnect {
     /// The group.
     pub group_name: String,

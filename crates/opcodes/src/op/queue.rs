@@ -3,18 +3,19 @@
 //! queue is drained or full.
 
 use model::{FilterAction, JobId, Uuid};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// Parameters of `OP_QUEUE_SET_DRAIN_FLAG`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct QueueSetDrainFlag {
     /// Take no new jobs.
     pub drain_flag: bool,
 }
 
 /// Parameters of `OP_QUEUE_CHANGE_PRIORITY`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct QueueChangePriority {
     /// The job.
     pub job_id: JobId,
@@ -23,7 +24,7 @@ pub struct QueueChangePriority {
 }
 
 /// Parameters of `OP_QUEUE_REPLACE_FILTER`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct QueueReplaceFilter {
     /// Its identity; absent: a new one. The result is it.
     pub uuid: Option<Uuid>,
@@ -41,14 +42,14 @@ pub struct QueueReplaceFilter {
 }
 
 /// Parameters of `OP_QUEUE_DELETE_FILTER`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct QueueDeleteFilter {
     /// Its identity.
     pub uuid: Uuid,
 }
 
 /// Parameters of `OP_WATCHER_SET_PAUSE`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WatcherSetPause {
     /// For how many seconds instances that ended although they should run are left alone; absent: they are seen to again.
     pub duration: Option<u64>,

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// What can have tags (Ganeti's words).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TagKind {
     /// The cluster.
@@ -21,7 +22,7 @@ pub enum TagKind {
 }
 
 /// Parameters of `OP_TAGS_GET`. The result is a list of tags.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TagsGet {
     /// What has them.
     pub kind: TagKind,
@@ -30,14 +31,14 @@ pub struct TagsGet {
 }
 
 /// Parameters of `OP_TAGS_SEARCH`. The result is a list of `[path, tag]`; a path is `/cluster`, `/instances/vm1`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TagsSearch {
     /// A regular expression that matches anywhere in a tag.
     pub pattern: String,
 }
 
 /// Parameters of `OP_TAGS_SET` and `OP_TAGS_DEL`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Tags {
     /// What gets or loses them.
     pub kind: TagKind,

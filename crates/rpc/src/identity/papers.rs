@@ -45,6 +45,13 @@ impl Papers {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = new;
     }
 
+    /// When the first of the certificates ends, in seconds since 1970; `None` if there is none.
+    pub fn expiry(&self) -> Option<i64> {
+        let current = self.current()?;
+        let parsed = current.cert.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok());
+        parsed.map(|(_, certificate)| certificate.validity().not_after.timestamp()).min()
+    }
+
     pub(crate) fn current(&self) -> Option<Arc<CertifiedKey>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -33,6 +33,44 @@ pub async fn group_space(folder: &Path) -> Result<Space> {
     blocking(folder, move || group.space()).await
 }
 
+/// A device of a volume group.
+#[derive(Clone, Debug)]
+pub struct PhysicalVolume {
+    /// Its path; `[unknown]` if it is lost.
+    pub name: String,
+    /// Its size, and what is free.
+    pub space: Space,
+    /// Whether new volumes may be put on it.
+    pub allocatable: bool,
+}
+
+/// The devices of a volume group.
+///
+/// # Errors
+/// [`Error::NoGroup`]; what LVM says.
+pub async fn physical_volumes(group: &str) -> Result<Vec<PhysicalVolume>> {
+    let found = Group::of(&folder(group))?;
+    blocking(&folder(group), move || found.devices()).await
+}
+
+/// Opens or closes one of them for new volumes.
+///
+/// # Errors
+/// What LVM says, also if it is so already.
+pub async fn set_allocatable(device: &str, allocatable: bool) -> Result<()> {
+    let (name, how) = (device.to_owned(), if allocatable { "y" } else { "n" });
+    change(device.as_ref(), move || volumes::run("pvchange", &["--allocatable", how, "--", &name]).map(drop)).await
+}
+
+/// Takes lost devices out of a volume group. No volume is removed for that.
+///
+/// # Errors
+/// What LVM says: which volumes are on a lost device.
+pub async fn repair(group: &str) -> Result<()> {
+    let found = Group::of(&folder(group))?;
+    change(&folder(group), move || volumes::run("vgreduce", &["--removemissing", found.name()]).map(drop)).await
+}
+
 /// The size of a volume that is there, MiB, for it to become a disk; a part of a MiB at its end isn't used.
 ///
 /// # Errors

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use nix::fcntl::{FallocateFlags, fallocate};
 
+use super::PhysicalVolume;
 use crate::error::{Error, Result, io};
 use crate::{MIB, Space};
 
@@ -79,6 +80,16 @@ impl Group {
         let numbers = answer.trim().split_once('|').and_then(|(size, free)| Some((mib(size)?, mib(free)?)));
         let (total_mib, free_mib) = numbers.ok_or_else(|| self.riddle("vgs", &answer))?;
         Ok(Space { total_mib, free_mib })
+    }
+
+    pub fn devices(&self) -> Result<Vec<PhysicalVolume>> {
+        let device = |line: &str| {
+            let [name, size, free, attributes] = line.trim().split('|').collect::<Vec<_>>()[..] else { return None };
+            let space = Space { total_mib: mib(size)?, free_mib: mib(free)? };
+            Some(PhysicalVolume { name: name.to_owned(), space, allocatable: attributes.starts_with('a') })
+        };
+        let answer = self.ask("vgs", "pv_name,pv_size,pv_free,pv_attr")?;
+        answer.lines().map(|line| device(line).ok_or_else(|| self.riddle("vgs", line))).collect()
     }
 
     pub fn volumes(&self) -> Result<Vec<Found>> {
@@ -246,7 +257,7 @@ impl Volume {
 }
 
 /// Runs one of LVM's programs.
-fn run(program: &'static str, options: &[&str]) -> Result<String> {
+pub(super) fn run(program: &'static str, options: &[&str]) -> Result<String> {
     let what = || options.last().map_or_else(String::new, |what| (*what).to_owned());
     let failed = |message: String| Error::Program { program, what: what(), message };
     // Its messages are read; and it complains of every descriptor that it was born with.

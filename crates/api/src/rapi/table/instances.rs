@@ -198,7 +198,7 @@ pub(super) const ALL: &[Endpoint] = &[
         "/2/instances/{instance}/prepare-export",
         Admin,
         "Prepares the export of an instance",
-        op("OP_BACKUP_PREPARE").on(INSTANCE),
+        op("OP_BACKUP_PREPARE").on(INSTANCE).shape(shapes::export),
     )
     .with(&[argument("mode", Text)]),
     job(

@@ -120,7 +120,7 @@ pub async fn migrate(ctx: &Context, op: InstanceMigrate) -> Result<Value, Halt> 
 }
 
 /// The failover that takes the place of a migration.
-fn instead(op: &InstanceMigrate) -> InstanceFailover {
+pub fn instead(op: &InstanceMigrate) -> InstanceFailover {
     InstanceFailover {
         instance_name: op.instance_name.clone(),
         shutdown_timeout: DEFAULT_SHUTDOWN_TIMEOUT,

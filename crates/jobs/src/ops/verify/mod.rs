@@ -1,13 +1,14 @@
 //! `OP_CLUSTER_VERIFY`: looks for what is wrong, and says what it looked at. Takes no locks while nodes are asked.
 
 mod instances;
+mod together;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use model::{Applied, DiskTemplate, JobId, NodeId, Params, Provision, State, params};
 use opcodes::disks::ReplicaReport;
-use opcodes::op::{OptionalCheck, Verify, VerifyGroup};
+use opcodes::op::{OptionalCheck, Verify, VerifyCluster, VerifyGroup};
 use opcodes::{Failure, Opcode};
 use serde_json::{Value, json};
 
@@ -26,11 +27,15 @@ const LOOK: Duration = Duration::from_secs(20);
 const CLOCK_SKEW: f64 = 150.0;
 
 /// Submits one job for the configuration and one for each group.
-pub async fn submit(ctx: &Context, op: Verify) -> Result<Value, Halt> {
+pub async fn submit(ctx: &Context, VerifyCluster { group_name, options: op }: VerifyCluster) -> Result<Value, Halt> {
+    if let Some(name) = &group_name {
+        super::groups::find_group(&ctx.state(), name)?;
+    }
     let job = |opcode, depends: &[JobId]| ctx.offspring(vec![opcode], depends);
     let mut ids = queued(ctx.commit("config", vec![job(Opcode::ClusterVerifyConfig(op.clone()), &[])]).await?);
     let state = ctx.state();
-    let groups = state.groups.values().map(|group| {
+    let groups = state.groups.values().filter(|it| group_name.as_ref().is_none_or(|name| *name == it.name));
+    let groups = groups.map(|group| {
         let options = op.clone();
         let opcode = Opcode::ClusterVerifyGroup(VerifyGroup { group_name: group.name.clone(), options });
         job(opcode, &ids)
@@ -122,6 +127,7 @@ pub async fn config(ctx: &Context, op: Verify) -> Result<Value, Halt> {
         let text = format!("there is no automatic failover: {why}");
         report.warning("ECLUSTERHA", "cluster", &cluster.name, text).await?;
     }
+    together::votes(&mut report, &state, &cluster.name).await?;
     report.stage("Verifying cluster certificate files").await?;
     for text in ctx.world().check_certificates() {
         report.error("ECLUSTERCERT", "cluster", "", text).await?;
@@ -176,6 +182,7 @@ pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<Value, Halt> {
     }
     report.stage("Verifying node status").await?;
     node_status(&mut report, ctx, &state, &members, &facts, &problems).await?;
+    together::software(&mut report, &state, &facts).await?;
     report.stage("Verifying instance status").await?;
     instance_status(&mut report, &state, &members, &facts).await?;
     mirror_status(&mut report, &state, &members, &replicas).await?;
@@ -249,6 +256,9 @@ async fn look(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId) -> Res
             let links = instance.nics.iter().map(|nic| state.nicparams_of(instance, nic));
             let links = links.filter(|nic| nic.get("mode").is_some_and(|mode| mode.as_text() == Some("bridged")));
             bridges.extend(links.filter_map(|nic| nic.get("link").map(ToString::to_string)));
+            if instance.disk_template == DiskTemplate::SharedFile {
+                request.shared_file_storage_dir = Some(cluster.shared_file_storage_dir.clone());
+            }
             request.instances.push(spec(state, instance, &Params::new(), &Params::new()));
             // Of mirrored disks their keepers are asked.
             if instance.provision == Provision::Ready && instance.disk_template != DiskTemplate::Drbd {
@@ -256,6 +266,10 @@ async fn look(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId) -> Res
             }
         }
         request.bridges = bridges.into_iter().collect();
+    }
+    if node.master_candidate {
+        let programs: BTreeSet<_> = state.nodes.keys().filter_map(|id| super::power::oob_program(state, *id)).collect();
+        request.oob_programs.extend(programs);
     }
     let peers = peers.iter().filter(|other| **other != id).filter_map(|other| state.nodes.get(other));
     request.peers = peers.map(|node| (node.name.clone(), node.primary_ip)).collect();

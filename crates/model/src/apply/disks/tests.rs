@@ -471,3 +471,27 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_disk_that_is_added_under_a_run_is_that_runs_and_no_other_run_loses_one() {
+    let mut state = mirrored();
+    let old = state.instances[&INSTANCE].clone();
+    let new = Disk { id: DiskId(Uuid::from_u128(77)), ..old.disks[0].clone() };
+    let change = |disks: &[&Disk], under| {
+        let disks = disks.iter().copied().cloned().collect();
+        let storage =
+            NewStorage { template: old.disk_template, disks, primary: None, secondaries: old.secondaries.clone() };
+        let change = Box::new(InstanceChange { storage: Some(storage), under, ..InstanceChange::default() });
+        Command::ModifyInstance { instance: INSTANCE, change }
+    };
+    let run = own(&mut state, 1);
+    let before = mirror(&state).clone();
+    assert!(one(&mut state, change(&[&old.disks[0], &new], None)).is_err());
+    one(&mut state, change(&[&old.disks[0], &new], Some(run))).unwrap();
+    let added = state.instances[&INSTANCE].disks[1].mirror.as_ref().unwrap();
+    assert_eq!((added, mirror(&state)), (&before, &before), "as if both had been there at the start");
+
+    one(&mut state, Command::Disown { instance: INSTANCE, run, want: None }).unwrap();
+    own(&mut state, 1);
+    assert!(one(&mut state, change(&[&new], Some(run))).is_err());
+}

@@ -1,0 +1,116 @@
+//! What is said of each of them.
+
+/// What becomes of some options.
+pub(crate) struct Answer {
+    /// Their long names; `SUBCOMMAND:NAME` is that of one subcommand alone.
+    pub options: &'static str,
+    /// They are accepted, and change nothing.
+    pub is_taken: bool,
+    pub why: &'static str,
+}
+
+const fn taken(options: &'static str, why: &'static str) -> Answer {
+    Answer { options, is_taken: true, why }
+}
+
+const fn refused(options: &'static str, why: &'static str) -> Answer {
+    Answer { options, is_taken: false, why }
+}
+
+pub(crate) const ANSWERS: &[Answer] = &[
+    taken("debug verbose", "there is nothing more to tell; the daemon's log has the details"),
+    taken("priority reason", "the command works all the same; it keeps no reason and has one priority"),
+    taken("iallocator default-iallocator", "the cluster itself chooses nodes, whichever allocator is named"),
+    taken("early-release opportunistic-locking", "jobs share the locks of nodes, so none waits for another's"),
+    taken(
+        "no-wait-for-sync",
+        "new replicas and new parts of them are in sync from birth; a conversion is waited for all the same",
+    ),
+    taken("no-etc-hosts no-ssh-init no-ssh-key-check no-node-setup", "neither /etc/hosts nor SSH is ever touched"),
+    taken(
+        "no-hv-param-assessment ignore-hvversions ignore-size ignore-secondaries ignore-soft-errors no-strict \
+         no-conflicts-check",
+        "they waive checks of Ganeti's; those of Cardume are made all the same",
+    ),
+    taken("force", "the command asks nothing, and has no check that could be waived"),
+    taken("ip-check name-check", "both are checked unless that is switched off"),
+    taken("no-runtime-changes", "a migration never takes memory from a guest"),
+    taken("ignore-offline-nodes", "a majority decides, whoever else is away; --no-voting needs those named in --off"),
+    taken("each", "jobs are always submitted one by one"),
+    taken("interruptible", "'gnt-job cancel --kill' ends any delay"),
+    taken("identify-defaults", "an export has only the parameters that were the instance's own"),
+    taken("long-sleep", "an instance is stopped for its export anyway"),
+    taken("power:auto-promote", "switching a node does not change its role"),
+    refused(
+        "ssh-key-bits ssh-key-type new-ssh-keys verify-ssh-clutter modify-etc-hosts",
+        "neither /etc/hosts nor SSH is ever touched",
+    ),
+    refused(
+        "new-cluster-certificate",
+        "nodes share no certificate; --new-node-certificates renews their own, and the authority stays",
+    ),
+    refused(
+        "new-confd-hmac-key new-cluster-domain-secret cluster-domain-secret",
+        "there is no such secret: nodes know each other by their certificates",
+    ),
+    refused(
+        "new-spice-certificate spice-certificate spice-ca-certificate",
+        "screens are shown by VNC; see the parameter vnc_x509_path",
+    ),
+    refused("uid-pool add-uids remove-uids", "all kvm guests of a node run as one user, who is never root"),
+    refused("maintain-node-health", "nodes always end guests that are not theirs"),
+    refused(
+        "drbd-usermode-helper",
+        "DRBD's handlers are Cardume's own: they ask the cluster before a node goes on alone",
+    ),
+    refused("default-iallocator-params", "there are no allocator programs"),
+    refused("hypervisor-state disk-state", "nodes are asked what they have; it can't be overridden"),
+    refused("reserved-lvs", "volumes without the tag 'cardume' are always left alone"),
+    refused("max-tracked-jobs", "the master knows of every job's progress"),
+    refused("archived", "jobs that are archived are not kept"),
+    refused("enabled-data-collectors data-collector-interval", "there is no monitoring daemon"),
+    refused("use-external-mip-script", "the daemon itself takes the cluster's address, so that it can drop it in time"),
+    refused("master-netdev master-netmask", "only 'gnt-cluster init' chooses where the cluster's address is"),
+    refused("primary-ip-version", "nodes speak IPv4 with each other"),
+    refused("user-shutdown", "a guest that shuts itself down is always told from one that crashes"),
+    refused(
+        "prealloc-wipe-disks",
+        "files and mirrored disks always begin as zeroes; plain volumes are cleared only at both ends",
+    ),
+    refused(
+        "gluster-storage-dir ext-params",
+        "there is no such disk template; 'sharedfile' works on any shared file system",
+    ),
+    refused("file-driver file-storage-dir", "files are opened as they are, in the folder that is set for the cluster"),
+    refused(
+        "install-image zeroing-image zero-free-space zeroing-timeout-fixed zeroing-timeout-per-mib \
+         helper-startup-timeout helper-shutdown-timeout communication instance-communication-network",
+        "there are no helper guests, and no metadata service for them",
+    ),
+    refused("compress transport-compression compression-tools", "disks are copied as they are"),
+    refused(
+        "os-parameters-private os-parameters-secret",
+        "whoever may read sees all parameters; have the scripts read secrets from a file on the nodes",
+    ),
+    refused(
+        "forthcoming commit",
+        "room is not reserved in advance; --no-install --no-start makes an instance with empty disks",
+    ),
+    refused("force-join", "a machine that is in another cluster has to be removed there first"),
+    refused("new-primary", "'gnt-instance failover' and 'move' give an instance another node, and see to its disks"),
+    refused("failover:cleanup", "a failover that was interrupted is carried on by the next master"),
+    refused(
+        "move:ignore-consistency",
+        "disks that only a lost node has can't be moved; see 'gnt-instance recreate-disks'",
+    ),
+    refused(
+        "repair-storage:ignore-consistency",
+        "no volume is given up for a repair; remove or replace what was on the lost device first",
+    ),
+    refused("replace-disks:disks", "all disks of an instance are replaced together"),
+    refused("ignore-remove-failures", "type 'gnt-instance remove --ignore-failures' after the export"),
+    refused("use-replication-network", "files go over the cluster's own channel, between the nodes' primary addresses"),
+    refused("select-os", "'gnt-os list' shows what can be given to -o"),
+    refused("debug-simulate-errors", "only what was found is reported"),
+    refused("roman", "numbers are written in Arabic numerals"),
+];

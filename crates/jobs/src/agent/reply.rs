@@ -1,0 +1,251 @@
+//! What nodes answer.
+
+use model::RunId;
+use opcodes::disks::ReplicaReport;
+use serde::{Deserialize, Serialize};
+
+#[cfg(doc)]
+use super::{Call, DIGEST_CHUNK};
+use super::{FailedHook, FilePart, Hardware};
+
+/// A finding of a verification.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Problem {
+    /// Ganeti's code, `ENODEHV`.
+    pub code: String,
+    /// `node`, `instance` or `cluster`.
+    pub kind: String,
+    /// Name of the object.
+    pub name: String,
+    /// What is wrong.
+    pub text: String,
+    /// Only a warning.
+    pub warning: bool,
+}
+
+/// An instance that a hypervisor has.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LiveInstance {
+    /// Name.
+    pub instance: String,
+    /// Its run.
+    pub run: RunId,
+    /// Memory that it was started with, MiB.
+    pub memory_mib: u64,
+    /// What of that it has given back, MiB.
+    #[serde(default)]
+    pub balloon_mib: u64,
+    /// Virtual CPUs.
+    pub vcpus: u32,
+    /// `running`, `paused`, …
+    pub state: String,
+    /// Milliseconds since another node stored its last checkpoint; `None` while none are being stored.
+    #[serde(default)]
+    pub checkpoint_age_ms: Option<u64>,
+}
+
+impl LiveInstance {
+    /// Memory that it has now, MiB.
+    pub fn memory_now_mib(&self) -> u64 {
+        self.memory_mib.saturating_sub(self.balloon_mib)
+    }
+}
+
+/// What a node has and runs.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Facts {
+    /// Memory of the machine, MiB.
+    pub memory_total_mib: u64,
+    /// Memory that is free or can be freed, MiB.
+    pub memory_free_mib: u64,
+    /// Memory that the node itself uses, MiB.
+    pub memory_node_mib: u64,
+    /// Space for disks, MiB.
+    pub disk_total_mib: u64,
+    /// Free space for disks, MiB.
+    pub disk_free_mib: u64,
+    /// Free space for replicas of mirrored disks, MiB.
+    #[serde(default)]
+    pub mirror_free_mib: u64,
+    /// Space of the volume group, MiB; 0 without one.
+    #[serde(default)]
+    pub volumes_total_mib: u64,
+    /// What of it is free, MiB.
+    #[serde(default)]
+    pub volumes_free_mib: u64,
+    /// CPUs.
+    pub cpus: u32,
+    /// Identity of the boot.
+    pub boot: String,
+    /// The time on the node, microseconds since 1970.
+    pub time: u64,
+    /// Version of the daemon.
+    pub version: String,
+    /// What runs guests, and why: `tcg (…)`.
+    pub accelerator: String,
+    /// Instances.
+    pub instances: Vec<LiveInstance>,
+    /// Those of [`Self::cpus`] that the node itself may use.
+    #[serde(default)]
+    pub cpus_of_node: usize,
+    /// NUMA nodes.
+    #[serde(default)]
+    pub cpu_nodes: u32,
+    /// Sockets.
+    #[serde(default)]
+    pub cpu_sockets: u32,
+}
+
+/// An operating system on a node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SystemInfo {
+    /// Its name, without a variant.
+    pub name: String,
+    /// Where it is.
+    pub path: String,
+    /// Whether it can be used.
+    pub valid: bool,
+    /// Why not.
+    pub diagnosis: String,
+    /// Its variants.
+    pub variants: Vec<String>,
+    /// Versions of the interface.
+    pub api_versions: Vec<u32>,
+    /// Parameters: name and help.
+    pub parameters: Vec<(String, String)>,
+}
+
+/// A run, as its hypervisor sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LiveRun {
+    /// What it is doing.
+    pub state: RunState,
+    /// Its versioned machine type.
+    pub machine: String,
+    /// The rest of its machine, where its node has a note of that.
+    pub hardware: Option<Hardware>,
+}
+
+/// What a run is doing, as far as a migration cares.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RunState {
+    /// The guest runs.
+    Running,
+    /// It is stopped and can be let go on.
+    Paused,
+    /// Its memory is being sent.
+    Migrating,
+    /// All of it was sent; the guest is stopped.
+    PostMigrate,
+    /// A destination, whose memory is not all here.
+    Incoming,
+    /// It is about to be gone.
+    Ending,
+}
+
+/// How far a run was sent.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Sending {
+    /// It is under way.
+    Active {
+        /// Bytes sent.
+        transferred: u64,
+        /// Bytes still to be sent.
+        remaining: u64,
+        /// Bytes of memory that the guest has.
+        total: u64,
+    },
+    /// The source rests, the destination has it all.
+    Complete {
+        /// Milliseconds that all of it took; `None`: a restarted daemon does not know.
+        total_ms: Option<u64>,
+        /// Milliseconds of it in which the guest stood still.
+        downtime_ms: Option<u64>,
+        /// Bytes of memory sent.
+        bytes: u64,
+        /// Whether the guest was paused before, and is to stay so.
+        paused: bool,
+    },
+    /// It failed, or was cancelled; the guest goes on at the source, unless its run has ended.
+    Failed {
+        /// Why.
+        why: String,
+    },
+}
+
+/// How an instance was stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stopped {
+    /// The guest shut itself down.
+    Clean,
+    /// It did not in time, and was ended.
+    Forced,
+    /// It was not running.
+    NotRunning,
+}
+
+/// A place for disks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StorageUnit {
+    /// The folder, volume group or device.
+    pub name: String,
+    /// Its size, MiB.
+    pub size_mib: u64,
+    /// What of it is free, MiB.
+    pub free_mib: u64,
+    /// Whether new disks may be put there.
+    pub allocatable: bool,
+}
+
+/// A node's answer.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reply {
+    /// See [`Call::Fence`]: whether the machine is on.
+    Powered(bool),
+    /// It is done.
+    Done,
+    /// See [`Call::MeasureVolume`]: a size in MiB.
+    Mib(u64),
+    /// See [`Call::Facts`].
+    Facts(Box<Facts>),
+    /// See [`Call::RunHooks`]: those that failed.
+    Hooks(Vec<FailedHook>),
+    /// See [`Call::RunCommand`] and [`Call::RunRestricted`].
+    Output {
+        /// Its exit code; `None`: a signal ended it.
+        code: Option<i32>,
+        /// What it wrote, to both streams; the beginning of it if it was long.
+        text: String,
+    },
+    /// See [`Call::ReadFile`].
+    File(FilePart),
+    /// See [`Call::RequestCertificate`]: PEM.
+    Request(String),
+    /// See [`Call::ReadExport`]; `None`: there is none.
+    Export(Option<String>),
+    /// See [`Call::RemoveExport`]: whether there was one.
+    Removed(bool),
+    /// See [`Call::Exports`].
+    Names(Vec<String>),
+    /// See [`Call::Verify`].
+    Problems(Vec<Problem>),
+    /// See [`Call::Systems`].
+    Systems(Vec<SystemInfo>),
+    /// See [`Call::Stop`].
+    Stopped(Stopped),
+    /// See [`Call::AttachDisks`].
+    Paths(Vec<String>),
+    /// See [`Call::Replicas`].
+    Replicas(Vec<ReplicaReport>),
+    /// SHA-256 of each [`DIGEST_CHUNK`] bytes of the disk, hexadecimal.
+    Digests(Vec<String>),
+    /// See [`Call::LookAtRun`]; `None`: there is no such run.
+    Run(Option<LiveRun>),
+    /// See [`Call::Send`].
+    Sending(Sending),
+    /// See [`Call::PhysicalVolumes`].
+    Units(Vec<StorageUnit>),
+}

@@ -1,0 +1,80 @@
+//! What is wrong between nodes: votes that are missing, leases, software that differs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use model::{NodeId, State};
+
+use super::{LOOK, Report, gather};
+use crate::agent::{Call, Facts, Reply};
+use crate::context::Halt;
+use crate::world::{CallError, Quorum};
+
+/// Whether the cluster would survive the next loss. That a node is lost is an error of its own, so these only warn.
+pub(super) async fn votes(report: &mut Report<'_>, state: &State, cluster: &str) -> Result<(), Halt> {
+    let ctx = report.ctx;
+    let Quorum { voters, unleased } = ctx.world().quorum();
+    if voters.len() < 2 {
+        return Ok(());
+    }
+    // A voter that takes longer than a lease is of no use to one.
+    let lease = Duration::from_millis(state.cluster.as_ref().map_or(0, |it| it.lease_ms.into()));
+    let answers = |id| async move { state.live(id).is_some() && ctx.call_once(id, Call::Ping, lease).await.is_ok() };
+    let silent: Vec<NodeId> =
+        gather(&voters, answers).await.into_iter().filter(|(_, ok)| !ok).map(|(id, _)| id).collect();
+    let (there, all) = (voters.len() - silent.len(), voters.len());
+    if !silent.is_empty() && there <= all / 2 + 1 {
+        let text = format!(
+            "{there} of {all} voters answer: with one less there is no master, and armed nodes stop their guests"
+        );
+        report.warning("ECLUSTERQUORUM", "cluster", cluster, text).await?;
+    }
+    for (id, node) in &state.nodes {
+        if node.is_witness() && silent.contains(id) {
+            report.warning("ECLUSTERWITNESS", "node", &node.name, "the witness does not answer".into()).await?;
+        }
+        // An armed one is declared dead for that.
+        if unleased.contains(id) && node.vm_capable && !(node.armed || node.dead || node.offline) {
+            let text = "its guard renews no lease, so it can't be armed".into();
+            report.warning("ENODELEASE", "node", &node.name, text).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether all that answer have the same version, and the same operating systems.
+pub(super) async fn software(
+    report: &mut Report<'_>,
+    state: &State,
+    facts: &BTreeMap<NodeId, Result<Facts, CallError>>,
+) -> Result<(), Halt> {
+    let ctx = report.ctx;
+    let versions: Vec<_> = facts.iter().filter_map(|(id, facts)| Some((*id, &facts.as_ref().ok()?.version))).collect();
+    let Some((first, usual)) = versions.first() else { return Ok(()) };
+    for (id, version) in &versions {
+        if version != usual {
+            let text =
+                format!("software version mismatch: {version} here, {usual} on node {}", state.node_name(*first));
+            report.warning("ENODEVERSION", "node", &state.node_name(*id), text).await?;
+        }
+    }
+    let hosts: Vec<NodeId> = versions.iter().map(|(id, _)| *id).filter(|id| state.nodes[id].vm_capable).collect();
+    let mut systems: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
+    for (id, answer) in gather(&hosts, |id| ctx.call_once(id, Call::Systems, LOOK)).await {
+        let Ok(Reply::Systems(found)) = answer else { continue };
+        let own = systems.entry(id).or_default();
+        for system in found.into_iter().filter(|system| system.valid) {
+            own.extend(system.variants.iter().map(|variant| format!("{}+{variant}", system.name)));
+            own.insert(system.name);
+        }
+    }
+    let all: BTreeSet<String> = systems.values().flatten().cloned().collect();
+    for (id, own) in &systems {
+        let missing: Vec<&str> = all.difference(own).map(String::as_str).collect();
+        if !missing.is_empty() {
+            let text = format!("OSes that other nodes have are missing or invalid: {}", missing.join(", "));
+            report.error("ENODEOS", "node", &state.node_name(*id), text).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,47 @@
+//! Machines that are switched from outside, and those that come back with an empty disk.
+
+use crate::support::*;
+
+#[test]
+fn a_cluster_is_switched_off_and_on_and_takes_back_a_node_that_has_forgotten_it() {
+    let cluster = formed(3, false);
+    let ok = |line: &str| cluster.ok("node01", line);
+    let column = |what: &str, name: &str| cluster.table("node01", what, name).concat();
+    let program = include_str!("oob.sh").replace("@FENCE@", ok("command -v fence_lab").trim());
+    ok(&format!("cat >/run/oob <<'END'\n{program}END\nchmod 755 /run/oob"));
+    ok("gnt-cluster modify --node-parameters=oob_program=/run/oob,spindle_count=2");
+    ok("gnt-group modify --node-parameters=spindle_count=3 default");
+    ok("gnt-node modify --node-parameters=spindle_count=4 node03");
+    assert!(ok("gnt-node info node03").contains("oob_program: default (/run/oob)"));
+    let health = ok("gnt-node health node02");
+    assert!(health.contains("Item 'fan'") && health.contains("node02 WARNING"), "{health}");
+    let hung = cluster.run("node01", "gnt-node power cycle -f --ignore-status --oob-timeout=1 node02");
+    assert!(hung.code() == 1 && hung.stdout.contains("has not ended within 1 s"), "{}", hung.stdout);
+
+    ok(&format!("{ADD_FAKE} -t drbd -s 16m -n node02:node01 vm1 && {ADD_FAKE} -t diskless --no-start -n node02 vm2"));
+    let said = ok("gnt-cluster epo -f --all");
+    assert!(said.contains("node01: to be switched off by hand\nnode02: switched off\nnode03: switched off"), "{said}");
+    // Two of three are off, and there still is a master.
+    assert_eq!(column("instance", "admin_state"), ["down", "down"]);
+    ok("gnt-instance startup --ignore-offline vm2");
+    assert_eq!(column("instance", "admin_state"), ["down", "up"]);
+    ok("gnt-instance shutdown --ignore-offline vm2");
+
+    let mut on = cluster.at("node01").command("gnt-cluster epo -f --on node02".split(' ')).pty().unwrap();
+    on.read_until("Waiting for node02", PATIENCE).unwrap();
+    cluster.start("node02").unwrap();
+    let (status, said) = on.finish(PATIENCE).unwrap();
+    assert!(status.success(), "{said}");
+    assert_eq!(column("instance", "status"), ["running", "ADMIN_down"]);
+    assert_eq!(ok("gnt-cluster search-tags epo; ls /run/*.off"), "/nodes/node03 epo\n/run/node03.off\n");
+
+    let state = cluster.at("node03").state_dir();
+    std::fs::remove_dir_all(&state).and_then(|()| std::fs::create_dir(&state)).unwrap();
+    cluster.start("node03").unwrap();
+    cluster.wait_for_daemon("node03").unwrap();
+    cluster.add_node("node01", "node03", &["--readd", "--reinstalled"]).unwrap();
+    ok("gnt-node modify --drained=yes node02 && gnt-node add --readd node02");
+    assert_eq!(column("node", "role,ndp/spindle_count"), ["M", "3", "C", "3", "C", "4"]);
+    ok("gnt-node modify -C no node03 && gnt-node modify --auto-promote -C no node02");
+    assert_eq!(column("node", "role"), ["M", "R", "C"]);
+}

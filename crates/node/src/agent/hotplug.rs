@@ -1,0 +1,162 @@
+//! Devices that come and go under a running guest.
+//!
+//! The destination of a migration is made from the note of the run's [`Hardware`], so that must never be wrong: a slot is noted as
+//! unsure before it is touched, and whoever comes next settles it first.
+
+use hypervisor::{DiskBus, Hypervisor, MAX_DISKS, MAX_NICS, Plug};
+use jobs::agent::{Device, DiskRef, Hardware, InstanceSpec, NicRef, Slot};
+use model::{DiskId, RunId};
+use network::{link, tap};
+use opcodes::Failure;
+
+use super::disks::Exporting;
+use super::machine::{disk_id, in_machine, number, qemu_options, text, tuned};
+use super::nics::{self, attachment, netlink, network_failed, tap_of};
+use super::{Agent, hypervisor_failed, run_name};
+
+/// A guest on its way from what it has to what is wanted.
+struct Guest<'a> {
+    agent: &'a Agent,
+    driver: &'a dyn Hypervisor,
+    run: RunId,
+    wanted: &'a InstanceSpec,
+    now: Hardware,
+}
+
+impl Agent {
+    /// See [`jobs::agent::Call::Hotplug`].
+    pub(super) async fn hotplug(&self, wanted: &InstanceSpec, run: RunId, meant: &[Device]) -> Result<(), Failure> {
+        let _turn = self.making.take(run).await;
+        if wanted.hypervisor != "kvm" {
+            return Err(Failure::failed(format!("there is no hotplug under {}", wanted.hypervisor)));
+        }
+        let now =
+            self.hardware().get(run).ok_or_else(|| Failure::failed("its node has no note of how it was started"))?;
+        let mut guest = Guest { agent: self, driver: &**self.hypervisor(&wanted.hypervisor)?, run, wanted, now };
+        guest.settle().await?;
+        let outcome = guest.change(meant).await;
+        if outcome.is_err()
+            && let Err(failure) = guest.settle().await
+        {
+            tracing::warn!(%run, %failure, "a slot stays unsure, so the guest can't migrate");
+        }
+        // Also to an interface that came before what failed.
+        outcome.and(self.route(wanted, run).await)
+    }
+}
+
+fn free_slot(count: usize, is_taken: impl Fn(u8) -> bool) -> Result<u8, Failure> {
+    (0u8..).take(count).find(|slot| !is_taken(*slot)).ok_or_else(|| Failure::failed("its machine has no free slot"))
+}
+
+impl Guest<'_> {
+    async fn change(&mut self, meant: &[Device]) -> Result<(), Failure> {
+        for device in meant {
+            match device {
+                Device::Nic(uuid) => self.nic(uuid).await?,
+                Device::Disk(id) => self.disk(*id).await?,
+                Device::Cpus => self.cpus().await?,
+            }
+            self.note(None)?;
+        }
+        Ok(())
+    }
+
+    fn note(&mut self, unsure: Option<Slot>) -> Result<(), Failure> {
+        self.now.unsure = unsure;
+        self.agent.note_hardware(self.run, &self.now)
+    }
+
+    async fn plug(&self, what: Plug<'_>) -> Result<(), Failure> {
+        self.driver.plug(&run_name(self.run), what).await.map_err(hypervisor_failed)
+    }
+
+    async fn unplug(&self, id: String) -> Result<(), Failure> {
+        self.driver.unplug(&run_name(self.run), &id).await.map_err(hypervisor_failed)
+    }
+
+    /// Empties the slot that is unsure; that of a CPU is filled. An interface that a guest does not let go of has no cable.
+    async fn settle(&mut self) -> Result<(), Failure> {
+        match self.now.unsure {
+            None => return Ok(()),
+            Some(Slot::Nic(slot)) => {
+                let (net, tap) = (netlink()?, tap::name(&self.wanted.id.to_string(), slot));
+                if link::exists(&net, &tap).await.map_err(network_failed)? {
+                    link::set_down(&net, &tap).await.map_err(network_failed)?;
+                }
+                self.unplug(nics::id(slot)).await?;
+                tap::delete(&net, &tap).await.map_err(network_failed)?;
+            }
+            Some(Slot::Disk(slot)) => self.unplug(disk_id(slot)).await?,
+            Some(Slot::Cpu(index)) => {
+                self.plug(Plug::Cpu(index)).await?;
+                self.now.added_vcpus += 1;
+            }
+        }
+        self.note(None)
+    }
+
+    async fn nic(&mut self, uuid: &str) -> Result<(), Failure> {
+        let new = self.wanted.nics.iter().find(|nic| nic.uuid == uuid);
+        let goes = |old: &NicRef| old.uuid == uuid && new.is_none_or(|new| new.mac != old.mac);
+        if let Some(place) = self.now.nics.iter().position(goes) {
+            let old = self.now.nics.remove(place);
+            self.note(Some(Slot::Nic(old.slot)))?;
+            self.settle().await?;
+        }
+        let Some(new) = new else { return Ok(()) };
+        if let Some(old) = self.now.nics.iter_mut().find(|old| old.uuid == uuid) {
+            let (net, to, tap) = (netlink()?, attachment(new)?, tap_of(self.wanted.id, old));
+            // One that is down was left so by a change that failed.
+            if to != attachment(old)? || !link::is_up(&net, &tap).await.map_err(network_failed)? {
+                to.connect(&net, &tap).await.map_err(network_failed)?;
+            }
+            *old = NicRef { slot: old.slot, ..new.clone() };
+            return Ok(());
+        }
+        let slot = free_slot(MAX_NICS, |slot| self.now.nics.iter().any(|it| it.slot == slot))?;
+        self.note(Some(Slot::Nic(slot)))?;
+        let (new, hv) = (NicRef { slot, ..new.clone() }, &self.now.hvparams);
+        let nic = &nics::make(self.wanted, hv, &new).await?;
+        self.plug(Plug::Nic { nic, boots: text(hv, "kernel_path").is_none() }).await?;
+        self.now.nics.push(new);
+        Ok(())
+    }
+
+    async fn disk(&mut self, id: DiskId) -> Result<(), Failure> {
+        let bus = qemu_options(&self.now.hvparams).disk_bus;
+        match (self.now.disks.iter().position(|it| it.id == id), self.wanted.disks.iter().find(|it| it.disk.id == id)) {
+            (None, None) | (Some(_), Some(_)) => Ok(()),
+            _ if bus == DiskBus::Ide => Err(Failure::failed("disks of disk_type=ide can't be plugged in or out")),
+            (Some(place), None) => {
+                let old = self.now.disks.remove(place);
+                self.note(Some(Slot::Disk(old.slot)))?;
+                self.settle().await
+            }
+            (None, Some(new)) => {
+                // Behind the others, not in a gap: the guest is to find them in the same order after a takeover.
+                let slot = free_slot(MAX_DISKS, |slot| self.now.disks.iter().any(|it| it.slot >= slot))?;
+                let new = &DiskRef { slot, ..new.clone() };
+                let source = self.agent.source(new, self.run, Exporting::Serving).await?;
+                self.note(Some(Slot::Disk(slot)))?;
+                self.plug(Plug::Disk(&in_machine(new, tuned(&self.now.hvparams, new.template, source)), bus)).await?;
+                self.now.disks.push(new.into());
+                Ok(())
+            }
+        }
+    }
+
+    async fn cpus(&mut self) -> Result<(), Failure> {
+        let (wanted, most) = (number(&self.wanted.beparams, "vcpus"), number(&self.now.hvparams, "cpu_max"));
+        if wanted > most {
+            return Err(Failure::failed(format!("it was started with cpu_max={most}")));
+        }
+        let running = self.driver.list().await.into_iter().find(|running| running.run == run_name(self.run));
+        let at_start = running.ok_or_else(|| Failure::failed("it has ended"))?.vcpus;
+        while u64::from(at_start + self.now.added_vcpus) < wanted {
+            self.note(Some(Slot::Cpu(at_start + self.now.added_vcpus)))?;
+            self.settle().await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,179 @@
+//! Opcodes from JSON that a user wrote: every parameter has to be known, and nothing is ignored that would change something.
+
+use serde_json::{Map, Value};
+
+use super::{ABSENT, Definition, Opcode};
+
+type Parameters = Map<String, Value>;
+
+/// Parameters of Ganeti that change nothing here, whatever they are: hints for its locks and its allocator, and permission to
+/// go on in spite of what is not checked here.
+const WITHOUT_EFFECT: &[&str] = &[
+    "allow_runtime_changes",
+    "conflicts_check",
+    "early_release",
+    "force",
+    "iallocator",
+    "ignore_hvversions",
+    "ignore_secondaries",
+    "ignore_size",
+    "opportunistic_locking",
+    "use_locking",
+    "verbose",
+    "wait_for_sync",
+];
+
+/// Parameters of Ganeti that may be there as long as they ask for nothing.
+const ONLY_EMPTY: &[&str] = &[
+    "cleanup",
+    "commit",
+    "disks",
+    "file_driver",
+    "file_storage_dir",
+    "forthcoming",
+    "hotplug",
+    "identify_defaults",
+    "ignore_consistency",
+    "instance_communication",
+    "osparams_private",
+    "osparams_secret",
+    "tags",
+];
+
+/// The words between backquotes in what serde says.
+fn quoted(text: &str) -> impl Iterator<Item = &str> {
+    text.split('`').skip(1).step_by(2)
+}
+
+fn read(opcode: &str, parameters: &Parameters) -> Result<Opcode, String> {
+    let mut input = parameters.clone();
+    input.insert("OP_ID".into(), opcode.into());
+    serde_json::from_value(Value::Object(input)).map_err(|error| error.to_string())
+}
+
+impl Opcode {
+    /// The opcode named `id` with these parameters; `null` stands for one that is not there.
+    ///
+    /// # Errors
+    /// A sentence: there is no such opcode, or a parameter is unknown, missing, or of another type.
+    pub fn read(id: &str, mut parameters: Map<String, Value>) -> Result<Self, String> {
+        if Definition::of(id).is_none() {
+            return Err(match ABSENT.iter().find(|(absent, _)| *absent == id) {
+                Some((_, why)) => format!("{id} is no job in Cardume: {why}"),
+                None => format!("There is no opcode '{id}'"),
+            });
+        }
+        parameters.retain(|_, value| !value.is_null());
+        if parameters.contains_key("OP_ID") {
+            return Err(format!("This is {id}, so 'OP_ID' can't be among its parameters"));
+        }
+        let built = read(id, &parameters).map_err(|error| blame(id, &parameters, &error))?;
+        let known = serde_json::to_value(&built).unwrap_or_default();
+        for (name, value) in &parameters {
+            match known.get(name).map(|understood| surplus(value, understood)) {
+                None if !is_harmless(name, value) => {
+                    return Err(format!("{id} does not take the parameter '{name}' here; {}", takes(&known)));
+                }
+                Some(Some(extra)) => {
+                    return Err(format!("Parameter '{name}' of {id} has '{extra}', which is not known here"));
+                }
+                _ => {}
+            }
+        }
+        Ok(built)
+    }
+}
+
+/// Whether a parameter that is not known asks for nothing.
+fn is_harmless(name: &str, value: &Value) -> bool {
+    let is_empty = matches!(value, Value::Bool(false))
+        || value.as_str() == Some("")
+        || value.as_array().is_some_and(Vec::is_empty)
+        || value.as_object().is_some_and(Map::is_empty);
+    value.is_null() || WITHOUT_EFFECT.contains(&name) || (is_empty && ONLY_EMPTY.contains(&name))
+}
+
+/// Which parameters an opcode takes, as a sentence goes on.
+fn takes(known: &Value) -> String {
+    let names = known.as_object().into_iter().flat_map(|known| known.keys()).filter(|name| *name != "OP_ID");
+    let names: Vec<&str> = names.map(String::as_str).collect();
+    if names.is_empty() { "it takes none".into() } else { format!("it takes {}", names.join(", ")) }
+}
+
+/// The first name in what was given that is not in what was understood.
+fn surplus(given: &Value, understood: &Value) -> Option<String> {
+    match (given, understood) {
+        (Value::Object(given), Value::Object(understood)) => {
+            given.iter().find_map(|(name, value)| match understood.get(name) {
+                Some(understood) => surplus(value, understood),
+                None if is_harmless(name, value) => None,
+                None => Some(name.clone()),
+            })
+        }
+        (Value::Array(given), Value::Array(understood)) if given.len() == understood.len() => {
+            given.iter().zip(understood).find_map(|(given, understood)| surplus(given, understood))
+        }
+        _ => None,
+    }
+}
+
+/// Says which parameter is wrong. serde does not, so each is left out in turn: without the wrong one, the error is another.
+fn blame(opcode: &str, parameters: &Parameters, error: &str) -> String {
+    let is_at_fault = |name: &&String| {
+        let mut others = parameters.clone();
+        others.remove(*name);
+        read(opcode, &others).err().as_deref() != Some(error)
+    };
+    match parameters.keys().find(is_at_fault) {
+        Some(name) => format!("Parameter '{name}' of {opcode} is not right: {}", error.replace('`', "'")),
+        None => match error.strip_prefix("missing field ").and_then(|_| quoted(error).next()) {
+            Some(name) => format!("{opcode} needs the parameter '{name}'"),
+            None => format!("The parameters of {opcode} are not right: {}", error.replace('`', "'")),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn explain(id: &str, parameters: Value) -> String {
+        Opcode::read(id, parameters.as_object().unwrap().clone()).map_or_else(|why| why, |built| built.summary())
+    }
+
+    #[test]
+    fn nothing_is_ignored_that_would_change_something() {
+        let shutdown = |parameters| explain("OP_INSTANCE_SHUTDOWN", parameters);
+        assert_eq!(shutdown(json!({"instance_name": "vm1", "timeout": 5})), "INSTANCE_SHUTDOWN(vm1)");
+        assert_eq!(shutdown(json!({"instance_name": "vm1", "timeout": null})), "INSTANCE_SHUTDOWN(vm1)");
+        assert_eq!(
+            shutdown(json!({"instance_name": "vm1", "tmeout": 5})),
+            "OP_INSTANCE_SHUTDOWN does not take the parameter 'tmeout' here; it takes force, ignore_offline_nodes, instance_name, no_remember, \
+             timeout"
+        );
+        assert_eq!(shutdown(json!({})), "OP_INSTANCE_SHUTDOWN needs the parameter 'instance_name'");
+        assert!(shutdown(json!({"instance_name": "vm1", "timeout": "5"})).starts_with("Parameter 'timeout' of"));
+        assert!(shutdown(json!({"instance_name": 1})).starts_with("Parameter 'instance_name' of"));
+        assert!(shutdown(json!({"instance_name": "vm1", "OP_ID": "OP_NODE_REMOVE"})).contains("'OP_ID'"));
+        assert_eq!(explain("OP_NO_SUCH", json!({})), "There is no opcode 'OP_NO_SUCH'");
+        assert!(explain("OP_QUERY", json!({})).contains("/2/query"));
+    }
+
+    #[test]
+    fn what_ganetis_clients_say_besides_does_no_harm() {
+        let create = |extra: Value| {
+            let mut parameters = json!({"instance_name": "vm1", "disks": [{"size": 128}]});
+            parameters.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
+            explain("OP_INSTANCE_CREATE", parameters)
+        };
+        assert_eq!(create(json!({"iallocator": "hail", "hotplug": false})), "INSTANCE_CREATE(vm1)");
+        assert!(
+            create(json!({"hotplug": true})).starts_with("OP_INSTANCE_CREATE does not take the parameter 'hotplug'")
+        );
+        assert!(create(json!({"disks": [{"size": 1, "metavg": "x"}]})).starts_with("Parameter 'disks' of"));
+        assert!(create(json!({"disks": [{"sise": 1}]})).contains("'disks'"));
+        assert_eq!(create(json!({"hvparams": {"acpi": true}})), "INSTANCE_CREATE(vm1)");
+    }
+}
