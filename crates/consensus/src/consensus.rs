@@ -54,6 +54,7 @@ pub struct Consensus<Rt: AsyncRuntime> {
     store: Store,
     config: Config,
     view: watch::Receiver<View>,
+    configuration: watch::Receiver<View>,
     status: watch::Receiver<Status>,
     /// When the leader was last heard of; only a caretaker needs it.
     heard: Arc<Mutex<Rt::Instant>>,
@@ -68,19 +69,20 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
         let settings = config.to_openraft().map_err(|error| StartError::Config(error.to_string()))?;
         let failed = |reason: String| StartError::Store { path: store.path().display().to_string(), reason };
         let machine = Machine::restore(store.clone()).map_err(|error| failed(error.to_string()))?;
-        let view = machine.watch();
-        let network = Network { store: store.clone(), transport, runtime: PhantomData };
+        let (view, configuration) = (machine.watch(), machine.watch_configuration());
+        let (publish, status) = watch::channel(Status::default());
+        let network = Network { store: store.clone(), transport, status: status.clone(), runtime: PhantomData };
         let log = LogStore::new(store.clone());
         let raft: RaftOf<Rt> = Raft::new(store.owner().0, Arc::new(settings), network, log, machine)
             .await
             .map_err(|error| failed(error.to_string()))?;
-        let (publish, status) = watch::channel(status_of::<Rt>(&raft.metrics().borrow_watched()));
+        publish.send_replace(status_of::<Rt>(&raft.metrics().borrow_watched()));
         drop(Rt::spawn(follow_status::<Rt>(raft.clone(), publish)));
         let heard = Arc::new(Mutex::new(Rt::Instant::now()));
         if config.caretaker {
             drop(Rt::spawn(stand_in::<Rt>(raft.clone(), config.clone(), Arc::clone(&heard))));
         }
-        Ok(Arc::new(Self { raft, store, config, view, status, heard }))
+        Ok(Arc::new(Self { raft, store, config, view, configuration, status, heard }))
     }
 
     /// Appends a proposal and waits until it is applied. A leader that has not heard of a majority yet, because it was
@@ -132,13 +134,17 @@ async fn follow_status<Rt: AsyncRuntime>(raft: RaftOf<Rt>, publish: watch::Sende
     let mut metrics = raft.metrics();
     // The task must not keep the member alive.
     drop(raft);
+    let mut published = None;
     loop {
-        let now = status_of::<Rt>(&metrics.borrow_and_update());
-        publish.send_if_modified(|status| {
-            let changed = *status != now;
-            *status = now;
-            changed
-        });
+        {
+            // They change with each answer to a heartbeat; what a status is made of hardly ever does.
+            let now = metrics.borrow_and_update();
+            let members = *now.membership_config.log_id();
+            let basis = Some((now.current_term, now.current_leader, now.state, members, now.running_state.is_ok()));
+            if std::mem::replace(&mut published, basis) != basis {
+                publish.send_replace(status_of::<Rt>(&now));
+            }
+        }
         if metrics.changed().await.is_err() || publish.is_closed() {
             return;
         }
@@ -192,8 +198,6 @@ fn status_of<Rt: AsyncRuntime>(metrics: &RaftMetrics<Types<Rt>>) -> Status {
         learners: membership.learner_ids().map(NodeId).collect(),
         members,
         joint: membership.get_joint_config().len() > 1,
-        last_log: metrics.last_log_index.unwrap_or(0),
-        applied: metrics.last_applied.map_or(0, |id| id.index),
         failed: metrics.running_state.as_ref().err().map(ToString::to_string),
     }
 }
@@ -276,6 +280,10 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
         self.view.clone()
     }
 
+    fn watch_configuration(&self) -> watch::Receiver<View> {
+        self.configuration.clone()
+    }
+
     fn status(&self) -> Status {
         status_of::<Rt>(&self.raft.metrics().borrow_watched())
     }
@@ -285,13 +293,13 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
     }
 
     fn quorum_age(&self) -> Option<Duration> {
-        let status = self.status();
-        if status.is_leader && status.voters == BTreeSet::from([status.id]) {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        if metrics.state == ServerState::Leader && metrics.membership_config.voter_ids().eq([metrics.id]) {
             // A sole voter is a majority by itself, also while there is nothing to replicate.
             return Some(Duration::ZERO);
         }
-        let metrics = self.raft.metrics();
-        let acked = metrics.borrow_watched().last_quorum_acked?;
+        let acked = metrics.last_quorum_acked?;
         Some(acked.elapsed())
     }
 

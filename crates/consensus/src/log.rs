@@ -62,10 +62,6 @@ pub struct Status {
     pub members: BTreeMap<NodeId, NodeInfo>,
     /// Whether a change of the voters is under way (both configurations count).
     pub joint: bool,
-    /// Index of the last entry in its log; 0 if there is none.
-    pub last_log: u64,
-    /// Index of the last entry that it has applied; 0 if there is none.
-    pub applied: u64,
     /// Why it has stopped for good, for instance a full disk. It takes no part any more until the daemon is restarted.
     pub failed: Option<String>,
 }
@@ -182,6 +178,11 @@ pub trait Log: Send + Sync {
 
     /// Follows [`Self::view`]: wakes after each batch of applied entries. Don't hold a borrow across anything slow.
     fn watch(&self) -> watch::Receiver<View>;
+
+    /// As [`Self::watch`], for those who don't look at jobs: it passes over entries that are
+    /// [only about these](model::Proposal::is_only_about_jobs). A member that has the index of this view has the
+    /// whole configuration.
+    fn watch_configuration(&self) -> watch::Receiver<View>;
 
     /// What this member knows of the group now.
     fn status(&self) -> Status;

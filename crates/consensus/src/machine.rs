@@ -13,13 +13,15 @@ use tokio::sync::watch;
 
 use crate::log::View;
 use crate::store::{SavedSnapshot, Store};
-use crate::types::{LogId, Response, SnapshotMeta, StoredMembership, Types};
+use crate::types::{LogId, Response, SnapshotMeta, StoredMembership, Types, configures};
 
 /// The state and where in the log it stands. Only the last snapshot of it is on disk: at start the log is applied again.
 pub(crate) struct Machine<Rt> {
     store: Store,
-    /// Owner of the state. As long as nobody holds the `Arc` that he once read here, it is changed in place.
+    /// Owner of the state.
     view: watch::Sender<View>,
+    /// The view after the last batch that was not only about jobs.
+    configuration: watch::Sender<View>,
     last: Option<LogId>,
     membership: StoredMembership,
     runtime: PhantomData<fn() -> Rt>,
@@ -39,6 +41,7 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
         let machine = Self {
             store,
             view: watch::Sender::new(View::default()),
+            configuration: watch::Sender::new(View::default()),
             last: None,
             membership: StoredMembership::default(),
             runtime: PhantomData,
@@ -55,12 +58,19 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
         let SavedSnapshot { last, membership, state } = saved;
         self.last = last;
         self.membership = membership;
-        self.view.send_replace(view(last, state));
+        let view = view(last, state);
+        self.view.send_replace(view.clone());
+        self.configuration.send_replace(view);
     }
 
     /// Follows the state.
     pub(crate) fn watch(&self) -> watch::Receiver<View> {
         self.view.subscribe()
+    }
+
+    /// Follows the state, but for its jobs.
+    pub(crate) fn watch_configuration(&self) -> watch::Receiver<View> {
+        self.configuration.subscribe()
     }
 
     fn saved(&self) -> SavedSnapshot {
@@ -100,6 +110,7 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for Machine<Rt> {
     {
         let batch: Vec<_> = entries.try_collect().await?;
         let mut answers = Vec::with_capacity(batch.len());
+        let configured = batch.iter().any(|(entry, _)| configures(entry));
         self.view.send_modify(|view| {
             let state = Arc::make_mut(&mut view.state);
             for (entry, responder) in batch {
@@ -117,6 +128,10 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for Machine<Rt> {
                 answers.extend(responder.map(|responder| (responder, response)));
             }
         });
+        if configured {
+            let view = self.view.borrow().clone();
+            self.configuration.send_replace(view);
+        }
         self.follow_incarnation().await?;
         // After publishing: who is answered reads his own change.
         for (responder, response) in answers {

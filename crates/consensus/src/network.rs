@@ -13,8 +13,9 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{AsyncRuntime, OptionalSend};
+use tokio::sync::watch;
 
-use crate::log::NodeInfo;
+use crate::log::{NodeInfo, Status};
 use crate::store::Store;
 use crate::transport::{Transport, TransportError};
 use crate::types::{Types, Vote};
@@ -22,11 +23,15 @@ use crate::wire::{AppendReply, RaftRequest, ReplyBody, RequestBody};
 
 /// How long a follower may take for entries.
 const ENTRIES: Duration = Duration::from_millis(400);
+/// How long news of jobs is gathered for a learner, and how many entries at the most.
+const GATHER: Duration = Duration::from_millis(100);
+const GATHERED: usize = 128;
 
 /// Makes [`Peer`]s.
 pub(crate) struct Network<Rt> {
     pub(crate) store: Store,
     pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) status: watch::Receiver<Status>,
     pub(crate) runtime: PhantomData<fn() -> Rt>,
 }
 
@@ -36,6 +41,9 @@ pub(crate) struct Peer<Rt> {
     address: String,
     store: Store,
     transport: Arc<dyn Transport>,
+    status: watch::Receiver<Status>,
+    /// Up to this index it is known to have the log, and to know that it is committed.
+    told: u64,
     /// The last refusal that was logged; the same again says nothing new.
     refused: Mutex<Option<String>>,
     runtime: PhantomData<fn() -> Rt>,
@@ -50,6 +58,8 @@ impl<Rt: AsyncRuntime> RaftNetworkFactory<Types<Rt>> for Network<Rt> {
             address: info.address.clone(),
             store: self.store.clone(),
             transport: Arc::clone(&self.transport),
+            status: self.status.clone(),
+            told: 0,
             refused: Mutex::new(None),
             runtime: PhantomData,
         }
@@ -98,6 +108,20 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
         }
     }
 
+    /// Lets entries gather for a learner that lacks nothing but news of jobs. Else each line of a job's log would cost the
+    /// leader two calls a node. What a node acts on is never held back; nor is anything where a lone voter's learner is
+    /// the only other copy.
+    async fn gather(&self, entries: usize) {
+        let is_spare = {
+            let status = self.status.borrow();
+            status.voters.len() >= 3 && status.learners.contains(&self.to)
+        };
+        if is_spare && (1..GATHERED).contains(&entries) {
+            let (mut configured, told) = (self.store.watch_configured(), self.told);
+            let _ = Rt::timeout(GATHER, async { configured.wait_for(|index| *index > told).await.map(drop) }).await;
+        }
+    }
+
     fn refused(&self, reason: String) -> Failure<Rt> {
         let mut last = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
         if last.as_deref() != Some(&reason) {
@@ -117,7 +141,10 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
         request: AppendEntriesRequest<Types<Rt>>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types<Rt>>, Failure<Rt>> {
+        self.gather(request.entries.len()).await;
         let empty = request.entries.is_empty();
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        let [last, commit] = [last, request.leader_commit].map(|id| id.map_or(0, |id| id.index));
         let body = RequestBody::Append {
             vote: request.vote,
             prev: request.prev_log_id,
@@ -127,7 +154,10 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
         // A heartbeat that is late is worth nothing. Entries are: far away, or on a busy disk, they take longer than that.
         let within = if empty { option.soft_ttl() } else { option.soft_ttl().max(ENTRIES) };
         match self.call(body, within).await? {
-            ReplyBody::Append(AppendReply::Success) => Ok(AppendEntriesResponse::Success),
+            ReplyBody::Append(AppendReply::Success) => {
+                self.told = last.min(commit);
+                Ok(AppendEntriesResponse::Success)
+            }
             ReplyBody::Append(AppendReply::Partial(last)) => Ok(AppendEntriesResponse::PartialSuccess(last)),
             ReplyBody::Append(AppendReply::Conflict) => Ok(AppendEntriesResponse::Conflict),
             ReplyBody::Append(AppendReply::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote)),

@@ -96,3 +96,8 @@ impl<Rt> Ord for Types<Rt> {
         Ordering::Equal
     }
 }
+
+/// Whether an entry may change the configuration or the members, and not only jobs.
+pub(crate) fn configures(entry: &Entry) -> bool {
+    !matches!(&entry.payload, openraft::EntryPayload::Normal(Request(proposal)) if proposal.is_only_about_jobs())
+}

@@ -78,7 +78,7 @@ pub trait World: Send + Sync + 'static {
     /// The resolver's text.
     async fn resolve(&self, name: &str) -> Result<std::net::Ipv4Addr, String>;
 
-    /// Index in the log of the newest applied entry.
+    /// An index in the log up to which it has all of the configuration that is applied here.
     fn applied_index(&self) -> u64;
 
     /// How votes and leases are.

@@ -420,6 +420,14 @@ pub struct Proposal {
     pub commands: Vec<Command>,
 }
 
+impl Proposal {
+    /// Whether it leaves the configuration as it is, which is everything but the jobs. Most entries of a log do.
+    pub fn is_only_about_jobs(&self) -> bool {
+        use Command::{ArchiveJob, RecordJob, SubmitJob};
+        self.commands.iter().all(|command| matches!(command, SubmitJob(_) | RecordJob { .. } | ArchiveJob { .. }))
+    }
+}
+
 /// What a command did.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -15,7 +15,7 @@ pub const MAX_RECORDS: usize = 1000;
 
 /// The newest records, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct History(VecDeque<Arc<Record>>);
+pub struct History(Arc<VecDeque<Arc<Record>>>);
 
 impl History {
     /// The records, oldest first.
@@ -24,10 +24,11 @@ impl History {
     }
 
     pub(crate) fn add(&mut self, record: Record) {
-        while self.0.len() >= MAX_RECORDS {
-            self.0.pop_front();
+        let records = Arc::make_mut(&mut self.0);
+        while records.len() >= MAX_RECORDS {
+            records.pop_front();
         }
-        self.0.push_back(Arc::new(record));
+        records.push_back(Arc::new(record));
     }
 }
 

@@ -8,87 +8,109 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// As a [`BTreeMap`], also when it is written. A copy costs nothing; the first change to it a pointer for each value.
-#[derive(Clone, Debug, PartialEq)]
-pub struct SharedMap<K, V>(Arc<BTreeMap<K, Arc<V>>>);
+/// A page with more values is split.
+const PAGE: usize = 64;
+
+type Page<K, V> = Arc<BTreeMap<K, Arc<V>>>;
+
+/// As a [`BTreeMap`], also when it is written. A copy costs nothing; the first change to it a pointer for each page, and one
+/// for each value of the page that it changes.
+#[derive(Clone, Debug)]
+pub struct SharedMap<K, V> {
+    /// In the order of their keys. None is empty.
+    pages: Arc<Vec<Page<K, V>>>,
+}
 
 #[allow(missing_docs, reason = "they are those of BTreeMap")]
 impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.pages.iter().map(|page| page.len()).sum()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.pages.is_empty()
     }
 
     pub fn contains_key(&self, key: &K) -> bool {
-        self.0.contains_key(key)
+        self.get(key).is_some()
     }
 
     pub fn get(&self, key: &K) -> Option<&V> {
-        self.0.get(key).map(Arc::as_ref)
+        self.pages.get(self.page_of(key))?.get(key).map(Arc::as_ref)
     }
 
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + Clone {
-        self.0.iter().map(|(key, value)| (key, value.as_ref()))
+        self.pages.iter().flat_map(|page| page.iter()).map(|(key, value)| (key, value.as_ref()))
     }
 
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
-        self.0.keys()
+        self.iter().map(|(key, _)| key)
     }
 
-    pub fn values(&self) -> Values<'_, K, V> {
-        Values(self.0.values())
+    pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
+        self.iter().map(|(_, value)| value)
     }
 
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        Arc::make_mut(&mut self.0).get_mut(key).map(Arc::make_mut)
+        let at = self.page_of(key);
+        Arc::make_mut(Arc::make_mut(&mut self.pages).get_mut(at)?).get_mut(key).map(Arc::make_mut)
     }
 
     /// Copies each value that it comes past.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
-        Arc::make_mut(&mut self.0).values_mut().map(Arc::make_mut)
+        Arc::make_mut(&mut self.pages).iter_mut().flat_map(|page| Arc::make_mut(page).values_mut()).map(Arc::make_mut)
     }
 
     pub fn insert(&mut self, key: K, value: V) {
-        Arc::make_mut(&mut self.0).insert(key, Arc::new(value));
+        let at = self.page_of(&key);
+        let pages = Arc::make_mut(&mut self.pages);
+        if pages.is_empty() {
+            pages.push(Page::default());
+        }
+        let page = Arc::make_mut(&mut pages[at]);
+        page.insert(key, Arc::new(value));
+        if page.len() > PAGE
+            && let Some(middle) = page.keys().nth(PAGE / 2).cloned()
+        {
+            let upper = page.split_off(&middle);
+            pages.insert(at + 1, Arc::new(upper));
+        }
     }
 
     pub fn remove(&mut self, key: &K) {
-        Arc::make_mut(&mut self.0).remove(key);
+        let at = self.page_of(key);
+        let pages = Arc::make_mut(&mut self.pages);
+        let Some(page) = pages.get_mut(at).map(Arc::make_mut) else { return };
+        page.remove(key);
+        if page.is_empty() {
+            pages.remove(at);
+        }
     }
-}
 
-/// The values of a [`SharedMap`], in the order of their keys.
-#[derive(Clone, Debug)]
-pub struct Values<'a, K, V>(std::collections::btree_map::Values<'a, K, Arc<V>>);
-
-impl<'a, K, V> Iterator for Values<'a, K, V> {
-    type Item = &'a V;
-
-    fn next(&mut self) -> Option<&'a V> {
-        self.0.next().map(Arc::as_ref)
-    }
-}
-
-impl<K, V> DoubleEndedIterator for Values<'_, K, V> {
-    fn next_back(&mut self) -> Option<Self::Item> {
-        self.0.next_back().map(Arc::as_ref)
+    /// Where a key is or would be: the last page that does not begin behind it, or else the first.
+    fn page_of(&self, key: &K) -> usize {
+        self.pages.partition_point(|page| page.keys().next() <= Some(key)).saturating_sub(1)
     }
 }
 
 impl<K, V> Default for SharedMap<K, V> {
     fn default() -> Self {
-        Self(Arc::default())
+        Self { pages: Arc::default() }
     }
 }
 
-impl<K: Ord, V> std::ops::Index<&K> for SharedMap<K, V> {
+/// By content: where pages end depends on how a map came to be.
+impl<K: Ord + Clone, V: Clone + PartialEq> PartialEq for SharedMap<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl<K: Ord + Clone, V: Clone> std::ops::Index<&K> for SharedMap<K, V> {
     type Output = V;
 
     fn index(&self, key: &K) -> &V {
-        &self.0[key]
+        &self.pages[self.page_of(key)][key]
     }
 }
 
@@ -98,10 +120,11 @@ impl<K: Ord + Clone + Serialize, V: Clone + Serialize> Serialize for SharedMap<K
     }
 }
 
-impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for SharedMap<K, V> {
+impl<'de, K: Ord + Clone + Deserialize<'de>, V: Clone + Deserialize<'de>> Deserialize<'de> for SharedMap<K, V> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let plain = BTreeMap::<K, V>::deserialize(from)?;
-        Ok(Self(Arc::new(plain.into_iter().map(|(key, value)| (key, Arc::new(value))).collect())))
+        let mut map = Self::default();
+        BTreeMap::<K, V>::deserialize(from)?.into_iter().for_each(|(key, value)| map.insert(key, value));
+        Ok(map)
     }
 }
 
@@ -117,5 +140,37 @@ mod tests {
         assert!(std::ptr::eq(&before[&1], &after[&1]));
         assert_eq!(before[&2], "b");
         assert_eq!(serde_json::to_string(&after).unwrap(), r#"{"1":"a","2":"bc"}"#);
+    }
+
+    proptest::proptest! {
+        /// Runs of keys come and go, so that pages are split and emptied.
+        #[test]
+        fn it_is_a_map_and_its_older_copies_stay_as_they_were(
+            changes in proptest::collection::vec((0..3u8, 0..400u16, 1..150u16), 0..12),
+        ) {
+            let (mut map, mut plain) = (SharedMap::default(), BTreeMap::new());
+            let mut copies = Vec::new();
+            for (what, first, count) in changes {
+                for key in first..first + count {
+                    match what {
+                        0 => {
+                            map.insert(key, count);
+                            plain.insert(key, count);
+                        }
+                        1 => {
+                            map.remove(&key);
+                            plain.remove(&key);
+                        }
+                        _ => map.get_mut(&key).into_iter().chain(plain.get_mut(&key)).for_each(|it| *it += 1),
+                    }
+                }
+                copies.push((map.clone(), plain.clone()));
+            }
+            for (map, plain) in copies {
+                assert!(map.iter().eq(plain.iter()) && (0..550).all(|key| map.get(&key) == plain.get(&key)));
+                assert_eq!((map.len(), map.is_empty()), (plain.len(), plain.is_empty()));
+                assert_eq!(map, serde_json::from_value(serde_json::json!(plain)).unwrap());
+            }
+        }
     }
 }

@@ -50,7 +50,7 @@ pub struct DiskAuthority {
 
 impl DiskAuthority {
     pub fn new(member: &Arc<Member>) -> Self {
-        let mut views = member.log.watch();
+        let mut views = member.log.watch_configuration();
         let (sender, states) = watch::channel(Arc::clone(&views.borrow_and_update().state));
         let mut passing = JoinSet::new();
         passing.spawn(async move {
@@ -152,10 +152,11 @@ fn check(peer: NodeId, command: &Command) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The index up to which everything is in the log that was committed before the call; `None` if this node does not lead,
-/// or nobody confirms that it does.
+/// The index up to which the log has all of the configuration that was committed before the call; `None` if this node does
+/// not lead, or nobody confirms that it does.
 pub(crate) async fn read_index(member: &Member, within: Duration) -> Option<u64> {
-    member.log.read_barrier(within.min(PATIENCE)).await.ok()
+    member.log.read_barrier(within.min(PATIENCE)).await.ok()?;
+    Some(member.log.watch_configuration().borrow().index)
 }
 
 #[cfg(test)]

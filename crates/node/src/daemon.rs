@@ -763,7 +763,7 @@ async fn watch_log(member: Arc<Member>, failed: watch::Sender<Option<String>>) {
 
 /// Watches for the end of this node's membership, and closes the connections of those whose membership ended.
 async fn watch_membership(daemon: Weak<Daemon>, member: Arc<Member>) {
-    let mut views = member.log.watch();
+    let mut views = member.log.watch_configuration();
     let mut known = BTreeSet::new();
     loop {
         let state = Arc::clone(&views.borrow_and_update().state);

@@ -31,7 +31,7 @@ const LOOK: Duration = Duration::from_secs(5);
 /// Keeps this node's life in the state one of this boot that was not declared dead. Before a new life begins, every guest is
 /// ended that is not this node's any more.
 pub async fn report_boot(member: Arc<Member>) {
-    let mut views = member.log.watch();
+    let mut views = member.log.watch_configuration();
     let mut pause = PAUSE;
     loop {
         let state = Arc::clone(&views.borrow_and_update().state);

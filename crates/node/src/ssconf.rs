@@ -11,7 +11,7 @@ use model::{Node, State};
 
 use crate::member::Member;
 
-/// The least time between two looks at the state, which changes with each line of a job's log.
+/// The least time between two looks at the state.
 const LOOK: Duration = Duration::from_millis(500);
 
 /// The folder, which is there as long as somebody keeps it true.
@@ -26,7 +26,7 @@ impl Drop for Folder {
 
 /// Keeps the files as the state is, while this node is a member.
 pub async fn keep(member: Arc<Member>) {
-    let (folder, mut views) = (Folder(member.config.run_dir.join("ssconf")), member.log.watch());
+    let (folder, mut views) = (Folder(member.config.run_dir.join("ssconf")), member.log.watch_configuration());
     let mut written = BTreeMap::new();
     loop {
         let state = Arc::clone(&views.borrow_and_update().state);

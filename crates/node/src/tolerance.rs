@@ -93,7 +93,7 @@ impl Protections {
 
 /// Keeps this node's guests protected while it is a member.
 pub async fn protect(member: Arc<Member>) {
-    let mut views = member.log.watch();
+    let mut views = member.log.watch_configuration();
     let mut tasks = JoinSet::new();
     let mut begun: Vec<(Duty, AbortHandle)> = Vec::new();
     loop {

@@ -9,7 +9,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{AsyncRuntime, OptionalSend};
 
 use super::{Op, Store};
-use crate::types::{Entry, LogId, Types, Vote};
+use crate::types::{Entry, LogId, Types, Vote, configures};
 
 /// [`Store`] on a runtime.
 pub(crate) struct LogStore<Rt> {
@@ -55,8 +55,15 @@ impl<Rt: AsyncRuntime> RaftLogStorage<Types<Rt>> for LogStore<Rt> {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        self.store.memory().committed = committed;
-        self.store.submit(Op::Committed(committed), Box::new(|_| {}));
+        // Losing it costs nothing: the next leader says again what is committed. So news of jobs waits for the next write.
+        let configured = *self.store.shared.configured.borrow();
+        let mut memory = self.store.memory();
+        let waits = memory.committed.is_some_and(|before| before.index >= configured);
+        (memory.committed, memory.committed_is_new) = (committed, waits);
+        drop(memory);
+        if !waits {
+            self.store.submit(Op::Committed(committed), Box::new(|_| {}));
+        }
         Ok(())
     }
 
@@ -77,6 +84,9 @@ impl<Rt: AsyncRuntime> RaftLogStorage<Types<Rt>> for LogStore<Rt> {
                 memory.pending.insert(entry.log_id.index, entry.clone());
             }
         }
+        if let Some(entry) = entries.iter().rfind(|entry| configures(entry)) {
+            self.store.shared.configured.send_replace(entry.log_id.index);
+        }
         self.store.submit(Op::Append(entries), Box::new(move |result| flushed.io_completed(result)));
         Ok(())
     }
@@ -86,6 +96,7 @@ impl<Rt: AsyncRuntime> RaftLogStorage<Types<Rt>> for LogStore<Rt> {
         {
             let mut memory = self.store.memory();
             memory.pending.split_off(&from);
+            memory.recent.split_off(&from);
             memory.last = memory.last.min(last);
         }
         self.store.write(Op::Truncate(from)).await

@@ -12,6 +12,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
@@ -19,6 +20,7 @@ use model::{Incarnation, NodeId, State};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 pub use self::error::StoreError;
 pub(crate) use self::error::corrupt;
@@ -70,6 +72,10 @@ struct Memory {
     highest_seen: u64,
     /// Appended, not yet known to be on disk.
     pending: BTreeMap<u64, Entry>,
+    /// The newest of those that are on disk: each is read again for each follower, and to be applied.
+    recent: BTreeMap<u64, Entry>,
+    /// Whether `committed` is still to be written.
+    committed_is_new: bool,
 }
 
 struct Shared {
@@ -78,6 +84,8 @@ struct Shared {
     /// `None` once closed. Behind an `Arc` so that reads don't hold the lock.
     db: RwLock<Option<Arc<Database>>>,
     memory: Mutex<Memory>,
+    /// Index of the newest entry that was appended and is not only about jobs.
+    configured: watch::Sender<u64>,
     queue: Queue,
     execute: Executor,
 }
@@ -139,6 +147,7 @@ impl Store {
                 me,
                 db: RwLock::new(Some(Arc::new(db))),
                 memory: Mutex::default(),
+                configured: watch::Sender::new(0),
                 queue: Queue::default(),
                 execute,
             }),
@@ -194,7 +203,7 @@ impl Store {
                 purged,
                 incarnation: self.get(key::INCARNATION)?.unwrap_or_default(),
                 highest_seen: self.get(key::HIGHEST_SEEN)?.unwrap_or_default(),
-                pending: BTreeMap::new(),
+                ..Memory::default()
             })
         };
         let memory = read().map_err(|source| StoreError::read(&self.shared.path, source))?;
@@ -290,10 +299,15 @@ impl Store {
         // First memory, then the file: what leaves memory in between is in the file by then.
         let (pending, last) = {
             let memory = self.memory();
-            let pending: BTreeMap<u64, Entry> =
-                memory.pending.range(bounds).map(|(index, entry)| (*index, entry.clone())).collect();
+            let known = memory.recent.range(bounds).chain(memory.pending.range(bounds));
+            let pending: BTreeMap<u64, Entry> = known.map(|(index, entry)| (*index, entry.clone())).collect();
             (pending, memory.last.map_or(0, |id| id.index))
         };
+        if let (Bound::Included(first), Bound::Excluded(end)) = bounds
+            && end.checked_sub(first) == Some(pending.len() as u64)
+        {
+            return Ok(pending.into_values().collect());
+        }
         let mut found = BTreeMap::new();
         let table = self.begin_read()?.open_table(LOG).map_err(queue::io)?;
         for row in table.range(bounds).map_err(queue::io)? {
@@ -305,6 +319,11 @@ impl Store {
         }
         found.extend(pending);
         Ok(found.into_values().collect())
+    }
+
+    /// Follows the index of the newest entry that was appended since the start and is not only about jobs.
+    pub(crate) fn watch_configured(&self) -> watch::Receiver<u64> {
+        self.shared.configured.subscribe()
     }
 
     /// Puts a write at the end of the queue; the future ends when it is on disk.

@@ -12,6 +12,9 @@ use serde::Serialize;
 use super::{Executor, LOG, META, SavedSnapshot, Shared, Store, key};
 use crate::types::{Entry, LogId, Vote};
 
+/// Entries that stay in memory after they were written.
+const RECENT: usize = 256;
+
 /// A piece of work for an [`Executor`].
 pub type Task = Box<dyn FnOnce() + Send>;
 
@@ -85,10 +88,18 @@ impl Store {
     }
 
     pub(super) fn submit(&self, op: Op, done: Done) {
+        let committed = {
+            let mut memory = self.memory();
+            std::mem::take(&mut memory.committed_is_new).then_some(memory.committed)
+        };
         let first = {
             let mut waiting = self.shared.queue.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+            let first = waiting.is_empty();
+            if let Some(committed) = committed {
+                waiting.push_back((Op::Committed(committed), Box::new(|_| {})));
+            }
             waiting.push_back((op, done));
-            waiting.len() == 1
+            first
         };
         if first {
             let shared = Arc::clone(&self.shared);
@@ -131,7 +142,6 @@ fn commit(shared: &Arc<Shared>, ops: &[Op]) -> io::Result<()> {
         |error: io::Error| io::Error::new(error.kind(), format!("can't write {}: {error}", shared.path.display()));
     let db = Store { shared: Arc::clone(shared) }.database()?;
     let mut txn = db.begin_write().map_err(io).map_err(named)?;
-    // Losing it costs nothing: the next leader says again what is committed.
     if ops.iter().all(|op| matches!(op, Op::Committed(_) | Op::Close)) {
         txn.set_durability(Durability::None).map_err(io)?;
     }
@@ -141,17 +151,30 @@ fn commit(shared: &Arc<Shared>, ops: &[Op]) -> io::Result<()> {
     txn.commit().map_err(io).map_err(named)
 }
 
-/// What is on disk need not be in memory any more.
+/// What is on disk is not pending any more, and what has left the disk is not recent.
 fn forget_pending(shared: &Arc<Shared>, ops: &[Op]) {
     let mut memory = shared.memory.lock().unwrap_or_else(PoisonError::into_inner);
     for op in ops {
-        let Op::Append(entries) = op else { continue };
+        let entries = match op {
+            Op::Append(entries) => entries,
+            Op::Truncate(_) | Op::Purge(_) | Op::Discard(_) | Op::Recover { .. } | Op::Close => {
+                memory.recent.clear();
+                continue;
+            }
+            _ => continue,
+        };
         for entry in entries {
+            let index = entry.log_id.index;
             // Truncated and replaced meanwhile: the newer one is not on disk yet.
-            if memory.pending.get(&entry.log_id.index).is_some_and(|pending| pending.log_id == entry.log_id) {
-                memory.pending.remove(&entry.log_id.index);
+            if memory.pending.get(&index).is_some_and(|pending| pending.log_id == entry.log_id)
+                && let Some(entry) = memory.pending.remove(&index)
+            {
+                memory.recent.insert(index, entry);
             }
         }
+    }
+    while memory.recent.len() > RECENT {
+        memory.recent.pop_first();
     }
 }
 

@@ -268,3 +268,22 @@ async fn a_sole_voter_is_its_own_majority() {
     let log = lab.found().await;
     assert_eq!(log.quorum_age(), Some(Duration::ZERO));
 }
+
+/// Learners beside three voters get news of jobs in batches. They must get all of it, and in its order with the rest.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_gets_everything_and_who_follows_the_configuration_hears_nothing_of_jobs() {
+    let lab = Lab::new();
+    let one = lab.voters(3).await.remove(0);
+    let four = lab.start(4).await;
+    one.add_learner(NodeId(4), info(4), LONG).await.unwrap();
+    submit(&one, "before").await.unwrap();
+    let paused = propose(&one, vec![model::Command::PauseWatcher(Some(model::Timestamp(7)))]).await.unwrap();
+    let mut configuration = four.watch_configuration();
+    let reached = tokio::time::timeout(LONG, configuration.wait_for(|view| view.index >= paused.index)).await;
+    assert!(reached.unwrap().unwrap().state.watcher_pause.is_some());
+
+    let last = propose(&one, vec![job("after")]).await.unwrap();
+    until_applied(&four, last.index).await;
+    assert_eq!(four.state(), one.state());
+    assert!(!configuration.has_changed().unwrap());
+}

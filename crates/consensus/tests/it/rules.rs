@@ -19,7 +19,7 @@ async fn a_member_of_another_incarnation_is_refused() {
     let two = lab.start(2).await;
     assert_eq!(two.incarnation(), other);
     one.add_learner(NodeId(2), info(2), Duration::from_millis(500)).await.unwrap_err();
-    assert_eq!(two.status().last_log, 0);
+    assert_eq!(two.view().index, 0);
     assert_eq!(two.incarnation(), other);
 }
 

@@ -4,6 +4,7 @@
 //! not hear of either at once. So from the moment at which it says that it is ready, *all* its mirrored disks are strict and
 //! all runs on them are protected, whatever its copy of the log says, until the log says that it was disarmed since.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
@@ -203,11 +204,12 @@ impl Agent {
 
     /// Whether a run is to be stopped when the lease runs out; `None`: it is no instance's by this state.
     fn protects(&self, state: &State, run: RunId) -> Option<bool> {
-        let instance = state.instances.values().find(|instance| {
-            instance.run == Some(run) || instance.migration.is_some_and(|migration| migration.run == run)
-        })?;
+        runs(state).find(|(it, _)| *it == run).map(|(_, instance)| self.guards(state, instance))
+    }
+
+    fn guards(&self, state: &State, instance: &Instance) -> bool {
         let mirrored = !instance.disks.is_empty() && instance.disks.iter().all(|disk| disk.mirror.is_some());
-        Some((mirrored || counts_on_guard(state, instance)) && self.arming.is_strict())
+        (mirrored || counts_on_guard(state, instance)) && self.arming.is_strict()
     }
 
     /// The runs of this node's hypervisors, with what carries them.
@@ -223,10 +225,13 @@ impl Agent {
     /// Tells the guard of the runs that are here, as far as that is news.
     pub(crate) async fn tell_runs(&self, state: &State) {
         let here = self.here().await;
-        self.guard.retain(&here.iter().map(|(run, _)| *run).collect());
+        let all = here.iter().map(|(run, _)| *run).collect();
+        self.guard.retain(&all);
+        // In one pass: this is done for each entry of the log.
+        let instances: BTreeMap<RunId, &Instance> = runs(state).filter(|(run, _)| all.contains(run)).collect();
         for (run, carrier) in here {
             let known = || self.guard.is_protected(run).unwrap_or(self.arming.is_strict());
-            let protected = self.protects(state, run).unwrap_or_else(known);
+            let protected = instances.get(&run).map_or_else(known, |instance| self.guards(state, instance));
             self.guard.know(run, carrier, protected);
         }
     }
@@ -249,6 +254,13 @@ impl Agent {
         };
         Err(Failure::failed(format!("Run {run} must not go on: {text}")))
     }
+}
+
+/// Each run that an instance is in, or is about to be in by a migration.
+fn runs(state: &State) -> impl Iterator<Item = (RunId, &Instance)> {
+    state.instances.values().flat_map(|instance| {
+        instance.run.into_iter().chain(instance.migration.map(|it| it.run)).map(move |run| (run, instance))
+    })
 }
 
 /// Whether an instance that has nothing but its owner's lease (class C; protocol, 8.5) may be taken over because the guard

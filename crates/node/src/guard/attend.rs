@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use model::{Life, State};
 
@@ -11,10 +11,12 @@ use crate::member::Member;
 
 /// How often the hypervisors are looked at while the state stays as it is.
 const LOOK: Duration = Duration::from_secs(1);
+/// The pause after a look that took a while.
+const REST: Duration = Duration::from_millis(50);
 
 /// Keeps the guard informed while this node is a member.
 pub async fn attend(member: Arc<Member>) {
-    let mut views = member.log.watch();
+    let mut views = member.log.watch_configuration();
     member.agent.arming.read();
     loop {
         let state = Arc::clone(&views.borrow_and_update().state);
@@ -25,7 +27,12 @@ pub async fn attend(member: Arc<Member>) {
             guard.surround(surroundings(&state, member.config.node_port));
             member.agent.follow_arming(&state, member.id).await;
             member.end_standbys(&state).await;
+            let begun = Instant::now();
             member.agent.tell_runs(&state).await;
+            // With thousands of instances this would take a core while jobs run. A run that begins does not wait for it.
+            if begun.elapsed() > Duration::from_millis(1) {
+                tokio::time::sleep(REST).await;
+            }
         }
         let changed = tokio::time::timeout(LOOK, views.changed()).await;
         if matches!(changed, Ok(Err(_))) {

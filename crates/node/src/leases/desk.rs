@@ -110,7 +110,7 @@ impl Desk {
         sentences: mpsc::UnboundedSender<Sentence>,
     ) {
         let Inbox(mut words) = inbox;
-        let mut views = member.log.watch();
+        let mut views = member.log.watch_configuration();
         let mut statuses = member.log.watch_status();
         let mut standings = None;
         let mut voters = Vec::new();

@@ -16,7 +16,7 @@ const DROP_ADDRESS: Duration = Duration::from_secs(1);
 impl Office {
     /// Keeps the cluster's address on this node for as long as a majority follows it.
     pub(crate) async fn keep_address(&self) {
-        let mut views = self.log().watch();
+        let mut views = self.log().watch_configuration();
         let since = Instant::now();
         loop {
             let state = self.member.state();
@@ -78,7 +78,7 @@ impl Office {
         }
         let call =
             Call::AddressDown { address: cluster.address, netmask: cluster.netmask, netdev: cluster.netdev.clone() };
-        let mut views = self.log().watch();
+        let mut views = self.log().watch_configuration();
         let dropped = tokio::select! {
             answer = self.ask(old, call, DROP_ADDRESS) => answer.is_ok(),
             // It is declared dead while it is asked.

@@ -328,7 +328,7 @@ impl Office {
 
     /// Keeps the log's members and voters as the state says they should be.
     async fn keep_members(&self) {
-        let mut views = self.log().watch();
+        let mut views = self.log().watch_configuration();
         let mut statuses = self.log().watch_status();
         loop {
             if !*self.leaving.lock().await {

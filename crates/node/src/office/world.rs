@@ -102,7 +102,7 @@ impl World for Office {
     }
 
     fn applied_index(&self) -> u64 {
-        self.log().view().index
+        self.log().watch_configuration().borrow().index
     }
 
     fn quorum(&self) -> jobs::Quorum {
