@@ -116,29 +116,46 @@ async fn delay(session: &mut Session, args: DelayArgs) -> Result<u8, Error> {
 
 async fn submit(session: &mut Session, args: SubmitArgs) -> Result<u8, Error> {
     let files = usage::some("submit-job", args.args)?;
-    // All are read before any is submitted.
-    let mut jobs = Vec::new();
+    let mut texts = Vec::new();
     for file in files {
-        let ops = opcodes(&tags::read(session, &file)?)
-            .map_err(|why| Error::message(format!("'{file}' is no job: {why}")))?;
-        let job = (file, vec![ops; args.op_repeat.into()].concat());
-        jobs.extend((0..args.job_repeat).map(|_| job.clone()));
+        let text = tags::read(session, &file)?;
+        texts.extend(std::iter::repeat_n((file, text), args.job_repeat as usize));
     }
-    let (begun, count) = (Instant::now(), jobs.len());
-    let failed = follow::each(session, jobs, &args.job, false).await?;
+    let read = |(file, text): &(String, String), earlier: &[JobId]| {
+        let job = job(text, &args.job, earlier).map_err(|why| Error::message(format!("'{file}' is no job: {why}")))?;
+        Ok::<_, Error>(Submit { ops: vec![job.ops.clone(); args.op_repeat.into()].concat(), ..job })
+    };
+    // All are read before any is submitted.
+    let count = texts.len();
+    let unknown = vec![JobId(0); count];
+    texts.iter().enumerate().try_for_each(|(before, text)| read(text, &unknown[..before]).map(drop))?;
+    let (begun, mut ids) = (Instant::now(), Vec::new());
+    for text in &texts {
+        ids.push(follow::send(session, read(text, &ids)?, &args.job).await?);
+    }
+    let jobs = ids.into_iter().zip(texts).map(|(id, (file, _))| (id, Some(file))).collect();
+    let failed = follow::all(session, jobs, &args.job, false).await?;
     if args.timing_stats {
         session.say(format_args!("{count} job(s) in {:.3} s", begun.elapsed().as_secs_f64()))?;
     }
     Ok(u8::from(failed > 0))
 }
 
-fn opcodes(text: &str) -> Result<Vec<Opcode>, String> {
-    let all: Vec<Map<String, Value>> = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    let read = |mut one: Map<String, Value>| match one.remove("OP_ID") {
-        Some(Value::String(id)) => Opcode::read(&id, one),
-        _ => Err("each opcode needs its name as 'OP_ID'".to_owned()),
-    };
-    all.into_iter().map(read).collect()
+/// Reads a list of opcodes. `earlier`: the jobs of the files before it.
+fn job(text: &str, options: &JobOptions, earlier: &[JobId]) -> Result<Submit, String> {
+    let mut job = follow::job(options);
+    for mut one in serde_json::from_str::<Vec<Map<String, Value>>>(text).map_err(|error| error.to_string())? {
+        let Some(Value::String(id)) = one.remove("OP_ID") else {
+            return Err("each opcode needs its name as 'OP_ID'".to_owned());
+        };
+        one.remove("comment");
+        // These wait for nothing, and their 'priority' is that of a rule or of another job.
+        if !id.starts_with("OP_QUEUE_") {
+            job.take_from(&mut one, earlier)?;
+        }
+        job.ops.push(Opcode::read(&id, one)?);
+    }
+    Ok(job)
 }
 
 /// What a job has to come to.

@@ -6,6 +6,8 @@ use opcodes::Failure;
 
 use crate::client::CallError;
 
+/// Exit code of a machine that could not be made a node.
+const EXIT_NODE_SETUP: u8 = 12;
 /// Exit code of a command whose question was answered with no.
 pub(crate) const EXIT_DECLINED: u8 = 13;
 /// Exit code of a list with an unknown column.
@@ -17,6 +19,9 @@ pub enum Error {
     /// The daemon can't be asked, or it refuses.
     #[error(transparent)]
     Call(#[from] CallError),
+    /// This machine could not be made a node.
+    #[error(transparent)]
+    NodeSetup(CallError),
     /// Refused here, or a job failed.
     #[error(transparent)]
     Failure(#[from] Failure),
@@ -67,6 +72,7 @@ impl Error {
         match self {
             Error::Call(CallError::Refused(failure)) | Error::Failure(failure) => failure.exit_code(),
             Error::Usage { code, .. } => *code,
+            Error::NodeSetup(_) => EXIT_NODE_SETUP,
             Error::Declined => EXIT_DECLINED,
             Error::Signal(number) => 128u8.saturating_add(u8::try_from(*number).unwrap_or(0)),
             // As the shell shows a program that was ended by SIGPIPE: the reader went away, nothing else is wrong.

@@ -56,6 +56,15 @@ pub(crate) struct RuleArgs {
     /// Why there is this rule
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
+    /// Submit the job and end at once; prints "JobID: N"
+    #[arg(long)]
+    submit: bool,
+    /// Print the job's number in a line of its own before following it
+    #[arg(long)]
+    print_jobid: bool,
+    /// Only check whether it could be done
+    #[arg(long)]
+    dry_run: bool,
 }
 
 #[derive(Args)]
@@ -134,7 +143,9 @@ async fn set(session: &mut Session, uuid: Option<Uuid>, args: RuleArgs) -> Resul
             .map(|text| serde_json::json!(opcodes::reason::Reason::of_user(text)))
             .collect(),
     });
-    if let Some(Value::String(id)) = follow::one(session, op, &JobOptions::default()).await? {
+    let RuleArgs { submit, print_jobid, dry_run, .. } = args;
+    let job = JobOptions { submit, print_jobid, dry_run, ..JobOptions::default() };
+    if let Some(Value::String(id)) = follow::one(session, op, &job).await? {
         session.say(id)?;
     }
     Ok(0)

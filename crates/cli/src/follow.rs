@@ -138,8 +138,17 @@ pub(crate) fn result(job: &Job) -> Result<Vec<Value>, Failure> {
 
 /// Queues opcodes as one job.
 pub(crate) async fn submit(session: &Session, ops: Vec<Opcode>, options: &JobOptions) -> Result<JobId, CallError> {
+    send(session, Submit { ops, ..job(options) }, options).await
+}
+
+/// A job without opcodes, as the options want it.
+pub(crate) fn job(options: &JobOptions) -> Submit {
     let reason = options.reason.as_deref().map(Reason::of_user).into_iter().collect();
-    let job = Submit { ops, priority: options.priority(), depends: vec![], reason };
+    Submit { priority: options.priority(), reason, ..Submit::default() }
+}
+
+/// Queues a job, or its dry run.
+pub(crate) async fn send(session: &Session, job: Submit, options: &JobOptions) -> Result<JobId, CallError> {
     session.client.call(&if options.dry_run { Request::Try(job) } else { Request::Submit(job) }).await
 }
 
@@ -206,6 +215,20 @@ pub(crate) async fn each(
             Err(error) => return Err(error.into()),
         }
     }
+    Ok(failed + all(session, jobs, options, announce).await?)
+}
+
+/// Follows jobs that were queued, in turn. Gives how many failed.
+///
+/// # Errors
+/// As [`follow`].
+pub(crate) async fn all(
+    session: &mut Session,
+    jobs: Vec<(JobId, Option<String>)>,
+    options: &JobOptions,
+    announce: bool,
+) -> Result<usize, Error> {
+    let mut failed = 0;
     if options.submit {
         for (id, _) in jobs {
             session.say(format_args!("JobID: {id}"))?;

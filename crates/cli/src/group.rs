@@ -17,7 +17,7 @@ use crate::parameters::{self, Named};
 use crate::policy::{self, PolicyArgs};
 use crate::session::Session;
 use crate::tags::{self, Change};
-use crate::{confirm, follow, listing, usage};
+use crate::{follow, listing, usage};
 
 #[derive(Parser)]
 pub(crate) struct Tool {
@@ -142,9 +142,6 @@ pub(crate) struct EvacuateArgs {
     /// Name of the group
     #[arg(value_name = "GROUP")]
     args: Vec<String>,
-    /// Don't ask
-    #[arg(short, long)]
-    force: bool,
     #[command(flatten)]
     op: GroupEvacuate,
     #[command(flatten)]
@@ -206,8 +203,6 @@ impl Command {
 
 async fn evacuate(session: &mut Session, args: EvacuateArgs) -> Result<u8, Error> {
     let [group_name] = usage::exactly("evacuate", args.args)?;
-    let question = format!("All instances of group {group_name} will be moved to others. Continue?");
-    confirm::confirm(session, args.force, &question, "--force")?;
     let op = Opcode::GroupEvacuate(GroupEvacuate { group_name, ..args.op });
     match follow::submitting(session, op, &args.job).await? {
         None => Ok(0),

@@ -22,7 +22,11 @@ pub(crate) struct Tool {
 impl Tool {
     pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [address] = usage::exactly("join", self.args)?;
-        session.client.call::<()>(&Request::Join(Join { address, token: self.token })).await?;
+        session
+            .client
+            .call::<()>(&Request::Join(Join { address, token: self.token }))
+            .await
+            .map_err(Error::NodeSetup)?;
         let status: NodeStatus = session.client.call(&Request::Status).await?;
         let name = |name: Option<String>| name.unwrap_or_else(|| "?".into());
         session.say(format_args!("{} is now a member of {}", name(status.node), name(status.cluster)))?;

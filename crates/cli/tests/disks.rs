@@ -51,6 +51,7 @@ fn healthy() -> DiskReport {
         version: "1.2".into(),
         in_sync: vec!["node01".into(), "node02".into()],
         primary: Some("node01".into()),
+        minor: None,
         compared: None,
         replicas: vec![
             NodeReplica {

@@ -106,6 +106,10 @@ pub struct QemuOptions {
     pub max_vcpus: u64,
     /// Those that were plugged into the source of a migration, beyond [`MachineSpec::vcpus`].
     pub added_vcpus: u32,
+    /// CPUs of the node that it may use; empty: all.
+    pub cpus: Vec<usize>,
+    /// The user that it runs as, in the place of the driver's. Its group stays the driver's.
+    pub uid: Option<u32>,
 }
 
 /// What a guest sees of its disks (Ganeti's `disk_type`).
@@ -143,6 +147,10 @@ pub struct XenOptions {
     pub pae: bool,
     /// A fully virtualised guest sees what makes Windows faster.
     pub viridian: bool,
+    /// What it is told of the CPU: `host,avx2=0`.
+    pub cpuid: Option<String>,
+    /// What connects its interfaces.
+    pub vif_script: String,
 }
 
 impl Default for XenOptions {
@@ -158,6 +166,8 @@ impl Default for XenOptions {
             tsc_mode: "default".into(),
             pae: true,
             viridian: false,
+            cpuid: None,
+            vif_script: "vif-bridge".into(),
         }
     }
 }

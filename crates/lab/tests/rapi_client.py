@@ -109,6 +109,8 @@ made = rapi.CreateInstance(
     beparams={"maxmem": 128, "minmem": 128},
 )
 done(made)
+same(instance()["status"], "ADMIN_down")
+done(rapi.StartupInstance("vm1"))
 same(rapi.GetInstances(), ["vm1"])
 vm1 = instance()
 same((vm1["name"], vm1["pnode"], vm1["snodes"], vm1["status"]), ("vm1", "node01", ["node02"], "running"))

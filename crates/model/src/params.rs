@@ -3,6 +3,7 @@
 //! A parameter that is not set for an instance has the cluster's value, and one not set there the built-in default. Only
 //! parameters that have an effect are listed here; another name is refused, not ignored.
 
+mod absent;
 mod kvm;
 mod vlan;
 mod xen;
@@ -86,6 +87,8 @@ pub enum ParamKind {
     Address,
     /// See [`Vlans`].
     Vlan,
+    /// CPUs of a node; see [`parse_cpus`].
+    Cpus,
     /// One of these words.
     Choice(&'static [&'static str]),
 }
@@ -107,7 +110,7 @@ const fn def(name: &'static str, kind: ParamKind, default: &'static str, help: &
     ParamDef { name, kind, default, help }
 }
 
-use ParamKind::{Address, Bool, Choice, Int, Mib, Text, Vlan};
+use ParamKind::{Address, Bool, Choice, Cpus, Int, Mib, Text, Vlan};
 
 /// What every hypervisor has that shows its guests a whole PC.
 const CDROM: ParamDef = def("cdrom_image_path", Text, "", "image of a CD, a file on the node");
@@ -194,7 +197,7 @@ pub fn hypervisor(name: &str) -> Option<&'static [ParamDef]> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParamError {
     /// No parameter of that name.
-    #[error("Unknown parameter '{0}'")]
+    #[error("Unknown parameter '{0}'{why}", why = absent::why(.0).map(|why| format!(": {why}")).unwrap_or_default())]
     Unknown(String),
     /// The value is not of its kind.
     #[error("Invalid value '{value}' for parameter '{name}': {wanted}")]
@@ -238,7 +241,8 @@ impl ParamDef {
             Vlan if Vlans::parse(text).is_none() => {
                 Err(invalid("expected numbers from 1 to 4094, as in 7, :7:8 or .7:8".into()))
             }
-            Text | Address | Vlan => Ok(ParamValue::Text(text.into())),
+            Cpus if parse_cpus(text).is_none() => Err(invalid("expected all, or numbers as in 0-3,5".into())),
+            Text | Address | Vlan | Cpus => Ok(ParamValue::Text(text.into())),
             Choice(words) if words.contains(&text) => Ok(ParamValue::Text(text.into())),
             Choice(words) => Err(invalid(format!("expected one of {}", words.join(", ")))),
         }
@@ -284,6 +288,17 @@ pub fn parse_mib(text: &str) -> Option<u64> {
     let value = whole.parse::<u128>().ok()? * scale + fraction.parse::<u128>().unwrap_or(0);
     let mib = (value * u128::from(factor)).div_ceil(scale);
     (mib <= 1 << 50).then_some(mib as u64)
+}
+
+/// Reads a list of CPUs, `0-3,5`, each below 1024. `all` is the empty one.
+pub fn parse_cpus(text: &str) -> Option<Vec<usize>> {
+    let mut cpus = Vec::new();
+    for part in text.split(',').filter(|_| text != "all") {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        let range = first.parse().ok()?..=last.parse::<usize>().ok().filter(|last| *last < 1024)?;
+        cpus.extend((!range.is_empty()).then_some(range)?);
+    }
+    Some(cpus)
 }
 
 /// Sets parameters, or gives them back to what holds without them (`None`).
@@ -376,6 +391,9 @@ mod tests {
     fn an_unknown_or_wrong_parameter_is_refused() {
         let given = |name: &str, value: &str| Params::from([(name.to_owned(), ParamValue::Text(value.into()))]);
         assert_eq!(check(BACKEND, &given("nosuchparam", "1")), Err(ParamError::Unknown("nosuchparam".into())));
+        assert!(check(KVM, &given("spice_bind", "::")).unwrap_err().to_string().contains("shown by VNC"));
+        let cpus = ["all", "0-2,5", "3-1", "", "1024"].map(parse_cpus);
+        assert_eq!(cpus, [Some(vec![]), Some(vec![0, 1, 2, 5]), None, None, None]);
         assert!(check(BACKEND, &given("vcpus", "-1")).is_err());
         assert!(check(KVM, &given("vnc_bind_address", "10.0.0.5")).is_err());
         assert!(check(KVM, &given("acpi", "perhaps")).is_err());

@@ -98,6 +98,7 @@ fn report(
         version: mirror.ver.to_string(),
         in_sync: members.map(|replica| name(replica.node)).collect(),
         primary: primary.map(name),
+        minor: mirror.kernel.map(|kernel| kernel.minor),
         compared: mirror.compared,
         replicas: replicas.collect(),
     }

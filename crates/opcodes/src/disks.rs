@@ -24,6 +24,9 @@ pub struct DiskReport {
     pub in_sync: Vec<String>,
     /// Name of the node that serves it.
     pub primary: Option<String>,
+    /// Number of its device, `/dev/drbd<minor>`, if the kernel's DRBD replicates it.
+    #[serde(default)]
+    pub minor: Option<u32>,
     /// The newest comparison of its replicas.
     #[serde(default)]
     pub compared: Option<Comparison>,

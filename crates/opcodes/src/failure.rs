@@ -153,6 +153,8 @@ impl Failure {
     pub fn exit_code(&self) -> u8 {
         match self.kind {
             FailureKind::NotACluster => 5,
+            // "Not the master". Here every node answers for that, unless there is none.
+            FailureKind::NoMaster => 11,
             _ => 1,
         }
     }

@@ -10,6 +10,7 @@ pub mod filter;
 pub mod format;
 pub mod op;
 pub mod reason;
+mod submission;
 pub mod wire;
 
 pub use failure::{ErrorCode, Failure, FailureKind};

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use model::{Job, JobId, JobStatus, Op, Timestamp};
-use opcodes::reason::{Reason, TRAIL};
 use opcodes::wire::{Request, Submit};
 use opcodes::{Failure, Opcode};
 use serde_json::{Map, Value, json};
@@ -130,25 +129,8 @@ pub async fn news(asker: &Asker, id: &str, body: Value) -> Result<Value, Problem
 
 /// Submits a job. The answer is its number, or what comes of it.
 pub async fn submit(asker: &Asker, ops: Vec<Opcode>, common: &mut Parameters, awaited: bool) -> Result<Value, Problem> {
-    let priority = match common.remove("priority").unwrap_or_default() {
-        Value::Null => 0,
-        value => serde_json::from_value::<i8>(value)
-            .ok()
-            .filter(|priority| (-20..=19).contains(priority))
-            .ok_or_else(|| Problem::bad("'priority' has to be a number from -20 (first) to 19 (last)"))?,
-    };
-    let depends = match common.remove("depends").unwrap_or_default() {
-        Value::Null => Vec::new(),
-        value => serde_json::from_value(value)
-            .map_err(|_| Problem::bad("'depends' has to be a list of jobs and states: [[17, [\"success\"]]]"))?,
-    };
-    let reason = match common.remove(TRAIL).unwrap_or_default() {
-        Value::Null => Vec::new(),
-        Value::String(text) => vec![Reason::of_user(&text)],
-        trail => serde_json::from_value(trail)
-            .map_err(|_| Problem::bad("'reason' has to be a text, or a list of [source, text, time]"))?,
-    };
-    let submit = Submit { ops, priority, depends, reason };
+    let mut submit = Submit { ops, ..Submit::default() };
+    submit.take_from(common, &[]).map_err(Problem::bad)?;
     let is_dry = common.get("dry_run") == Some(&json!(true));
     let id: JobId = asker.ask(if is_dry { Request::Try(submit) } else { Request::Submit(submit) }).await?;
     if !awaited {

@@ -213,7 +213,7 @@ mod tests {
         let several =
             parameters(json!({"instances": [{"mode": "create", "name": "vm1", "os": "busybox", "pnode": null}]}));
         let steps = creations(several).unwrap();
-        assert_eq!(steps[0].1["instances"], json!([{"instance_name": "vm1", "os_type": "busybox"}]));
+        assert_eq!(steps[0].1["instances"], json!([{"instance_name": "vm1", "mode": "create", "os_type": "busybox"}]));
         assert!(creations(parameters(json!({"instances": ["vm1"]}))).is_err());
     }
 

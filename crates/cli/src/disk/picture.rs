@@ -311,6 +311,7 @@ mod tests {
             version: "1.7".into(),
             in_sync: vec!["node01".into(), "node02".into()],
             primary: Some("node01".into()),
+            minor: None,
             compared: None,
             replicas: vec![
                 NodeReplica { node: "node01".into(), report: Some(primary), why: None },

@@ -20,6 +20,7 @@ const fn refused(options: &'static str, why: &'static str) -> Answer {
 pub(crate) const ANSWERS: &[Answer] = &[
     taken("debug verbose", "there is nothing more to tell; the daemon's log has the details"),
     taken("priority reason", "the command works all the same; it keeps no reason and has one priority"),
+    refused("recreate-disks:iallocator", "name the new nodes with -n"),
     taken("iallocator default-iallocator", "the cluster itself chooses nodes, whichever allocator is named"),
     taken("early-release opportunistic-locking", "jobs share the locks of nodes, so none waits for another's"),
     taken(

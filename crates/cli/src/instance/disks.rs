@@ -112,7 +112,7 @@ impl ReplaceArgs {
 
 /// What brings an instance to its secondary node, and back to its primary one.
 async fn trip(session: &Session, instance: &str, ignore_ipolicy: bool) -> Result<[InstanceMigrate; 2], Error> {
-    let fields = ["pnode", "snodes"].map(str::to_owned);
+    let fields = ["pnode", "snodes", "oper_state"].map(str::to_owned);
     let table = listing::query(session, Resource::Instance, fields.into(), Some(vec![instance.to_owned()])).await?;
     let row = table.data.first();
     let primary = row.and_then(|row| listing::text(row.first()));
@@ -120,10 +120,12 @@ async fn trip(session: &Session, instance: &str, ignore_ipolicy: bool) -> Result
     let (Some(primary), Some(secondary)) = (primary, secondary) else {
         return Err(wrong(format!("Instance '{instance}' has no secondary node that it could go to meanwhile")));
     };
+    // One that runs is never booted for this.
+    let allow_failover = row.and_then(|row| row.get(2)).is_some_and(|runs| runs.1 == false);
     // Wherever it may go, it may go back.
     Ok([(secondary, ignore_ipolicy), (primary, true)].map(|(node, ignore_ipolicy)| InstanceMigrate {
         instance_name: instance.to_owned(),
-        allow_failover: true,
+        allow_failover,
         target_node: Some(node.to_owned()),
         ignore_ipolicy,
         ..InstanceMigrate::default()

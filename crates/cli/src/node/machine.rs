@@ -19,6 +19,9 @@ struct OobOptions {
     /// How long an oob_program may take, in seconds
     #[arg(long, value_name = "SECONDS")]
     oob_timeout: Option<u16>,
+    /// Columns, with commas between them: node, status
+    #[arg(short, long, value_name = "FIELDS")]
+    output: Option<String>,
     #[command(flatten)]
     table: TableArgs,
     #[command(flatten)]
@@ -111,7 +114,7 @@ pub(crate) struct DrbdArgs {
     #[arg(value_name = "NODE")]
     args: Vec<String>,
     #[command(flatten)]
-    table: TableArgs,
+    options: ListOptions,
 }
 
 /// A column that is no field of a query.
@@ -132,7 +135,10 @@ pub(crate) async fn out_of_band(
 }
 
 /// Shows that. Exit code 1 where a node gave no good answer.
-async fn ask(session: &mut Session, op: OobCommand, OobOptions { table, job, .. }: &OobOptions) -> Result<u8, Error> {
+async fn ask(session: &mut Session, op: OobCommand, options: &OobOptions) -> Result<u8, Error> {
+    let OobOptions { table, job, output, .. } = options;
+    // Before anything is switched.
+    chosen(&POWER, output.as_deref())?;
     let rows = out_of_band(session, op, job).await?;
     if rows.is_empty() {
         return Ok(0);
@@ -145,7 +151,7 @@ async fn ask(session: &mut Session, op: OobCommand, OobOptions { table, job, .. 
     let good = |[_, cell]: &[Cell; 2]| cell.state() == CellState::Normal && cell.1 != "CRITICAL";
     let code = u8::from(!rows.iter().all(good));
     let data = rows.iter().map(|row| row.iter().map(word).collect()).collect();
-    let shown = Table { fields: POWER.iter().map(column).collect(), data };
+    let shown = picked(&POWER, output.as_deref(), data)?;
     listing::show(session, &shown, &ListOptions { table: table.clone(), verbose: true, ..ListOptions::default() })?;
     Ok(code)
 }
@@ -182,7 +188,7 @@ impl PowerArgs {
                 return Err(Error::message(format!("Please provide at least one node for power command {word}")));
             }
             let question = format!("Power {word} for {}. Continue?", node_names.join(", "));
-            confirm::confirm(session, self.force, &question, "--force")?;
+            confirm::confirm(session, self.force || command == OobAction::PowerOn, &question, "--force")?;
         }
         let op = OobCommand {
             node_names,
@@ -242,6 +248,15 @@ fn chosen(all: &[(&str, &str, FieldKind)], output: Option<&str>) -> Result<Vec<F
         Some(more) if more.starts_with('+') => Ok(usual().chain(named(&more[1..])?).collect()),
         Some(names) => named(names),
     }
+}
+
+/// Of rows with all these columns, those that `-o` asks for.
+fn picked(all: &[(&str, &str, FieldKind)], output: Option<&str>, rows: Vec<Vec<Cell>>) -> Result<Table, Error> {
+    let fields = chosen(all, output)?;
+    let places: Vec<usize> =
+        fields.iter().filter_map(|it| all.iter().position(|(name, ..)| *name == it.name)).collect();
+    let data = rows.iter().map(|row| places.iter().map(|place| row[*place].clone()).collect()).collect();
+    Ok(Table { fields, data })
 }
 
 /// Shows the rows that a job gave.
@@ -307,20 +322,20 @@ impl DrbdArgs {
         listing::query(session, opcodes::wire::Resource::Node, vec!["name".into()], Some(vec![node.clone()])).await?;
         let disks: Vec<DiskReport> = session.client.call(&Request::Disks { names: Vec::new() }).await?;
         let here = disks.iter().filter(|disk| disk.replicas.iter().any(|replica| replica.node == node));
-        let data = here.enumerate().map(|(minor, disk)| {
+        let data = here.map(|disk| {
             let role = if disk.primary.as_deref() == Some(node.as_str()) { "primary" } else { "secondary" };
             let others = disk.replicas.iter().map(|replica| replica.node.as_str()).filter(|other| *other != node);
             let cells: [Value; 6] = [
                 node.as_str().into(),
-                minor.into(),
+                disk.minor.into(),
                 disk.instance.as_str().into(),
                 format!("disk/{}", disk.index).into(),
                 role.into(),
                 others.collect::<Vec<_>>().join(",").into(),
             ];
-            cells.map(Cell::value).into()
+            cells.map(|it| if it.is_null() { Cell::empty(CellState::Unavailable) } else { Cell::value(it) }).into()
         });
-        let table = Table { fields: DRBD.iter().map(column).collect(), data: data.collect() };
-        listing::show(session, &table, &ListOptions { table: self.table, ..ListOptions::default() })
+        let table = picked(&DRBD, self.options.output.as_deref(), data.collect())?;
+        listing::show(session, &table, &self.options)
     }
 }

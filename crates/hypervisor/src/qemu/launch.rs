@@ -96,7 +96,7 @@ pub(super) fn launch(
     rotate(&path)?;
     let output = append(&path)?;
     let log = StartLog::from_now(path);
-    let identity = identity(config, accelerator.kind)?;
+    let identity = identity(config, spec, accelerator.kind)?;
     let pid = spawn(&config.binary, &record.arguments, output, inherit, identity)
         .map_err(|source| spawn_error(&config.binary, source))?;
     let process = ProcessId::of(pid).ok();
@@ -151,7 +151,7 @@ pub(super) fn open_disk(instance: &str, disk: &DiskSpec) -> Result<Option<(File,
 }
 
 /// Whom QEMU runs as: with KVM also in the group that may open the device.
-fn identity(config: &QemuConfig, accelerator: AcceleratorKind) -> Result<Identity> {
+fn identity(config: &QemuConfig, spec: &MachineSpec, accelerator: AcceleratorKind) -> Result<Identity> {
     let groups = match accelerator {
         AcceleratorKind::Tcg | AcceleratorKind::Xen => Vec::new(),
         AcceleratorKind::Kvm => {
@@ -159,5 +159,5 @@ fn identity(config: &QemuConfig, accelerator: AcceleratorKind) -> Result<Identit
             vec![device.gid()]
         }
     };
-    Ok(Identity { uid: config.uid, gid: config.gid, groups })
+    Ok(Identity { uid: spec.qemu.uid.unwrap_or(config.uid), gid: config.gid, groups, cpus: spec.qemu.cpus.clone() })
 }

@@ -10,16 +10,19 @@ use std::process::{Command, Stdio};
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, FdFlag, OFlag, fcntl, open};
+use nix::sched::{CpuSet, sched_setaffinity};
 use nix::sys::stat::Mode;
-use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid, setsid, write};
+use nix::unistd::{Gid, Pid, Uid, setgroups, setresgid, setresuid, setsid, write};
 
-/// Whom the process runs as.
+/// Whom the process runs as, and where.
 #[derive(Debug, Clone)]
 pub(super) struct Identity {
     pub uid: u32,
     pub gid: u32,
     /// Further groups: `/dev/kvm`'s, or none.
     pub groups: Vec<u32>,
+    /// The CPUs that it may use; empty: those of this process.
+    pub cpus: Vec<usize>,
 }
 
 /// Starts the program in a session of its own, with the log as its output, and with these descriptors, by their own
@@ -43,6 +46,9 @@ pub(super) fn spawn(
     let uid = Uid::from_raw(identity.uid);
     let gid = Gid::from_raw(identity.gid);
     let groups: Vec<Gid> = identity.groups.into_iter().map(Gid::from_raw).collect();
+    let mut cpus = CpuSet::new();
+    identity.cpus.iter().try_for_each(|cpu| cpus.set(*cpu))?;
+    let cpus = (!identity.cpus.is_empty()).then_some(cpus);
     // SAFETY: only system calls, no allocation and no lock of ours: the child of a threaded process may do no more.
     unsafe {
         command.pre_exec(move || {
@@ -55,6 +61,9 @@ pub(super) fn spawn(
                 // SAFETY: the caller holds these descriptors open over the start.
                 let fd = std::os::fd::BorrowedFd::borrow_raw(*fd);
                 fcntl(fd, FcntlArg::F_SETFD(FdFlag::empty()))?;
+            }
+            if let Some(cpus) = &cpus {
+                sched_setaffinity(Pid::from_raw(0), cpus)?;
             }
             setgroups(&groups)?;
             setresgid(gid, gid, gid)?;
@@ -92,10 +101,10 @@ mod tests {
         let before = std::fs::read_to_string(SCORE).unwrap();
         // A lower one needs a capability that root does not have everywhere.
         std::fs::write(SCORE, "100").unwrap();
-        let identity = Identity { uid: 0, gid: 0, groups: Vec::new() };
+        let identity = Identity { uid: 0, gid: 0, groups: Vec::new(), cpus: Vec::new() };
         let started = spawn(Path::new("/bin/cat"), &[SCORE.into()], File::create(&log).unwrap(), Vec::new(), identity);
         std::fs::write(SCORE, before).unwrap();
-        let process = nix::unistd::Pid::from_raw(started.unwrap());
+        let process = Pid::from_raw(started.unwrap());
         nix::sys::wait::waitpid(process, None).unwrap();
         assert_eq!(std::fs::read_to_string(log).unwrap(), "0\n");
     }

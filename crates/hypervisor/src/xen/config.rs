@@ -44,6 +44,9 @@ pub(super) fn write(spec: &MachineSpec, around: &Surroundings<'_>) -> Result<Str
     text.number("cpu_weight", spec.xen.cpu_weight.into());
     text.number("cap", spec.xen.cpu_cap.into());
     text.string("tsc_mode", &spec.xen.tsc_mode)?;
+    if let Some(cpuid) = &spec.xen.cpuid {
+        text.string("cpuid", cpuid)?;
+    }
     boot(&mut text, around.kind)?;
     if domain_type != "pv" {
         text.number("hap", spec.xen.hap.into());
@@ -136,8 +139,9 @@ fn nic_line(spec: &MachineSpec, kind: Kind, nic: &NicSpec) -> Result<String> {
     let NicPort::Bridge { bridge, interface } = &nic.port else {
         return Err(bad(spec, format!("Xen makes {} itself and needs a bridge for it", nic.id)));
     };
-    if let Some(word) = [bridge, interface].into_iter().find(|word| word.contains([',', '=', ' '])) {
-        return Err(bad(spec, format!("{word:?} is no name of a network interface for Xen")));
+    let script = &spec.xen.vif_script;
+    if let Some(word) = [bridge, interface, script].into_iter().find(|word| word.contains([',', '=', ' '])) {
+        return Err(bad(spec, format!("{word:?} can't be part of a network interface of Xen")));
     }
     let model = match (kind, nic.model) {
         (Kind::Pvm, _) | (Kind::Hvm, NicModel::Virtio) => format!("type=vif,vifname={interface}"),
@@ -145,7 +149,7 @@ fn nic_line(spec: &MachineSpec, kind: Kind, nic: &NicSpec) -> Result<String> {
         (Kind::Hvm, NicModel::E1000) => "type=ioemu,model=e1000".into(),
         (Kind::Hvm, NicModel::Rtl8139) => "type=ioemu,model=rtl8139".into(),
     };
-    Ok(format!("mac={},bridge={bridge},script=vif-bridge,{model}", nic.mac))
+    Ok(format!("mac={},bridge={bridge},script={script},{model}", nic.mac))
 }
 
 fn bad(spec: &MachineSpec, problem: String) -> Error {

@@ -132,6 +132,25 @@ async fn a_guest_is_made_paused_runs_talks_and_is_told_apart_in_its_ends() {
     }
 }
 
+/// `xl shutdown` succeeds whatever the guest does.
+#[tokio::test]
+async fn a_guest_that_does_not_shut_down_is_ended_and_that_is_said() {
+    let lab = Lab::new();
+    let xen = lab.driver();
+    let options = XenOptions { cpuid: Some("host,popcnt=0".into()), ..XenOptions::default() };
+    soon("the start", xen.start(&MachineSpec { xen: options, ..lab.spec("run-6") })).await.unwrap();
+    let mut console = xen.console("run-6").await.unwrap();
+    xen.resume("run-6").await.unwrap();
+    shell(&mut console).await;
+    console
+        .write_all(b"echo '#!/bin/sh' >/sbin/poweroff; echo popcnt-$(grep -c popcnt /proc/cpuinfo)\n")
+        .await
+        .unwrap();
+    hear(&mut console, "popcnt-0").await;
+    assert_eq!(soon("its end", xen.shutdown("run-6", Duration::from_secs(5))).await.unwrap(), Shutdown::Forced);
+    assert!(xen.list().await.is_empty());
+}
+
 #[tokio::test]
 async fn a_guest_outlives_the_driver_reboots_and_is_held_by_the_guard_all_the_while() {
     let lab = Lab::new();

@@ -28,6 +28,23 @@ async fn migrate(
     (destination, to): (&hypervisor::Xen, &str),
 ) -> (Result<Migrated>, Result<()>) {
     let (near, far) = UnixStream::pair().unwrap();
+    through((source, from, near), (destination, to, far)).await
+}
+
+/// Passes so many bytes on, and whatever comes back meanwhile; then it breaks.
+fn carry(mut from: &UnixStream, mut to: &UnixStream, bytes: u64) {
+    let (mut back_from, mut back_to) = (to, from);
+    std::thread::scope(|scope| {
+        scope.spawn(move || std::io::copy(&mut back_from, &mut back_to));
+        assert_eq!(std::io::copy(&mut std::io::Read::take(&mut from, bytes), &mut to).unwrap(), bytes);
+        [from, to].into_iter().for_each(|end| end.shutdown(std::net::Shutdown::Both).unwrap());
+    });
+}
+
+async fn through(
+    (source, from, near): (&hypervisor::Xen, &str, UnixStream),
+    (destination, to, far): (&hypervisor::Xen, &str, UnixStream),
+) -> (Result<Migrated>, Result<()>) {
     let (progress, told) = watch::channel(MigrationProgress::default());
     let options = options();
     let sent = tokio::join!(
@@ -82,15 +99,26 @@ async fn a_guest_goes_on_where_it_is_let_and_only_there() {
     assert!(matches!(failed, Err(Error::Migration { .. })), "{failed:?}");
     assert_eq!(state(&source).await, Some(LiveState::Running));
 
+    // One that breaks in the middle: nothing of it stays at the destination.
+    let ((near, out), (into, far)) = (UnixStream::pair().unwrap(), UnixStream::pair().unwrap());
+    let wire = std::thread::spawn(move || carry(&out, &into, 8 << 20));
+    let (sent, received) = soon("a break", through((&source, "run-1", near), (&destination, "run-3", far))).await;
+    assert!(sent.is_err() && received.is_err() && wire.join().is_ok());
+    soon("its end", destination.destroy("run-3")).await.unwrap();
+    let domains = String::from_utf8(std::process::Command::new("xl").arg("list").output().unwrap().stdout).unwrap();
+    assert_eq!(domains.matches("vm1").count(), 1, "{domains}");
+    assert_eq!(state(&source).await, Some(LiveState::Running));
+
     // And one that stays.
-    let (sent, received) = migrate((&source, "run-1"), (&destination, "run-3")).await;
+    soon("a destination", destination.start_incoming(&incoming("run-4"))).await.unwrap();
+    let (sent, received) = migrate((&source, "run-1"), (&destination, "run-4")).await;
     sent.unwrap();
     received.unwrap();
     soon("the source's end", source.destroy("run-1")).await.unwrap();
-    destination.resume("run-3").await.unwrap();
-    let mut console = destination.console("run-3").await.unwrap();
+    destination.resume("run-4").await.unwrap();
+    let mut console = destination.console("run-4").await.unwrap();
     shell(&mut console).await;
     console.write_all(b"echo it-is-$KEPT\n").await.unwrap();
     hear(&mut console, "it-is-in-memory").await;
-    soon("the end", destination.destroy("run-3")).await.unwrap();
+    soon("the end", destination.destroy("run-4")).await.unwrap();
 }

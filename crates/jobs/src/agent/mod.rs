@@ -3,7 +3,7 @@
 mod reply;
 mod spec;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use model::{DiskId, DiskTemplate, Fence, InstanceId, NodeId, RunId, State, Uuid};
@@ -612,6 +612,8 @@ pub struct VerifyRequest {
     /// Programs that it would run as the master.
     #[serde(default)]
     pub oob_programs: Vec<String>,
+    /// The numbers of its devices of the kernel's DRBD; `None`: it has no use for that.
+    pub drbd_minors: Option<BTreeSet<u32>>,
 }
 
 /// Folder for exported instances, on each node.

@@ -26,7 +26,6 @@ pub struct DiskRef {
     #[serde(default)]
     pub adopt: Option<String>,
     /// Its place in the machine: see [`NicRef::slot`].
-    #[serde(default)]
     pub slot: u8,
 }
 
@@ -119,8 +118,8 @@ impl From<&DiskRef> for PluggedDisk {
 pub enum Slot {
     /// For a network interface.
     Nic(u8),
-    /// For a disk.
-    Disk(u8),
+    /// For that disk.
+    Disk(u8, DiskId),
     /// For a virtual CPU.
     Cpu(u32),
 }

@@ -37,6 +37,10 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
     };
     let op = match &source {
         Some((_, exported)) => backup::filled(&ctx.state(), &op, exported)?,
+        None if op.no_install && op.start => {
+            ctx.say(" - INFO: No-installation mode selected, disabling startup").await?;
+            InstanceCreate { start: false, ..op }
+        }
         None => op,
     };
     let instance = ctx.step(PLAN, || check(ctx, &op)).await?;
@@ -567,6 +571,17 @@ async fn check_space(ctx: &Context, state: &State, instance: &Instance, start: b
 
 #[cfg(test)]
 mod tests {
+    proptest::proptest! {
+        /// Names become parts of paths, of QEMU's options and of `xl`'s configuration.
+        #[test]
+        fn a_name_that_is_taken_means_nothing_to_other_programs(name in "[a-b0-1./, \"\n=*-]{0,6}|\\PC{0,300}") {
+            if super::check_name(&name).is_ok() {
+                assert!(!name.is_empty() && name.len() < 255 && !name.starts_with(['-', '.']) && !name.contains(".."));
+                assert!(name.is_ascii() && !name.contains(['/', ',', ' ', '"', '\n', '=', '*', '?']));
+            }
+        }
+    }
+
     use super::*;
 
     #[test]

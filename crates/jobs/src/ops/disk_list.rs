@@ -38,8 +38,10 @@ pub async fn plan(
         }
         _ => {}
     }
+    let had = |id| instance.disks.iter().any(|disk| disk.id == id);
     let needs_a_stop = op.disks.iter().any(|change| match change.action {
-        ListAction::Add => false,
+        // A running guest would get it behind the others, and find it elsewhere after a takeover.
+        ListAction::Add => op.hotplug != Some(false) && !next.disks.is_sorted_by_key(|disk| !had(disk.id)),
         ListAction::Remove => op.hotplug == Some(false),
         ListAction::Modify => change.disk.mode.is_some(),
     });
@@ -47,7 +49,6 @@ pub async fn plan(
     if under.is_none() {
         check_unused(ctx, instance, "change its disks").await?;
     }
-    let had = |id| instance.disks.iter().any(|disk| disk.id == id);
     let fresh: Vec<usize> = (0..next.disks.len()).filter(|index| !had(next.disks[*index].id)).collect();
     let needed: u64 = fresh.iter().map(|index| next.disks[*index].size_mib).sum();
     let holders_of_new: Vec<NodeId> = fresh.first().map_or_else(Vec::new, |index| holders(&next, &next.disks[*index]));

@@ -289,7 +289,10 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> 
 }
 
 pub async fn shutdown(ctx: &Context, op: InstanceShutdown) -> Result<Value, Halt> {
-    let want = (!op.no_remember).then_some(AdminState::Down);
+    // Else 'shutdown --all' and 'startup --all' would start what somebody has marked so that it is not.
+    let is_offline = |instance: &Instance| instance.want == AdminState::Offline;
+    let stays_offline = !op.force && ctx.state().instance_by_name(&op.instance_name).is_some_and(is_offline);
+    let want = (!op.no_remember && !stays_offline).then_some(AdminState::Down);
     if op.ignore_offline_nodes && only_noted(ctx, &op.instance_name, want).await? {
         return Ok(Value::Null);
     }

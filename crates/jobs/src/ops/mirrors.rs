@@ -42,7 +42,7 @@ pub fn new_mirror(ctx: &Context, state: &State, nodes: &[NodeId]) -> Mirror {
 }
 
 /// Whether new disks on these nodes are replicated by their kernels.
-fn in_kernel(state: &State, nodes: &[NodeId]) -> bool {
+pub(super) fn in_kernel(state: &State, nodes: &[NodeId]) -> bool {
     let group = nodes.first().and_then(|node| state.group_of(*node));
     let params = state.filled_diskparams(DiskTemplate::Drbd, group);
     params.get("driver").and_then(ParamValue::as_text) == Some("kernel")

@@ -58,7 +58,7 @@ async fn readd(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
     remove(&ctx.within("removal"), &op.node_name).await?;
     let op = NodeAdd {
         primary_ip: op.primary_ip.or(Some(old.primary_ip)),
-        secondary_ip: op.secondary_ip.or(Some(old.secondary_ip)),
+        secondary_ip: op.secondary_ip.or(Some(old.secondary_ip).filter(|own| *own != old.primary_ip)),
         master_capable: old.master_capable,
         vm_capable: old.vm_capable,
         ..op
@@ -81,6 +81,15 @@ async fn returning(ctx: &Context, op: &NodeAdd) -> Result<(NodeId, Node, bool), 
     }
     if answers && op.primary_ip.is_some_and(|address| address != node.primary_ip) {
         return Err(wrong_input(format!("Node '{name}' is a member still, and keeps its address")).into());
+    }
+    // Before it is removed: what was set for it would be lost.
+    let asked = [op.primary_ip, op.secondary_ip];
+    let has_one = |other: &Node| asked.contains(&Some(other.primary_ip)) || asked.contains(&Some(other.secondary_ip));
+    if let Some((_, other)) = state.nodes.iter().find(|(other, it)| **other != id && has_one(it)) {
+        return Err(wrong_input(format!("That address is already used by node '{}'", other.name)).into());
+    }
+    if let Some(group) = &op.group {
+        super::groups::find_group(&state, group)?;
     }
     // Whoever may read sees a job's record, and a fence agent's options have passwords.
     if node.fence.take().is_some() && !answers {

@@ -54,8 +54,7 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     for (line, peer) in COMMANDS.into_iter().filter(|(line, _)| nodes <= FEW || !line.ends_with("verify")) {
         measures.push(ms(line, typed(line)?, peer));
     }
-    let add =
-        "gnt-instance add -t diskless -o none --no-install --no-name-check --no-ip-check -B memory=1 -n node02 one";
+    let add = "gnt-instance add -t diskless -o none --no-name-check --no-ip-check -B memory=1 -n node02 one";
     let added =
         (0..TIMES).map(|_| timed(&node, add).and_then(|took| timed(&node, "gnt-instance remove -f one").map(|_| took)));
     measures.push(ms("gnt-instance add", added.collect::<Result<_, _>>()?, Some(1800.0)));
@@ -106,7 +105,7 @@ fn creation(number: u32, nodes: u8) -> serde_json::Result<Opcode> {
     let node = format!("node{:02}", number % u32::from(nodes) + 1);
     serde_json::from_value(json!({
         "OP_ID": "OP_INSTANCE_CREATE", "instance_name": format!("guest{number}"), "pnode": node,
-        "disk_template": "diskless", "os_type": "none", "no_install": true, "name_check": false, "ip_check": false,
+        "disk_template": "diskless", "os_type": "none", "name_check": false, "ip_check": false,
         "disks": [], "nics": [], "beparams": {"memory": 1},
     }))
 }

@@ -41,8 +41,6 @@ const fn mended(step: Step, printed: &'static str, mended: &'static str) -> Step
     Step { printed, mended, ..step }
 }
 
-const ADD_NAMES: &str = "the option is '--disk 0:size=', and names and addresses are those of the text";
-
 pub(super) const CHAPTER: &[Step] = &[
     Step { printed: "", ..command("4", "a volume group on the first node", "vgcreate xenvg /dev/vdb", &[]) },
     Step {
@@ -103,7 +101,7 @@ pub(super) const CHAPTER: &[Step] = &[
             &[],
         ),
         "gnt-instance add -t drbd -disk=0:size=10g -B memory=256 -o debootstrap+default -H xen-hvm:cdrom_image_patch=/srv/ganeti/isso/CentOS-6.3-86_64-minimal.iso -n node01:node02 vm3",
-        ADD_NAMES,
+        "the option is '--disk 0:size='; and it is paravirtualised, without a CD, as the thesis' figures 13 and 14 list it",
     ),
     mended(
         command(

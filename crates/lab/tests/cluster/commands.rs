@@ -4,7 +4,7 @@
 use crate::support::*;
 
 /// An instance that nothing runs, without a system on its disks; options and name are to follow.
-const ADD_FAKE: &str = "gnt-instance add -H fake -o busybox+default --no-install --no-name-check --no-ip-check";
+const ADD_FAKE: &str = "gnt-instance add -H fake -o noop --no-name-check --no-ip-check";
 
 /// Types a line that has to write exactly this.
 #[track_caller]
@@ -179,6 +179,11 @@ fn queue(cluster: &Cluster) {
         locks.lines().any(|line| line.starts_with("node/") && line.contains("|exclusive|") && line.contains(&held))
     });
     cluster.ok("node01", "echo '[{\"OP_ID\": \"OP_TEST_DELAY\", \"duration\": 0}]' | gnt-debug submit-job -");
+    let after = r#"[{"OP_ID": "OP_TEST_DELAY", "duration": 0, "comment": "second", "depends": [[-1, ["error"]]]}]"#;
+    let both = format!(
+        "echo '{after}' >/run/b; echo '[{{\"OP_ID\": \"OP_CLUSTER_REDIST_CONF\"}}]' | gnt-debug submit-job - /run/b"
+    );
+    cluster.refused("node01", &both, 1, &["for /run/b has failed", "ended with status success"]);
     for (opcode, why) in
         [("OP_TEST_DELAY", "does not take the parameter 'repaet'"), ("OP_QUERY", "is no job in Cardume")]
     {
@@ -241,7 +246,7 @@ fn nodes(cluster: &Cluster) {
     mentions(cluster, "gnt-node list-storage", &["node01 file", "/srv/ganeti/file-storage"]);
     let volumes = cluster.ok("node01", "gnt-node volumes --no-headers -o node,instance");
     assert_eq!(volumes, "node01 web1\nnode01 web2\nnode02 web2\n");
-    mentions(cluster, "gnt-node list-drbd node02", &["node02", "web2", "disk/0", "node01"]);
+    says(cluster, "gnt-node list-drbd --no-headers --separator=: -o instance,minor,peer node02", "web2:-:node01\n");
     assert_eq!(cluster.run("node01", "gnt-node health").code(), 1, "nothing is known without fence agents");
     mentions(cluster, "gnt-os diagnose", &["OS: busybox [global status: valid]", "Node: node03, status: valid"]);
     mentions(cluster, "gnt-os info busybox", &["busybox:", "  - valid: True"]);
@@ -281,7 +286,7 @@ fn groups(cluster: &Cluster) {
     // Its disk is copied; it runs before and after.
     cluster.ok("node01", "gnt-instance change-group --to=rack3 web1");
     assert_eq!(cell(cluster, "instance", "pnode,disk_template,status", "web1"), "node03 file running");
-    cluster.ok("node01", "gnt-group evacuate -f -I hail --early-release --sequential --to=default rack3");
+    cluster.ok("node01", "gnt-group evacuate -I hail --early-release --sequential --to=default rack3");
     assert_eq!(cell(cluster, "instance", "pnode.group,status", "web1"), "default running");
     cluster.ok("node01", "gnt-group assign-nodes default node03");
     cluster.ok("node01", "gnt-group remove rack3");
@@ -328,7 +333,7 @@ fn systems(cluster: &Cluster) {
                  \"disks\": [{\"size\": 16}], \"hypervisor\": \"fake\", \"no_install\": true, \"name_check\": false, \
                  \"ip_check\": false}]";
     cluster.ok("node01", &format!("echo '{batch}' | gnt-instance batch-create -"));
-    assert_eq!(cluster.table("node01", "instance", "name,status b1 b2"), [["b1", "running"], ["b2", "running"]]);
+    assert_eq!(cluster.table("node01", "instance", "name,status b1 b2"), [["b1", "ADMIN_down"], ["b2", "ADMIN_down"]]);
     cluster.ok("node01", "gnt-instance remove -f b1 && gnt-instance remove -f b2");
 }
 
@@ -370,7 +375,9 @@ fn looks(cluster: &Cluster) {
     }
     cluster.ok("node01", "gnt-instance stop web1");
     assert_eq!(cell(cluster, "instance", "status", "web1"), "ADMIN_down");
-    cluster.ok("node01", "gnt-instance start web1");
+    cluster.ok("node01", "gnt-instance modify --offline web1 && gnt-instance stop web1");
+    assert_eq!(cell(cluster, "instance", "status", "web1"), "ADMIN_offline");
+    cluster.ok("node01", "gnt-instance stop --force web1 && gnt-instance start web1");
     cluster.ok("node01", "gnt-instance reboot web1");
     assert_eq!(cell(cluster, "instance", "status", "web1"), "running");
 

@@ -31,11 +31,13 @@ fn devices_come_and_go_under_a_guest_which_migrates_as_it_is_whatever_is_configu
     let ok = |line: &str| cluster.ok("node01", line);
     let plug = |change: &str| hotplug(&cluster, &format!("--net {change}"));
     let reaches = |node, address| cluster.run(node, &format!("ping -c1 -W1 {address}")).status.success();
-    let machine = "kvm:cpu_sockets=4,cpu_max=4,virtio_net_queues=2,vnc_bind_address=127.0.0.1,kvm_extra='-smbios type=1\\,serial=ours'";
+    let machine = "kvm:security_model=user,security_domain=games,cpu_mask=0,cpu_sockets=4,cpu_max=4,virtio_net_queues=2,vnc_bind_address=127.0.0.1,kvm_extra='-smbios type=1\\,serial=ours'";
     ok(&format!("{ADD_MIRRORED},vcpus=2 -H {machine} -n node01:node02 --net 0:ip=10.0.0.10 vm1"));
     let seen =
         inside(&cluster, "KEPT=remembered; grep physical.id /proc/cpuinfo; cat /sys/class/dmi/id/product_serial");
     assert!(seen.contains(": 1") && seen.contains("ours"), "{seen}");
+    let process = ok("cat $(grep -l '^Name:.qemu' /proc/[0-9]*/status)");
+    assert!(process.contains("Uid:\t5\t") && process.contains("Cpus_allowed_list:\t0\n"), "{process}");
 
     let bridge =
         "ip link add br7 up type bridge && ip address add 10.7.0.1/24 dev br7 && ip address add 10.8.0.1/32 dev lo";
@@ -67,6 +69,7 @@ fn devices_come_and_go_under_a_guest_which_migrates_as_it_is_whatever_is_configu
     inside(&cluster, "until echo 1 >/sys/devices/system/cpu/cpu2/online; do sleep 0.1; done");
     inside(&cluster, &format!("{}; echo precious | dd of=$d conv=fsync", disk_of(16)));
     cluster.refused("node01", "gnt-instance modify --no-hotplug --disk 1:remove vm1", 1, &["is running"]);
+    cluster.refused("node01", "gnt-instance modify --disk 0:add,size=4m vm1", 1, &["is running"]);
     // The one that has grown goes with its second connection, and the other is not in the slot of its index then.
     ok("gnt-instance grow-disk vm1 1 4m");
     hotplug(&cluster, "--disk 1:remove");

@@ -58,7 +58,7 @@ fn without_a_majority_everything_is_refused_and_nothing_changes() {
         "gnt-cluster master-failover",
         "gnt-debug delay 0",
     ] {
-        cluster.refused("node01", line, 1, &no_master);
+        cluster.refused("node01", line, 11, &no_master);
     }
     assert_eq!(cluster.ok("node01", "gnt-cluster getmaster").trim(), "node01");
 

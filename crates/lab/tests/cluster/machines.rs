@@ -103,7 +103,7 @@ fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than
         cluster.run("witness", "gnt-instance list --separator=: -o pnode,status").stdout.contains("node01:running")
     });
     assert!(typed("sync").contains("remembered"));
-    assert!(cluster.run("witness", "gnt-cluster verify").stdout.contains("a takeover would boot it"));
+    assert!(cluster.run("witness", "gnt-cluster verify --error-codes").stdout.contains("EINSTANCENOCHECKPOINT"));
 
     // Protected again by itself; but with so rare checkpoints its disk is ahead of them.
     cluster.ok("witness", "gnt-instance modify -H ft_interval=10000 vm1");

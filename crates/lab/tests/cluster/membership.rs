@@ -142,7 +142,7 @@ fn bad_input_is_refused_and_changes_nothing() {
     let before = cluster.configuration("node01");
     let jobs_before = cluster.table("node01", "job", "id").len();
 
-    let fake = "gnt-instance add -t diskless -H fake -o none --no-install";
+    let fake = "gnt-instance add -t diskless -H fake -o none";
     let file = "gnt-instance add -t file -o busybox+default";
     for (line, code, words) in [
         (format!("{fake} -n nosuchnode vm2"), 1, &["error type: unknown_entity", "Node 'nosuchnode' not known"][..]),
@@ -205,7 +205,12 @@ fn bad_input_is_refused_and_changes_nothing() {
         cluster.refused("node01", &line, code, words);
     }
     cluster.refused("witness", "gnt-cluster master-failover", 1, &["wrong_state", "candidates is: node01 node02"]);
-    cluster.refused("node02", "cardume join --token x 10.0.0.5", 1, &["in the cluster cluster01 already, as 'node02'"]);
+    cluster.refused(
+        "node02",
+        "cardume join --token x 10.0.0.5",
+        12,
+        &["in the cluster cluster01 already, as 'node02'"],
+    );
 
     assert_eq!(cluster.configuration("node01"), before);
     assert_eq!(cluster.configuration("node02"), before);

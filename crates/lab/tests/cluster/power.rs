@@ -15,6 +15,8 @@ fn a_cluster_is_switched_off_and_on_and_takes_back_a_node_that_has_forgotten_it(
     assert!(ok("gnt-node info node03").contains("oob_program: default (/run/oob)"));
     let health = ok("gnt-node health node02");
     assert!(health.contains("Item 'fan'") && health.contains("node02 WARNING"), "{health}");
+    let open = ok("m=$(stat -c %a /run); chmod 0777 /run; gnt-node health node02 2>&1; chmod $m /run");
+    assert!(open.contains("'/run' may be written by others"), "{open}");
     let hung = cluster.run("node01", "gnt-node power cycle -f --ignore-status --oob-timeout=1 node02");
     assert!(hung.code() == 1 && hung.stdout.contains("has not ended within 1 s"), "{}", hung.stdout);
 
@@ -39,6 +41,8 @@ fn a_cluster_is_switched_off_and_on_and_takes_back_a_node_that_has_forgotten_it(
     std::fs::remove_dir_all(&state).and_then(|()| std::fs::create_dir(&state)).unwrap();
     cluster.start("node03").unwrap();
     cluster.wait_for_daemon("node03").unwrap();
+    let taken = "gnt-node add --readd --reinstalled --primary-ip=10.0.0.6 node03";
+    cluster.refused("node01", taken, 1, &["already used by node 'node02'"]);
     cluster.add_node("node01", "node03", &["--readd", "--reinstalled"]).unwrap();
     ok("gnt-node modify --drained=yes node02 && gnt-node add --readd node02");
     assert_eq!(column("node", "role,ndp/spindle_count"), ["M", "3", "C", "3", "C", "4"]);

@@ -26,4 +26,8 @@ fn ganetis_client_works_unchanged() {
     let output = client.timeout(Duration::from_secs(240)).output().unwrap();
     assert!(output.status.success(), "{}{}", output.stdout, output.stderr);
     println!("{}", output.stdout);
+
+    let log = std::fs::read_to_string(cluster.at("node02").daemon_log()).unwrap();
+    let is_audited = |line: &str| ["audit", "tester", "INSTANCE_REMOVE(vm1)"].iter().all(|word| line.contains(word));
+    assert!(log.lines().any(is_audited), "{log}");
 }

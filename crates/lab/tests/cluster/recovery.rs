@@ -47,7 +47,7 @@ fn the_node_that_is_left_goes_on_by_an_operators_word_and_the_dead_one_follows_w
     cluster.kill("node02").unwrap();
     let way_out = ["No master: the last one, 'node02', does not answer", "gnt-cluster master-failover --no-voting"];
     for line in ["gnt-instance list", "gnt-cluster master-failover"] {
-        cluster.refused("node01", line, 1, &way_out);
+        cluster.refused("node01", line, 11, &way_out);
     }
     cluster.refused("node01", "gnt-cluster master-failover --no-voting --yes-do-it </dev/null", 1, &["--off=node02"]);
     go_on(&cluster);

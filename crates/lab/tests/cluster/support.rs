@@ -25,8 +25,7 @@ pub const ADD: &str = "gnt-instance add -t file -s 1g -o busybox+default -B memo
 pub const ADD_MIRRORED: &str = "gnt-instance add -t drbd -s 128m -o busybox+default -B memory=128";
 
 /// One that runs nothing; its template is to follow, too.
-pub const ADD_FAKE: &str =
-    "gnt-instance add -H fake -o busybox+default --no-install --no-name-check --no-ip-check --no-nics";
+pub const ADD_FAKE: &str = "gnt-instance add -H fake -o noop --no-name-check --no-ip-check --no-nics";
 
 /// A lab for one test; no other one runs meanwhile.
 pub struct Cluster {

@@ -84,6 +84,18 @@ fn each_fault_has_its_code() {
         cluster.ok(node, &format!("{places}; {mend}"));
     }
 
+    // Guests that a daemon finds when it starts, and another version of it.
+    let run = cluster.ok("node02", "cat /run/cardume/fake/*.json");
+    let other = "v=$(cardume --version | cut -d' ' -f2 | sed 's/[.]/[.]/g'); b=$(realpath $(command -v cardume)); sed \"s/$v/0.0.0/g\" $b >/run/old; chmod +x /run/old; mount --bind /run/old $b";
+    let stray = |name: &str, run: &str| format!("echo '{}' >/run/cardume/fake/{name}.json", run.replace("vm2", name));
+    cluster.ok("witness", &format!("mkdir -p /run/cardume/fake; {}; {other}", stray("vm2", &run)));
+    cluster.ok("node01", &stray("vm9", &run));
+    for node in ["witness", "node01"] {
+        cluster.at(node).kill_daemon().unwrap();
+        cluster.wait_for_master(node);
+    }
+    finds(&["EINSTANCEWRONGNODE:instance:vm2", "ENODEORPHANINSTANCE:node:node01", "ENODEVERSION:node:witness"]);
+
     ok("gnt-instance startup --paused vm3 && gnt-cluster watcher pause 1h");
     cluster.ok("node02", "for p in /proc/[0-9]*; do ! grep -qs qemu $p/comm || kill -9 ${p#/proc/}; done");
     finds(&["ERROR:EINSTANCEDOWN:instance:vm3"]);

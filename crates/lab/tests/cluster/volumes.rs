@@ -56,6 +56,11 @@ fn devices(cluster: &Cluster) {
         "node02",
         "modprobe loop && truncate -s 16M /run/pv && losetup /dev/loop5 /run/pv && vgextend xenvg /dev/loop5",
     );
+    let striped =
+        "gnt-cluster modify -D plain:stripes=2 && gnt-instance add -t plain -s 8m -o none --no-install -n node02 vm2";
+    cluster.ok("witness", striped);
+    assert_eq!(cluster.ok("node02", "lvs --noheadings -o stripes xenvg").trim(), "2");
+    cluster.ok("witness", "gnt-instance remove -f vm2");
     cluster.ok("witness", "gnt-node modify-storage --allocatable=no node02 lvm-pv /dev/loop5");
     assert_eq!(listed(), "/dev/vdb:Y\n/dev/loop5:N\n");
     cluster.ok("node02", "losetup -d /dev/loop5");
@@ -80,6 +85,22 @@ fn vlans(cluster: &Cluster) {
     ok("gnt-instance modify --net 0:vlan=:9 vm2");
     assert_eq!(of_tap(), "9");
     ok("gnt-instance remove -f --shutdown-timeout=0 vm2");
+}
+
+/// One node has a device that is not the cluster's, and the other one seems to have DRBD 9.
+fn other_drbds(cluster: &Cluster) {
+    let connect = "drbdsetup connect theirs ipv4:127.0.0.1:7700 ipv4:127.0.0.1:7701 --protocol=C";
+    cluster.ok("node01", &format!("drbdsetup new-resource theirs && drbdsetup new-minor theirs 7 0 && {connect}"));
+    let in_daemons_view = "nsenter -m -t $(pgrep -f '^[^ ]*cardume daemon')";
+    cluster.ok(
+        "node02",
+        &format!("echo 'version: 9.2.0' >/run/nine && {in_daemons_view} mount --bind /run/nine /proc/drbd"),
+    );
+    let said = cluster.run("witness", "gnt-cluster verify --error-codes").stdout;
+    assert!(said.contains("ENODEDRBD:node:node01:unallocated drbd minor 7 is in use"), "{said}");
+    assert!(said.contains("ENODEDRBDVERSION:node:node02:this kernel has DRBD 9.2.0"), "{said}");
+    cluster.ok("node01", "drbdsetup down theirs");
+    cluster.ok("node02", &format!("{in_daemons_view} umount /proc/drbd"));
 }
 
 /// The cable for replication is pulled and stays so; node01 goes on with vm1's disk.
@@ -118,7 +139,9 @@ fn volumes_of_the_kernels_drbd_move_outlive_a_node_and_keep_a_second_history_unt
     let read = |node| cluster.run(node, "dd if=/dev/drbd0 bs=4k count=1 iflag=direct | head -n 1").stdout;
 
     cluster.ok("witness", "gnt-cluster modify -D drbd:driver=kernel");
+    other_drbds(&cluster);
     cluster.ok("witness", "gnt-instance add -t drbd -s 32m -H fake -o none --no-install -n node01:node02 vm1");
+    cluster.ok("witness", "gnt-instance startup vm1");
     cluster.wait_for_sync("witness");
     cluster.refused("witness", "gnt-instance replace-disks -s vm1", 1, &["has no split brain"]);
     part_the_disks(&cluster);
@@ -128,6 +151,9 @@ fn volumes_of_the_kernels_drbd_move_outlive_a_node_and_keep_a_second_history_unt
     cluster.ok("witness", "gnt-instance migrate -f vm1");
     assert_eq!(read("node02"), "ours\n");
     eventually("node01 is secondary", || cluster.ok("node01", "cat /proc/drbd").contains("ro:Secondary/Primary"));
+    cluster.ok("witness", "gnt-instance grow-disk vm1 0 16m");
+    assert_eq!(cluster.ok("node02", "blockdev --getsize64 /dev/drbd0").trim(), (48 << 20).to_string());
+    assert_eq!(cluster.ok("witness", "gnt-node list-drbd --no-headers -o minor node02").trim(), "0");
     write("node02", "last");
     cluster.kill("node02").unwrap();
     eventually("node01 has taken over", || read("node01") == "last\n");

@@ -32,7 +32,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub use fence::ask;
-pub use seen::ModuleError;
+pub use seen::{ModuleError, minors_in_use};
 
 use crate::driver::Authority;
 use crate::keeper::KeeperError;

@@ -54,6 +54,17 @@ pub fn check(text: &str) -> Result<(), ModuleError> {
     if version.starts_with("8.4.") { Ok(()) } else { Err(ModuleError::Version(version.to_owned())) }
 }
 
+/// The numbers of this machine's devices that have a disk or a network, whoever made them.
+///
+/// # Errors
+/// There is no DRBD that can be used.
+pub fn minors_in_use() -> Result<Vec<u32>, ModuleError> {
+    let text = std::fs::read_to_string(PROC).map_err(|_| ModuleError::Missing)?;
+    check(&text)?;
+    let minors = text.lines().filter_map(|line| line.trim_start().split_once(": cs:")?.0.parse().ok());
+    Ok(minors.filter(|minor| find(&text, *minor).is_some()).collect())
+}
+
 /// The device with that number; `None` if there is none.
 pub fn find(text: &str, minor: u32) -> Option<Seen> {
     let begins =

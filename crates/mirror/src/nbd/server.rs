@@ -161,7 +161,7 @@ fn listening(path: &Path, owner: Option<(u32, u32)>) -> Result<UnixListener, Bin
         .map_err(|error| failed("make", path, error.into()))?;
     let address = UnixAddr::new(path).map_err(|error| failed("name", path, error.into()))?;
     bind(std::os::fd::AsRawFd::as_raw_fd(&fd), &address).map_err(|error| failed("bind", path, error.into()))?;
-    fs::set_permissions(path, fs::Permissions::from_mode(0o600))
+    fs::set_permissions(path, fs::Permissions::from_mode(if owner.is_some() { 0o660 } else { 0o600 }))
         .map_err(|source| failed("set the mode of", path, source))?;
     if let Some((uid, gid)) = owner {
         chown(path, Some(uid), Some(gid)).map_err(|source| failed("set the owner of", path, source))?;

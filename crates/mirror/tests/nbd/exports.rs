@@ -86,7 +86,7 @@ async fn a_stale_socket_is_replaced_and_a_live_one_is_not() {
     let owned = SocketOptions { owner: Some((12345, 54321)), ..options(&directory) };
     let server = Server::bind(&owned, ExportTable::new()).unwrap();
     let found = std::fs::metadata(&path).unwrap();
-    assert_eq!((found.mode() & 0o777, found.uid(), found.gid()), (0o600, 12345, 54321));
+    assert_eq!((found.mode() & 0o777, found.uid(), found.gid()), (0o660, 12345, 54321));
     drop(server);
     std::fs::write(&path, "not a socket").unwrap();
     let refused = Server::bind(&owned, ExportTable::new());

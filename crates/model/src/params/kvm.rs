@@ -1,6 +1,6 @@
 //! Parameters of the hypervisor `kvm`. Their names are Ganeti's, which has none for UEFI and no `cpu_max`.
 
-use super::ParamKind::{Bool, Choice, Int, Text};
+use super::ParamKind::{Bool, Choice, Cpus, Int, Text};
 use super::{CDROM, LOCALTIME, ParamDef, VNC_ADDRESS, def};
 
 /// Parameters of the hypervisor `kvm`: QEMU, with KVM where it really runs guests, else its translator (TCG).
@@ -10,6 +10,7 @@ pub const KVM: &[ParamDef] = &[
     def("cdrom2_image_path", Text, "", "image of a second CD, such as one with drivers"),
     CDROM,
     def("cpu_cores", Int, "0", "cores in a socket; 0: what vcpus leaves"),
+    def("cpu_mask", Cpus, "all", "CPUs of the node that it may use, such as 0-3,5"),
     def("cpu_max", Int, "0", "virtual CPUs up to which more can be plugged in; 0: none can"),
     def("cpu_sockets", Int, "0", "sockets; 0: what vcpus leaves"),
     def("cpu_threads", Int, "0", "threads in a core; 0: what vcpus leaves"),
@@ -39,6 +40,13 @@ pub const KVM: &[ParamDef] = &[
     def("nic_type", Choice(&["paravirtual", "e1000", "rtl8139"]), "paravirtual", "network cards that the guest sees"),
     def("reboot_behavior", Choice(&["reboot", "exit"]), "reboot", "what happens when the guest reboots itself"),
     def("root_path", Text, "/dev/vda1", "root device given to kernel_path"),
+    def("security_domain", Text, "", "name of the user for security_model=user"),
+    def(
+        "security_model",
+        Choice(&["none", "user"]),
+        "none",
+        "whom QEMU runs as, in its sandbox and never as root; none: the one user for all guests",
+    ),
     def("serial_console", Bool, "true", "the guest has a serial console; gnt-instance console needs it"),
     def("uefi_firmware_path", Text, "", "firmware in the place of a BIOS: /usr/share/ovmf/OVMF.fd"),
     def("usb_mouse", Choice(&["", "mouse", "tablet"]), "", "pointing device on USB; empty: a tablet with VNC"),

@@ -11,6 +11,8 @@ const CPU_CAP: ParamDef =
 const CPU_MASK: ParamDef = def("cpu_mask", Text, "all", "CPUs of the node that it may use, such as 0-3,5");
 const CPU_WEIGHT: ParamDef =
     def("cpu_weight", Int, "256", "its share of CPU time when there is not enough, 1 to 65535");
+const CPUID: ParamDef = def("cpuid", Text, "", "what it is told of the CPU, as in xl.cfg: host,avx2=0");
+const VIF_SCRIPT: ParamDef = def("vif_script", Text, "", "script that connects an interface; empty: vif-bridge");
 const FT: ParamDef =
     def("ft", Bool, "false", "fault tolerance (Remus): when its node dies it goes on from its last checkpoint");
 const FT_INTERVAL: ParamDef =
@@ -40,6 +42,7 @@ pub const XEN_PVM: &[ParamDef] = &[
     CPU_CAP,
     CPU_MASK,
     CPU_WEIGHT,
+    CPUID,
     def(
         "domain_type",
         Choice(&["pv", "pvh"]),
@@ -57,6 +60,7 @@ pub const XEN_PVM: &[ParamDef] = &[
     def("root_path", Text, "/dev/xvda1", "root device given to kernel_path"),
     TSC_MODE,
     def("use_bootloader", Bool, "false", "the bootloader finds the kernel, whatever kernel_path is"),
+    VIF_SCRIPT,
 ];
 
 /// Parameters of the hypervisor `xen-hvm`: guests with a whole PC around them.
@@ -78,6 +82,7 @@ pub const XEN_HVM: &[ParamDef] = &[
     CPU_CAP,
     CPU_MASK,
     CPU_WEIGHT,
+    CPUID,
     FT,
     FT_INTERVAL,
     FT_WRITTEN,
@@ -93,6 +98,7 @@ pub const XEN_HVM: &[ParamDef] = &[
     def("serial_console", Bool, "true", "the guest has a serial console; gnt-instance console needs it"),
     TSC_MODE,
     super::LOCALTIME,
+    VIF_SCRIPT,
     def("viridian", Bool, "false", "it sees what makes Windows faster"),
     super::VNC_ADDRESS,
 ];

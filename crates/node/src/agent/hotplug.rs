@@ -32,6 +32,7 @@ impl Agent {
         }
         let now =
             self.hardware().get(run).ok_or_else(|| Failure::failed("its node has no note of how it was started"))?;
+        check_settling(&now, wanted, meant)?;
         let mut guest = Guest { agent: self, driver: &**self.hypervisor(&wanted.hypervisor)?, run, wanted, now };
         guest.settle().await?;
         let outcome = guest.change(meant).await;
@@ -42,6 +43,17 @@ impl Agent {
         }
         // Also to an interface that came before what failed.
         outcome.and(self.route(wanted, run).await)
+    }
+}
+
+/// Refuses to pull a disk that the instance still has, and that nobody has asked about this time.
+fn check_settling(now: &Hardware, wanted: &InstanceSpec, meant: &[Device]) -> Result<(), Failure> {
+    let Some(Slot::Disk(_, id)) = now.unsure else { return Ok(()) };
+    match wanted.disks.iter().find(|disk| disk.disk.id == id) {
+        Some(DiskRef { index, .. }) if !meant.contains(&Device::Disk(id)) => Err(Failure::failed(format!(
+            "an earlier hotplug of disk {index} has not ended; remove that disk, or start the instance anew"
+        ))),
+        _ => Ok(()),
     }
 }
 
@@ -87,7 +99,7 @@ impl Guest<'_> {
                 self.unplug(nics::id(slot)).await?;
                 tap::delete(&net, &tap).await.map_err(network_failed)?;
             }
-            Some(Slot::Disk(slot)) => self.unplug(disk_id(slot)).await?,
+            Some(Slot::Disk(slot, _)) => self.unplug(disk_id(slot)).await?,
             Some(Slot::Cpu(index)) => {
                 self.plug(Plug::Cpu(index)).await?;
                 self.now.added_vcpus += 1;
@@ -130,7 +142,7 @@ impl Guest<'_> {
             _ if bus == DiskBus::Ide => Err(Failure::failed("disks of disk_type=ide can't be plugged in or out")),
             (Some(place), None) => {
                 let old = self.now.disks.remove(place);
-                self.note(Some(Slot::Disk(old.slot)))?;
+                self.note(Some(Slot::Disk(old.slot, id)))?;
                 self.settle().await
             }
             (None, Some(new)) => {
@@ -138,7 +150,7 @@ impl Guest<'_> {
                 let slot = free_slot(MAX_DISKS, |slot| self.now.disks.iter().any(|it| it.slot >= slot))?;
                 let new = &DiskRef { slot, ..new.clone() };
                 let source = self.agent.source(new, self.run, Exporting::Serving).await?;
-                self.note(Some(Slot::Disk(slot)))?;
+                self.note(Some(Slot::Disk(slot, id)))?;
                 self.plug(Plug::Disk(&in_machine(new, tuned(&self.now.hvparams, new.template, source)), bus)).await?;
                 self.now.disks.push(new.into());
                 Ok(())

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use jobs::agent::{DiskRef, Facts, Hardware, LiveInstance, Problem, VerifyRequest};
+use mirror::drbd::ModuleError;
 use model::DiskTemplate;
 use network::{Netlink, bridge};
 use opcodes::Failure;
@@ -81,6 +82,15 @@ impl Agent {
         for spec in &request.instances {
             if let Err(failure) = self.check_machine(spec) {
                 node("ENODEHV", format!("instance {} could not be started: {}", spec.name, failure.text), false);
+            }
+        }
+        if let Some(ours) = &request.drbd_minors {
+            match mirror::drbd::minors_in_use() {
+                Ok(found) => found.iter().filter(|minor| !ours.contains(minor)).for_each(|minor| {
+                    node("ENODEDRBD", format!("unallocated drbd minor {minor} is in use"), false);
+                }),
+                Err(error @ ModuleError::Missing) => node("ENODEDRBD", error.to_string(), false),
+                Err(error @ ModuleError::Version(_)) => node("ENODEDRBDVERSION", error.to_string(), false),
             }
         }
         for program in &request.oob_programs {

@@ -64,8 +64,9 @@ impl Agent {
         machine.cdroms = cdroms(hv);
         machine.vnc = vnc(hv, spec.network_port).map_err(|why| self.invalid(&why))?;
         machine.extra_args = text(hv, "kvm_extra").unwrap_or_default().split_whitespace().map(str::to_owned).collect();
-        (machine.qemu, machine.xen) =
-            (QemuOptions { added_vcpus: spec.added_vcpus, ..qemu_options(hv) }, xen_options(hv));
+        let uid = user(hv).map_err(|why| self.invalid(&why))?;
+        machine.qemu = QemuOptions { added_vcpus: spec.added_vcpus, uid, ..qemu_options(hv) };
+        machine.xen = xen_options(hv);
         let sources = spec.disks.iter().map(|disk| self.source(disk, run, how));
         let sources = futures::future::try_join_all(sources).await?;
         for (disk, source) in spec.disks.iter().zip(sources) {
@@ -97,7 +98,7 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
             return Err(format!("{name} '{path}' is not a file there"));
         }
     }
-    let QemuOptions { topology, disk_bus, max_vcpus, .. } = qemu_options(hv);
+    let QemuOptions { topology, disk_bus, max_vcpus, cpus, .. } = qemu_options(hv);
     if (1..number(&spec.beparams, "vcpus")).contains(&max_vcpus) || max_vcpus > 255 {
         return Err(format!("cpu_max={max_vcpus} has to be between its vcpus and 255"));
     }
@@ -122,7 +123,27 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     {
         return Err("boot_order=cdrom needs a cdrom_image_path, and an empty kernel_path".into());
     }
+    if spec.hypervisor == "kvm"
+        && let Some(cpu) = cpus.iter().find(|cpu| !Path::new(&format!("/sys/devices/system/cpu/cpu{cpu}")).exists())
+    {
+        return Err(format!("cpu_mask names CPU {cpu}, which is not there"));
+    }
+    user(hv)?;
     vnc(hv, None).map(drop)
+}
+
+/// Whom QEMU is to run as, if not as all the others.
+fn user(hv: &Params) -> Result<Option<u32>, String> {
+    let name = match (text(hv, "security_model").as_deref(), text(hv, "security_domain")) {
+        (Some("user"), Some(name)) => name,
+        (Some("user"), None) | (_, Some(_)) => return Err("security_model=user and security_domain go together".into()),
+        _ => return Ok(None),
+    };
+    match nix::unistd::User::from_name(&name) {
+        Ok(Some(user)) if user.uid.is_root() => Err("QEMU is never run as root".into()),
+        Ok(Some(user)) => Ok(Some(user.uid.as_raw())),
+        _ => Err(format!("security_domain: there is no user '{name}'")),
+    }
 }
 
 fn cdroms(hv: &Params) -> Vec<PathBuf> {
@@ -156,6 +177,8 @@ pub(super) fn qemu_options(hv: &Params) -> QemuOptions {
         topology: ["cpu_sockets", "cpu_cores", "cpu_threads"].map(|name| number(hv, name)),
         max_vcpus: number(hv, "cpu_max"),
         added_vcpus: 0,
+        cpus: text(hv, "cpu_mask").and_then(|mask| model::params::parse_cpus(&mask)).unwrap_or_default(),
+        uid: None,
         disk_bus: match text(hv, "disk_type").as_deref() {
             Some("ide") => DiskBus::Ide,
             Some("scsi-hd") => DiskBus::Scsi,
@@ -245,6 +268,8 @@ fn xen_options(hv: &Params) -> XenOptions {
         tsc_mode: text(hv, "tsc_mode").unwrap_or(usual.tsc_mode),
         pae: flag(hv, "pae", usual.pae),
         viridian: flag(hv, "viridian", usual.viridian),
+        cpuid: text(hv, "cpuid"),
+        vif_script: text(hv, "vif_script").unwrap_or(usual.vif_script),
     }
 }
 
@@ -273,7 +298,12 @@ mod tests {
         let given = typed.split(',').filter_map(|pair| pair.split_once('='));
         let given = given.map(|(name, value)| (name.to_owned(), ParamValue::Text(value.into()))).collect();
         let hvparams = params::fill(params::KVM, &[&params::check(params::KVM, &given).unwrap()]);
-        InstanceSpec { hvparams, beparams: [("vcpus".into(), ParamValue::Int(4))].into(), ..vm1() }
+        InstanceSpec {
+            hypervisor: "kvm".into(),
+            hvparams,
+            beparams: [("vcpus".into(), ParamValue::Int(4))].into(),
+            ..vm1()
+        }
     }
 
     #[test]
@@ -287,6 +317,9 @@ mod tests {
     fn parameters_that_make_no_machine_are_refused() {
         assert_eq!(check(&kvm("cpu_sockets=2,vnc_bind_address=::1,vnc_tls=true")), Ok(()));
         for (typed, why) in [
+            ("cpu_mask=1023", "CPU 1023"),
+            ("security_model=user", "go together"),
+            ("security_model=user,security_domain=root", "never run as root"),
             ("cpu_cores=3", "4 vcpus"),
             ("cpu_max=3", "between its vcpus"),
             ("cpu_sockets=1,cpu_cores=2,cpu_threads=1", "4 vcpus"),

@@ -137,7 +137,14 @@ pub fn check_program(path: &Path) -> Result<(), Failure> {
     if path.is_relative() {
         return Err(Failure::failed(format!("'{}' is no absolute path", path.display())));
     }
-    check(path, |meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0, "a program")
+    check(path, |meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0, "a program")?;
+    // Whoever may write to a folder on its way could put another one in its place, unless that has the sticky bit.
+    let real = fs::canonicalize(path).unwrap_or_default();
+    let is_open = |meta: Metadata| meta.uid() != 0 || (meta.mode() & 0o022 != 0 && meta.mode() & 0o1000 == 0);
+    match path.ancestors().chain(real.ancestors()).find(|folder| fs::metadata(folder).is_ok_and(is_open)) {
+        Some(folder) => Err(Failure::failed(format!("'{}' may be written by others than root", folder.display()))),
+        None => Ok(()),
+    }
 }
 
 /// Refuses what somebody else than root could have put there.
@@ -199,6 +206,16 @@ mod tests {
         let line = |name: &str| format!("{} pre vm1 /srv/state\n", pre.join(name).display());
         assert_eq!(fs::read_to_string(said).unwrap(), line("10-a") + &line("20-b"));
         assert_eq!(hooks(&config, &names, HookPhase::Post, &variables).await, Ok(Vec::new()));
+        fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hook_that_hangs_has_failed() {
+        let dir = folder("hanging");
+        let config = Config { hooks_dir: dir.clone(), ..Config::new(dir.clone()).unwrap() };
+        write(&dir.join("global-pre.d"), "hangs", 0o755, "#!/bin/sh\nexec sleep 60\n");
+        let failed = hooks(&config, &["global".to_owned()], HookPhase::Pre, &Variables::new()).await.unwrap();
+        assert_eq!(failed[0].output, "it was ended after 15 minutes");
         fs::remove_dir_all(dir).unwrap();
     }
 

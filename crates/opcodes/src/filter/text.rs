@@ -223,6 +223,24 @@ mod tests {
     use super::*;
     use serde_json::json;
 
+    proptest::proptest! {
+        #[test]
+        fn any_text_is_a_filter_or_is_refused(text in r#"(\PC|[ ()"'\\/=~*!<>]|a|1| and | or |not | in |m/){0,24}"#) {
+            if let Ok(filter) = parse(&text) {
+                filter.holds(&|_| Some(json!("a")));
+            }
+        }
+
+        /// `not` binds more than `and`, and that more than `or`.
+        #[test]
+        fn a_filter_holds_as_logic_says(a: bool, b: bool, n in -3..3i64, limit in -3..3i64) {
+            let object = json!({"a": a, "b": b, "n": n});
+            let holds = |text: String| parse(&text).unwrap().holds(&|name| object.get(name).cloned());
+            assert_eq!(holds(format!("not a and b or n < {limit}")), !a && b || n < limit);
+            assert_eq!(holds(format!("not (a or n >= {limit}) or b and a")), !(a || n >= limit) || b && a);
+        }
+    }
+
     #[test]
     fn what_is_typed_means_what_it_says() {
         let object =

@@ -100,7 +100,7 @@ pub struct InstanceCreate {
     #[arg(long = "no-start", action = clap::ArgAction::SetFalse)]
     #[arg(help = "Don't start it")]
     pub start: bool,
-    /// Leave its disks empty; its first start is up to you.
+    /// Leave its disks empty, and don't start it.
     #[serde(default)]
     #[arg(long)]
     pub no_install: bool,
@@ -169,7 +169,7 @@ pub struct InstanceStartup {
     #[serde(default)]
     #[arg(long)]
     pub no_remember: bool,
-    /// Start although the node is drained.
+    /// Changes nothing: no check of a start can be waived.
     #[serde(default)]
     #[arg(short, long)]
     pub force: bool,
@@ -193,7 +193,7 @@ pub struct InstanceShutdown {
     #[serde(default)]
     #[arg(long)]
     pub no_remember: bool,
-    /// Don't ask whether it runs first.
+    /// If it is marked offline, mark it down instead.
     #[serde(default)]
     #[arg(short, long)]
     pub force: bool,

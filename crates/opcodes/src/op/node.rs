@@ -71,7 +71,7 @@ pub struct NodeSetParams {
     /// Its address on the network for replication.
     #[arg(short, long, value_name = "ADDRESS")]
     pub secondary_ip: Option<Ipv4Addr>,
-    /// Go on in spite of warnings.
+    /// Changes nothing: no check of a change can be waived.
     #[serde(default)]
     #[arg(short, long)]
     pub force: bool,

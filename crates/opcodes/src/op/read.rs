@@ -17,6 +17,9 @@ const WITHOUT_EFFECT: &[&str] = &[
     "ignore_hvversions",
     "ignore_secondaries",
     "ignore_size",
+    "ignore_soft_errors",
+    "interruptible",
+    "long_sleep",
     "opportunistic_locking",
     "use_locking",
     "verbose",
@@ -34,6 +37,7 @@ const ONLY_EMPTY: &[&str] = &[
     "hotplug",
     "identify_defaults",
     "ignore_consistency",
+    "ignore_remove_failures",
     "instance_communication",
     "osparams_private",
     "osparams_secret",
@@ -67,6 +71,16 @@ impl Opcode {
         if parameters.contains_key("OP_ID") {
             return Err(format!("This is {id}, so 'OP_ID' can't be among its parameters"));
         }
+        if id == "OP_INSTANCE_RECREATE_DISKS" && parameters.contains_key("iallocator") {
+            return Err(format!("{id} takes no 'iallocator' here; name the new nodes in 'nodes'"));
+        }
+        if id == "OP_INSTANCE_MIGRATE" || id == "OP_NODE_MIGRATE" {
+            // The older way to say it.
+            if let Some(live) = parameters.remove("live") {
+                let mode = live.as_bool().map_or(live, |live| if live { "live" } else { "non-live" }.into());
+                parameters.entry("mode").or_insert(mode);
+            }
+        }
         let built = read(id, &parameters).map_err(|error| blame(id, &parameters, &error))?;
         let known = serde_json::to_value(&built).unwrap_or_default();
         for (name, value) in &parameters {
@@ -90,7 +104,8 @@ fn is_harmless(name: &str, value: &Value) -> bool {
         || value.as_str() == Some("")
         || value.as_array().is_some_and(Vec::is_empty)
         || value.as_object().is_some_and(Map::is_empty);
-    value.is_null() || WITHOUT_EFFECT.contains(&name) || (is_empty && ONLY_EMPTY.contains(&name))
+    let is_plain = name == "compress" && value == "none";
+    value.is_null() || is_plain || WITHOUT_EFFECT.contains(&name) || (is_empty && ONLY_EMPTY.contains(&name))
 }
 
 /// Which parameters an opcode takes, as a sentence goes on.
@@ -174,6 +189,12 @@ mod tests {
         );
         assert!(create(json!({"disks": [{"size": 1, "metavg": "x"}]})).starts_with("Parameter 'disks' of"));
         assert!(create(json!({"disks": [{"sise": 1}]})).contains("'disks'"));
+        assert_eq!(create(json!({"compress": "none"})), "INSTANCE_CREATE(vm1)");
+        let older = Opcode::read(
+            "OP_INSTANCE_MIGRATE",
+            json!({"instance_name": "a", "live": false}).as_object().unwrap().clone(),
+        );
+        assert_eq!(json!(older.unwrap())["mode"], "non-live");
         assert_eq!(create(json!({"hvparams": {"acpi": true}})), "INSTANCE_CREATE(vm1)");
     }
 }

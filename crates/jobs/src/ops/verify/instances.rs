@@ -1,8 +1,8 @@
 //! What is wrong with instances and their mirrored disks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use model::{Comparison, DiskTemplate, Instance, NodeId, Provision, State};
+use model::{Comparison, DiskTemplate, Instance, NodeId, Provision, RunId, State};
 use opcodes::disks::ReplicaReport;
 
 use super::Report;
@@ -58,24 +58,30 @@ pub(super) async fn instance_status(
             _ => {}
         }
     }
+    // By the newest state, too: jobs and takeovers have gone on while the nodes were asked.
+    let now = report.ctx.state();
+    let rightful: BTreeSet<(NodeId, RunId)> = [state, &now].into_iter().flat_map(places).collect();
     for (id, facts) in facts {
-        for live in facts.iter().flat_map(|facts| &facts.instances) {
-            let known = state.instances.values().find(|instance| instance.run == Some(live.run));
-            let node = state.node_name(*id);
-            match known {
-                None => {
-                    let text = format!("node is running unknown instance {}", live.instance);
-                    report.error("ENODEORPHANINSTANCE", "node", &node, text).await?;
-                }
-                Some(instance) if instance.primary != *id => {
-                    let text = format!("instance should not run on node {node}");
-                    report.error("EINSTANCEWRONGNODE", "instance", &instance.name, text).await?;
-                }
-                Some(_) => {}
+        let node = state.node_name(*id);
+        for live in facts.iter().flat_map(|facts| &facts.instances).filter(|it| !rightful.contains(&(*id, it.run))) {
+            if now.instance_by_name(&live.instance).is_some() {
+                let text = format!("instance should not run on node {node}");
+                report.error("EINSTANCEWRONGNODE", "instance", &live.instance, text).await?;
+            } else {
+                let text = format!("node is running unknown instance {}", live.instance);
+                report.error("ENODEORPHANINSTANCE", "node", &node, text).await?;
             }
         }
     }
     Ok(())
+}
+
+/// Where which run may be: an instance's own, and those that are prepared for a migration or a takeover.
+fn places(state: &State) -> impl Iterator<Item = (NodeId, RunId)> {
+    state.instances.values().flat_map(|it| {
+        let (coming, ready) = (it.migration.map(|it| (it.to.node, it.run)), it.standby.map(|it| (it.to.node, it.run)));
+        it.run.map(|run| (it.primary, run)).into_iter().chain(coming).chain(ready)
+    })
 }
 
 /// What is wrong with the replicas of mirrored disks.

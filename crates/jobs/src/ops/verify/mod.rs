@@ -252,7 +252,9 @@ async fn look(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId) -> Res
         request.volumes = cluster.folder(DiskTemplate::Plain);
         let here = state.instances.values().filter(|it| it.primary == id || it.secondaries.contains(&id));
         let mut bridges = BTreeSet::from([cluster.netdev.clone()]);
+        let mut minors = BTreeSet::new();
         for instance in here {
+            minors.extend(instance.disks.iter().filter_map(|disk| Some(disk.mirror.as_ref()?.kernel?.minor)));
             let links = instance.nics.iter().map(|nic| state.nicparams_of(instance, nic));
             let links = links.filter(|nic| nic.get("mode").is_some_and(|mode| mode.as_text() == Some("bridged")));
             bridges.extend(links.filter_map(|nic| nic.get("link").map(ToString::to_string)));
@@ -265,6 +267,7 @@ async fn look(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId) -> Res
                 request.disks.extend(disks(state, instance));
             }
         }
+        request.drbd_minors = (!minors.is_empty() || super::mirrors::in_kernel(state, &[id])).then_some(minors);
         request.bridges = bridges.into_iter().collect();
     }
     if node.master_candidate {

@@ -1,0 +1,60 @@
+//! What Ganeti writes into every opcode, and is said here of its job: priority, dependencies, reasons.
+
+use model::{JobId, JobStatus};
+use serde_json::{Map, Value};
+
+use crate::reason::{Reason, TRAIL};
+use crate::wire::Submit;
+
+impl Submit {
+    /// Takes `priority`, `depends` and `reason` out of the parameters of one of its opcodes. `earlier`: the jobs that were
+    /// submitted together with this one, before it; the dependency −1 is the last of them.
+    ///
+    /// # Errors
+    /// A sentence about the one that is not right.
+    pub fn take_from(&mut self, parameters: &mut Map<String, Value>, earlier: &[JobId]) -> Result<(), String> {
+        let mut take = |name| parameters.remove(name).filter(|value| !value.is_null());
+        if let Some(value) = take("priority") {
+            let priority = serde_json::from_value(value).ok().filter(|priority| (-20..=19).contains(priority));
+            self.priority = priority.ok_or("'priority' has to be a number from -20 (first) to 19 (last)")?;
+        }
+        if let Some(value) = take("depends") {
+            let depends: Vec<(i64, Vec<JobStatus>)> = serde_json::from_value(value)
+                .map_err(|_| "'depends' has to be a list of jobs and states: [[17, [\"success\"]]]")?;
+            for (number, states) in depends {
+                let relative = || earlier.iter().rev().nth(number.unsigned_abs() as usize - 1).copied();
+                let job = u64::try_from(number).map_or_else(|_| relative(), |id| Some(JobId(id)));
+                let none =
+                    || format!("'depends' names the job {number}, but not so many are submitted before this one");
+                self.depends.push((job.ok_or_else(none)?, states));
+            }
+        }
+        match take(TRAIL) {
+            None => {}
+            Some(Value::String(text)) => self.reason.push(Reason::of_user(&text)),
+            Some(trail) => self.reason.extend(
+                serde_json::from_value::<Vec<Reason>>(trail)
+                    .map_err(|_| "'reason' has to be a text, or a list of [source, text, time]")?,
+            ),
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_job_may_depend_on_those_before_it_by_their_places() {
+        let depends = |on: Value| {
+            let mut job = Submit::default();
+            let mut parameters = Map::from_iter([("depends".to_owned(), on)]);
+            job.take_from(&mut parameters, &[JobId(7), JobId(9)]).map(|()| json!(job.depends))
+        };
+        assert_eq!(depends(json!([[-1, []], [-2, ["error"]], [3, []]])), Ok(json!([[9, []], [7, ["error"]], [3, []]])));
+        assert!(depends(json!([[-3, []]])).is_err());
+    }
+}
