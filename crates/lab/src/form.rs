@@ -23,7 +23,12 @@ impl Lab {
     pub fn form(&self, init: &[&str]) -> Result<(), Error> {
         let members: Vec<String> =
             self.status()?.into_iter().map(|s| s.name).filter(|name| *name != crate::layout::CLIENT).collect();
-        for name in &members {
+        self.form_of(&members, init)
+    }
+
+    /// As [`Self::form`], of some of the nodes.
+    pub(crate) fn form_of(&self, members: &[String], init: &[&str]) -> Result<(), Error> {
+        for name in members {
             self.wait_for_daemon(name)?;
         }
         let node = self.node("node01")?;

@@ -7,7 +7,7 @@ use consensus::ReadError;
 use failover::STRICT_VOTERS;
 use jobs::agent::{Call, Reply};
 use model::{Applied, Command, Job, JobId, JobStatus, NewJob, NodeId, State};
-use opcodes::wire::{NodeStatus, Query, Request, Resource, Submit};
+use opcodes::wire::{Cell, NodeStatus, Query, Request, Resource, Submit, Table};
 use opcodes::{ErrorCode, Failure};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -220,7 +220,13 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
         Request::Query(query) => {
             let state = confirmed(member).await?;
             let live = look(&office, &state, &query).await;
-            to_json(&tables::table(&state, &live, &query)?)
+            let Table { fields, data } = tables::table(&state, &live, &query)?;
+            // Moved, where `to_json` would copy each value.
+            let row = |row: Vec<Cell>| {
+                row.into_iter().map(|Cell(state, value)| Value::Array(vec![state.into(), value])).collect()
+            };
+            let data = data.into_iter().map(|cells| Value::Array(row(cells))).collect();
+            Ok(Value::from_iter([("fields", to_json(&fields)?), ("data", data)]))
         }
         Request::ClusterInfo => {
             let state = confirmed(member).await?;

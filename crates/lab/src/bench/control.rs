@@ -155,7 +155,7 @@ fn jobs(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
 }
 
 /// A job that does nothing, from its submission to the news of its success, in milliseconds.
-fn no_op(api: &Api) -> anyhow::Result<f64> {
+pub(super) fn no_op(api: &Api) -> anyhow::Result<f64> {
     let begun = Instant::now();
     succeeds(api, submit(api, nothing())?)?;
     Ok(begun.elapsed().as_secs_f64() * 1000.0)

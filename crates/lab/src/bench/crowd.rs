@@ -8,9 +8,9 @@ use opcodes::Opcode;
 use serde_json::json;
 
 use super::ControlArgs;
-use super::control::{nothing, say, submit, succeeds, timed};
+use super::control::{no_op, nothing, say, submit, succeeds, timed};
 use super::table::{Measure, Peer};
-use crate::{Api, Config, Lab, Node};
+use crate::{Api, Cable, Config, Cut, Lab, Node};
 
 /// Jobs that are queued at once, and the instances with which Ganeti was measured.
 const BATCH: usize = 100;
@@ -18,6 +18,8 @@ const BATCH: usize = 100;
 pub(super) const NODES: u8 = 4;
 /// More nodes on one machine need long leases, and overflow its one table of neighbours when `verify` has each call each.
 const FEW: u8 = 16;
+/// Nodes that vote in a large cluster.
+const VOTERS: u8 = 5;
 /// Clients that ask at the same time.
 const CLIENTS: usize = 8;
 /// How often each command is typed.
@@ -38,19 +40,28 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     say(&format!("Measuring with {nodes} nodes and {} instances of the hypervisor 'fake'.", args.instances));
     let lab = Lab::up(Config { dir: args.dir.clone(), nodes, witness: false, ..Config::default() })?;
     let lease = format!("--lease={}", if nodes > FEW { 30_000 } else { model::LEASE_MS });
-    lab.form(&[&lease, "--enabled-hypervisors=fake", "--master-netdev=br0"])?;
+    let init = [&lease, "--enabled-hypervisors=fake", "--master-netdev=br0"];
     let node = lab.node("node01")?;
+    let is_as_measured = nodes == NODES && args.instances as usize <= BATCH;
     let ms = |name, samples, peer: Option<f64>| {
-        Measure::of(name, "ms", samples, peer.map(|value| Peer { value, remark: "with up to 100 instances" }))
+        let peer = peer.filter(|_| is_as_measured).map(|value| Peer { value, remark: "with up to 100 instances" });
+        Measure::of(name, "ms", samples, peer)
     };
     let typed = |line| (0..TIMES).map(|_| timed(&node, line)).collect::<anyhow::Result<Vec<_>>>();
 
     let creations = (1..=args.instances).map(|number| creation(number, nodes)).collect::<Result<Vec<_>, _>>()?;
-    let created = creations.chunks(BATCH).map(|batch| each_of(&node, batch)).collect::<anyhow::Result<_>>()?;
-    let mut measures = vec![
-        ms("instances made 100 at a time, each", created, Some(1927.0)),
-        ms("no-op jobs 100 at a time, each", vec![each_of(&node, &vec![nothing(); BATCH])?], Some(632.0)),
-    ];
+    let mut measures = Vec::new();
+    if nodes > FEW {
+        grow(&lab, &init, nodes, &creations)?;
+    } else {
+        lab.form(&init)?;
+        let created = creations.chunks(BATCH).map(|batch| each_of(&node, batch)).collect::<anyhow::Result<_>>()?;
+        measures.push(ms("instances made 100 at a time, each", created, Some(1927.0)));
+    }
+    measures.push(ms("no-op jobs 100 at a time, each", vec![each_of(&node, &vec![nothing(); BATCH])?], Some(632.0)));
+    let api = Api::of(&node)?;
+    let jobs = (0..TIMES).map(|_| no_op(&api)).collect::<anyhow::Result<_>>()?;
+    measures.push(ms("no-op job, submitted to success", jobs, Some(940.0)));
     for (line, peer) in COMMANDS.into_iter().filter(|(line, _)| nodes <= FEW || !line.ends_with("verify")) {
         measures.push(ms(line, typed(line)?, peer));
     }
@@ -60,17 +71,18 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     measures.push(ms("gnt-instance add", added.collect::<Result<_, _>>()?, Some(1800.0)));
     let user = node.exec(["sh", "-c", "echo 'correct horse' | cardume rapi-user bench --role read"])?;
     ensure!(user.status.success(), "no user of the remote API: {}", user.stderr);
-    let bulk = || {
-        let options = "curl -fsSk -o /dev/null -w %{time_total} https://node01:5080/2/instances?bulk=1 -u".split(' ');
-        let said = node.exec(options.chain(["bench:correct horse"]))?;
+    let get = |path: &str| {
+        let line = format!("curl -fsSk -o /dev/null -w %{{time_total}} https://node01:5080{path} -u");
+        let said = node.exec(line.split(' ').chain(["bench:correct horse"]))?;
         let seconds = said.stdout.parse::<f64>().ok().filter(|_| said.status.success());
         anyhow::Ok(seconds.with_context(|| format!("curl says: {}", said.stderr))? * 1000.0)
     };
-    measures.push(ms(
-        "GET /2/instances?bulk=1, one curl",
-        (0..TIMES).map(|_| bulk()).collect::<Result<_, _>>()?,
-        Some(204.0),
-    ));
+    for (name, path, peer) in [
+        ("GET /version: curl and TLS alone", "/version", None),
+        ("GET /2/instances?bulk=1, one curl", "/2/instances?bulk=1", Some(204.0)),
+    ] {
+        measures.push(ms(name, (0..TIMES).map(|_| get(path)).collect::<Result<_, _>>()?, peer));
+    }
     let (count, curl) =
         (CLIENTS * 5, "curl -fsSk -u 'bench:correct horse' -H 'Connection: close' -Z --parallel-immediate");
     let many = format!(
@@ -90,7 +102,7 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
         None,
     ));
     measures.push(ms("the master's daemon killed, until a job is done", vec![restart(&node)?], None));
-    lab.kill(&format!("node{nodes:02}"))?;
+    lab.kill(&name(nodes))?;
     measures.push(ms("gnt-instance list, from a node's death on", typed("gnt-instance list")?, Some(5200.0)));
     if nodes <= FEW {
         let verify = node.exec(["gnt-cluster", "verify"])?;
@@ -101,8 +113,49 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     Ok(measures)
 }
 
+fn name(node: impl Into<u32>) -> String {
+    format!("node{:02}", node.into())
+}
+
+/// Makes a large cluster with its instances. On one machine each entry of the log costs as many daemons as follow it, so a node
+/// that has its instances is unplugged until all have.
+fn grow(lab: &Lab, init: &[&str], nodes: u8, creations: &[Opcode]) -> anyhow::Result<()> {
+    let master = lab.node("node01")?;
+    lab.form_of(&(1..=VOTERS).map(name).collect::<Vec<_>>(), init)?;
+    timed(&master, "cardume ha disarm")?;
+    for (place, node) in (1..=nodes).map(name).enumerate() {
+        let votes = place < VOTERS.into();
+        if !votes {
+            lab.wait_for_daemon(&node)?;
+            lab.add_node("node01", &node, &[])?;
+        }
+        let own: Vec<Opcode> = creations.iter().skip(place).step_by(nodes.into()).cloned().collect();
+        each_of(&master, &own)?;
+        timed(&master, "gnt-job autoarchive all")?;
+        if !votes {
+            lab.cut(&node, Cable::Public, Cut::Both)?;
+        }
+        if place % 10 == 9 {
+            say(&format!("{} nodes have their instances.", place + 1));
+        }
+    }
+    let has_all = format!(
+        "until [ $(wc -l </run/cardume/ssconf/ssconf_instance_list) = {} ]; do sleep 0.2; done",
+        creations.len()
+    );
+    for some in (VOTERS + 1..=nodes).map(name).collect::<Vec<_>>().chunks(FEW.into()) {
+        some.iter().try_for_each(|node| lab.heal(node))?;
+        for node in some {
+            lab.node(node)?.command(["sh", "-c", &has_all]).timeout(Duration::from_secs(300)).output()?;
+        }
+        say(&format!("{} more are plugged in again.", some.len()));
+    }
+    timed(&master, "cardume ha arm")?;
+    Ok(lab.wait_for_arming("node01")?)
+}
+
 fn creation(number: u32, nodes: u8) -> serde_json::Result<Opcode> {
-    let node = format!("node{:02}", number % u32::from(nodes) + 1);
+    let node = name((number - 1) % u32::from(nodes) + 1);
     serde_json::from_value(json!({
         "OP_ID": "OP_INSTANCE_CREATE", "instance_name": format!("guest{number}"), "pnode": node,
         "disk_template": "diskless", "os_type": "none", "name_check": false, "ip_check": false,
@@ -119,7 +172,8 @@ fn each_of(node: &Node, ops: &[Opcode]) -> anyhow::Result<f64> {
     };
     let begun = Instant::now();
     thread::scope(|scope| {
-        let clients: Vec<_> = ops.chunks(ops.len().div_ceil(CLIENTS)).map(|ops| scope.spawn(|| client(ops))).collect();
+        let clients: Vec<_> =
+            ops.chunks(ops.len().div_ceil(CLIENTS).max(1)).map(|ops| scope.spawn(|| client(ops))).collect();
         clients
             .into_iter()
             .try_for_each(|client| client.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
