@@ -2,7 +2,7 @@
 
 use std::io;
 use std::marker::PhantomData;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::{Stream, TryStreamExt as _};
 use model::State;
@@ -24,29 +24,51 @@ pub(crate) struct Machine<Rt> {
     configuration: watch::Sender<View>,
     last: Option<LogId>,
     membership: StoredMembership,
+    kept: Kept,
     runtime: PhantomData<fn() -> Rt>,
+}
+
+/// The snapshot that is on disk. A leader asks for it again and again while a member that needs it is away.
+#[derive(Clone)]
+struct Kept(Arc<Mutex<Option<SavedSnapshot>>>);
+
+impl Kept {
+    fn get(&self) -> Option<SavedSnapshot> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    async fn save(&self, store: &Store, snapshot: &SavedSnapshot) -> io::Result<()> {
+        store.save_snapshot(snapshot.clone()).await?;
+        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if kept.as_ref().is_none_or(|kept| kept.last <= snapshot.last) {
+            *kept = Some(snapshot.clone());
+        }
+        Ok(())
+    }
 }
 
 /// A view of the state that a snapshot is made from.
 pub(crate) struct Builder<Rt> {
     store: Store,
     snapshot: SavedSnapshot,
+    kept: Kept,
     runtime: PhantomData<fn() -> Rt>,
 }
 
 impl<Rt: AsyncRuntime> Machine<Rt> {
     /// The state as of the last snapshot.
     pub(crate) fn restore(store: Store) -> io::Result<Self> {
-        let saved = store.read_snapshot()?.unwrap_or_default();
+        let saved = store.read_snapshot()?;
         let machine = Self {
             store,
             view: watch::Sender::new(View::default()),
             configuration: watch::Sender::new(View::default()),
             last: None,
             membership: StoredMembership::default(),
+            kept: Kept(Arc::new(Mutex::new(saved.clone()))),
             runtime: PhantomData,
         };
-        Ok(machine.replaced_by(saved))
+        Ok(machine.replaced_by(saved.unwrap_or_default()))
     }
 
     fn replaced_by(mut self, saved: SavedSnapshot) -> Self {
@@ -141,18 +163,18 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for Machine<Rt> {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder<Rt> {
-        Builder { store: self.store.clone(), snapshot: self.saved(), runtime: PhantomData }
+        Builder { store: self.store.clone(), snapshot: self.saved(), kept: self.kept.clone(), runtime: PhantomData }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, state: Arc<State>) -> io::Result<()> {
         let saved = SavedSnapshot { last: meta.last_log_id, membership: meta.last_membership.clone(), state };
-        self.store.save_snapshot(saved.clone()).await?;
+        self.kept.save(&self.store, &saved).await?;
         self.replace(saved);
         self.follow_incarnation().await
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types<Rt>, Arc<State>>>> {
-        Ok(self.store.read_snapshot()?.map(snapshot::<Rt>))
+        Ok(self.kept.get().map(snapshot::<Rt>))
     }
 }
 
@@ -160,7 +182,7 @@ impl<Rt: AsyncRuntime> RaftSnapshotBuilder<Types<Rt>> for Builder<Rt> {
     type SnapshotData = Arc<State>;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types<Rt>, Arc<State>>> {
-        self.store.save_snapshot(self.snapshot.clone()).await?;
+        self.kept.save(&self.store, &self.snapshot).await?;
         Ok(snapshot::<Rt>(self.snapshot.clone()))
     }
 }

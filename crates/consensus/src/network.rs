@@ -198,7 +198,13 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types<Rt>>, StreamingError<Types<Rt>>> {
         let body = RequestBody::Snapshot { vote, meta: snapshot.meta, state: snapshot.snapshot };
-        match Rt::select2(cancel, self.call(body, option.soft_ttl())).await {
+        let sent = async {
+            // To write out the whole state takes long, and would be done twice a second for a member that is away.
+            self.call(RequestBody::Append { vote, prev: None, entries: Vec::new(), commit: None }, option.soft_ttl())
+                .await?;
+            self.call(body, option.soft_ttl()).await
+        };
+        match Rt::select2(cancel, sent).await {
             openraft_rt::Select2::First(closed) => Err(closed.into()),
             openraft_rt::Select2::Second(reply) => match reply? {
                 ReplyBody::Snapshot { vote } => Ok(SnapshotResponse::new(vote)),

@@ -121,11 +121,11 @@ fn name(node: impl Into<u32>) -> String {
 /// that has its instances is unplugged until all have.
 fn grow(lab: &Lab, init: &[&str], nodes: u8, creations: &[Opcode]) -> anyhow::Result<()> {
     let master = lab.node("node01")?;
-    lab.form_of(&(1..=VOTERS).map(name).collect::<Vec<_>>(), init)?;
+    lab.form_of(&[name(1u8)], init)?;
     timed(&master, "cardume ha disarm")?;
     for (place, node) in (1..=nodes).map(name).enumerate() {
         let votes = place < VOTERS.into();
-        if !votes {
+        if place > 0 {
             lab.wait_for_daemon(&node)?;
             lab.add_node("node01", &node, &[])?;
         }
@@ -133,6 +133,7 @@ fn grow(lab: &Lab, init: &[&str], nodes: u8, creations: &[Opcode]) -> anyhow::Re
         each_of(&master, &own)?;
         timed(&master, "gnt-job autoarchive all")?;
         if !votes {
+            lab.wait_for_voters("node01", VOTERS.into())?;
             lab.cut(&node, Cable::Public, Cut::Both)?;
         }
         if place % 10 == 9 {

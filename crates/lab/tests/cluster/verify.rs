@@ -27,7 +27,12 @@ const FAULTS: &[[&str; 4]] = &[
         "ERROR:ENODESHAREDFILESTORAGEPATHUNUSABLE:node:node02",
         "umount $SHARED",
     ],
-    ["node01", "rm -rf $FILES && touch $FILES", "ERROR:ENODEFILESTORAGEPATHUNUSABLE:node:node01", "rm $FILES"],
+    [
+        "node01",
+        "mount -t tmpfs none /srv/ganeti && touch $FILES",
+        "ERROR:ENODEFILESTORAGEPATHUNUSABLE:node:node01",
+        "umount /srv/ganeti",
+    ],
     ["node02", "mount -t tmpfs none $SYSTEMS", "ERROR:ENODEOS:node:node02", "umount $SYSTEMS"],
     [
         "node02",

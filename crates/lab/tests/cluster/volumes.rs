@@ -144,6 +144,8 @@ fn volumes_of_the_kernels_drbd_move_outlive_a_node_and_keep_a_second_history_unt
     cluster.ok("witness", "gnt-instance startup vm1");
     cluster.wait_for_sync("witness");
     cluster.refused("witness", "gnt-instance replace-disks -s vm1", 1, &["has no split brain"]);
+    let mib = |node| cluster.ok(node, "blockdev --getsize64 /dev/drbd0").trim().parse::<f64>().unwrap() / 1048576.0;
+    assert_eq!(mib("node01"), 32.0);
     part_the_disks(&cluster);
     write("node01", "ours");
     somebody_splits_the_brain(&cluster);
@@ -152,7 +154,8 @@ fn volumes_of_the_kernels_drbd_move_outlive_a_node_and_keep_a_second_history_unt
     assert_eq!(read("node02"), "ours\n");
     eventually("node01 is secondary", || cluster.ok("node01", "cat /proc/drbd").contains("ro:Secondary/Primary"));
     cluster.ok("witness", "gnt-instance grow-disk vm1 0 16m");
-    assert_eq!(cluster.ok("node02", "blockdev --getsize64 /dev/drbd0").trim(), (48 << 20).to_string());
+    eventually("it has grown, and by no more", || mib("node02") == 48.0);
+    cluster.wait_for_sync("witness");
     assert_eq!(cluster.ok("witness", "gnt-node list-drbd --no-headers -o minor node02").trim(), "0");
     write("node02", "last");
     cluster.kill("node02").unwrap();

@@ -103,6 +103,7 @@ impl View {
         let config = Config {
             kernel,
             device: device_of(place, disk, own)?,
+            size_mib,
             nodes: [state.nodes.get(&place.node)?.secondary_ip, peer_node.secondary_ip],
             two: known.moves,
             rates: views::rates(state, place.node),
@@ -532,7 +533,7 @@ impl Minder {
             // DRBD copies what is new, and does not ask about a node that it is copying to.
             Step::Grow => {
                 view.outdate_peer(&place, disk).await?;
-                self.resource.run(&["resize"]).await
+                self.resource.run(&["resize", &format!("--size={}M", view.config.size_mib)]).await
             }
             Step::LetGo => self.resource.run(&["resume-io"]).await,
             Step::CommitInSync => {

@@ -23,6 +23,9 @@ pub(super) struct Config {
     pub kernel: KernelDrbd,
     /// The block device with the data. The other node has its own name for its own, and does not read this one.
     pub device: PathBuf,
+    /// MiB of the disk. Left to itself DRBD offers all that the block device has, and what a guest writes beyond the disk's
+    /// size is in no export.
+    pub size_mib: u64,
     /// The nodes' addresses, this one's first.
     pub nodes: [Ipv4Addr; 2],
     /// Whether both may be primary.
@@ -37,7 +40,8 @@ pub(super) struct Config {
 
 impl Config {
     fn text(&self, name: DiskId) -> String {
-        let Self { kernel: KernelDrbd { minor, port, secret }, device, nodes, two, rates, fence, split } = self;
+        let Self { kernel: KernelDrbd { minor, port, secret }, device, size_mib, nodes, two, rates, fence, split } =
+            self;
         let (two, device, split) = (if *two { "yes" } else { "no" }, device.display(), split.display());
         let rate = |bytes: u64| if bytes == 0 { FASTEST } else { (bytes / 1024).clamp(1, FASTEST) };
         let (least, most) = (rate(rates.0), rate(rates.1));
@@ -48,7 +52,7 @@ impl Config {
              resource \"{name}\" {{\n\
              \tnet {{\n\t\tprotocol C;\n\t\tcram-hmac-alg sha256;\n\t\tshared-secret \"{secret}\";\n\
              \t\tallow-two-primaries {two};\n\t\tping-int 3;\n\t\tconnect-int 3;\n\t\ttimeout 20;\n\t\tping-timeout 10;\n\t}}\n\
-             \tdisk {{\n\t\tfencing resource-and-stonith;\n\t\ton-io-error detach;\n\
+             \tdisk {{\n\t\tsize {size_mib}M;\n\t\tfencing resource-and-stonith;\n\t\ton-io-error detach;\n\
              \t\tc-min-rate {least}k;\n\t\tc-max-rate {most}k;\n\t}}\n\
              \toptions {{ on-no-data-accessible suspend-io; }}\n\
              \thandlers {{\n\t\tfence-peer \"{fence}\";\n\t\tsplit-brain \"touch {split}\";\n\t}}\n"

@@ -146,6 +146,13 @@ impl Agent {
             let files = disks.iter().filter(|disk| disk.template != DiskTemplate::Plain);
             let known = files.map(|disk| Ok(self.disk(disk)?.0)).collect::<Result<Vec<_>, Failure>>()?;
             let folder = Path::new(&request.file_storage_dir);
+            // One that is not there is made with the first disk.
+            match nix::unistd::access(&folder.join("."), nix::unistd::AccessFlags::W_OK) {
+                Ok(()) | Err(nix::errno::Errno::ENOENT) => {}
+                Err(error) => {
+                    node("ENODEFILESTORAGEPATHUNUSABLE", format!("{}: {}", folder.display(), error.desc()), false)
+                }
+            }
             match storage::File::LOCAL.orphans(folder, &known).await {
                 Ok(found) => orphans.extend(found),
                 Err(error) => node("ENODEFILESTORAGEPATHUNUSABLE", crate::chain(&error), false),
