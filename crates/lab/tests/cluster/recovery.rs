@@ -77,7 +77,7 @@ fn a_node_that_was_not_off_after_all_stops_and_what_it_wrote_alone_is_kept() {
     cluster.heal("node02").unwrap();
     eventually("node02 has heard of it", || {
         let said = cluster.run("node02", "gnt-instance list");
-        said.code() == 1 && said.stderr.contains("this node has not been off since")
+        said.code() == 11 && said.stderr.contains("this node has not been off since")
     });
     // Its guest stands still, its part in the cluster is over, the other side does not notice.
     let stopped =
@@ -109,4 +109,19 @@ fn a_node_that_was_not_off_after_all_stops_and_what_it_wrote_alone_is_kept() {
     still_works(&cluster, VM1.into(), writes);
     cluster.ok("node01", "gnt-cluster verify");
     cluster.stop_and_compare("node01", "vm1");
+}
+
+#[test]
+fn two_that_both_went_on_alone_stay_apart_and_verify_says_so() {
+    let cluster = formed(2, true);
+    cluster.kill("witness").unwrap();
+    cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
+    for (node, other) in [("node01", "node02"), ("node02", "node01")] {
+        eventually("it knows that it is alone", || !cluster.run(node, "gnt-cluster master-ping").status.success());
+        cluster.ok(node, &format!("gnt-cluster master-failover --no-voting --off={other},witness --yes-do-it"));
+    }
+    cluster.heal("node02").unwrap();
+    let finding = "ERROR:ECLUSTERCFG:cluster:cluster01:node 'node02' went on apart";
+    eventually(finding, || cluster.run("node01", "gnt-cluster verify --error-codes").stdout.contains(finding));
+    assert_eq!([cluster.master("node01"), cluster.master("node02")], ["node01", "node02"]);
 }
