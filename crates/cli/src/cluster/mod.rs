@@ -321,7 +321,10 @@ impl Command {
             Command::Getmaster(args) => getmaster(session, args).await,
             Command::MasterPing(args) => {
                 usage::none("master-ping", &args.args)?;
-                Ok(u8::from(!status(session).await?.has_master))
+                // A node that is cut off goes on believing in its master, so that is asked, too.
+                let answers = status(session).await?.has_master
+                    && session.client.call::<serde_json::Value>(&Request::ClusterSettings).await.is_ok();
+                Ok(u8::from(!answers))
             }
             Command::MasterFailover(args) => {
                 usage::none("master-failover", &args.args)?;

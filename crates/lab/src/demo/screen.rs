@@ -36,6 +36,14 @@ impl Outcome {
         self.ended_with(0)
     }
 
+    /// It must have failed, in whichever way.
+    pub fn failed(self) -> anyhow::Result<Outcome> {
+        if self.code == 0 {
+            bail!("'{}' succeeded, and should not have", self.line);
+        }
+        Ok(self)
+    }
+
     /// It must have ended with this exit code.
     pub fn ended_with(self, code: i32) -> anyhow::Result<Outcome> {
         if self.code != code {

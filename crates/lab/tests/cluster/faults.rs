@@ -43,12 +43,9 @@ fn a_taken_port_a_damaged_store_and_a_full_disk_are_named() {
     eventually("the daemon is back", || cluster.run("node01", "gnt-cluster getmaster").code() == 5);
     cluster.ok("node01", INIT);
     cluster.ok("node01", "dd if=/dev/zero of=/var/lib/cardume/ballast bs=4k 2>/dev/null; true");
-    cluster.refused(
-        "node01",
-        "for n in $(seq 100); do gnt-debug delay 0 || exit; done",
-        1,
-        &["No space left on device"],
-    );
+    let full = cluster.run("node01", "for n in $(seq 100); do gnt-debug delay 0 || exit; done");
+    // What was under way is in doubt; after that there is no master.
+    assert!([1, 11].contains(&full.code()) && full.stderr.contains("No space left on device"), "{}", full.stderr);
     assert!(log().contains("can't write /var/lib/cardume/raft/raft.redb"));
     cluster.ok("node01", "rm /var/lib/cardume/ballast");
     if cluster.at("node01").daemon_pid().unwrap().is_some() {

@@ -46,7 +46,7 @@ fn end(output: &Output) -> End {
     if output.status.success() {
         return End::Success;
     }
-    assert_eq!(output.code(), 1);
+    assert!([1, 11].contains(&output.code()), "{}", output.stderr);
     if output.stderr.contains("is not known") {
         return End::Unknown;
     }

@@ -23,7 +23,7 @@ impl Scenario<'_> {
         self.lab.kill("node02")?;
         self.fault_is_done(&mut guests)?;
         self.right_after("Figure 24, without a witness: node02 is dead, and node01 may not decide anything by itself")?;
-        let list = self.on("node01", "gnt-instance list")?.ended_with(1)?;
+        let list = self.on("node01", "gnt-instance list")?.ended_with(11)?;
         list.says("node02")?.says("master-failover --no-voting")?;
 
         self.screen.note("a human has looked: node02 is off. He says so, and node01 goes on alone (figure 25)");

@@ -50,7 +50,7 @@ impl Scenario<'_> {
             "on {node} the last guest was stopped after {:.2} s, before any of them ran on {to}",
             stopped.as_secs_f64()
         ));
-        self.on(node, "gnt-instance list")?.ended_with(1)?;
+        self.on(node, "gnt-instance list")?.failed()?;
         self.stage(to, &format!("{node} is cut off: its guests are stopped there, and run on {to}"))?;
         self.on(to, &format!("cardume why {node}"))?.succeeded()?.says(node)?;
 
