@@ -117,8 +117,9 @@ fn two_that_both_went_on_alone_stay_apart_and_verify_says_so() {
     cluster.kill("witness").unwrap();
     cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
     for (node, other) in [("node01", "node02"), ("node02", "node01")] {
-        eventually("it knows that it is alone", || !cluster.run(node, "gnt-cluster master-ping").status.success());
-        cluster.ok(node, &format!("gnt-cluster master-failover --no-voting --off={other},witness --yes-do-it"));
+        assert_eq!(cluster.run(node, "gnt-cluster master-ping").code(), 1, "on {node}");
+        let alone = format!("gnt-cluster master-failover --no-voting --off={other},witness --yes-do-it");
+        eventually("it knows that it is alone, and goes on", || cluster.run(node, &alone).status.success());
     }
     cluster.heal("node02").unwrap();
     let finding = "ERROR:ECLUSTERCFG:cluster:cluster01:node 'node02' went on apart";

@@ -89,7 +89,7 @@ fn each_fault_has_its_code() {
         cluster.ok(node, &format!("{places}; {mend}"));
     }
 
-    // Guests that a daemon finds when it starts, and another version of it.
+    // Guests that a daemon finds when it starts, and another version of it: a debug build has its number as a text.
     let run = cluster.ok("node02", "cat /run/cardume/fake/*.json");
     let other = "v=$(cardume --version | cut -d' ' -f2 | sed 's/[.]/[.]/g'); b=$(realpath $(command -v cardume)); sed \"s/$v/0.0.0/g\" $b >/run/old; chmod +x /run/old; mount --bind /run/old $b";
     let stray = |name: &str, run: &str| format!("echo '{}' >/run/cardume/fake/{name}.json", run.replace("vm2", name));
@@ -106,7 +106,8 @@ fn each_fault_has_its_code() {
     finds(&["ERROR:EINSTANCEDOWN:instance:vm3"]);
 
     ok("cardume ha disarm");
-    cluster.at("node02").stop_part(&lab::Part::Guard).unwrap();
+    cluster.ok("node02", "mount --bind /bin/false $(realpath $(command -v cardume))");
+    cluster.at("node02").kill_guard().unwrap();
     cluster.kill("witness").unwrap();
     finds(&[
         "ECLUSTERHA",

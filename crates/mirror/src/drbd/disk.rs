@@ -533,7 +533,7 @@ impl Minder {
             // DRBD copies what is new, and does not ask about a node that it is copying to.
             Step::Grow => {
                 view.outdate_peer(&place, disk).await?;
-                self.resource.run(&["resize", &format!("--size={}M", view.config.size_mib)]).await
+                self.resource.run(&["resize"]).await
             }
             Step::LetGo => self.resource.run(&["resume-io"]).await,
             Step::CommitInSync => {
