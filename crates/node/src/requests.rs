@@ -72,6 +72,8 @@ fn patience(seconds: u32) -> Duration {
 async fn find_master(member: &Arc<Member>, deadline: Instant) -> Result<NodeId, Failure> {
     let mut statuses = member.log.watch_status();
     let mut offices = member.office.subscribe();
+    // Who leads is known before the log has told whether that node may be master.
+    let mut views = member.log.watch_configuration();
     loop {
         let status = statuses.borrow_and_update().clone();
         if member.is_leaving() {
@@ -95,6 +97,7 @@ async fn find_master(member: &Arc<Member>, deadline: Instant) -> Result<NodeId, 
             tokio::select! {
                 _ = statuses.changed() => {}
                 _ = offices.changed() => {}
+                Ok(()) = views.changed() => {}
             }
         };
         if tokio::time::timeout_at(deadline, news).await.is_err() {
