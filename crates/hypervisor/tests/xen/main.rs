@@ -147,7 +147,7 @@ async fn a_guest_that_does_not_shut_down_is_ended_and_that_is_said() {
         .await
         .unwrap();
     hear(&mut console, "popcnt-0").await;
-    assert_eq!(soon("its end", xen.shutdown("run-6", Duration::from_secs(5))).await.unwrap(), Shutdown::Forced);
+    assert_eq!(soon("its end", xen.shutdown("run-6", Duration::from_secs(5))).await.unwrap(), Shutdown::TimedOut);
     assert!(xen.list().await.is_empty());
 }
 

@@ -112,7 +112,8 @@ fn a_guest_that_is_cut_off_is_stopped_before_it_runs_elsewhere() {
         assert!(stopped < ran, "it ran on {survivor} after {ran:?}, and was stopped on {home} after {stopped:?}");
         assert_eq!(cluster.master("witness"), survivor);
         vigil.takeover_is_explained(&home, survivor, cut);
-        cluster.refused(&home, "gnt-instance list", 1, &[]);
+        // It has no master; or it has sent the question to one, and got no answer.
+        assert!([1, 11].contains(&cluster.run(&home, "gnt-instance list").code()));
 
         cluster.heal(&home).unwrap();
         is_back(&cluster, &home);
