@@ -134,7 +134,7 @@ async fn a_guest_is_made_paused_runs_talks_and_is_told_apart_in_its_ends() {
 
 /// `xl shutdown` succeeds whatever the guest does.
 #[tokio::test]
-async fn a_guest_that_does_not_shut_down_is_ended_and_that_is_said() {
+async fn a_guest_that_does_not_shut_down_is_not_taken_for_one_that_has() {
     let lab = Lab::new();
     let xen = lab.driver();
     let options = XenOptions { cpuid: Some("host,popcnt=0".into()), ..XenOptions::default() };
@@ -147,7 +147,9 @@ async fn a_guest_that_does_not_shut_down_is_ended_and_that_is_said() {
         .await
         .unwrap();
     hear(&mut console, "popcnt-0").await;
-    assert_eq!(soon("its end", xen.shutdown("run-6", Duration::from_secs(5))).await.unwrap(), Shutdown::TimedOut);
+    assert_eq!(soon("the wait", xen.shutdown("run-6", Duration::from_secs(5))).await.unwrap(), Shutdown::TimedOut);
+    assert_eq!(xen.list().await[0].state, LiveState::Running);
+    soon("its end", xen.destroy("run-6")).await.unwrap();
     assert!(xen.list().await.is_empty());
 }
 

@@ -128,7 +128,7 @@ fn the_driver_for_xen_passes_its_tests() {
     let copy =
         node.command(["sh", "-c", "cat >/root/tests && chmod 755 /root/tests"]).input(std::fs::read(tests).unwrap());
     assert!(copy.timeout(PATIENCE).output().unwrap().status.success());
-    let run = node.command(["sh", "-ec", include_str!("xen-tests.sh")]).timeout(5 * PATIENCE).output().unwrap();
+    let run = node.command(["sh", "-ec", include_str!("xen-tests.sh")]).timeout(7 * PATIENCE).output().unwrap();
     assert!(run.status.success(), "{}{}", run.stdout, run.stderr);
 }
 
