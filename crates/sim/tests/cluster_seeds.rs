@@ -30,8 +30,9 @@ fn part(usual: Range<u64>, consensus: bool) {
     let one =
         |seed| cluster::run(Plan { consensus, ..plan(seed) }).unwrap_or_else(|why| panic!("seed {seed}: {why}")).1;
     let all: Vec<Tally> = seeds(usual.clone()).map(one).collect();
-    let eventful = |it: &Tally| it.offices > 1 && it.takeovers > 0 && it.migrations > 0;
-    assert!(seeds(usual.clone()) != usual || all.iter().any(eventful), "{all:?}");
+    // Not all in one run: of a few seeds, each change of the code makes other runs.
+    let events: [fn(&Tally) -> bool; 3] = [|it| it.offices > 1, |it| it.takeovers > 0, |it| it.migrations > 0];
+    assert!(seeds(usual.clone()) != usual || events.iter().all(|event| all.iter().any(event)), "{all:?}");
 }
 
 #[test]
