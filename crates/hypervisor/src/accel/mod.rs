@@ -14,10 +14,12 @@ use std::{fmt, fs, io};
 
 use serde::{Deserialize, Serialize};
 
+use self::kvm::ProbeError;
+
 /// Instructions a second above which KVM is worth having. The slow kind of KVM, which interprets each, does 1.3 million;
-/// hardware a thousand times that. Emulated hardware with KVM on it does 30 million, and is still better than to emulate on it.
-const USABLE: f64 = 10e6;
-/// How long the timed guest may take altogether.
+/// hardware a thousand times that. Emulated hardware with KVM on it does 15 to 30 million, and is still better than to emulate on it.
+const USABLE: f64 = 4e6;
+/// How long one attempt may take.
 const LIMIT: Duration = Duration::from_secs(1);
 /// The best of this many attempts counts: a busy machine may take the CPU away in the middle of one.
 const ATTEMPTS: usize = 3;
@@ -53,7 +55,7 @@ impl fmt::Display for AcceleratorKind {
     }
 }
 
-/// The accelerator that guests get on this machine: the first call probes (up to about a second, blocking), later
+/// The accelerator that guests get on this machine: the first call probes (a few seconds at most, blocking), later
 /// ones return what it found.
 pub fn detect() -> &'static Accelerator {
     &found().accelerator
@@ -108,18 +110,24 @@ fn look() -> Found {
     if fs::metadata(kvm::DEVICE).is_ok_and(|device| device.mode() & 0o066 == 0) {
         return unusable(format!("{} is there but root's alone: 'chmod 660' lets its group use it", kvm::DEVICE));
     }
-    let mut best = 0.0_f64;
-    for _ in 0..ATTEMPTS {
-        match kvm::instructions_per_second(LIMIT) {
-            Ok(speed) => best = best.max(speed),
-            Err(error) => return unusable(format!("{} is there but {error}", kvm::DEVICE)),
-        }
-        // An attempt that is nowhere near was not disturbed, it is slow.
-        if !(USABLE / 10.0..=USABLE).contains(&best) {
-            break;
-        }
+    match best_of(|| kvm::instructions_per_second(LIMIT)) {
+        Ok(speed) => Found { accelerator: judge(speed), measured: true },
+        Err(error) => unusable(format!("{} is there but {error}", kvm::DEVICE)),
     }
-    Found { accelerator: judge(best), measured: true }
+}
+
+/// Tries until KVM is fast enough. A daemon starts when its machine boots, and is busiest; one attempt that comes to no end then
+/// must not have all its guests emulated.
+fn best_of(mut attempt: impl FnMut() -> Result<f64, ProbeError>) -> Result<f64, ProbeError> {
+    let mut best = attempt();
+    for _ in 1..ATTEMPTS {
+        best = match best {
+            Ok(speed) if speed <= USABLE => Ok(attempt().map_or(speed, |other| other.max(speed))),
+            Err(ProbeError::Stuck(_)) => attempt(),
+            settled => return settled,
+        };
+    }
+    best
 }
 
 fn judge(speed: f64) -> Accelerator {
@@ -147,6 +155,18 @@ mod tests {
         assert_eq!(slow.kind, AcceleratorKind::Tcg);
         assert_eq!(slow.why, "/dev/kvm is there but runs 1.3 million instructions a second");
         assert_eq!(judge(3e9).kind, AcceleratorKind::Kvm);
+    }
+
+    #[test]
+    fn an_attempt_that_was_disturbed_does_not_count() {
+        let best = |speeds: &[Option<f64>]| {
+            let mut speeds = speeds.iter();
+            best_of(|| speeds.next().unwrap().ok_or(ProbeError::Stuck(LIMIT))).ok()
+        };
+        assert_eq!(best(&[None, Some(0.1e6), Some(3e9)]), Some(3e9));
+        assert_eq!(best(&[Some(3e9)]), Some(3e9));
+        assert_eq!(best(&[Some(1.3e6), None, Some(1e6)]), Some(1.3e6));
+        assert_eq!(best(&[None, None, None]), None);
     }
 
     /// What it finds depends on the machine; that it returns does not.
