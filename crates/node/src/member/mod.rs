@@ -1,36 +1,35 @@
 //! A node that is part of a cluster: its place in the log, its port, its agent.
 
+mod orders;
+mod service;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use consensus::Log;
-use failover::{Ended, runs_of};
-use ha::message::{Confirm, Fence, Renew};
+use ha::message::Renew;
 use jobs::agent::{Call, Reply};
 use model::{Applied, Command, Incarnation, Life, NodeId, NodeLife, Proposal, RunId, State, Timestamp};
 use opcodes::wire::Request;
 use opcodes::{ErrorCode, Failure};
-use rpc::{CallError, Client, Envelope, Fault, FaultKind, Gate, Identity, Lane, PeerIdentity, Upgrade};
+use rpc::{CallError, Client, Envelope, Fault, FaultKind, Gate, Identity, Lane, PeerIdentity};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
 
+pub use self::service::PeerService;
 use crate::agent::Agent;
-use crate::authority::{self, Answer, Asked};
+use crate::authority::{Answer, Asked};
 use crate::certificates::Certificates;
 use crate::clock::boottime;
 use crate::config::Config;
-use crate::guard::LEASE_PATH;
 use crate::home::Home;
-use crate::leases::{CONFIRM_PATH, FENCE_PATH, Voting};
-use crate::migration::{self, Shipment};
+use crate::leases::Voting;
 use crate::office::Office;
-use crate::recovery::greeting::{self, Greeting, Relation};
-use crate::transport::RAFT_PATH;
+use crate::recovery::greeting::{Greeting, Relation};
 
 /// Paths on the port between nodes.
 const AGENT_PATH: &str = "/agent";
@@ -44,10 +43,6 @@ const READ_PATH: &str = "/read";
 
 /// How long a console may take to open.
 const OPEN: Duration = Duration::from_secs(5);
-/// How long this node waits for the entry that gives it a run.
-const GIVEN: Duration = Duration::from_secs(10);
-/// How long this node waits for an entry of the log that it is asked about. Whoever asks gives up before.
-const CATCH_UP: Duration = Duration::from_secs(60);
 
 /// A request that another node passes on to the master.
 #[derive(Debug, Serialize, Deserialize)]
@@ -248,139 +243,6 @@ impl Member {
         }
     }
 
-    /// Lets an order through if nobody newer has given one, and nobody newer is known to be in office: the second is what
-    /// counts after a restart of the daemon.
-    fn pass(&self, order: &Envelope<Call>) -> Result<(), rpc::Stale> {
-        let state = self.state();
-        let mut gate = self.gate.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(office) = state.office {
-            // Refused where an order of somebody newer than the state has come already.
-            let _ = gate.check(&state.incarnation, office.term);
-        }
-        gate.check(&order.inc, order.term)
-    }
-
-    async fn carry_out(&self, call: Call) -> Result<Reply, Failure> {
-        let (folder, name) = (self.config.fault_points.as_ref(), call.name());
-        crate::fault::point(folder, || format!("node.{name}.before")).await;
-        let outcome = self.do_now(call).await;
-        crate::fault::point(folder, || format!("node.{name}.after")).await;
-        outcome
-    }
-
-    async fn do_now(&self, call: Call) -> Result<Reply, Failure> {
-        match call {
-            Call::Leave => {
-                // Durable before the answer: nobody tells this node a second time.
-                self.home.renounce().map_err(|error| Failure::failed(crate::chain(&error)))?;
-                self.tell_to_leave();
-                Ok(Reply::Done)
-            }
-            Call::Verify(request) => {
-                Ok(Reply::Problems([self.agent.verify(&request).await?, self.certificates.problems(now())].concat()))
-            }
-            Call::RequestCertificate => self.certificates.request(&self.name()).map(Reply::Request),
-            Call::TakeCertificate { certificate } => self.certificates.take(&certificate).map(|()| Reply::Done),
-            Call::TakeApiCertificate { file } => self.certificates.take_api(file.as_ref()).map(|()| Reply::Done),
-            Call::CaughtUp { index } => {
-                let mut view = self.log.watch();
-                match tokio::time::timeout(CATCH_UP, view.wait_for(|view| view.index >= index)).await {
-                    Ok(Ok(_)) => Ok(Reply::Done),
-                    Ok(Err(_)) => Err(Failure::failed("the log was closed meanwhile")),
-                    Err(_) => Err(Failure::failed(format!(
-                        "it has not got the newest configuration within {} s",
-                        CATCH_UP.as_secs()
-                    ))),
-                }
-            }
-            Call::Send { hypervisor, instance, run, migration, to, to_run, mode } => {
-                let shipment = Shipment { hypervisor, instance, run, migration, to, to_run, mode };
-                self.send(shipment).await.map(Reply::Sending)
-            }
-            call => {
-                self.check_run(&call).await?;
-                self.may_release(&call).await?;
-                if let Call::Start { spec, .. } | Call::Receive { spec, .. } | Call::StandBy { spec, .. } = &call {
-                    self.end_others(&spec.name).await?;
-                }
-                self.agent.carry_out(call).await
-            }
-        }
-    }
-
-    /// Refuses to make what the state does not give to this node. It was committed before the order was sent, but may be over
-    /// by the time when an order comes that was late.
-    async fn check_run(&self, call: &Call) -> Result<(), Failure> {
-        let (spec, run) = match call {
-            Call::Start { spec, run, .. } | Call::Receive { spec, run, .. } | Call::StandBy { spec, run } => {
-                (spec, *run)
-            }
-            _ => return Ok(()),
-        };
-        let mut views = self.log.watch();
-        let waiting = tokio::time::timeout(GIVEN, views.wait_for(|view| view.state.last_run >= run.0));
-        let known = matches!(waiting.await, Ok(Ok(_)));
-        let state = self.state();
-        let given = state.instances.get(&spec.id).is_some_and(|instance| match call {
-            Call::Receive { migration, .. } => {
-                let here = self.life();
-                let coming = |it: model::Migration| it.id == *migration && it.run == run && here == Some(it.to);
-                instance.migration.is_some_and(coming)
-            }
-            Call::StandBy { .. } => {
-                let here = self.life();
-                instance.standby.is_some_and(|it| it.run == run && here == Some(it.to))
-            }
-            _ => instance.run == Some(run) && instance.owner.is_some() && instance.owner == self.life(),
-        });
-        if known && given {
-            return Ok(());
-        }
-        Err(Failure::failed(format!(
-            "node '{}' does not know, or not any more, that run {run} of instance '{}' is to be here",
-            self.name(),
-            spec.name
-        )))
-    }
-
-    /// Waits until this node can tell whether a run's disks came to their orderly end: it knows the run, and the log knows its
-    /// boot. Else a node that was just restarted would say so of disks that it had served alone (protocol, 7.2).
-    async fn may_release(&self, call: &Call) -> Result<(), Failure> {
-        let (Call::Stop { run, release: true, .. } | Call::DetachDisks { run: Some(run), .. }) = call else {
-            return Ok(());
-        };
-        let knows = |state: &State| {
-            state.last_run >= run.0 && state.nodes.get(&self.id).is_some_and(|own| own.boot == self.config.boot)
-        };
-        match tokio::time::timeout(GIVEN, self.log.watch().wait_for(|view| knows(&view.state))).await {
-            Ok(Ok(_)) => Ok(()),
-            _ => Err(Failure::failed(format!("node '{}' has not caught up with the cluster yet", self.name()))),
-        }
-    }
-
-    /// Ends what is still here of an instance in runs that the state does not have any more: the copy that a migration was
-    /// making when its source died.
-    async fn end_others(&self, instance: &str) -> Result<(), Failure> {
-        let state = self.state();
-        let Some(at) = self.life() else { return Ok(()) };
-        let rightful = runs_of(&state, at);
-        let over = |name: &str, run: RunId| name == instance && !rightful.contains(&run);
-        // What stood ready may still be in the making; the hypervisors show it afterwards.
-        self.agent.end_standbys(&state, |name, run| state.last_run >= run.0 && over(name, run)).await?;
-        self.agent.end_runs(&state, over).await
-    }
-
-    /// Ends what stood ready here for a takeover that did not come, or went elsewhere.
-    pub(crate) async fn end_standbys(&self, state: &State) {
-        let Some(at) = self.life().filter(|_| self.agent.has_standbys()) else { return };
-        let rightful = runs_of(state, at);
-        // A state from before it was committed says nothing of it.
-        let over = |_: &str, run: RunId| state.last_run >= run.0 && !rightful.contains(&run);
-        if let Err(failure) = self.agent.end_standbys(state, over).await {
-            tracing::warn!(%failure, "what stood ready for a takeover could not be ended");
-        }
-    }
-
     /// What this node asks of another that is no order: with the incarnation and the office that it knows of.
     pub(crate) fn letter<T>(&self, payload: T) -> Envelope<T> {
         let state = self.state();
@@ -543,113 +405,6 @@ impl Member {
 
     pub fn incarnation(&self) -> Incarnation {
         self.state().incarnation
-    }
-}
-
-/// The other nodes' side of this node.
-pub struct PeerService(pub Arc<Member>);
-
-#[async_trait]
-impl rpc::Service for PeerService {
-    async fn call(&self, peer: PeerIdentity, path: &str, body: Bytes) -> Result<Bytes, Fault> {
-        let member = &self.0;
-        match path {
-            RAFT_PATH => {
-                let request = rpc::server::from_json(&body)?;
-                rpc::server::to_json(&member.log.handle(NodeId(peer.node), request).await)
-            }
-            AGENT_PATH => {
-                let order: Envelope<Call> = rpc::server::from_json(&body)?;
-                member.pass(&order)?;
-                rpc::server::to_json(&member.carry_out(order.payload).await)
-            }
-            REQUEST_PATH => {
-                let Forwarded { request, user } = member.open_letter(&body)?;
-                rpc::server::to_json(&crate::requests::as_master(member, request, &user).await)
-            }
-            LIFE_PATH => {
-                let booted = member.open_letter(&body)?;
-                rpc::server::to_json(&member.give_life(NodeId(peer.node), booted).await)
-            }
-            HANDOVER_PATH => {
-                let () = member.open_letter(&body)?;
-                rpc::server::to_json(&crate::office::hand_over(member, NodeId(peer.node)).await)
-            }
-            PROPOSE_PATH => {
-                let asked = member.open_letter(&body)?;
-                rpc::server::to_json(&authority::propose_for(member, NodeId(peer.node), asked).await?)
-            }
-            greeting::PATH => {
-                member.meet(NodeId(peer.node), rpc::server::from_json(&body)?);
-                rpc::server::to_json(&Greeting::of(member))
-            }
-            LEASE_PATH => {
-                let renew: Renew = rpc::server::from_json(&body)?;
-                rpc::server::to_json(&member.lease(NodeId(peer.node), renew).await?)
-            }
-            CONFIRM_PATH => {
-                let asked: Confirm = rpc::server::from_json(&body)?;
-                let (own, status) = (member.incarnation(), member.log.status());
-                rpc::server::to_json(&member.voting.confirm(own, &status, &asked, boottime()))
-            }
-            FENCE_PATH => {
-                let asked: Fence = rpc::server::from_json(&body)?;
-                let (own, status) = (member.incarnation(), member.log.status());
-                rpc::server::to_json(&member.voting.fence(own, &status, &asked, boottime()))
-            }
-            ENDED_PATH => {
-                let ended: Ended = member.open_letter(&body)?;
-                let office = member.office.borrow().clone();
-                let heard = match office {
-                    Some(office) => Some(office.failover().hear_of_end(NodeId(peer.node), &ended).await),
-                    None => None,
-                };
-                rpc::server::to_json(&heard)
-            }
-            READ_PATH => {
-                let millis = member.open_letter(&body)?;
-                rpc::server::to_json(&authority::read_index(member, Duration::from_millis(millis)).await)
-            }
-            other => Err(Fault::new(FaultKind::NotFound, format!("there is no call {other}"))),
-        }
-    }
-
-    async fn stream(&self, _peer: PeerIdentity, path: &str, body: Bytes, upgrade: Upgrade) -> Result<(), Fault> {
-        let member = &self.0;
-        if path == migration::PATH {
-            return member.arrive(member.open_letter(&body)?, upgrade).await;
-        }
-        if path == crate::tolerance::PATH {
-            return member.back_up(member.open_letter(&body)?, upgrade).await;
-        }
-        if path == migration::FRAMES_PATH {
-            return member.await_frames(member.open_letter(&body)?, upgrade).await;
-        }
-        let Some(instance) = path.strip_prefix(CONSOLE_PATH).and_then(|rest| rest.strip_prefix('/')) else {
-            return Err(Fault::new(FaultKind::NotFound, format!("there is no stream {path}")));
-        };
-        let state = member.state();
-        let here = state.instance_by_name(instance).filter(|found| found.primary == member.id);
-        let Some((found, run)) = here.and_then(|found| found.run.map(|run| (found, run))) else {
-            return Err(Fault::new(FaultKind::Conflict, format!("Instance {instance} does not run on this node")));
-        };
-        let console = member.agent.console(&found.hypervisor, instance, run).await.map_err(to_fault)?;
-        let stream = match upgrade.accept().await {
-            Ok(stream) => stream,
-            Err(error) => {
-                tracing::debug!(%error, instance, "a console was not taken");
-                return Ok(());
-            }
-        };
-        // Until either side ends: a guest never does by itself, so the end of what the caller sends has to do. There is nobody
-        // to tell.
-        let (mut from_caller, mut to_caller) = tokio::io::split(stream);
-        let (mut from_guest, mut to_guest) = tokio::io::split(console);
-        tokio::select! {
-            _ = tokio::io::copy(&mut from_caller, &mut to_guest) => {}
-            _ = tokio::io::copy(&mut from_guest, &mut to_caller) => {}
-        }
-        Ok(())
     }
 }
 

@@ -1,0 +1,65 @@
+//! Where requests go, by whether the node is in a cluster.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use jobs::Handle;
+use opcodes::Failure;
+use opcodes::wire::{NodeStatus, Request};
+use serde_json::Value;
+
+use super::Daemon;
+use super::entry::already_initialised;
+use crate::requests;
+
+fn to_json<T: serde::Serialize>(reply: &T) -> Result<Value, Failure> {
+    serde_json::to_value(reply).map_err(|error| Failure::failed(format!("the answer can't be written: {error}")))
+}
+
+/// The daemon, as its API sees it.
+pub(super) struct Door(pub Arc<Daemon>);
+
+#[async_trait]
+impl Handle for Door {
+    async fn call(&self, request: Request, user: &str) -> Result<Value, Failure> {
+        let daemon = &self.0;
+        daemon.settled().await;
+        let member = daemon.member().await;
+        if member.is_none()
+            && let Some(apart) = &*daemon.apart.lock().await
+        {
+            return match request {
+                Request::Status => to_json(&apart.status),
+                _ => Err(Failure::no_master(apart.why.clone())),
+            };
+        }
+        match (&request, member) {
+            (Request::Recover { off, commit }, Some(member)) => to_json(&daemon.recover(&member, off, *commit).await?),
+            (Request::Join(join), _) => daemon.unless_ending(daemon.join(join)).await.map(|()| Value::Null),
+            (Request::Init(_), Some(member)) if !member.is_leaving() => Err(already_initialised()),
+            (Request::Init(init), _) => daemon.unless_ending(daemon.init(init)).await.map(|()| Value::Null),
+            (_, Some(member)) => requests::answer(&member, request, user).await,
+            (Request::Status, None) => {
+                let outside = NodeStatus {
+                    version: crate::VERSION.into(),
+                    node: None,
+                    cluster: None,
+                    master: None,
+                    has_master: false,
+                    incarnation: 0,
+                    term: 0,
+                    voters: Default::default(),
+                };
+                to_json(&outside)
+            }
+            (_, None) => Err(Failure::not_a_cluster()),
+        }
+    }
+
+    async fn console(&self, instance: &str, _user: &str) -> Result<Box<dyn jobs::Console>, Failure> {
+        match self.0.member().await {
+            Some(member) => member.console(instance).await,
+            None => Err(Failure::not_a_cluster()),
+        }
+    }
+}

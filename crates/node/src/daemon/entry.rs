@@ -1,0 +1,123 @@
+//! The two ways into a cluster: founding one, and joining one.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::NodeInfo;
+use opcodes::wire::{Init, Join};
+use opcodes::{ErrorCode, Failure};
+
+use super::{Daemon, LAST_WORDS, StartError};
+use crate::{founding, joining};
+
+/// How long a node that was let in waits for the log: longer than the master tries to bring it.
+const ENROLMENT: Duration = Duration::from_secs(60);
+
+impl Daemon {
+    pub(super) async fn init(self: &Arc<Self>, init: &Init) -> Result<(), Failure> {
+        let _changing = self.changing.lock().await;
+        self.finish_leaving().await?;
+        if self.member().await.is_some() {
+            return Err(already_initialised());
+        }
+        let founding = founding::prepare(&self.config, init).await?;
+        let outcome = self.found(founding).await;
+        self.or_as_before(outcome).await
+    }
+
+    async fn found(self: &Arc<Self>, founding: founding::Founding) -> Result<(), StartError> {
+        let unfounded = |error: &dyn std::error::Error| StartError::Founding(crate::chain(error));
+        let identity = Arc::new(founding.identity);
+        self.home.note_lease(founding.lease_ms);
+        let (log, client) = self.open_log(&identity).await?;
+        let address = SocketAddr::from((founding.address, self.config.node_port)).to_string();
+        log.bootstrap(NodeInfo { address }).await.map_err(|error| unfounded(&error))?;
+        let mut statuses = log.watch_status();
+        statuses.wait_for(|status| status.is_leader).await.map_err(|error| unfounded(&error))?;
+        drop(statuses);
+        log.propose(founding.proposal).await.map_err(|error| unfounded(&error))?;
+        // Only now: with an identity the node is in the cluster for good.
+        self.home.settle(&identity)?;
+        self.enter(identity, (log, client)).await?;
+        let member = self.member().await.ok_or_else(|| StartError::Founding("it was left at once".into()))?;
+        let mut offices = member.office.subscribe();
+        match tokio::time::timeout(Duration::from_secs(10), offices.wait_for(Option::is_some)).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(StartError::Founding("this node did not get into office".into())),
+        }
+    }
+
+    /// A cluster that was just left or destroyed is no reason to refuse another one.
+    async fn finish_leaving(&self) -> Result<(), Failure> {
+        match self.member().await {
+            Some(member) if member.is_leaving() => {
+                tokio::time::sleep(LAST_WORDS).await;
+                self.leave(&member).await.map_err(|error| Failure::failed(crate::chain(&error)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// After an `init` or `join` that failed half-way the node is in no cluster, as it was before.
+    async fn or_as_before(&self, outcome: Result<(), StartError>) -> Result<(), Failure> {
+        if outcome.is_err()
+            && let Err(error) = self.start_anew().await
+        {
+            tracing::error!(error = crate::chain(&error), "what was begun could not be removed");
+        }
+        outcome.map_err(|error| Failure::failed(crate::chain(&error)))
+    }
+
+    async fn start_anew(&self) -> Result<(), StartError> {
+        if let Some(member) = self.member().await {
+            self.leave(&member).await?;
+        }
+        self.home.forget()
+    }
+
+    pub(super) async fn join(self: &Arc<Self>, join: &Join) -> Result<(), Failure> {
+        let _changing = self.changing.lock().await;
+        self.finish_leaving().await?;
+        if let Some(member) = self.member().await
+            && member.state().cluster.is_some()
+        {
+            return Err(member.already_in_a_cluster());
+        }
+        let let_in = joining::join(&self.config, join).await?;
+        // Once let in, never heard of the cluster again: the node starts anew. Only now, because whoever is let in is a
+        // member of nothing else.
+        self.start_anew().await.map_err(|error| Failure::failed(crate::chain(&error)))?;
+        let entered = self.enter_new(let_in).await;
+        self.or_as_before(entered).await?;
+        let Some(member) = self.member().await else {
+            return Err(Failure::failed("this node was told to leave while it joined"));
+        };
+        // A member is who has the log.
+        let mut views = member.log.watch();
+        let known = views.wait_for(|view| view.state.nodes.contains_key(&member.id));
+        tokio::select! {
+            biased;
+            Ok(_) = known => Ok(()),
+            () = member.told_to_leave() => Err(Failure::failed(
+                "the cluster let this node in and then took it out again; 'gnt-job list' on the master says why",
+            )),
+            () = tokio::time::sleep(ENROLMENT) => Err(Failure::failed(
+                "this node was let in, but has not got the cluster's configuration; see 'gnt-job list' on the master",
+            )),
+        }
+    }
+
+    async fn enter_new(self: &Arc<Self>, let_in: joining::LetIn) -> Result<(), StartError> {
+        self.home.mark_witness(let_in.is_witness);
+        self.home.note_lease(let_in.lease_ms);
+        let identity = Arc::new(let_in.identity);
+        let log = self.open_log(&identity).await?;
+        self.home.settle(&identity)?;
+        self.enter(identity, log).await
+    }
+}
+
+pub(super) fn already_initialised() -> Failure {
+    Failure::refused(ErrorCode::WrongState, "Cluster is already initialised")
+}

@@ -1,0 +1,292 @@
+//! From one incarnation of the cluster to another: going on alone by an operator's order, and coming back to a cluster that did.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use model::{NodeId, State, Uuid};
+use opcodes::Failure;
+use opcodes::wire::{NodeStatus, Recovery};
+use rpc::{Client, Identity};
+use tokio::sync::watch;
+
+use super::{Apart, Daemon, StartError};
+use crate::member::{Member, now};
+use crate::recovery::greeting::{Greeting, greet_all};
+use crate::recovery::look;
+use crate::recovery::rejoin::{self, Verdict};
+use crate::{home, requests};
+
+/// How long other nodes may take to say in which incarnation of the cluster they are.
+const GREETING: Duration = Duration::from_millis(700);
+/// How often they are asked where this node can't go on without their answer.
+const GREET_AGAIN: Duration = Duration::from_secs(1);
+/// How long this node may take to get into office when it goes on alone.
+const OFFICE: Duration = Duration::from_secs(15);
+/// How long the cluster's address may then take to come up. It is only waited for.
+const ADDRESS: Duration = Duration::from_secs(5);
+
+impl Daemon {
+    /// Goes on with the cluster that the node is in. Who votes first asks the others whether they went on without it: alone, or
+    /// with others who come back at the same time, it could choose a master of the older incarnation.
+    pub(super) async fn go_on(self: &Arc<Self>, identity: Arc<Identity>) -> Result<(), StartError> {
+        let store = self.open_store(&identity).await?;
+        let held = consensus::held(&store).map_err(StartError::Rejoin)?;
+        let id = NodeId(identity.node_id());
+        if held.voters.contains(&id) && held.state.nodes.len() > 1 {
+            let own = Greeting::new(held.incarnation, &held.state);
+            let client = Client::new(Arc::clone(&identity));
+            // The only voter needs nobody to become master, and after a boot would start its guests anew: it asks for longer.
+            let was_off = held.state.nodes.get(&id).is_some_and(|node| node.boot != self.config.boot);
+            let patience =
+                if was_off && held.voters.len() == 1 { crate::tolerance::lease(&held.state) } else { Duration::ZERO };
+            let begun = tokio::time::Instant::now();
+            let answers = loop {
+                let answers =
+                    greet_all(&client, &own, &held.state, id, self.config.node_port, GREETING.max(patience)).await;
+                if !answers.is_empty() || begun.elapsed() >= patience {
+                    break answers;
+                }
+                tokio::time::sleep(GREET_AGAIN).await;
+            };
+            let verdict = rejoin::judge(&own, &held.state, id, &self.config.boot, held.highest_seen, &answers);
+            if verdict != Verdict::GoOn {
+                drop(store);
+                return self.yield_to(identity, &held, verdict).await;
+            }
+        }
+        let log = self.start_log(&identity, store).await?;
+        self.enter(identity, log).await
+    }
+
+    /// Does what the verdict on a member of an older incarnation says. Nothing of the log is open.
+    fn yield_to<'a>(
+        self: &'a Arc<Self>,
+        identity: Arc<Identity>,
+        held: &'a consensus::Held,
+        verdict: Verdict,
+    ) -> BoxFuture<'a, Result<(), StartError>> {
+        async move {
+            let n = held.incarnation.n;
+            match verdict {
+                Verdict::GoOn => {
+                    let log = self.open_log(&identity).await?;
+                    self.enter(identity, log).await
+                }
+                Verdict::Rejoin { into, fork_point } => {
+                    let (dir, keep) = (self.home.make_log_dir()?, self.home.saved_log(n));
+                    let id = NodeId(identity.node_id());
+                    let surplus =
+                        consensus::discard(&dir, id, into, fork_point, &keep).await.map_err(StartError::Rejoin)?;
+                    tracing::warn!(
+                        from = n,
+                        into = into.n,
+                        kept = %keep.display(),
+                        "the cluster went on without this node, which was off: its own log is kept, and it joins again"
+                    );
+                    let path = self.home.surplus(n);
+                    rejoin::report(&path, &surplus).map_err(home::failed("write", &path))?;
+                    let log = self.open_log(&identity).await?;
+                    self.enter(identity, log).await
+                }
+                Verdict::Conflict(why) => {
+                    rejoin::pause_guests(&self.agent).await;
+                    self.stand_apart(held, &identity, why).await;
+                    Ok(())
+                }
+                Verdict::Wait(why) => {
+                    self.stand_apart(held, &identity, why).await;
+                    tokio::spawn(wait_for_others(Arc::downgrade(self), identity, held.clone()));
+                    Ok(())
+                }
+            }
+        }
+        .boxed()
+    }
+
+    async fn stand_apart(&self, held: &consensus::Held, identity: &Identity, why: String) {
+        tracing::error!(why, "this node is kept out of its cluster");
+        let state = &held.state;
+        let status = NodeStatus {
+            version: crate::VERSION.into(),
+            node: Some(state.node_name(NodeId(identity.node_id()))),
+            cluster: state.cluster.as_ref().map(|cluster| cluster.name.clone()),
+            master: state.office.map(|office| state.node_name(office.node)),
+            has_master: false,
+            incarnation: held.incarnation.n,
+            term: state.office.map_or(0, |office| office.term),
+            voters: held.voters.iter().map(|id| state.node_name(*id)).collect(),
+        };
+        *self.apart.lock().await = Some(Apart { why, status });
+    }
+
+    /// A member met one of a newer incarnation.
+    async fn overtaken(self: &Arc<Self>, member: &Arc<Member>, met: (NodeId, Greeting)) -> Result<(), StartError> {
+        let _changing = self.changing.lock().await;
+        let status = member.log.status();
+        if status.voters.len() > 1 && requests::has_master(member, &member.state()) {
+            // A majority that lives is not dissolved by an operator's word elsewhere: who is right is for him to say.
+            member.stands_apart(met.0);
+            return Ok(());
+        }
+        let _between = Between::new(&self.between);
+        let left = self.phase.write().await.take_if(|inside| Arc::ptr_eq(&inside.member, member));
+        let Some(inside) = left else { return Ok(()) };
+        let own = Greeting::of(member);
+        let state = member.state();
+        let verdict = rejoin::judge(&own, &state, member.id, &self.config.boot, met.1.incarnation.n, &[met]);
+        if matches!(verdict, Verdict::Conflict(_)) {
+            rejoin::pause_guests(&self.agent).await;
+        }
+        let held = consensus::Held {
+            incarnation: own.incarnation,
+            highest_seen: own.incarnation.n,
+            state: State::clone(&state),
+            voters: status.voters,
+        };
+        self.stop(inside).await;
+        self.yield_to(Arc::clone(&member.identity), &held, verdict).await
+    }
+
+    /// Answers [`Request::Recover`](opcodes::wire::Request::Recover).
+    pub(super) async fn recover(
+        self: &Arc<Self>,
+        member: &Arc<Member>,
+        off: &[String],
+        commit: bool,
+    ) -> Result<Recovery, Failure> {
+        if !commit {
+            return look::look(member).await;
+        }
+        // In a task of its own: who asked may go away, and this must not stop half-way.
+        let (daemon, off) = (Arc::clone(self), off.to_vec());
+        match tokio::spawn(async move { daemon.recover_now(&off).await }).await {
+            Ok(outcome) => outcome,
+            Err(error) => std::panic::resume_unwind(error.into_panic()),
+        }
+    }
+
+    /// Makes this node the master alone, in a new incarnation of the cluster (protocol, section 11).
+    async fn recover_now(self: &Arc<Self>, off: &[String]) -> Result<Recovery, Failure> {
+        let _changing = self.changing.lock().await;
+        let Some(member) = self.member().await.filter(|_| !*self.ending.borrow()) else {
+            return Err(Failure::failed("This node has left its cluster, or its daemon is being stopped"));
+        };
+        let mut found = look::look(&member).await?;
+        let off = look::permit(&member.state(), &found, off)?;
+        let _between = Between::new(&self.between);
+        let Some(inside) = self.phase.write().await.take() else {
+            return Err(Failure::failed("This node has left its cluster"));
+        };
+        self.stop(inside).await;
+        let recovered = self.found_anew(&member, off).await;
+        let entered = async {
+            let log = self.open_log(&member.identity).await?;
+            self.enter(Arc::clone(&member.identity), log).await
+        };
+        if let Err(error) = entered.await {
+            let text = format!("this node could not go on with its log: {}", crate::chain(&error));
+            self.failed.send_replace(Some(text.clone()));
+            return Err(Failure::failed(text));
+        }
+        let incarnation = recovered?;
+        found.incarnation = Some(incarnation);
+        let Some(member) = self.member().await else {
+            return Err(Failure::failed("this node has left its cluster at once"));
+        };
+        let mut offices = member.office.subscribe();
+        match tokio::time::timeout(OFFICE, offices.wait_for(Option::is_some)).await {
+            Ok(Ok(_)) => {}
+            _ => {
+                return Err(Failure::failed(format!(
+                    "This node goes on alone now, in incarnation {incarnation} of the cluster, but is not in office after {} s; \
+                     its daemon's log says why",
+                    OFFICE.as_secs()
+                )));
+            }
+        }
+        let mut views = member.log.watch();
+        let holds = views.wait_for(|view| view.state.address_owner == Some(member.id));
+        // It is kept trying for; nothing else waits for it.
+        drop(tokio::time::timeout(ADDRESS, holds).await);
+        Ok(found)
+    }
+
+    async fn found_anew(&self, member: &Member, off: Vec<NodeId>) -> Result<u64, Failure> {
+        let failed =
+            |error: &dyn std::error::Error| Failure::failed(format!("Nothing was changed: {}", crate::chain(error)));
+        let dir = self.home.make_log_dir().map_err(|error| failed(&error))?;
+        let names: Vec<String> = off.iter().map(|id| member.state().node_name(*id)).collect();
+        let recovered = consensus::recover(&dir, member.id, Uuid::new_v4(), off, now()).await;
+        let recovered = recovered.map_err(|error| failed(&error))?;
+        tracing::warn!(
+            incarnation = recovered.incarnation.n,
+            fork_point = recovered.fork_point.index,
+            off = names.join(", "),
+            "goes on alone, by an operator's order"
+        );
+        Ok(recovered.incarnation.n)
+    }
+
+    /// Waits until the node is not between two incarnations.
+    pub(super) async fn settled(&self) {
+        let mut between = self.between.subscribe();
+        // The sender lives as long as this daemon.
+        let _ = between.wait_for(|between| !*between).await;
+    }
+}
+
+/// The time between leaving one incarnation of the cluster and entering another.
+struct Between<'a>(&'a watch::Sender<bool>);
+
+impl<'a> Between<'a> {
+    fn new(between: &'a watch::Sender<bool>) -> Self {
+        between.send_replace(true);
+        Self(between)
+    }
+}
+
+impl Drop for Between<'_> {
+    fn drop(&mut self) {
+        self.0.send_replace(false);
+    }
+}
+
+/// Watches for members of a newer incarnation of the cluster.
+pub(super) async fn watch_incarnation(daemon: Weak<Daemon>, member: Arc<Member>) {
+    let met = member.is_overtaken().await;
+    // In a task of its own: leaving ends this one.
+    tokio::spawn(async move {
+        let Some(daemon) = daemon.upgrade() else { return };
+        if let Err(error) = daemon.overtaken(&member, met).await {
+            daemon.failed.send_replace(Some(crate::chain(&error)));
+        }
+    });
+}
+
+/// Asks the others until one of the newer incarnation answers, and joins that.
+async fn wait_for_others(daemon: Weak<Daemon>, identity: Arc<Identity>, held: consensus::Held) {
+    let id = NodeId(identity.node_id());
+    let own = Greeting::new(held.incarnation, &held.state);
+    let client = Client::new(Arc::clone(&identity));
+    loop {
+        tokio::time::sleep(GREET_AGAIN).await;
+        let Some(daemon) = daemon.upgrade() else { return };
+        let answers = greet_all(&client, &own, &held.state, id, daemon.config.node_port, GREETING).await;
+        let verdict = rejoin::judge(&own, &held.state, id, &daemon.config.boot, held.highest_seen, &answers);
+        if matches!(verdict, Verdict::Wait(_)) {
+            continue;
+        }
+        let _changing = daemon.changing.lock().await;
+        if *daemon.ending.borrow() {
+            return;
+        }
+        let _between = Between::new(&daemon.between);
+        *daemon.apart.lock().await = None;
+        if let Err(error) = daemon.yield_to(identity, &held, verdict).await {
+            daemon.failed.send_replace(Some(crate::chain(&error)));
+        }
+        return;
+    }
+}

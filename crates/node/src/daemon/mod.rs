@@ -1,0 +1,364 @@
+//! The daemon's life: outside a cluster, inside one, and from one to the other.
+
+mod door;
+mod entry;
+mod error;
+mod incarnation;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, LazyLock, Weak};
+use std::time::Duration;
+
+use consensus::Log;
+use futures::FutureExt as _;
+use jobs::Handle;
+use mirror::keeper::{Keeper, KeeperConfig, KeeperError};
+use model::NodeId;
+use opcodes::Failure;
+use opcodes::wire::NodeStatus;
+use rpc::{Client, Identity, Server, TlsServer};
+use tokio::sync::{Mutex, RwLock, watch};
+use tokio::task::JoinSet;
+
+use self::door::Door;
+pub use self::error::StartError;
+use self::incarnation::watch_incarnation;
+use crate::agent::Agent;
+use crate::authority::DiskAuthority;
+use crate::config::Config;
+use crate::home::{self, Home};
+use crate::joining;
+use crate::member::{Member, PeerService, is_destroyed};
+use crate::transport::Wire;
+
+/// How long an answer that is under way may take to leave before this node forgets the cluster.
+const LAST_WORDS: Duration = Duration::from_millis(300);
+
+/// The daemon of this node.
+pub struct Daemon {
+    config: Arc<Config>,
+    home: Arc<Home>,
+    agent: Arc<Agent>,
+    phase: RwLock<Option<Inside>>,
+    /// Held while the phase changes, which takes longer than a request should wait for a lock.
+    changing: Mutex<()>,
+    /// Set while the node is out of its cluster for a moment, on its way into another incarnation of it.
+    between: watch::Sender<bool>,
+    /// Why this node is kept out of its cluster, and what it knew last.
+    apart: Mutex<Option<Apart>>,
+    /// Set when the daemon is to end: a change of the phase that is under way is given up.
+    ending: watch::Sender<bool>,
+    /// Why the daemon can't go on.
+    failed: watch::Sender<Option<String>>,
+    /// What is served on port 5080 besides joining.
+    pages: joining::Pages,
+    /// Locked for as long as the daemon lives: guests and sockets are there.
+    _run_dir_lock: File,
+}
+
+/// Out of its cluster, because that has gone on without this node.
+struct Apart {
+    why: String,
+    status: NodeStatus,
+}
+
+/// In a cluster.
+struct Inside {
+    member: Arc<Member>,
+    server: Server,
+    api: TlsServer,
+    /// Mirrored disks; a witness has none.
+    keeper: Option<Arc<Keeper>>,
+    duties: JoinSet<()>,
+    /// What ends the membership; not to be waited for, because it may be one of them that ends it.
+    watchers: JoinSet<()>,
+}
+
+/// Starts the daemon: takes running guests over, and goes on with the cluster that the node is in, if it is in one.
+///
+/// # Errors
+/// See [`StartError`]; nothing of the node's state was changed then.
+pub async fn start(config: Config) -> Result<Arc<Daemon>, StartError> {
+    let home = Arc::new(Home::open(&config.state_dir)?);
+    for folder in [&config.run_dir, &config.log_dir] {
+        std::fs::create_dir_all(folder).map_err(home::failed("create", folder))?;
+    }
+    let run_dir_lock = home::lock(&config.run_dir)?;
+    let identity = home.identity()?;
+    let config = Arc::new(config);
+    let agent = Agent::start(Arc::clone(&config)).await.map_err(StartError::Agent)?;
+    let daemon = Arc::new(Daemon {
+        config,
+        home,
+        agent,
+        phase: RwLock::new(None),
+        changing: Mutex::default(),
+        between: watch::Sender::new(false),
+        apart: Mutex::default(),
+        ending: watch::Sender::new(false),
+        failed: watch::Sender::new(None),
+        pages: joining::Pages::default(),
+        _run_dir_lock: run_dir_lock,
+    });
+    match identity {
+        Some(identity) => {
+            daemon.go_on(Arc::new(identity)).await?;
+        }
+        // What an interrupted `init`, `join` or removal left is of no cluster.
+        None => {
+            daemon.home.forget()?;
+            daemon.agent.guard.identify(None);
+        }
+    }
+    Ok(daemon)
+}
+
+impl Daemon {
+    /// What the API needs of it.
+    pub fn handle(self: &Arc<Self>) -> Arc<dyn Handle> {
+        Arc::new(Door(Arc::clone(self)))
+    }
+
+    /// Serves this on port 5080 for as long as the node is in a cluster, unless it is a witness. Only the first call counts.
+    /// What it serves knows this daemon, which then lives as long as the process.
+    pub fn serve_pages(&self, pages: impl FnOnce() -> axum::Router + Send + 'static) {
+        // An error gives back what comes too late.
+        let _ = self.pages.set(LazyLock::new(Box::new(pages)));
+    }
+
+    /// Resolves when the daemon can't go on, and says why. Its state is as it was written last; a restart goes on from it, or
+    /// says what is in the way.
+    pub async fn failed(&self) -> String {
+        let mut failed = self.failed.subscribe();
+        match failed.wait_for(Option::is_some).await {
+            Ok(reason) => reason.clone().unwrap_or_default(),
+            // The sender lives as long as this daemon.
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    async fn open_store(&self, identity: &Identity) -> Result<consensus::Store, StartError> {
+        let id = NodeId(identity.node_id());
+        let folder = self.home.make_log_dir()?;
+        let opened = tokio::task::spawn_blocking(move || consensus::Store::open(&folder, id, None));
+        match opened.await {
+            Ok(store) => {
+                let store = store?;
+                store.on_writer(crate::priority::daemon_thread);
+                Ok(store)
+            }
+            Err(error) => std::panic::resume_unwind(error.into_panic()),
+        }
+    }
+
+    async fn open_log(&self, identity: &Arc<Identity>) -> Result<(Arc<dyn Log>, Client), StartError> {
+        let store = self.open_store(identity).await?;
+        self.start_log(identity, store).await
+    }
+
+    async fn start_log(
+        &self,
+        identity: &Arc<Identity>,
+        store: consensus::Store,
+    ) -> Result<(Arc<dyn Log>, Client), StartError> {
+        let client = Client::new(Arc::clone(identity));
+        let caretaker = self.home.is_witness();
+        let config = consensus::Config { caretaker, ..consensus::Config::for_lease(self.home.lease_ms()) };
+        let log = consensus::start(store, config, Arc::new(Wire(client.clone()))).await?;
+        Ok((log, client))
+    }
+
+    /// Becomes a member of a cluster, for good or again.
+    async fn enter(
+        self: &Arc<Self>,
+        identity: Arc<Identity>,
+        (log, client): (Arc<dyn Log>, Client),
+    ) -> Result<(), StartError> {
+        let member = Member::new(
+            Arc::clone(&self.config),
+            Arc::clone(&self.home),
+            Arc::clone(&identity),
+            log,
+            client,
+            Arc::clone(&self.agent),
+        );
+        let admit = {
+            let member = Arc::clone(&member);
+            Arc::new(move |peer: &rpc::PeerIdentity| member.admits(peer))
+        };
+        // Before the first order can come: one that finds no disks would fail, though they only were not there yet.
+        let keeper = match self.home.is_witness() {
+            true => None,
+            false => Some(self.keep_disks(&member, Arc::clone(&identity)).await?),
+        };
+        self.agent.set_keeper(keeper.clone()).await;
+        let ports = async {
+            let here = |port| SocketAddr::from((self.config.listen, port));
+            let service = Arc::new(PeerService(Arc::clone(&member)));
+            let server = Server::bind(here(self.config.node_port), &identity, admit, service).await?;
+            let listener = rpc::serve::bind(here(self.config.api_port)).await?;
+            let tls = rpc::join::join_server_config(&identity, &member.certificates.api)?;
+            let router = joining::router(Arc::clone(&member), Arc::clone(&self.pages));
+            Ok((server, rpc::serve_tls(listener, tls, router).map_err(StartError::Serve)?))
+        };
+        let (server, api) = match ports.await {
+            Ok(ports) => ports,
+            Err(error) => {
+                self.agent.set_keeper(None).await;
+                return Err(error);
+            }
+        };
+        let mut duties = JoinSet::new();
+        duties.spawn(self.essential("informing the guard", crate::guard::attend(Arc::clone(&member))));
+        duties.spawn(self.essential("sending checkpoints", crate::tolerance::protect(Arc::clone(&member))));
+        duties.spawn(crate::ssconf::keep(Arc::clone(&member)));
+        duties.spawn(self.essential("leading", crate::office::lead(Arc::clone(&member))));
+        duties.spawn(self.essential("reporting this boot", crate::lives::report_boot(Arc::clone(&member))));
+        duties.spawn(self.essential("reporting guests that end", crate::lives::report_ends(Arc::clone(&member))));
+        duties.spawn(self.essential("minding its vote", Arc::clone(&member).watch_vote()));
+        duties.spawn(watch_log(Arc::clone(&member), self.failed.clone()));
+        let mut watchers = JoinSet::new();
+        watchers.spawn(watch_membership(Arc::downgrade(self), Arc::clone(&member)));
+        watchers.spawn(watch_incarnation(Arc::downgrade(self), Arc::clone(&member)));
+        *self.phase.write().await = Some(Inside { member, server, api, keeper, duties, watchers });
+        Ok(())
+    }
+
+    /// Opens this node's replicas of mirrored disks, and serves them as the log says.
+    async fn keep_disks(&self, member: &Arc<Member>, identity: Arc<Identity>) -> Result<Arc<Keeper>, KeeperError> {
+        let config = KeeperConfig {
+            node: member.id,
+            boot: self.config.boot.clone(),
+            folder: self.config.replicas(),
+            run_dir: self.config.run_dir.join("mirror"),
+            listen: SocketAddr::from((self.config.listen, self.config.mirror_port)),
+            port: self.config.mirror_port,
+            user: Some(self.config.qemu_user),
+            engine: mirror::engine::Config::default(),
+            lease: mirror::driver::Lease::new(self.agent.guard.lease(), crate::clock::boottime),
+            strict: self.agent.arming.strict(),
+        };
+        Keeper::start(config, identity, Arc::new(DiskAuthority::new(member))).await
+    }
+
+    /// What a member must never stop doing. If it ends in a bug, the daemon ends rather than go on as half a member.
+    fn essential<D>(&self, what: &'static str, duty: D) -> impl Future<Output = ()> + use<D>
+    where
+        D: Future<Output = ()>,
+    {
+        let failed = self.failed.clone();
+        async move {
+            if AssertUnwindSafe(duty).catch_unwind().await.is_err() {
+                failed.send_replace(Some(format!("{what} ended in a bug; the lines before this one say where")));
+            }
+        }
+    }
+
+    /// Leaves the cluster of that membership, unless that was done meanwhile, and forgets it. What runs goes on running; the
+    /// cluster saw to that before.
+    async fn leave(&self, member: &Arc<Member>) -> Result<(), StartError> {
+        let left = self.phase.write().await.take_if(|inside| Arc::ptr_eq(&inside.member, member));
+        let Some(inside) = left else { return Ok(()) };
+        self.stop(inside).await;
+        let forgotten = self.home.forget();
+        self.agent.arming.read();
+        self.agent.guard.identify(None);
+        forgotten
+    }
+
+    /// Ends the daemon in good order: what is under way is given up, the cluster's address dropped, the log closed. Guests go
+    /// on.
+    pub async fn shutdown(&self) {
+        self.ending.send_replace(true);
+        let _changing = self.changing.lock().await;
+        if let Some(inside) = self.phase.write().await.take() {
+            self.stop(inside).await;
+        }
+    }
+
+    /// Stops being a member.
+    async fn stop(&self, mut inside: Inside) {
+        inside.watchers.abort_all();
+        inside.duties.shutdown().await;
+        self.agent.set_keeper(None).await;
+        if let Some(keeper) = &inside.keeper {
+            // As long as there is a log to tell of it.
+            keeper.shutdown().await;
+        }
+        // Nobody brings it up any more.
+        if let Err(failure) = self.agent.address.release().await {
+            tracing::error!(failure = failure.text, "the cluster's address could not be taken off this node");
+        }
+        inside.server.shutdown().await;
+        inside.api.shutdown().await;
+        inside.member.log.shutdown().await;
+    }
+
+    /// Carries out a change of the phase, unless the daemon is to end.
+    async fn unless_ending(&self, change: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+        let mut ending = self.ending.subscribe();
+        tokio::select! {
+            biased;
+            _ = ending.wait_for(|ending| *ending) => Err(Failure::failed("The daemon of this node is being stopped")),
+            outcome = change => outcome,
+        }
+    }
+
+    async fn member(&self) -> Option<Arc<Member>> {
+        self.phase.read().await.as_ref().map(|inside| Arc::clone(&inside.member))
+    }
+}
+
+/// Reports a log that has stopped for good. A member without one is of no use to anybody.
+async fn watch_log(member: Arc<Member>, failed: watch::Sender<Option<String>>) {
+    let mut statuses = member.log.watch_status();
+    if let Ok(status) = statuses.wait_for(|status| status.failed.is_some()).await {
+        let reason = status.failed.clone().unwrap_or_default();
+        failed.send_replace(Some(format!("the cluster's log has stopped on this node: {reason}")));
+    }
+}
+
+/// Watches for the end of this node's membership, and closes the connections of those whose membership ended.
+async fn watch_membership(daemon: Weak<Daemon>, member: Arc<Member>) {
+    let mut views = member.log.watch_configuration();
+    let mut known = BTreeSet::new();
+    loop {
+        let state = Arc::clone(&views.borrow_and_update().state);
+        if is_destroyed(&state) {
+            break;
+        }
+        let nodes: BTreeSet<NodeId> = state.nodes.keys().copied().collect();
+        if !known.is_subset(&nodes)
+            && let Some(daemon) = daemon.upgrade()
+            && let Some(inside) = &*daemon.phase.read().await
+        {
+            inside.server.recheck();
+        }
+        known = nodes;
+        if let (Some(node), Some(daemon)) = (state.nodes.get(&member.id), daemon.upgrade()) {
+            daemon.home.mark_witness(node.is_witness());
+        }
+        drop(state);
+        tokio::select! {
+            changed = views.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+            }
+            () = member.told_to_leave() => break,
+        }
+    }
+    tokio::time::sleep(LAST_WORDS).await;
+    let Some(daemon) = daemon.upgrade() else { return };
+    // In a task of its own: leaving ends this one.
+    tokio::spawn(async move {
+        let _changing = daemon.changing.lock().await;
+        match daemon.leave(&member).await {
+            Ok(()) => tracing::info!("left the cluster"),
+            Err(error) => tracing::error!(error = crate::chain(&error), "left the cluster, but not without a trace"),
+        }
+    });
+}

@@ -1,0 +1,130 @@
+//! What this node answers on the port between nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use failover::Ended;
+use ha::message::{Confirm, Fence, Renew};
+use jobs::agent::Call;
+use model::NodeId;
+use rpc::{Envelope, Fault, FaultKind, PeerIdentity, Upgrade};
+
+use super::{
+    AGENT_PATH, CONSOLE_PATH, ENDED_PATH, Forwarded, HANDOVER_PATH, LIFE_PATH, Member, PROPOSE_PATH, READ_PATH,
+    REQUEST_PATH, to_fault,
+};
+use crate::clock::boottime;
+use crate::guard::LEASE_PATH;
+use crate::leases::{CONFIRM_PATH, FENCE_PATH};
+use crate::recovery::greeting::{self, Greeting};
+use crate::transport::RAFT_PATH;
+use crate::{authority, migration};
+
+/// The other nodes' side of this node.
+pub struct PeerService(pub Arc<Member>);
+
+#[async_trait]
+impl rpc::Service for PeerService {
+    async fn call(&self, peer: PeerIdentity, path: &str, body: Bytes) -> Result<Bytes, Fault> {
+        let member = &self.0;
+        match path {
+            RAFT_PATH => {
+                let request = rpc::server::from_json(&body)?;
+                rpc::server::to_json(&member.log.handle(NodeId(peer.node), request).await)
+            }
+            AGENT_PATH => {
+                let order: Envelope<Call> = rpc::server::from_json(&body)?;
+                member.pass(&order)?;
+                rpc::server::to_json(&member.carry_out(order.payload).await)
+            }
+            REQUEST_PATH => {
+                let Forwarded { request, user } = member.open_letter(&body)?;
+                rpc::server::to_json(&crate::requests::as_master(member, request, &user).await)
+            }
+            LIFE_PATH => {
+                let booted = member.open_letter(&body)?;
+                rpc::server::to_json(&member.give_life(NodeId(peer.node), booted).await)
+            }
+            HANDOVER_PATH => {
+                let () = member.open_letter(&body)?;
+                rpc::server::to_json(&crate::office::hand_over(member, NodeId(peer.node)).await)
+            }
+            PROPOSE_PATH => {
+                let asked = member.open_letter(&body)?;
+                rpc::server::to_json(&authority::propose_for(member, NodeId(peer.node), asked).await?)
+            }
+            greeting::PATH => {
+                member.meet(NodeId(peer.node), rpc::server::from_json(&body)?);
+                rpc::server::to_json(&Greeting::of(member))
+            }
+            LEASE_PATH => {
+                let renew: Renew = rpc::server::from_json(&body)?;
+                rpc::server::to_json(&member.lease(NodeId(peer.node), renew).await?)
+            }
+            CONFIRM_PATH => {
+                let asked: Confirm = rpc::server::from_json(&body)?;
+                let (own, status) = (member.incarnation(), member.log.status());
+                rpc::server::to_json(&member.voting.confirm(own, &status, &asked, boottime()))
+            }
+            FENCE_PATH => {
+                let asked: Fence = rpc::server::from_json(&body)?;
+                let (own, status) = (member.incarnation(), member.log.status());
+                rpc::server::to_json(&member.voting.fence(own, &status, &asked, boottime()))
+            }
+            ENDED_PATH => {
+                let ended: Ended = member.open_letter(&body)?;
+                let office = member.office.borrow().clone();
+                let heard = match office {
+                    Some(office) => Some(office.failover().hear_of_end(NodeId(peer.node), &ended).await),
+                    None => None,
+                };
+                rpc::server::to_json(&heard)
+            }
+            READ_PATH => {
+                let millis = member.open_letter(&body)?;
+                rpc::server::to_json(&authority::read_index(member, Duration::from_millis(millis)).await)
+            }
+            other => Err(Fault::new(FaultKind::NotFound, format!("there is no call {other}"))),
+        }
+    }
+
+    async fn stream(&self, _peer: PeerIdentity, path: &str, body: Bytes, upgrade: Upgrade) -> Result<(), Fault> {
+        let member = &self.0;
+        if path == migration::PATH {
+            return member.arrive(member.open_letter(&body)?, upgrade).await;
+        }
+        if path == crate::tolerance::PATH {
+            return member.back_up(member.open_letter(&body)?, upgrade).await;
+        }
+        if path == migration::FRAMES_PATH {
+            return member.await_frames(member.open_letter(&body)?, upgrade).await;
+        }
+        let Some(instance) = path.strip_prefix(CONSOLE_PATH).and_then(|rest| rest.strip_prefix('/')) else {
+            return Err(Fault::new(FaultKind::NotFound, format!("there is no stream {path}")));
+        };
+        let state = member.state();
+        let here = state.instance_by_name(instance).filter(|found| found.primary == member.id);
+        let Some((found, run)) = here.and_then(|found| found.run.map(|run| (found, run))) else {
+            return Err(Fault::new(FaultKind::Conflict, format!("Instance {instance} does not run on this node")));
+        };
+        let console = member.agent.console(&found.hypervisor, instance, run).await.map_err(to_fault)?;
+        let stream = match upgrade.accept().await {
+            Ok(stream) => stream,
+            Err(error) => {
+                tracing::debug!(%error, instance, "a console was not taken");
+                return Ok(());
+            }
+        };
+        // Until either side ends: a guest never does by itself, so the end of what the caller sends has to do. There is nobody
+        // to tell.
+        let (mut from_caller, mut to_caller) = tokio::io::split(stream);
+        let (mut from_guest, mut to_guest) = tokio::io::split(console);
+        tokio::select! {
+            _ = tokio::io::copy(&mut from_caller, &mut to_guest) => {}
+            _ = tokio::io::copy(&mut from_guest, &mut to_caller) => {}
+        }
+        Ok(())
+    }
+}
