@@ -9,4 +9,6 @@ cargo fmt --all --check
 (cd guest && cargo fmt --check)
 say 'lints'
 cargo clippy --quiet --locked --workspace --all-targets -- -D warnings
+# Only a control domain can run these, so they are not among all targets.
+cargo clippy --quiet --locked --workspace --test xen -- -D warnings
 (cd guest && cargo clippy --quiet --locked --all-targets --target-dir target -- -D warnings)
