@@ -4,8 +4,8 @@
 //! it. Words, tables, messages and exit codes are Ganeti's. Everything goes through the daemon's API; there is no back
 //! door, so whatever a command can do another client can do too (see [`client`]).
 //!
-//! Exit codes: 0 success, 1 failure, 2 an option that can't be understood, 5 this node is not in a cluster, 13 a question
-//! was answered with no, 14 an unknown column was asked for.
+//! Exit codes: 0 success, 1 failure, 2 an option that can't be understood, 5 this node is not in a cluster, 11 there is no
+//! master, 12 a node could not join, 13 a question was answered with no, 14 an unknown column was asked for.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -119,7 +119,11 @@ pub fn definition(name: &str) -> Option<clap::Command> {
 ///
 /// The tool is one that [`tool`] knows.
 pub fn run(tool: &str, args: Vec<OsString>) -> ExitCode {
-    ExitCode::from(run_in(&mut Session::standard(), tool, args))
+    let mut session = Session::standard();
+    ExitCode::from(match usage::with_habits(tool, args, |name| std::env::var(name).ok()) {
+        Ok(args) => run_in(&mut session, tool, args),
+        Err(error) => session.fail(&error),
+    })
 }
 
 /// Joins a cluster: `cardume join --token T ADDRESS`. `args` is what follows `join`.

@@ -214,6 +214,6 @@ async fn modify(session: &mut Session, args: ModifyArgs) -> Result<u8, Error> {
     if op == ClusterSetParams::default() {
         return Err(Error::message("Please give at least one of the parameters."));
     }
-    follow::one(session, Opcode::ClusterSetParams(op), &args.job).await?;
+    follow::one(session, Opcode::ClusterSetParams(Box::new(op)), &args.job).await?;
     Ok(0)
 }

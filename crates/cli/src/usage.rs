@@ -17,6 +17,26 @@ pub(crate) fn definition<T: CommandFactory>(tool: &str) -> Command {
     T::command().name(tool.to_owned()).bin_name(tool).disable_help_subcommand(true)
 }
 
+/// Puts the words of `GNT_INSTANCE_LIST`, `GNT_NODE_LIST` or `GNT_GROUP_LIST` before what is typed after `list`.
+///
+/// # Errors
+/// A quote in them does not end.
+pub(crate) fn with_habits(
+    tool: &str,
+    mut args: Vec<OsString>,
+    variable: impl Fn(&str) -> Option<String>,
+) -> Result<Vec<OsString>, Error> {
+    let name = format!("{}_LIST", tool.to_uppercase().replace('-', "_"));
+    let lists =
+        ["gnt-instance", "gnt-node", "gnt-group"].contains(&tool) && args.first().is_some_and(|it| it == "list");
+    if let Some(text) = variable(&name).filter(|_| lists) {
+        let words = shlex::split(&text);
+        let words = words.ok_or_else(|| usage(format!("{tool}: error: a quote in {name} does not end"), false, 2))?;
+        args.splice(1..1, words.into_iter().map(OsString::from));
+    }
+    Ok(args)
+}
+
 /// Reads a command line; `args` is what follows the tool's name.
 ///
 /// # Errors
@@ -43,7 +63,8 @@ pub(crate) fn parse<T: Parser>(tool: &str, args: Vec<OsString>) -> Result<T, Err
     let mut lacking = Vec::new();
     if let Some(typed) = first.and_then(|name| command.find_subcommand_mut(name)) {
         lacking = foreign::lacking(tool, typed);
-        *typed = std::mem::take(typed).args(&lacking);
+        // What is typed counts for more than a habit.
+        *typed = std::mem::take(typed).args(&lacking).args_override_self(first == Some("list"));
     }
     let line = std::iter::once(OsString::from(tool)).chain(args.iter().cloned());
     let matches = command.try_get_matches_from_mut(line).map_err(|error| match error.kind() {

@@ -36,7 +36,7 @@ pub use error::{Error, Result};
 pub use fake::{Fake, FakeConfig};
 pub use machine::{
     Aio, Boot, DiskBus, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec, NicModel, NicPort, NicSpec, Plug,
-    QemuOptions, RebootBehavior, Vnc, VncTls, XenOptions,
+    QemuOptions, QemuUser, RebootBehavior, Vnc, VncTls, XenOptions,
 };
 pub use migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 pub use process::{Pidfd, ProcessId};

@@ -108,8 +108,20 @@ pub struct QemuOptions {
     pub added_vcpus: u32,
     /// CPUs of the node that it may use; empty: all.
     pub cpus: Vec<usize>,
-    /// The user that it runs as, in the place of the driver's. Its group stays the driver's.
-    pub uid: Option<u32>,
+    /// Whom it runs as. Its group is always the driver's.
+    pub user: QemuUser,
+}
+
+/// Whom QEMU runs as (Ganeti's `security_model`).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum QemuUser {
+    /// The driver's user, as other guests do.
+    #[default]
+    Shared,
+    /// The user of that id.
+    Own(u32),
+    /// The first id of these ranges, each with its first and its last, that no process has.
+    Pool(Vec<(u32, u32)>),
 }
 
 /// What a guest sees of its disks (Ganeti's `disk_type`).

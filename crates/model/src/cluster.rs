@@ -10,6 +10,7 @@ use crate::instance::DiskTemplate;
 use crate::node::NewNode;
 use crate::params::{ParamValue, Params};
 use crate::policy::{OwnPolicy, PolicyChange};
+use crate::uid_pool::UidPool;
 
 /// Usual length of a lease, milliseconds (protocol, section 8).
 pub const LEASE_MS: u32 = 1300;
@@ -72,6 +73,9 @@ pub struct Cluster {
     pub candidate_pool_size: u32,
     /// How many jobs run at once.
     pub max_running_jobs: u32,
+    /// Whom guests with `security_model=pool` run as.
+    #[serde(default)]
+    pub uid_pool: UidPool,
     /// Tags of the cluster.
     #[serde(default)]
     pub tags: BTreeSet<String>,
@@ -155,6 +159,9 @@ pub struct ClusterChange {
     /// See [`Cluster::max_running_jobs`].
     #[serde(default)]
     pub max_running_jobs: Option<u32>,
+    /// See [`Cluster::uid_pool`].
+    #[serde(default)]
+    pub uid_pool: Option<UidPool>,
     /// See [`Cluster::hypervisors`].
     #[serde(default)]
     pub hypervisors: Option<Vec<String>>,

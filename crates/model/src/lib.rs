@@ -27,6 +27,7 @@ pub mod shared;
 mod state;
 pub mod tags;
 mod tolerance;
+mod uid_pool;
 mod voters;
 
 #[cfg(feature = "testing")]
@@ -52,4 +53,5 @@ pub use node::{Fence, NewNode, Node, NodeChange, NodeRole};
 pub use params::{ParamValue, Params};
 pub use state::{Office, State};
 pub use tolerance::Tolerance;
+pub use uid_pool::UidPool;
 pub use voters::voters;

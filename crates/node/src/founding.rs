@@ -179,6 +179,7 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Founding, Failure> 
         volume_group,
         candidate_pool_size: init.candidate_pool_size.unwrap_or(CANDIDATE_POOL_SIZE).max(1),
         max_running_jobs: MAX_RUNNING_JOBS,
+        uid_pool: init.uid_pool.clone(),
         tags: BTreeSet::new(),
         os: BTreeMap::new(),
         drained: false,

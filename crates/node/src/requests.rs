@@ -323,7 +323,9 @@ async fn queue(office: &Office, submit: Submit, user: &str, is_dry: bool) -> Res
     opcodes::reason::Reason::check(&submit.reason)?;
     let trail: Vec<_> = submit.reason.into_iter().map(|reason| reason.dated(jobs::World::now(office))).collect();
     let mut ops = Vec::new();
-    for op in &submit.ops {
+    let state = jobs::World::state(office);
+    let spelled = submit.ops.into_iter().map(|op| jobs::ops::spelled_out(&state, op, is_dry));
+    for op in spelled.collect::<Result<Vec<_>, _>>()?.iter().flatten() {
         let mut input = serde_json::to_value(op)
             .map_err(|error| Failure::failed(format!("the opcode can't be written: {error}")))?;
         if is_dry {

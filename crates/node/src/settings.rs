@@ -54,6 +54,7 @@ pub fn of_cluster(state: &State) -> Value {
         "candidate_pool_size": cluster.candidate_pool_size,
         "max_running_jobs": cluster.max_running_jobs,
         "mac_prefix": cluster.mac_prefix,
+        "uid_pool": cluster.uid_pool,
         "master_netdev": cluster.netdev,
         "master_netmask": cluster.netmask,
         "primary_ip_version": 4,
@@ -65,7 +66,6 @@ pub fn of_cluster(state: &State) -> Value {
         "drbd_usermode_helper": null,
         "default_iallocator": null,
         "reserved_lvs": [],
-        "uid_pool": [],
     });
     if let (Value::Object(settings), Value::Object(more)) = (&mut settings, more) {
         settings.extend(more);

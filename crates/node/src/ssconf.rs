@@ -89,6 +89,7 @@ fn files(state: &State) -> Vec<(String, String)> {
         ("online_nodes", names(|node| !node.offline)),
         ("primary_ip_family", lines([libc::AF_INET])),
         ("release_version", lines([crate::VERSION])),
+        ("uid_pool", lines(cluster.uid_pool.to_string().split_terminator(", "))),
     ];
     let hypervisors = model::params::HYPERVISORS.iter().map(|(name, _)| {
         let params = state.filled_hvparams(name, &BTreeMap::new());

@@ -267,6 +267,9 @@ pub struct Init {
     pub secondary_ip: Option<Ipv4Addr>,
     /// First three octets of the instances' hardware addresses.
     pub mac_prefix: Option<String>,
+    /// Whom guests with `security_model=pool` run as.
+    #[serde(default)]
+    pub uid_pool: model::UidPool,
     /// Enabled hypervisors, the default one first.
     pub enabled_hypervisors: Option<Vec<String>>,
     /// Enabled disk templates, the default one first.

@@ -19,6 +19,7 @@ pub fn cluster() -> Cluster {
         netmask: 32,
         netdev: "br0".into(),
         mac_prefix: "aa:00:00".into(),
+        uid_pool: Default::default(),
         hypervisors: vec!["kvm".into()],
         hvparams: Default::default(),
         beparams: Default::default(),

@@ -173,6 +173,9 @@ pub(crate) struct InitArgs {
     /// First three octets of the instances' hardware addresses. Example: -m aa:00:00
     #[arg(short, long, value_name = "OCTETS")]
     mac_prefix: Option<String>,
+    /// User ids for guests with security_model=pool. Example: --uid-pool=4000-4019,5000
+    #[arg(long, value_name = "RANGES")]
+    uid_pool: Option<model::UidPool>,
     /// Hypervisors that may be used, the usual one first. Example: --enabled-hypervisors=kvm,fake
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     enabled_hypervisors: Option<Vec<String>>,
@@ -406,6 +409,7 @@ async fn init(session: &mut Session, args: InitArgs) -> Result<u8, Error> {
         master_netmask: args.master_netmask,
         secondary_ip: args.secondary_ip,
         mac_prefix: args.mac_prefix,
+        uid_pool: args.uid_pool.unwrap_or_default(),
         enabled_hypervisors: args.enabled_hypervisors,
         enabled_disk_templates: args.enabled_disk_templates.map(templates).transpose()?,
         hvparams,

@@ -71,7 +71,7 @@ impl ModifyArgs {
             let text = "Please give at least one of the parameters.";
             return Err(Failure::refused(ErrorCode::WrongInput, text).into());
         }
-        follow::one(session, Opcode::ClusterSetParams(op), &self.job).await?;
+        follow::one(session, Opcode::ClusterSetParams(Box::new(op)), &self.job).await?;
         Ok(0)
     }
 }

@@ -58,7 +58,6 @@ pub(crate) const ANSWERS: &[Answer] = &[
         "new-spice-certificate spice-certificate spice-ca-certificate",
         "screens are shown by VNC; see the parameter vnc_x509_path",
     ),
-    refused("uid-pool add-uids remove-uids", "all kvm guests of a node run as one user, who is never root"),
     refused("maintain-node-health", "nodes always end guests that are not theirs"),
     refused(
         "drbd-usermode-helper",

@@ -2,17 +2,15 @@
 
 use clap::Args;
 use opcodes::op::{
-    InstanceActivateDisks, InstanceDeactivateDisks, InstanceGrowDisk, InstanceMigrate, InstanceReplaceDisks,
-    ReplaceMode,
+    InstanceActivateDisks, InstanceDeactivateDisks, InstanceGrowDisk, InstanceReplaceDisks, ReplaceMode,
 };
-use opcodes::wire::Resource;
 use opcodes::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
 use crate::error::Error;
 use crate::options::{self, JobOptions};
 use crate::session::Session;
-use crate::{follow, listing, usage};
+use crate::{follow, usage};
 
 #[derive(Args)]
 pub(crate) struct ReplaceArgs {
@@ -80,56 +78,22 @@ impl ReplaceArgs {
         let [instance_name] = usage::exactly("replace-disks", self.args)?;
         let chosen = [
             (self.op.remote_node.is_some() || self.iallocator.is_some(), ReplaceMode::NewSecondary),
-            (self.on_secondary || self.on_primary, ReplaceMode::OnSecondary),
+            (self.on_secondary, ReplaceMode::OnSecondary),
+            (self.on_primary, ReplaceMode::OnPrimary),
             (self.auto, ReplaceMode::Auto),
         ];
         let mut modes = chosen.into_iter().filter(|(on, _)| *on).map(|(_, mode)| mode);
-        let both = self.op.remote_node.is_some() && self.iallocator.is_some() || self.on_secondary && self.on_primary;
+        let both = self.op.remote_node.is_some() && self.iallocator.is_some();
         let (Some(mode), None, false) = (modes.next(), modes.next(), both) else {
             return Err(wrong("One and only one of the -n, -I, -s, -p and -a options must be passed"));
         };
-        let mut op = InstanceReplaceDisks { mode, instance_name, ..self.op };
-        let mut ops = Vec::new();
-        if self.on_primary {
-            let [there, back] = trip(session, &op.instance_name, op.ignore_ipolicy).await?;
-            op.old_secondary.clone_from(&back.target_node);
-            ops.extend([
-                Opcode::InstanceMigrate(there),
-                Opcode::InstanceReplaceDisks(op),
-                Opcode::InstanceMigrate(back),
-            ]);
-        } else {
-            ops.push(Opcode::InstanceReplaceDisks(op));
-        }
         if self.on_primary && self.job.dry_run {
             session.warn("Only the migration is tried: what follows it can't be checked before it");
-            ops.truncate(1);
         }
-        follow::together(session, ops, &self.job).await?;
+        let op = InstanceReplaceDisks { mode, instance_name, ..self.op };
+        follow::one(session, Opcode::InstanceReplaceDisks(op), &self.job).await?;
         Ok(0)
     }
-}
-
-/// What brings an instance to its secondary node, and back to its primary one.
-async fn trip(session: &Session, instance: &str, ignore_ipolicy: bool) -> Result<[InstanceMigrate; 2], Error> {
-    let fields = ["pnode", "snodes", "oper_state"].map(str::to_owned);
-    let table = listing::query(session, Resource::Instance, fields.into(), Some(vec![instance.to_owned()])).await?;
-    let row = table.data.first();
-    let primary = row.and_then(|row| listing::text(row.first()));
-    let secondary = row.and_then(|row| row.get(1)?.1.get(0)?.as_str());
-    let (Some(primary), Some(secondary)) = (primary, secondary) else {
-        return Err(wrong(format!("Instance '{instance}' has no secondary node that it could go to meanwhile")));
-    };
-    // One that runs is never booted for this.
-    let allow_failover = row.and_then(|row| row.get(2)).is_some_and(|runs| runs.1 == false);
-    // Wherever it may go, it may go back.
-    Ok([(secondary, ignore_ipolicy), (primary, true)].map(|(node, ignore_ipolicy)| InstanceMigrate {
-        instance_name: instance.to_owned(),
-        allow_failover,
-        target_node: Some(node.to_owned()),
-        ignore_ipolicy,
-        ..InstanceMigrate::default()
-    }))
 }
 
 impl GrowArgs {

@@ -36,6 +36,7 @@ pub fn init() -> Command {
             netmask: 32,
             netdev: "br0".into(),
             mac_prefix: "aa:00:00".into(),
+            uid_pool: Default::default(),
             hypervisors: vec!["kvm".into()],
             hvparams: BTreeMap::new(),
             beparams: BTreeMap::new(),

@@ -3,11 +3,13 @@
 //! QEMU gets its sockets, logs, disks and taps as open descriptors, so its user needs no right to any path but those
 //! of kernel, initial RAM disk, firmware, CDs, certificates for VNC and NBD sockets.
 
+use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
@@ -20,8 +22,11 @@ use super::spawn::{Identity, spawn};
 use crate::accel::{Accelerator, AcceleratorKind};
 use crate::error::{Error, Result};
 use crate::logs::{StartLog, append, rotate};
-use crate::machine::{DiskSource, DiskSpec, MachineSpec, NicPort, NicSpec};
+use crate::machine::{DiskSource, DiskSpec, MachineSpec, NicPort, NicSpec, QemuUser};
 use crate::process::ProcessId;
+
+/// Held from the choice of a user of a pool until a process has that id.
+static CHOOSING: Mutex<()> = Mutex::new(());
 
 /// A QEMU that was started: it may be gone already.
 pub(super) struct Launched {
@@ -96,9 +101,12 @@ pub(super) fn launch(
     rotate(&path)?;
     let output = append(&path)?;
     let log = StartLog::from_now(path);
+    let choosing =
+        matches!(spec.qemu.user, QemuUser::Pool(_)).then(|| CHOOSING.lock().unwrap_or_else(PoisonError::into_inner));
     let identity = identity(config, spec, accelerator.kind)?;
     let pid = spawn(&config.binary, &record.arguments, output, inherit, identity)
         .map_err(|source| spawn_error(&config.binary, source))?;
+    drop(choosing);
     let process = ProcessId::of(pid).ok();
     if let Some(process) = &process {
         dir.write_process(process)?;
@@ -159,5 +167,31 @@ fn identity(config: &QemuConfig, spec: &MachineSpec, accelerator: AcceleratorKin
             vec![device.gid()]
         }
     };
-    Ok(Identity { uid: spec.qemu.uid.unwrap_or(config.uid), gid: config.gid, groups, cpus: spec.qemu.cpus.clone() })
+    let uid = match &spec.qemu.user {
+        QemuUser::Shared => config.uid,
+        QemuUser::Own(uid) => *uid,
+        QemuUser::Pool(ranges) => {
+            let taken = users_of_processes().map_err(Error::io("look which users have processes"))?;
+            let mut all = ranges.iter().flat_map(|(first, last)| *first..=*last);
+            all.find(|uid| *uid != config.uid && !taken.contains(uid)).ok_or_else(|| Error::BadSpec {
+                instance: spec.instance.clone(),
+                problem: "all user ids of the pool are in use here; 'gnt-cluster modify --add-uids' gives it more"
+                    .into(),
+            })?
+        }
+    };
+    Ok(Identity { uid, gid: config.gid, groups, cpus: spec.qemu.cpus.clone() })
+}
+
+/// Real, effective and saved ids of all processes. Nothing is noted of who was given which: what runs is true also after a crash.
+fn users_of_processes() -> std::io::Result<BTreeSet<u32>> {
+    let mut users = BTreeSet::new();
+    for entry in std::fs::read_dir("/proc")? {
+        // It is no process, or has just ended. Its name need not be text.
+        let Ok(status) = std::fs::read(entry?.path().join("status")) else { continue };
+        let status = String::from_utf8_lossy(&status);
+        let ids = status.lines().find_map(|line| line.strip_prefix("Uid:")).unwrap_or_default();
+        users.extend(ids.split_whitespace().filter_map(|id| id.parse::<u32>().ok()));
+    }
+    Ok(users)
 }

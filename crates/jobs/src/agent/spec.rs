@@ -76,6 +76,9 @@ pub struct InstanceSpec {
     pub nics: Vec<NicRef>,
     /// TCP port of its screen.
     pub network_port: Option<u16>,
+    /// Whom it may run as with `security_model=pool`.
+    #[serde(default)]
+    pub uid_pool: model::UidPool,
     /// Those of its `vcpus` that were plugged in after its start.
     #[serde(default)]
     pub added_vcpus: u32,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use model::{ClusterChange, Command, OsSettings, State, params};
+use model::{ClusterChange, Command, OsSettings, State, UidPool, params};
 use opcodes::op::{ClusterRename, ClusterSetParams, ListAction};
 use opcodes::{ErrorCode, Failure};
 use serde_json::Value;
@@ -50,6 +50,7 @@ fn planned(state: &State, op: &ClusterSetParams) -> Result<ClusterChange, Failur
         mac_prefix: op.mac_prefix.as_deref().map(checked_mac_prefix).transpose()?,
         candidate_pool_size: op.candidate_pool_size,
         max_running_jobs: op.max_running_jobs,
+        uid_pool: uid_pool(state, op),
         hypervisors: op.enabled_hypervisors.clone(),
         disk_templates: op.enabled_disk_templates.clone(),
         volume_group: op.vg_name.clone(),
@@ -73,6 +74,13 @@ fn planned(state: &State, op: &ClusterSetParams) -> Result<ClusterChange, Failur
         check_memory_bounds(&params::fill(params::BACKEND, &[&next]))?;
     }
     Ok(change)
+}
+
+/// The pool of user ids afterwards, if anything is said of it.
+fn uid_pool(state: &State, op: &ClusterSetParams) -> Option<UidPool> {
+    op.uid_pool.as_ref().or(op.add_uids.as_ref()).or(op.remove_uids.as_ref())?;
+    let pool = op.uid_pool.as_ref().or(state.cluster.as_ref().map(|cluster| &cluster.uid_pool))?;
+    Some(pool.changed(&op.add_uids.clone().unwrap_or_default(), &op.remove_uids.clone().unwrap_or_default()))
 }
 
 /// What is set for single operating systems afterwards, of those that are named.

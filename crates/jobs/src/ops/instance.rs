@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use model::{
-    AdminState, Applied, Command, DiskId, Instance, InstanceChange, InstanceId, NodeId, Params, Provision, RunId, State,
+    AdminState, Applied, Command, DiskId, Instance, InstanceChange, InstanceId, NodeId, Params, Provision, RunId,
+    State, params,
 };
 use opcodes::Failure;
 use opcodes::op::{InstanceReboot, InstanceRemove, InstanceShutdown, InstanceStartup, RebootType};
 use serde_json::Value;
 
 use super::spec::{disks, spec};
-use super::{attachment, mirrors, wrong_state};
+use super::{attachment, mirrors, wrong_input, wrong_state};
 use crate::agent::{Call, Reply, Stopped};
 use crate::context::{Context, Halt};
 use crate::world::CallError;
@@ -245,7 +246,21 @@ async fn only_noted(ctx: &Context, name: &str, want: Option<AdminState>) -> Resu
     Ok(true)
 }
 
+/// With its parameters for this one start checked, and each value of its parameter's kind.
+fn checked(state: &State, op: InstanceStartup) -> Result<InstanceStartup, Failure> {
+    let instance = find(state, &op.instance_name)?;
+    let check = |defs, given| params::check(defs, given).map_err(|error| wrong_input(error.to_string()));
+    let hvparams = check(params::hypervisor(&instance.hypervisor).unwrap_or(&[]), &op.hvparams)?;
+    let beparams = check(params::BACKEND, &op.beparams)?;
+    if !beparams.is_empty() {
+        let filled = state.filled_beparams(&instance.beparams);
+        super::create::check_memory_bounds(&params::fill(params::BACKEND, &[&filled, &beparams]))?;
+    }
+    Ok(InstanceStartup { hvparams, beparams, ..op })
+}
+
 pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> {
+    let op = checked(&ctx.state(), op)?;
     if op.ignore_offline_nodes
         && only_noted(ctx, &op.instance_name, (!op.no_remember).then_some(AdminState::Up)).await?
     {

@@ -47,6 +47,7 @@ pub use self::create::planned;
 pub use self::instance::{current_run, stop_call, unexpected};
 pub use self::migrate::unsettled;
 pub use self::mirrors::nodes_of;
+pub use self::replicas::spelled_out;
 pub use self::spec::spec;
 
 use model::{Command, NodeId, Proposal, Rejection, State};
@@ -230,7 +231,7 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::ClusterVerify(op) => verify::submit(ctx, op).await,
         Opcode::ClusterVerifyConfig(op) => verify::config(ctx, op).await,
         Opcode::ClusterVerifyGroup(op) => verify::group(ctx, op).await,
-        Opcode::ClusterSetParams(op) => cluster::set_params(ctx, op).await,
+        Opcode::ClusterSetParams(op) => cluster::set_params(ctx, *op).await,
         Opcode::ClusterRedistConf(_) => cluster::redistribute(ctx).await,
         Opcode::NodeAdd(op) => nodes::add(ctx, op).await,
         Opcode::NodeSetParams(op) => nodes::set_params(ctx, op).await,

@@ -52,6 +52,7 @@ pub fn spec(state: &State, instance: &Instance, hvparams: &Params, beparams: &Pa
         disks: disks(state, instance),
         added_vcpus: 0,
         network_port: instance.network_port,
+        uid_pool: state.cluster.as_ref().map(|cluster| cluster.uid_pool.clone()).unwrap_or_default(),
         nics: instance
             .nics
             .iter()

@@ -202,6 +202,7 @@ fn new_cluster() -> Cluster {
         netmask: 32,
         netdev: "br0".into(),
         mac_prefix: "aa:00:00".into(),
+        uid_pool: Default::default(),
         hypervisors: vec!["fake".into()],
         hvparams: Default::default(),
         beparams: Default::default(),

@@ -217,6 +217,22 @@ fn a_node_is_chosen_when_none_is_named() {
 }
 
 #[test]
+fn parameters_for_one_start_are_checked_as_any_others() {
+    let lab = Lab::new();
+    lab.run(created("vm1", false)).unwrap();
+    for (kind, name, value, why) in [
+        ("hvparams", "acpy", "false", "acpy"),
+        ("beparams", "vcpus", "many", "many"),
+        ("beparams", "vcpus", "0", "at least one virtual CPU"),
+    ] {
+        let op = json!({"OP_ID": "OP_INSTANCE_STARTUP", "instance_name": "vm1", kind: {name: value}});
+        let failure = lab.run(serde_json::from_value(op).unwrap()).unwrap_err();
+        assert!(failure.text.contains(why), "{}", failure.text);
+    }
+    assert_eq!(lab.instance("vm1").unwrap().want, AdminState::Down);
+}
+
+#[test]
 fn an_instance_is_started_once_and_stopped() {
     let lab = Lab::new();
     lab.run(created("vm1", false)).unwrap();

@@ -320,7 +320,7 @@ fn a_system_has_parameters_for_the_hypervisor_and_for_its_scripts() {
 fn a_volume_group_that_a_node_lacks_is_refused() {
     let lab = Lab::new();
     let op = ClusterSetParams { vg_name: Some("xenvg".into()), ..ClusterSetParams::default() };
-    let text = lab.run(Opcode::ClusterSetParams(op)).unwrap_err().text;
+    let text = lab.run(Opcode::ClusterSetParams(Box::new(op))).unwrap_err().text;
     assert!(text.contains("has no volume group 'xenvg'"), "{text}");
     assert_eq!(lab.state().cluster.as_ref().unwrap().volume_group, "");
 }

@@ -98,6 +98,9 @@ impl State {
         if let Some(prefix) = &change.mac_prefix {
             next.mac_prefix.clone_from(prefix);
         }
+        if let Some(pool) = &change.uid_pool {
+            next.uid_pool.clone_from(pool);
+        }
         for (number, new) in [
             (&mut next.candidate_pool_size, change.candidate_pool_size),
             (&mut next.max_running_jobs, change.max_running_jobs),

@@ -47,6 +47,7 @@ pub fn new_cluster() -> Cluster {
         netmask: 32,
         netdev: "br0".into(),
         mac_prefix: "aa:00:00".into(),
+        uid_pool: Default::default(),
         hypervisors: vec!["kvm".into()],
         hvparams: Default::default(),
         beparams: Default::default(),

@@ -43,9 +43,9 @@ pub const KVM: &[ParamDef] = &[
     def("security_domain", Text, "", "name of the user for security_model=user"),
     def(
         "security_model",
-        Choice(&["none", "user"]),
+        Choice(&["none", "user", "pool"]),
         "none",
-        "whom QEMU runs as, in its sandbox and never as root; none: the one user for all guests",
+        "whom QEMU runs as, in its sandbox and never as root; none: the one user for all guests; pool: a free one of --uid-pool",
     ),
     def("serial_console", Bool, "true", "the guest has a serial console; gnt-instance console needs it"),
     def("uefi_firmware_path", Text, "", "firmware in the place of a BIOS: /usr/share/ovmf/OVMF.fd"),

@@ -207,6 +207,7 @@ pub(super) mod tests {
             disks: Vec::new(),
             nics: Vec::new(),
             network_port: None,
+            uid_pool: Default::default(),
             added_vcpus: 0,
         }
     }

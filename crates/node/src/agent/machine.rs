@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use hypervisor::{
-    Aio, Boot, DiskBus, DiskSource, DiskSpec, MachineSpec, QemuOptions, RebootBehavior, Vnc, VncTls, XenOptions,
+    Aio, Boot, DiskBus, DiskSource, DiskSpec, MachineSpec, QemuOptions, QemuUser, RebootBehavior, Vnc, VncTls,
+    XenOptions,
 };
 use jobs::agent::{DiskRef, Hardware, InstanceSpec};
 use model::{DiskAccess, DiskTemplate, ParamValue, Params, RunId};
@@ -64,8 +65,8 @@ impl Agent {
         machine.cdroms = cdroms(hv);
         machine.vnc = vnc(hv, spec.network_port).map_err(|why| self.invalid(&why))?;
         machine.extra_args = text(hv, "kvm_extra").unwrap_or_default().split_whitespace().map(str::to_owned).collect();
-        let uid = user(hv).map_err(|why| self.invalid(&why))?;
-        machine.qemu = QemuOptions { added_vcpus: spec.added_vcpus, uid, ..qemu_options(hv) };
+        let user = user(spec).map_err(|why| self.invalid(&why))?;
+        machine.qemu = QemuOptions { added_vcpus: spec.added_vcpus, user, ..qemu_options(hv) };
         machine.xen = xen_options(hv);
         let sources = spec.disks.iter().map(|disk| self.source(disk, run, how));
         let sources = futures::future::try_join_all(sources).await?;
@@ -128,20 +129,25 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     {
         return Err(format!("cpu_mask names CPU {cpu}, which is not there"));
     }
-    user(hv)?;
+    user(spec)?;
     vnc(hv, None).map(drop)
 }
 
-/// Whom QEMU is to run as, if not as all the others.
-fn user(hv: &Params) -> Result<Option<u32>, String> {
+/// Whom QEMU is to run as.
+fn user(spec: &InstanceSpec) -> Result<QemuUser, String> {
+    let (hv, pool) = (&spec.hvparams, spec.uid_pool.ranges());
     let name = match (text(hv, "security_model").as_deref(), text(hv, "security_domain")) {
         (Some("user"), Some(name)) => name,
         (Some("user"), None) | (_, Some(_)) => return Err("security_model=user and security_domain go together".into()),
-        _ => return Ok(None),
+        (Some("pool"), None) if pool.is_empty() => {
+            return Err("security_model=pool needs user ids: 'gnt-cluster modify --uid-pool=4000-4019'".into());
+        }
+        (Some("pool"), None) => return Ok(QemuUser::Pool(pool.to_vec())),
+        _ => return Ok(QemuUser::Shared),
     };
     match nix::unistd::User::from_name(&name) {
         Ok(Some(user)) if user.uid.is_root() => Err("QEMU is never run as root".into()),
-        Ok(Some(user)) => Ok(Some(user.uid.as_raw())),
+        Ok(Some(user)) => Ok(QemuUser::Own(user.uid.as_raw())),
         _ => Err(format!("security_domain: there is no user '{name}'")),
     }
 }
@@ -178,7 +184,7 @@ pub(super) fn qemu_options(hv: &Params) -> QemuOptions {
         max_vcpus: number(hv, "cpu_max"),
         added_vcpus: 0,
         cpus: text(hv, "cpu_mask").and_then(|mask| model::params::parse_cpus(&mask)).unwrap_or_default(),
-        uid: None,
+        user: QemuUser::Shared,
         disk_bus: match text(hv, "disk_type").as_deref() {
             Some("ide") => DiskBus::Ide,
             Some("scsi-hd") => DiskBus::Scsi,
@@ -320,6 +326,7 @@ mod tests {
             ("cpu_mask=1023", "CPU 1023"),
             ("security_model=user", "go together"),
             ("security_model=user,security_domain=root", "never run as root"),
+            ("security_model=pool", "--uid-pool"),
             ("cpu_cores=3", "4 vcpus"),
             ("cpu_max=3", "between its vcpus"),
             ("cpu_sockets=1,cpu_cores=2,cpu_threads=1", "4 vcpus"),

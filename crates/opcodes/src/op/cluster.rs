@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use model::policy::PolicyChange;
-use model::{DiskTemplate, ParamValue};
+use model::{DiskTemplate, ParamValue, UidPool};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -85,6 +85,15 @@ pub struct ClusterSetParams {
     /// First three octets of the hardware addresses of new interfaces, as in aa:00:01.
     #[arg(short, long, value_name = "OCTETS")]
     pub mac_prefix: Option<String>,
+    /// User ids for guests with security_model=pool, as in 4000-4019,5000; in JSON, pairs of first and last.
+    #[arg(long, value_name = "RANGES")]
+    pub uid_pool: Option<UidPool>,
+    /// More of them.
+    #[arg(long, value_name = "RANGES")]
+    pub add_uids: Option<UidPool>,
+    /// Fewer of them; a guest that runs keeps its own.
+    #[arg(long, value_name = "RANGES")]
+    pub remove_uids: Option<UidPool>,
     /// Hypervisors that may be used, the usual one first, as in kvm,fake.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub enabled_hypervisors: Option<Vec<String>>,

@@ -14,7 +14,10 @@ pub enum ReplaceMode {
     /// The replica on the secondary node is made anew.
     #[serde(rename = "replace_on_secondary")]
     OnSecondary,
-    /// As that, if one is broken there.
+    /// The replica on the primary node is made anew: the job takes the instance to a secondary node before, and back afterwards.
+    #[serde(rename = "replace_on_primary")]
+    OnPrimary,
+    /// The replica on the secondary node is made anew if it is broken.
     #[serde(rename = "replace_auto")]
     Auto,
 }

@@ -12,7 +12,8 @@ use super::{shutdown_timeout, yes};
 /// A disk to be made.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskRequest {
-    /// Size in MiB.
+    /// Size in MiB; one that is adopted needs none.
+    #[serde(default)]
     pub size: u64,
     /// Whether the guest may write.
     #[serde(default)]

@@ -74,6 +74,10 @@ impl Opcode {
         if id == "OP_INSTANCE_RECREATE_DISKS" && parameters.contains_key("iallocator") {
             return Err(format!("{id} takes no 'iallocator' here; name the new nodes in 'nodes'"));
         }
+        if id == "OP_INSTANCE_STARTUP" {
+            // For the end of a guest that has shut itself down, of which nothing is left here.
+            parameters.remove("shutdown_timeout");
+        }
         if id == "OP_INSTANCE_MIGRATE" || id == "OP_NODE_MIGRATE" {
             // The older way to say it.
             if let Some(live) = parameters.remove("live") {

@@ -51,7 +51,7 @@ opcodes! {
     /// Checks the nodes of a group.
     "OP_CLUSTER_VERIFY_GROUP" ClusterVerifyGroup(VerifyGroup), on group_name => "cluster-verify";
     /// Changes what holds for the whole cluster.
-    "OP_CLUSTER_SET_PARAMS" ClusterSetParams(ClusterSetParams) => "cluster-modify";
+    "OP_CLUSTER_SET_PARAMS" ClusterSetParams(Box<ClusterSetParams>) => "cluster-modify";
     /// Makes sure that every node has the newest configuration.
     "OP_CLUSTER_REDIST_CONF" ClusterRedistConf(Nothing);
     /// Adds a node: prints what has to be typed there, and waits for it.

@@ -169,7 +169,7 @@ pub(super) const ALL: &[Endpoint] = &[
         Post,
         "/2/instances/{instance}/replace-disks",
         Admin,
-        "Gives a mirrored instance another secondary node, or its secondary node new replicas",
+        "Gives a mirrored instance another secondary node, or one of its nodes new replicas",
         op("OP_INSTANCE_REPLACE_DISKS").on(INSTANCE),
     )
     .with(&[

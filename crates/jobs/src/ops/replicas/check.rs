@@ -85,6 +85,9 @@ pub async fn replacement(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Opt
             node => node,
         },
         ReplaceMode::NewSecondary | ReplaceMode::OnSecondary => replaced_node(&state, instance, op)?,
+        ReplaceMode::OnPrimary => {
+            return Err(wrong_input("The replicas of a primary node are not replaced in place").into());
+        }
     };
     let node = match (op.mode, &op.remote_node) {
         (ReplaceMode::NewSecondary, None) => roomiest_node(ctx, &state, instance).await?,

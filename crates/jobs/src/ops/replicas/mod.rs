@@ -3,6 +3,7 @@
 //! own node has to go first, because a node has one replica of a disk.
 
 mod check;
+mod primary;
 mod split;
 
 use model::{Command, Instance, InstanceId, MirrorReplica, NodeId, ReplicaId, RunId, State, Version};
@@ -11,6 +12,7 @@ use opcodes::op::{InstanceReplaceDisks, InstanceReplica};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use self::primary::spelled_out;
 use super::attachment;
 use super::instance::find_id;
 use super::mirrors::{commit_on_newest, wait_for_sync};
