@@ -1,11 +1,11 @@
-"""usage: viewer.py PORT PASSWORD. Logs in to a screen on node01 by VeNCrypt (RFC 6143 within TLS), and says its name."""
+"""usage: viewer.py PORT PASSWORD [certified]. Logs in to a screen on node01 by VeNCrypt (RFC 6143 within TLS), and says its name."""
 
 import socket
 import ssl
 import subprocess
 import sys
 
-port, password = sys.argv[1:]
+port, password, *certified = sys.argv[1:]
 VENCRYPT, X509_WITH_PASSWORD = b"\x13", (261).to_bytes(4, "big")
 server = socket.create_connection(("node01", int(port)), timeout=60)
 
@@ -24,7 +24,10 @@ for offer, answer in [
 ]:
     assert read(len(offer)) == offer, offer
     server.sendall(answer)
-server = ssl.create_default_context(cafile="/run/screen/ca-cert.pem").wrap_socket(server, server_hostname="node01")
+tls = ssl.create_default_context(cafile="/run/screen/ca-cert.pem")
+if certified:
+    tls.load_cert_chain("/run/screen/server-cert.pem", "/run/screen/server-key.pem")
+server = tls.wrap_socket(server, server_hostname="node01")
 
 # DES, with the bits of each byte of the key reversed; three times the same key is one DES.
 key = bytes(int(f"{byte:08b}"[::-1], 2) for byte in password.encode().ljust(8, b"\0"))

@@ -78,10 +78,15 @@ fn devices_come_and_go_under_a_guest_which_migrates_as_it_is_whatever_is_configu
     cluster.wait_for_master("node01");
 
     ok(
-        "gnt-instance modify --no-hotplug --disk 0:add,size=4m --net add -H nic_type=e1000,vnc_bind_address=,migration_caps=auto-converge,migration_bandwidth=200 vm1",
+        "gnt-instance modify --no-hotplug --disk 0:add,size=4m --net add -H nic_type=e1000,vnc_bind_address=,migration_caps=auto-converge,migration_bandwidth=20 vm1",
     );
     for (from, to) in [("node01", "node02"), ("node02", "node01")] {
-        ok("gnt-instance migrate -f vm1");
+        let said = ok("gnt-instance migrate -f vm1");
+        // However busy the machine is, it is not faster than it may be.
+        let (before, after) = said.split_once(" MiB of memory sent in ").unwrap();
+        let [mib, seconds] =
+            [before.rsplit(' ').next(), after.split(' ').next()].map(|it| it.unwrap().parse::<f64>().unwrap());
+        assert!(mib < 20.0 * (seconds + 0.5), "{said}");
         is_on(to);
         assert!(!cluster.ok(from, "ip route").contains("10.8.0.2"));
     }
@@ -100,9 +105,9 @@ fn devices_come_and_go_under_a_guest_which_migrates_as_it_is_whatever_is_configu
 fn uefi_tries_the_cd_first_on_a_screen_that_only_its_owner_sees() {
     let cluster = formed(1, false);
     let ok = |line: &str| cluster.ok("node01", line);
-    let view = |password: &str| {
+    let view = |how: &str| {
         let port = &cluster.table("node01", "instance", "network_port")[0][0];
-        let viewer = cluster.at("node01").command(["sh", "-c", &format!("/usr/bin/python3 - {port} {password}")]);
+        let viewer = cluster.at("node01").command(["sh", "-c", &format!("/usr/bin/python3 - {port} {how}")]);
         let seen = viewer.input(include_str!("../viewer.py")).output().unwrap();
         seen.stdout + &seen.stderr
     };
@@ -114,12 +119,15 @@ fn uefi_tries_the_cd_first_on_a_screen_that_only_its_owner_sees() {
     ));
     for (disk, seen_as) in [("ide", "QEMU HARDDISK"), ("scsi-hd", "Scsi(0x0,0x0)")] {
         let once = format!("boot_order=cdrom,cdrom_image_path=/run/screen/empty.iso,disk_type={disk},disk_aio=native");
+        let verifies = disk == "ide";
+        let once = format!("{once},vnc_x509_verify={verifies}");
         ok(&format!("gnt-instance startup -H {once},uefi_firmware_path=/usr/share/ovmf/OVMF.fd vm1"));
         // The firmware says what it tries, in this order.
         let mut console = cluster.at("node01").command(["gnt-instance", "console", "vm1"]).pty().unwrap();
         console.read_until("QEMU DVD-ROM", PATIENCE).unwrap();
         console.read_until(seen_as, PATIENCE).unwrap();
-        assert_eq!([view("sesame"), view("barley")], ["QEMU (vm1)\n", "refused\n"]);
+        assert_eq!([view("sesame certified"), view("barley certified")], ["QEMU (vm1)\n", "refused\n"]);
+        assert_eq!(view("sesame") == "QEMU (vm1)\n", !verifies);
         let added = ok("gnt-instance modify --disk add:size=8m vm1");
         assert_eq!(added.contains("hotplug -> done"), disk != "ide", "{added}");
         if disk == "ide" {
@@ -130,4 +138,21 @@ fn uefi_tries_the_cd_first_on_a_screen_that_only_its_owner_sees() {
         assert!(!ok("ls -l /proc/[0-9]*/fd; ls -R /srv/ganeti/file-storage").contains(".disk1"));
         ok("gnt-instance shutdown --timeout=0 vm1");
     }
+}
+
+#[test]
+fn guests_of_a_pool_have_a_user_each_until_there_is_none_left() {
+    let cluster = formed(1, false);
+    let ok = |line: &str| cluster.ok("node01", line);
+    let users = || ok("grep -l '^Name:.qemu' /proc/[0-9]*/status | xargs sed -n 's/^Uid:.//p' | cut -f1 | sort");
+    let add = "gnt-instance add -t diskless -o none --no-install --no-nics -H kvm:security_model=pool -n node01";
+    cluster.refused("node01", &format!("{add} vm1"), 1, &["--uid-pool"]);
+    cluster.refused("node01", "gnt-cluster modify --uid-pool=0-9", 2, &["no range of user ids"]);
+    ok("gnt-cluster modify --uid-pool=4000-4001 && gnt-cluster modify --add-uids=4002 --remove-uids=4001");
+    assert!(ok("gnt-cluster info").contains("uid pool: 4000, 4002"));
+    ok(&format!("{add} vm1 && {add} vm2 && {add} vm3 && gnt-instance startup --paused --force-multiple vm1 vm2"));
+    assert_eq!(users(), "4000\n4002\n");
+    cluster.refused("node01", "gnt-instance startup --paused vm3", 1, &["all user ids of the pool are in use"]);
+    ok("gnt-instance shutdown --timeout=0 vm1 && gnt-instance startup --paused vm3");
+    assert_eq!(users(), "4000\n4002\n");
 }

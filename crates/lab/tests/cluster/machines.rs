@@ -7,8 +7,9 @@ use lab::probe::Continuity;
 use lab::{Cable, Cut};
 
 use crate::support::*;
+use crate::systems::{SIZE, log_in};
 use crate::vigil::Moment;
-use crate::volumes::{part_the_disks, volumes};
+use crate::volumes::{SECOND_DEVICE, devices_of_node02, part_the_disks, volumes};
 
 /// Answers that are waited for before and after something.
 const ANSWERS: usize = 10;
@@ -24,17 +25,40 @@ fn outlives(cluster: &Cluster, guest: &Continuity, home: &str) {
     cluster.wait_for_sync("witness");
 }
 
+/// Ganeti's client closes a device of the group, which is then lost, and has the group repaired.
+fn devices_by_rapi(cluster: &Cluster) {
+    let ask = |call: &str| {
+        let client =
+            "GanetiRapiClient('node01', username='u', password='correct horse', curl_config_fn=GenericCurlConfig())";
+        let script = format!(
+            "from ganeti.rapi.client import *\nc = {client}\nassert c.WaitForJobCompletion(c.{call}, period=0.5)"
+        );
+        let said = cluster.client().unwrap().command(["/usr/bin/python3", "-"]).input(script).output().unwrap();
+        assert!(said.status.success(), "{call}: {}", said.stderr);
+        devices_of_node02(cluster)
+    };
+    cluster.ok("node01", "echo 'correct horse' | cardume rapi-user u --role admin");
+    cluster.ok("node02", SECOND_DEVICE);
+    assert_eq!(ask("ModifyNodeStorageUnits('node02', 'lvm-pv', '/dev/loop5', False)"), "/dev/vdb:Y\n/dev/loop5:N\n");
+    cluster.ok("node02", "losetup -d /dev/loop5");
+    assert_eq!(ask("RepairNodeStorageUnits('node02', 'lvm-vg', 'xenvg')"), "/dev/vdb:Y\n");
+    assert_eq!(cluster.ok("node02", "vgs --noheadings -o pv_count xenvg").trim(), "1");
+}
+
 /// The page cache of a machine is lost with its power; in other labs it survives.
 #[test]
 fn emulated_nodes_have_volumes_and_kvm_and_lose_their_page_cache_and_nothing_else() {
     let cluster = emulated(false);
+    devices_by_rapi(&cluster);
     let address = Ipv4Addr::new(10, 0, 0, 10);
     cluster.ok("node01", &format!("{ADD_MIRRORED} -n node02:node01 --net 0:ip={address} vm1"));
     for node in ["node01", "node02"] {
         let replicas = volumes(&cluster, node);
         assert!(replicas.len() == 1 && replicas[0].ends_with(".replica"), "{replicas:?} on {node}");
     }
-    assert!(cluster.ok("node02", "cat /proc/[0-9]*/cmdline | tr '\\0' ' '").contains("-accel kvm"));
+    let qemu =
+        cluster.run("node02", "cat /proc/[0-9]*/cmdline | tr '\\0' ' '; grep accelerator /var/log/cardume.log").stdout;
+    assert!(qemu.contains("-accel kvm"), "{qemu}");
     let guest = Continuity::start(&cluster.client().unwrap(), address).unwrap();
     guest.wait(ANSWERS, PATIENCE).unwrap();
 
@@ -55,11 +79,13 @@ fn moved(cluster: &Cluster, address: Ipv4Addr) -> Continuity {
     guest.wait(ANSWERS, PATIENCE).unwrap();
     cluster.wait_for_sync("witness");
     let moved = Moment::now();
-    cluster.ok("node01", "gnt-instance migrate -f vm1");
+    let said = cluster.ok("node01", "gnt-instance migrate -f vm1");
+    assert!(!said.contains("WARNING"), "{said}");
     guest.wait(ANSWERS, PATIENCE).unwrap();
     assert_eq!(guest.boots_since(moved.at), 0, "it did not notice");
     assert_eq!(cluster.table("node01", "instance", "pnode"), [["node02"]]);
-    assert!(!cluster.ok("node01", "xl list").contains("vm1"));
+    let left = cluster.ok("node01", "xl list");
+    assert!(!left.contains("vm1"), "{said}{left}");
     guest
 }
 
@@ -116,6 +142,29 @@ fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than
     outlives(&cluster, &guest, "node01");
     assert_eq!(guest.finish().forgotten(), None);
     cluster.stop_and_compare("witness", "vm1");
+}
+
+/// Each node installs one, side by side. An interface is connected by a script of the administrator's.
+#[test]
+fn debootstrap_installs_guests_of_xen_on_a_volume_and_on_the_kernels_drbd() {
+    let cluster = emulated(true);
+    cluster.ok("witness", "gnt-cluster modify -D drbd:driver=kernel");
+    let script = r#"echo "$1" >>/run/asked; exec /etc/xen/scripts/vif-bridge "$@""#;
+    cluster.ok("node01", &format!("printf '#!/bin/sh\\n%s\\n' '{script}' >/root/vif && chmod 755 /root/vif"));
+    let install = |name: &str, how: &str, address: &str| {
+        let add = format!("gnt-instance add -o debootstrap+default {SIZE} {how} --net 0:ip={address} {name}");
+        let witness = cluster.at("witness");
+        let added = witness.command(add.split(' ')).timeout(3 * PATIENCE).output().unwrap();
+        assert!(added.status.success(), "{}{}", added.stdout, added.stderr);
+        let said = log_in(&witness, name, "cat /etc/hostname /etc/debian_version");
+        assert!(said.contains(&format!("{name}\r\n12.")), "{said}");
+        cluster.ok("witness", &format!("ping -c 1 -w 60 {address}"));
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| install("vm1", "-t plain -n node01 -H xen-pvm:vif_script=/root/vif", "10.0.0.10"));
+        install("vm2", "-t drbd -n node02:node01", "10.0.0.11");
+    });
+    assert!(cluster.ok("node01", "cat /run/asked").contains("online"));
 }
 
 /// The driver's own tests, which need a control domain: all types of domains, the ends of a guest, adoption, failed migrations.

@@ -48,4 +48,22 @@ fn a_cluster_is_switched_off_and_on_and_takes_back_a_node_that_has_forgotten_it(
     assert_eq!(column("node", "role,ndp/spindle_count"), ["M", "3", "C", "3", "C", "4"]);
     ok("gnt-node modify -C no node03 && gnt-node modify --auto-promote -C no node02");
     assert_eq!(column("node", "role"), ["M", "R", "C"]);
+
+    cluster.refused("node01", "gnt-node powercycle --yes node02", 1, &["names a fence agent"]);
+    can_be_cycled(&cluster, "node02");
+    assert!(!is_off(&cluster, "node02"));
+    ok("gnt-node powercycle --yes node02");
+    assert!(is_off(&cluster, "node02"));
+}
+
+/// Gives a node a fence agent for power cycles, which node01 can run.
+pub fn can_be_cycled(cluster: &Cluster, node: &str) {
+    let agent = include_str!("fence_cycle.sh");
+    cluster.ok("node01", &format!("cat >/run/fence_cycle <<'END'\n{agent}END\nchmod 755 /run/fence_cycle"));
+    cluster.ok("node01", &format!("cardume ha fence {node} /run/fence_cycle port={node}"));
+}
+
+/// Whether a node's outlet is off.
+pub fn is_off(cluster: &Cluster, node: &str) -> bool {
+    cluster.run("node01", &format!("printf 'port={node}\\naction=status' | fence_lab")).code() == 2
 }

@@ -136,5 +136,15 @@ fn broken_replicas_are_made_anew() {
     assert_eq!(homes(), [["node01", "node03"]]);
     let after = replicas();
     assert!(after["node01"] != before["node01"] && after["node03"] == before["node03"], "{before:?} {after:?}");
+
+    // One that runs is not booted for it.
+    cluster.ok("node01", "gnt-instance startup web1");
+    let said = cluster.ok("node01", "gnt-instance replace-disks -p web1");
+    assert_eq!(said.matches("MiB of memory sent").count(), 2, "{said}");
+    assert_ne!(replicas()["node01"], after["node01"]);
+    cluster.ok("node01", "gnt-instance shutdown web1");
+
+    let habit = "GNT_INSTANCE_LIST=\"--no-headers --separator ' in ' -o name,pnode\" gnt-instance list";
+    assert_eq!(cluster.ok("node01", &format!("{habit}; {habit} -o snodes")), "web1 in node01\nnode03\n");
     cluster.assert_whole("node01");
 }

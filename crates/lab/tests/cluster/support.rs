@@ -5,6 +5,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::ops::Deref;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use lab::probe::{History, in_console, missing, work};
@@ -17,6 +18,13 @@ pub const DIR: &str = "/var/tmp/cardume-cluster-test";
 
 /// How long anything may take that has to happen.
 pub const PATIENCE: Duration = Duration::from_secs(180);
+
+/// Milliseconds between two looks at the lab that is up. To answer one, an emulated machine leaves what is waited for.
+static BETWEEN_LOOKS: AtomicU64 = AtomicU64::new(20);
+
+fn pause() {
+    std::thread::sleep(Duration::from_millis(BETWEEN_LOOKS.load(Ordering::Relaxed)));
+}
 
 /// An instance with a disk and a system of its own; node, options and name are to follow.
 pub const ADD: &str = "gnt-instance add -t file -s 1g -o busybox+default -B memory=128";
@@ -65,6 +73,7 @@ pub fn up(nodes: u8, witness: bool) -> Cluster {
 
 fn up_with(nodes: u8, witness: bool, faulty_disks: bool) -> Cluster {
     let lock = lab::lock().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
+    BETWEEN_LOOKS.store(20, Ordering::Relaxed);
     let guests = Guests::find().unwrap_or_else(|missing| panic!("the tests of a cluster can't run: {missing}"));
     let mut config = Config { dir: DIR.into(), nodes, witness, binary: binary(), faulty_disks, ..Config::default() };
     config.daemon.extend(guests.daemon_options());
@@ -108,6 +117,7 @@ pub fn formed_with_lease(ms: u32) -> Cluster {
 /// own program.
 pub fn machines(nodes: u8, xen: bool) -> Cluster {
     let lock = lab::lock().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
+    BETWEEN_LOOKS.store(1500, Ordering::Relaxed);
     let package = std::env::var_os("CARDUME_PACKAGE").map(PathBuf::from);
     let emulated = Some(Emulated { xen, package });
     let config = Config { dir: DIR.into(), nodes, witness: true, binary: binary(), emulated, ..Config::default() };
@@ -120,7 +130,9 @@ pub fn emulated(xen: bool) -> Cluster {
     for node in ["node01", "node02"] {
         cluster.ok(node, "vgcreate xenvg /dev/vdb");
     }
-    let usual = ["--lease=15000", "--vg-name=xenvg", "--master-netdev=br0"];
+    // There a debug build may need seconds to answer, which is not to cost a master its office.
+    let lease = if std::env::var_os("CARDUME_PACKAGE").is_some() { "--lease=15000" } else { "--lease=40000" };
+    let usual = [lease, "--vg-name=xenvg", "--master-netdev=br0"];
     if !xen {
         return form(cluster, &usual[..2]);
     }
@@ -216,7 +228,7 @@ impl Cluster {
                 seen = Some(disks);
             }
             assert!(Instant::now() < deadline, "not in sync within {PATIENCE:?}: {seen:#?}");
-            std::thread::sleep(Duration::from_millis(50));
+            pause();
         }
     }
 
@@ -324,7 +336,7 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !holds() {
         assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
-        std::thread::sleep(Duration::from_millis(20));
+        pause();
     }
 }
 

@@ -14,11 +14,11 @@ const SETTLE: &str = "mount --bind /var/cache/cardume/debootstrap/defaults /etc/
                       mount --bind /var/cache/cardume/debootstrap/cache /var/cache/ganeti-instance-debootstrap";
 
 /// Memory and disk for a small Debian; the definition wants half a gigabyte.
-const SIZE: &str = "-s 512m -B memory=192";
+pub const SIZE: &str = "-s 512m -B memory=192";
 
 /// Reads a guest's console up to its login prompt, logs in and returns what a command says. It has to be short: a shell breaks
 /// the lines that it shows.
-fn log_in(node: &Node, instance: &str, command: &str) -> String {
+pub fn log_in(node: &Node, instance: &str, command: &str) -> String {
     let mut console = node.command(["gnt-instance", "console", instance]).pty().unwrap();
     console.read_until("Connected to the console", PATIENCE).unwrap();
     console.read_until(&format!("{instance} login: "), PATIENCE).unwrap();

@@ -34,7 +34,8 @@ fn plain(cluster: &Cluster) {
     cluster.ok("node02", "vgrename xenvg other && date -s '10 minutes'");
     let verify = cluster.run("node01", "gnt-cluster verify --error-codes");
     cluster.ok("node02", "vgrename other xenvg && date -s '10 minutes ago'");
-    for code in ["ENODELVM:node:node02", "ENODETIME:node:node02"] {
+    // A clock is compared with that of the master, which may be either.
+    for code in ["ENODELVM:node:node02", "ENODETIME:node:node0"] {
         assert!(verify.stdout.contains(code), "{}", verify.stdout);
     }
     assert_ne!(verify.code(), 0);
@@ -47,15 +48,18 @@ fn plain(cluster: &Cluster) {
     assert_eq!(volumes(cluster, "node01"), Vec::<String>::new());
 }
 
+/// Gives a node's group `/dev/loop5`.
+pub const SECOND_DEVICE: &str = "truncate -s 16M /run/pv && losetup /dev/loop5 /run/pv && vgextend xenvg /dev/loop5";
+
+/// Each with whether it takes new volumes.
+pub fn devices_of_node02(cluster: &Cluster) -> String {
+    cluster.ok("witness", "gnt-node list-storage -t lvm-pv --no-headers --separator=: -o name,allocatable node02")
+}
+
 /// A second device of the group is closed, and then lost.
 fn devices(cluster: &Cluster) {
-    let listed = || {
-        cluster.ok("witness", "gnt-node list-storage -t lvm-pv --no-headers --separator=: -o name,allocatable node02")
-    };
-    cluster.ok(
-        "node02",
-        "modprobe loop && truncate -s 16M /run/pv && losetup /dev/loop5 /run/pv && vgextend xenvg /dev/loop5",
-    );
+    let listed = || devices_of_node02(cluster);
+    cluster.ok("node02", SECOND_DEVICE);
     let striped =
         "gnt-cluster modify -D plain:stripes=2 && gnt-instance add -t plain -s 8m -o none --no-install -n node02 vm2";
     cluster.ok("witness", striped);
@@ -91,7 +95,8 @@ fn vlans(cluster: &Cluster) {
 fn other_drbds(cluster: &Cluster) {
     let connect = "drbdsetup connect theirs ipv4:127.0.0.1:7700 ipv4:127.0.0.1:7701 --protocol=C";
     cluster.ok("node01", &format!("drbdsetup new-resource theirs && drbdsetup new-minor theirs 7 0 && {connect}"));
-    let in_daemons_view = "nsenter -m -t $(pgrep -f '^[^ ]*cardume daemon')";
+    // What it has just forked has its name, too.
+    let in_daemons_view = "nsenter -m -t $(pgrep --oldest -f '^[^ ]*cardume daemon')";
     cluster.ok(
         "node02",
         &format!("echo 'version: 9.2.0' >/run/nine && {in_daemons_view} mount --bind /run/nine /proc/drbd"),
