@@ -131,7 +131,7 @@ pub fn emulated(xen: bool) -> Cluster {
         cluster.ok(node, "vgcreate xenvg /dev/vdb");
     }
     // There a debug build may need seconds to answer, which is not to cost a master its office.
-    let lease = if std::env::var_os("CARDUME_PACKAGE").is_some() { "--lease=15000" } else { "--lease=40000" };
+    let lease = if std::env::var_os("CARDUME_PACKAGE").is_some() { "--lease=15000" } else { "--lease=30000" };
     let usual = [lease, "--vg-name=xenvg", "--master-netdev=br0"];
     if !xen {
         return form(cluster, &usual[..2]);
