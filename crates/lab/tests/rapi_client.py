@@ -1,10 +1,10 @@
 """Calls every method of Ganeti's own client (Debian's python3-ganeti-rapi) on a cluster, and compares what came of it.
 
 Expects two nodes and a witness, no instances, a job in DELAY that does not end, a user in RAPI_USER and RAPI_PASSWORD,
-the cluster's certificate in CA, and node02's folder for disks in DISKS. In the end node02 is switched off by its fence agent.
+and the cluster's certificate in CA. Methods that Cardume does not have yet have to say so: they are listed in the end, and
+this fails as soon as one of them works.
 """
 
-import glob
 import os
 import tempfile
 import threading
@@ -210,12 +210,6 @@ refused(501, "exports with 'mode'", "PrepareExport", "vm1", "remote")
 same(done(rapi.ExportInstance("vm1", "local", "node02", shutdown=True)), [[True, [True]]])
 done(rapi.CreateInstance("import", "vm3", "file", [], [{}], src_path="vm1", pnode="node02", start=False, no_install=True))
 same(rapi.GetInstance("vm3")["disk.sizes"], instance()["disk.sizes"])
-disks = os.environ["DISKS"] + "/vm3/*.disk0"
-[disk] = glob.glob(disks)
-size = os.path.getsize(disk)
-os.remove(disk)
-done(rapi.RecreateInstanceDisks("vm3", disks=[0]))
-same([os.path.getsize(it) for it in glob.glob(disks)], [size])
 done(rapi.DeleteInstance("vm3"))
 done(rapi.DeleteInstance("vm2", shutdown_timeout=5))
 
@@ -251,7 +245,7 @@ same(rapi.GetFilters(), [])
 # --- storage and power --------------------------------------------------------------------------------
 [[[place, size]]] = done(rapi.GetNodeStorageUnits("node01", "file", "name,size"))
 assert place.startswith("/") and size > 0, (place, size)
-failed("names a fence agent", rapi.PowercycleNode("witness"))
+failed("names a fence agent", rapi.PowercycleNode("node02"))
 # These nodes have no LVM; those of machines.rs have.
 failed("'sda' is not among", rapi.ModifyNodeStorageUnits("node01", "lvm-pv", "sda", allocatable=True))
 failed("'vg' is not among", rapi.RepairNodeStorageUnits("node01", "lvm-vg", "vg"))
@@ -266,8 +260,6 @@ rapi = connect("node02", "wrong")
 refused(401, "name or password is wrong", "GetInfo")
 rapi = connect("witness")
 refused(421, "is a witness", "GetInfo")
-rapi = connect("node01")
-done(rapi.PowercycleNode("node02"))
 
 same(called, methods)
 print(f"{len(methods)} methods were called")

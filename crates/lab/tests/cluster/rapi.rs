@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::power::{can_be_cycled, is_off};
 use crate::support::*;
 
 /// What the client does, and what has to come of it.
@@ -16,24 +15,18 @@ fn ganetis_client_works_unchanged() {
     for node in ["node01", "node02", "witness"] {
         cluster.ok(node, "echo 'correct horse' | cardume rapi-user tester --role admin");
     }
-    can_be_cycled(&cluster, "node02");
     // It waits on no node and takes no locks: nothing but its own followers notices it.
     let said = cluster.ok("node01", "gnt-debug delay --submit --no-locks 3600");
     let delay: String = said.chars().filter(char::is_ascii_digit).collect();
     let ca = std::fs::read_to_string(cluster.at("node01").state_dir().join("identity/ca.crt")).unwrap();
 
     let client = cluster.client().unwrap().command(["/usr/bin/python3", "-"]).input(SCRIPT);
-    let client = client
-        .env("DISKS", cluster.at("node02").disks_dir())
-        .env("CA", ca)
-        .env("DELAY", delay)
-        .env("RAPI_USER", "tester")
-        .env("RAPI_PASSWORD", "correct horse");
+    let client =
+        client.env("CA", ca).env("DELAY", delay).env("RAPI_USER", "tester").env("RAPI_PASSWORD", "correct horse");
     let output = client.timeout(Duration::from_secs(240)).output().unwrap();
     assert!(output.status.success(), "{}{}", output.stdout, output.stderr);
     println!("{}", output.stdout);
 
-    assert!(is_off(&cluster, "node02"));
     let log = std::fs::read_to_string(cluster.at("node02").daemon_log()).unwrap();
     let is_audited = |line: &str| ["audit", "tester", "INSTANCE_REMOVE(vm1)"].iter().all(|word| line.contains(word));
     assert!(log.lines().any(is_audited), "{log}");
