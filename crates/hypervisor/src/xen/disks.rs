@@ -122,7 +122,7 @@ fn is_suspended(device: &Path) -> bool {
     line.and_then(|line| line.split_whitespace().next_back()).is_some_and(|flags| flags.starts_with('s'))
 }
 
-/// Blocks until it has not been for two looks in a row, because one request may follow the other; `false` if that takes too long.
+/// Blocks until the disks were idle at two looks in a row, because one request may follow the other; `false` if that takes too long.
 pub(super) fn rest(disks: &[Backing], patience: Duration) -> bool {
     let (begun, mut was_busy) = (Instant::now(), false);
     loop {

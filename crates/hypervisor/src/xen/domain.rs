@@ -11,12 +11,13 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::disks;
 use super::domctl::{self, DomainId, Info};
 use super::run::Record;
-use super::{REST_PATIENCE, disks};
 use crate::rundir::RunDir;
 
 /// The file with the present domain.
@@ -115,9 +116,9 @@ impl Domain {
         let dir = RunDir::at(self.domain.clone());
         let ending = move || {
             // Nor for its disks: one that goes with requests under way stays open for ever, and DRBD could never be secondary
-            // again. The daemon ends those when it hears what the guard has heard, which may be later.
+            // again. The daemon ends those when it hears that they are another node's, which is when a partition is over.
             if let Ok(Some(record)) = Record::read(&dir) {
-                disks::rest(&record.disks, 4 * REST_PATIENCE);
+                disks::rest(&record.disks, Duration::MAX);
             }
             if let Err(error) = domctl::destroy(id) {
                 tracing::error!(domain = %id, %error, "a domain can't be ended");

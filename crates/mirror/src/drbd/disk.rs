@@ -107,6 +107,7 @@ impl View {
             nodes: [state.nodes.get(&place.node)?.secondary_ip, peer_node.secondary_ip],
             two: known.moves,
             rates: views::rates(state, place.node),
+            stretch: views::stretch(state),
             fence: fence_command(place, disk),
             split: place.file(disk, own, SPLIT),
         };
@@ -323,7 +324,9 @@ impl Disk {
             disk: seen.as_ref().map_or(DiskState::DUnknown, |seen| seen.peer_disk),
             out_of_sync: seen.as_ref().map_or(0, |seen| seen.out_of_sync),
             resync: seen.as_ref().and_then(|seen| seen.resync),
-            refused: None,
+            refused: failed
+                .clone()
+                .filter(|_| seen.as_ref().is_some_and(|seen| seen.connection == Connection::StandAlone)),
         });
         let held = match mirror.replicas.get(&self.replica) {
             Some(own) if own.member.is_none() => own.left,

@@ -18,7 +18,7 @@ pub(super) struct Resource {
 }
 
 /// What its configuration says.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Config {
     pub kernel: KernelDrbd,
     /// The block device with the data. The other node has its own name for its own, and does not read this one.
@@ -32,6 +32,8 @@ pub(super) struct Config {
     pub two: bool,
     /// Bytes a second of a resync: while the guest uses the disk, and at the most; 0: no limit.
     pub rates: (u64, u64),
+    /// How many times as long as usual the cluster waits for its nodes ([`model::stretch`]).
+    pub stretch: f64,
     /// The command that commits that the other node is outdated.
     pub fence: String,
     /// The file that is made when a split brain is found. DRBD waits for that, so it can't be asked anything meanwhile.
@@ -40,18 +42,19 @@ pub(super) struct Config {
 
 impl Config {
     fn text(&self, name: DiskId) -> String {
-        let Self { kernel: KernelDrbd { minor, port, secret }, device, size_mib, nodes, two, rates, fence, split } =
-            self;
+        let Self { kernel, device, size_mib, nodes, two, rates, stretch, fence, split } = self;
+        let KernelDrbd { minor, port, secret } = kernel;
         let (two, device, split) = (if *two { "yes" } else { "no" }, device.display(), split.display());
         let rate = |bytes: u64| if bytes == 0 { FASTEST } else { (bytes / 1024).clamp(1, FASTEST) };
         let (least, most) = (rate(rates.0), rate(rates.1));
-        // Three seconds without an answer are the end of a connection.
+        // After three seconds of silence the other node is asked. It has a second to answer, in tenths; DRBD allows 30 s.
+        let answer = (10.0 * stretch).clamp(10.0, 300.0) as u32;
         let mut text = format!(
             "# Made by Cardume; changes are lost.\n\
              global {{ usage-count no; }}\n\
              resource \"{name}\" {{\n\
              \tnet {{\n\t\tprotocol C;\n\t\tcram-hmac-alg sha256;\n\t\tshared-secret \"{secret}\";\n\
-             \t\tallow-two-primaries {two};\n\t\tping-int 3;\n\t\tconnect-int 3;\n\t\ttimeout 20;\n\t\tping-timeout 10;\n\t}}\n\
+             \t\tallow-two-primaries {two};\n\t\tping-int 3;\n\t\tconnect-int 3;\n\t\ttimeout 20;\n\t\tping-timeout {answer};\n\t}}\n\
              \tdisk {{\n\t\tsize {size_mib}M;\n\t\tfencing resource-and-stonith;\n\t\ton-io-error detach;\n\
              \t\tc-min-rate {least}k;\n\t\tc-max-rate {most}k;\n\t}}\n\
              \toptions {{ on-no-data-accessible suspend-io; }}\n\
