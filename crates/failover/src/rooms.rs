@@ -4,28 +4,40 @@ use std::time::Duration;
 
 use ha::takeover::Room;
 use jobs::agent::{Call, Reply};
-use model::NodeId;
+use model::{NodeId, State};
 
 use crate::{Failover, lock};
 
-/// How often the nodes are asked.
+/// How often the nodes are asked, or once a lease: where that is long, machines are slow.
 const EVERY: Duration = Duration::from_secs(5);
+/// How often they look at their volumes, too. No takeover needs those, and LVM reads all disks to answer; but where that takes
+/// long, a listing shows what was found last.
+const VOLUMES: Duration = Duration::from_secs(60);
 /// How long one may take to answer.
 const ANSWER: Duration = Duration::from_secs(2);
 
 impl Failover<'_> {
     /// Keeps account of it until it is dropped.
     pub(crate) async fn keep_rooms(&self) {
+        let mut volumes_due = self.master.uptime();
         loop {
-            self.ask_for_rooms().await;
-            self.master.sleep(EVERY).await;
+            let state = self.master.state();
+            let mut call = Call::facts_soon(&state);
+            let now = self.master.uptime();
+            match &mut call {
+                Call::Facts { volumes, .. } if now < volumes_due => volumes.clear(),
+                _ => volumes_due = now + VOLUMES,
+            }
+            self.ask_for_rooms(&state, &call).await;
+            let lease = state.cluster.as_ref().map_or(0, |cluster| cluster.lease_ms);
+            drop(state);
+            self.master.sleep(EVERY.max(Duration::from_millis(lease.into()))).await;
         }
     }
 
-    async fn ask_for_rooms(&self) {
-        let state = self.master.state();
+    async fn ask_for_rooms(&self, state: &State, call: &Call) {
         let nodes = state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead);
-        let asked = nodes.map(|(id, _)| self.room_on(*id, Call::facts_soon(&state)));
+        let asked = nodes.map(|(id, _)| self.room_on(*id, call.clone()));
         let rooms: Vec<(NodeId, Room)> = futures::future::join_all(asked).await.into_iter().flatten().collect();
         let mut known = lock(&self.memory.rooms);
         known.retain(|id, _| state.nodes.contains_key(id));

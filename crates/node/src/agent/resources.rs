@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use hypervisor::{Hypervisor, NodeInfo};
+use hypervisor::NodeInfo;
 use opcodes::Failure;
 use storage::Space;
 
@@ -27,48 +27,53 @@ pub(super) struct Resources {
     pub group: Option<Space>,
 }
 
-/// What was found last, and whose turn it is to look.
-#[derive(Clone, Default)]
+/// What the slow ones said last.
+#[derive(Default)]
 pub(super) struct Known {
-    /// With the folder and the volume group that were asked about.
-    last: Arc<Mutex<Option<(Asked, Resources)>>>,
+    /// By hypervisor.
+    machine: Recent<NodeInfo>,
+    /// By volume group.
+    group: Recent<Space>,
+}
+
+/// What was found last and of what, and whose turn it is to look.
+struct Recent<T> {
+    last: Arc<Mutex<Option<(String, T)>>>,
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-type Asked = (PathBuf, String);
-
-impl Known {
-    fn last(&self, asked: &Asked) -> Option<Resources> {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        last.filter(|(of, _)| of == asked).map(|(_, last)| last)
+impl<T> Default for Recent<T> {
+    fn default() -> Self {
+        Self { last: Arc::default(), turn: Arc::default() }
     }
 }
 
-impl Agent {
-    /// What there is now; with `soon` what there was when it was last looked, if that takes too long now.
-    pub(super) async fn resources(&self, folder: &Path, volumes: &str, soon: bool) -> Result<Resources, Failure> {
-        // Under Xen, this system's kernel knows only its own share of the machine.
-        let lowest = self.hypervisor("xen-pvm").or_else(|_| self.hypervisor("kvm"))?.clone();
-        let known = self.resources.clone();
-        let asked = (folder.to_owned(), volumes.to_owned());
-        let turn = known.turn.clone().try_lock_owned();
-        if soon
-            && turn.is_err()
-            && let Some(last) = known.last(&asked)
-        {
+impl<T: Clone + Send + 'static> Recent<T> {
+    /// What `look` finds; with `soon` what was found before, if that takes too long now. It is carried on for who asks next.
+    async fn get(
+        &self,
+        of: &str,
+        soon: bool,
+        look: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let before = || {
+            let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            last.filter(|(asked, _)| soon && asked == of).map(|(_, last)| last)
+        };
+        let turn = self.turn.clone().try_lock_owned();
+        if let Some(last) = before().filter(|_| turn.is_err()) {
             return Ok(last);
         }
-        let look = look(lowest, self.config.replicas(), folder.to_owned(), volumes.to_owned());
-        let (noted, of) = (known.clone(), asked.clone());
+        let (noted, asked) = (self.last.clone(), of.to_owned());
         let mut looking = tokio::spawn(async move {
             let _turn = turn;
             let found = look.await?;
-            *noted.last.lock().unwrap_or_else(PoisonError::into_inner) = Some((of, found.clone()));
+            *noted.lock().unwrap_or_else(PoisonError::into_inner) = Some((asked, found.clone()));
             Ok(found)
         });
         let found = match tokio::time::timeout(SOON, &mut looking).await {
             Ok(found) => found,
-            Err(_) => match known.last(&asked).filter(|_| soon) {
+            Err(_) => match before() {
                 Some(last) => return Ok(last),
                 None => looking.await,
             },
@@ -77,20 +82,25 @@ impl Agent {
     }
 }
 
-async fn look(
-    lowest: Arc<dyn Hypervisor>,
-    replicas: PathBuf,
-    folder: PathBuf,
-    volumes: String,
-) -> Result<Resources, Failure> {
-    let info = lowest.node_info().await.map_err(hypervisor_failed)?;
-    let files = storage::space(&folder).map_err(storage_failed)?;
-    if volumes.is_empty() {
-        let mirrors = storage::space(&replicas).map_err(storage_failed)?;
-        return Ok(Resources { info, files, mirrors, group: None });
+impl Agent {
+    /// What there is now; with `soon` what there was when it was last looked, if that takes too long now.
+    pub(super) async fn resources(&self, folder: &Path, volumes: &str, soon: bool) -> Result<Resources, Failure> {
+        // Under Xen, this system's kernel knows only its own share of the machine.
+        let lowest = self.hypervisor("xen-pvm").or_else(|_| self.hypervisor("kvm"))?.clone();
+        let name = lowest.name();
+        let machine = async move { lowest.node_info().await.map_err(hypervisor_failed) };
+        let group = async {
+            if volumes.is_empty() {
+                return Ok(None);
+            }
+            let path = PathBuf::from(volumes);
+            self.resources.group.get(volumes, soon, async move { Ok(group_space(&path).await) }).await.map(Some)
+        };
+        let (info, group) = tokio::try_join!(self.resources.machine.get(name, soon, machine), group)?;
+        let space = |folder| storage::space(folder).map_err(storage_failed);
+        let replicas = self.config.replicas();
+        Ok(Resources { info, files: space(folder)?, mirrors: group.map_or_else(|| space(&replicas), Ok)?, group })
     }
-    let group = group_space(Path::new(&volumes)).await;
-    Ok(Resources { info, files, mirrors: group, group: Some(group) })
 }
 
 /// The space of a volume group; none if it can't be had. Who asks for a node's memory must not fail for its volumes.
@@ -102,4 +112,24 @@ async fn group_space(folder: &Path) -> Space {
     };
     tracing::warn!(group = %folder.display(), why, "the volume group counts as full");
     Space { total_mib: 0, free_mib: 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn who_is_in_a_hurry_gets_what_was_found_before_of_the_same_thing() {
+        let recent = Recent::default();
+        let slow = |found: u8| async move {
+            tokio::time::sleep(10 * SOON).await;
+            Ok(found)
+        };
+        assert_eq!(recent.get("a", true, slow(1)).await, Ok(1));
+        assert_eq!(recent.get("a", true, slow(2)).await, Ok(1));
+        tokio::time::sleep(10 * SOON).await;
+        assert_eq!(recent.get("a", true, slow(3)).await, Ok(2));
+        assert_eq!(recent.get("a", false, slow(4)).await, Ok(4));
+        assert_eq!(recent.get("b", true, slow(5)).await, Ok(5));
+    }
 }
