@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use jobs::Handle;
-use opcodes::wire::{Cell, Query, Request, Resource, Table};
+use opcodes::wire::{Query, Request, Resource, Table};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
@@ -32,11 +32,13 @@ impl Asker {
     /// # Errors
     /// The daemon's refusal.
     pub async fn ask<T: DeserializeOwned>(&self, request: Request) -> Result<T, Problem> {
+        serde_json::from_value(self.reply(request).await?).map_err(not_understood)
+    }
+
+    async fn reply(&self, request: Request) -> Result<Value, Problem> {
         let may_change = self.role == Role::Admin || changes(&request);
         let caller = Caller { name: self.name.clone(), may_change };
-        let reply = answer(Arc::clone(&self.handle), caller, request).await?;
-        serde_json::from_value(reply)
-            .map_err(|error| opcodes::Failure::failed(format!("The daemon's answer is not understood: {error}")).into())
+        Ok(answer(Arc::clone(&self.handle), caller, request).await?)
     }
 
     /// A table.
@@ -62,9 +64,19 @@ impl Asker {
         fields: &[&str],
         names: Option<Vec<String>>,
     ) -> Result<Vec<Map<String, Value>>, Problem> {
-        let table = self.table(what, fields.iter().map(|name| (*name).to_owned()).collect(), names).await?;
-        let object = |row: Vec<Cell>| fields.iter().zip(row).map(|(name, cell)| ((*name).to_owned(), cell.1)).collect();
-        Ok(table.data.into_iter().map(object).collect())
+        let query = Query { what, fields: fields.iter().map(|name| (*name).to_owned()).collect(), names };
+        let mut table = self.reply(Request::Query(query)).await?;
+        let rows =
+            table.get_mut("data").and_then(Value::as_array_mut).ok_or_else(|| not_understood("it has no rows"))?;
+        // Values are moved out of their cells; to read a `Table` would make each of them anew. A map is made of what is in
+        // order without a search.
+        let mut columns: Vec<_> = fields.iter().enumerate().collect();
+        columns.sort_by_key(|(_, name)| **name);
+        let object = |row: &mut Value| {
+            let mut value = |column: usize| Some(row.get_mut(column)?.get_mut(1)?.take());
+            columns.iter().map(|(column, name)| Some(((**name).to_owned(), value(*column)?))).collect::<Option<_>>()
+        };
+        rows.iter_mut().map(object).collect::<Option<_>>().ok_or_else(|| not_understood("a cell is missing"))
     }
 
     /// One object.
@@ -85,6 +97,10 @@ impl Asker {
         let found = self.objects(what, fields, Some(vec![name.to_owned()])).await?;
         found.into_iter().next().ok_or_else(|| Problem::unknown(kind, name))
     }
+}
+
+fn not_understood(why: impl std::fmt::Display) -> Problem {
+    opcodes::Failure::failed(format!("The daemon's answer is not understood: {why}")).into()
 }
 
 /// What is listed under that name.
