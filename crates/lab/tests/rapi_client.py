@@ -1,8 +1,7 @@
 """Calls every method of Ganeti's own client (Debian's python3-ganeti-rapi) on a cluster, and compares what came of it.
 
-Expects two nodes and a witness, no instances, a job in DELAY that does not end, a user in RAPI_USER and RAPI_PASSWORD,
-and the cluster's certificate in CA. Methods that Cardume does not have yet have to say so: they are listed in the end, and
-this fails as soon as one of them works.
+Expects two nodes and a witness, of which node02 has a fence agent; one instance, 'lost', whose disk is gone; a job in DELAY
+that does not end; a user in RAPI_USER and RAPI_PASSWORD; and the cluster's certificate in CA. In the end node02 is off.
 """
 
 import os
@@ -102,6 +101,11 @@ same(rapi.GetJobStatus(reasoned)["ops"][0]["reason"][0][:2], ["gnt:user", "a tes
 done(rapi.ModifyCluster(diskparams={"drbd": {"sparse": True}}))
 same(rapi.GetInfo()["diskparams"]["drbd"]["sparse"], True)
 same(rapi.GetClusterTags(), [])
+
+# --- a disk that is gone ------------------------------------------------------------------------------
+done(rapi.RecreateInstanceDisks("lost", disks=[0]))
+failed("is still there on node 'node01'", rapi.RecreateInstanceDisks("lost", disks=[0]))
+done(rapi.DeleteInstance("lost"))
 
 # --- an instance --------------------------------------------------------------------------------------
 made = rapi.CreateInstance(
@@ -204,7 +208,6 @@ same(rapi.GetInstances(), ["vm2", "vm3"])
 done(rapi.RenameInstance("vm3", "vm1", name_check=False, ip_check=False))
 done(rapi.ReinstallInstance("vm1", os="busybox+default", no_startup=True))
 same(instance()["status"], "ADMIN_down")
-failed("is still there on node 'node01'", rapi.RecreateInstanceDisks("vm1", disks=[0]))
 same(done(rapi.PrepareExport("vm1", "local")), [None])
 refused(501, "exports with 'mode'", "PrepareExport", "vm1", "remote")
 same(done(rapi.ExportInstance("vm1", "local", "node02", shutdown=True)), [[True, [True]]])
@@ -242,10 +245,9 @@ same(rapi.GetFilter(rule)["priority"], 2)
 rapi.DeleteFilter(rule)
 same(rapi.GetFilters(), [])
 
-# --- storage and power --------------------------------------------------------------------------------
+# --- storage ------------------------------------------------------------------------------------------
 [[[place, size]]] = done(rapi.GetNodeStorageUnits("node01", "file", "name,size"))
 assert place.startswith("/") and size > 0, (place, size)
-failed("names a fence agent", rapi.PowercycleNode("node02"))
 # These nodes have no LVM; those of machines.rs have.
 failed("'sda' is not among", rapi.ModifyNodeStorageUnits("node01", "lvm-pv", "sda", allocatable=True))
 failed("'vg' is not among", rapi.RepairNodeStorageUnits("node01", "lvm-vg", "vg"))
@@ -260,6 +262,9 @@ rapi = connect("node02", "wrong")
 refused(401, "name or password is wrong", "GetInfo")
 rapi = connect("witness")
 refused(421, "is a witness", "GetInfo")
+
+rapi = connect("node01")
+done(rapi.PowercycleNode("node02"))
 
 same(called, methods)
 print(f"{len(methods)} methods were called")

@@ -57,13 +57,13 @@ fn a_cluster_is_switched_off_and_on_and_takes_back_a_node_that_has_forgotten_it(
 }
 
 /// Gives a node a fence agent for power cycles, which node01 can run.
-fn can_be_cycled(cluster: &Cluster, node: &str) {
+pub fn can_be_cycled(cluster: &Cluster, node: &str) {
     let agent = include_str!("fence_cycle.sh");
     cluster.ok("node01", &format!("cat >/run/fence_cycle <<'END'\n{agent}END\nchmod 755 /run/fence_cycle"));
     cluster.ok("node01", &format!("cardume ha fence {node} /run/fence_cycle port={node}"));
 }
 
 /// Whether a node's outlet is off.
-fn is_off(cluster: &Cluster, node: &str) -> bool {
+pub fn is_off(cluster: &Cluster, node: &str) -> bool {
     cluster.run("node01", &format!("printf 'port={node}\\naction=status' | fence_lab")).code() == 2
 }

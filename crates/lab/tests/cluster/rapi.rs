@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::power::{can_be_cycled, is_off};
 use crate::support::*;
 
 /// What the client does, and what has to come of it.
@@ -15,6 +16,9 @@ fn ganetis_client_works_unchanged() {
     for node in ["node01", "node02", "witness"] {
         cluster.ok(node, "echo 'correct horse' | cardume rapi-user tester --role admin");
     }
+    cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 8m --no-install -n node01 lost"));
+    cluster.ok("node01", "rm /srv/ganeti/file-storage/lost/*.disk0");
+    can_be_cycled(&cluster, "node02");
     // It waits on no node and takes no locks: nothing but its own followers notices it.
     let said = cluster.ok("node01", "gnt-debug delay --submit --no-locks 3600");
     let delay: String = said.chars().filter(char::is_ascii_digit).collect();
@@ -26,6 +30,7 @@ fn ganetis_client_works_unchanged() {
     let output = client.timeout(Duration::from_secs(240)).output().unwrap();
     assert!(output.status.success(), "{}{}", output.stdout, output.stderr);
     println!("{}", output.stdout);
+    assert!(is_off(&cluster, "node02"));
 
     let log = std::fs::read_to_string(cluster.at("node02").daemon_log()).unwrap();
     let is_audited = |line: &str| ["audit", "tester", "INSTANCE_REMOVE(vm1)"].iter().all(|word| line.contains(word));
