@@ -83,14 +83,16 @@ pub(super) fn say(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
-/// Runs a command that has to succeed, and returns how long it took, in milliseconds. Entering the node's namespaces is
-/// part of it.
+/// Runs a command that has to succeed, and returns how long it took, in milliseconds, by the clock of a shell on the node: to
+/// get into the node takes the lab as long as a listing does.
 pub(super) fn timed(node: &Node, line: &str) -> anyhow::Result<f64> {
-    let output = node.exec(line.split(' '))?;
-    if !output.status.success() {
-        bail!("'{line}' on {} failed: {}", node.name, output.stderr);
+    const SCRIPT: &str =
+        r#"a=$EPOCHREALTIME; "$@" >/dev/null && b=$EPOCHREALTIME && echo $((${b/[.,]/} - ${a/[.,]/}))"#;
+    let output = node.exec(["bash", "-c", SCRIPT, "bash"].into_iter().chain(line.split(' ')))?;
+    match output.stdout.trim().parse::<f64>() {
+        Ok(micros) => Ok(micros / 1000.0),
+        Err(_) => bail!("'{line}' on {} failed: {}", node.name, output.stderr),
     }
-    Ok(output.elapsed.as_secs_f64() * 1000.0)
 }
 
 fn instances(lab: &Lab, real: bool) -> anyhow::Result<()> {

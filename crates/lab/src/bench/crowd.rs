@@ -10,7 +10,7 @@ use serde_json::json;
 use super::ControlArgs;
 use super::control::{no_op, nothing, say, submit, succeeds, timed};
 use super::table::{Measure, Peer};
-use crate::{Api, Cable, Config, Cut, Lab, Node};
+use crate::{Api, Cable, Config, Cut, Lab, Node, Part};
 
 /// Jobs that are queued at once, and the instances with which Ganeti was measured.
 const BATCH: usize = 100;
@@ -20,10 +20,19 @@ pub(super) const NODES: u8 = 4;
 const FEW: u8 = 16;
 /// Nodes that vote in a large cluster.
 const VOTERS: u8 = 5;
+/// Nodes of a large cluster that get their instances at the same time.
+const PLUGGED: usize = 2;
+/// How long a node may take to get what it has missed, and where it shows that.
+const CATCH_UP: Duration = Duration::from_secs(300);
+const INSTANCE_LIST: &str = "/run/cardume/ssconf/ssconf_instance_list";
 /// Clients that ask at the same time.
 const CLIENTS: usize = 8;
 /// How often each command is typed.
 const TIMES: usize = 10;
+
+/// The key exchange is the one that Debian's curl offers first. A machine that is set to offer P-384 would spend a third of a
+/// request on that.
+const CURL: &str = "curl -fsSk --curves X25519:prime256v1";
 
 /// Commands, with Ganeti's milliseconds.
 const COMMANDS: [(&str, Option<f64>); 6] = [
@@ -72,7 +81,7 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     let user = node.exec(["sh", "-c", "echo 'correct horse' | cardume rapi-user bench --role read"])?;
     ensure!(user.status.success(), "no user of the remote API: {}", user.stderr);
     let get = |path: &str| {
-        let line = format!("curl -fsSk -o /dev/null -w %{{time_total}} https://node01:5080{path} -u");
+        let line = format!("{CURL} -o /dev/null -w %{{time_total}} https://node01:5080{path} -u");
         let said = node.exec(line.split(' ').chain(["bench:correct horse"]))?;
         let seconds = said.stdout.parse::<f64>().ok().filter(|_| said.status.success());
         anyhow::Ok(seconds.with_context(|| format!("curl says: {}", said.stderr))? * 1000.0)
@@ -83,10 +92,10 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     ] {
         measures.push(ms(name, (0..TIMES).map(|_| get(path)).collect::<Result<_, _>>()?, peer));
     }
-    let (count, curl) =
-        (CLIENTS * 5, "curl -fsSk -u 'bench:correct horse' -H 'Connection: close' -Z --parallel-immediate");
+    let count = CLIENTS * 5;
     let many = format!(
-        "{curl} --parallel-max {CLIENTS} 'https://node01:5080/2/instances?bulk=1&reason=[1-{count}]' >/dev/null"
+        "{CURL} -u 'bench:correct horse' -H 'Connection: close' -Z --parallel-immediate --parallel-max {CLIENTS} \
+         'https://node01:5080/2/instances?bulk=1&reason=[1-{count}]' >/dev/null"
     );
     let many = node.exec(["sh", "-c", &many])?;
     ensure!(many.status.success(), "curl says: {}", many.stderr);
@@ -95,13 +104,12 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
         vec![many.elapsed.as_secs_f64() * 1000.0 / count as f64],
         Some(204.0),
     ));
-    measures.push(Measure::of(
-        "memory of daemon and guard (RSS), master",
-        "MiB",
-        vec![(node.usage()?.rss >> 20) as f64],
-        None,
-    ));
-    measures.push(ms("the master's daemon killed, until a job is done", vec![restart(&node)?], None));
+    let mib = |name, bytes: u64| Measure::of(name, "MiB", vec![(bytes >> 20) as f64], None);
+    measures.push(mib("memory of the daemon (RSS), master", node.usage_of(&Part::Daemon)?.rss));
+    measures.push(mib("memory of daemon and guard, each page once, master", node.resident()?));
+    let (loaded, working) = restart(&node)?;
+    measures.push(ms("the master's daemon killed, until it has the state again", vec![loaded], None));
+    measures.push(ms("the same, until a master is elected and a job is done", vec![working], None));
     lab.kill(&name(nodes))?;
     measures.push(ms("gnt-instance list, from a node's death on", typed("gnt-instance list")?, Some(5200.0)));
     if nodes <= FEW {
@@ -117,39 +125,44 @@ fn name(node: impl Into<u32>) -> String {
     format!("node{:02}", node.into())
 }
 
-/// Makes a large cluster with its instances. On one machine each entry of the log costs as many daemons as follow it, so a node
-/// that has its instances is unplugged until all have.
+/// Makes a large cluster with its instances. On one machine each entry of the log costs as many daemons as follow it, so nodes
+/// are unplugged while others get theirs.
 fn grow(lab: &Lab, init: &[&str], nodes: u8, creations: &[Opcode]) -> anyhow::Result<()> {
     let master = lab.node("node01")?;
     lab.form_of(&[name(1u8)], init)?;
     timed(&master, "cardume ha disarm")?;
-    for (place, node) in (1..=nodes).map(name).enumerate() {
-        let votes = place < VOTERS.into();
-        if place > 0 {
-            lab.wait_for_daemon(&node)?;
-            lab.add_node("node01", &node, &[])?;
-        }
-        let own: Vec<Opcode> = creations.iter().skip(place).step_by(nodes.into()).cloned().collect();
-        each_of(&master, &own)?;
-        timed(&master, "gnt-job autoarchive all")?;
-        if !votes {
-            lab.wait_for_voters("node01", VOTERS.into())?;
-            lab.cut(&node, Cable::Public, Cut::Both)?;
-        }
-        if place % 10 == 9 {
-            say(&format!("{} nodes have their instances.", place + 1));
-        }
+    for node in (2..=nodes).map(name) {
+        lab.wait_for_daemon(&node)?;
+        lab.add_node("node01", &node, &[])?;
     }
-    let has_all = format!(
-        "until [ $(wc -l </run/cardume/ssconf/ssconf_instance_list) = {} ]; do sleep 0.2; done",
-        creations.len()
-    );
-    for some in (VOTERS + 1..=nodes).map(name).collect::<Vec<_>>().chunks(FEW.into()) {
+    lab.wait_for_voters("node01", VOTERS.into())?;
+    say(&format!("{nodes} nodes have joined."));
+    let voters = Api::of(&master)?.status()?.voters;
+    let others: Vec<String> = (1..=nodes).map(name).filter(|node| !voters.contains(node)).collect();
+    let unplug = |some: &[String]| some.iter().try_for_each(|node| lab.cut(node, Cable::Public, Cut::Both));
+    let plug = |some: &[String], instances: usize| {
+        let has_all = format!("until [ $(wc -l <{INSTANCE_LIST}) = {instances} ]; do sleep 0.2; done");
         some.iter().try_for_each(|node| lab.heal(node))?;
-        for node in some {
-            lab.node(node)?.command(["sh", "-c", &has_all]).timeout(Duration::from_secs(300)).output()?;
-        }
-        say(&format!("{} more are plugged in again.", some.len()));
+        some.iter()
+            .try_for_each(|node| lab.node(node)?.command(["sh", "-c", &has_all]).timeout(CATCH_UP).output().map(drop))
+    };
+    let create = |some: &[String]| {
+        let is_theirs = |op: &&Opcode| matches!(op, Opcode::InstanceCreate(op) if op.pnode.as_ref().is_some_and(|node| some.contains(node)));
+        let theirs: Vec<Opcode> = creations.iter().filter(is_theirs).cloned().collect();
+        theirs.chunks(BATCH).try_for_each(|batch| each_of(&master, batch).map(drop))?;
+        timed(&master, "gnt-job autoarchive all").map(|_| theirs.len())
+    };
+    unplug(&others)?;
+    let mut made = create(&Vec::from_iter(voters))?;
+    for some in others.chunks(PLUGGED) {
+        plug(some, made)?;
+        made += create(some)?;
+        unplug(some)?;
+        say(&format!("{made} instances are made."));
+    }
+    for some in others.chunks(FEW.into()) {
+        plug(some, made)?;
+        say(&format!("{} more nodes are plugged in again.", some.len()));
     }
     timed(&master, "cardume ha arm")?;
     Ok(lab.wait_for_arming("node01")?)
@@ -182,13 +195,19 @@ fn each_of(node: &Node, ops: &[Opcode]) -> anyhow::Result<f64> {
     Ok(begun.elapsed().as_secs_f64() * 1000.0 / ops.len() as f64)
 }
 
-/// Milliseconds from the death of a node's daemon until a job that is typed there has ended.
-fn restart(node: &Node) -> anyhow::Result<f64> {
+/// Milliseconds from the death of a node's daemon until the next one knows the cluster, and until a job that is typed there has
+/// ended. An election lies between the two, which takes as much longer as leases do.
+fn restart(node: &Node) -> anyhow::Result<(f64, f64)> {
     let begun = Instant::now();
+    let until = |works: &dyn Fn() -> anyhow::Result<()>| {
+        while let Err(error) = works() {
+            ensure!(begun.elapsed() < Duration::from_secs(120), error);
+            thread::sleep(Duration::from_millis(20));
+        }
+        Ok(begun.elapsed().as_secs_f64() * 1000.0)
+    };
+    let api = Api::of(node)?;
     node.kill_daemon()?;
-    while let Err(error) = timed(node, "gnt-debug delay 0") {
-        ensure!(begun.elapsed() < Duration::from_secs(120), error);
-        thread::sleep(Duration::from_millis(20));
-    }
-    Ok(begun.elapsed().as_secs_f64() * 1000.0)
+    let loaded = until(&|| api.status()?.cluster.map(drop).context("the daemon knows no cluster"))?;
+    Ok((loaded, until(&|| timed(node, "gnt-debug delay 0").map(drop))?))
 }
