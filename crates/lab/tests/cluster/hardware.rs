@@ -8,7 +8,7 @@ fn inside(cluster: &Cluster, line: &str) -> String {
 }
 
 /// Gives the guest's interface with that hardware address an address, as soon as it is there.
-fn configure(cluster: &Cluster, mac: &str, address: &str) {
+pub fn configure(cluster: &Cluster, mac: &str, address: &str) {
     let find =
         format!("until f=$(grep -l {mac} /sys/class/net/*/address); do sleep 0.1; done; d=$(basename ${{f%/*}})");
     inside(cluster, &format!("{find}; ip link set $d up; ip address add {address}/24 dev $d"));
@@ -20,7 +20,7 @@ fn disk_of(mib: u64) -> String {
 }
 
 #[track_caller]
-fn hotplug(cluster: &Cluster, change: &str) {
+pub fn hotplug(cluster: &Cluster, change: &str) {
     let said = cluster.ok("node01", &format!("gnt-instance modify {change} vm1"));
     assert!(said.contains("hotplug -> done"), "{said}");
 }

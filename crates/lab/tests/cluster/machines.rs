@@ -1,11 +1,12 @@
 //! Nodes that are whole machines, with what the machine below lacks: logical volumes and KVM. One has systemd, the other has not.
 
 use std::net::Ipv4Addr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use lab::probe::Continuity;
 use lab::{Cable, Cut};
 
+use crate::hardware::{configure, hotplug};
 use crate::support::*;
 use crate::systems::{SIZE, log_in};
 use crate::vigil::Moment;
@@ -13,6 +14,8 @@ use crate::volumes::{SECOND_DEVICE, devices_of_node02, part_the_disks, volumes};
 
 /// Answers that are waited for before and after something.
 const ANSWERS: usize = 10;
+/// Longer than a lease, the time for which a guard keeps stopped guests, and any patience with their disks together.
+const LONG_PARTITION: Duration = Duration::from_secs(120);
 
 /// The guest of a node that loses its power is booted on the other one; the dead node comes back with all that it missed.
 fn outlives(cluster: &Cluster, guest: &Continuity, home: &str) {
@@ -25,7 +28,7 @@ fn outlives(cluster: &Cluster, guest: &Continuity, home: &str) {
     cluster.wait_for_sync("witness");
 }
 
-/// Ganeti's client closes a device of the group, which is then lost, and has the group repaired.
+/// Ganeti's client closes a device of the group, which is then lost, has the group repaired, and adopts a volume.
 fn devices_by_rapi(cluster: &Cluster) {
     let ask = |call: &str| {
         let client =
@@ -43,6 +46,34 @@ fn devices_by_rapi(cluster: &Cluster) {
     cluster.ok("node02", "losetup -d /dev/loop5");
     assert_eq!(ask("RepairNodeStorageUnits('node02', 'lvm-vg', 'xenvg')"), "/dev/vdb:Y\n");
     assert_eq!(cluster.ok("node02", "vgs --noheadings -o pv_count xenvg").trim(), "1");
+
+    cluster.ok("node02", "lvcreate --yes -Wn -Zn -L 12m -n old xenvg");
+    ask("CreateInstance('create', 'vm2', 'plain', [{'adopt': 'old'}], [], pnode='node02', no_install=True)");
+    assert_eq!(cluster.table("node01", "instance", "disk.size/0"), [["12"]]);
+    ask("DeleteInstance('vm2')");
+}
+
+/// vm1, on node02, is reached from the VLAN that its interface is in, and from no other.
+fn vlans(cluster: &Cluster) {
+    const MAC: &str = "aa:00:00:00:00:07";
+    let bridge = "ip link add br7 up type bridge vlan_filtering 1";
+    cluster.ok("node01", bridge);
+    cluster.ok("node02", bridge);
+    hotplug(cluster, &format!("--net add:mac={MAC},link=br7,vlan=7"));
+    for vlan in [7, 8] {
+        let port = format!("ip link add v{vlan} up type veth peer name p{vlan} && ip link set p{vlan} up master br7");
+        cluster.ok("node02", &format!("{port} && bridge vlan add dev p{vlan} vid {vlan} pvid untagged"));
+        cluster.ok("node02", &format!("ip address add 10.{vlan}.0.1/24 dev v{vlan}"));
+        configure(cluster, MAC, &format!("10.{vlan}.0.2"));
+    }
+    let is_only_in = |own: u8, other: u8| {
+        let reaches = |vlan: u8| cluster.run("node02", &format!("ping -c1 -W3 10.{vlan}.0.2")).status.success();
+        eventually("it answers in its VLAN", || reaches(own));
+        assert!(!reaches(other));
+    };
+    is_only_in(7, 8);
+    hotplug(cluster, "--net 1:vlan=8");
+    is_only_in(8, 7);
 }
 
 /// The page cache of a machine is lost with its power; in other labs it survives.
@@ -61,6 +92,7 @@ fn emulated_nodes_have_volumes_and_kvm_and_lose_their_page_cache_and_nothing_els
     assert!(qemu.contains("-accel kvm"), "{qemu}");
     let guest = Continuity::start(&cluster.client().unwrap(), address).unwrap();
     guest.wait(ANSWERS, PATIENCE).unwrap();
+    vlans(&cluster);
 
     outlives(&cluster, &guest, "node02");
     let history = guest.finish();
@@ -194,8 +226,11 @@ fn the_kernels_drbd_has_two_primaries_during_a_migration_and_at_no_other_time() 
     let cut = Moment::now();
     cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
     eventually("it was booted on the other node", || guest.boots_since(cut.at) > 0);
-    // Who is cut off stands still, with all that it was writing.
-    assert!(cluster.ok("node02", "cat /proc/drbd").contains(" s---"));
+    // Who is cut off stands still, with all that it was writing, however long that lasts: a domain that is destroyed with
+    // requests under way keeps its disk open for ever.
+    std::thread::sleep(LONG_PARTITION.saturating_sub(cut.at.elapsed()));
+    let still = cluster.ok("node02", "cat /proc/drbd; xl list");
+    assert!(still.contains(" s---") && still.contains("vm1"), "{still}");
     cluster.heal("node02").unwrap();
     cluster.wait_for_sync("witness");
     guest.wait(ANSWERS, PATIENCE).unwrap();
