@@ -19,6 +19,10 @@ use crate::error::{Error, Result};
 use crate::machine::{DiskSource, DiskSpec};
 use crate::rundir::RunDir;
 
+/// Makes DRBD copy what it sends (its User's Guide 8.4, "Setting DRBD module parameters for use with Xen"). Else it lends the
+/// guest's own pages to the network; Xen's side of a disk does not end a request, nor close the disk, while one is lent.
+const DRBD_COPIES: &str = "/sys/module/drbd/parameters/disable_sendpage";
+
 /// What is behind a disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Backing {
@@ -49,6 +53,9 @@ pub(super) async fn attach(dir: &RunDir, instance: &str, disk: &DiskSpec) -> Res
         DiskSource::File { path, .. } => {
             // `xl` would say so, too, but at length.
             fs::metadata(path).map_err(Error::io(format!("find {id} of instance {instance}, {}", path.display())))?;
+            if drbd_minor(path).is_some() {
+                fs::write(DRBD_COPIES, "1").map_err(Error::io(format!("write {DRBD_COPIES}")))?;
+            }
             Ok((Backing { id, path: path.clone(), served: None }, None))
         }
         DiskSource::Nbd { socket, export, reconnect_delay_s } => {
@@ -114,9 +121,13 @@ pub(super) fn are_busy(disks: &[Backing]) -> bool {
     disks.iter().any(|disk| is_suspended(&disk.path) || busy(disk).unwrap_or(false))
 }
 
+fn drbd_minor(device: &Path) -> Option<&str> {
+    device.to_str()?.strip_prefix("/dev/drbd")
+}
+
 /// Whether it is a device of DRBD that stands still. Requests wait before it then, where no counter sees them.
 fn is_suspended(device: &Path) -> bool {
-    let Some(minor) = device.to_str().and_then(|path| path.strip_prefix("/dev/drbd")) else { return false };
+    let Some(minor) = drbd_minor(device) else { return false };
     let all = fs::read_to_string("/proc/drbd").unwrap_or_default();
     let line = all.lines().find(|line| line.trim_start().starts_with(&format!("{minor}: ")));
     line.and_then(|line| line.split_whitespace().next_back()).is_some_and(|flags| flags.starts_with('s'))
