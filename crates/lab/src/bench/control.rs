@@ -83,8 +83,8 @@ pub(super) fn say(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
-/// Runs a command that has to succeed, and returns how long it took, in milliseconds, by the clock of a shell on the node: to
-/// get into the node takes the lab as long as a listing does.
+/// Runs a command that has to succeed, and returns how long it took, in milliseconds, by the clock of a shell on the node: the
+/// lab's way into the node is nothing that an administrator waits for.
 pub(super) fn timed(node: &Node, line: &str) -> anyhow::Result<f64> {
     const SCRIPT: &str =
         r#"a=$EPOCHREALTIME; "$@" >/dev/null && b=$EPOCHREALTIME && echo $((${b/[.,]/} - ${a/[.,]/}))"#;
