@@ -14,7 +14,7 @@ use crate::volumes::{SECOND_DEVICE, devices_of_node02, part_the_disks, volumes};
 
 /// Answers that are waited for before and after something.
 const ANSWERS: usize = 10;
-/// Longer than a lease, the time for which a guard keeps stopped guests, and any patience with their disks together.
+/// Longer than a lease and the time for which a guard keeps stopped guests together: it has ordered their end by then.
 const LONG_PARTITION: Duration = Duration::from_secs(120);
 
 /// The guest of a node that loses its power is booted on the other one; the dead node comes back with all that it missed.
