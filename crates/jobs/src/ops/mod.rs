@@ -22,6 +22,7 @@ mod migrate;
 mod mirrors;
 mod modify;
 mod networks;
+mod nics;
 mod nodes;
 mod place;
 mod policy;

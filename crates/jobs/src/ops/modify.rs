@@ -12,8 +12,9 @@ use opcodes::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::create::{check_memory_bounds, checked_ip, checked_mac, nic_network, nic_params, plan_nics};
+use super::create::check_memory_bounds;
 use super::instance::{current_run, find};
+use super::nics::{checked_ip, checked_mac, nic_network, nic_params, plan_nics};
 use super::spec::spec;
 use super::swap::{self, swap};
 use super::{disk_list, hotplug, policy, wrong_input, wrong_state};

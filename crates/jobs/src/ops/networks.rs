@@ -20,7 +20,7 @@ pub fn find_network(state: &State, name: &str) -> Result<NetworkId, Failure> {
 
 /// Three octets as hardware addresses begin with them.
 pub fn checked_mac_prefix(prefix: &str) -> Result<String, Failure> {
-    super::create::checked_mac(&format!("{prefix}:00:00:00"))
+    super::nics::checked_mac(&format!("{prefix}:00:00:00"))
         .map(|mac| mac[..8].to_owned())
         .map_err(|_| wrong_input(format!("Invalid MAC address prefix '{prefix}'; it has to be like aa:00:00")))
 }
