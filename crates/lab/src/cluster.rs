@@ -174,8 +174,13 @@ impl Lab {
             emulated::tools(&self.files, emulated, &layout::hosts(&named))?;
         }
         names.iter().try_for_each(|name| self.start_member(record, name))?;
-        // They boot side by side.
-        names.iter().try_for_each(|name| self.wait_for_machine(record, name))
+        // They boot, and install the package, side by side.
+        let record = &*record;
+        thread::scope(|scope| {
+            let machines = record.members.iter().filter(|member| member.machine.is_some());
+            let waits: Vec<_> = machines.map(|it| scope.spawn(|| self.wait_for_machine(record, &it.name))).collect();
+            waits.into_iter().try_for_each(|wait| wait.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        })
     }
 
     /// Waits until a node that is a whole machine has booted.
