@@ -59,7 +59,8 @@ fn small(args: &ControlArgs, real: bool) -> anyhow::Result<Vec<Measure>> {
     let lab = Lab::up(config)?;
     let what = if real { "three real guests" } else { "three instances of the hypervisor 'fake'" };
     say(&format!("Measuring with two nodes, a witness and {what}."));
-    let mut init = vec!["--enabled-hypervisors=kvm,fake", "--master-netdev=br0"];
+    let lease = format!("--lease={}", args.lease.unwrap_or(model::LEASE_MS));
+    let mut init = vec![&lease, "--enabled-hypervisors=kvm,fake", "--master-netdev=br0"];
     if real {
         init.extend(["-H", &parameters]);
     }

@@ -45,6 +45,9 @@ struct ControlArgs {
     /// Instances in the second part
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     instances: u32,
+    /// The length of leases [default: the usual one; 30000 with more than 16 nodes]
+    #[arg(long, value_name = "MS")]
+    lease: Option<u32>,
     /// What runs the three instances: real guests, or none
     #[arg(long, value_enum, default_value_t = Hypervisor::Kvm)]
     hypervisor: Hypervisor,
