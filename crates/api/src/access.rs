@@ -3,6 +3,7 @@
 use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
+use jobs::{Answer, to_answer};
 use opcodes::wire::Request;
 use opcodes::{ErrorCode, Failure};
 use serde_json::{Value, json};
@@ -112,14 +113,23 @@ pub(crate) fn describe(request: &Request) -> String {
 
 /// Takes out of a reply what only those may see who may change things: the steps and lines of a job that adds a node have the
 /// token in them, with which a machine could be joined.
-pub(crate) fn conceal(request: &Request, reply: &mut Value) {
-    let (Request::Job { .. }, Some(ops)) = (request, reply.get_mut("ops").and_then(Value::as_array_mut)) else {
-        return;
-    };
-    for op in ops.iter_mut().filter(|op| op["input"]["OP_ID"] == "OP_NODE_ADD") {
+pub(crate) fn conceal(request: &Request, reply: Answer) -> Result<Answer, Failure> {
+    if !matches!(request, Request::Job { .. }) {
+        return Ok(reply);
+    }
+    let mut job: Value = read(&reply)?;
+    let ops = job.get_mut("ops").and_then(Value::as_array_mut).into_iter().flatten();
+    for op in ops.filter(|op| op["input"]["OP_ID"] == "OP_NODE_ADD") {
         op["log"] = json!([]);
         op["steps"] = json!({});
     }
+    to_answer(&job)
+}
+
+/// Reads the daemon's reply.
+pub(crate) fn read<'a, T: serde::Deserialize<'a>>(reply: &'a Answer) -> Result<T, Failure> {
+    serde_json::from_str(reply.get())
+        .map_err(|why| Failure::failed(format!("The daemon's answer is not understood: {why}")))
 }
 
 #[cfg(test)]
@@ -173,8 +183,8 @@ mod tests {
     fn readers_of_jobs_see_no_join_token() {
         let request = Request::Job { id: JobId(1), after: 0, status: None, wait: 0 };
         let op = |id| json!({"input": {"OP_ID": id}, "log": ["word"], "steps": {"plan": "word"}, "status": "running"});
-        let mut reply = json!({"ops": [op("OP_NODE_ADD"), op("OP_TEST_DELAY")]});
-        conceal(&request, &mut reply);
+        let reply = to_answer(&json!({"ops": [op("OP_NODE_ADD"), op("OP_TEST_DELAY")]})).unwrap();
+        let reply: Value = read(&conceal(&request, reply).unwrap()).unwrap();
         assert_eq!(reply["ops"][1], op("OP_TEST_DELAY"));
         assert_eq!(
             reply["ops"][0],

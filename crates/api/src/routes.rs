@@ -11,10 +11,9 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use jobs::{Console, Handle};
+use jobs::{Answer, Console, Handle};
 use opcodes::Failure;
 use opcodes::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, Request};
-use serde_json::Value;
 
 use crate::access::{Caller, changes, conceal, describe};
 use crate::refusal::Refusal;
@@ -41,7 +40,7 @@ async fn call(
     State(handle): State<Arc<dyn Handle>>,
     caller: Caller,
     body: Result<axum::body::Bytes, BytesRejection>,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<Answer>, Refusal> {
     let body = body.map_err(|error| match error.status() {
         StatusCode::PAYLOAD_TOO_LARGE => Refusal::not_understood(
             StatusCode::PAYLOAD_TOO_LARGE,
@@ -55,12 +54,12 @@ async fn call(
     answer(handle, caller, request).await.map(Json)
 }
 
-async fn status(State(handle): State<Arc<dyn Handle>>, caller: Caller) -> Result<Json<Value>, Refusal> {
+async fn status(State(handle): State<Arc<dyn Handle>>, caller: Caller) -> Result<Json<Answer>, Refusal> {
     answer(handle, caller, Request::Status).await.map(Json)
 }
 
 /// Answers a request, if the caller may ask it, and keeps a record.
-pub(crate) async fn answer(handle: Arc<dyn Handle>, caller: Caller, request: Request) -> Result<Value, Refusal> {
+pub(crate) async fn answer(handle: Arc<dyn Handle>, caller: Caller, request: Request) -> Result<Answer, Refusal> {
     let what = describe(&request);
     let changing = changes(&request);
     record(&caller, &what, changing);
@@ -78,12 +77,8 @@ pub(crate) async fn answer(handle: Arc<dyn Handle>, caller: Caller, request: Req
             }
         }
         Ok(()) => match handle.call(request.clone(), &caller.name).await {
-            Ok(mut reply) => {
-                if !caller.may_change {
-                    conceal(&request, &mut reply);
-                }
-                Ok(reply)
-            }
+            Ok(reply) if caller.may_change => Ok(reply),
+            Ok(reply) => conceal(&request, reply).map_err(Refusal::from),
             Err(failure) => Err(Refusal::from(failure)),
         },
     };

@@ -12,7 +12,7 @@ use axum::body::Body;
 use axum::http::{Method, Request as HttpRequest};
 use base64::Engine as _;
 use http_body_util::BodyExt;
-use jobs::{Console, Handle};
+use jobs::{Answer, Console, Handle, to_answer};
 use model::{Job, JobId, JobStatus, Op, Timestamp};
 use opcodes::wire::{Cell, Query, Request, Resource, Table};
 use opcodes::{Failure, Opcode, fields};
@@ -86,17 +86,17 @@ fn job(id: JobId) -> Job {
 
 #[async_trait]
 impl Handle for Script {
-    async fn call(&self, request: Request, user: &str) -> Result<Value, Failure> {
+    async fn call(&self, request: Request, user: &str) -> Result<Answer, Failure> {
         let reply = match &request {
-            Request::Query(query) => return Ok(json!(table(query)?)),
-            Request::Job { id, .. } => return Ok(json!(job(*id))),
-            Request::ClusterSettings => return Ok(json!({"name": "cluster01", "tags": ["blue"]})),
+            Request::Query(query) => return to_answer(&table(query)?),
+            Request::Job { id, .. } => return to_answer(&job(*id)),
+            Request::ClusterSettings => return to_answer(&json!({"name": "cluster01", "tags": ["blue"]})),
             Request::Submit(_) | Request::Try(_) => json!(17),
             Request::CancelJob { .. } => Value::Null,
             other => panic!("the remote API must not ask for {other:?}"),
         };
         self.asked.lock().unwrap().push((request, user.to_owned()));
-        Ok(reply)
+        to_answer(&reply)
     }
 
     async fn console(&self, _: &str, _: &str) -> Result<Box<dyn Console>, Failure> {

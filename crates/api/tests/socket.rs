@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::header::{CONNECTION, HOST, UPGRADE};
 use hyper::{Method, Request as HttpRequest, StatusCode};
 use hyper_util::rt::TokioIo;
-use jobs::{Console, Handle};
+use jobs::{Console, Handle, to_answer};
 use model::JobId;
 use opcodes::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, Request};
 use opcodes::{ErrorCode, Failure};
@@ -34,14 +34,14 @@ struct Script {
 
 #[async_trait]
 impl Handle for Script {
-    async fn call(&self, request: Request, user: &str) -> Result<Value, Failure> {
+    async fn call(&self, request: Request, user: &str) -> Result<jobs::Answer, Failure> {
         match request {
-            Request::Status => Ok(json!({ "user": user })),
+            Request::Status => to_answer(&json!({ "user": user })),
             Request::CancelJob { id } => {
                 let _ = self.done.send("begun".into());
                 self.go_on.notified().await;
                 let _ = self.done.send(format!("cancelled {id} for {user}"));
-                Ok(Value::Null)
+                to_answer(&())
             }
             Request::ArchiveJob { .. } => panic!("a defect"),
             Request::NodeInfo { names } => Err(Failure::unknown("Node", names.join(","))),

@@ -3,13 +3,25 @@
 use async_trait::async_trait;
 use opcodes::Failure;
 use opcodes::wire::Request;
-use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A guest's serial console: what is written goes to the guest, what it prints can be read.
 pub trait Console: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Console for T {}
+
+/// The reply to a request, as the text of its JSON. A listing is passed from node to node and to its client as it is: as a tree
+/// of values it would be ten times as large, and be made anew at each step.
+pub type Answer = Box<RawValue>;
+
+/// Writes a reply.
+///
+/// # Errors
+/// It is nothing that JSON can say.
+pub fn to_answer(reply: &impl serde::Serialize) -> Result<Answer, Failure> {
+    to_raw_value(reply).map_err(|error| Failure::failed(format!("the answer can't be written: {error}")))
+}
 
 /// The daemon. Implemented by the room `node`, used by the room `api`.
 #[async_trait]
@@ -18,7 +30,7 @@ pub trait Handle: Send + Sync + 'static {
     ///
     /// # Errors
     /// A [`Failure`] for the user.
-    async fn call(&self, request: Request, user: &str) -> Result<Value, Failure>;
+    async fn call(&self, request: Request, user: &str) -> Result<Answer, Failure>;
 
     /// Opens an instance's serial console, wherever it runs.
     ///

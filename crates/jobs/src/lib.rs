@@ -22,7 +22,7 @@ mod world;
 
 pub use context::{Context, Halt};
 pub use entry::Entry;
-pub use handle::{Console, Handle};
+pub use handle::{Answer, Console, Handle, to_answer};
 pub use runner::Runner;
 pub use standing::standing_warning;
 pub use threshold::DRY_RUN;

@@ -6,10 +6,10 @@ use std::time::Duration;
 use consensus::ReadError;
 use failover::STRICT_VOTERS;
 use jobs::agent::{Call, Reply};
+use jobs::{Answer, to_answer};
 use model::{Applied, Command, Job, JobId, JobStatus, NewJob, NodeId, State};
-use opcodes::wire::{Cell, NodeStatus, Query, Request, Resource, Submit, Table};
+use opcodes::wire::{NodeStatus, Query, Request, Resource, Submit};
 use opcodes::{ErrorCode, Failure};
-use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::config::{MASTER_PATIENCE, address_lease};
@@ -33,16 +33,16 @@ const FOLLOW: Duration = Duration::from_secs(5);
 const FAILOVER: Duration = Duration::from_secs(15);
 
 /// Answers a request that came to this member.
-pub async fn answer(member: &Arc<Member>, request: Request, user: &str) -> Result<Value, Failure> {
+pub async fn answer(member: &Arc<Member>, request: Request, user: &str) -> Result<Answer, Failure> {
     match request {
-        Request::Status => to_json(&status(member)),
-        Request::MasterFailover => master_failover(member).await.map(|()| Value::Null),
+        Request::Status => to_answer(&status(member)),
+        Request::MasterFailover => master_failover(member).await.map(|()| Answer::default()),
         request => ask_master(member, &request, user).await,
     }
 }
 
 /// Answers on the master, wherever that is. While it is being replaced this waits, as long as nothing was sent.
-async fn ask_master(member: &Arc<Member>, request: &Request, user: &str) -> Result<Value, Failure> {
+async fn ask_master(member: &Arc<Member>, request: &Request, user: &str) -> Result<Answer, Failure> {
     let within = match request {
         Request::Job { wait, .. } => MASTER_PATIENCE + patience(*wait),
         _ => MASTER_PATIENCE * 6,
@@ -208,36 +208,36 @@ async fn master_failover(member: &Arc<Member>) -> Result<(), Failure> {
 }
 
 /// Answers on the node that is the master.
-pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Result<Value, Failure> {
+pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Result<Answer, Failure> {
     let Some(office) = member.office.borrow().clone() else {
         return Err(Failure::no_master(format!("'{}' is not the master any more; try again", member.name())));
     };
     match request {
-        Request::Submit(submit) => to_json(&queue(&office, submit, user, false).await?),
-        Request::Try(submit) => to_json(&queue(&office, submit, user, true).await?),
-        Request::Job { id, after, status, wait } => to_json(&follow(member, id, after, status, patience(wait)).await?),
-        Request::CancelJob { id } => office.submit(vec![Command::CancelJob { job: id }]).await.map(|_| Value::Null),
-        Request::KillJob { id } => office.submit(vec![Command::KillJob { job: id }]).await.map(|_| Value::Null),
-        Request::ArchiveJob { id } => office.submit(vec![Command::ArchiveJob { job: id }]).await.map(|_| Value::Null),
-        Request::Destroy => office.destroy().await.map(|()| Value::Null),
+        Request::Submit(submit) => to_answer(&queue(&office, submit, user, false).await?),
+        Request::Try(submit) => to_answer(&queue(&office, submit, user, true).await?),
+        Request::Job { id, after, status, wait } => {
+            to_answer(&follow(member, id, after, status, patience(wait)).await?)
+        }
+        Request::CancelJob { id } => {
+            office.submit(vec![Command::CancelJob { job: id }]).await.map(|_| Answer::default())
+        }
+        Request::KillJob { id } => office.submit(vec![Command::KillJob { job: id }]).await.map(|_| Answer::default()),
+        Request::ArchiveJob { id } => {
+            office.submit(vec![Command::ArchiveJob { job: id }]).await.map(|_| Answer::default())
+        }
+        Request::Destroy => office.destroy().await.map(|()| Answer::default()),
         Request::Query(query) => {
             let state = confirmed(member).await?;
             let live = look(&office, &state, &query).await;
-            let Table { fields, data } = tables::table(&state, &live, &query)?;
-            // Moved, where `to_json` would copy each value.
-            let row = |row: Vec<Cell>| {
-                row.into_iter().map(|Cell(state, value)| Value::Array(vec![state.into(), value])).collect()
-            };
-            let data = data.into_iter().map(|cells| Value::Array(row(cells))).collect();
-            Ok(Value::from_iter([("fields", to_json(&fields)?), ("data", data)]))
+            rpc::aside(move || to_answer(&tables::table(&state, &live, &query)?)).await
         }
         Request::ClusterInfo => {
             let state = confirmed(member).await?;
             let status = member.log.status();
-            to_json(&trees::cluster_info(&state, &status.voters, &member.config.os_search_path))
+            to_answer(&trees::cluster_info(&state, &status.voters, &member.config.os_search_path))
         }
-        Request::ClusterSettings => Ok(crate::settings::of_cluster(&*confirmed(member).await?)),
-        Request::NodeInfo { names } => to_json(&trees::node_info(&*confirmed(member).await?, &names)?),
+        Request::ClusterSettings => to_answer(&crate::settings::of_cluster(&*confirmed(member).await?)),
+        Request::NodeInfo { names } => to_answer(&trees::node_info(&*confirmed(member).await?, &names)?),
         Request::InstanceInfo { names, is_static } => {
             let state = confirmed(member).await?;
             let query = Query {
@@ -246,34 +246,31 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
                 names: (!names.is_empty()).then(|| names.clone()),
             };
             let live = look(&office, &state, &query).await;
-            to_json(&trees::instance_info(&state, &live, &names, is_static)?)
+            rpc::aside(move || to_answer(&trees::instance_info(&state, &live, &names, is_static)?)).await
         }
         Request::Disks { names } => {
             let state = confirmed(member).await?;
-            to_json(&crate::disks::reports(&office, &state, &names).await?)
+            to_answer(&crate::disks::reports(&office, &state, &names).await?)
         }
         Request::Why { name } => {
             let state = confirmed(member).await?;
-            to_json(&explain::why(&state, &Known::asked(&office, &state, &name).await, &name)?)
+            to_answer(&explain::why(&state, &Known::asked(&office, &state, &name).await, &name)?)
         }
         Request::HaBound => {
             let state = confirmed(member).await?;
-            to_json(&explain::bounds(&state, &Known::at_hand(&office, &state)))
+            to_answer(&explain::bounds(&state, &Known::at_hand(&office, &state)))
         }
         Request::HaPlan { names } => {
             let state = confirmed(member).await?;
-            to_json(&explain::plans(&state, &Known::at_hand(&office, &state), &names)?)
+            to_answer(&explain::plans(&state, &Known::at_hand(&office, &state), &names)?)
         }
         Request::HaStatus => {
             let state = confirmed(member).await?;
-            to_json(&explain::status(&state, &Known::at_hand(&office, &state)))
+            to_answer(&explain::status(&state, &Known::at_hand(&office, &state)))
         }
-        Request::HaFence { node, fence } => {
-            office.set_fence(&node, fence).await?;
-            Ok(Value::Null)
-        }
-        Request::HaFenceTest { names } => to_json(&office.test_fences(&names).await?),
-        Request::HaSwitch { on } => switch_ha(member, &office, on).await.map(|()| Value::Null),
+        Request::HaFence { node, fence } => office.set_fence(&node, fence).await.map(|_| Answer::default()),
+        Request::HaFenceTest { names } => to_answer(&office.test_fences(&names).await?),
+        Request::HaSwitch { on } => switch_ha(member, &office, on).await.map(|()| Answer::default()),
         // The node that gets these answers them.
         Request::Status | Request::Init(_) | Request::Join(_) | Request::MasterFailover | Request::Recover { .. } => {
             Err(Failure::failed("this request is answered by the node that gets it, not by the master"))
@@ -302,10 +299,6 @@ async fn switch_ha(member: &Arc<Member>, office: &Office, on: bool) -> Result<()
     }
 }
 
-fn to_json<T: serde::Serialize>(reply: &T) -> Result<Value, Failure> {
-    serde_json::to_value(reply).map_err(|error| Failure::failed(format!("the answer can't be written: {error}")))
-}
-
 /// The state, after a majority has confirmed that it is the newest.
 async fn confirmed(member: &Arc<Member>) -> Result<Arc<State>, Failure> {
     let deadline = Instant::now() + CONFIRM;
@@ -332,7 +325,7 @@ async fn queue(office: &Office, submit: Submit, user: &str, is_dry: bool) -> Res
             input[jobs::DRY_RUN] = true.into();
         }
         if !trail.is_empty() {
-            input[opcodes::reason::TRAIL] = to_json(&trail)?;
+            input[opcodes::reason::TRAIL] = serde_json::json!(trail);
         }
         let summary = op.summary();
         ops.push((input, if is_dry { format!("{summary} (dry run)") } else { summary }));

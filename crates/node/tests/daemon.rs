@@ -10,7 +10,7 @@ use std::time::Duration;
 use network::netns::NetNs;
 use network::{Netlink, address, bridge, link};
 use node::{Config, Daemon, StartError};
-use opcodes::wire::{Init, Join, NodeStatus, Request};
+use opcodes::wire::{Init, Join, NodeStatus, Query, Request, Resource};
 use opcodes::{ErrorCode, Failure, FailureKind};
 use tempfile::TempDir;
 
@@ -93,7 +93,7 @@ async fn destroy(daemon: &Arc<Daemon>) -> Result<(), Failure> {
 
 async fn cluster(daemon: &Arc<Daemon>) -> Option<String> {
     let status = daemon.handle().call(Request::Status, "root").await.unwrap();
-    serde_json::from_value::<NodeStatus>(status).unwrap().cluster
+    serde_json::from_str::<NodeStatus>(status.get()).unwrap().cluster
 }
 
 #[test]
@@ -188,4 +188,35 @@ fn a_bad_token_costs_a_member_nothing() {
         assert!(refusal.text.starts_with("This node is in the cluster 10.77.0.2 already"), "{refusal:?}");
     });
     machine.run(async |daemon| assert!(cluster(&daemon).await.is_some()));
+}
+
+/// As when other listings take long.
+#[test]
+fn a_listing_waits_for_its_turn_and_nothing_waits_for_a_listing() {
+    Machine::new().run(async |daemon| {
+        init(&daemon).await.unwrap();
+        let mut others = Vec::new();
+        for _ in 0..rpc::aside::TURNS {
+            let (begin, begun) = tokio::sync::oneshot::channel();
+            let (end, ended) = std::sync::mpsc::channel::<()>();
+            tokio::spawn(rpc::aside(move || begin.send(()).map(|()| ended.recv())));
+            begun.await.unwrap();
+            others.push(end);
+        }
+        let query = Query { what: Resource::Node, fields: vec!["name".into()], names: None };
+        let listings = [Request::Query(query), Request::InstanceInfo { names: Vec::new(), is_static: true }];
+        let listings = listings.map(|request| {
+            let handle = daemon.handle();
+            tokio::spawn(async move { handle.call(request, "root").await })
+        });
+        // Each has the master confirmed, as a listing does.
+        for _ in 0..3 {
+            daemon.handle().call(Request::ClusterInfo, "root").await.unwrap();
+        }
+        assert!(listings.iter().all(|listing| !listing.is_finished()));
+        drop(others);
+        for listing in listings {
+            listing.await.unwrap().unwrap();
+        }
+    });
 }

@@ -9,12 +9,14 @@
 //! | [`envelope`] | incarnation, term and job around every order to a node, and the gate that refuses the ones of a deposed master |
 //! | [`mod@join`] | how a machine that has no certificate yet gets one, by a one-time token (port 5080) |
 //! | [`serve`] | an HTTP service behind TLS for any client, as port 5080 is |
+//! | [`mod@aside`] | large answers are made where no heartbeat waits for them |
 //!
 //! An answer that does not come is not a refusal. [`CallError`] therefore always tells a request that was never sent from
 //! one whose outcome is unknown; treating the second as the first is how clusters lose data.
 //!
 //! All cryptography comes from one provider, passed explicitly: nothing depends on, or sets, a default of the process.
 
+pub mod aside;
 pub mod client;
 pub mod envelope;
 pub mod fault;
@@ -26,6 +28,7 @@ pub mod server;
 mod stream;
 pub mod tls;
 
+pub use aside::aside;
 pub use client::{Client, Lane};
 pub use envelope::{Envelope, Gate, Stale};
 pub use fault::{CallError, ConnectError, Fault, FaultKind};

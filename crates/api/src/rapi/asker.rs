@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use jobs::Handle;
-use opcodes::wire::{Query, Request, Resource, Table};
-use serde::de::DeserializeOwned;
+use jobs::{Answer, Handle};
+use opcodes::Failure;
+use opcodes::wire::{Query, Request, Resource};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Map, Value, json};
 
 use super::problem::Problem;
 use super::users::Role;
-use crate::access::{Caller, changes};
+use crate::access::{Caller, changes, read};
 use crate::routes::answer;
 
 /// Names of objects that Ganeti has tables of.
@@ -32,26 +34,26 @@ impl Asker {
     /// # Errors
     /// The daemon's refusal.
     pub async fn ask<T: DeserializeOwned>(&self, request: Request) -> Result<T, Problem> {
-        serde_json::from_value(self.reply(request).await?).map_err(not_understood)
+        Ok(read(&self.reply(request).await?)?)
     }
 
-    async fn reply(&self, request: Request) -> Result<Value, Problem> {
+    async fn reply(&self, request: Request) -> Result<Answer, Problem> {
         let may_change = self.role == Role::Admin || changes(&request);
         let caller = Caller { name: self.name.clone(), may_change };
         Ok(answer(Arc::clone(&self.handle), caller, request).await?)
     }
 
-    /// A table.
+    /// Asks for a table, and makes something of its text where no heartbeat waits for that.
     ///
     /// # Errors
     /// A name that nothing has, or the daemon's refusal.
-    pub async fn table(
+    pub async fn table<T: Send + 'static>(
         &self,
-        what: Resource,
-        fields: Vec<String>,
-        names: Option<Vec<String>>,
-    ) -> Result<Table, Problem> {
-        self.ask(Request::Query(Query { what, fields, names })).await
+        query: Query,
+        make: impl FnOnce(&Answer) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Problem> {
+        let table = self.reply(Request::Query(query)).await?;
+        Ok(rpc::aside(move || make(&table)).await?)
     }
 
     /// Objects with these columns, by name. A column that has no value, or that Cardume does not have, is `null`.
@@ -64,19 +66,10 @@ impl Asker {
         fields: &[&str],
         names: Option<Vec<String>>,
     ) -> Result<Vec<Map<String, Value>>, Problem> {
-        let query = Query { what, fields: fields.iter().map(|name| (*name).to_owned()).collect(), names };
-        let mut table = self.reply(Request::Query(query)).await?;
-        let rows =
-            table.get_mut("data").and_then(Value::as_array_mut).ok_or_else(|| not_understood("it has no rows"))?;
-        // Values are moved out of their cells; to read a `Table` would make each of them anew. A map is made of what is in
-        // order without a search.
-        let mut columns: Vec<_> = fields.iter().enumerate().collect();
-        columns.sort_by_key(|(_, name)| **name);
-        let object = |row: &mut Value| {
-            let mut value = |column: usize| Some(row.get_mut(column)?.get_mut(1)?.take());
-            columns.iter().map(|(column, name)| Some(((**name).to_owned(), value(*column)?))).collect::<Option<_>>()
-        };
-        rows.iter_mut().map(object).collect::<Option<_>>().ok_or_else(|| not_understood("a cell is missing"))
+        let query = Query { names, ..all(what, fields) };
+        let fields = query.fields.clone();
+        self.table(query, move |table| Ok(rows(table)?.map(|row| fields.iter().cloned().zip(row).collect()).collect()))
+            .await
     }
 
     /// One object.
@@ -99,8 +92,21 @@ impl Asker {
     }
 }
 
-fn not_understood(why: impl std::fmt::Display) -> Problem {
-    opcodes::Failure::failed(format!("The daemon's answer is not understood: {why}")).into()
+/// Asks for these columns of all objects.
+pub fn all(what: Resource, fields: &[&str]) -> Query {
+    Query { what, fields: fields.iter().map(|name| (*name).to_owned()).collect(), names: None }
+}
+
+/// The values of a table, row by row.
+pub fn rows<'a, T: Deserialize<'a>>(
+    table: &'a Answer,
+) -> Result<impl Iterator<Item = impl Iterator<Item = T>>, Failure> {
+    #[derive(Deserialize)]
+    struct Rows<T> {
+        data: Vec<Vec<(IgnoredAny, T)>>,
+    }
+    let Rows { data } = read(table)?;
+    Ok(data.into_iter().map(|row| row.into_iter().map(|(_state, value)| value)))
 }
 
 /// What is listed under that name.

@@ -28,7 +28,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::jobs::Handle;
+use ::jobs::{Answer, Handle, to_answer};
 use axum::body::{Body, to_bytes};
 use axum::extract::{FromRequestParts, RawPathParams, Request};
 use axum::http::header::{CONTENT_TYPE, HOST, ORIGIN};
@@ -99,7 +99,7 @@ pub fn router(handle: Arc<dyn Handle>, settings: Settings) -> Router {
     router.fallback(no_such_path).method_not_allowed_fallback(wrong_method)
 }
 
-async fn serve(rapi: &Rapi, endpoint: &'static Endpoint, request: Request) -> Result<Value, Problem> {
+async fn serve(rapi: &Rapi, endpoint: &'static Endpoint, request: Request) -> Result<Answer, Problem> {
     let (mut parts, body) = request.into_parts();
     // Nothing is read of who may not ask.
     let asker = admit(rapi, endpoint, &parts).await?;
@@ -186,10 +186,10 @@ async fn act(
     path: &[String],
     arguments: Parameters,
     body: Value,
-) -> Result<Value, Problem> {
+) -> Result<Answer, Problem> {
     // Each action has as many parts of the path as it needs, or it is not in the table.
     let name = path.first().map_or("", String::as_str);
-    match &endpoint.action {
+    let reply = match &endpoint.action {
         Action::Nothing => Ok(Value::Null),
         Action::Version => Ok(json!(2)),
         Action::Features => {
@@ -199,7 +199,7 @@ async fn act(
         Action::Info => objects::info(asker).await,
         Action::Systems => objects::systems(asker).await,
         Action::ClusterTags => objects::cluster_tags(asker).await,
-        Action::List(of) => objects::list(asker, of, &arguments).await,
+        Action::List(of) => return objects::list(asker, of, &arguments).await,
         Action::Show(of) => objects::show(asker, of, name).await,
         Action::Tags(of) => objects::tags(asker, of, name).await,
         Action::NodeRole => objects::node_role(asker, name).await,
@@ -210,7 +210,7 @@ async fn act(
             Err(Problem::bad("To cancel a job can't be tried without doing it: leave out 'dry-run'"))
         }
         Action::CancelJob => jobs::cancel(asker, name).await,
-        Action::Query => objects::query(asker, name, arguments, body).await,
+        Action::Query => return objects::query(asker, name, arguments, body).await,
         Action::QueryFields => objects::query_fields(name, &arguments),
         Action::Submit(operation) => {
             let mut common = Parameters::new();
@@ -223,7 +223,8 @@ async fn act(
             }
             jobs::submit(asker, ops, &mut common, operation.awaited).await
         }
-    }
+    };
+    Ok(to_answer(&reply?)?)
 }
 
 /// A parameter that does more than to start, stop and move what is there.

@@ -2,35 +2,54 @@
 
 use std::collections::BTreeSet;
 
+use ::jobs::{Answer, to_answer};
 use axum::http::StatusCode;
 use opcodes::fields;
 use opcodes::filter::Filter;
-use opcodes::wire::{Cell, CellState, Request, Resource};
+use opcodes::wire::{Cell, CellState, Query, Request, Resource, Table};
+use serde::{Serialize, Serializer};
+use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 
-use super::asker::{Asker, resource};
+use super::asker::{Asker, all, resource, rows};
 use super::jobs;
 use super::problem::Problem;
 use super::table::{Collection, Parameters};
+use crate::access::read;
 
 /// Columns of a query; there are fewer, so more are a mistake, or worse.
 const MOST_COLUMNS: usize = 256;
 
 /// All objects of a kind: names and paths, or everything.
-pub async fn list(asker: &Asker, of: &Collection, arguments: &Parameters) -> Result<Value, Problem> {
+pub async fn list(asker: &Asker, of: &'static Collection, arguments: &Parameters) -> Result<Answer, Problem> {
     let what = resource(of.resource)?;
-    if arguments.get("bulk") == Some(&json!(true)) {
-        let mut objects = asker.objects(what, of.fields, None).await?;
-        objects.iter_mut().filter(|_| what == Resource::Job).for_each(jobs::split_times);
-        return Ok(objects.into());
+    if arguments.get("bulk") != Some(&json!(true)) {
+        let short = |id: Value| {
+            let name = id.as_str().map_or_else(|| id.to_string(), str::to_owned);
+            json!({ of.id: id, "uri": format!("{}/{name}", of.path) })
+        };
+        let write = move |table: &Answer| to_answer(&Vec::from_iter(rows(table)?.flatten().map(short)));
+        return asker.table(all(what, &[of.key]), write).await;
     }
-    let objects = asker.objects(what, &[of.key], None).await?;
-    let short = |object: &Map<String, Value>| {
-        let id = &object[of.key];
-        let name = id.as_str().map_or_else(|| id.to_string(), str::to_owned);
-        json!({ of.id: id, "uri": format!("{}/{name}", of.path) })
+    let write = move |table: &Answer| match what {
+        Resource::Job => {
+            let mut jobs: Vec<Map<_, _>> =
+                rows(table)?.map(|row| of.fields.iter().map(|name| (*name).to_owned()).zip(row).collect()).collect();
+            jobs.iter_mut().for_each(jobs::split_times);
+            to_answer(&jobs)
+        }
+        _ => to_answer(&Vec::from_iter(rows(table)?.map(|row| Object(of.fields, row.collect())))),
     };
-    Ok(objects.iter().map(short).collect())
+    asker.table(all(what, of.fields), write).await
+}
+
+/// Names, and for each the text of its value.
+struct Object<'a>(&'a [&'a str], Vec<&'a RawValue>);
+
+impl Serialize for Object<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_map(self.0.iter().zip(&self.1))
+    }
 }
 
 /// One object.
@@ -91,7 +110,7 @@ pub async fn console(asker: &Asker, name: &str) -> Result<Value, Problem> {
 }
 
 /// A table, with Ganeti's filter.
-pub async fn query(asker: &Asker, name: &str, mut arguments: Parameters, body: Value) -> Result<Value, Problem> {
+pub async fn query(asker: &Asker, name: &str, mut arguments: Parameters, body: Value) -> Result<Answer, Problem> {
     let what = resource(name)?;
     let mut body = super::shapes::object(body)?;
     let columns = body.remove("fields").or_else(|| arguments.remove("fields"));
@@ -118,8 +137,13 @@ pub async fn query(asker: &Asker, name: &str, mut arguments: Parameters, body: V
         }
         asked.extend(wanted.into_iter().map(str::to_owned));
     }
-    let mut table = asker.table(what, asked.clone(), None).await?;
-    if let Some(filter) = &filter {
+    let query = Query { what, fields: asked.clone(), names: None };
+    asker.table(query, move |table| to_answer(&sift(read(table)?, &asked, filter.as_ref(), columns.len()))).await
+}
+
+/// Of a table with the columns `asked`, the rows that pass a filter and the first so many columns.
+fn sift(mut table: Table, asked: &[String], filter: Option<&Filter>, columns: usize) -> Table {
+    if let Some(filter) = filter {
         table.data.retain(|row| {
             let value = |name: &str| {
                 let cell = asked.iter().position(|column| column == name).and_then(|index| row.get(index));
@@ -130,9 +154,9 @@ pub async fn query(asker: &Asker, name: &str, mut arguments: Parameters, body: V
             filter.holds(&value)
         });
     }
-    table.fields.truncate(columns.len());
-    table.data.iter_mut().for_each(|row| row.truncate(columns.len()));
-    Ok(json!(table))
+    table.fields.truncate(columns);
+    table.data.iter_mut().for_each(|row| row.truncate(columns));
+    table
 }
 
 /// The columns of a table: those that are asked for, or all.

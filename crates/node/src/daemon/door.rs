@@ -3,25 +3,20 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use jobs::Handle;
+use jobs::{Answer, Handle, to_answer};
 use opcodes::Failure;
 use opcodes::wire::{NodeStatus, Request};
-use serde_json::Value;
 
 use super::Daemon;
 use super::entry::already_initialised;
 use crate::requests;
-
-fn to_json<T: serde::Serialize>(reply: &T) -> Result<Value, Failure> {
-    serde_json::to_value(reply).map_err(|error| Failure::failed(format!("the answer can't be written: {error}")))
-}
 
 /// The daemon, as its API sees it.
 pub(super) struct Door(pub Arc<Daemon>);
 
 #[async_trait]
 impl Handle for Door {
-    async fn call(&self, request: Request, user: &str) -> Result<Value, Failure> {
+    async fn call(&self, request: Request, user: &str) -> Result<Answer, Failure> {
         let daemon = &self.0;
         daemon.settled().await;
         let member = daemon.member().await;
@@ -29,15 +24,17 @@ impl Handle for Door {
             && let Some(apart) = &*daemon.apart.lock().await
         {
             return match request {
-                Request::Status => to_json(&apart.status),
+                Request::Status => to_answer(&apart.status),
                 _ => Err(Failure::no_master(apart.why.clone())),
             };
         }
         match (&request, member) {
-            (Request::Recover { off, commit }, Some(member)) => to_json(&daemon.recover(&member, off, *commit).await?),
-            (Request::Join(join), _) => daemon.unless_ending(daemon.join(join)).await.map(|()| Value::Null),
+            (Request::Recover { off, commit }, Some(member)) => {
+                to_answer(&daemon.recover(&member, off, *commit).await?)
+            }
+            (Request::Join(join), _) => daemon.unless_ending(daemon.join(join)).await.map(|()| Answer::default()),
             (Request::Init(_), Some(member)) if !member.is_leaving() => Err(already_initialised()),
-            (Request::Init(init), _) => daemon.unless_ending(daemon.init(init)).await.map(|()| Value::Null),
+            (Request::Init(init), _) => daemon.unless_ending(daemon.init(init)).await.map(|()| Answer::default()),
             (_, Some(member)) => requests::answer(&member, request, user).await,
             (Request::Status, None) => {
                 let outside = NodeStatus {
@@ -50,7 +47,7 @@ impl Handle for Door {
                     term: 0,
                     voters: Default::default(),
                 };
-                to_json(&outside)
+                to_answer(&outside)
             }
             (_, None) => Err(Failure::not_a_cluster()),
         }

@@ -17,7 +17,6 @@ use opcodes::wire::Request;
 use opcodes::{ErrorCode, Failure};
 use rpc::{CallError, Client, Envelope, Fault, FaultKind, Gate, Identity, Lane, PeerIdentity};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use tokio::sync::watch;
 
 pub use self::service::PeerService;
@@ -271,10 +270,10 @@ impl Member {
         request: &Request,
         user: &str,
         within: Duration,
-    ) -> Option<Result<Value, Failure>> {
+    ) -> Option<Result<jobs::Answer, Failure>> {
         let address = self.address_of(leader)?;
         let forwarded = self.letter(Forwarded { request: request.clone(), user: user.to_owned() });
-        let answer: Result<Result<Value, Failure>, CallError> =
+        let answer: Result<Result<jobs::Answer, Failure>, CallError> =
             self.client.call_json(leader.0, address, Lane::Control, REQUEST_PATH, &forwarded, within).await;
         match answer {
             Ok(outcome) => Some(outcome),
