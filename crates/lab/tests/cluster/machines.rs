@@ -103,13 +103,18 @@ fn emulated_nodes_have_volumes_and_kvm_and_lose_their_page_cache_and_nothing_els
     assert_eq!([volumes(&cluster, "node01"), volumes(&cluster, "node02")], [Vec::<String>::new(), Vec::new()]);
 }
 
-/// vm1 runs on node01, and goes to node02 without noticing.
-fn moved(cluster: &Cluster, address: Ipv4Addr) -> Continuity {
+/// vm1 runs on node01.
+fn booted(cluster: &Cluster, address: Ipv4Addr) -> Continuity {
     cluster.ok("node01", &format!("{ADD_MIRRORED} -n node01:node02 --net 0:ip={address} vm1"));
     assert!(cluster.ok("node01", "xl list").contains("vm1"));
     let guest = Continuity::start(&cluster.client().unwrap(), address).unwrap();
     guest.wait(ANSWERS, PATIENCE).unwrap();
     cluster.wait_for_sync("witness");
+    guest
+}
+
+/// It goes to node02 without noticing.
+fn moves(cluster: &Cluster, guest: &Continuity) {
     let moved = Moment::now();
     let said = cluster.ok("node01", "gnt-instance migrate -f vm1");
     assert!(!said.contains("WARNING"), "{said}");
@@ -118,7 +123,6 @@ fn moved(cluster: &Cluster, address: Ipv4Addr) -> Continuity {
     assert_eq!(cluster.table("node01", "instance", "pnode"), [["node02"]]);
     let left = cluster.ok("node01", "xl list");
     assert!(!left.contains("vm1"), "{said}{left}");
-    guest
 }
 
 /// Waits until `backup` has a checkpoint of vm1 that was made after now.
@@ -141,7 +145,7 @@ fn checkpointed(cluster: &Cluster, backup: &str) {
 fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than_its_checkpoint() {
     let cluster = emulated(true);
     let address = Ipv4Addr::new(10, 0, 0, 10);
-    assert_eq!(moved(&cluster, address).finish().forgotten(), None);
+    let guest = booted(&cluster, address);
     let typed =
         |line: &str| cluster.in_console("witness", "vm1", &format!("{line}; echo done-$((40+2)) $KEPT"), "done-42");
 
@@ -153,7 +157,15 @@ fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than
     // Its kernel would talk into the shell's answers at each checkpoint.
     typed("dmesg -n1");
     cluster.ok("witness", "gnt-instance modify -H ft=on,ft_interval=3000 vm1");
+    checkpointed(&cluster, "node02");
+
+    // Checkpoints begin again by themselves: the other way after a migration, and after the death of who sends them.
+    moves(&cluster, &guest);
+    assert_eq!(guest.finish().forgotten(), None);
     checkpointed(&cluster, "node01");
+    cluster.ok("node02", "pkill -KILL --oldest -f '^[^ ]*cardume daemon'");
+    checkpointed(&cluster, "node01");
+
     typed("KEPT=remembered; sync");
     checkpointed(&cluster, "node01");
     cluster.kill("node02").unwrap();
@@ -172,6 +184,8 @@ fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than
     let guest = Continuity::start(&cluster.client().unwrap(), address).unwrap();
     guest.wait(ANSWERS, PATIENCE).unwrap();
     outlives(&cluster, &guest, "node01");
+    let why = cluster.ok("node02", "grep 'boots although' /var/log/cardume.log");
+    assert!(why.contains("it wrote to a disk after its last checkpoint"), "{why}");
     assert_eq!(guest.finish().forgotten(), None);
     cluster.stop_and_compare("witness", "vm1");
 }
@@ -218,7 +232,8 @@ fn the_driver_for_xen_passes_its_tests() {
 fn the_kernels_drbd_has_two_primaries_during_a_migration_and_at_no_other_time() {
     let cluster = emulated(true);
     cluster.ok("node01", "gnt-cluster modify -D drbd:driver=kernel");
-    let guest = moved(&cluster, Ipv4Addr::new(10, 0, 0, 10));
+    let guest = booted(&cluster, Ipv4Addr::new(10, 0, 0, 10));
+    moves(&cluster, &guest);
     let roles = |node: &str| cluster.ok(node, "grep -o 'ro:[A-Za-z]*' /proc/drbd").trim().to_owned();
     eventually("node01 is secondary", || roles("node01") == "ro:Secondary");
     assert_eq!(roles("node02"), "ro:Primary");
