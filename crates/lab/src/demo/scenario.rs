@@ -196,10 +196,10 @@ impl<'a> Scenario<'a> {
     }
 
     fn instance_add(&mut self) -> anyhow::Result<Figures> {
-        let refused =
-            "gnt-instance add -t drbd --disk 0:size=10g -B memory=256 -o debootstrap+default -n node01:node02 vm3";
+        // Not a real one: nodes see the definitions that this machine has.
+        let refused = "gnt-instance add -t drbd --disk 0:size=10g -B memory=256 -o no-such-os -n node01:node02 vm3";
         let refused = self.on("node01", refused)?.ended_with(1)?;
-        refused.says("error type: wrong_input")?.says("Directory for OS debootstrap not found in search path")?;
+        refused.says("error type: wrong_input")?.says("Directory for OS no-such-os not found in search path")?;
 
         let mut figures = Figures::new();
         let (create, ping, answers) = self.create(&VM1, NODES)?;
