@@ -11,8 +11,8 @@ pub trait Console: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Console for T {}
 
-/// The reply to a request, as the text of its JSON. A listing is passed from node to node and to its client as it is: as a tree
-/// of values it would be ten times as large, and be made anew at each step.
+/// The reply to a request, as the text of its JSON; by default `null`. A listing is passed from node to node and to its client
+/// as it is: as a tree of values it would be several times as large, and be made anew at each step.
 pub type Answer = Box<RawValue>;
 
 /// Writes a reply.
