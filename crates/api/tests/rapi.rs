@@ -1,6 +1,9 @@
 //! The remote API before a daemon that answers from a script: what reaches the daemon, and what never does.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
+#[path = "rapi/frozen.rs"]
+mod frozen;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};

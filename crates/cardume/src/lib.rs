@@ -4,6 +4,8 @@
 //! Under the name of one of Ganeti's tools (`gnt-instance`, a symlink) it is that tool; `cardume instance …` is the same.
 
 mod daemon;
+#[cfg(test)]
+mod frozen;
 mod guard;
 mod log;
 mod rapi_user;

@@ -7,6 +7,8 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
 mod common;
+#[path = "frozen/replica.rs"]
+mod frozen;
 
 use std::collections::BTreeMap;
 use std::fs;

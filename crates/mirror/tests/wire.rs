@@ -1,5 +1,8 @@
 //! Frames survive their encoding, and nothing that arrives does harm.
 
+#[path = "frozen/frames.rs"]
+mod frozen;
+
 use bytes::{Bytes, BytesMut};
 use mirror::wire::{
     Channel, Content, DecodeError, Frame, HEADER_LEN, Hello, HighWater, Link, MAX_BODY, MAX_DATA, Mark,

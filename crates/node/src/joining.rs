@@ -200,3 +200,11 @@ fn find_token<'a>(state: &'a State, request: &JoinRequest) -> Option<(Uuid, &'a 
         digest.matches(&request.secret).then_some((*id, &token.node))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn frozen_join_details_are_read_and_written_as_they_were() {
+        frozen::assert_messages::<super::Extra>("join-reply-extra", &[]);
+    }
+}

@@ -17,6 +17,8 @@ mod disks;
 mod explain;
 pub mod fault;
 mod founding;
+#[cfg(test)]
+mod frozen;
 pub mod guard;
 mod home;
 mod joining;

@@ -2,6 +2,8 @@
 //! anyway and is taken, so that scripts go on working, or is refused with the reason.
 
 mod answers;
+#[cfg(test)]
+mod frozen;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 

@@ -2,6 +2,8 @@
 //!
 //! A run is a file in the run directory, as in Ganeti's driver of this name, so runs outlive the daemon like real ones.
 
+#[cfg(test)]
+mod frozen;
 mod migrate;
 
 use std::collections::BTreeMap;

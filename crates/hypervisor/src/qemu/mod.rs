@@ -2,6 +2,8 @@
 
 mod capabilities;
 mod command;
+#[cfg(test)]
+mod frozen;
 mod hotplug;
 mod launch;
 mod life;

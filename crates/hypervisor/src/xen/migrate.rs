@@ -398,3 +398,13 @@ pub(super) fn described(reason: String, log: &StartLog) -> String {
     let said = log.last_lines();
     if said.is_empty() { reason } else { format!("{reason}; the last words of xl:\n{said}") }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_frozen_sender_is_read_and_written_as_it_was() {
+        let dir = crate::rundir::RunDir::at(frozen::path(1, "node/run/xen-pvm/run-7"));
+        let sender: super::Sender = dir.read_back(super::SENDER).unwrap().unwrap();
+        assert_eq!(serde_json::json!(sender), frozen::json(&dir.path().join(super::SENDER)));
+    }
+}

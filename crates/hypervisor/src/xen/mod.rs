@@ -8,6 +8,8 @@ mod console;
 mod disks;
 mod domain;
 mod domctl;
+#[cfg(test)]
+mod frozen;
 mod genetlink;
 mod life;
 mod migrate;

@@ -14,14 +14,14 @@ use crate::machine::Machine;
 use crate::operations::*;
 
 pub struct Case {
-    name: &'static str,
+    pub name: &'static str,
     /// What is there before.
-    set_up: fn(&Arc<Lab>),
-    op: fn() -> Opcode,
+    pub set_up: fn(&Arc<Lab>),
+    pub op: fn() -> Opcode,
     /// What must hold after the job has ended, interrupted or not.
-    check: fn(&Arc<Lab>, JobId),
+    pub check: fn(&Arc<Lab>, JobId),
     /// It asks a node something only once, so it may fail where its answer is lost.
-    once: bool,
+    pub once: bool,
 }
 
 pub fn case(name: &'static str, set_up: fn(&Arc<Lab>), op: fn() -> Opcode, check: fn(&Arc<Lab>, JobId)) -> Case {
@@ -46,7 +46,7 @@ pub fn failure(lab: &Arc<Lab>, job: JobId, text: &str) {
     assert_eq!(lab.outcome(job).unwrap_err().text, text);
 }
 
-fn cases() -> Vec<Case> {
+pub fn cases() -> Vec<Case> {
     let mut cases = vec![
         case(
             "create",
@@ -319,7 +319,7 @@ fn cases() -> Vec<Case> {
 }
 
 /// What can be seen of a cluster, but for who is in office, and what depends on the time or on how often was tried.
-fn picture(lab: &Lab) -> Vec<String> {
+pub fn picture(lab: &Lab) -> Vec<String> {
     let state = lab.state();
     let instances = state.instances.values().map(|instance| {
         let disks: Vec<u64> = instance.disks.iter().map(|disk| disk.size_mib).collect();

@@ -14,6 +14,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use crate::machine::Machine;
 use crate::master::Office;
 use crate::replicas;
+use crate::transcript::{Event, Transcript};
 
 /// What goes wrong with a call.
 #[derive(Clone, Debug)]
@@ -61,6 +62,7 @@ pub struct Inner {
     pub crash: Option<(usize, NodeId, bool)>,
     /// Replicas are not filled by themselves.
     pub no_resync: bool,
+    pub transcript: Transcript,
 }
 
 impl Inner {
@@ -246,6 +248,7 @@ impl Lab {
             halted: false,
             crash: None,
             no_resync: false,
+            transcript: Transcript::Off,
         };
         let lab = Self {
             inner: Mutex::new(inner),
@@ -479,6 +482,7 @@ impl Lab {
         if let (true, Some(token)) = (inner.joining, token) {
             let office = inner.state.office.unwrap().term;
             inner.joining = false;
+            inner.transcript.record(|| Event::Joined);
             drop(inner);
             if let Ok(applied) = self.propose(office, vec![Command::AddNode { token }]) {
                 let [Applied::Node(id)] = applied[..] else { panic!("{applied:?}") };
@@ -490,6 +494,7 @@ impl Lab {
         while !inner.sleepers.is_empty() {
             let (until, sleeper) = inner.sleepers.remove(0);
             if !sleeper.is_closed() {
+                inner.transcript.record(|| Event::Slept(until));
                 inner.clock = inner.clock.max(until);
                 let full = inner.fill();
                 drop(inner);

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use crate::lab::{Fault, Lab, Stop};
 use crate::machine::words;
+use crate::transcript::{self, Event};
 
 /// What a point of the master's way says.
 enum Passage {
@@ -23,6 +24,7 @@ enum Passage {
 /// A master. When it is dropped all its jobs stop where they are.
 pub struct Office {
     lab: Arc<Lab>,
+    term: u64,
     runtime: tokio::runtime::Runtime,
 }
 
@@ -35,12 +37,16 @@ impl Office {
             .build()
             .unwrap();
         runtime.spawn(Runner::new(Arc::new(Master { lab: Arc::clone(lab), term })).run());
-        Self { lab: Arc::clone(lab), runtime }
+        Self { lab: Arc::clone(lab), term, runtime }
     }
 
     /// Goes on until nothing happens any more, or the master is stopped. `false`: stopped.
     pub fn settle(&self) -> bool {
-        self.runtime.block_on(self.lab.idle.notified());
+        if !transcript::replay(&self.lab, &Master { lab: Arc::clone(&self.lab), term: self.term }) {
+            self.runtime.block_on(self.lab.idle.notified());
+        }
+        let uuids = self.lab.inner().uuids;
+        self.lab.inner().transcript.record(|| Event::Settled { uuids: uuids as u64 });
         !self.lab.inner().halted
     }
 }
@@ -123,6 +129,7 @@ impl World for Master {
         if let Passage::Doubt = self.point().await {
             return Err(ProposeError::Interrupted);
         }
+        self.lab.inner().transcript.record(|| Event::Proposed(commands.clone()));
         let outcome = self.lab.propose(self.term, commands);
         if let Passage::Doubt = self.point().await {
             return Err(ProposeError::Interrupted);
@@ -135,6 +142,7 @@ impl World for Master {
         if let Passage::Doubt = self.point().await {
             return Err(lost());
         }
+        self.lab.inner().transcript.record(|| Event::Called(node, Box::new(call.clone())));
         let answer = match self.fault(&words(&call)) {
             None => self.carry_out(node, &call),
             Some(Fault::Refused) => Err(CallError::Failed(Failure::failed("no such luck"))),
@@ -160,6 +168,7 @@ impl World for Master {
 
     async fn enrol(&self, node: NodeId) -> Result<(), String> {
         self.point().await;
+        self.lab.inner().transcript.record(|| Event::Enrolled(node));
         if self.fault("enrol").is_some() {
             return Err("it has no room".into());
         }
@@ -170,6 +179,7 @@ impl World for Master {
 
     async fn expel(&self, node: NodeId, _address: Ipv4Addr) -> Result<Option<String>, String> {
         self.point().await;
+        self.lab.inner().transcript.record(|| Event::Expelled(node));
         if let Some(fault) = self.fault("expel") {
             return match fault {
                 Fault::Refused => Err("it is still a member after 20 s".into()),

@@ -4,6 +4,7 @@
 
 mod commands;
 mod faults;
+mod frozen;
 mod guests;
 mod hardware;
 mod interruptions;

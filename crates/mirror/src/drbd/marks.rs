@@ -103,3 +103,18 @@ pub(super) fn give_up(place: &Place, disk: DiskId, replica: ReplicaId) -> Result
     write(&path, "").map_err(|source| KeeperError::Folder { attempt: "write", path, source })?;
     remove(place, disk, replica, &[ALONE, LAST])
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_marks_have_their_frozen_names_and_contents() {
+        let current = serde_json::json!({
+            "suffixes": {"alone": ALONE, "last": LAST, "served": SERVED, "split": SPLIT},
+            "content of .drbd": {"new": NEW, "made": MADE},
+            "content of .last at version 3 of incarnation 2": Version { n: 2, v: 3 }.to_string(),
+        });
+        frozen::assert_listing_is_kept("mirror/drbd-marks.json", &current);
+    }
+}

@@ -289,6 +289,14 @@ mod tests {
         assert_eq!((arming.get(), arming.is_strict(), read().get()), (None, false, None));
     }
 
+    #[test]
+    fn the_frozen_mark_is_read_and_written_as_it_was() {
+        let (sample, dir) = (frozen::path(1, "node/state"), tempfile::tempdir().unwrap());
+        assert_eq!(Arming::new(&sample).get(), Some(Ready::Since(1, 0)));
+        Arming::new(dir.path()).store(Ready::Since(1, 0)).unwrap();
+        assert_eq!(frozen::text(&dir.path().join("armed")), frozen::text(&sample.join("armed")));
+    }
+
     /// The master would commit that the node is armed while its guests outlive their lease.
     #[test]
     fn late_news_of_a_disarming_does_not_undo_the_next_arming() {

@@ -6,6 +6,8 @@
 //! are stopped in time.
 
 mod attend;
+#[cfg(test)]
+mod frozen;
 mod guests;
 mod link;
 mod lookout;

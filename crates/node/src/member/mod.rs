@@ -1,5 +1,7 @@
 //! A node that is part of a cluster: its place in the log, its port, its agent.
 
+#[cfg(test)]
+mod frozen;
 mod orders;
 mod service;
 

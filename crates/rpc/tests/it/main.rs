@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // Clippy knows test functions, but not the helpers of an integration test.
 
 mod calls;
+mod frozen;
 mod joining;
 mod refusals;
 mod streams;

@@ -1,0 +1,196 @@
+//! Stores, log entries and Raft messages of released builds (`frozen/README.md`).
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use consensus::{Config, FILE_NAME, Log, ProposeError, RaftReply, RaftRequest};
+use model::params::{self, ParamDef};
+use model::{Applied, DiskTemplate, NodeId, Proposal, Rejection, State};
+use serde_json::{Value, json};
+
+use crate::fixture::{LONG, Lab, ids, info, until, until_applied};
+
+/// Each proposal in the stores with its index, its result, and the digest of the state after it.
+const LOG: &str = "store/log.jsonl";
+
+/// FNV-1a of the state's JSON. The order of keys counts, as it does where nodes compare their states.
+fn digest(state: &State) -> String {
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    format!("{:016x}", serde_json::to_vec(state).unwrap().into_iter().fold(0xcbf2_9ce4_8422_2325, step))
+}
+
+/// A result without its sentences, which are not part of the state and may be reworded.
+fn without_text(result: &Value) -> Value {
+    match result {
+        Value::String(text) if text.contains(' ') => Value::Null,
+        Value::Array(items) => items.iter().map(without_text).collect(),
+        Value::Object(entries) => entries.iter().map(|(key, item)| (key.clone(), without_text(item))).collect(),
+        other => other.clone(),
+    }
+}
+
+fn entries(log: &Path) -> Vec<Value> {
+    frozen::text(log).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+fn assert_is_last_state(state: &State, log: &Path) {
+    assert_eq!(json!(state), frozen::json(&log.with_file_name("state.json")));
+}
+
+#[test]
+fn each_entry_has_the_result_and_leaves_the_state_that_it_did() {
+    for log in frozen::paths(LOG) {
+        let mut state = State::default();
+        for entry in entries(&log) {
+            let place = format!("{}, entry {}: {}", log.display(), entry["index"], entry["proposal"]);
+            let proposal: Proposal = serde_json::from_value(entry["proposal"].clone()).expect(&place);
+            assert_eq!(json!(proposal), entry["proposal"], "{place}");
+            let result = json!(state.apply(&proposal));
+            assert_eq!(without_text(&result), without_text(&entry["result"]), "{place}\n{result}");
+            assert_eq!(digest(&state), entry["state"], "{place}\n{}", json!(state));
+        }
+        assert_is_last_state(&state, &log);
+    }
+}
+
+#[test]
+fn every_command_is_in_a_log_accepted_and_rejected() {
+    let name = |command: &Value| command.as_str().or_else(|| Some(command.as_object()?.keys().next()?)).unwrap().into();
+    let names = |proposal: &Value| proposal["commands"].as_array().unwrap().iter().map(name).collect::<Vec<String>>();
+    let (mut accepted, mut rejected) = (BTreeSet::new(), BTreeSet::new());
+    for entry in frozen::paths(LOG).iter().flat_map(|log| entries(log)) {
+        match names(&entry["proposal"]) {
+            names if entry["result"].get("Ok").is_some() => accepted.extend(names),
+            names if names.len() == 1 => rejected.extend(names),
+            _ => {}
+        }
+    }
+    let unknown = serde_json::from_str::<model::Command>("\"?\"").unwrap_err().to_string();
+    let all: BTreeSet<String> = unknown.split('`').skip(3).step_by(2).map(str::to_owned).collect();
+    assert_eq!(all.symmetric_difference(&accepted).collect::<Vec<_>>(), [""; 0], "never accepted");
+    assert_eq!(all.symmetric_difference(&rejected).collect::<Vec<_>>(), [""; 0], "never rejected");
+}
+
+#[tokio::test]
+async fn a_store_opens_with_its_state_and_members_and_takes_new_entries() {
+    for log in frozen::paths(LOG) {
+        let last = entries(&log).pop().unwrap()["index"].as_u64().unwrap();
+        for store in ["log.redb.gz", "snapshot.redb.gz"] {
+            let lab = Lab::new();
+            std::fs::write(lab.dir(1).join(FILE_NAME), frozen::bytes(&log.with_file_name(store))).unwrap();
+            let member = lab.start(1).await;
+            until_applied(&member, last).await;
+            assert_is_last_state(&member.state(), &log);
+            assert_eq!(member.incarnation(), member.state().incarnation, "{store}");
+            let status = until(&member, |status| status.is_leader).await;
+            assert_eq!((status.voters, status.learners), (ids([1]), ids([2])), "{store}");
+            assert_eq!(status.members[&NodeId(2)], info(2), "{store}");
+
+            // The learner has lost its store: it gets the frozen entries, or the frozen snapshot.
+            let learner = lab.start(2).await;
+            let job = crate::fixture::submit(&member, "root").await.unwrap();
+            until_applied(&learner, member.view().index).await;
+            assert!(learner.state().jobs.contains_key(&job), "{store}");
+            assert_eq!(learner.state(), member.state(), "{store}");
+            lab.stop(1).await;
+            lab.stop(2).await;
+        }
+    }
+}
+
+#[test]
+fn proposals_and_results_are_read_and_written_as_they_were() {
+    frozen::assert_messages::<Proposal>("proposal", &[]);
+    frozen::assert_fields_have_samples::<Proposal>("proposal");
+    frozen::assert_messages::<Result<Vec<Applied>, Rejection>>("proposal-result", &[]);
+}
+
+#[test]
+fn raft_messages_are_read_and_written_as_they_were() {
+    frozen::assert_messages::<RaftRequest>("raft-request", &["commands", "state"]);
+    frozen::assert_messages::<RaftReply>("raft-reply", &[]);
+}
+
+/// Nodes that differ in any of these apply the same entry differently.
+#[test]
+fn the_parameters_defaults_and_limits_of_level_1_are_unchanged() {
+    let table = |table: &[ParamDef]| -> Value {
+        table.iter().map(|it| (it.name, json!({"kind": format!("{:?}", it.kind), "default": it.default}))).collect()
+    };
+    let current = json!({
+        "hypervisor": params::HYPERVISORS.iter().map(|(name, all)| (*name, table(all))).collect::<Value>(),
+        "disk": DiskTemplate::ALL.iter().map(|it| (it.name(), table(params::disk(*it)))).collect::<Value>(),
+        "backend": table(params::BACKEND),
+        "nic": table(params::NIC),
+        "node": table(params::NODE),
+        "policy": State::default().policy(None),
+        "limits": {
+            "history records": model::history::MAX_RECORDS,
+            "queued jobs": model::MAX_QUEUED_JOBS,
+            "replicas": model::MAX_REPLICAS,
+            "tags": model::tags::MAX_TAGS,
+            "default lease, ms": model::LEASE_MS,
+        },
+    });
+    frozen::assert_listing_is_unchanged(1, "parameters.json", &current);
+}
+
+/// In a draft, a string `$/nodes/1/life` stands for that part of the state's JSON at that moment.
+fn filled(draft: &Value, state: &Value) -> Value {
+    match draft {
+        Value::String(text) if text.starts_with("$/") => state.pointer(&text[1..]).cloned().unwrap_or_default(),
+        Value::Array(items) => items.iter().map(|item| filled(item, state)).collect(),
+        Value::Object(entries) => entries.iter().map(|(key, item)| (key.clone(), filled(item, state))).collect(),
+        other => other.clone(),
+    }
+}
+
+/// Proposes, and returns the line for [`LOG`].
+async fn record(member: &Arc<dyn Log>, draft: &str) -> String {
+    let proposal = filled(&serde_json::from_str(draft).unwrap(), &json!(member.state()));
+    let proposal: Proposal = serde_json::from_value(proposal).expect(draft);
+    let result = match member.propose(proposal.clone()).await {
+        Ok(committed) => Ok(committed.applied),
+        Err(ProposeError::Rejected(rejection)) => Err(rejection),
+        Err(error) => panic!("{draft}: {error}"),
+    };
+    let view = member.view();
+    json!({"index": view.index, "proposal": proposal, "result": result, "state": digest(&view.state)}).to_string()
+        + "\n"
+}
+
+#[tokio::test]
+#[ignore = "makes the stores of a new level from store/log.jsonl.draft"]
+async fn freeze_stores() {
+    let (path, draft) = frozen::draft(LOG).expect("CARDUME_FREEZE names a level with a draft and no log");
+    let drafts: Vec<&str> = draft.lines().collect();
+    let mut logs = Vec::new();
+    for (store, snapshot_every) in
+        [("log.redb.gz", u64::from(u32::MAX)), ("snapshot.redb.gz", 100.min(drafts.len() as u64))]
+    {
+        let lab = Lab::with(Config { snapshot_every, keep_entries: 5, ..Config::for_lease(10_000) });
+        let member = lab.start(1).await;
+        member.bootstrap(info(1)).await.unwrap();
+        let mut log = record(&member, drafts[0]).await;
+        // Learners, a joint configuration and a removal. Node 1 ends as the only voter, so that it can lead alone.
+        for node in [2, 3] {
+            lab.start(node).await;
+            member.add_learner(NodeId(node), info(node), LONG).await.unwrap();
+        }
+        member.set_voters(ids(1..=3), LONG).await.unwrap();
+        member.set_voters(ids([1]), LONG).await.unwrap();
+        member.remove(NodeId(3), LONG).await.unwrap();
+        lab.stop(3).await;
+        for draft in &drafts[1..] {
+            log += &record(&member, draft).await;
+        }
+        lab.stop(2).await;
+        lab.stop(1).await;
+        frozen::write(&path.with_file_name(store), std::fs::read(lab.dir(1).join(FILE_NAME)).unwrap());
+        logs.push((log, serde_json::to_string_pretty(&member.state()).unwrap() + "\n"));
+    }
+    assert!(logs[0] == logs[1], "the two stores have different logs");
+    frozen::write(&path, &logs[0].0);
+    frozen::write(&path.with_file_name("state.json"), &logs[0].1);
+}

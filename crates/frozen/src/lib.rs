@@ -1,0 +1,111 @@
+//! For tests only: reads the samples in `frozen/` and compares this build with them. See `frozen/README.md`.
+//!
+//! This crate knows no type of the product. Every function panics where a sample is missing or the build differs.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "only tests call this")]
+
+mod fields;
+mod listing;
+mod messages;
+
+use std::fs;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+pub use fields::assert_fields_have_samples;
+pub use listing::{assert_listing_is_kept, assert_listing_is_unchanged, missing, shape};
+pub use messages::{assert_messages, assert_replies};
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../frozen")
+}
+
+/// The path of a sample of one level.
+pub fn path(level: u32, name: &str) -> PathBuf {
+    root().join(format!("level-{level}/{name}"))
+}
+
+/// The paths of a sample in every level that has it, oldest first. There is at least one.
+pub fn paths(name: &str) -> Vec<PathBuf> {
+    let directories = fs::read_dir(root()).unwrap().map(|entry| entry.unwrap().file_name());
+    let mut levels: Vec<u32> = directories.filter_map(|it| it.to_str()?.strip_prefix("level-")?.parse().ok()).collect();
+    levels.sort_unstable();
+    let found: Vec<_> = levels.into_iter().map(|level| path(level, name)).filter(|path| path.exists()).collect();
+    assert!(!found.is_empty(), "no level in frozen/ has the sample {name}");
+    found
+}
+
+/// The content of a sample; decompressed if its name ends in `.gz`.
+pub fn bytes(path: &Path) -> Vec<u8> {
+    let stored = fs::read(path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
+    if is_compressed(path) { gzip("-d", &stored) } else { stored }
+}
+
+/// As [`bytes`], for text.
+pub fn text(path: &Path) -> String {
+    String::from_utf8(bytes(path)).unwrap()
+}
+
+/// The content of a sample that is one JSON value.
+pub fn json(path: &Path) -> serde_json::Value {
+    serde_json::from_slice(&bytes(path)).unwrap_or_else(|error| panic!("{} is not JSON: {error}", path.display()))
+}
+
+/// Bytes in hexadecimal.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The reverse of [`hex`].
+pub fn unhex(hex: &str) -> Vec<u8> {
+    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+}
+
+/// Copies a directory of samples, so that the code under test cannot change the original.
+pub fn copy(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap_or_else(|error| panic!("cannot list {}: {error}", from.display())) {
+        let entry = entry.unwrap();
+        if entry.path().is_dir() {
+            copy(&entry.path(), &to.join(entry.file_name()));
+        } else {
+            fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+        }
+    }
+}
+
+/// Where a new sample is to be written: only if `CARDUME_FREEZE` names a level, and that level lacks the sample.
+pub fn to_freeze(name: &str) -> Option<PathBuf> {
+    let level = std::env::var("CARDUME_FREEZE").ok()?.parse().expect("CARDUME_FREEZE is a number");
+    Some(path(level, name)).filter(|path| !path.exists())
+}
+
+/// As [`to_freeze`], for a sample that is made from the file `NAME.draft` beside it; with the text of that file.
+pub fn draft(name: &str) -> Option<(PathBuf, String)> {
+    let path = to_freeze(name)?;
+    let draft = fs::read_to_string(format!("{}.draft", path.display())).ok()?;
+    Some((path, draft))
+}
+
+/// Writes a new sample; compressed if its name ends in `.gz`. Never overwrites one.
+pub fn write(path: &Path, content: impl AsRef<[u8]>) {
+    let content = if is_compressed(path) { gzip("-9n", content.as_ref()) } else { content.as_ref().to_vec() };
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::File::create_new(path).unwrap().write_all(&content).unwrap();
+}
+
+fn is_compressed(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "gz")
+}
+
+fn gzip(option: &str, input: &[u8]) -> Vec<u8> {
+    let gzip = Command::new("gzip").arg(option).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+    let mut gzip = gzip.expect("gzip is installed");
+    let mut stdin = gzip.stdin.take().unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(move || stdin.write_all(input).unwrap());
+        let output = gzip.wait_with_output().unwrap();
+        assert!(output.status.success(), "gzip {option} failed");
+        output.stdout
+    })
+}

@@ -1,0 +1,110 @@
+//! Listings of what a build offers: one JSON value in a file.
+
+use serde_json::{Map, Value};
+
+/// Longest value that is written on one line.
+const LINE_WIDTH: usize = 200;
+
+/// This build offers everything that any level lists, and may offer more. See [`missing`].
+pub fn assert_listing_is_kept(name: &str, current: &Value) {
+    freeze(name, current);
+    for path in crate::paths(name) {
+        let lost = missing(&crate::json(&path), current);
+        assert!(lost.is_empty(), "this build no longer offers what {} lists:\n{}", path.display(), lost.join("\n"));
+    }
+}
+
+/// At this level the build has exactly what is listed.
+pub fn assert_listing_is_unchanged(level: u32, name: &str, current: &Value) {
+    let path = crate::path(level, name);
+    if crate::to_freeze(name).as_ref() == Some(&path) {
+        freeze(name, current);
+    }
+    let frozen = crate::json(&path);
+    assert!(
+        frozen == *current,
+        "{} differs from this build; a change needs a new level\nlost:\n{}\nnew:\n{}",
+        path.display(),
+        missing(&frozen, current).join("\n"),
+        missing(current, &frozen).join("\n"),
+    );
+}
+
+/// What `current` lacks of `frozen`. Objects may gain keys, arrays are sets that may gain items, a frozen null stands for
+/// any value, and other values must be equal.
+pub fn missing(frozen: &Value, current: &Value) -> Vec<String> {
+    match (frozen, current) {
+        (Value::Object(frozen), Value::Object(current)) => {
+            let below = |(key, item): (&String, &Value)| match current.get(key) {
+                Some(other) => missing(item, other).iter().map(|lost| format!("{key} / {lost}")).collect(),
+                None => vec![key.clone()],
+            };
+            frozen.iter().flat_map(below).collect()
+        }
+        (Value::Array(frozen), Value::Array(current)) => {
+            let closest = |item: &Value| current.iter().map(|other| missing(item, other)).min_by_key(Vec::len);
+            frozen.iter().flat_map(|item| closest(item).unwrap_or_else(|| vec![item.to_string()])).collect()
+        }
+        _ if frozen.is_null() || frozen == current => Vec::new(),
+        _ => vec![format!("{frozen} (found {current})")],
+    }
+}
+
+/// The keys and types of a value, without its data. The objects in an array are merged into one.
+pub fn shape(value: &Value) -> Value {
+    match value {
+        Value::Null => Value::Null,
+        Value::Bool(_) => "boolean".into(),
+        Value::Number(_) => "number".into(),
+        Value::String(_) => "string".into(),
+        Value::Array(items) => items.iter().map(shape).fold(Vec::new(), with_item).into(),
+        Value::Object(entries) => entries.iter().map(|(key, item)| (key.clone(), shape(item))).collect(),
+    }
+}
+
+fn with_item(mut shapes: Vec<Value>, new: Value) -> Vec<Value> {
+    let is_alike = |old: &&mut Value| match (&**old, &new) {
+        (Value::Object(_), Value::Object(_)) | (Value::Array(_), Value::Array(_)) => true,
+        (old, new) => old == new,
+    };
+    match shapes.iter_mut().find(is_alike) {
+        Some(old) => merge(old, new),
+        None => shapes.push(new),
+    }
+    shapes
+}
+
+fn merge(old: &mut Value, new: Value) {
+    match (old, new) {
+        (Value::Object(old), Value::Object(new)) => {
+            new.into_iter().for_each(|(key, item)| merge(old.entry(key).or_insert(Value::Null), item));
+        }
+        (Value::Array(old), Value::Array(new)) => *old = new.into_iter().fold(std::mem::take(old), with_item),
+        (old @ Value::Null, new) => *old = new,
+        _ => {}
+    }
+}
+
+fn freeze(name: &str, current: &Value) {
+    if let Some(path) = crate::to_freeze(name) {
+        crate::write(&path, laid_out(current, "") + "\n");
+    }
+}
+
+/// JSON with short values on one line.
+fn laid_out(value: &Value, indent: &str) -> String {
+    let (line, deeper) = (value.to_string(), format!("{indent} "));
+    let lines = |items: Vec<String>| format!("\n{deeper}{}\n{indent}", items.join(&format!(",\n{deeper}")));
+    let entries = |entries: &Map<String, Value>| {
+        entries
+            .iter()
+            .map(|(key, item)| format!("{}: {}", Value::from(key.as_str()), laid_out(item, &deeper)))
+            .collect()
+    };
+    match value {
+        _ if line.len() <= LINE_WIDTH => line,
+        Value::Object(all) => format!("{{{}}}", lines(entries(all))),
+        Value::Array(items) => format!("[{}]", lines(items.iter().map(|item| laid_out(item, &deeper)).collect())),
+        _ => line,
+    }
+}

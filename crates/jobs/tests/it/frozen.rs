@@ -1,0 +1,137 @@
+//! Jobs, exports and calls of released builds (`frozen/README.md`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use jobs::agent::{Call, Reply};
+use model::{Command, JobChange, JobId};
+use opcodes::Failure;
+use serde_json::{Value, json};
+
+use crate::interruption::{Case, cases, picture};
+use crate::lab::Lab;
+use crate::machine::StoredDisk;
+use crate::transcript::{Event, Transcript};
+
+/// On each line the name of a case of [`cases`] and the events of its set-up and its job.
+const TRANSCRIPTS: &str = "jobs.jsonl.gz";
+
+#[test]
+fn calls_and_replies_are_read_and_written_as_they_were() {
+    frozen::assert_messages::<Call>("call", &[]);
+    frozen::assert_messages::<Result<Reply, Failure>>("call-reply", &["Err"]);
+}
+
+/// Sets the case up and runs its job: from the transcript as far as that goes, and by this build after it.
+fn play(case: &Case, transcript: Transcript) -> (Arc<Lab>, JobId) {
+    let lab = Lab::new();
+    lab.inner().transcript = transcript;
+    (case.set_up)(&lab);
+    let job = lab.submit((case.op)());
+    lab.take_office(1).settle();
+    (lab, job)
+}
+
+fn replayed(case: &Case, events: &[Event]) -> (Arc<Lab>, JobId) {
+    play(case, Transcript::Replaying(events.iter().cloned().collect()))
+}
+
+fn recorded(case: &Case) -> String {
+    let (lab, _) = play(case, Transcript::Recording(Vec::new()));
+    let Transcript::Recording(events) = &lab.inner().transcript else { unreachable!() };
+    serde_json::to_string(&(case.name, events)).unwrap() + "\n"
+}
+
+/// Calls `test` with each frozen case, its events, and the index of the first event of its job.
+fn for_each_transcript(test: impl Fn(&Case, &[Event], usize)) {
+    let cases = cases();
+    for path in frozen::paths(TRANSCRIPTS) {
+        for line in frozen::text(&path).lines() {
+            let (name, events): (String, Vec<Event>) = serde_json::from_str(line).unwrap();
+            let case = cases.iter().find(|case| case.name == name).unwrap_or_else(|| panic!("no case '{name}'"));
+            let set_up = events[..events.len() - 1].iter().rposition(|event| matches!(event, Event::Settled { .. }));
+            test(case, &events, set_up.map_or(0, |last| last + 1));
+        }
+    }
+}
+
+/// The results of the finished steps of this job and of those that it has submitted.
+fn steps(lab: &Lab, first: JobId) -> BTreeMap<String, Value> {
+    let mut steps = BTreeMap::new();
+    for job in lab.state().jobs.values().filter(|job| job.id >= first) {
+        for (index, op) in job.ops.iter().enumerate() {
+            let done = op.steps.iter().filter_map(|(name, step)| Some((name, &step.done.as_ref()?.output)));
+            steps.extend(done.map(|(name, output)| (format!("job {}, op {index}: {name}", job.id), output.clone())));
+        }
+    }
+    steps
+}
+
+fn ends_a_step(event: &Event) -> bool {
+    let Event::Proposed(commands) = event else { return false };
+    let is_end = |change: &JobChange| matches!(change, JobChange::StepDone { .. } | JobChange::Committed { .. });
+    commands.iter().any(|command| matches!(command, Command::RecordJob { changes, .. } if changes.iter().any(is_end)))
+}
+
+/// A finished step cannot be begun again under its name, because the state rejects that. Under another name it would be
+/// a step that the released build did not have.
+#[test]
+fn a_job_that_a_released_build_left_after_any_step_is_finished_without_repeating_one() {
+    for_each_transcript(|case, events, first| {
+        let (finished, job) = replayed(case, events);
+        let (end, all_steps) = (picture(&finished), steps(&finished, job));
+        for last in (first..events.len()).filter(|index| ends_a_step(&events[*index])) {
+            println!("'{}', stopped after event {last}", case.name);
+            let (lab, job) = replayed(case, &[&events[..=last], &events[events.len() - 1..]].concat());
+            assert!(lab.take_office(2).settle());
+            let unknown: Vec<_> = steps(&lab, job).into_keys().filter(|step| !all_steps.contains_key(step)).collect();
+            assert_eq!(unknown, [""; 0], "steps that the released build did not have");
+            (case.check)(&lab, job);
+            if !case.once || lab.outcome(job).is_ok() {
+                assert_eq!(picture(&lab), end);
+            }
+            lab.check();
+        }
+    });
+}
+
+/// An older master has to finish this build's jobs too.
+#[test]
+fn steps_have_the_names_and_result_types_that_they_had() {
+    let shapes = |(lab, job): (Arc<Lab>, JobId)| frozen::shape(&json!(steps(&lab, job)));
+    for_each_transcript(|case, events, first| {
+        assert_eq!(shapes(replayed(case, &events[..first])), shapes(replayed(case, events)), "{}", case.name);
+    });
+}
+
+#[test]
+#[ignore = "makes the transcripts of a new level"]
+fn freeze_transcripts() {
+    let path = frozen::to_freeze(TRANSCRIPTS).expect("CARDUME_FREEZE names a level without transcripts");
+    frozen::write(&path, cases().iter().map(recorded).collect::<String>());
+}
+
+#[test]
+fn an_export_is_imported() {
+    for path in frozen::paths("export/config.json") {
+        let (lab, config) = (Lab::new(), frozen::json(&path));
+        let old = &config["instance"];
+        let name = old["name"].as_str().unwrap();
+        lab.change_cluster(|cluster| cluster.hypervisors.push("kvm".into()));
+        lab.change_machine(2, |machine| {
+            let id = serde_json::from_value(config["disks"][0]["disk"]["id"].clone()).unwrap();
+            machine.disks.insert((format!("export:{name}"), 0), StoredDisk { id, content: "data".into() });
+            machine.exports.insert(name.to_owned(), frozen::text(&path));
+        });
+        let import = json!({
+            "OP_ID": "OP_INSTANCE_CREATE", "mode": "import", "src_path": name, "instance_name": "new", "pnode": "node01",
+            "disk_template": "file", "name_check": false, "start": false,
+        });
+        lab.run(serde_json::from_value(import).unwrap()).unwrap();
+        let new = json!(lab.instance("new").unwrap());
+        for part in ["/os", "/hypervisor", "/hvparams", "/beparams", "/disks/0/size_mib", "/nics/0/params"] {
+            assert_eq!(new.pointer(part).unwrap(), old.pointer(part).unwrap(), "{part}");
+        }
+        assert_eq!(lab.machine(1).disks[&("new".to_owned(), 0)].content, "data");
+    }
+}

@@ -1,0 +1,75 @@
+//! What masters did to the lab, recorded or replayed. A replay puts the lab where another build left it, without running any
+//! job of this build.
+
+use std::collections::VecDeque;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use jobs::World;
+use jobs::agent::Call;
+use model::{Command, JobId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use crate::lab::Lab;
+
+/// Its JSON is in the frozen samples.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Event {
+    Proposed(Vec<Command>),
+    Called(NodeId, Box<Call>),
+    Enrolled(NodeId),
+    Expelled(NodeId),
+    /// A machine used the join token.
+    Joined,
+    /// Time passed until then.
+    Slept(u64),
+    /// The master had nothing more to do, and so many UUIDs had been made.
+    Settled {
+        uuids: u64,
+    },
+}
+
+pub enum Transcript {
+    Off,
+    Recording(Vec<Event>),
+    /// Masters do this instead of running jobs, until it is used up.
+    Replaying(VecDeque<Event>),
+}
+
+impl Transcript {
+    pub fn record(&mut self, event: impl FnOnce() -> Event) {
+        if let Transcript::Recording(events) = self {
+            events.push(event());
+        }
+    }
+
+    fn next(&mut self) -> Option<Event> {
+        if let Transcript::Replaying(events) = self { events.pop_front() } else { None }
+    }
+}
+
+/// Replays what one master did. `false`: there is nothing to replay.
+pub fn replay(lab: &Lab, master: &impl World) -> bool {
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    loop {
+        let Some(event) = lab.inner().transcript.next() else { return false };
+        // Outcomes are ignored: what the master made of them is in the events that follow.
+        match event {
+            Event::Proposed(commands) => drop(runtime.block_on(master.propose(commands))),
+            Event::Called(node, call) => drop(runtime.block_on(master.call(node, *call, JobId(0), Duration::MAX))),
+            Event::Enrolled(node) => drop(runtime.block_on(master.enrol(node))),
+            Event::Expelled(node) => drop(runtime.block_on(master.expel(node, Ipv4Addr::UNSPECIFIED))),
+            Event::Joined => lab.nothing_happens(),
+            Event::Slept(until) => {
+                let (sleeper, _woken) = tokio::sync::oneshot::channel();
+                lab.inner().sleepers.push((until, sleeper));
+                lab.nothing_happens();
+            }
+            Event::Settled { uuids } => {
+                lab.inner().uuids = uuids.into();
+                return true;
+            }
+        }
+    }
+}

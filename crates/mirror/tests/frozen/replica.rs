@@ -1,0 +1,119 @@
+//! A replica's meta file and boot-scoped file as released builds left them (`frozen/README.md`).
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use mirror::backing::{Backing, Opened};
+use mirror::engine::{Activity, Bitmap, BootChange, BootRecord, MarkRecord, Session, Superblock, WindowEntry};
+use mirror::wire::{HighWater, Range};
+use model::{Epoch, MirrorMode, ReplicaId, Uuid, Version};
+use nix::unistd::{Whence, lseek};
+
+use crate::{Lab, MIB, newborn};
+
+const SIZE: u64 = 4096 * MIB;
+const SESSION: Session = Session { epoch: Epoch { n: 1, e: 2 }, start: 3 };
+const WRITE: WindowEntry = WindowEntry { session: SESSION, seq: 41, range: Range { offset: 7 * MIB, len: 512 } };
+const MIGRATION: Uuid = Uuid::from_u128(0x77);
+
+fn superblock() -> Superblock {
+    Superblock {
+        epoch: Epoch { n: 1, e: 2 },
+        hw: HighWater { ver: Version { n: 4, v: 5 }, solo: true },
+        mode: MirrorMode::Manual,
+        start: 3,
+        clean: false,
+        left_window: vec![(4096, 512), (MIB, 8192)],
+        ..newborn(SIZE)
+    }
+}
+
+fn activity() -> Activity {
+    Activity { extent: MIB, active: Some([0, 7, 4095].into()) }
+}
+
+/// Two bitmaps; one has more pieces than fit into a page.
+fn marks() -> BTreeMap<u8, MarkRecord> {
+    let record = |slot: u8, pieces: u64| {
+        let mut bits = Bitmap::default();
+        (0..pieces).for_each(|piece| bits.set(Range::new(piece * 257 * MIB, 3 << 16)));
+        let rid = ReplicaId(Uuid::from_u128(0x20 + u128::from(slot)));
+        (slot, MarkRecord { rid, since: Version { n: 1, v: 6 + u64::from(slot) }, bits })
+    };
+    [record(1, 9), record(2, 1)].into()
+}
+
+/// The samples, and where the replica has them.
+fn files(lab: &Lab) -> [(&'static str, PathBuf); 2] {
+    let boot = lab.boot.directory.join(format!("{}.boot", superblock().rid));
+    [("mirror/meta.extents", lab.paths.meta.clone()), ("mirror/boot.extents", boot)]
+}
+
+/// A sparse file as text: its length, then an offset and 32 bytes in hexadecimal wherever they are not all zero.
+fn extents(path: &Path) -> String {
+    let file = File::open(path).unwrap();
+    let mut text = format!("{}\n", file.metadata().unwrap().len());
+    let mut next = 0;
+    while let Ok(offset) = lseek(&file, next, Whence::SeekData) {
+        let mut bytes = [0; 32];
+        let length = file.read_at(&mut bytes, offset as u64).unwrap();
+        if bytes != [0; 32] {
+            writeln!(text, "{offset} {}", frozen::hex(&bytes[..length])).unwrap();
+        }
+        next = offset + 32;
+    }
+    text
+}
+
+fn restore(extents: &str, path: &Path) {
+    let (file, mut lines) = (File::create(path).unwrap(), extents.lines());
+    file.set_len(lines.next().unwrap().parse().unwrap()).unwrap();
+    for (offset, hex) in lines.map(|line| line.split_once(' ').unwrap()) {
+        file.write_all_at(&frozen::unhex(hex), offset.parse().unwrap()).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_replica_is_read_as_it_was_left() {
+    let lab = Lab::new();
+    File::create(&lab.paths.data).unwrap().set_len(SIZE).unwrap();
+    for (name, path) in files(&lab) {
+        restore(&frozen::text(&frozen::path(1, name)), &path);
+    }
+    let stored = lab.open().await.unwrap().stored;
+    assert_eq!((stored.superblock, stored.activity, stored.saved_marks), (superblock(), activity(), marks()));
+    let (window, quiesced, applied) = ([(5, WRITE)].into(), Some(MIGRATION), Some((SESSION, 40)));
+    assert_eq!(stored.boot, Some(BootRecord { valid: true, window, quiesced, applied, marks: marks() }));
+}
+
+#[tokio::test]
+async fn a_replica_is_written_as_it_was() {
+    let lab = Lab::new();
+    Backing::create(&lab.paths, &newborn(SIZE)).await.unwrap();
+    let Opened { backing, boot, .. } = lab.open().await.unwrap();
+    // Both slots of each part are used.
+    backing.store_superblock(&superblock()).await.unwrap();
+    backing.store_activity(activity()).await.unwrap();
+    backing.store_marks(marks().into_iter().skip(1).collect()).await.unwrap();
+    backing.store_marks(marks().into_iter().collect()).await.unwrap();
+    let mut changes = vec![
+        BootChange::Valid(true),
+        BootChange::Window(5, Some(WRITE)),
+        BootChange::Quiesced(Some(MIGRATION)),
+        BootChange::Applied(SESSION, 40),
+    ];
+    for (slot, record) in marks() {
+        changes.push(BootChange::Marks(slot, Some((record.rid, record.since))));
+        changes.extend(record.bits.ranges().map(|range| BootChange::Bits(slot, range, true)));
+    }
+    changes.iter().for_each(|change| boot.change(change).unwrap());
+    for (name, path) in files(&lab) {
+        if let Some(new) = frozen::to_freeze(name) {
+            frozen::write(&new, extents(&path));
+        }
+        assert_eq!(extents(&path), frozen::text(&frozen::path(1, name)), "{name}");
+    }
+}

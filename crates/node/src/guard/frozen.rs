@@ -1,0 +1,19 @@
+//! The guard's file and lines of released builds (`frozen/README.md`). After an upgrade an old guard runs the new daemon.
+
+use super::guests::LeftBehind;
+use super::wire::{ToDaemon, ToGuard};
+
+#[test]
+fn lines_are_read_and_written_as_they_were() {
+    frozen::assert_messages::<ToGuard>("to-guard", &[]);
+    frozen::assert_messages::<ToDaemon>("to-daemon", &[]);
+}
+
+#[test]
+fn the_file_of_the_previous_guard_is_read_and_written_as_it_was() {
+    for path in frozen::paths(&format!("node/run/{}", super::RUNS)) {
+        let sample = frozen::json(&path);
+        let left = LeftBehind::read(&path, sample["boot"].as_str().unwrap());
+        assert_eq!(serde_json::json!(left), sample);
+    }
+}
