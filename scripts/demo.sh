@@ -7,7 +7,7 @@ find_cargo || die 'there is no cargo that is new enough: run scripts/setup.sh'
 "$top/scripts/guest.sh"
 cd "$top"
 say 'building (release)'
-cargo build --quiet --locked --release -p cardume
+build_release --quiet
 case ${KEEP:-} in
 '' | 0) exec target/release/cardume lab demo ;;
 *) exec target/release/cardume lab demo --keep ;;

@@ -80,5 +80,9 @@ find_cargo() {
 	return 1
 }
 
+# Builds cardume and cardume-lab; the arguments go to cargo. Always both: one alone has other features of its dependencies,
+# and would compile them again.
+build_release() { (cd "$top" && cargo build --locked --release -p cardume -p cardume-lab "$@"); }
+
 # Does the program $1 need libraries? (ldd succeeds for a static-pie program, so its words are what counts.)
 is_dynamic() { ldd "$1" 2>/dev/null | grep -q '=>'; }

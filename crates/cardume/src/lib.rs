@@ -1,4 +1,4 @@
-//! The one binary: every command, and the daemon of a node. It is a library so that manual pages and completions can be made
+//! The product: every command, and the daemon of a node. It is a library so that manual pages and completions can be made
 //! from its [`definition`] without being part of it.
 //!
 //! Under the name of one of Ganeti's tools (`gnt-instance`, a symlink) it is that tool; `cardume instance …` is the same.
@@ -7,9 +7,9 @@ mod daemon;
 #[cfg(test)]
 mod frozen;
 mod guard;
+mod lab;
 mod log;
 mod rapi_user;
-mod sim;
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -47,11 +47,11 @@ enum Command {
     /// Run the guard of this node: it starts the daemon, and stops guests when the node's lease runs out.
     Guard(guard::GuardArgs),
     /// A whole cluster on this machine, in network namespaces: up, status, exec, kill, cut, heal, demo, down.
-    Lab(lab::cli::LabArgs),
+    Lab,
     /// Measure: commands, jobs, change of master, what daemons cost; beside a named peer's figures.
-    Bench(lab::bench::BenchArgs),
+    Bench,
     /// Look for faults: thousands of simulated runs of the decisions that ship. One seed is one run.
-    Sim(sim::SimArgs),
+    Sim,
     /// Make, change or remove a user of this node's remote API (port 5080).
     RapiUser(rapi_user::RapiUserArgs),
     /// The kernel's DRBD asks whether the other node of a disk is outdated.
@@ -96,7 +96,7 @@ enum Command {
 }
 
 /// The definition of all command lines, those of [`cli`] and the words for Ganeti's tools included: for manual pages and
-/// completions. Parsing leaves the latter to [`cli`].
+/// completions. Parsing leaves the latter to [`cli`]. `lab`, `bench` and `sim` are only named: `cardume-lab` defines them.
 pub fn definition() -> clap::Command {
     let mut command = Cardume::command().disable_help_subcommand(true);
     for (word, tool) in cli::tools() {
@@ -113,20 +113,17 @@ pub fn definition() -> clap::Command {
 /// The program.
 pub fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
-    // Before anything else: inside a node the lab's init has to be alone in its process.
-    if let Some(code) = lab::entry(&args) {
-        return code;
-    }
     let name = args.first().and_then(|name| Path::new(name).file_name()).and_then(OsStr::to_str);
     if let Some(tool) = name.filter(|name| name.starts_with("gnt-")) {
         return cli::run(tool, args.iter().skip(1).cloned().collect());
     }
-    match Cardume::parse_from(args).command {
+    if lab::handles(&args) {
+        return report(lab::exec(&args));
+    }
+    match Cardume::parse_from(&args).command {
         Command::Daemon(args) => report(daemon::run(args)),
         Command::Guard(args) => report(guard::run(args)),
-        Command::Lab(args) => report(lab::cli::run(args)),
-        Command::Bench(args) => report(lab::bench::run(args)),
-        Command::Sim(args) => report(sim::run(args)),
+        Command::Lab | Command::Bench | Command::Sim => report(lab::exec(&args)),
         Command::RapiUser(args) => report(rapi_user::run(args)),
         Command::DrbdFence { socket, disk } => ExitCode::from(mirror::drbd::ask(&socket, &disk)),
         Command::Disk { args } => cli::run("disk", args),

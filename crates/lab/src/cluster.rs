@@ -25,23 +25,7 @@ use crate::node::Node;
 use crate::parts::{Part, has_begun};
 use crate::process::{Process, end};
 use crate::record::{DirLock, FaultyDisk, LabLock, Member, Record, Role, boot};
-use crate::{outlet, relay};
-
-/// Names under which the one binary is called inside a node.
-pub(crate) const COMMANDS: [&str; 12] = [
-    "gnt-cluster",
-    "gnt-node",
-    "gnt-instance",
-    "gnt-job",
-    "gnt-os",
-    "gnt-debug",
-    "gnt-backup",
-    "gnt-group",
-    "gnt-network",
-    "gnt-storage",
-    "gnt-filter",
-    outlet::AGENT,
-];
+use crate::{programs, relay};
 
 /// How long a daemon may take to listen there.
 const DAEMON: Duration = Duration::from_secs(60);
@@ -56,8 +40,8 @@ pub struct Config {
     pub nodes: u8,
     /// Whether there is a witness.
     pub witness: bool,
-    /// The binary that all commands are names of. It is copied: a build does not disturb a lab that runs. Its
-    /// `main` must call [`entry`](crate::entry).
+    /// The program `cardume`. Beside it is `cardume-lab`, unless that is the running program, or this one calls
+    /// [`entry`](crate::entry) itself. Both are copied: a build does not disturb a lab that runs.
     pub binary: PathBuf,
     /// What a node's init runs: the guard, which starts the daemon.
     pub daemon: Vec<String>,
@@ -69,16 +53,15 @@ pub struct Config {
 }
 
 impl Default for Config {
-    /// Two nodes and a witness, of the running program (or the one that `CARDUME_BIN` names), in
+    /// Two nodes and a witness, of the `cardume` beside the running program (or the one that `CARDUME_BIN` names), in
     /// `/var/tmp/cardume-lab` (or the directory that `CARDUME_LAB_DIR` names).
     fn default() -> Config {
-        let path =
-            |variable, default: &str| std::env::var_os(variable).map_or_else(|| PathBuf::from(default), PathBuf::from);
+        let path = |variable| std::env::var_os(variable).map(PathBuf::from);
         Config {
-            dir: path("CARDUME_LAB_DIR", "/var/tmp/cardume-lab"),
+            dir: path("CARDUME_LAB_DIR").unwrap_or_else(|| "/var/tmp/cardume-lab".into()),
             nodes: 2,
             witness: true,
-            binary: path("CARDUME_BIN", "/proc/self/exe"),
+            binary: path("CARDUME_BIN").unwrap_or_else(programs::product),
             daemon: ["cardume", "guard", "--state-dir", "/var/lib/cardume"].map(str::to_owned).to_vec(),
             faulty_disks: false,
             emulated: None,
@@ -154,11 +137,7 @@ impl Lab {
         for dir in [&bin, &self.files.outlets(), &self.files.shared()] {
             fs::create_dir_all(dir).map_err(Error::file("create", dir))?;
         }
-        fs::copy(&config.binary, self.files.binary()).map_err(Error::file("copy", &config.binary))?;
-        for name in COMMANDS {
-            let link = bin.join(name);
-            std::os::unix::fs::symlink("cardume", &link).map_err(Error::file("link", link))?;
-        }
+        programs::install(&config.binary, &bin)?;
         let named: Vec<(String, Ipv4Addr)> =
             record.members.iter().filter_map(|m| Some((m.name.clone(), m.address?))).collect();
         let names: Vec<String> = record.members.iter().map(|m| m.name.clone()).collect();

@@ -25,7 +25,7 @@ use crate::error::Error;
 use crate::exec::environment;
 use crate::layout::Files;
 use crate::process::Process;
-use crate::{faultfs, init, outlet, relay, sys};
+use crate::{faultfs, init, outlet, programs, relay, sys};
 
 const INSIDE: &str = "inside";
 
@@ -114,7 +114,7 @@ impl<'a> Launch<'a> {
         let from = Source { files, name };
         let log = files.init_log(name);
         let log = File::options().create(true).append(true).open(&log).map_err(Error::file("open", &log))?;
-        let mut outside = Command::new(files.binary())
+        let mut outside = Command::new(files.bin().join(programs::LAB))
             .args([command, name])
             .env_clear()
             .envs(environment())

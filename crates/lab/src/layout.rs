@@ -93,9 +93,6 @@ impl Files {
     pub fn shared(&self) -> PathBuf {
         self.0.join("shared")
     }
-    pub fn binary(&self) -> PathBuf {
-        self.bin().join("cardume")
-    }
     /// Everything of one member.
     pub fn of(&self, member: &str) -> PathBuf {
         self.0.join(member)

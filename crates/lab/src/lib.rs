@@ -32,7 +32,7 @@
 //! # Ok(()) }   // dropping `lab` takes everything down
 //! ```
 //!
-//! The processes of a lab are started from the program that uses it: its `main` calls [`entry`] first.
+//! The lab's own processes are started from the program `cardume-lab`: its `main` calls [`entry`] first.
 
 mod api;
 pub mod bench;
@@ -58,6 +58,7 @@ mod outlet;
 mod parts;
 pub mod probe;
 mod process;
+mod programs;
 mod pty;
 mod random;
 mod record;

@@ -15,6 +15,8 @@ use crate::{commands, completions, libraries, manual, tools};
 /// tools.
 const MAINTAINER: (&str, &str) = ("Cardume maintainers", "maintainers@cardume.invalid");
 
+/// The product, and the program that it runs for `cardume lab`, `bench` and `sim`.
+const PROGRAMS: [&str; 2] = ["usr/bin/cardume", "usr/bin/cardume-lab"];
 /// The static program of the OS definition: outside of `/usr/share`, where nothing may depend on the kind of machine.
 const GUEST: &str = "usr/lib/cardume/cardume-guest";
 /// The OS definition.
@@ -23,7 +25,7 @@ const BUSYBOX: &str = "usr/share/cardume/os/busybox";
 /// Options of `cargo xtask deb`.
 #[derive(Args)]
 pub struct DebArgs {
-    /// Package this program instead of building the release binary
+    /// Package this 'cardume', and the 'cardume-lab' beside it, instead of building the release programs
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// Makes the version VERSION+N, which is newer than VERSION: for a second package of the same sources' version
@@ -117,22 +119,29 @@ pub fn run(args: &DebArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Builds the release binary.
+/// Builds the release programs as `make build` does, and returns the path of `cardume`.
 fn build(root: &Path) -> anyhow::Result<PathBuf> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let arguments =
-        ["build", "--locked", "--release", "--package", "cardume", "--message-format=json-render-diagnostics"];
-    let told = tools::output(Command::new(cargo).current_dir(root).args(arguments), "cargo")?;
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo.current_dir(root).args(["build", "--locked", "--release", "--package=cardume", "--package=cardume-lab"]);
+    // 'cargo run' has set these for this program. ring's build script watches them: with them, ring and everything that uses it
+    // would be compiled again, and once more by the next build without them.
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            cargo.env_remove(name);
+        }
+    }
+    let told = tools::output(cargo.arg("--message-format=json-render-diagnostics"), "cargo")?;
     let messages = told.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     let mut programs = messages.filter_map(|message| message["executable"].as_str().map(PathBuf::from));
-    programs.next_back().context("cargo does not say where it has put the program")
+    programs.find(|program| program.ends_with("cardume")).context("cargo does not say where it has put the program")
 }
 
-/// The program, and its names.
+/// The programs, and their other names.
 fn programs(tree: &Tree, program: &Path) -> anyhow::Result<()> {
-    ensure!(program.is_file(), "there is no program {}", program.display());
-    let place = tree.place("usr/bin/cardume")?;
-    strip(program, &place)?;
+    for (program, place) in [program, &program.with_file_name("cardume-lab")].into_iter().zip(PROGRAMS) {
+        ensure!(program.is_file(), "there is no program {}; 'make build' builds it", program.display());
+        strip(program, &tree.place(place)?)?;
+    }
     // Where Ganeti has them, and where scripts look.
     for name in commands::links() {
         tree.link("../bin/cardume", &format!("usr/sbin/{name}"))?;
@@ -185,7 +194,7 @@ fn control(tree: &Tree, work: &Path, version: &str, maintainer: &str) -> anyhow:
     tree.file("DEBIAN/postinst", 0o755, include_str!("../debian/postinst"))?;
     tree.file("DEBIAN/prerm", 0o755, include_str!("../debian/prerm"))?;
     tree.file("DEBIAN/postrm", 0o755, include_str!("../debian/postrm"))?;
-    let libraries = shared_libraries(work, &tree.root().join("usr/bin/cardume"))?;
+    let libraries = shared_libraries(work, &PROGRAMS.map(|program| tree.root().join(program)))?;
     let control = format!(
         "Package: cardume
 Version: {version}
@@ -211,12 +220,12 @@ Description: high-availability cluster of virtual machines
     tree.file("DEBIAN/control", 0o644, control)
 }
 
-/// The packages with the libraries that a program needs, as a list for `Depends`.
-fn shared_libraries(work: &Path, program: &Path) -> anyhow::Result<String> {
+/// The packages with the libraries that programs need, as a list for `Depends`.
+fn shared_libraries(work: &Path, programs: &[PathBuf]) -> anyhow::Result<String> {
     // dpkg-shlibdeps wants to be in the sources of a Debian package.
     Tree::new(work).file("debian/control", 0o644, "Source: cardume\n\nPackage: cardume\nArchitecture: amd64\n")?;
     let mut ask = Command::new("dpkg-shlibdeps");
-    let told = tools::output(ask.current_dir(work).arg("-O").arg(program), "dpkg-dev")?;
+    let told = tools::output(ask.current_dir(work).arg("-O").args(programs), "dpkg-dev")?;
     let list = told.lines().find_map(|line| line.strip_prefix("shlibs:Depends="));
-    list.map(str::to_owned).context("dpkg-shlibdeps does not say what the program needs")
+    list.map(str::to_owned).context("dpkg-shlibdeps does not say what the programs need")
 }

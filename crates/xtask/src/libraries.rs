@@ -17,7 +17,8 @@ const FILES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE"
 /// One text: each library with its version and licence, then each licence file with the libraries that have it.
 pub fn notices(root: &Path) -> anyhow::Result<String> {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.current_dir(root).args(["metadata", "--format-version=1", "--locked", "--offline"]);
+    // Not offline: it reads the manifests of the tests' dependencies too, which a build does not download.
+    command.current_dir(root).args(["metadata", "--format-version=1", "--locked", "--quiet"]);
     command.args(["--filter-platform", "x86_64-unknown-linux-gnu"]);
     let told = tools::output(&mut command, "cargo")?;
     let told: Value = serde_json::from_str(&told).context("cargo metadata wrote something that is not understood")?;
@@ -49,13 +50,15 @@ pub fn notices(root: &Path) -> anyhow::Result<String> {
     Ok(list)
 }
 
-/// The packages that the program is linked of, by id.
+/// The packages that the programs are linked of, by id.
 fn linked(told: &Value) -> BTreeSet<&str> {
     let nodes = || list_of(&told["resolve"]["nodes"]).iter();
     let needs: BTreeMap<&str, &Value> = nodes().map(|node| (text(&node["id"]), &node["deps"])).collect();
     let packages = list_of(&told["packages"]).iter();
-    let mut next: Vec<&str> =
-        packages.filter(|package| package["name"] == "cardume").map(|package| text(&package["id"])).collect();
+    let mut next: Vec<&str> = packages
+        .filter(|package| package["name"] == "cardume" || package["name"] == "cardume-lab")
+        .map(|package| text(&package["id"]))
+        .collect();
     let mut found = BTreeSet::new();
     while let Some(id) = next.pop() {
         if found.insert(id) {

@@ -66,6 +66,7 @@ getent group cardume >/dev/null || die 'there is no group cardume'
 [ -L /etc/systemd/system/multi-user.target.wants/cardume.service ] || die 'the unit is not enabled'
 [ ! -e /var/lib/cardume ] || die 'the installation has made state'
 gnt-cluster --version | grep -q cardume || die 'gnt-cluster is something else'
+cardume sim disaster | grep -q 'To play one' || die 'cardume does not find cardume-lab'
 
 step 'a cluster is made'
 # Another service manager than systemd does this.
@@ -125,8 +126,8 @@ step 'purged: nothing is left'
 package -i /tmp/new.deb || die "$(cat /tmp/said)"
 rm /var/lib/cardume/disks/1/data
 package -P cardume || die "$(cat /tmp/said)"
-for path in /var/lib/cardume /var/log/cardume /etc/default/cardume /usr/bin/cardume /usr/share/cardume \
-	/etc/systemd/system/multi-user.target.wants/cardume.service; do
+for path in /var/lib/cardume /var/log/cardume /etc/default/cardume /usr/bin/cardume /usr/bin/cardume-lab \
+	/usr/share/cardume /etc/systemd/system/multi-user.target.wants/cardume.service; do
 	[ ! -e "$path" ] && [ ! -L "$path" ] || die "$path is left"
 done
 

@@ -14,7 +14,7 @@ const TOOLS: [&str; 11] =
 fn program() -> PathBuf {
     let beside = || Path::new(env!("CARGO_BIN_EXE_xtask")).with_file_name("cardume");
     let path = std::env::var_os("CARDUME_BIN").map_or_else(beside, PathBuf::from);
-    assert!(path.exists(), "{} is missing; build it first: cargo build -p cardume", path.display());
+    assert!(path.exists(), "{} is missing; build it first: cargo test --workspace --no-run", path.display());
     path
 }
 
@@ -74,7 +74,8 @@ fn everything_is_in_it_as_debian_wants_it() {
     for (path, Entry { mode, owner, .. }) in &files {
         assert_eq!(owner, "root/root", "{path}");
         let scripts = path.starts_with("/usr/share/cardume/os/");
-        let program = ["/usr/bin/cardume", "/usr/lib/cardume/cardume-guest"].contains(&path.as_str());
+        let program =
+            ["/usr/bin/cardume", "/usr/bin/cardume-lab", "/usr/lib/cardume/cardume-guest"].contains(&path.as_str());
         let right = match mode.as_bytes()[0] {
             b'd' => mode == "drwxr-xr-x",
             b'l' => true,
@@ -93,6 +94,8 @@ fn everything_is_in_it_as_debian_wants_it() {
         "/usr/share/man/man8/cardume-guard.8.gz",
         "/usr/share/man/man8/cardume-disk-status.8.gz",
         "/usr/share/man/man8/cardume-lab-up.8.gz",
+        "/usr/share/man/man8/cardume-bench-disk.8.gz",
+        "/usr/share/man/man8/cardume-sim-ha.8.gz",
     ];
     for path in needed {
         assert!(files.contains_key(path), "{path} is missing");
@@ -114,6 +117,10 @@ fn everything_is_in_it_as_debian_wants_it() {
             assert!(files.contains_key(&page), "{tool} {command} has no page");
             assert!(completions.contains(&format!(",{command})")), "{tool} {command} is not completed");
         }
+    }
+    let completions = std::fs::read_to_string(content.join("usr/share/bash-completion/completions/cardume")).unwrap();
+    for option in ["--faulty-disks", "--seeds", "--instances"] {
+        assert!(completions.contains(option), "{option} is not completed");
     }
     let links = files.keys().filter(|path| path.starts_with("/usr/sbin/") && path.len() > "/usr/sbin/".len());
     assert_eq!(links.count(), TOOLS.len());
@@ -155,19 +162,33 @@ fn it_is_installed_upgraded_removed_and_purged() {
     assert!(said.ends_with("--- all is well\n"), "{said}");
 }
 
-#[test]
-fn what_makes_pages_is_not_in_the_program() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+/// The packages that a build of these compiles, each as its name, version and features.
+fn compiled(packages: &[&str]) -> BTreeSet<String> {
     let mut tree = Command::new(env!("CARGO"));
-    tree.current_dir(root).args([
-        "tree",
-        "--package=cardume",
-        "--edges=normal",
-        "--prefix=none",
-        "--offline",
-        "--locked",
-    ]);
-    let linked = succeed(&mut tree);
-    assert!(linked.contains("clap v"), "{linked}");
-    assert!(!linked.contains("clap_mangen") && !linked.contains("clap_complete"), "{linked}");
+    tree.current_dir(env!("CARGO_MANIFEST_DIR"));
+    tree.args(["tree", "--edges=normal,build", "--prefix=none", "--format={p} [{f}]", "--offline", "--locked"]);
+    tree.args(packages.iter().map(|package| format!("--package={package}")));
+    let lines = succeed(&mut tree);
+    lines.lines().filter(|line| !line.is_empty()).map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+fn named<'a>(packages: &'a BTreeSet<String>, name: &str) -> Option<&'a String> {
+    packages.iter().find(|package| package.starts_with(&format!("{name} v")))
+}
+
+#[test]
+fn lab_simulator_and_packaging_are_not_in_the_product() {
+    let product = compiled(&["cardume"]);
+    assert!(named(&product, "clap").is_some(), "{product:?}");
+    for name in ["lab", "sim", "cardume-lab", "openraft-rt-sim", "clap_mangen", "clap_complete"] {
+        assert_eq!(named(&product, name), None);
+    }
+}
+
+/// `make deb` builds the programs together with `xtask`. A feature that only `xtask` asks for would compile them again.
+#[test]
+fn packaging_changes_no_feature_of_the_programs() {
+    let (programs, all) = (compiled(&["cardume", "cardume-lab"]), compiled(&["cardume", "cardume-lab", "xtask"]));
+    let changed: Vec<&String> = programs.difference(&all).collect();
+    assert!(changed.is_empty(), "with xtask these have other features: {changed:?}");
 }

@@ -12,6 +12,7 @@ use nix::fcntl::{Flock, FlockArg};
 use super::{Emulated, run};
 use crate::error::Error;
 use crate::layout::Files;
+use crate::programs;
 
 /// The recipe: what builds the image, and what is put into it.
 const RECIPE: [(&str, &str); 5] = [
@@ -87,13 +88,11 @@ pub(crate) fn tools(files: &Files, emulated: &Emulated, hosts: &str) -> Result<(
             fs::copy(package, tree.join("cardume.deb")).map_err(Error::file("copy", package))?;
         }
         None => {
-            let program = bin.join("cardume");
-            // Its symbols are most of it, and an emulated machine reads slowly.
-            run(Command::new("strip").arg("-o").arg(&program).arg(files.binary()))?;
-            for name in crate::cluster::COMMANDS {
-                let link = bin.join(name);
-                std::os::unix::fs::symlink("cardume", &link).map_err(Error::file("link", link))?;
+            for name in [programs::PRODUCT, programs::LAB] {
+                // Its symbols are most of it, and an emulated machine reads slowly.
+                run(Command::new("strip").arg("-o").arg(bin.join(name)).arg(files.bin().join(name)))?;
             }
+            programs::link(&bin)?;
         }
     }
     let cache = tree.join("cache");

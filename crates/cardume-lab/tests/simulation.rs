@@ -7,7 +7,7 @@ use std::process::Command;
 fn the_same_seed_gives_the_same_trace_in_two_processes() {
     let trace = |options: &str| {
         let line = format!("sim ha --trace --seeds 1 --nodes 3 {options}");
-        let output = Command::new(env!("CARGO_BIN_EXE_cardume")).args(line.split(' ')).output().unwrap();
+        let output = Command::new(env!("CARGO_BIN_EXE_cardume-lab")).args(line.split(' ')).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
         output.stderr
     };

@@ -1,0 +1,5 @@
+//! The program `cardume-lab`.
+
+fn main() -> std::process::ExitCode {
+    cardume_lab::main()
+}

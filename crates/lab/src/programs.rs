@@ -1,0 +1,62 @@
+//! The two programs in a lab: `cardume`, which the nodes run, and `cardume-lab`, which is their init, their faulty disks and
+//! their fence agent.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use crate::error::Error;
+use crate::outlet;
+
+/// File name of the product.
+pub(crate) const PRODUCT: &str = "cardume";
+/// File name of the lab's own program.
+pub(crate) const LAB: &str = "cardume-lab";
+
+/// Other names of the product.
+const TOOLS: [&str; 11] = [
+    "gnt-cluster",
+    "gnt-node",
+    "gnt-instance",
+    "gnt-job",
+    "gnt-os",
+    "gnt-debug",
+    "gnt-backup",
+    "gnt-group",
+    "gnt-network",
+    "gnt-storage",
+    "gnt-filter",
+];
+
+/// The product: beside the running program, else on the `PATH`. If it is in neither place, the first, for the error to name.
+pub(crate) fn product() -> PathBuf {
+    let beside = std::env::current_exe().unwrap_or_default().with_file_name(PRODUCT);
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let on_path = std::env::split_paths(&path).map(|directory| directory.join(PRODUCT));
+    std::iter::once(beside.clone()).chain(on_path).find(|file| file.is_file()).unwrap_or(beside)
+}
+
+/// The program whose `main` calls [`crate::entry`]: the running one if that is `cardume-lab`, else the `cardume-lab` beside the
+/// product, else the product's file, which then has to be both.
+fn lab(product: &Path) -> PathBuf {
+    let running = std::env::current_exe().ok().filter(|file| file.ends_with(LAB));
+    let beside = || Some(product.canonicalize().ok()?.with_file_name(LAB)).filter(|file| file.is_file());
+    running.or_else(beside).unwrap_or_else(|| product.to_owned())
+}
+
+/// Copies both programs into a directory, with links for their other names.
+pub(crate) fn install(product: &Path, bin: &Path) -> Result<(), Error> {
+    for (from, name) in [(product, PRODUCT), (&lab(product), LAB)] {
+        fs::copy(from, bin.join(name)).map_err(Error::file("copy", from))?;
+    }
+    link(bin)
+}
+
+/// Makes the links for the other names of the programs in this directory.
+pub(crate) fn link(bin: &Path) -> Result<(), Error> {
+    for (name, program) in TOOLS.map(|tool| (tool, PRODUCT)).into_iter().chain([(outlet::AGENT, LAB)]) {
+        let link = bin.join(name);
+        symlink(program, &link).map_err(Error::file("link", link))?;
+    }
+    Ok(())
+}
