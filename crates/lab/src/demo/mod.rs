@@ -120,8 +120,7 @@ pub(crate) fn keep_logs(lab: &Lab, to: &Path, prefix: &str) {
 }
 
 fn how_to_look_around(dir: &Path) -> String {
-    let program = std::env::current_exe().map_or_else(|_| "cardume".to_owned(), |path| path.display().to_string());
-    let lab = format!("{program} lab --dir {}", dir.display());
+    let lab = format!("{} lab --dir {}", crate::programs::product().display(), dir.display());
     format!(
         "The lab runs on. To look around:\n  \
          {lab} status\n  \

@@ -39,7 +39,7 @@ fn a_node_sees_its_own_processes_and_network_only() {
     let processes = node.exec(["sh", "-c", "cat /proc/[0-9]*/comm"]).unwrap().stdout;
     let mut processes: Vec<&str> = processes.lines().collect();
     processes.sort();
-    assert_eq!(processes, ["cardume", "sh", "sleep"]);
+    assert_eq!(processes, ["cardume-lab", "sh", "sleep"]);
     let links = node.exec(["sh", "-c", "cd /sys/class/net && echo *"]).unwrap().stdout;
     assert_eq!(links.trim(), "br0 lo rep up0");
     let hosts = node.exec(["getent", "hosts", "node02"]).unwrap().stdout;
