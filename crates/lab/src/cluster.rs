@@ -24,7 +24,7 @@ use crate::mounts::MOUNT_POINTS;
 use crate::node::Node;
 use crate::parts::{Part, has_begun};
 use crate::process::{Process, end};
-use crate::record::{DirLock, FaultyDisk, LabLock, Member, Record, Role, boot};
+use crate::record::{DirLock, FaultyDisk, Member, Record, Role, boot};
 use crate::{programs, relay};
 
 /// How long a daemon may take to listen there.
@@ -67,12 +67,6 @@ impl Default for Config {
             emulated: None,
         }
     }
-}
-
-/// Waits for the machine's lock for tests that use a lab. Hold it as long as the lab is up.
-pub fn lock() -> Result<LabLock, Error> {
-    need_root()?;
-    LabLock::acquire()
 }
 
 fn need_root() -> Result<(), Error> {

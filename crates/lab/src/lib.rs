@@ -23,8 +23,8 @@
 //!
 //! ```no_run
 //! # fn main() -> Result<(), lab::Error> {
-//! let _one_at_a_time = lab::lock()?;
-//! let lab = lab::Lab::up(lab::Config::default())?;
+//! let lock = lab::LabLock::shared()?;
+//! let lab = lab::Lab::up(lab::Config { dir: lock.dir().into(), ..lab::Config::default() })?;
 //! lab.wait_for_daemon("node01")?;
 //! let output = lab.node("node01")?.exec(["gnt-cluster", "info"])?;
 //! assert!(output.status.success(), "{}", output.stderr);
@@ -71,7 +71,7 @@ mod travel;
 
 pub use api::Api;
 pub use cables::{Cable, Cut};
-pub use cluster::{Config, Lab, lock};
+pub use cluster::{Config, Lab};
 pub use emulated::Emulated;
 pub use error::Error;
 pub use exec::{Exec, Output, Running};

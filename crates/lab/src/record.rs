@@ -4,10 +4,11 @@ use std::fs::{self, File};
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
+use nix::unistd::Uid;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
@@ -151,7 +152,7 @@ impl DirLock {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
                 Err(error) => return Err(Error::file("open", dir)(error)),
             };
-            let lock = flock(file).map_err(Error::file("lock", dir))?;
+            let lock = flock(file, FlockArg::LockExclusive).map_err(Error::file("lock", dir))?;
             // While we waited, the directory may have been removed, and another one made.
             let ours = lock.metadata().map_err(Error::file("look at", dir))?.ino();
             if fs::metadata(dir).is_ok_and(|now| now.ino() == ours) {
@@ -161,27 +162,62 @@ impl DirLock {
     }
 }
 
-/// The machine's one lock for tests that use a lab: they would be in each other's way, and the machine is
-/// small. Released when dropped, or by the kernel when the process ends.
+/// A test's right to run a lab, and a directory for it that no other test uses meanwhile. Released when dropped, or by the
+/// kernel when the process ends.
 #[derive(Debug)]
 pub struct LabLock {
-    _lock: Flock<File>,
+    dir: PathBuf,
+    _dir_lock: Flock<File>,
+    _machine_lock: Flock<File>,
 }
 
 impl LabLock {
-    pub(crate) fn acquire() -> Result<LabLock, Error> {
-        let path = Path::new("/run/lock/cardume-lab");
-        let file = fs::create_dir_all("/run/lock")
-            .and_then(|()| File::options().create(true).truncate(false).write(true).open(path))
-            .map_err(Error::file("open", path))?;
-        let lock = flock(file).map_err(Error::file("lock", path))?;
-        Ok(LabLock { _lock: lock })
+    /// Waits until no test has the machine to itself.
+    ///
+    /// The directory is the first one that is free, so the next test clears away what an interrupted one left.
+    pub fn shared() -> Result<LabLock, Error> {
+        Self::acquire(FlockArg::LockShared)
+    }
+
+    /// Waits until no other test has a lab: for tests that compare the whole machine, or need all of its CPUs.
+    pub fn exclusive() -> Result<LabLock, Error> {
+        Self::acquire(FlockArg::LockExclusive)
+    }
+
+    /// The directory for the lab.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    fn acquire(mode: FlockArg) -> Result<LabLock, Error> {
+        if !Uid::effective().is_root() {
+            return Err(Error::NotRoot);
+        }
+        let open = |path: &str| {
+            fs::create_dir_all("/run/lock")
+                .and_then(|()| File::options().create(true).truncate(false).write(true).open(path))
+                .map_err(Error::file("open", path))
+        };
+        let path = "/run/lock/cardume-lab";
+        let machine_lock = flock(open(path)?, mode).map_err(Error::file("lock", path))?;
+        let mut number = 1;
+        loop {
+            let path = format!("{path}-{number}");
+            match flock(open(&path)?, FlockArg::LockExclusiveNonblock) {
+                Ok(dir_lock) => {
+                    let dir = format!("/var/tmp/cardume-test-{number}").into();
+                    return Ok(LabLock { dir, _dir_lock: dir_lock, _machine_lock: machine_lock });
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => number += 1,
+                Err(error) => return Err(Error::file("lock", path)(error)),
+            }
+        }
     }
 }
 
-fn flock(mut file: File) -> io::Result<Flock<File>> {
+fn flock(mut file: File, mode: FlockArg) -> io::Result<Flock<File>> {
     loop {
-        match Flock::lock(file, FlockArg::LockExclusive) {
+        match Flock::lock(file, mode) {
             Ok(lock) => return Ok(lock),
             Err((again, Errno::EINTR)) => file = again,
             Err((_, error)) => return Err(error.into()),

@@ -13,9 +13,6 @@ use lab::{Api, Config, Emulated, Guests, Lab, LabLock, Node, Output, Random};
 use opcodes::disks::DiskReport;
 use opcodes::wire::Request;
 
-/// All these tests use one directory, so that each clears away what an interrupted one left.
-pub const DIR: &str = "/var/tmp/cardume-cluster-test";
-
 /// How long anything may take that has to happen.
 pub const PATIENCE: Duration = Duration::from_secs(180);
 
@@ -35,9 +32,9 @@ pub const ADD_MIRRORED: &str = "gnt-instance add -t drbd -s 128m -o busybox+defa
 /// One that runs nothing; its template is to follow, too.
 pub const ADD_FAKE: &str = "gnt-instance add -H fake -o noop --no-name-check --no-ip-check --no-nics";
 
-/// A lab for one test; no other one runs meanwhile.
+/// A lab for one test.
 pub struct Cluster {
-    // Dropped in this order: the lab is down before another test may begin.
+    // Dropped in this order: the lab is down before another test gets its directory.
     lab: Lab,
     _lock: LabLock,
 }
@@ -72,10 +69,11 @@ pub fn up(nodes: u8, witness: bool) -> Cluster {
 }
 
 fn up_with(nodes: u8, witness: bool, faulty_disks: bool) -> Cluster {
-    let lock = lab::lock().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
+    let lock = LabLock::shared().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
     BETWEEN_LOOKS.store(20, Ordering::Relaxed);
     let guests = Guests::find().unwrap_or_else(|missing| panic!("the tests of a cluster can't run: {missing}"));
-    let mut config = Config { dir: DIR.into(), nodes, witness, binary: binary(), faulty_disks, ..Config::default() };
+    let mut config =
+        Config { dir: lock.dir().into(), nodes, witness, binary: binary(), faulty_disks, ..Config::default() };
     config.daemon.extend(guests.daemon_options());
     // Where each node has a folder of its own.
     config.daemon.extend(["--hooks-dir=/run/hooks", "--restricted-commands=/run/restricted"].map(str::to_owned));
@@ -116,11 +114,12 @@ pub fn formed_with_lease(ms: u32) -> Cluster {
 /// Nodes that are whole machines, and a witness that is not. On them is the package that `CARDUME_PACKAGE` names, or the tests'
 /// own program.
 pub fn machines(nodes: u8, xen: bool) -> Cluster {
-    let lock = lab::lock().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
+    let lock = LabLock::exclusive().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
     BETWEEN_LOOKS.store(1500, Ordering::Relaxed);
     let package = std::env::var_os("CARDUME_PACKAGE").map(PathBuf::from);
     let emulated = Some(Emulated { xen, package });
-    let config = Config { dir: DIR.into(), nodes, witness: true, binary: binary(), emulated, ..Config::default() };
+    let config =
+        Config { dir: lock.dir().into(), nodes, witness: true, binary: binary(), emulated, ..Config::default() };
     Cluster { lab: Lab::up(config).expect("a lab"), _lock: lock }
 }
 

@@ -1,8 +1,8 @@
 //! Random faults in a row, under guests that write and count: whatever happens, none runs twice, nothing that one acknowledged
 //! is missing, and everything is whole again once the fault is over.
 
-use lab::Config;
 use lab::torture::Torture;
+use lab::{Config, LabLock};
 
 use crate::support::*;
 
@@ -13,8 +13,8 @@ const FAULTS: u32 = 4;
 fn random_faults_are_survived() {
     let faults =
         std::env::var("CARDUME_TEST_FAULTS").map_or(FAULTS, |count| count.parse().expect("a number of faults"));
-    let _one_at_a_time = lab::lock().unwrap();
-    let config = Config { dir: DIR.into(), binary: binary(), ..Config::default() };
+    let lock = LabLock::exclusive().unwrap();
+    let config = Config { dir: lock.dir().into(), binary: binary(), ..Config::default() };
     let logs = std::env::temp_dir().join("cardume-torture-test");
     let torture = Torture { config, faults, seed: seed(), skip: 0, logs, keep: false };
     let report = torture.run(&mut |text| print!("{text}")).unwrap();

@@ -101,9 +101,9 @@ fn a_port_of_a_node_is_reached_from_the_machine() {
 
 #[test]
 fn the_command_line_brings_a_lab_up_shows_it_and_takes_it_down() {
-    let _lock = locked();
+    let lock = shared();
     let tool = |args: &[&str]| {
-        let output = Command::new(labtool()).args(["--dir", DIR]).args(args).output().unwrap();
+        let output = Command::new(labtool()).arg("--dir").arg(lock.dir()).args(args).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
         (output.status.code().unwrap(), text.into_owned())
     };
@@ -132,12 +132,12 @@ fn the_command_line_brings_a_lab_up_shows_it_and_takes_it_down() {
 
 #[test]
 fn without_root_it_says_so_in_one_line() {
-    let _lock = locked();
+    let lock = shared();
     // Where everybody may read it.
     let dir = tempfile::Builder::new().permissions(std::os::unix::fs::PermissionsExt::from_mode(0o755)).tempdir();
     let copy = dir.as_ref().unwrap().path().join("labtool");
     std::fs::copy(labtool(), &copy).unwrap();
-    let output = Command::new(copy).args(["--dir", DIR, "up"]).uid(65534).gid(65534).output().unwrap();
+    let output = Command::new(copy).arg("--dir").arg(lock.dir()).arg("up").uid(65534).gid(65534).output().unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!(text.lines().next(), Some("Error: the lab needs root (it makes network namespaces)"));
     assert!(!output.status.success());

@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use lab::{Config, DiskFault, DiskFaults, Error};
+use lab::{Config, DiskFault, DiskFaults, Error, Lab};
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::unistd::{Whence, lseek};
 
@@ -168,41 +168,44 @@ fn a_broken_disk_says_so_and_is_mended() {
 }
 
 #[test]
-fn a_disk_that_hangs_holds_up_neither_the_end_of_its_node_nor_the_labs() {
-    let before = {
-        let _lock = locked();
-        Machine::now()
-    };
-    let lab = with_disks();
-    let node = lab.node("node01").unwrap();
-    let hang = |name: &str| {
-        let faults = DiskFaults { write: Some(DiskFault::Slow(Duration::from_secs(100_000))), ..DiskFaults::default() };
-        lab.set_disk("node01", faults).unwrap();
-        let mut writing = node.command(["sh", "-c", &format!("echo x >/var/lib/cardume/{name}")]).spawn().unwrap();
-        eventually("it writes", || node.state_dir().join(name).exists());
-        assert!(!writing.has_ended());
-        writing
-    };
-    // Who waits for a disk that is mended goes on at once.
-    let writing = hang("a");
-    lab.set_disk("node01", DiskFaults::default()).unwrap();
-    assert!(writing.finish(Duration::from_secs(30)).unwrap().status.success());
-
-    let writing = hang("b");
-    lab.kill("node01").unwrap();
-    drop(writing);
-    lab.start("node01").unwrap();
-    let writing = hang("c");
-    drop(lab);
-    drop(writing);
-    assert_eq!(Machine::now(), before);
-}
-
-#[test]
 fn a_lab_without_such_disks_says_how_to_get_them() {
     let lab = up(config());
     for error in [lab.set_disk("node01", DiskFaults::default()), lab.kill_torn("node01", 1)].map(Result::unwrap_err) {
         assert!(matches!(error, Error::NoFaultyDisks) && error.to_string().contains("--faulty-disks"), "{error}");
     }
     assert!(lab.node("node01").unwrap().exec(["true"]).unwrap().status.success());
+}
+
+mod alone {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_hangs_holds_up_neither_the_end_of_its_node_nor_the_labs() {
+        let lock = exclusive();
+        let before = Machine::now(&lock);
+        let lab = Lab::up(Config { nodes: 1, faulty_disks: true, ..config_in(&lock) }).unwrap();
+        let node = lab.node("node01").unwrap();
+        let hang = |name: &str| {
+            let faults =
+                DiskFaults { write: Some(DiskFault::Slow(Duration::from_secs(100_000))), ..DiskFaults::default() };
+            lab.set_disk("node01", faults).unwrap();
+            let mut writing = node.command(["sh", "-c", &format!("echo x >/var/lib/cardume/{name}")]).spawn().unwrap();
+            eventually("it writes", || node.state_dir().join(name).exists());
+            assert!(!writing.has_ended());
+            writing
+        };
+        // Who waits for a disk that is mended goes on at once.
+        let writing = hang("a");
+        lab.set_disk("node01", DiskFaults::default()).unwrap();
+        assert!(writing.finish(Duration::from_secs(30)).unwrap().status.success());
+
+        let writing = hang("b");
+        lab.kill("node01").unwrap();
+        drop(writing);
+        lab.start("node01").unwrap();
+        let writing = hang("c");
+        drop(lab);
+        drop(writing);
+        assert_eq!(Machine::now(&lock), before);
+    }
 }

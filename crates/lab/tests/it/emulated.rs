@@ -20,7 +20,7 @@ fn hears(node: &Node, address: &str) -> bool {
 
 #[test]
 fn emulated_nodes_are_machines_with_disks_cables_and_power_of_their_own() {
-    let lab = up(Config { emulated: Some(Emulated::default()), ..config() });
+    let lab = up_in(exclusive(), Config { emulated: Some(Emulated::default()), ..config() });
     let [one, two] = ["node01", "node02"].map(|name| lab.node(name).unwrap());
     assert_eq!([ok(&one, "cat /proc/1/comm"), ok(&two, "cat /proc/1/comm")], ["systemd\n", "lab-node\n"]);
 

@@ -24,8 +24,8 @@ fn a_node_sees_its_own_state_and_nobody_elses() {
         assert_eq!(seen.matches(own).count(), 5, "{seen}");
         assert_eq!(seen.matches(other).count(), 0, "{seen}");
         // Not by another way either: the lab's directory is covered.
-        let dir = node.exec(["find", DIR]).unwrap().stdout;
-        assert_eq!(dir.trim(), DIR);
+        let dir = lab.lock.dir().to_str().unwrap();
+        assert_eq!(node.exec(["find", dir]).unwrap().stdout.trim(), dir);
         assert_eq!(node.exec(["hostname"]).unwrap().stdout.trim(), node.name);
     }
     assert_eq!(fs::read_to_string(one.state_dir().join("secret-of-one")).unwrap(), "secret-of-one\n");
@@ -50,35 +50,7 @@ fn a_node_sees_its_own_processes_and_network_only() {
 }
 
 #[test]
-fn nothing_is_added_to_the_machine_and_nothing_is_left() {
-    let lock = locked();
-    let before = Machine::now();
-    let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
-    let lab = Lab::up(config()).unwrap();
-    // Something that would outlive a lab which only ended the processes that it knows.
-    let node = lab.node("node01").unwrap();
-    node.exec(["sh", "-c", "setsid sleep 1000 >/dev/null 2>&1 & mount -t tmpfs none /mnt"]).unwrap();
-    let members = ["node01", "node02", "client"];
-    let used: BTreeSet<_> = members.iter().flat_map(|m| namespaces(lab.node(m).unwrap().pid().unwrap())).collect();
-    assert_eq!(used.len(), 4 * members.len(), "members share namespaces");
-    let ours = namespaces(std::process::id() as i32);
-    assert!(used.is_disjoint(&ours));
-
-    let during = Machine::now();
-    assert_eq!(during.processes.len(), members.len() + 1, "members and switch: {:?}", during.processes);
-    assert_eq!(Machine { processes: Vec::new(), ..during }, before);
-    assert_eq!(fs::read_to_string("/proc/sys/kernel/hostname").unwrap(), name);
-    lab.down().unwrap();
-    assert_eq!(Machine::now(), before);
-    assert!(!fs::exists(DIR).unwrap());
-    let left: Vec<i32> = living().filter(|pid| !used.is_disjoint(&namespaces(*pid))).collect();
-    assert!(left.is_empty(), "processes {left:?} are still in the lab's namespaces");
-    drop(lock);
-}
-
-#[test]
 fn a_directory_that_is_not_a_labs_is_left_alone() {
-    let _lock = locked();
     let dir = tempfile::tempdir().unwrap();
     let precious = dir.path().join("precious");
     fs::write(&precious, "x").unwrap();
@@ -87,4 +59,34 @@ fn a_directory_that_is_not_a_labs_is_left_alone() {
     let error = Lab::up(config).unwrap_err();
     assert!(matches!(error, Error::NotALab(_)), "{error}");
     assert!(precious.exists());
+}
+
+mod alone {
+    use super::*;
+
+    #[test]
+    fn nothing_is_added_to_the_machine_and_nothing_is_left() {
+        let lock = exclusive();
+        let before = Machine::now(&lock);
+        let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
+        let lab = Lab::up(config_in(&lock)).unwrap();
+        // Something that would outlive a lab which only ended the processes that it knows.
+        let node = lab.node("node01").unwrap();
+        node.exec(["sh", "-c", "setsid sleep 1000 >/dev/null 2>&1 & mount -t tmpfs none /mnt"]).unwrap();
+        let members = ["node01", "node02", "client"];
+        let used: BTreeSet<_> = members.iter().flat_map(|m| namespaces(lab.node(m).unwrap().pid().unwrap())).collect();
+        assert_eq!(used.len(), 4 * members.len(), "members share namespaces");
+        let ours = namespaces(std::process::id() as i32);
+        assert!(used.is_disjoint(&ours));
+
+        let during = Machine::now(&lock);
+        assert_eq!(during.processes.len(), members.len() + 1, "members and switch: {:?}", during.processes);
+        assert_eq!(Machine { processes: Vec::new(), ..during }, before);
+        assert_eq!(fs::read_to_string("/proc/sys/kernel/hostname").unwrap(), name);
+        lab.down().unwrap();
+        assert_eq!(Machine::now(&lock), before);
+        assert!(!fs::exists(lock.dir()).unwrap());
+        let left: Vec<i32> = living().filter(|pid| !used.is_disjoint(&namespaces(*pid))).collect();
+        assert!(left.is_empty(), "processes {left:?} are still in the lab's namespaces");
+    }
 }

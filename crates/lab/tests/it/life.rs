@@ -19,6 +19,8 @@ fn kill_ends_everything_in_the_node_at_once_and_start_brings_it_back_with_its_st
     let node = lab.node("node01").unwrap();
     node.exec(["sh", "-c", "echo kept >/var/lib/cardume/state; setsid sleep 1000 >/dev/null 2>&1 &"]).unwrap();
     let pid = node.pid().unwrap();
+    // Kept open, or another test's lab could get the namespace's number.
+    let _namespace = fs::File::open(format!("/proc/{pid}/ns/pid")).unwrap();
     let inside = fs::read_link(format!("/proc/{pid}/ns/pid")).unwrap();
     let members = || -> Vec<i32> {
         living().filter(|p| fs::read_link(format!("/proc/{p}/ns/pid")).is_ok_and(|l| l == inside)).collect()
@@ -70,17 +72,6 @@ fn a_daemon_that_ends_is_started_again_and_what_it_left_is_reaped() {
 }
 
 #[test]
-fn a_daemon_that_cannot_be_started_is_said_at_once_and_nothing_is_left() {
-    let _lock = locked();
-    let before = Machine::now();
-    let error = Lab::up(lab::Config { daemon: words("no-such-daemon --x"), ..config() }).unwrap_err();
-    let text = error.to_string();
-    assert!(text.contains("node01") && text.contains("no-such-daemon --x"), "{text}");
-    assert_eq!(Machine::now(), before);
-    assert!(!fs::exists(DIR).unwrap());
-}
-
-#[test]
 fn wait_for_daemon_returns_when_it_listens() {
     let listen = "sleep 0.3; mkdir /run/cardume; exec socat UNIX-LISTEN:/run/cardume/api.sock,fork EXEC:cat";
     let lab = up(lab::Config { daemon: script(listen), ..config() });
@@ -90,35 +81,8 @@ fn wait_for_daemon_returns_when_it_listens() {
 }
 
 #[test]
-fn up_clears_away_what_an_interrupted_up_left_at_whatever_point() {
-    let _lock = locked();
-    let before = Machine::now();
-    let record = format!("{DIR}/lab.json");
-    for started in 0..=4 {
-        let mut interrupted = Command::new(labtool()).args(["--dir", DIR, "up"]).spawn().unwrap();
-        eventually("the interrupted lab has come far enough", || {
-            fs::read_to_string(&record).is_ok_and(|text| text.matches("\"pid\"").count() > started)
-        });
-        interrupted.kill().unwrap();
-        interrupted.wait().unwrap();
-
-        // Only the last one may have been complete before it was hit.
-        match Lab::up(config()) {
-            Ok(lab) => {
-                assert!(lab.node("node01").unwrap().exec(["true"]).unwrap().status.success());
-                lab.down().unwrap();
-            }
-            Err(Error::Running(_)) => Lab::open(DIR.as_ref()).unwrap().down().unwrap(),
-            Err(error) => panic!("{error}"),
-        }
-        eventually("the processes of the interrupted lab are gone", || inits().is_empty());
-        assert_eq!(Machine::now(), before);
-    }
-}
-
-#[test]
 fn an_init_that_is_never_given_orders_ends() {
-    let _lock = locked();
+    let _lock = shared();
     let mut outside = Command::new(labtool())
         .args(["lab-init", "x"])
         .stdin(Stdio::piped())
@@ -136,29 +100,71 @@ fn an_init_that_is_never_given_orders_ends() {
 }
 
 #[test]
-fn a_running_lab_is_not_overwritten_and_a_panic_takes_it_down() {
-    let _lock = locked();
-    let before = Machine::now();
-    let panic = catch_unwind(AssertUnwindSafe(|| {
-        let lab = Lab::up(config()).unwrap();
-        let error = Lab::up(config()).unwrap_err();
-        assert!(matches!(error, Error::InUse { .. }), "{error}");
-        assert!(lab.node("node01").unwrap().exec(["true"]).unwrap().status.success());
-        panic!("as a failed test would");
-    }));
-    assert!(panic.is_err());
-    assert_eq!(Machine::now(), before);
-    assert!(!fs::exists(DIR).unwrap());
-}
-
-#[test]
 fn a_kept_lab_stays_until_it_is_told_to_go() {
-    let _lock = locked();
-    Lab::up(config()).unwrap().keep().unwrap();
-    let error = Lab::up(config()).unwrap_err();
+    let lock = shared();
+    Lab::up(config_in(&lock)).unwrap().keep().unwrap();
+    let error = Lab::up(config_in(&lock)).unwrap_err();
     assert!(matches!(error, Error::Running(_)), "{error}");
-    let lab = Lab::open(DIR.as_ref()).unwrap();
+    let lab = Lab::open(lock.dir()).unwrap();
     assert!(lab.node("node01").unwrap().exec(["true"]).unwrap().status.success());
     lab.down().unwrap();
-    assert!(matches!(Lab::open(DIR.as_ref()).unwrap_err(), Error::NoLab(_)));
+    assert!(matches!(Lab::open(lock.dir()).unwrap_err(), Error::NoLab(_)));
+}
+
+mod alone {
+    use super::*;
+
+    #[test]
+    fn a_daemon_that_cannot_be_started_is_said_at_once_and_nothing_is_left() {
+        let lock = exclusive();
+        let before = Machine::now(&lock);
+        let error = Lab::up(lab::Config { daemon: words("no-such-daemon --x"), ..config_in(&lock) }).unwrap_err();
+        let text = error.to_string();
+        assert!(text.contains("node01") && text.contains("no-such-daemon --x"), "{text}");
+        assert_eq!(Machine::now(&lock), before);
+        assert!(!fs::exists(lock.dir()).unwrap());
+    }
+
+    #[test]
+    fn up_clears_away_what_an_interrupted_up_left_at_whatever_point() {
+        let lock = exclusive();
+        let before = Machine::now(&lock);
+        let record = lock.dir().join("lab.json");
+        for started in 0..=4 {
+            let mut interrupted = Command::new(labtool()).arg("--dir").arg(lock.dir()).arg("up").spawn().unwrap();
+            eventually("the interrupted lab has come far enough", || {
+                fs::read_to_string(&record).is_ok_and(|text| text.matches("\"pid\"").count() > started)
+            });
+            interrupted.kill().unwrap();
+            interrupted.wait().unwrap();
+
+            // Only the last one may have been complete before it was hit.
+            match Lab::up(config_in(&lock)) {
+                Ok(lab) => {
+                    assert!(lab.node("node01").unwrap().exec(["true"]).unwrap().status.success());
+                    lab.down().unwrap();
+                }
+                Err(Error::Running(_)) => Lab::open(lock.dir()).unwrap().down().unwrap(),
+                Err(error) => panic!("{error}"),
+            }
+            eventually("the processes of the interrupted lab are gone", || inits(&lock).is_empty());
+            assert_eq!(Machine::now(&lock), before);
+        }
+    }
+
+    #[test]
+    fn a_running_lab_is_not_overwritten_and_a_panic_takes_it_down() {
+        let lock = exclusive();
+        let before = Machine::now(&lock);
+        let panic = catch_unwind(AssertUnwindSafe(|| {
+            let lab = Lab::up(config_in(&lock)).unwrap();
+            let error = Lab::up(config_in(&lock)).unwrap_err();
+            assert!(matches!(error, Error::InUse { .. }), "{error}");
+            assert!(lab.node("node01").unwrap().exec(["true"]).unwrap().status.success());
+            panic!("as a failed test would");
+        }));
+        assert!(panic.is_err());
+        assert_eq!(Machine::now(&lock), before);
+        assert!(!fs::exists(lock.dir()).unwrap());
+    }
 }

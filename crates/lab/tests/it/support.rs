@@ -8,14 +8,11 @@ use std::time::{Duration, Instant};
 
 use lab::{Config, Lab, LabLock};
 
-/// All these tests use one directory, so that each clears away what an interrupted one left.
-pub const DIR: &str = "/var/tmp/cardume-lab-test";
-
-/// A lab for one test; no other one runs meanwhile.
+/// A lab for one test.
 pub struct TestLab {
-    // Dropped in this order: the lab is down before another test may begin.
+    // Dropped in this order: the lab is down before another test gets its directory.
     pub lab: Lab,
-    _lock: LabLock,
+    pub lock: LabLock,
 }
 
 impl std::ops::Deref for TestLab {
@@ -33,10 +30,10 @@ pub fn labtool() -> PathBuf {
     path
 }
 
-/// Two nodes, no witness, and `sleep` in the place of the daemon.
+/// Two nodes, no witness, and `sleep` in the place of the daemon. The directory is set by [`up`] or [`config_in`].
 pub fn config() -> Config {
     Config {
-        dir: PathBuf::from(DIR),
+        dir: PathBuf::new(),
         nodes: 2,
         witness: false,
         binary: labtool(),
@@ -46,13 +43,25 @@ pub fn config() -> Config {
     }
 }
 
-pub fn up(config: Config) -> TestLab {
-    let lock = locked();
-    TestLab { lab: Lab::up(config).expect("a lab"), _lock: lock }
+pub fn config_in(lock: &LabLock) -> Config {
+    Config { dir: lock.dir().to_owned(), ..config() }
 }
 
-pub fn locked() -> LabLock {
-    lab::lock().unwrap_or_else(|error| panic!("the tests of `lab` can't run: {error}"))
+pub fn up(config: Config) -> TestLab {
+    up_in(shared(), config)
+}
+
+pub fn up_in(lock: LabLock, config: Config) -> TestLab {
+    TestLab { lab: Lab::up(Config { dir: lock.dir().to_owned(), ..config }).expect("a lab"), lock }
+}
+
+pub fn shared() -> LabLock {
+    LabLock::shared().unwrap_or_else(|error| panic!("the tests of `lab` can't run: {error}"))
+}
+
+/// For tests that look at the whole machine. They belong in a module `alone`, so that nextest starts nothing beside them.
+pub fn exclusive() -> LabLock {
+    LabLock::exclusive().unwrap_or_else(|error| panic!("the tests of `lab` can't run: {error}"))
 }
 
 pub fn words(line: &str) -> Vec<String> {
@@ -83,21 +92,21 @@ pub struct Machine {
 }
 
 impl Machine {
-    pub fn now() -> Machine {
+    pub fn now(lock: &LabLock) -> Machine {
         let links = Command::new("ip").args(["-o", "link"]).output().unwrap().stdout;
         let named = fs::read_dir("/run/netns").map(|d| d.map(|e| e.unwrap().path()).collect());
         Machine {
             links: String::from_utf8(links).unwrap(),
             named: named.unwrap_or_default(),
             mounts: fs::read_to_string("/proc/self/mounts").unwrap(),
-            processes: inits(),
+            processes: inits(lock),
         }
     }
 }
 
-/// The command lines of all processes that a lab in our directory has started.
-pub fn inits() -> Vec<String> {
-    let own = format!("{DIR}/bin/cardume");
+/// The command lines of all processes that a lab in the lock's directory has started.
+pub fn inits(lock: &LabLock) -> Vec<String> {
+    let own = format!("{}/bin/cardume", lock.dir().display());
     living().filter_map(command_line).filter(|line| line.starts_with(&own)).collect()
 }
 
