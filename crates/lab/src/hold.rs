@@ -22,10 +22,20 @@ impl Config {
 }
 
 impl Lab {
+    /// Whether a node's daemon is of a build with fault points, as only the tests' build is. To be asked after the daemon has
+    /// started and before the first [`hold_at`](Lab::hold_at).
+    pub fn has_fault_points(&self, node: &str) -> Result<bool, Error> {
+        Ok(self.fault_point_directory(node)?.is_dir())
+    }
+
+    fn fault_point_directory(&self, node: &str) -> Result<PathBuf, Error> {
+        Ok(format!("/proc/{}/root{FOLDER}", self.node(node)?.pid()?).into())
+    }
+
     /// Lets a node's daemon wait wherever it comes to this point, until the answer is dropped. Only in a lab
     /// [with fault points](Config::with_fault_points).
     pub fn hold_at(&self, node: &str, point: &str) -> Result<Hold, Error> {
-        let folder = PathBuf::from(format!("/proc/{}/root{FOLDER}", self.node(node)?.pid()?));
+        let folder = self.fault_point_directory(node)?;
         fs::create_dir_all(&folder).map_err(Error::file("create", &folder))?;
         let file = folder.join(point);
         // Of an earlier time.

@@ -90,7 +90,7 @@ impl Config {
             node_port: opcodes::wire::NODE_PORT,
             api_port: opcodes::wire::API_PORT,
             mirror_port: opcodes::wire::MIRROR_PORT,
-            fault_points: std::env::var_os(crate::fault::VARIABLE).map(PathBuf::from),
+            fault_points: crate::fault::directory()?,
         })
     }
 }

@@ -1,7 +1,8 @@
 //! Named points at which a test holds the daemon, to end something exactly there.
 //!
-//! Only a daemon that was started with [`VARIABLE`] has any. A point `P` holds whoever comes to it while the file `P` is in
-//! that folder; `P.reached` is made as soon as somebody is held. Points are
+//! They exist only with the cargo feature `fault-points`, which only dev-dependencies enable, and only in a daemon that was
+//! started with `CARDUME_FAULT_POINTS` naming a directory. A point `P` holds whoever comes to it while the file `P` is in
+//! that directory; `P.reached` is made as soon as somebody is held. Points are
 //! - `master.CALL.before` and `master.CALL.after`: the master is about to ask a node, or has its answer;
 //! - `master.COMMIT.before` and `master.COMMIT.after`, with the name of the first command of a proposal of a job;
 //! - `node.CALL.before` and `node.CALL.after`: a node is about to do what it was asked, or is about to answer;
@@ -11,15 +12,25 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Environment variable that names the folder.
-pub const VARIABLE: &str = "CARDUME_FAULT_POINTS";
+/// Whether this build has fault points. Without them the compiler removes everything below.
+const ENABLED: bool = cfg!(feature = "fault-points");
+
+/// Environment variable that names the directory.
+const VARIABLE: &str = "CARDUME_FAULT_POINTS";
 
 /// How often the file is looked for while somebody is held.
 const LOOK: Duration = Duration::from_millis(10);
 
+/// The directory that the environment names. It is created: by that the lab sees that this build has fault points.
+pub(crate) fn directory() -> std::io::Result<Option<PathBuf>> {
+    let directory = if ENABLED { std::env::var_os(VARIABLE).map(PathBuf::from) } else { None };
+    directory.iter().try_for_each(std::fs::create_dir_all)?;
+    Ok(directory)
+}
+
 /// Comes to a point.
 pub async fn point(folder: Option<&PathBuf>, name: impl FnOnce() -> String) {
-    if let Some(folder) = folder {
+    if ENABLED && let Some(folder) = folder {
         hold(folder, &name()).await;
     }
 }

@@ -185,6 +185,13 @@ fn lab_simulator_and_packaging_are_not_in_the_product() {
     }
 }
 
+#[test]
+fn a_build_without_the_tests_has_no_fault_points() {
+    let programs = compiled(&["cardume", "cardume-lab"]);
+    let node = named(&programs, "node").unwrap();
+    assert!(!node.contains("fault-points"), "{node}");
+}
+
 /// `make deb` builds the programs together with `xtask`. A feature that only `xtask` asks for would compile them again.
 #[test]
 fn packaging_changes_no_feature_of_the_programs() {

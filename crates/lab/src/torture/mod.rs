@@ -37,7 +37,7 @@ const POLL: Duration = Duration::from_millis(50);
 /// The guest that is struck, and migrates.
 const FIRST: &str = "vm1";
 /// Longer than usual: a small machine with all nodes on it is busy at times, and that is not to be taken for a death.
-const LEASE: &str = "--lease=3000";
+const LEASE: Duration = Duration::from_secs(3);
 
 /// What is to be done.
 #[derive(Debug, Clone)]
@@ -114,13 +114,20 @@ impl Torture {
     }
 
     fn on(&self, lab: &Lab, guests: &Guests, report: &mut Report, say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
-        lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", LEASE, "-H", &guests.parameters()])?;
+        let lease = format!("--lease={}", LEASE.as_millis());
+        lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", &lease, "-H", &guests.parameters()])?;
+        let has_fault_points = lab.has_fault_points("node01")?;
+        if !has_fault_points {
+            say(
+                "This build has no fault points: faults during a migration or a takeover come by time, not at a named step.\n",
+            );
+        }
         let mut vigil = Vigil::over_new_guests(lab)?;
         whole::in_sync(lab, &mut vigil)?;
         let mut plan = Plan::new(self.seed);
         let begun = Instant::now();
         for number in 1..=self.faults {
-            let round = plan.round();
+            let round = if has_fault_points { plan.round() } else { plan.round().timed(LEASE) };
             if number <= self.skip {
                 continue;
             }
@@ -186,6 +193,7 @@ fn strike(lab: &Lab, round: &Round, roles: &Roles) -> anyhow::Result<Option<Runn
             .try_for_each(|it| strike::begin(lab, roles.node(it.place), it.blow))
             .context("a fault can't begin")
     };
+    let migrate = || lab.node("witness")?.command(["gnt-instance", "migrate", "-f", FIRST]).spawn();
     let mut job = None;
     match (round.scene, &round.strikes[..]) {
         (Scene::Migration(point, side), strikes) => {
@@ -195,13 +203,18 @@ fn strike(lab: &Lab, round: &Round, roles: &Roles) -> anyhow::Result<Option<Runn
                 Side::Destination => other(&roles.home),
             };
             let hold = lab.hold_at(holder, point)?;
-            let mut migrating = lab.node("witness")?.command(["gnt-instance", "migrate", "-f", FIRST]).spawn()?;
+            let mut migrating = migrate()?;
             if !hold.reached(PATIENCE, Some(&mut migrating)) {
                 let ended = migrating.finish(PATIENCE)?;
                 bail!("the migration did not come to {point}: {}{}", ended.stdout, ended.stderr);
             }
             begin(strikes)?;
             job = Some(migrating);
+        }
+        (Scene::TimedMigration(delay), strikes) => {
+            job = Some(migrate()?);
+            thread::sleep(delay);
+            begin(strikes)?;
         }
         (Scene::Takeover(point), [first, others @ ..]) => {
             let hold = lab.hold_at(other(&roles.home), point)?;
@@ -227,6 +240,9 @@ fn describe(round: &Round, roles: &Roles) -> String {
     match round.scene {
         Scene::Work => strikes.join("; "),
         Scene::Migration(point, _) => format!("{FIRST} migrates; at {point} {}", strikes.join("; ")),
+        Scene::TimedMigration(delay) => {
+            format!("{FIRST} migrates; after {} ms {}", delay.as_millis(), strikes.join("; "))
+        }
         Scene::Takeover(point) => strikes.join(&format!("; at {point} ")),
     }
 }

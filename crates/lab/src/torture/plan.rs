@@ -98,6 +98,8 @@ pub enum Scene {
     Migration(&'static str, Side),
     /// The first of the faults makes the other node take over; the others come when that has come to this point.
     Takeover(&'static str),
+    /// The faults come this long after the command that migrates the first guest was started.
+    TimedMigration(Duration),
 }
 
 /// What happens before everything is to be whole again.
@@ -105,6 +107,35 @@ pub enum Scene {
 pub struct Round {
     pub scene: Scene,
     pub strikes: Vec<Strike>,
+}
+
+/// About how long a step of a migration takes.
+const STEP_DELAY: Duration = Duration::from_millis(50);
+/// From the expiry of a lease until its node is declared dead, about.
+const TAKEOVER_DELAY: Duration = Duration::from_millis(150);
+
+impl Round {
+    /// The same for daemons without fault points: the faults come at about the time at which their point would be reached.
+    pub fn timed(mut self, lease: Duration) -> Round {
+        match self.scene {
+            Scene::Migration(point, _) => {
+                let step = STEPS.iter().take_while(|(step, _)| *step != point).count() as u32;
+                self.scene = Scene::TimedMigration(STEP_DELAY * (step + 1));
+            }
+            Scene::Takeover(point) => {
+                let step = TAKEOVER.iter().take_while(|step| **step != point).count() as u32;
+                let delay = lease + TAKEOVER_DELAY + STEP_DELAY * step;
+                let lasts = self.strikes.iter().map(|strike| strike.lasts).max().unwrap_or_default();
+                for (index, strike) in self.strikes.iter_mut().enumerate() {
+                    strike.after = if index == 0 { Duration::ZERO } else { delay };
+                    strike.lasts = delay + lasts - strike.after;
+                }
+                self.scene = Scene::Work;
+            }
+            Scene::Work | Scene::TimedMigration(_) => {}
+        }
+        self
+    }
 }
 
 /// The kinds of rounds: each comes once before any comes again.
@@ -385,6 +416,24 @@ mod tests {
     fn a_guest_is_struck_where_it_is() {
         for round in (0..200).flat_map(|seed| rounds(seed, 60)) {
             assert!(round.strikes.iter().all(|it| !it.blow.is_of_guest() || it.place == Place::Home), "{round:?}");
+        }
+    }
+
+    #[test]
+    fn without_fault_points_the_same_faults_come_by_time() {
+        let (mut plan, lease) = (Plan::new(7), Duration::from_secs(3));
+        for round in (0..200).map(|_| plan.round()) {
+            let timed = round.clone().timed(lease);
+            let faults = |round: &Round| round.strikes.iter().map(|it| (it.place, it.blow)).collect::<Vec<_>>();
+            assert_eq!(faults(&timed), faults(&round));
+            match (round.scene, timed.scene, &timed.strikes[..]) {
+                (Scene::Migration(..), Scene::TimedMigration(_), _) => {}
+                (Scene::Takeover(_), Scene::Work, [first, second]) => {
+                    assert!(first.after.is_zero() && second.after > lease, "{timed:?}");
+                    assert_eq!(first.lasts, second.after + second.lasts, "they end together");
+                }
+                _ => assert_eq!((round.scene, &timed), (Scene::Work, &round)),
+            }
         }
     }
 }
