@@ -13,7 +13,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use crate::demo::{self, DemoArgs};
 use crate::thesis::{self, ThesisArgs};
 use crate::torture::{self, TortureArgs};
-use crate::{Cable, Config, Cut, DiskFault, DiskFaults, Emulated, Error, Forward, Lab, Part, sys};
+use crate::{Cable, Config, Cut, DiskFault, DiskFaults, Emulated, Error, Forward, Guests, Lab, Part, sys};
 
 /// A whole cluster on this machine, in network namespaces.
 #[derive(Debug, Args)]
@@ -233,8 +233,13 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
             config.nodes = count;
             config.witness = !no_witness;
             config.faulty_disks = faulty_disks;
+            config.daemon.extend(Guests::search_options());
             Lab::up(config)?.keep()?;
             print_status(&Lab::open(&dir)?)?;
+            // A lab is of use without real guests, too.
+            if let (Nodes::Namespaces, Err(missing)) = (nodes, Guests::find()) {
+                eprintln!("cardume: the lab is up, but can't run guests yet: {missing}");
+            }
         }
         LabCommand::Image => crate::emulated::ensure()?,
         LabCommand::Status => print_status(&Lab::open(&dir)?)?,

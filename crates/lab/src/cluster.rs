@@ -69,7 +69,7 @@ impl Default for Config {
     }
 }
 
-fn need_root() -> Result<(), Error> {
+pub(crate) fn need_root() -> Result<(), Error> {
     if Uid::effective().is_root() { Ok(()) } else { Err(Error::NotRoot) }
 }
 
@@ -107,6 +107,7 @@ impl Lab {
             return Err(Error::Count { asked: config.nodes, max: MAX_NODES });
         }
         if config.emulated.is_some() {
+            emulated::need_guest_files()?;
             emulated::ensure()?;
         }
         let dir = std::path::absolute(&config.dir).map_err(Error::file("find", &config.dir))?;

@@ -38,7 +38,7 @@ impl Guests {
         }
         for file in ["vmlinuz", "initrd.img"] {
             if !Path::new(KERNEL).join(file).is_file() {
-                return Err(format!("the guests' {KERNEL}/{file} is missing; scripts/guest-kernel.sh makes it"));
+                return Err(format!("the guests' {KERNEL}/{file} is missing; 'make guest' makes it"));
             }
         }
         let systems = search_path().into_iter().find(|folder| folder.join(SYSTEM).is_dir()).ok_or_else(|| {
@@ -55,6 +55,13 @@ impl Guests {
     /// Options of the daemon with which it finds the OS definition.
     pub fn daemon_options(&self) -> [String; 2] {
         ["--os-search-path".to_owned(), self.systems.display().to_string()]
+    }
+
+    /// Options of the daemon with which it finds the OS definition wherever [`find`](Self::find) looks, also one that is made
+    /// later.
+    pub(crate) fn search_options() -> [String; 2] {
+        let directories: Vec<String> = search_path().iter().map(|directory| directory.display().to_string()).collect();
+        ["--os-search-path".to_owned(), directories.join(":")]
     }
 
     /// What `gnt-cluster init` is given with `-H`: guests boot our kernel from their own disk.

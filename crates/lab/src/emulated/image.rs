@@ -2,14 +2,13 @@
 
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use nix::fcntl::{Flock, FlockArg};
 
-use super::{Emulated, run};
+use super::{Emulated, run, scripts};
 use crate::error::Error;
 use crate::layout::Files;
 use crate::programs;
@@ -23,6 +22,15 @@ const RECIPE: [(&str, &str); 5] = [
     ("initramfs-init", include_str!("../../../../scripts/initramfs-init")),
 ];
 
+/// What makes the cache of Debian's OS definition `debootstrap`.
+const DEBOOTSTRAP: [(&str, &str); 2] = [
+    ("debootstrap.sh", include_str!("../../../../scripts/debootstrap.sh")),
+    ("lib.sh", include_str!("../../../../scripts/lib.sh")),
+];
+
+/// What `make guest` puts into the cache. Nodes have it in the same place.
+const GUEST_FILES: [&str; 3] = ["guest/vmlinuz", "guest/initrd.img", "os/busybox"];
+
 /// The disk with the lab's own program, beside it.
 pub(super) const TOOLS: &str = "tools.ext4";
 
@@ -32,6 +40,19 @@ const CACHE: &str = "/var/cache/cardume";
 /// Where the image is, seen from the machine and from its nodes.
 pub(super) fn folder() -> PathBuf {
     Path::new(CACHE).join("node")
+}
+
+/// Fails if `make guest` was not run. To be asked before anything that takes minutes.
+pub(crate) fn need_guest_files() -> Result<(), Error> {
+    let missing = GUEST_FILES.map(|file| Path::new(CACHE).join(file)).into_iter().find(|file| !file.exists());
+    missing.map_or(Ok(()), |file| Err(Error::NoGuests(file)))
+}
+
+/// Makes what nodes need to install `debootstrap+default` without a network, if it is not there. That takes a minute or two and
+/// needs Debian's packages.
+pub(crate) fn ensure_debootstrap() -> Result<(), Error> {
+    let directory = Path::new(CACHE).join("debootstrap/scripts");
+    scripts::run(&directory, &DEBOOTSTRAP, "--cache-only".as_ref(), "the Debian system for the guests")
 }
 
 /// Builds the image if it is not there. That takes two minutes and needs Debian's packages.
@@ -48,28 +69,7 @@ pub(crate) fn ensure() -> Result<(), Error> {
         return Ok(());
     }
     let _ = fs::remove_file(&stamp);
-    let source = folder.join("source");
-    fs::create_dir_all(&source).map_err(Error::file("create", &source))?;
-    for (name, text) in RECIPE {
-        let path = source.join(name);
-        let written = File::create(&path).and_then(|mut file| {
-            file.write_all(text.as_bytes())?;
-            file.set_permissions(fs::Permissions::from_mode(0o755))
-        });
-        written.map_err(Error::file("write", path))?;
-    }
-    let build = source.join("build.sh");
-    // Its progress is for people: on standard error, as standard output may be somebody's data.
-    let status = Command::new(&build)
-        .arg(&folder)
-        .stdin(Stdio::null())
-        .stdout(std::io::stderr())
-        .status()
-        .map_err(Error::file("run", &build))?;
-    if !status.success() {
-        let message = "the image of the emulated nodes could not be built: see above".to_owned();
-        return Err(Error::Program { command: format!("{} {}", build.display(), folder.display()), message });
-    }
+    scripts::run(&folder.join("source"), &RECIPE, folder.as_os_str(), "the image of the emulated nodes")?;
     fs::write(&stamp, recipe).map_err(Error::file("write", stamp))
 }
 
@@ -97,17 +97,9 @@ pub(crate) fn tools(files: &Files, emulated: &Emulated, hosts: &str) -> Result<(
     }
     let cache = tree.join("cache");
     // Guests under QEMU boot the one kernel, guests under Xen the other.
-    for (from, to) in [
-        ("guest/vmlinuz", "guest/vmlinuz"),
-        ("guest/initrd.img", "guest/initrd.img"),
-        ("node/guest/vmlinux", "guest/xen/vmlinux"),
-        ("node/guest/initrd.img", "guest/xen/initrd.img"),
-        ("os/busybox", "os/busybox"),
-    ] {
+    let xen = [("node/guest/vmlinux", "guest/xen/vmlinux"), ("node/guest/initrd.img", "guest/xen/initrd.img")];
+    for (from, to) in GUEST_FILES.map(|file| (file, file)).into_iter().chain(xen) {
         let (from, to) = (Path::new(CACHE).join(from), cache.join(to));
-        if !from.exists() {
-            return Err(Error::NoGuests(from));
-        }
         let folder = to.parent().unwrap_or(&cache);
         fs::create_dir_all(folder).map_err(Error::file("create", folder))?;
         run(Command::new("cp").arg("-r").arg(from).arg(to))?;

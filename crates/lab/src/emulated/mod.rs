@@ -14,6 +14,7 @@
 //! So cables are cut, and plugs pulled, in the same way. The lab's commands go in by ssh through `ctl`, which nothing cuts.
 
 mod image;
+mod scripts;
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -31,7 +32,7 @@ use crate::mounts::BIN;
 use crate::sys::Terminal;
 use crate::{Node, exec};
 
-pub(crate) use image::{ensure, tools};
+pub(crate) use image::{ensure, ensure_debootstrap, need_guest_files, tools};
 
 /// Memory of such a node, in MiB.
 const MEMORY: u32 = 1400;

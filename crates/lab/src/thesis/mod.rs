@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use crate::demo::{Screen, take_down_on_interrupt};
-use crate::{Config, Emulated, Lab};
+use crate::{Config, Emulated, Lab, emulated};
 use steps::{CHAPTER, Step, Typing};
 
 /// How long a command of the chapter may take: the machines are emulated.
@@ -41,6 +41,9 @@ pub(crate) fn run(mut config: Config, args: ThesisArgs) -> anyhow::Result<ExitCo
     // The thesis has two machines and no third vote.
     config.witness = false;
     config.emulated = Some(Emulated { xen: true, package: args.package });
+    crate::cluster::need_root()?;
+    emulated::need_guest_files()?;
+    emulated::ensure_debootstrap()?;
     take_down_on_interrupt(vec![config.dir.clone()])?;
     let mut screen = Screen::new().patient(PATIENCE);
     screen.say("Two machines are booted, with Debian, Xen and LVM. No processor helps: each does a twentieth of what yours can.");
