@@ -2,6 +2,7 @@
 # make build: the release programs, target/release/cardume and cardume-lab.
 set -eu
 . "$(dirname "$0")/lib.sh"
-find_cargo || die "make build needs cargo $(rust_pin) or newer and a C compiler: run scripts/setup.sh as root"
+"$top/scripts/setup.sh" --build
+find_cargo || die "make build needs cargo $(rust_pin) or newer"
 cd "$top"
-build_release
+build_release "$@"

@@ -3,9 +3,11 @@
 # and puts beside them, in /var/cache/cardume/debootstrap, what an administrator would give the first: settings, a
 # hook, and a cache. With the cache it needs no network, and the lab's nodes have none. The machine's own settings in
 # /etc stay as they are; the lab's nodes see ours in their place. Does only what is not done yet.
+#
+# usage: scripts/debootstrap.sh [--cache-only]     --cache-only installs no definitions: emulated nodes have their own
 set -eu
 . "$(dirname "$0")/lib.sh"
-need_machine 'scripts/debootstrap.sh'
+need_root 'scripts/debootstrap.sh'
 
 suite=bookworm
 # An init that an emulated guest is done with in seconds (systemd takes three times as long), what listens to the power
@@ -15,8 +17,10 @@ packages=sysvinit-core,acpi-support-base,ifupdown
 place=$cache/debootstrap
 tree=$place/cache/cache-$suite-amd64.tar
 
-if [ ! -x /usr/share/ganeti/os/debootstrap/create ] || [ ! -x /usr/share/ganeti/os/noop/create ]; then
-	install_packages ganeti-instance-debootstrap ganeti-os-noop
+if [ "${1:-}" != --cache-only ]; then
+	if [ ! -x /usr/share/ganeti/os/debootstrap/create ] || [ ! -x /usr/share/ganeti/os/noop/create ]; then
+		install_packages ganeti-instance-debootstrap ganeti-os-noop
+	fi
 fi
 
 # The stamp names what all of it was made from.
@@ -25,6 +29,7 @@ if [ -s "$tree" ] && [ "$(cat "$place/recipe" 2>/dev/null)" = "$recipe" ]; then
 	exit 0
 fi
 
+command -v debootstrap >/dev/null || die "debootstrap is missing; 'make setup' installs it"
 mkdir -p "$place"
 work=$(mktemp -d "$place/.work.XXXXXX")
 trap 'rm -rf "$work"' EXIT
@@ -76,4 +81,4 @@ mv "$work/cache/tree" "$work/cache/$(basename "$tree")"
 rm -rf "$place/cache" "$place/hooks" "$place/recipe"
 mv "$work/cache" "$work/hooks" "$work/defaults" "$place/"
 echo "$recipe" >"$place/recipe"
-say "OS definitions: debootstrap+default, with its cache in $place, and noop"
+say "the cache of the OS definition debootstrap+default is in $place"

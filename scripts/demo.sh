@@ -3,7 +3,7 @@
 set -eu
 . "$(dirname "$0")/lib.sh"
 "$top/scripts/setup.sh" 'make demo'
-find_cargo || die 'there is no cargo that is new enough: run scripts/setup.sh'
+find_cargo || die "make demo needs cargo $(rust_pin) or newer"
 "$top/scripts/guest.sh"
 cd "$top"
 say 'building (release)'

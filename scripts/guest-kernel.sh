@@ -2,7 +2,7 @@
 # Puts the lab guests' kernel and initramfs into the cache: vmlinuz and initrd.img.
 #
 # The kernel is Debian's cloud kernel. It is unpacked, never installed: the machine's own /boot stays
-# as it is. ext4 is built in; the virtio drivers are modules without a modules.dep, so our
+# as it is. ext4 is built in; drivers that are not are modules without a modules.dep, so our
 # initramfs loads them by name, in order.
 set -eu
 . "$(dirname "$0")/lib.sh"
@@ -29,6 +29,8 @@ trap 'exit 1' HUP INT TERM
 unpacked=$kernel_dir/unpacked
 if [ ! -d "$unpacked" ]; then
 	meta=linux-image-cloud-amd64
+	by_hand="unpack the kernel that Debian's $meta depends on into $unpacked (dpkg -x), and run this again"
+	command -v apt-cache >/dev/null || die "there is no apt to download the guests' kernel with: $by_hand"
 	version=$(LC_ALL=C apt-cache policy "$meta" | awk '$1 == "Candidate:" { print $2 }')
 	case $version in
 	'' | '(none)')
@@ -37,7 +39,7 @@ if [ ! -d "$unpacked" ]; then
 		;;
 	esac
 	case $version in
-	'' | '(none)') die "apt knows no package $meta: the guests' kernel comes from Debian main" ;;
+	'' | '(none)') die "apt knows no package $meta: $by_hand" ;;
 	esac
 	package=$(apt-cache show "$meta=$version" |
 		sed -n 's/^Depends:.*\(linux-image-[0-9][^ ,]*\) (= \([^)]*\)).*/\1=\2/p' | head -n 1)
@@ -64,7 +66,11 @@ mkdir -p "$root/bin" "$root/dev" "$root/proc" "$root/sys" "$root/root" "$root/mo
 cp "$(command -v busybox)" "$root/bin/busybox"
 install -m 755 "$top/scripts/initramfs-init" "$root/init"
 for module in $modules; do
-	file=$(find "$unpacked/lib/modules" -name "$module.ko*" | head -n 1)
+	# Debian 13's kernel has some of them built in.
+	if find "$unpacked" -name modules.builtin -exec cat {} + | grep -q "/$module\.ko$"; then
+		continue
+	fi
+	file=$(find "$unpacked" -name "$module.ko*" | head -n 1)
 	case $file in
 	*.ko) cp "$file" "$root/modules/" ;;
 	*.ko.xz) xz -dc "$file" >"$root/modules/$module.ko" ;;

@@ -3,7 +3,7 @@
 # definition os/busybox with our static program in it. Does only what is not done yet.
 set -eu
 . "$(dirname "$0")/lib.sh"
-need_machine 'make guest'
+need_root 'make guest'
 
 "$top/scripts/guest-kernel.sh"
 

@@ -1,8 +1,10 @@
-# Words that the scripts share; sourced, never run. The scripts are run from anywhere: $top is the clone.
+# shellcheck shell=sh
+# Functions that the scripts share; sourced, never run. The scripts are run from anywhere: $top is the clone.
 
 top=$(cd "$(dirname "$0")/.." && pwd)
 
 # Where what we make or fetch for the lab's guests lies. The lab's nodes see it too.
+# shellcheck disable=SC2034 # the scripts use it
 cache=/var/cache/cardume
 
 # A login shell of root may not have been set up for the tools of root.
@@ -18,13 +20,19 @@ die() {
 	exit 1
 }
 
-# Says in one line what $1 needs where it cannot have it.
-need_machine() {
-	system=$(. /etc/os-release 2>/dev/null && echo "$ID $VERSION_ID")
-	case "$(uname -sm) $system" in
-	'Linux x86_64 debian 12') ;;
-	*) die "$1 needs Debian 12 on x86_64; this is ${system:-an unknown system} on $(uname -sm)" ;;
+# What this machine runs, as 'debian 12'.
+# shellcheck disable=SC1091 # the machine's file
+system() { (. /etc/os-release && echo "$ID ${VERSION_ID:-}") 2>/dev/null || echo 'an unknown system'; }
+
+# Is this a system whose packages the scripts know?
+is_supported() {
+	case "$(uname -sm) $(system)" in
+	'Linux x86_64 debian 12' | 'Linux x86_64 debian 13') ;;
+	*) return 1 ;;
 	esac
+}
+
+need_root() {
 	[ "$(id -u)" = 0 ] || die "$1 needs root: it installs packages and makes network namespaces; run it as root or with sudo"
 }
 
@@ -37,17 +45,23 @@ apt_update() {
 	apt-get -qq update </dev/null || die 'apt-get update failed: see above'
 }
 
-# Installs packages; the arguments are those of apt-get install.
+# Installs packages; the arguments are those of apt-get install. On other systems it only names them.
 install_packages() {
+	if ! is_supported; then
+		say "warning: missing, please install what Debian has in these packages: $*" >&2
+		return 0
+	fi
+	[ "$(id -u)" = 0 ] || die "packages are missing: $*; run this as root or with sudo, and they are installed"
 	apt_update
 	say "installing $*"
 	apt-get -qq install -y --no-install-recommends "$@" </dev/null >/dev/null || die "apt-get install $* failed: see above"
 }
 
-# Where this machine has Debian 12 from; nothing where that is not told.
+# Where this machine has Debian from; nothing where that is not told.
 debian_mirror() {
+	# shellcheck disable=SC2016 # apt's variables
 	apt-get indextargets --format '$(CODENAME) $(REPO_URI)' 2>/dev/null |
-		sed -n 's/^bookworm \(https\{0,1\}:.*\)$/\1/p' | head -n 1
+		sed -En 's/^(bookworm|trixie) (https?:.*)$/\2/p' | head -n 1
 }
 
 # The version that the project is built with.
@@ -82,7 +96,7 @@ find_cargo() {
 
 # Builds cardume and cardume-lab; the arguments go to cargo. Always both: one alone has other features of its dependencies,
 # and would compile them again.
-build_release() { (cd "$top" && cargo build --locked --release -p cardume -p cardume-lab "$@"); }
+build_release() { cargo build --locked --release -p cardume -p cardume-lab "$@"; }
 
 # Does the program $1 need libraries? (ldd succeeds for a static-pie program, so its words are what counts.)
 is_dynamic() { ldd "$1" 2>/dev/null | grep -q '=>'; }

@@ -1,27 +1,62 @@
 #!/bin/sh
-# Installs what building, testing and the lab need on Debian 12, and says what it does. Where everything
-# is present it does nothing and needs no network.
+# Installs what building, testing and the lab need on Debian 12 and 13, and says what it does. Where everything
+# is present it does nothing and needs no network. On other systems it installs nothing: it warns and names what is missing.
 #
-# usage: scripts/setup.sh [WHAT]     WHAT is named when the machine or the user is not the right one
+# usage: scripts/setup.sh [WHAT]     WHAT is named when the user is not root
+#        scripts/setup.sh --build    only what 'make build' and 'make deb' need; root only if something is missing
 set -eu
 . "$(dirname "$0")/lib.sh"
-need_machine "${1:-the set-up}"
+[ "${1:-}" = --build ] || need_root "${1:-the set-up}"
+is_supported ||
+	say "warning: the set-up knows Debian 12 and 13 on x86_64, and this is $(system) on $(uname -sm); it installs nothing here" >&2
 
 has() { command -v "$1" >/dev/null; }
 
-# --- what comes from Debian main ----------------------------------------------------------------------
 missing=
 want() { missing="$missing $1"; }
+install_wanted() {
+	# shellcheck disable=SC2086 # one argument a package
+	[ -z "$missing" ] || install_packages $missing
+	missing=
+}
+
+# --- building -----------------------------------------------------------------------------------------
 has cc || want gcc
-[ -e /usr/lib/x86_64-linux-gnu/libc.a ] || want libc6-dev
+# The guest program is linked statically. The compiler repeats the bare name of a file that it does not find.
+[ -e "$(cc -print-file-name=libc.a 2>/dev/null)" ] || want libc6-dev
+has strip || want binutils
+# Finds out which packages our own one needs.
+has dpkg-shlibdeps || want dpkg-dev
+has xz || want xz-utils
+[ -e /etc/ssl/certs/ca-certificates.crt ] || want ca-certificates
+install_wanted
+
+if find_cargo; then
+	:
+elif is_supported; then
+	# Debian keeps these as new as its browsers need them; plain rustc is far older.
+	install_packages rustc-web cargo-web rustfmt-web rust-web-clippy
+	hash -r
+	version=$(cargo_version)
+	at_least "${version:-0}" "$(rust_pin)" ||
+		die "cargo-web brought cargo ${version:-(none)}, and $(rust_pin) or newer is needed: is Debian's security suite among apt's sources?"
+else
+	say "warning: missing, please install Rust $(rust_pin) or newer, with cargo, rustfmt and clippy" >&2
+fi
+[ "${1:-}" != --build ] || exit 0
+
+# --- tests and lab ------------------------------------------------------------------------------------
+for tool in fmt clippy; do
+	(cd "$top" && cargo "$tool" --version >/dev/null 2>&1) ||
+		say "warning: cargo has no '$tool' command, which 'make test' needs; with rustup: rustup component add rustfmt clippy" >&2
+done
+has shellcheck || want shellcheck
 if ! has busybox || is_dynamic "$(command -v busybox)"; then
 	# A dynamic one cannot be put into a guest.
 	want busybox-static
 fi
 if ! has mkfs.ext4 || ! has debugfs; then want e2fsprogs; fi
 has ip || want iproute2
-# Finds out which packages our own one needs.
-has dpkg-shlibdeps || want dpkg-dev
 has ping || want iputils-ping
 # Tests look at our NBD server with these.
 has nbdinfo || want libnbd-bin
@@ -30,34 +65,29 @@ has socat || want socat
 [ -e /usr/share/ovmf/OVMF.fd ] || want ovmf
 has openssl || want openssl
 has curl || want curl
-has xz || want xz-utils
-# Emulated nodes of the lab: what builds their image, and the way into them.
+# Emulated nodes of the lab: what builds their image and their guests' Debian, and the way into them.
 has mmdebstrap || want mmdebstrap
+has debootstrap || want debootstrap
 has depmod || want kmod
 has ssh || want openssh-client
-has strip || want binutils
+# Our package depends on it, and a test installs the package.
+has addgroup || want adduser
 # Ganeti's own client tries our remote API. Debian's Python alone sees it.
 /usr/bin/python3 -c 'import ganeti.rapi.client' 2>/dev/null || want python3-ganeti-rapi
-[ -e /etc/ssl/certs/ca-certificates.crt ] || want ca-certificates
-# shellcheck disable=SC2086 # one argument a package
-[ -z "$missing" ] || install_packages $missing
-
-# --- Rust ---------------------------------------------------------------------------------------------
-if ! find_cargo; then
-	# Debian keeps these as new as its browsers need them; plain rustc is far older and rustup is not packaged.
-	install_packages rustc-web cargo-web rustfmt-web rust-web-clippy
-	hash -r
-	version=$(cargo_version)
-	[ -n "$version" ] && at_least "$version" "$(rust_pin)" ||
-		die "cargo-web brought cargo ${version:-(none)}, and $(rust_pin) or newer is needed: is bookworm-security among apt's sources?"
+# Debian 13 has QEMU 10.0 itself; Debian 12 has it among its backports, below.
+backports=
+if is_supported && [ "$(system)" = 'debian 12' ]; then
+	backports=yes
+else
+	has qemu-system-x86_64 || want qemu-system-x86
+	if ! has qemu-io || ! has qemu-nbd; then want qemu-utils; fi
 fi
-for tool in fmt clippy; do
-	(cd "$top" && cargo "$tool" --version >/dev/null 2>&1) ||
-		die "cargo has no '$tool' command; with rustup: rustup component add rustfmt clippy"
-done
+install_wanted
+[ -n "$backports" ] || exit 0
 
-# --- QEMU ---------------------------------------------------------------------------------------------
+# --- QEMU on Debian 12 --------------------------------------------------------------------------------
 # Is there a suite of this name among apt's sources?
+# shellcheck disable=SC2016 # apt's variables
 has_suite() { apt-get indextargets --format '$(CODENAME) $(RELEASE)' 2>/dev/null | tr ' ' '\n' | grep -qx "$1"; }
 
 add_backports() {

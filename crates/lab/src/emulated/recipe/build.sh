@@ -27,11 +27,13 @@ trap 'exit 1' HUP INT TERM
 chmod 755 "$work"
 
 # --- packages -----------------------------------------------------------------------------------------
-# Where this machine's own packages come from. Backports stay out: the nodes are plain Debian 12.
-for source in /etc/apt/sources.list.d/debian.sources /etc/apt/sources.list; do
-	[ ! -s "$source" ] || break
-done
-[ -s "$source" ] || die 'apt has no sources: there is neither /etc/apt/sources.list.d/debian.sources nor /etc/apt/sources.list'
+# The nodes are plain Debian 12 on any machine: its Xen can migrate guests here. They get their packages from where this
+# machine has its own, without backports.
+source=$work/sources.list
+# shellcheck disable=SC2016 # apt's variables
+apt-get indextargets --format '$(REPO_URI) $(CODENAME)' 2>/dev/null |
+	sed -En "s/^(https?:.*) (bookworm|trixie)(-updates|-security)?\$/deb \\1 $suite\\3 main/p" | sort -u >"$source"
+[ -s "$source" ] || echo "deb http://deb.debian.org/debian $suite main" >"$source"
 
 packages=systemd-sysv,udev,adduser,dbus,kmod,procps,iproute2,iputils-ping,iputils-arping,ca-certificates,busybox-static
 packages=$packages,dropbear-bin,socat,e2fsprogs,fdisk,kpartx,python3-minimal,fio
@@ -42,27 +44,38 @@ say 'installing Debian into a folder for the emulated nodes: a minute or two'
 mmdebstrap --quiet --mode=root --variant=minbase --format=directory --include="$packages" \
 	--aptopt='Apt::Install-Recommends "false"' --aptopt='APT::Sandbox::User "root"' --aptopt='Acquire::Languages "none"' \
 	--dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/doc/*' \
-	--dpkgopt='path-exclude=/usr/share/locale/*' --dpkgopt='force-unsafe-io' \
+	--dpkgopt='path-exclude=/usr/share/locale/*' --dpkgopt='force-unsafe-io' --skip=cleanup/apt/lists \
 	$suite "$work/root" "$source" >"$work/log" 2>&1 || {
 	tail -n 20 "$work/log" >&2
-	die "Debian's packages are not to be had (from $source)"
+	die "Debian's packages are not to be had, from: $(cat "$source")"
 }
 root=$work/root
+
+# A program that was built on Debian 13 needs its C library. It replaces the older one, in dpkg's records too.
+libc=$(dpkg-query -W -f '${Version}' libc6:amd64)
+if dpkg --compare-versions "${libc%%-*}" gt "$(dpkg-query --admindir="$root/var/lib/dpkg" -W -f '${Version}' libc6)"; then
+	dpkg -L libc6:amd64 | sed -En 's,^(/usr)?/(lib/x86_64-linux-gnu/[^/]*\.so[^/]*)$,\2,p' |
+		tar -C /usr -cf - -T - | tar -C "$root/usr" -xf -
+	sed -i "/^Package: libc6\$/,/^\$/s/^Version: .*/Version: $libc/" "$root/var/lib/dpkg/status"
+fi
+
+# A program of apt, with the nodes' package lists.
+nodes() { LC_ALL=C "$@" -o Dir="$root" -o Dir::State::status="$root/var/lib/dpkg/status" -o APT::Sandbox::User=root; }
 
 # The kernel and the hypervisor are only unpacked. Of Xen the oldest version that apt has: the one of Debian's security
 # suite is built without shadow paging, and without that no guest can be migrated on a machine without hardware help.
 mkdir "$work/deb" "$work/kernel" "$work/xen"
-kernel=$(LC_ALL=C apt-cache depends linux-image-amd64 | sed -n 's/^ *Depends: *\(linux-image-[0-9].*\)$/\1/p' | head -n 1)
+kernel=$(nodes apt-cache depends linux-image-amd64 | sed -n 's/^ *Depends: *\(linux-image-[0-9].*\)$/\1/p' | head -n 1)
 [ -n "$kernel" ] || die 'apt knows no package linux-image-amd64'
-xen=$(apt-cache madison xen-hypervisor-4.17-amd64 | cut -d'|' -f2 | tr -d ' ' | sort -V | head -n 1)
+xen=$(nodes apt-cache madison xen-hypervisor-4.17-amd64 | cut -d'|' -f2 | tr -d ' ' | sort -V | head -n 1)
 [ -n "$xen" ] || die 'apt knows no package xen-hypervisor-4.17-amd64'
 say "unpacking $kernel and Xen $xen"
-(cd "$work/deb" && apt-get -qq -o APT::Sandbox::User=root download "$kernel" "xen-hypervisor-4.17-amd64=$xen") ||
+(cd "$work/deb" && nodes apt-get -qq download "$kernel" "xen-hypervisor-4.17-amd64=$xen") ||
 	die "$kernel or Xen $xen can't be downloaded"
 dpkg -x "$work"/deb/linux-image-*.deb "$work/kernel"
 dpkg -x "$work"/deb/xen-hypervisor-*.deb "$work/xen"
 grep -q '^CONFIG_SHADOW_PAGING=y' "$work"/xen/boot/*.config ||
-	die "Xen $xen is built without shadow paging: is bookworm's main suite among apt's sources?"
+	die "Xen $xen is built without shadow paging: is Debian's main suite among apt's sources?"
 
 # --- kernel -------------------------------------------------------------------------------------------
 # Unpacked here once: an emulated processor would need a minute for it. What is compressed begins with xz's signature.
