@@ -128,7 +128,7 @@ rm /var/lib/cardume/disks/1/data
 package -P cardume || die "$(cat /tmp/said)"
 for path in /var/lib/cardume /var/log/cardume /etc/default/cardume /usr/bin/cardume /usr/bin/cardume-lab \
 	/usr/share/cardume /etc/systemd/system/multi-user.target.wants/cardume.service; do
-	[ ! -e "$path" ] && [ ! -L "$path" ] || die "$path is left"
+	if [ -e "$path" ] || [ -L "$path" ]; then die "$path is left"; fi
 done
 
 step 'with systemd that may start nothing'
