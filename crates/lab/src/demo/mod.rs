@@ -30,6 +30,9 @@ pub struct DemoArgs {
     /// Leave the lab with its guests running, to look around in it: the steps that take things down are left out
     #[arg(long)]
     keep: bool,
+    /// Leave out the restart of a node, the partitions and the second cluster without a witness
+    #[arg(long)]
+    short: bool,
     /// Folder for report.json, report.md and the daemons' logs
     #[arg(long, value_name = "DIR", default_value = "target/demo")]
     report_dir: PathBuf,
@@ -52,14 +55,14 @@ pub(crate) fn run(mut config: Config, args: &DemoArgs) -> anyhow::Result<ExitCod
     let mut report = Report::new();
     screen.say(&format!("Bringing up a lab in {}: two nodes and a witness.", dir.display()));
     let lab = Lab::up(config)?;
-    let mut outcome = Scenario::new(&lab, &guests, &mut screen, &mut report).play(args.keep);
+    let mut outcome = Scenario::new(&lab, &guests, &mut screen, &mut report).play(args.keep, args.short);
     keep_logs(&lab, &args.report_dir, "");
     if args.keep {
         lab.keep()?;
     } else {
         lab.down()?;
     }
-    if outcome.is_ok() {
+    if outcome.is_ok() && !args.short {
         screen.say(&format!("\nBringing up another lab in {}: two nodes, no witness.", alone.dir.display()));
         let lab = Lab::up(alone)?;
         outcome = Scenario::new(&lab, &guests, &mut screen, &mut report).play_without_witness();

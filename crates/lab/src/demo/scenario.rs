@@ -24,6 +24,9 @@ const ANSWERS: usize = 20;
 /// The node on which guests are made, and that of their second replicas.
 const NODES: &str = "node01:node02";
 
+/// The steps that `--short` leaves out.
+const NOT_IN_SHORT: [&str; 4] = ["node-restart", "partition", "partition-master", "replication-cut"];
+
 /// A guest of the scenario: the thesis' table 1.
 struct Guest {
     name: &'static str,
@@ -54,7 +57,7 @@ impl<'a> Scenario<'a> {
     }
 
     /// Plays it to its end, or to the first step after which something is not as it must be.
-    pub fn play(&mut self, keep: bool) -> anyhow::Result<()> {
+    pub fn play(&mut self, keep: bool, short: bool) -> anyhow::Result<()> {
         let steps: [(&'static str, &str, Step<'a>); 17] = [
             ("init", "make a cluster (figure 9)", Self::init),
             ("info", "look at its configuration (figure 9)", Self::info),
@@ -101,6 +104,7 @@ impl<'a> Scenario<'a> {
             ("destroy", "take the cluster apart", Self::destroy),
         ];
         self.steps(&steps)?;
+        let life: Vec<_> = life.into_iter().filter(|(name, ..)| !(short && NOT_IN_SHORT.contains(name))).collect();
         self.steps(&life)?;
         if keep {
             self.report.note("the steps shutdown, remove and destroy were left out to keep the lab".to_owned());
@@ -410,10 +414,12 @@ impl<'a> Scenario<'a> {
     }
 
     fn destroy(&mut self) -> anyhow::Result<Figures> {
-        self.on("node02", "gnt-node remove witness")?.succeeded()?;
-        self.on("node02", "gnt-node remove node01")?.succeeded()?;
-        let destroy = self.on("node02", "gnt-cluster destroy --yes-do-it")?.succeeded()?;
-        self.on("node02", "gnt-cluster getmaster")?.ended_with(5)?;
+        let master = self.master("node02")?;
+        let other = if master == "node01" { "node02" } else { "node01" };
+        self.on(&master, "gnt-node remove witness")?.succeeded()?;
+        self.on(&master, &format!("gnt-node remove {other}"))?.succeeded()?;
+        let destroy = self.on(&master, "gnt-cluster destroy --yes-do-it")?.succeeded()?;
+        self.on(&master, "gnt-cluster getmaster")?.ended_with(5)?;
         Ok(Figures::from([("ms", ms(destroy.elapsed))]))
     }
 }
