@@ -37,7 +37,7 @@ struct Seed(u64);
 impl Drop for Seed {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("seed {} failed; again with: SEEDS={} cargo test -p consensus --test sim", self.0, self.0);
+            eprintln!("seed {} failed; again with: SEEDS={} make test CRATE=consensus", self.0, self.0);
         }
     }
 }
@@ -49,8 +49,12 @@ fn run(seed: u64) -> world::Outcome {
 
 #[test]
 fn every_history_is_safe_and_converges() {
+    run_all(seeds());
+}
+
+fn run_all(seeds: Range<u64>) {
     let mut total = world::Outcome::default();
-    for seed in seeds() {
+    for seed in seeds {
         let outcome = run(seed);
         total.acked += outcome.acked;
         total.unknown += outcome.unknown;
@@ -68,4 +72,12 @@ fn every_history_is_safe_and_converges() {
 fn the_same_seed_gives_the_same_history() {
     let seed = seeds().start;
     assert_eq!(run(seed), run(seed));
+}
+
+mod long {
+    #[test]
+    fn histories_of_new_seeds_are_safe_and_converge() {
+        let first = std::env::var("CARDUME_TEST_SEED").map_or(super::USUAL.end, |seed| seed.parse().unwrap());
+        super::run_all(first..first + 100);
+    }
 }

@@ -403,11 +403,12 @@ impl Drop for Place<'_> {
     }
 }
 
-fn everywhere(stop: Stop) {
+/// Stops each job at every `stride`th of its points.
+fn interrupt(stop: Stop, stride: usize) {
     let mut all = 0;
     for case in cases() {
         let (points, before, lines) = undisturbed(&case);
-        for point in 1..=points {
+        for point in (1..=points).step_by(stride) {
             let _place = Place(&case, vec![point], stop);
             let (lab, job) = disturbed(&case, &[point], stop);
             check(&case, &lab, job, &before, &lines);
@@ -420,27 +421,42 @@ fn everywhere(stop: Stop) {
     assert!(all > 4 * cases().len());
 }
 
+// The strides are odd because points come in pairs, before and after. `long` has every point.
 #[test]
-fn a_master_that_dies_anywhere_is_replaced_without_a_trace() {
-    everywhere(Stop::Death);
+fn a_master_that_dies_is_replaced_without_a_trace() {
+    interrupt(Stop::Death, 7);
 }
 
 #[test]
-fn a_master_that_does_not_know_an_outcome_anywhere_goes_on_without_a_trace() {
-    everywhere(Stop::Doubt);
+fn a_master_that_does_not_know_an_outcome_goes_on_without_a_trace() {
+    interrupt(Stop::Doubt, 9);
 }
 
-/// The second master dies as well, anywhere on its way.
-#[test]
-fn two_masters_that_die_anywhere_are_replaced_without_a_trace() {
-    let of = ["startup of what has crashed", "hard reboot", "node add"];
-    for case in cases().into_iter().filter(|case| of.contains(&case.name)) {
-        let (points, before, lines) = undisturbed(&case);
-        for first in 1..=points {
-            for second in 1..=points {
-                let _place = Place(&case, vec![first, second], Stop::Death);
-                let (lab, job) = disturbed(&case, &[first, second], Stop::Death);
-                check(&case, &lab, job, &before, &lines);
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_master_that_dies_anywhere_is_replaced_without_a_trace() {
+        interrupt(Stop::Death, 1);
+    }
+
+    #[test]
+    fn a_master_that_does_not_know_an_outcome_anywhere_goes_on_without_a_trace() {
+        interrupt(Stop::Doubt, 1);
+    }
+
+    /// The second master dies as well, anywhere on its way.
+    #[test]
+    fn two_masters_that_die_anywhere_are_replaced_without_a_trace() {
+        let of = ["startup of what has crashed", "hard reboot", "node add"];
+        for case in cases().into_iter().filter(|case| of.contains(&case.name)) {
+            let (points, before, lines) = undisturbed(&case);
+            for first in 1..=points {
+                for second in 1..=points {
+                    let _place = Place(&case, vec![first, second], Stop::Death);
+                    let (lab, job) = disturbed(&case, &[first, second], Stop::Death);
+                    check(&case, &lab, job, &before, &lines);
+                }
             }
         }
     }

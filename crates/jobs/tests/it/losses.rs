@@ -22,10 +22,14 @@ impl Drop for Place {
     }
 }
 
-/// Both machines, at every step, gone for good or back at once; and the job that was under way, and whatever an
-/// administrator does then.
 #[test]
-fn a_machine_that_is_lost_anywhere_on_the_way_never_makes_two_guests_or_none() {
+fn a_machine_that_is_lost_on_the_way_never_makes_two_guests_or_none() {
+    lose_machines(5);
+}
+
+/// Both machines, at every `stride`th step, gone for good or back at once; and the job that was under way, and whatever an
+/// administrator does then.
+fn lose_machines(stride: usize) {
     let ops: [fn() -> Opcode; 2] = [|| migrate("vm1", |_| ()), || failover("vm1")];
     for op in ops {
         let lab = Lab::new();
@@ -36,7 +40,7 @@ fn a_machine_that_is_lost_anywhere_on_the_way_never_makes_two_guests_or_none() {
         assert_eq!(lab.status(job), JobStatus::Success);
         let points = lab.points();
         assert!(points > 10);
-        for point in 1..=points {
+        for point in (1..=points).step_by(stride) {
             for node in [1, 2] {
                 for back in [false, true] {
                     let place = format!("{}, point {point}, node {node}, back {back}", op().summary());
@@ -174,4 +178,11 @@ pub fn cases() -> Vec<Case> {
             },
         ),
     ]
+}
+
+mod long {
+    #[test]
+    fn a_machine_that_is_lost_anywhere_on_the_way_never_makes_two_guests_or_none() {
+        super::lose_machines(1);
+    }
 }

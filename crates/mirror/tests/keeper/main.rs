@@ -278,11 +278,15 @@ async fn a_new_boot_of_the_secondary_is_outdated_and_brought_in_sync_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn planned_failovers_back_and_forth_under_load() {
+    fail_over(12).await;
+}
+
+async fn fail_over(rounds: usize) {
     let mut rng = Rng::new("failover");
     let lab = Lab::new(2, patient()).await;
     let (disk, mut run, mut guest) = busy(&lab, &mut rng).await;
     let (mut here, mut there) = (1, 2);
-    for round in 0..100 {
+    for round in 0..rounds {
         guest.gets_on(5).await;
         guest.pause().await;
         guest.detach();
@@ -669,4 +673,11 @@ async fn without_peer_and_log_a_strict_primary_acknowledges_nothing() {
     write.await.unwrap().unwrap();
     assert_eq!(disk.members(&lab.log.state()), 1);
     lab.end().await;
+}
+
+mod long {
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_hundred_planned_failovers_under_load() {
+        super::fail_over(100).await;
+    }
 }
