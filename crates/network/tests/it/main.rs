@@ -6,7 +6,6 @@ mod steer;
 
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, AsRawFd};
-use std::time::Duration;
 
 use network::attachment::Attachment;
 use network::netns::NetNs;
@@ -227,8 +226,9 @@ fn announcement_is_repeated_and_stops_when_it_is_cancelled() {
         arp::announce(&net, "b0", vip).await?.cancel().await;
         let after = received();
         assert_eq!(after - before, 1, "the first frame is sent before `announce` returns");
-        tokio::time::sleep(arp::INTERVAL + Duration::from_millis(200)).await;
-        assert_eq!(received(), after, "a cancelled announcement goes on");
+        // A later announcement outlasts whatever the cancelled one would still send.
+        arp::announce(&net, "b0", vip).await?.finished().await?;
+        assert_eq!(received() - after, u64::from(arp::REPEATS), "a cancelled announcement goes on");
         Ok(())
     })
     .unwrap();
