@@ -1,4 +1,5 @@
 # What the scripts of this OS definition share; sourced, never run.
+# shellcheck shell=sh
 
 PATH=/usr/sbin:/usr/bin:/sbin:/bin
 export PATH

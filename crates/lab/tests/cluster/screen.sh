@@ -1,4 +1,5 @@
 # What a node needs to show a guest's screen over TLS, and a CD with nothing on it.
+# shellcheck shell=sh
 set -e
 mkdir /run/screen
 cd /run/screen

@@ -1,4 +1,6 @@
 # Runs the tests of the driver for Xen on an emulated node. Their guest is the lab's initramfs, ending in a shell.
+# shellcheck shell=sh
+set -e
 guest=/var/cache/cardume/guest
 mkdir /tmp/initramfs
 cd /tmp/initramfs
