@@ -36,9 +36,4 @@ impl Random {
     pub fn between(&mut self, least: Duration, most: Duration) -> Duration {
         least + most.saturating_sub(least).mul_f64(self.fraction())
     }
-
-    /// A moment in each of `count` equal parts of `whole`.
-    pub fn moments(&mut self, count: u32, whole: Duration) -> Vec<Duration> {
-        (0..count).map(|part| whole.mul_f64((f64::from(part) + self.fraction()) / f64::from(count))).collect()
-    }
 }

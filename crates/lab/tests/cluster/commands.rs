@@ -1,4 +1,4 @@
-//! Ganeti's commands, typed on one cluster of real daemons: what they say, and what is different then. docs/ganeti-compatibility.md
+//! Ganeti's commands, typed on clusters of real daemons: what they say, and what is different then. docs/ganeti-compatibility.md
 //! names this file where it says that a command works. Instances have the hypervisor `fake`: what runs them is tried elsewhere.
 
 use crate::support::*;
@@ -26,30 +26,23 @@ fn cell(cluster: &Cluster, what: &str, column: &str, name: &str) -> String {
     cluster.ok("node02", &format!("gnt-{what} list --no-headers -o {column} {name}")).trim().to_owned()
 }
 
-#[test]
-fn ganetis_commands_do_what_they_say() {
+/// Three nodes with two instances that run.
+fn with_instances() -> Cluster {
     let cluster = formed(3, false);
     cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node01 web1"));
     cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -n node01:node02 web2"));
-    tags(&cluster);
-    disks(&cluster);
-    policies(&cluster);
-    spare_memory(&cluster);
-    queue(&cluster);
-    networks(&cluster);
-    only_ipv6(&cluster);
-    nodes(&cluster);
-    groups(&cluster);
-    systems(&cluster);
-    backups(&cluster);
-    looks(&cluster);
-    everywhere(&cluster);
-    cluster.ok("node01", "gnt-instance shutdown --all --force-multiple");
-    cluster.assert_whole("node02");
-    power(&cluster);
+    cluster
 }
 
-fn tags(cluster: &Cluster) {
+#[track_caller]
+fn shut_down_and_verify(cluster: &Cluster) {
+    cluster.ok("node01", "gnt-instance shutdown --all --force-multiple");
+    cluster.assert_whole("node02");
+}
+
+#[test]
+fn tags_are_added_searched_and_removed() {
+    let cluster = &with_instances();
     cluster.ok("node02", "gnt-cluster add-tags prod owner:ops");
     says(cluster, "gnt-cluster list-tags", "owner:ops\nprod\n");
     cluster.ok("node01", "gnt-node add-tags node02 ssd fast");
@@ -75,10 +68,13 @@ fn tags(cluster: &Cluster) {
     says(cluster, "gnt-instance list-tags web1", "");
     cluster.ok("node01", "gnt-cluster remove-tags prod");
     cluster.refused("node01", "gnt-cluster add-tags 'a b'", 1, &["wrong_input", "Tag 'a b'"]);
+    shut_down_and_verify(cluster);
 }
 
 /// One disk more, then one less: what was written to the one that stays is there.
-fn disks(cluster: &Cluster) {
+#[test]
+fn disks_are_added_and_removed_and_the_others_keep_their_data() {
+    let cluster = &with_instances();
     let busy = ["'web2' is running, cannot change its disks"];
     cluster.refused("node01", "gnt-instance modify --disk add:size=16m web2", 1, &busy);
     cluster.ok("node01", "gnt-instance shutdown web2");
@@ -95,9 +91,12 @@ fn disks(cluster: &Cluster) {
     assert_eq!(cluster.ok("node01", &format!("dd if={} bs=4096 count=1 status=none | head -n 1", path(0))), "kept\n");
     cluster.ok("node01", "gnt-instance deactivate-disks web2 && gnt-instance startup web2");
     assert_eq!(cell(cluster, "instance", "sda_size,status", "web2"), "24M running");
+    shut_down_and_verify(cluster);
 }
 
-fn policies(cluster: &Cluster) {
+#[test]
+fn instance_policies_are_set_and_enforced() {
+    let cluster = &with_instances();
     mentions(cluster, "gnt-cluster info", &["Instance policy - limits for instances", "memory-size: 32768"]);
     let line = cluster.ok("node01", "gnt-cluster show-ispecs-cmd");
     let bounds = line.split_whitespace().find(|word| word.starts_with("min:")).unwrap();
@@ -128,10 +127,13 @@ fn policies(cluster: &Cluster) {
     cluster.refused("node01", "gnt-instance modify -B memory=800 big", 1, &["memory-size value 800"]);
     cluster.ok("node01", "gnt-instance remove -f big");
     cluster.ok("node01", "gnt-cluster modify --ipolicy-bounds-specs=default");
+    shut_down_and_verify(cluster);
 }
 
 /// Two instances of which the other node has memory for one.
-fn spare_memory(cluster: &Cluster) {
+#[test]
+fn verify_finds_too_little_memory_for_a_failover() {
+    let cluster = &with_instances();
     let free: f64 =
         cluster.ok("node01", "gnt-node list --no-headers --units=m -o mfree node02").trim().parse().unwrap();
     for name in ["big1", "big2"] {
@@ -144,9 +146,12 @@ fn spare_memory(cluster: &Cluster) {
     assert!(said.stdout.contains(words), "{}", said.stdout);
     assert!(!cluster.ok("node01", "gnt-cluster verify --error-codes --no-nplus1-mem").contains("ENODEN1"));
     cluster.ok("node01", "gnt-instance remove -f big1 && gnt-instance remove -f big2");
+    shut_down_and_verify(cluster);
 }
 
-fn queue(cluster: &Cluster) {
+#[test]
+fn the_queue_is_drained_filtered_and_archived() {
+    let cluster = &with_instances();
     // What is drained takes no jobs, but can be opened again.
     cluster.ok("node01", "gnt-cluster queue drain");
     says(cluster, "gnt-cluster queue info", "The drain flag is set\n");
@@ -200,9 +205,12 @@ fn queue(cluster: &Cluster) {
     says(cluster, "gnt-cluster watcher info", "The watcher is not paused.\n");
     mentions(cluster, "gnt-cluster watcher pause 1h", &["The watcher is paused until "]);
     says(cluster, "gnt-cluster watcher continue", "The watcher is no longer paused.\n");
+    shut_down_and_verify(cluster);
 }
 
-fn networks(cluster: &Cluster) {
+#[test]
+fn networks_hand_out_their_addresses() {
+    let cluster = &with_instances();
     cluster.ok("node01", "gnt-network add --network=10.9.0.0/29 --gateway=10.9.0.1 --add-reserved-ips=10.9.0.2 lan");
     cluster.ok("node01", "gnt-network connect -N link=br0 lan");
     cluster.ok("node01", &format!("{ADD_FAKE} -t diskless -n node01 --no-start --net 0:ip=pool,network=lan net1"));
@@ -223,9 +231,12 @@ fn networks(cluster: &Cluster) {
     cluster.ok("node01", "gnt-network remove wan");
     says(cluster, "gnt-network list --no-headers", "");
     assert_eq!(cluster.ok("node01", "gnt-network list-fields map").lines().count(), 2);
+    shut_down_and_verify(cluster);
 }
 
-fn only_ipv6(cluster: &Cluster) {
+#[test]
+fn a_network_may_have_only_ipv6() {
+    let cluster = &with_instances();
     cluster.refused("node01", "gnt-network add six", 1, &["needs addresses"]);
     cluster
         .ok("node01", "gnt-network add --network6=2001:db8::/64 --gateway6=2001:db8::1 six && gnt-network connect six");
@@ -240,9 +251,12 @@ fn only_ipv6(cluster: &Cluster) {
     mentions(cluster, told, &["address 2001:db8::a800:ff:fe12:3456", "netmask 64", "gateway 2001:db8::1"]);
     cluster.refused("node01", "gnt-network modify --network6=2001:db9::/64 six", 1, &["in use by instance 'vm1'"]);
     cluster.ok("node01", "gnt-instance remove -f vm1");
+    shut_down_and_verify(cluster);
 }
 
-fn nodes(cluster: &Cluster) {
+#[test]
+fn storage_and_systems_are_listed_and_defaults_changed() {
+    let cluster = &with_instances();
     mentions(cluster, "gnt-node list-storage", &["node01 file", "/srv/ganeti/file-storage"]);
     let volumes = cluster.ok("node01", "gnt-node volumes --no-headers -o node,instance");
     assert_eq!(volumes, "node01 web1\nnode01 web2\nnode02 web2\n");
@@ -270,9 +284,12 @@ fn nodes(cluster: &Cluster) {
         2,
         &["--communication does not exist in Cardume: there"],
     );
+    shut_down_and_verify(cluster);
 }
 
-fn groups(cluster: &Cluster) {
+#[test]
+fn groups_get_nodes_and_instances() {
+    let cluster = &with_instances();
     cluster.ok("node01", "gnt-group add --alloc-policy=last_resort rack2");
     cluster.ok("node01", "gnt-group assign-nodes rack2 node03");
     assert_eq!(cell(cluster, "group", "node_list,alloc_policy", "rack2"), "node03 last_resort");
@@ -292,6 +309,7 @@ fn groups(cluster: &Cluster) {
     cluster.ok("node01", "gnt-group remove rack3");
     assert_eq!(cluster.table("node01", "group", "name"), [["default"]]);
     assert_eq!(cluster.ok("node01", "gnt-group list-fields name").lines().count(), 2);
+    shut_down_and_verify(cluster);
 }
 
 /// What the system on an instance's disk takes for its name.
@@ -301,7 +319,9 @@ fn host_name(cluster: &Cluster, node: &str, instance: &str) -> String {
     cluster.ok(node, &line).trim().to_owned()
 }
 
-fn systems(cluster: &Cluster) {
+#[test]
+fn instances_are_renamed_moved_and_reinstalled() {
+    let cluster = &with_instances();
     let add = "gnt-instance add -H fake -o busybox+default --no-name-check --no-ip-check --no-start -t file -s 128m";
     cluster.ok("node01", &format!("{add} -n node01 app1"));
     assert_eq!(host_name(cluster, "node01", "app1"), "app1");
@@ -335,9 +355,12 @@ fn systems(cluster: &Cluster) {
     cluster.ok("node01", &format!("echo '{batch}' | gnt-instance batch-create -"));
     assert_eq!(cluster.table("node01", "instance", "name,status b1 b2"), [["b1", "ADMIN_down"], ["b2", "ADMIN_down"]]);
     cluster.ok("node01", "gnt-instance remove -f b1 && gnt-instance remove -f b2");
+    shut_down_and_verify(cluster);
 }
 
-fn backups(cluster: &Cluster) {
+#[test]
+fn an_export_is_imported_on_another_node() {
+    let cluster = &with_instances();
     let add = "gnt-instance add -H fake -o busybox+default --no-name-check --no-ip-check -t drbd -s 128m";
     cluster.ok("node01", &format!("{add} -n node01:node02 app1"));
     cluster.refused("node01", "gnt-backup export --noshutdown -n node03 app1", 1, &["there are no snapshots"]);
@@ -352,10 +375,14 @@ fn backups(cluster: &Cluster) {
     cluster.ok("node01", "gnt-backup remove app1");
     says(cluster, "gnt-backup list --no-headers", "");
     cluster.ok("node01", "gnt-instance remove -f app1 && gnt-instance remove -f app2");
+    shut_down_and_verify(cluster);
 }
 
 /// What only shows something, and what other tests do by other ways.
-fn looks(cluster: &Cluster) {
+#[test]
+fn listings_aliases_and_job_commands_work() {
+    let cluster = &with_instances();
+    cluster.ok("node01", "gnt-cluster add-tags owner:ops");
     for (line, words) in [
         ("gnt-cluster show", &["Cluster name: cluster01", "Tags: owner:ops"][..]),
         ("gnt-cluster version", &["Software version", "OS api version: 20"]),
@@ -394,9 +421,12 @@ fn looks(cluster: &Cluster) {
     cluster.ok("node02", "gnt-cluster masterfailover");
     assert_eq!(cluster.master("node03"), "node02");
     cluster.ok("node01", "gnt-cluster master-failover");
+    shut_down_and_verify(cluster);
 }
 
-fn everywhere(cluster: &Cluster) {
+#[test]
+fn commands_and_files_reach_every_node() {
+    let cluster = &with_instances();
     let said = cluster.ok("node02", "gnt-cluster command -M 'hostname; test -d /srv'");
     for node in ["node01", "node02", "node03"] {
         assert!(said.contains(&format!("node: {node}\n{node}: {node}\n\nreturn code = 0")), "{said}");
@@ -423,9 +453,12 @@ fn everywhere(cluster: &Cluster) {
     ] {
         cluster.refused("node01", line, 1, &["does not exist in Cardume", why]);
     }
+    shut_down_and_verify(cluster);
 }
 
-fn power(cluster: &Cluster) {
+#[test]
+fn a_node_is_powered_off_only_when_it_is_offline() {
+    let cluster = &with_instances();
     cluster.ok("node01", "cardume ha fence node03 fence_lab port=node03 action=off");
     says(cluster, "gnt-node power status --no-headers node03", "node03 on\n");
     says(cluster, "gnt-node health --no-headers node03", "node03 OK\n");

@@ -61,22 +61,6 @@ fn a_guest_outlives_its_daemon_and_the_address_is_never_on_two_nodes() {
 }
 
 #[test]
-fn a_guest_gives_memory_back_moves_so_and_takes_it_again() {
-    let cluster = formed(2, false);
-    let has =
-        |mib| eventually("the balloon has its size", || cluster.table("node01", "instance", "oper_ram") == [[mib]]);
-    cluster.ok("node01", &format!("{ADD_MIRRORED} -n node01:node02 vm1"));
-    cluster.refused("node01", "gnt-instance modify -m 120 vm1", 1, &["between 128 and 128 MiB"]);
-    cluster.refused("node01", "gnt-instance modify -B maxmem=256 -m 200 vm1", 1, &["after its next start"]);
-    cluster.ok("node01", "gnt-instance modify -B minmem=96 -m 120 vm1");
-    has("120");
-    cluster.ok("node01", "gnt-instance migrate -f vm1");
-    has("120");
-    cluster.ok("node01", "gnt-instance modify -m 128 vm1");
-    has("128");
-}
-
-#[test]
 fn a_sole_voter_keeps_the_address_while_nothing_happens() {
     let cluster = formed(1, false);
     let watch = AddressWatch::start(&cluster);
@@ -144,5 +128,25 @@ impl<'a> AddressWatch<'a> {
 impl Drop for AddressWatch<'_> {
     fn drop(&mut self) {
         self.end();
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_guest_gives_memory_back_moves_so_and_takes_it_again() {
+        let cluster = formed(2, false);
+        let has =
+            |mib| eventually("the balloon has its size", || cluster.table("node01", "instance", "oper_ram") == [[mib]]);
+        cluster.ok("node01", &format!("{ADD_MIRRORED} -n node01:node02 vm1"));
+        cluster.refused("node01", "gnt-instance modify -m 120 vm1", 1, &["between 128 and 128 MiB"]);
+        cluster.refused("node01", "gnt-instance modify -B maxmem=256 -m 200 vm1", 1, &["after its next start"]);
+        cluster.ok("node01", "gnt-instance modify -B minmem=96 -m 120 vm1");
+        has("120");
+        cluster.ok("node01", "gnt-instance migrate -f vm1");
+        has("120");
+        cluster.ok("node01", "gnt-instance modify -m 128 vm1");
+        has("128");
     }
 }

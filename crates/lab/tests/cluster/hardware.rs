@@ -26,121 +26,6 @@ pub fn hotplug(cluster: &Cluster, change: &str) {
 }
 
 #[test]
-fn devices_come_and_go_under_a_guest_which_migrates_as_it_is_whatever_is_configured() {
-    let cluster = formed(2, false);
-    let ok = |line: &str| cluster.ok("node01", line);
-    let plug = |change: &str| hotplug(&cluster, &format!("--net {change}"));
-    let reaches = |node, address| cluster.run(node, &format!("ping -c1 -W1 {address}")).status.success();
-    let machine = "kvm:security_model=user,security_domain=games,cpu_mask=0,cpu_sockets=4,cpu_max=4,virtio_net_queues=2,vnc_bind_address=127.0.0.1,kvm_extra='-smbios type=1\\,serial=ours'";
-    ok(&format!("{ADD_MIRRORED},vcpus=2 -H {machine} -n node01:node02 --net 0:ip=10.0.0.10 vm1"));
-    let seen =
-        inside(&cluster, "KEPT=remembered; grep physical.id /proc/cpuinfo; cat /sys/class/dmi/id/product_serial");
-    assert!(seen.contains(": 1") && seen.contains("ours"), "{seen}");
-    let process = ok("cat $(grep -l '^Name:.qemu' /proc/[0-9]*/status)");
-    assert!(process.contains("Uid:\t5\t") && process.contains("Cpus_allowed_list:\t0\n"), "{process}");
-
-    let bridge =
-        "ip link add br7 up type bridge && ip address add 10.7.0.1/24 dev br7 && ip address add 10.8.0.1/32 dev lo";
-    ok(bridge);
-    for (nic, why) in [
-        ("link=br7", "'node02': Missing bridges br7"),
-        ("vlan=7", "vlan_filtering"),
-        ("mode=routed", "needs an address"),
-    ] {
-        cluster.refused("node01", &format!("gnt-instance modify --net add:{nic} vm1"), 1, &[why]);
-    }
-    cluster.ok("node02", bridge);
-    plug("add:mac=aa:00:00:00:00:07");
-    configure(&cluster, "aa:00:00:00:00:07", "10.7.0.2");
-    assert!(!reaches("node01", "10.7.0.2"));
-    plug("1:link=br7");
-    plug("add:mac=aa:00:00:00:00:08,mode=routed,link=main,ip=10.8.0.2");
-    configure(&cluster, "aa:00:00:00:00:08", "10.8.0.2");
-    // The others stay in their slots, which are not those of a new start.
-    plug("0:remove");
-    assert!(!inside(&cluster, "ls /sys/class/net").contains("eth0"));
-    let is_on = |node| {
-        eventually("it is bridged and routed", || reaches(node, "10.7.0.2") && reaches(node, "-I 10.8.0.1 10.8.0.2"))
-    };
-    is_on("node01");
-    assert!(inside(&cluster, "ls /sys/class/net/eth1/queues").contains("rx-1"));
-
-    hotplug(&cluster, "--disk add:size=8m --disk add:size=16m -B vcpus=3");
-    inside(&cluster, "until echo 1 >/sys/devices/system/cpu/cpu2/online; do sleep 0.1; done");
-    inside(&cluster, &format!("{}; echo precious | dd of=$d conv=fsync", disk_of(16)));
-    cluster.refused("node01", "gnt-instance modify --no-hotplug --disk 1:remove vm1", 1, &["is running"]);
-    cluster.refused("node01", "gnt-instance modify --disk 0:add,size=4m vm1", 1, &["is running"]);
-    // The one that has grown goes with its second connection, and the other is not in the slot of its index then.
-    ok("gnt-instance grow-disk vm1 1 4m");
-    hotplug(&cluster, "--disk 1:remove");
-    ok("gnt-instance grow-disk vm1 1 8m");
-    cluster.at("node01").kill_daemon().unwrap();
-    cluster.wait_for_master("node01");
-
-    ok(
-        "gnt-instance modify --no-hotplug --disk 0:add,size=4m --net add -H nic_type=e1000,vnc_bind_address=,migration_caps=auto-converge,migration_bandwidth=20 vm1",
-    );
-    for (from, to) in [("node01", "node02"), ("node02", "node01")] {
-        let said = ok("gnt-instance migrate -f vm1");
-        // However busy the machine is, it is not faster than it may be.
-        let (before, after) = said.split_once(" MiB of memory sent in ").unwrap();
-        let [mib, seconds] =
-            [before.rsplit(' ').next(), after.split(' ').next()].map(|it| it.unwrap().parse::<f64>().unwrap());
-        assert!(mib < 20.0 * (seconds + 0.5), "{said}");
-        is_on(to);
-        assert!(!cluster.ok(from, "ip route").contains("10.8.0.2"));
-    }
-    let read = "$(dd if=$d bs=4k count=1 iflag=direct status=none | head -n1)";
-    let seen = inside(
-        &cluster,
-        &format!("{}; echo $KEPT $(grep -c ^proc /proc/cpuinfo) $(ls /dev/vd? | wc -l) {read}", disk_of(24)),
-    );
-    assert!(seen.contains("remembered 3 2 precious"), "{seen}");
-    assert_eq!(cluster.table("node01", "instance", "oper_vcpus"), [["3"]]);
-    cluster.assert_whole("node01");
-    cluster.stop_and_compare("node01", "vm1");
-}
-
-#[test]
-fn uefi_tries_the_cd_first_on_a_screen_that_only_its_owner_sees() {
-    let cluster = formed(1, false);
-    let ok = |line: &str| cluster.ok("node01", line);
-    let view = |how: &str| {
-        let port = &cluster.table("node01", "instance", "network_port")[0][0];
-        let viewer = cluster.at("node01").command(["sh", "-c", &format!("/usr/bin/python3 - {port} {how}")]);
-        let seen = viewer.input(include_str!("../viewer.py")).output().unwrap();
-        seen.stdout + &seen.stderr
-    };
-    ok(include_str!("screen.sh"));
-    let screen =
-        "vnc_bind_address=0.0.0.0,vnc_password_file=/run/screen/password,vnc_tls,vnc_x509_path=/run/screen,keymap=pt";
-    ok(&format!(
-        "gnt-instance add -t file -s 16m -o none --no-install --no-start -B memory=256 -H kvm:kernel_path=,{screen} -n node01 vm1"
-    ));
-    for (disk, seen_as) in [("ide", "QEMU HARDDISK"), ("scsi-hd", "Scsi(0x0,0x0)")] {
-        let once = format!("boot_order=cdrom,cdrom_image_path=/run/screen/empty.iso,disk_type={disk},disk_aio=native");
-        let verifies = disk == "ide";
-        let once = format!("{once},vnc_x509_verify={verifies}");
-        ok(&format!("gnt-instance startup -H {once},uefi_firmware_path=/usr/share/ovmf/OVMF.fd vm1"));
-        // The firmware says what it tries, in this order.
-        let mut console = cluster.at("node01").command(["gnt-instance", "console", "vm1"]).pty().unwrap();
-        console.read_until("QEMU DVD-ROM", PATIENCE).unwrap();
-        console.read_until(seen_as, PATIENCE).unwrap();
-        assert_eq!([view("sesame certified"), view("barley certified")], ["QEMU (vm1)\n", "refused\n"]);
-        assert_eq!(view("sesame") == "QEMU (vm1)\n", !verifies);
-        let added = ok("gnt-instance modify --disk add:size=8m vm1");
-        assert_eq!(added.contains("hotplug -> done"), disk != "ide", "{added}");
-        if disk == "ide" {
-            cluster.refused("node01", "gnt-instance modify --disk 0:remove vm1", 1, &["can't be plugged in or out"]);
-        }
-        hotplug(&cluster, "--disk 1:remove");
-        assert_eq!(cluster.table("node01", "instance", "disk.sizes"), [["16"]]);
-        assert!(!ok("ls -l /proc/[0-9]*/fd; ls -R /srv/ganeti/file-storage").contains(".disk1"));
-        ok("gnt-instance shutdown --timeout=0 vm1");
-    }
-}
-
-#[test]
 fn guests_of_a_pool_have_a_user_each_until_there_is_none_left() {
     let cluster = formed(1, false);
     let ok = |line: &str| cluster.ok("node01", line);
@@ -155,4 +40,130 @@ fn guests_of_a_pool_have_a_user_each_until_there_is_none_left() {
     cluster.refused("node01", "gnt-instance startup --paused vm3", 1, &["all user ids of the pool are in use"]);
     ok("gnt-instance shutdown --timeout=0 vm1 && gnt-instance startup --paused vm3");
     assert_eq!(users(), "4000\n4002\n");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn devices_come_and_go_under_a_guest_which_migrates_as_it_is_whatever_is_configured() {
+        let cluster = formed(2, false);
+        let ok = |line: &str| cluster.ok("node01", line);
+        let plug = |change: &str| hotplug(&cluster, &format!("--net {change}"));
+        let reaches = |node, address| cluster.run(node, &format!("ping -c1 -W1 {address}")).status.success();
+        let machine = "kvm:security_model=user,security_domain=games,cpu_mask=0,cpu_sockets=4,cpu_max=4,virtio_net_queues=2,vnc_bind_address=127.0.0.1,kvm_extra='-smbios type=1\\,serial=ours'";
+        ok(&format!("{ADD_MIRRORED},vcpus=2 -H {machine} -n node01:node02 --net 0:ip=10.0.0.10 vm1"));
+        let seen =
+            inside(&cluster, "KEPT=remembered; grep physical.id /proc/cpuinfo; cat /sys/class/dmi/id/product_serial");
+        assert!(seen.contains(": 1") && seen.contains("ours"), "{seen}");
+        let process = ok("cat $(grep -l '^Name:.qemu' /proc/[0-9]*/status)");
+        assert!(process.contains("Uid:\t5\t") && process.contains("Cpus_allowed_list:\t0\n"), "{process}");
+
+        let bridge =
+            "ip link add br7 up type bridge && ip address add 10.7.0.1/24 dev br7 && ip address add 10.8.0.1/32 dev lo";
+        ok(bridge);
+        for (nic, why) in [
+            ("link=br7", "'node02': Missing bridges br7"),
+            ("vlan=7", "vlan_filtering"),
+            ("mode=routed", "needs an address"),
+        ] {
+            cluster.refused("node01", &format!("gnt-instance modify --net add:{nic} vm1"), 1, &[why]);
+        }
+        cluster.ok("node02", bridge);
+        plug("add:mac=aa:00:00:00:00:07");
+        configure(&cluster, "aa:00:00:00:00:07", "10.7.0.2");
+        assert!(!reaches("node01", "10.7.0.2"));
+        plug("1:link=br7");
+        plug("add:mac=aa:00:00:00:00:08,mode=routed,link=main,ip=10.8.0.2");
+        configure(&cluster, "aa:00:00:00:00:08", "10.8.0.2");
+        // The others stay in their slots, which are not those of a new start.
+        plug("0:remove");
+        assert!(!inside(&cluster, "ls /sys/class/net").contains("eth0"));
+        let is_on = |node| {
+            eventually("it is bridged and routed", || {
+                reaches(node, "10.7.0.2") && reaches(node, "-I 10.8.0.1 10.8.0.2")
+            })
+        };
+        is_on("node01");
+        assert!(inside(&cluster, "ls /sys/class/net/eth1/queues").contains("rx-1"));
+
+        hotplug(&cluster, "--disk add:size=8m --disk add:size=16m -B vcpus=3");
+        inside(&cluster, "until echo 1 >/sys/devices/system/cpu/cpu2/online; do sleep 0.1; done");
+        inside(&cluster, &format!("{}; echo precious | dd of=$d conv=fsync", disk_of(16)));
+        cluster.refused("node01", "gnt-instance modify --no-hotplug --disk 1:remove vm1", 1, &["is running"]);
+        cluster.refused("node01", "gnt-instance modify --disk 0:add,size=4m vm1", 1, &["is running"]);
+        // The one that has grown goes with its second connection, and the other is not in the slot of its index then.
+        ok("gnt-instance grow-disk vm1 1 4m");
+        hotplug(&cluster, "--disk 1:remove");
+        ok("gnt-instance grow-disk vm1 1 8m");
+        cluster.at("node01").kill_daemon().unwrap();
+        cluster.wait_for_master("node01");
+
+        ok(
+            "gnt-instance modify --no-hotplug --disk 0:add,size=4m --net add -H nic_type=e1000,vnc_bind_address=,migration_caps=auto-converge,migration_bandwidth=20 vm1",
+        );
+        for (from, to) in [("node01", "node02"), ("node02", "node01")] {
+            let said = ok("gnt-instance migrate -f vm1");
+            // However busy the machine is, it is not faster than it may be.
+            let (before, after) = said.split_once(" MiB of memory sent in ").unwrap();
+            let [mib, seconds] =
+                [before.rsplit(' ').next(), after.split(' ').next()].map(|it| it.unwrap().parse::<f64>().unwrap());
+            assert!(mib < 20.0 * (seconds + 0.5), "{said}");
+            is_on(to);
+            assert!(!cluster.ok(from, "ip route").contains("10.8.0.2"));
+        }
+        let read = "$(dd if=$d bs=4k count=1 iflag=direct status=none | head -n1)";
+        let seen = inside(
+            &cluster,
+            &format!("{}; echo $KEPT $(grep -c ^proc /proc/cpuinfo) $(ls /dev/vd? | wc -l) {read}", disk_of(24)),
+        );
+        assert!(seen.contains("remembered 3 2 precious"), "{seen}");
+        assert_eq!(cluster.table("node01", "instance", "oper_vcpus"), [["3"]]);
+        cluster.assert_whole("node01");
+        cluster.stop_and_compare("node01", "vm1");
+    }
+
+    #[test]
+    fn uefi_tries_the_cd_first_on_a_screen_that_only_its_owner_sees() {
+        let cluster = formed(1, false);
+        let ok = |line: &str| cluster.ok("node01", line);
+        let view = |how: &str| {
+            let port = &cluster.table("node01", "instance", "network_port")[0][0];
+            let viewer = cluster.at("node01").command(["sh", "-c", &format!("/usr/bin/python3 - {port} {how}")]);
+            let seen = viewer.input(include_str!("../viewer.py")).output().unwrap();
+            seen.stdout + &seen.stderr
+        };
+        ok(include_str!("screen.sh"));
+        let screen = "vnc_bind_address=0.0.0.0,vnc_password_file=/run/screen/password,vnc_tls,vnc_x509_path=/run/screen,keymap=pt";
+        ok(&format!(
+            "gnt-instance add -t file -s 16m -o none --no-install --no-start -B memory=256 -H kvm:kernel_path=,{screen} -n node01 vm1"
+        ));
+        for (disk, seen_as) in [("ide", "QEMU HARDDISK"), ("scsi-hd", "Scsi(0x0,0x0)")] {
+            let once =
+                format!("boot_order=cdrom,cdrom_image_path=/run/screen/empty.iso,disk_type={disk},disk_aio=native");
+            let verifies = disk == "ide";
+            let once = format!("{once},vnc_x509_verify={verifies}");
+            ok(&format!("gnt-instance startup -H {once},uefi_firmware_path=/usr/share/ovmf/OVMF.fd vm1"));
+            // The firmware says what it tries, in this order.
+            let mut console = cluster.at("node01").command(["gnt-instance", "console", "vm1"]).pty().unwrap();
+            console.read_until("QEMU DVD-ROM", PATIENCE).unwrap();
+            console.read_until(seen_as, PATIENCE).unwrap();
+            assert_eq!([view("sesame certified"), view("barley certified")], ["QEMU (vm1)\n", "refused\n"]);
+            assert_eq!(view("sesame") == "QEMU (vm1)\n", !verifies);
+            let added = ok("gnt-instance modify --disk add:size=8m vm1");
+            assert_eq!(added.contains("hotplug -> done"), disk != "ide", "{added}");
+            if disk == "ide" {
+                cluster.refused(
+                    "node01",
+                    "gnt-instance modify --disk 0:remove vm1",
+                    1,
+                    &["can't be plugged in or out"],
+                );
+            }
+            hotplug(&cluster, "--disk 1:remove");
+            assert_eq!(cluster.table("node01", "instance", "disk.sizes"), [["16"]]);
+            assert!(!ok("ls -l /proc/[0-9]*/fd; ls -R /srv/ganeti/file-storage").contains(".disk1"));
+            ok("gnt-instance shutdown --timeout=0 vm1");
+        }
+    }
 }

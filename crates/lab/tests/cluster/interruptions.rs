@@ -1,114 +1,101 @@
-//! The master's daemon dies in the middle of a job. The job ends all the same: in success or in a failure with a name,
-//! and nothing is left half done.
+//! The master's daemon dies in the middle of a job, at a fault point. The next master resumes the job, which succeeds, and
+//! nothing is left half done.
 
-use std::thread;
-use std::time::{Duration, Instant};
-
-use lab::Output;
+use lab::Part;
 
 use crate::support::*;
 
-/// How often each is interrupted.
-const TIMES: u32 = 5;
+/// Fault points that `gnt-instance add` passes on the master.
+const ADD_POINTS: [&str; 6] = [
+    "master.check_instance.after",
+    "master.create_disk.before",
+    "master.create_disk.after",
+    "master.install_system.after",
+    "master.own.after",
+    "master.start.after",
+];
 
-/// Types a line on the witness and kills the master's daemon some time later.
-fn interrupted(cluster: &Cluster, line: &str, after: Duration) -> Output {
+/// Fault points that `gnt-instance startup` passes on the master.
+const STARTUP_POINTS: [&str; 4] =
+    ["master.own.before", "master.own.after", "master.start.before", "master.start.after"];
+
+#[test]
+fn an_interrupted_add_is_resumed() {
+    interrupt_add(&ADD_POINTS[2..3]);
+}
+
+#[test]
+fn an_interrupted_startup_starts_the_guest_once() {
+    interrupt_startup(&STARTUP_POINTS[3..]);
+}
+
+/// Types a line on the witness and kills the master's daemon when it has come to the point.
+fn interrupt(cluster: &Cluster, line: &str, point: &str) {
+    cluster.wait_for_stable_daemons();
     let master = cluster.master("witness");
-    let started = Instant::now();
-    let running = cluster.at("witness").command(["sh", "-c", line]).spawn().unwrap();
-    thread::sleep(after.saturating_sub(started.elapsed()));
+    println!("--- '{line}', the daemon of {master} dies at {point}");
+    let hold = cluster.hold_at(&master, point).unwrap();
+    let mut running = cluster.at("witness").command(["sh", "-c", line]).spawn().unwrap();
+    assert!(hold.reached(PATIENCE, Some(&mut running)), "the job ended without coming to {point}");
     cluster.at(&master).kill_daemon().unwrap();
+    drop(hold);
     let output = running.finish(2 * PATIENCE).unwrap();
-    println!(
-        "'{line}', daemon of {master} killed after {after:?}: {}\n{}{}",
-        output.code(),
-        output.stdout,
-        output.stderr
-    );
+    assert!(output.status.success(), "{}{}", output.stdout, output.stderr);
     for node in ["node01", "node02"] {
         cluster.wait_for_master(node);
     }
-    output
-}
-
-/// How a command that was interrupted ended.
-#[derive(Debug, PartialEq)]
-enum End {
-    Success,
-    /// The job failed, and said why.
-    Failure,
-    /// The connection was lost while the job was submitted: whether there is one is not known, and that was said.
-    Unknown,
-}
-
-#[track_caller]
-fn end(output: &Output) -> End {
-    if output.status.success() {
-        return End::Success;
-    }
-    assert!([1, 11].contains(&output.code()), "{}", output.stderr);
-    if output.stderr.contains("is not known") {
-        return End::Unknown;
-    }
-    assert!(output.stderr.contains("Failure: ") || output.stderr.contains("has failed: "), "{}", output.stderr);
-    End::Failure
-}
-
-#[test]
-fn an_interrupted_add_ends_in_an_instance_or_in_nothing() {
-    let cluster = formed(2, true);
-    let begun = Instant::now();
-    cluster.ok("witness", &format!("{ADD} -n node01 vm1"));
-    let usual = begun.elapsed();
     cluster.assert_whole("witness");
+}
 
-    for (round, moment) in dice().moments(TIMES, usual).into_iter().enumerate() {
-        // On the master as well as on another node.
-        let node = ["node01", "node02"][round % 2];
-        let end = end(&interrupted(&cluster, &format!("{ADD} -n {node} vm2"), moment));
-        cluster.assert_whole("witness");
-        let status = cluster.status_of("witness", "vm2");
-        match end {
-            End::Success => assert_eq!(status.as_deref(), Some("running")),
-            End::Failure => assert_eq!(status, None, "a failed creation left something"),
-            End::Unknown => assert!(status.is_none() || status.as_deref() == Some("running"), "{status:?}"),
-        }
-        if status.is_some() {
-            cluster.ok("witness", "gnt-instance remove -f --shutdown-timeout=0 vm2");
+/// The node that is the master, or the other one.
+fn node_for(cluster: &Cluster, on_master: bool) -> String {
+    let master = cluster.master("witness");
+    if on_master { master } else { crate::vigil::other(&master).to_owned() }
+}
+
+fn interrupt_add(points: &[&str]) {
+    let cluster = formed(2, true);
+    // A bystander, which each new daemon of its node has to adopt. Paused, it costs no CPU.
+    cluster.ok("witness", &format!("{ADD} --no-start -n node01 vm2 && gnt-instance startup --paused vm2"));
+    let bystander = || cluster.at("node01").pid_of(&Part::named("vm2")).unwrap().expect("it is there");
+    let before = bystander();
+    for point in points {
+        for on_master in [true, false] {
+            interrupt(&cluster, &format!("{ADD} -n {} vm1", node_for(&cluster, on_master)), point);
+            assert_eq!(cluster.status_of("witness", "vm1").as_deref(), Some("running"));
+            cluster.ok("witness", "gnt-instance remove -f --shutdown-timeout=0 vm1");
             cluster.assert_whole("witness");
+            assert_eq!(bystander(), before);
         }
-        // The guest that was there all the time has been taken over by each new daemon.
-        assert_eq!(cluster.status_of("witness", "vm1").as_deref(), Some("running"));
     }
 }
 
-#[test]
-fn an_interrupted_startup_ends_in_a_guest_that_runs_once_or_not_at_all() {
+fn interrupt_startup(points: &[&str]) {
     let cluster = formed(2, true);
     for (node, name) in [("node01", "vm1"), ("node02", "vm2")] {
         cluster.ok("witness", &format!("{ADD} --no-start -n {node} {name}"));
     }
-    let begun = Instant::now();
-    cluster.ok("witness", "gnt-instance startup vm1");
-    let usual = begun.elapsed();
-    cluster.ok("witness", "gnt-instance shutdown --timeout=0 vm1");
+    for point in points {
+        for on_master in [true, false] {
+            let name = if node_for(&cluster, on_master) == "node01" { "vm1" } else { "vm2" };
+            interrupt(&cluster, &format!("gnt-instance startup {name}"), point);
+            assert_eq!(cluster.status_of("witness", name).as_deref(), Some("running"));
+            cluster.ok("witness", &format!("gnt-instance shutdown --timeout=0 {name}"));
+            cluster.assert_whole("witness");
+        }
+    }
+}
 
-    for (round, moment) in dice().moments(TIMES, usual).into_iter().enumerate() {
-        let name = ["vm1", "vm2"][round % 2];
-        let end = end(&interrupted(&cluster, &format!("gnt-instance startup {name}"), moment));
-        cluster.wait_for_jobs("witness");
-        let status = cluster.status_of("witness", name).expect("it is still there");
-        match end {
-            End::Success => assert_eq!(status, "running"),
-            End::Failure => assert!(["ADMIN_down", "ERROR_down"].contains(&&*status), "{status}"),
-            End::Unknown => assert!(["ADMIN_down", "running"].contains(&&*status), "{status}"),
-        }
-        if status == "ERROR_down" {
-            // What should run and does not is a finding of `verify`, to be put right by hand.
-            cluster.ok("witness", &format!("gnt-instance shutdown {name}"));
-        }
-        cluster.assert_whole("witness");
-        cluster.ok("witness", &format!("gnt-instance shutdown --timeout=0 {name}"));
-        cluster.assert_whole("witness");
+mod long {
+    use super::*;
+
+    #[test]
+    fn an_add_is_resumed_wherever_it_was_interrupted() {
+        interrupt_add(&ADD_POINTS);
+    }
+
+    #[test]
+    fn a_startup_starts_the_guest_once_wherever_it_was_interrupted() {
+        interrupt_startup(&STARTUP_POINTS);
     }
 }

@@ -5,8 +5,8 @@ use crate::support::*;
 #[test]
 fn when_the_master_dies_another_goes_on_with_its_jobs() {
     let cluster = formed(2, true);
-    cluster.ok("node01", &format!("{ADD} -n node01 vm1"));
-    cluster.ok("node01", &format!("{ADD} -n node02 vm2"));
+    cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node01 vm1"));
+    cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node02 vm2"));
     // One that runs when the master dies, one that waits for a lock that the first holds.
     for _ in 0..2 {
         cluster.ok("node01", "gnt-debug delay --submit -n node02 3");
@@ -24,7 +24,7 @@ fn when_the_master_dies_another_goes_on_with_its_jobs() {
     }
     assert_eq!(cluster.status_of("node02", "vm1").as_deref(), Some("ERROR_nodedown"));
     assert_eq!(cluster.status_of("node02", "vm2").as_deref(), Some("running"));
-    cluster.ok("node02", &format!("{ADD} -n node02 vm3"));
+    cluster.ok("node02", &format!("{ADD_FAKE} -t file -s 16m -n node02 vm3"));
     assert_eq!(cluster.status_of("witness", "vm3").as_deref(), Some("running"));
     assert!(!cluster.run("node02", "gnt-cluster verify").status.success(), "verify does not notice a dead node");
 
@@ -41,7 +41,7 @@ fn when_the_master_dies_another_goes_on_with_its_jobs() {
 #[test]
 fn without_a_majority_everything_is_refused_and_nothing_changes() {
     let cluster = formed(2, true);
-    cluster.ok("node01", &format!("{ADD} --no-start -n node01 vm1"));
+    cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m --no-start -n node01 vm1"));
     let before = cluster.configuration("node01");
     cluster.kill("node02").unwrap();
     cluster.kill("witness").unwrap();

@@ -7,8 +7,8 @@ use lab::probe::Continuity;
 use lab::{Cable, Cut};
 
 use crate::hardware::{configure, hotplug};
+use crate::long::systems::{SIZE, log_in};
 use crate::support::*;
-use crate::systems::{SIZE, log_in};
 use crate::vigil::Moment;
 use crate::volumes::{SECOND_DEVICE, devices_of_node02, part_the_disks, volumes};
 

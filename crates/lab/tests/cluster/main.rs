@@ -1,15 +1,17 @@
 //! What a cluster promises, tried with the real daemon, real guests and real deaths. Needs root, the built binary
 //! (`cargo build -p cardume`) and what guests are made of (`make guest`); without them the tests fail and say so.
+//! docs/testing.md says which of them run in which tier.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod commands;
+mod demo;
 mod faults;
 mod frozen;
 mod guests;
 mod hardware;
 mod interruptions;
+mod long;
 mod loss;
-mod losses;
 mod machines;
 mod malformed;
 mod membership;
@@ -22,11 +24,7 @@ mod reasons;
 mod recovery;
 mod site;
 mod support;
-mod systems;
 mod takeover;
-mod third;
-mod torture;
-mod unfenced;
 mod verify;
 mod vigil;
 mod volumes;

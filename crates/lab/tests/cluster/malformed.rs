@@ -1,8 +1,6 @@
-//! A thousand commands that are each wrong in one place: all are refused, and nothing is changed or left behind.
+//! Commands that are each wrong in one place: all are refused, and nothing is changed or left behind.
 
 use crate::support::*;
-
-const COMMANDS: usize = 1000;
 
 /// They would work with a number, a name or a known word in the place of `@`. `ADD` makes an instance.
 const LINES: &[&str] = &[
@@ -60,6 +58,10 @@ const FILLING: [&str; 12] = ["", "", "1", "-1", "18446744073709551616", "16m", "
 
 #[test]
 fn malformed_commands_change_nothing() {
+    type_malformed(2 * LINES.len());
+}
+
+fn type_malformed(commands: usize) {
     let cluster = formed(2, false);
     cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m --no-start -n node01:node02 vm1"));
     let all = || {
@@ -73,7 +75,7 @@ fn malformed_commands_change_nothing() {
         ]
     };
     let (before, mut dice, mut taken) = (all(), dice(), Vec::new());
-    for line in LINES.iter().cycle().take(COMMANDS) {
+    for line in LINES.iter().cycle().take(commands) {
         let word = [dice.one_of(FILLING), dice.one_of(POISON), dice.one_of(FILLING)]
             .concat()
             .repeat(dice.one_of([1, 1, 1, 300]));
@@ -86,4 +88,13 @@ fn malformed_commands_change_nothing() {
     assert!(taken.is_empty(), "{}", taken.join("\n"));
     assert_eq!(all(), before);
     cluster.assert_whole("node01");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_thousand_malformed_commands_change_nothing() {
+        type_malformed(1000);
+    }
 }

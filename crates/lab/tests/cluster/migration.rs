@@ -1,8 +1,7 @@
 //! Live migration: a guest goes to another node while it runs, and whatever dies on the way there is one of it afterwards,
 //! with everything that it had acknowledged.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use lab::Part;
 use lab::probe::Continuity;
@@ -13,12 +12,6 @@ use crate::vigil::other;
 
 const VM1: [u8; 4] = [10, 0, 0, 10];
 const ANSWERS: usize = 10;
-
-/// How long a guest that has crashed is waited for, before somebody starts it by hand.
-const RESTART: Duration = Duration::from_secs(10);
-
-/// A guard believes that a daemon works when it has lived for 3 s.
-const SETTLED: Duration = Duration::from_secs(4);
 
 /// What is ended.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -65,69 +58,17 @@ fn a_guest_that_writes_goes_on_elsewhere_with_all_that_it_wrote() {
     cluster.assert_whole("node01");
 }
 
+/// One case of each kind that leaves the nodes up; `long` has every step.
 #[test]
-fn whenever_a_daemon_dies_one_guest_runs_afterwards() {
-    at_every_step(&[Victim::SourceDaemon, Victim::DestinationDaemon]);
-}
-
-#[test]
-fn whenever_the_guest_dies_one_guest_runs_afterwards() {
-    at_every_step(&[Victim::SourceGuest, Victim::DestinationGuest]);
-}
-
-#[test]
-fn a_node_that_dies_while_memory_is_sent_never_leaves_two_guests() {
-    nodes_die_at(0..3);
-}
-
-#[test]
-fn a_node_that_dies_while_the_guest_stands_still_never_leaves_two_guests() {
-    nodes_die_at(3..6);
-}
-
-#[test]
-fn a_node_that_dies_around_the_decision_never_leaves_two_guests() {
-    nodes_die_at(6..9);
-}
-
-/// Nobody declares it dead, and it has the guest, but not the guest's memory any more.
-#[test]
-fn a_destination_that_restarts_after_the_decision_boots_the_guest_at_once() {
+fn an_interrupted_migration_ends_with_one_guest_and_needs_no_administrator() {
     let (cluster, guest) = with_guest();
-    let said = at_step(&cluster, "node01", ("master.handover.after", Side::Master), || {
-        cluster.kill("node02").unwrap();
-        cluster.start("node02").unwrap();
-    });
-    // And not that its disks are not served: they are not, for a run that is over, but that takes a while to say.
-    assert!(said.contains("its guest's memory is lost"), "{said}");
-    guest.wait(1, PATIENCE).unwrap();
-    finish(&cluster, guest);
-}
-
-/// At each of these steps one of the two nodes dies; where `CARDUME_TEST_EVERY_DEATH` is set, either of them.
-fn nodes_die_at(steps: std::ops::Range<usize>) {
-    let every = std::env::var_os("CARDUME_TEST_EVERY_DEATH").is_some();
-    let (cluster, guest) = with_guest();
-    for (index, (step, side)) in STEPS.into_iter().enumerate().skip(steps.start).take(steps.len()) {
-        let chosen = if index % 2 == 0 { Victim::Destination } else { Victim::Source };
-        for victim in [Victim::Source, Victim::Destination] {
-            if every || victim == chosen {
-                interrupt(&cluster, step, side, victim);
-                guest.wait(1, PATIENCE).unwrap();
-            }
-        }
-    }
-    finish(&cluster, guest);
-}
-
-/// At each step each of these is ended.
-fn at_every_step(victims: &[Victim]) {
-    let (cluster, guest) = with_guest();
-    for (step, side) in STEPS {
-        for victim in victims {
-            interrupt(&cluster, step, side, *victim);
-            guest.wait(1, PATIENCE).unwrap();
-        }
+    for (point, victim) in [
+        ("node.quiesce.after", Victim::SourceDaemon),
+        ("node.take_frames.after", Victim::DestinationDaemon),
+        ("node.receive.after", Victim::DestinationGuest),
+        ("node.receive.after", Victim::SourceGuest),
+    ] {
+        interrupt(&cluster, &guest, STEPS.into_iter().find(|step| step.0 == point).unwrap(), victim);
     }
     finish(&cluster, guest);
 }
@@ -143,8 +84,10 @@ fn finish(cluster: &Cluster, guest: Continuity) {
 }
 
 /// Migrates the guest, ends something when the migration has come to a step, and looks what became of it.
-fn interrupt(cluster: &Cluster, step: &str, side: Side, victim: Victim) {
+fn interrupt(cluster: &Cluster, guest: &Continuity, (step, side): (&str, Side), victim: Victim) {
     println!("--- {victim:?} at {step}");
+    cluster.wait_for_stable_daemons();
+    let begun = Instant::now();
     let homes = cluster.homes("vm1");
     let [source] = &*homes else { panic!("the guest is on {homes:?}") };
     let source = source.as_str();
@@ -168,16 +111,12 @@ fn interrupt(cluster: &Cluster, step: &str, side: Side, victim: Victim) {
         cluster.wait_for_jobs("witness");
         assert!(runs_on(cluster, left), "the return of {gone} has changed something");
     }
-    let daemons = || ["node01", "node02"].map(|node| cluster.at(node).daemon_pid().unwrap());
-    let (mut known, mut since) = (daemons(), Instant::now());
-    settle(cluster);
-    // A node whose daemons do nothing but end loses its lease after 15 s, and then its guest is not migrated but taken over.
-    while matches!(victim, Victim::SourceDaemon | Victim::DestinationDaemon) && since.elapsed() < SETTLED {
-        thread::sleep(Duration::from_millis(100));
-        let now = daemons();
-        if now != known {
-            (known, since) = (now, Instant::now());
-        }
+    wait_for_recovery(cluster);
+    guest.wait(1, PATIENCE).unwrap();
+    let boots = guest.boots_since(begun);
+    println!("it answers after {:?} and {boots} boots", begun.elapsed());
+    if matches!(victim, Victim::SourceDaemon | Victim::DestinationDaemon) {
+        assert_eq!(boots, 0, "the guest was restarted for the death of a daemon");
     }
 }
 
@@ -200,38 +139,18 @@ pub fn at_step(cluster: &Cluster, source: &str, (step, side): (&str, Side), stri
 }
 
 fn runs_on(cluster: &Cluster, node: &str) -> bool {
-    cluster.homes("vm1") == [node] && status(cluster).as_deref() == Some("running")
+    cluster.homes("vm1") == [node] && cluster.status_of("witness", "vm1").as_deref() == Some("running")
 }
 
-/// `status` of the guest; `None` while there is no master.
-fn status(cluster: &Cluster) -> Option<String> {
-    let output = cluster.run("witness", "gnt-instance list --no-headers -o status vm1");
-    output.status.success().then(|| output.stdout.trim().to_owned())
-}
-
-/// Waits until the guest runs again, and its replicas are in sync. A guest that has crashed too often, or whose migration has
-/// ended half way, needs an administrator.
-pub fn settle(cluster: &Cluster) {
+/// Waits until the cluster, by itself, runs the guest on its primary node and nowhere else, with its replicas in sync.
+pub fn wait_for_recovery(cluster: &Cluster) {
     for node in ["node01", "node02", "witness"] {
         cluster.wait_for_master(node);
     }
-    cluster.wait_for_jobs("witness");
-    let begun = Instant::now();
-    while begun.elapsed() < RESTART
-        && (cluster.homes("vm1").len() != 1 || status(cluster).as_deref() != Some("running"))
-    {
-        thread::sleep(Duration::from_millis(100));
-    }
-    cluster.wait_for_jobs("witness");
-    if cluster.homes("vm1").len() != 1 || status(cluster).as_deref() != Some("running") {
-        println!("settling by hand: on {:?}, {:?}", cluster.homes("vm1"), status(cluster));
-        cluster.ok("witness", "gnt-instance migrate -f --cleanup vm1");
-        if status(cluster).as_deref() != Some("running") {
-            cluster.ok("witness", "gnt-instance startup vm1");
-        }
-    }
-    let home = cluster.table("witness", "instance", "pnode")[0][0].clone();
-    assert_eq!(cluster.homes("vm1"), [home]);
+    eventually("the guest runs on its primary node, though nobody typed anything", || {
+        cluster.wait_for_jobs("witness");
+        runs_on(cluster, cluster.run("witness", "gnt-instance list --no-headers -o pnode vm1").stdout.trim())
+    });
     cluster.wait_for_sync("witness");
 }
 
@@ -240,5 +159,73 @@ fn kill_guest(cluster: &Cluster, node: &str) {
     let node = cluster.at(node);
     if node.pid_of(&Part::named("vm1")).unwrap().is_some() {
         node.kill_guest("vm1").unwrap();
+    }
+}
+
+mod long {
+    use super::*;
+
+    const GUESTS: [Victim; 2] = [Victim::SourceGuest, Victim::DestinationGuest];
+    const NODES: [Victim; 2] = [Victim::Source, Victim::Destination];
+
+    #[test]
+    fn whenever_a_daemon_dies_the_guest_keeps_running() {
+        at_steps(&STEPS, [Victim::SourceDaemon, Victim::DestinationDaemon]);
+    }
+
+    // Three steps to a cluster: after six crashes in ten minutes a guest is rightly left to an administrator.
+    #[test]
+    fn a_guest_that_dies_while_memory_is_sent_runs_once_afterwards() {
+        at_steps(&STEPS[..3], GUESTS);
+    }
+
+    #[test]
+    fn a_guest_that_dies_while_it_is_paused_runs_once_afterwards() {
+        at_steps(&STEPS[3..6], GUESTS);
+    }
+
+    #[test]
+    fn a_guest_that_dies_around_the_decision_runs_once_afterwards() {
+        at_steps(&STEPS[6..], GUESTS);
+    }
+
+    #[test]
+    fn a_node_that_dies_while_memory_is_sent_never_leaves_two_guests() {
+        at_steps(&STEPS[..3], NODES);
+    }
+
+    #[test]
+    fn a_node_that_dies_while_the_guest_stands_still_never_leaves_two_guests() {
+        at_steps(&STEPS[3..6], NODES);
+    }
+
+    #[test]
+    fn a_node_that_dies_around_the_decision_never_leaves_two_guests() {
+        at_steps(&STEPS[6..], NODES);
+    }
+
+    /// Nobody declares it dead, and it has the guest, but not the guest's memory any more.
+    #[test]
+    fn a_destination_that_restarts_after_the_decision_boots_the_guest_at_once() {
+        let (cluster, guest) = with_guest();
+        let said = at_step(&cluster, "node01", ("master.handover.after", Side::Master), || {
+            cluster.kill("node02").unwrap();
+            cluster.start("node02").unwrap();
+        });
+        // And not that its disks are not served: they are not, for a run that is over, but that takes a while to say.
+        assert!(said.contains("its guest's memory is lost"), "{said}");
+        guest.wait(1, PATIENCE).unwrap();
+        finish(&cluster, guest);
+    }
+
+    /// At each of these steps each of the victims is ended.
+    fn at_steps(steps: &[(&str, Side)], victims: [Victim; 2]) {
+        let (cluster, guest) = with_guest();
+        for step in steps {
+            for victim in victims {
+                interrupt(&cluster, &guest, *step, victim);
+            }
+        }
+        finish(&cluster, guest);
     }
 }

@@ -89,13 +89,9 @@ fn a_peer_that_goes_away_is_never_noticed_and_gets_what_it_missed() {
 #[test]
 fn what_can_not_be_moved_is_refused_with_the_reason() {
     let cluster = formed(2, true);
-    let add =
-        |options: &str, name: &str| format!("{ADD_MIRRORED} --no-name-check --no-start --no-nics {options} {name}");
+    let add = |options: &str, name: &str| format!("{ADD_FAKE} -t drbd -s 16m --no-start {options} {name}");
     cluster.ok("node01", &add("-n node01:node02", "vm1"));
-    cluster.ok(
-        "node01",
-        "gnt-instance add -t file -s 64m -o busybox+default -B memory=128 --no-start --no-nics -n node01 vm2",
-    );
+    cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m --no-start -n node01 vm2"));
     cluster.ok("node01", &add("-n node01:node02", "vm3"));
     cluster.ok("node01", "gnt-instance startup vm3");
     let before = cluster.configuration("node01");
@@ -138,7 +134,8 @@ fn what_can_not_be_moved_is_refused_with_the_reason() {
     let in_sync = |disk: &DiskReport| disk.instance == "vm3" && disk.in_sync.len() == 2;
     eventually("vm3 is in sync again", || cluster.disk_reports("node01").is_some_and(|it| it.iter().any(in_sync)));
     cluster.ok("node01", "gnt-instance migrate -f vm3");
-    assert_eq!(cluster.homes("vm3"), ["node02"]);
+    assert_eq!(cluster.guests("node02"), ["vm3"]);
+    assert!(cluster.guests("node01").is_empty());
     cluster.ok("node01", "gnt-instance startup vm1");
     cluster.wait_for_sync("node01");
     cluster.assert_whole("node01");

@@ -40,78 +40,6 @@ fn go_on(cluster: &Cluster) {
 }
 
 #[test]
-fn the_node_that_is_left_goes_on_by_an_operators_word_and_the_dead_one_follows_when_it_is_back() {
-    let (cluster, _) = about_to_lose_its_master();
-    // Nobody is overruled who is there.
-    cluster.refused("node01", GO_ON_ALONE, 1, &["node02 at its primary address", "node02 at its secondary address"]);
-    cluster.kill("node02").unwrap();
-    let way_out = ["No master: the last one, 'node02', does not answer", "gnt-cluster master-failover --no-voting"];
-    for line in ["gnt-instance list", "gnt-cluster master-failover"] {
-        cluster.refused("node01", line, 11, &way_out);
-    }
-    cluster.refused("node01", "gnt-cluster master-failover --no-voting --yes-do-it </dev/null", 1, &["--off=node02"]);
-    go_on(&cluster);
-
-    cluster.start("node02").unwrap();
-    cluster.wait_for_master("node02");
-    assert_eq!(cluster.master("node02"), "node01");
-    cluster.wait_for_sync("node01");
-    assert_eq!(cluster.homes("vm1"), ["node01"]);
-    assert!(cluster.ok("node02", "ls /var/lib/cardume").contains("log.1.saved"));
-    assert!(cluster.ok("node01", "gnt-cluster verify").contains("only 2 nodes may vote"));
-    cluster.stop_and_compare("node01", "vm1");
-}
-
-#[test]
-fn a_node_that_was_not_off_after_all_stops_and_what_it_wrote_alone_is_kept() {
-    let (cluster, writes) = about_to_lose_its_master();
-    cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
-    // Seen from there node01 is gone; the guest goes on, on one replica.
-    eventually("node02 goes on alone", || {
-        let disks = cluster.disk_reports("node02").unwrap_or_default();
-        disks.first().is_some_and(|disk| disk.in_sync == ["node02"])
-    });
-    cluster.ok("node02", "gnt-debug delay 0");
-    go_on(&cluster);
-
-    cluster.heal("node02").unwrap();
-    eventually("node02 has heard of it", || {
-        let said = cluster.run("node02", "gnt-instance list");
-        said.code() == 11 && said.stderr.contains("this node has not been off since")
-    });
-    // Its guest stands still, its part in the cluster is over, the other side does not notice.
-    let stopped =
-        "for p in /proc/[0-9]*; do grep -q qemu $p/comm && grep -q 'State:.T' $p/status && echo stopped; done; true";
-    assert_eq!(cluster.ok("node02", stopped).trim(), "stopped");
-    let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
-    guest.wait(ANSWERS, PATIENCE).unwrap();
-    drop(guest);
-    assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("running"));
-
-    // An operator restarts it: it joins, and what it has alone is not touched.
-    cluster.kill("node02").unwrap();
-    cluster.start("node02").unwrap();
-    cluster.wait_for_master("node02");
-    assert_eq!(cluster.master("node02"), "node01");
-    let kept = "it holds writes that are not part of the disk's history";
-    eventually("node02's replica is kept aside", || cluster.ok("node01", "cardume disk status").contains(kept));
-    let said = cluster.run("node01", "gnt-cluster verify");
-    assert_eq!(said.code(), 1);
-    assert!(said.stdout.contains(kept) && said.stdout.contains("log.1.beyond"), "{}", said.stdout);
-    let beyond = cluster.ok("node02", "cat /var/lib/cardume/log.1.beyond");
-    assert!(beyond.contains("\"outdate\"") && beyond.contains("OP_TEST_DELAY"), "{beyond}");
-
-    // He gives it up.
-    cluster.ok("node02", "rm /var/lib/cardume/log.1.*");
-    cluster.ok("node01", "gnt-instance replace-disks -s vm1");
-    cluster.wait_for_sync("node01");
-    cluster.in_console("node01", "vm1", "cardume-guest work &", "work &");
-    still_works(&cluster, VM1.into(), writes);
-    cluster.ok("node01", "gnt-cluster verify");
-    cluster.stop_and_compare("node01", "vm1");
-}
-
-#[test]
 fn two_that_both_went_on_alone_stay_apart_and_verify_says_so() {
     let cluster = formed(2, true);
     cluster.kill("witness").unwrap();
@@ -125,4 +53,89 @@ fn two_that_both_went_on_alone_stay_apart_and_verify_says_so() {
     let finding = "ERROR:ECLUSTERCFG:cluster:cluster01:node 'node02' went on apart";
     eventually(finding, || cluster.run("node01", "gnt-cluster verify --error-codes").stdout.contains(finding));
     assert_eq!([cluster.master("node01"), cluster.master("node02")], ["node01", "node02"]);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_node_that_is_left_goes_on_by_an_operators_word_and_the_dead_one_follows_when_it_is_back() {
+        let (cluster, _) = about_to_lose_its_master();
+        // Nobody is overruled who is there.
+        cluster.refused(
+            "node01",
+            GO_ON_ALONE,
+            1,
+            &["node02 at its primary address", "node02 at its secondary address"],
+        );
+        cluster.kill("node02").unwrap();
+        let way_out = ["No master: the last one, 'node02', does not answer", "gnt-cluster master-failover --no-voting"];
+        for line in ["gnt-instance list", "gnt-cluster master-failover"] {
+            cluster.refused("node01", line, 11, &way_out);
+        }
+        cluster.refused(
+            "node01",
+            "gnt-cluster master-failover --no-voting --yes-do-it </dev/null",
+            1,
+            &["--off=node02"],
+        );
+        go_on(&cluster);
+
+        cluster.start("node02").unwrap();
+        cluster.wait_for_master("node02");
+        assert_eq!(cluster.master("node02"), "node01");
+        cluster.wait_for_sync("node01");
+        assert_eq!(cluster.homes("vm1"), ["node01"]);
+        assert!(cluster.ok("node02", "ls /var/lib/cardume").contains("log.1.saved"));
+        assert!(cluster.ok("node01", "gnt-cluster verify").contains("only 2 nodes may vote"));
+        cluster.stop_and_compare("node01", "vm1");
+    }
+
+    #[test]
+    fn a_node_that_was_not_off_after_all_stops_and_what_it_wrote_alone_is_kept() {
+        let (cluster, writes) = about_to_lose_its_master();
+        cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
+        // Seen from there node01 is gone; the guest goes on, on one replica.
+        eventually("node02 goes on alone", || {
+            let disks = cluster.disk_reports("node02").unwrap_or_default();
+            disks.first().is_some_and(|disk| disk.in_sync == ["node02"])
+        });
+        cluster.ok("node02", "gnt-debug delay 0");
+        go_on(&cluster);
+
+        cluster.heal("node02").unwrap();
+        eventually("node02 has heard of it", || {
+            let said = cluster.run("node02", "gnt-instance list");
+            said.code() == 11 && said.stderr.contains("this node has not been off since")
+        });
+        // Its guest stands still, its part in the cluster is over, the other side does not notice.
+        let stopped = "for p in /proc/[0-9]*; do grep -q qemu $p/comm && grep -q 'State:.T' $p/status && echo stopped; done; true";
+        assert_eq!(cluster.ok("node02", stopped).trim(), "stopped");
+        let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
+        guest.wait(ANSWERS, PATIENCE).unwrap();
+        drop(guest);
+        assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("running"));
+
+        // An operator restarts it: it joins, and what it has alone is not touched.
+        cluster.kill("node02").unwrap();
+        cluster.start("node02").unwrap();
+        cluster.wait_for_master("node02");
+        assert_eq!(cluster.master("node02"), "node01");
+        let kept = "it holds writes that are not part of the disk's history";
+        eventually("node02's replica is kept aside", || cluster.ok("node01", "cardume disk status").contains(kept));
+        let said = cluster.run("node01", "gnt-cluster verify");
+        assert_eq!(said.code(), 1);
+        assert!(said.stdout.contains(kept) && said.stdout.contains("log.1.beyond"), "{}", said.stdout);
+        let beyond = cluster.ok("node02", "cat /var/lib/cardume/log.1.beyond");
+        assert!(beyond.contains("\"outdate\"") && beyond.contains("OP_TEST_DELAY"), "{beyond}");
+
+        // He gives it up.
+        cluster.ok("node02", "rm /var/lib/cardume/log.1.*");
+        cluster.ok("node01", "gnt-instance replace-disks -s vm1");
+        cluster.wait_for_sync("node01");
+        cluster.in_console("node01", "vm1", "cardume-guest work &", "work &");
+        still_works(&cluster, VM1.into(), writes);
+        cluster.ok("node01", "gnt-cluster verify");
+        cluster.stop_and_compare("node01", "vm1");
+    }
 }

@@ -16,6 +16,9 @@ use opcodes::wire::Request;
 /// How long anything may take that has to happen.
 pub const PATIENCE: Duration = Duration::from_secs(180);
 
+/// A guard counts a daemon as started when it has lived for 3 s.
+const STABLE_DAEMON_AGE: Duration = Duration::from_secs(4);
+
 /// Milliseconds between two looks at the lab that is up. To answer one, an emulated machine leaves what is waited for.
 static BETWEEN_LOOKS: AtomicU64 = AtomicU64::new(20);
 
@@ -257,6 +260,15 @@ impl Cluster {
         self.lab.homes(instance).unwrap()
     }
 
+    /// Waits until the daemons of both nodes are old enough for their guards to count them as started. A node whose daemons
+    /// keep dying before that loses its lease after 15 s, which a test that kills one after another does not mean to cause.
+    pub fn wait_for_stable_daemons(&self) {
+        for node in ["node01", "node02"].map(|name| self.at(name)) {
+            let age = || process_age(node.daemon_pid().unwrap()?);
+            eventually("the daemon is stable", || age().is_some_and(|age| age > STABLE_DAEMON_AGE));
+        }
+    }
+
     pub fn wait_for_jobs(&self, on: &str) {
         eventually("all jobs have ended", || {
             // While the master changes the answer may be that it does.
@@ -266,7 +278,7 @@ impl Cluster {
     }
 
     /// Nothing is half done: no job is unfinished; each instance has its disk, and no disk is without its instance; each
-    /// that is said to run has its one QEMU, and no QEMU is without its instance; `verify` finds nothing.
+    /// that is said to run has its one guest, and no guest is without its instance; `verify` finds nothing.
     #[track_caller]
     pub fn assert_whole(&self, on: &str) {
         self.wait_for_jobs(on);
@@ -280,7 +292,7 @@ impl Cluster {
             assert_eq!(self.disks(node), with_disks, "disks on {node}, with {instances:?}");
             let running: Vec<_> = instances.iter().filter(here).filter(|row| row[2] == "running").map(name).collect();
             // On a busy machine a node may have been silent for a moment, and others got ready for its death.
-            eventually(&format!("on {node} QEMU runs {running:?} and nothing else"), || self.guests(node) == running);
+            eventually(&format!("{node} runs {running:?} and nothing else"), || self.guests(node) == running);
         }
         let verify = self.run(on, "gnt-cluster verify");
         // That stands as long as too few nodes vote.
@@ -295,7 +307,7 @@ impl Cluster {
         folders.map(|folder| folder.file_name().into_string().unwrap()).collect()
     }
 
-    /// Names of the guests that QEMU runs on a node, one for each process.
+    /// Names of the guests on a node, one for each QEMU process and each run of the hypervisor `fake`.
     pub fn guests(&self, node: &str) -> Vec<String> {
         let script = "for p in /proc/[0-9]*; do tr '\\0' '\\n' <$p/cmdline; done 2>/dev/null";
         let said = self.ok(node, script);
@@ -304,9 +316,21 @@ impl Cluster {
             .lines()
             .filter_map(|argument| argument.strip_prefix("guest=")?.split(',').next().map(str::to_owned))
             .collect();
+        let fake = self.run(node, "cat /run/cardume/fake/*.json").stdout;
+        let runs = serde_json::Deserializer::from_str(&fake).into_iter::<serde_json::Value>();
+        names.extend(runs.map(|run| run.unwrap()["instance"].as_str().unwrap().to_owned()));
         names.sort();
         names
     }
+}
+
+/// `None` if the process has ended.
+fn process_age(pid: i32) -> Option<Duration> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // Field 22, in hundredths of a second since the boot.
+    let started: f64 = stat.rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()?;
+    let uptime: f64 = fs::read_to_string("/proc/uptime").ok()?.split(' ').next()?.parse().ok()?;
+    Duration::try_from_secs_f64(uptime - started / 100.0).ok()
 }
 
 fn is_in_sync(disk: &DiskReport) -> bool {

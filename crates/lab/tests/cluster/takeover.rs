@@ -1,9 +1,7 @@
 //! Automatic failover: a node dies or is cut off, and its guests run elsewhere, once, with everything that they had
 //! acknowledged; a guest crashes and is restarted. `cardume why` tells each time what was decided and on which evidence.
 
-use std::time::Duration;
-
-use lab::{Cable, Cut, DiskFault, DiskFaults, Part};
+use lab::{Cable, Cut, Part};
 use model::Happening;
 
 use crate::support::*;
@@ -19,12 +17,17 @@ fn is_back(cluster: &Cluster, node: &str) {
 
 #[test]
 fn the_guest_of_a_node_that_dies_runs_elsewhere_and_the_node_comes_back_as_a_follower() {
+    nodes_die(&["node02"]);
+}
+
+/// These nodes die in turn, each while it has the guest.
+fn nodes_die(homes: &[&str]) {
     let cluster = formed_for_failover(2, true);
     let mut vigil = Vigil::over_new_guest(&cluster, "node02");
     assert_eq!(cluster.master("witness"), "node01");
 
-    // First a node that is not the master; then the one with the guest is the master too.
-    for (home, survivor) in [("node02", "node01"), ("node01", "node02")] {
+    for &home in homes {
+        let survivor = other(home);
         let died = Moment::now();
         cluster.kill(home).unwrap();
         vigil.moved(survivor, died);
@@ -50,55 +53,18 @@ fn the_guest_of_a_node_that_dies_runs_elsewhere_and_the_node_comes_back_as_a_fol
     cluster.assert_whole("witness");
 }
 
-/// Whichever of the three is lost, and comes back, the other two go on; also if one of them is the witness in another town.
-#[test]
-fn each_of_three_may_be_lost_in_turn_and_the_witness_may_be_far_away() {
-    let cluster = formed_for_failover(2, true);
-    cluster.cut("witness", Cable::Both, Cut::Long(25)).unwrap();
-    let mut vigil = Vigil::over_new_guest(&cluster, "node02");
-    for gone in ["witness", "node02", "node01", "witness"] {
-        let home = cluster.homes("vm1").remove(0);
-        let died = Moment::now();
-        cluster.kill(gone).unwrap();
-        if gone == home {
-            vigil.moved(other(&home), died);
-        }
-        vigil.answers();
-        let left = if gone == "node01" { "node02" } else { "node01" };
-        cluster.ok(left, "gnt-debug delay 0");
-        cluster.start(gone).unwrap();
-        is_back(&cluster, gone);
-        vigil.is_sound();
-    }
-    drop(vigil);
-    cluster.stop_and_compare("node01", "vm1");
-    cluster.assert_whole("node01");
-}
-
-/// While its node is silent the guest's successor is made; when the node is heard again before its lease ends, it is ended.
-#[test]
-fn a_short_silence_moves_nothing_and_leaves_nothing_behind() {
-    let cluster = formed(2, true);
-    let mut vigil = Vigil::over_new_guest(&cluster, "node02");
-    cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
-    eventually("somebody is ready to take the guest over", || cluster.places("vm1").unwrap() == ["node01", "node02"]);
-    cluster.heal("node02").unwrap();
-    eventually("its successor is ended", || cluster.places("vm1").unwrap() == ["node02"]);
-    vigil.answers();
-    vigil.is_sound();
-    drop(vigil);
-    cluster.wait_for_sync("witness");
-    cluster.stop_and_compare("witness", "vm1");
-    cluster.assert_whole("witness");
-}
-
 #[test]
 fn a_guest_that_is_cut_off_is_stopped_before_it_runs_elsewhere() {
+    nodes_are_cut_off(&[false]);
+}
+
+/// The guest's node is cut off once for each entry, which says whether its daemon hangs besides. The first one is not the
+/// master, the later ones are.
+fn nodes_are_cut_off(daemon_hangs: &[bool]) {
     let cluster = formed_for_failover(2, true);
     let mut vigil = Vigil::over_new_guest(&cluster, "node02");
 
-    // A node that is not the master; the master; and one whose daemon hangs besides.
-    for hung in [false, false, true] {
+    for &hung in daemon_hangs {
         let home = vigil.home().expect("it runs");
         let survivor = other(&home);
         let cut = Moment::now();
@@ -145,114 +111,177 @@ fn replication_alone(cluster: &Cluster, vigil: &mut Vigil<'_>) {
     vigil.is_sound();
 }
 
-#[test]
-fn a_guest_that_crashes_is_restarted_and_moved_when_it_crashes_again_and_again() {
-    let cluster = formed_for_failover(2, true);
-    let mut vigil = Vigil::over_new_guest(&cluster, "node01");
-    for home in ["node01", "node01", "node02"] {
-        let before = vigil.home().expect("it runs");
-        let crashed = Moment::now();
-        cluster.at(&before).kill_guest("vm1").unwrap();
-        vigil.moved(home, crashed);
-        let told = vigil.told("witness", "vm1", crashed, |what| matches!(what, Happening::Crashed { .. }));
-        assert!(told.text.contains(&before), "{}", told.text);
-        println!("{}", told.text);
+mod long {
+    use std::time::Duration;
+
+    use lab::{DiskFault, DiskFaults};
+
+    use super::*;
+
+    /// While its node is silent the guest's successor is made; when the node is heard again before its lease ends, it is ended.
+    #[test]
+    fn a_short_silence_moves_nothing_and_leaves_nothing_behind() {
+        let cluster = formed(2, true);
+        let mut vigil = Vigil::over_new_guest(&cluster, "node02");
+        cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
+        eventually("somebody is ready to take the guest over", || {
+            cluster.places("vm1").unwrap() == ["node01", "node02"]
+        });
+        cluster.heal("node02").unwrap();
+        eventually("its successor is ended", || cluster.places("vm1").unwrap() == ["node02"]);
+        vigil.answers();
+        vigil.is_sound();
+        drop(vigil);
+        cluster.wait_for_sync("witness");
+        cluster.stop_and_compare("witness", "vm1");
+        cluster.assert_whole("witness");
+    }
+
+    /// First a node that is not the master; then the one with the guest is the master too.
+    #[test]
+    fn the_guest_outlives_the_death_of_a_follower_and_then_of_the_master() {
+        nodes_die(&["node02", "node01"]);
+    }
+
+    #[test]
+    fn a_guest_that_is_cut_off_is_stopped_also_on_the_master_and_where_the_daemon_hangs() {
+        nodes_are_cut_off(&[false, false, true]);
+    }
+
+    /// Whichever of the three is lost, and comes back, the other two go on; also if one of them is the witness in another town.
+    #[test]
+    fn each_of_three_may_be_lost_in_turn_and_the_witness_may_be_far_away() {
+        let cluster = formed_for_failover(2, true);
+        cluster.cut("witness", Cable::Both, Cut::Long(25)).unwrap();
+        let mut vigil = Vigil::over_new_guest(&cluster, "node02");
+        for gone in ["witness", "node02", "node01", "witness"] {
+            let home = cluster.homes("vm1").remove(0);
+            let died = Moment::now();
+            cluster.kill(gone).unwrap();
+            if gone == home {
+                vigil.moved(other(&home), died);
+            }
+            vigil.answers();
+            let left = if gone == "node01" { "node02" } else { "node01" };
+            cluster.ok(left, "gnt-debug delay 0");
+            cluster.start(gone).unwrap();
+            is_back(&cluster, gone);
+            vigil.is_sound();
+        }
+        drop(vigil);
+        cluster.stop_and_compare("node01", "vm1");
+        cluster.assert_whole("node01");
+    }
+
+    #[test]
+    fn a_guest_that_crashes_is_restarted_and_moved_when_it_crashes_again_and_again() {
+        let cluster = formed_for_failover(2, true);
+        let mut vigil = Vigil::over_new_guest(&cluster, "node01");
+        for home in ["node01", "node01", "node02"] {
+            let before = vigil.home().expect("it runs");
+            let crashed = Moment::now();
+            cluster.at(&before).kill_guest("vm1").unwrap();
+            vigil.moved(home, crashed);
+            let told = vigil.told("witness", "vm1", crashed, |what| matches!(what, Happening::Crashed { .. }));
+            assert!(told.text.contains(&before), "{}", told.text);
+            println!("{}", told.text);
+            cluster.wait_for_jobs("witness");
+            vigil.is_sound();
+        }
+        // A guest that is told to end is none that crashes.
+        let ended = Moment::now();
+        cluster.ok("witness", "gnt-instance shutdown --timeout=0 vm1");
         cluster.wait_for_jobs("witness");
+        let seen = vigil.runs.so_far();
+        assert_eq!(seen.changes.iter().find(|change| change.running && change.at >= ended.at), None);
+        assert_eq!(cluster.status_of("witness", "vm1").as_deref(), Some("ADMIN_down"));
+        drop(vigil);
+        cluster.assert_whole("witness");
+    }
+
+    /// The guest was given to a process that stands ready, and nobody is left who would let it go on; nor has its node a lease.
+    #[test]
+    fn a_guest_that_stands_ready_goes_on_though_guard_and_master_die_before_they_say_so() {
+        let cluster = formed_for_failover(2, true);
+        let mut vigil = Vigil::over_new_guest(&cluster, "node02");
+        let hold = cluster.hold_at("node01", "master.takeover.after").unwrap();
+        let died = Moment::now();
+        cluster.kill("node02").unwrap();
+        assert!(hold.reached(PATIENCE, None), "node02 was not declared dead");
+        cluster.at("node01").kill_guard().unwrap();
+        cluster.at("node01").kill_daemon().unwrap();
+        drop(hold);
+        vigil.moved("node01", died);
+        cluster.start("node02").unwrap();
+        is_back(&cluster, "node02");
+        vigil.is_sound();
+        drop(vigil);
+        cluster.assert_whole("witness");
+    }
+
+    #[test]
+    fn a_takeover_that_the_other_node_does_not_survive_is_made_again_soon() {
+        let cluster = formed_for_failover(2, true);
+        let mut vigil = Vigil::over_new_guest(&cluster, "node02");
+        // The guest was given to node01, which dies before it has begun to run there.
+        let hold = cluster.hold_at("node01", "master.takeover.after").unwrap();
+        cluster.kill("node02").unwrap();
+        assert!(hold.reached(PATIENCE, None), "node02 was not declared dead");
+        cluster.kill("node01").unwrap();
+        drop(hold);
+        for node in ["node01", "node02"] {
+            cluster.start(node).unwrap();
+        }
+        cluster.wait_for_master("witness");
+        let back = Moment::now();
+        vigil.answers();
+        let home = vigil.home().expect("it runs");
+        let ran = vigil.runs.so_far().first("vm1", &home, true, back.at).map(|at| at - back.at);
+        println!("a master after both were dead; vm1 runs on {home} {ran:?} later");
+        // None: it was so quick that it ran before.
+        assert!(ran.is_none_or(|ran| ran < Duration::from_secs(20)), "{ran:?}");
         vigil.is_sound();
     }
-    // A guest that is told to end is none that crashes.
-    let ended = Moment::now();
-    cluster.ok("witness", "gnt-instance shutdown --timeout=0 vm1");
-    cluster.wait_for_jobs("witness");
-    let seen = vigil.runs.so_far();
-    assert_eq!(seen.changes.iter().find(|change| change.running && change.at >= ended.at), None);
-    assert_eq!(cluster.status_of("witness", "vm1").as_deref(), Some("ADMIN_down"));
-    drop(vigil);
-    cluster.assert_whole("witness");
-}
 
-/// The guest was given to a process that stands ready, and nobody is left who would let it go on; nor has its node a lease.
-#[test]
-fn a_guest_that_stands_ready_goes_on_though_guard_and_master_die_before_they_say_so() {
-    let cluster = formed_for_failover(2, true);
-    let mut vigil = Vigil::over_new_guest(&cluster, "node02");
-    let hold = cluster.hold_at("node01", "master.takeover.after").unwrap();
-    let died = Moment::now();
-    cluster.kill("node02").unwrap();
-    assert!(hold.reached(PATIENCE, None), "node02 was not declared dead");
-    cluster.at("node01").kill_guard().unwrap();
-    cluster.at("node01").kill_daemon().unwrap();
-    drop(hold);
-    vigil.moved("node01", died);
-    cluster.start("node02").unwrap();
-    is_back(&cluster, "node02");
-    vigil.is_sound();
-    drop(vigil);
-    cluster.assert_whole("witness");
-}
+    #[test]
+    fn a_fence_agent_shortens_the_wait_for_a_node_that_is_off_and_harms_none_that_is_on() {
+        let cluster = formed_with_lease(10_000);
+        let mut vigil = Vigil::over_new_guest(&cluster, "node02");
+        cluster.ok("node01", "cardume ha fence node02 fence_lab port=node02 action=off");
+        let died = Moment::now();
+        cluster.kill("node02").unwrap();
+        vigil.moved("node01", died);
+        let is_death = |what: &Happening| matches!(what, Happening::NodeDead { .. });
+        let told = vigil.told("node01", "node02", died, is_death).text;
+        assert!(told.contains("fence_lab found it switched off"), "{told}");
+        vigil.is_sound();
+        cluster.start("node02").unwrap();
+        is_back(&cluster, "node02");
 
-#[test]
-fn a_takeover_that_the_other_node_does_not_survive_is_made_again_soon() {
-    let cluster = formed_for_failover(2, true);
-    let mut vigil = Vigil::over_new_guest(&cluster, "node02");
-    // The guest was given to node01, which dies before it has begun to run there.
-    let hold = cluster.hold_at("node01", "master.takeover.after").unwrap();
-    cluster.kill("node02").unwrap();
-    assert!(hold.reached(PATIENCE, None), "node02 was not declared dead");
-    cluster.kill("node01").unwrap();
-    drop(hold);
-    for node in ["node01", "node02"] {
-        cluster.start(node).unwrap();
+        let cut = Moment::now();
+        cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
+        let told = vigil.told("node01", "node02", cut, is_death).text;
+        assert!(told.contains("no lease could have been granted"), "{told}");
+        assert!(cluster.ok("node01", "cardume ha fence-test node02").contains("node02: on"));
     }
-    cluster.wait_for_master("witness");
-    let back = Moment::now();
-    vigil.answers();
-    let home = vigil.home().expect("it runs");
-    let ran = vigil.runs.so_far().first("vm1", &home, true, back.at).map(|at| at - back.at);
-    println!("a master after both were dead; vm1 runs on {home} {ran:?} later");
-    // None: it was so quick that it ran before.
-    assert!(ran.is_none_or(|ran| ran < Duration::from_secs(20)), "{ran:?}");
-    vigil.is_sound();
-}
 
-#[test]
-fn a_fence_agent_shortens_the_wait_for_a_node_that_is_off_and_harms_none_that_is_on() {
-    let cluster = formed_with_lease(10_000);
-    let mut vigil = Vigil::over_new_guest(&cluster, "node02");
-    cluster.ok("node01", "cardume ha fence node02 fence_lab port=node02 action=off");
-    let died = Moment::now();
-    cluster.kill("node02").unwrap();
-    vigil.moved("node01", died);
-    let is_death = |what: &Happening| matches!(what, Happening::NodeDead { .. });
-    let told = vigil.told("node01", "node02", died, is_death).text;
-    assert!(told.contains("fence_lab found it switched off"), "{told}");
-    vigil.is_sound();
-    cluster.start("node02").unwrap();
-    is_back(&cluster, "node02");
-
-    let cut = Moment::now();
-    cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
-    let told = vigil.told("node01", "node02", cut, is_death).text;
-    assert!(told.contains("no lease could have been granted"), "{told}");
-    assert!(cluster.ok("node01", "cardume ha fence-test node02").contains("node02: on"));
-}
-
-/// The guest's own node has no data, and the other one comes back without what was not flushed.
-#[test]
-fn a_guest_whose_last_replica_lost_its_power_is_booted_there() {
-    let cluster = formed_with_faulty_disks(2, true);
-    let mut vigil = Vigil::over_new_guest(&cluster, "node01");
-    let faults = DiskFaults { write: Some(DiskFault::Fails), only_replicas: true, ..DiskFaults::default() };
-    cluster.set_disk("node01", faults).unwrap();
-    eventually("it goes on by the other node's replica", || {
-        cluster.disk_reports("node01").is_some_and(|disks| disks[0].in_sync == ["node02"])
-    });
-    vigil.answers();
-    let lost = Moment::now();
-    cluster.kill("node02").unwrap();
-    cluster.start("node02").unwrap();
-    vigil.moved("node02", lost);
-    let told = vigil.told("node01", "vm1", lost, |what| matches!(what, Happening::Crashed { .. })).text;
-    assert!(told.contains("lacks its data"), "{told}");
-    vigil.is_sound();
+    /// The guest's own node has no data, and the other one comes back without what was not flushed.
+    #[test]
+    fn a_guest_whose_last_replica_lost_its_power_is_booted_there() {
+        let cluster = formed_with_faulty_disks(2, true);
+        let mut vigil = Vigil::over_new_guest(&cluster, "node01");
+        let faults = DiskFaults { write: Some(DiskFault::Fails), only_replicas: true, ..DiskFaults::default() };
+        cluster.set_disk("node01", faults).unwrap();
+        eventually("it goes on by the other node's replica", || {
+            cluster.disk_reports("node01").is_some_and(|disks| disks[0].in_sync == ["node02"])
+        });
+        vigil.answers();
+        let lost = Moment::now();
+        cluster.kill("node02").unwrap();
+        cluster.start("node02").unwrap();
+        vigil.moved("node02", lost);
+        let told = vigil.told("node01", "vm1", lost, |what| matches!(what, Happening::Crashed { .. })).text;
+        assert!(told.contains("lacks its data"), "{told}");
+        vigil.is_sound();
+    }
 }

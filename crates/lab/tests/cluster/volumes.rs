@@ -1,4 +1,4 @@
-//! LVM and the kernel's DRBD on emulated nodes. No guest runs, so a debug build is fast enough; `machines.rs` has guests.
+//! LVM and the kernel's DRBD on emulated nodes. No guest runs; `machines.rs` has guests.
 
 use lab::{Cable, Cut};
 

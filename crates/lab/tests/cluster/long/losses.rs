@@ -9,7 +9,7 @@ use lab::torture::STEPS;
 use lab::{DiskFault, DiskFaults, Random};
 use opcodes::disks::DiskReport;
 
-use crate::migration::{self, settle};
+use crate::migration::{self, wait_for_recovery};
 use crate::support::*;
 use crate::vigil::other;
 
@@ -90,15 +90,7 @@ fn after_a_loss_of_power_the_guest_has_all_that_it_acknowledged() {
                 migration::at_step(&cluster, &home, STEPS[step], || lose(&mut dice));
             }
         }
-        for node in ["node01", "node02", "witness"] {
-            cluster.wait_for_master(node);
-        }
-        if meanwhile == Meanwhile::Migration {
-            settle(&cluster);
-        }
-        eventually("the guest runs on one node", || {
-            cluster.homes("vm1").len() == 1 && cluster.status_of("witness", "vm1").as_deref() == Some("running")
-        });
+        wait_for_recovery(&cluster);
         guest = has_everything(&cluster, guest);
         cluster.wait_for_sync("witness");
     }

@@ -1,0 +1,7 @@
+//! Modules whose tests all belong to `make test-long`.
+
+mod losses;
+pub mod systems;
+mod third;
+mod torture;
+mod unfenced;
