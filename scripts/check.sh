@@ -1,5 +1,5 @@
 #!/bin/sh
-# make check: format and lints, of the workspace and of the guest program.
+# make check: format and lints, of the workspace, the guest program and the shell scripts.
 set -eu
 . "$(dirname "$0")/lib.sh"
 find_cargo || die "make check needs cargo $(rust_pin) or newer with rustfmt and clippy: run scripts/setup.sh as root"
@@ -8,6 +8,10 @@ say 'format'
 cargo fmt --all --check
 (cd guest && cargo fmt --check)
 say 'lints'
+command -v shellcheck >/dev/null || die 'make check needs shellcheck: run scripts/setup.sh as root'
+# Those named *.sh, and those without an extension that begin like a script.
+find .ci crates os scripts -type f \( -name '*.sh' -o ! -name '*.*' -exec awk '{ exit !/^#!.*sh$/ }' {} \; \) \
+	-exec shellcheck --external-sources --source-path=SCRIPTDIR {} +
 cargo clippy --quiet --locked --workspace --all-targets -- -D warnings
 # Only a control domain can run these, so they are not among all targets.
 cargo clippy --quiet --locked --workspace --test xen -- -D warnings

@@ -1,42 +1,26 @@
 #!/bin/sh
-# make test: everything that must hold, in the order in which it is quick to say no.
+# make test: lints, then every test that belongs to no other tier (docs/testing.md).
 #
-# CARDUME_TEST_SKIP_LAB=1 leaves out the tests with a whole cluster, CARDUME_TEST_SKIP_EMULATED=1 only those on emulated
-# machines, whose image needs Debian's packages once; continuous integration (CI=true) refuses both.
+# usage: scripts/test.sh [NEXTEST_ARGUMENT...]     with arguments, only the tests that they select, and no lints
 set -eu
 . "$(dirname "$0")/lib.sh"
+. "$top/scripts/test-lib.sh"
+prepare_tests 'make test'
 
-# usage: left_out VARIABLE VALUE WHAT
-left_out() {
-	case $2 in '' | 0) return 1 ;; esac
-	[ "${CI:-}" != true ] || die "$1 is set and so is CI: nothing is skipped there"
-	say "$1: $3 are LEFT OUT"
-}
-skip='' emulated=''
-if left_out CARDUME_TEST_SKIP_LAB "${CARDUME_TEST_SKIP_LAB:-}" 'the tests with a whole cluster'; then
-	skip='--exclude lab --exclude cardume'
-elif left_out CARDUME_TEST_SKIP_EMULATED "${CARDUME_TEST_SKIP_EMULATED:-}" 'the tests on emulated machines'; then
-	emulated='--skip volumes::volumes_of'
+if [ $# -gt 0 ]; then
+	build_tests
+	run_tests default "$@"
+	exit
 fi
-"$top/scripts/setup.sh" 'make test'
-find_cargo || die 'there is no cargo that is new enough: run scripts/setup.sh'
 
-"$top/scripts/check.sh"
-"$top/scripts/guest.sh"
-"$top/scripts/debootstrap.sh"
-cd "$top"
+scripts/check.sh
 say 'tests of the guest program'
 (cd guest && cargo test --quiet --locked --target-dir target)
-# With the tests comes the binary that the lab starts; built alone it would have other features, and all would be built twice.
-say 'building (debug)'
-cargo test --quiet --locked --workspace --no-run
-[ -n "$skip$emulated" ] || target/debug/cardume lab image
-say 'tests'
-# shellcheck disable=SC2086 # one argument a word
-if cargo nextest --version >/dev/null 2>&1; then
-	cargo nextest run --locked --no-fail-fast --workspace $skip -- $emulated
-	cargo test --quiet --locked --workspace --doc $skip
-else
-	cargo test --locked --workspace $skip -- --skip machines:: --skip emulated:: $emulated
-fi
+build_tests
+say 'examples in the documentation'
+cargo test --quiet --locked --workspace --doc >target/doc-tests.log 2>&1 || {
+	cat target/doc-tests.log
+	exit 1
+}
+run_tests default
 say 'all tests passed'
