@@ -8,7 +8,7 @@ prepare_tests 'make test-emulated'
 scripts/debootstrap.sh
 if [ -z "${CARDUME_BIN:-}" ]; then
 	say 'building (release)'
-	cargo build --quiet --locked --release -p cardume
+	build_release --quiet
 	CARDUME_BIN=$top/target/release/cardume
 fi
 build_tests
