@@ -17,4 +17,6 @@ mod medium;
 mod oracle;
 mod records;
 mod rng;
+#[cfg(test)]
+mod testing;
 mod trace;

@@ -16,6 +16,8 @@ mod guest;
 mod invariants;
 mod links;
 pub(crate) mod members;
+#[cfg(test)]
+mod mutants;
 pub(crate) mod node;
 mod office;
 mod operator;
@@ -24,6 +26,8 @@ mod port;
 mod raft;
 #[cfg(test)]
 mod scenarios;
+#[cfg(test)]
+mod seeds;
 pub(crate) mod world;
 
 #[cfg(feature = "mutants")]

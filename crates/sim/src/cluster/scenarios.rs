@@ -6,33 +6,64 @@ use serde_json::{Value, json};
 
 use super::daemon::Token;
 use super::members::{index, instance_id, node_id};
+use super::node::{Disks, Local, Role};
 use super::world::World;
 use super::{Plan, operator};
+use crate::testing::{seed, trace};
 
-const SECOND: u64 = 1_000_000;
+pub const SECOND: u64 = 1_000_000;
 
-/// Node 0 is the master and has vm1, node 1 has vm2; a third is the witness. Nothing goes wrong by itself.
-fn cluster(nodes: usize) -> World {
-    let mut world = World::new(Plan { faults_ms: 0, ..Plan::of_size(0, nodes) }).unwrap();
+/// Node 0 is the master and has vm1, node 1 has vm2; a third is the witness.
+pub fn plan(seed: u64, nodes: usize) -> Plan {
+    Plan { seed, faults_ms: 0, trace: trace(), ..Plan::of_size(0, nodes) }
+}
+
+/// A cluster that is in order, and in which nothing goes wrong by itself.
+pub fn start(plan: Plan) -> World {
+    let mut world = World::new(plan).unwrap();
     world.faults = false;
-    world.campaign(0, true);
+    if !world.plan.consensus {
+        world.campaign(0, true);
+    }
     until(&mut world, |world| world.disorder().is_none());
     world
 }
 
+fn cluster(nodes: usize) -> World {
+    start(plan(seed(), nodes))
+}
+
+/// Goes on until something holds, or an invariant is violated.
 #[track_caller]
-fn until(world: &mut World, holds: impl Fn(&World) -> bool) {
+pub fn try_until(world: &mut World, holds: impl Fn(&World) -> bool) -> Result<(), String> {
     let limit = world.now + 100 * SECOND;
     while !holds(world) {
         assert!(world.now < limit, "it does not come to that; {:?}", world.disorder());
         world.next();
-        assert_eq!(world.violation, None);
+        world.violation.clone().map_or(Ok(()), Err)?;
     }
+    Ok(())
 }
 
-fn pass(world: &mut World, micros: u64) {
+pub fn try_pass(world: &mut World, micros: u64) -> Result<(), String> {
     let end = world.now + micros;
-    until(world, |world| world.now >= end);
+    try_until(world, |world| world.now >= end)
+}
+
+#[track_caller]
+fn until(world: &mut World, holds: impl Fn(&World) -> bool) {
+    try_until(world, holds).unwrap();
+}
+
+#[track_caller]
+fn pass(world: &mut World, micros: u64) {
+    try_pass(world, micros).unwrap();
+}
+
+/// Cuts a node off from all others.
+pub fn isolate(world: &mut World, node: usize) {
+    let others = (0..world.machines.len()).filter(|other| *other != node);
+    world.net.cut.extend(others.flat_map(|other| [(node, other), (other, node)]));
 }
 
 fn submit(world: &mut World, disk: usize, op: Value) {
@@ -95,4 +126,41 @@ fn a_node_gets_no_lease_while_its_death_is_stuck_in_the_log() {
     world.heal_cut(0, 1);
     world.heal_cut(1, 0);
     until(&mut world, |world| !world.deaths.is_empty() && world.disorder().is_none());
+}
+
+/// The daemon stood still between its decision and its request, and another node has the address by now.
+#[test]
+fn a_guard_refuses_the_address_for_a_past_term() {
+    let mut world = cluster(3);
+    let term = world.raft.state.office.unwrap().term;
+    isolate(&mut world, 0);
+    until(&mut world, |world| world.machines[1].has_address);
+    world.heal();
+    until(&mut world, |world| world.disorder().is_none());
+    pass(&mut world, SECOND);
+    assert!(world.machines[1].has_address && world.has_lease(0));
+    world.tell(0, Role::Guard, Local::Address(term));
+    pass(&mut world, SECOND);
+    assert!(!world.machines[0].has_address);
+}
+
+/// With real consensus. The surviving node lacks the end of the log, and can't store it before the witness's first attempt to
+/// hand over has timed out.
+#[test]
+fn a_witness_that_was_elected_while_nobody_could_lead_hands_over_later() {
+    let mut world = start(Plan { consensus: true, ..plan(seed(), 3) });
+    let leads = |world: &World, node: usize| world.raft.members[node].leader.as_ref().map(|leader| leader.term);
+    assert!(leads(&world, 0).is_some());
+    isolate(&mut world, 1);
+    until(&mut world, |world| world.raft.members[2].state.nodes[&node_id(1)].dead);
+    world.cut_power(0);
+    world.heal_cut(1, 2);
+    world.heal_cut(2, 1);
+    until(&mut world, |world| leads(world, 2).is_some());
+    let term = leads(&world, 2);
+    world.machines[1].disks = Disks::StandStill;
+    pass(&mut world, 3 * SECOND / 2);
+    assert_eq!(leads(&world, 2), term, "the witness did not keep the lead");
+    world.machines[1].disks = Disks::Good;
+    until(&mut world, |world| world.raft.state.office.is_some_and(|office| office.node == node_id(1)));
 }

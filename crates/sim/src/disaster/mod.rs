@@ -4,6 +4,8 @@
 mod course;
 mod play;
 mod steps;
+#[cfg(test)]
+mod tests;
 
 /// A folder of `disasters`.
 #[derive(Clone, Copy, Debug)]

@@ -7,10 +7,14 @@ mod faults;
 mod guest;
 mod invariants;
 mod log;
+#[cfg(test)]
+mod mutants;
 mod net;
 mod node;
 #[cfg(test)]
 mod scenarios;
+#[cfg(test)]
+mod seeds;
 mod world;
 
 use model::MirrorMode;

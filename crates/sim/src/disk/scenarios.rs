@@ -1,14 +1,19 @@
 //! Single faults, and exactly what has to come of them.
 
-use mirror::engine::{Event, Mutant, PeerStatus, Replica, RoleStatus};
+mod alone;
+mod differences;
+mod stuck;
+
+use mirror::engine::{Event, Mutant, PeerStatus, Replica, RoleStatus, Status};
 use mirror::wire::Range;
-use model::{Command, Evidence, MirrorMode};
+use model::{Applied, Command, Evidence, MirrorMode};
 
 use crate::disk::guest;
-use crate::disk::log::{DISK, boot_name, node_id, rid};
-use crate::disk::node::Pending;
+use crate::disk::log::{DISK, INSTANCE, boot_name, node_id, rid};
+use crate::disk::node::{Node, Pending};
 use crate::disk::world::World;
 use crate::disk::{Fault, Plan};
+use crate::testing::{seed, trace};
 
 impl World {
     /// One without faults, for a scenario.
@@ -53,8 +58,17 @@ impl World {
     }
 }
 
+/// A seed also chooses the size and the timing of the activity log, by its remainder of 12. Scenarios count on those of 1.
+fn plan(replicas: usize) -> Plan {
+    Plan { trace: trace(), ..Plan::new(12 * seed() + 1, replicas) }
+}
+
+fn status(world: &World, node: usize) -> Status {
+    world.nodes[node].daemon.as_ref().expect("its daemon runs").status()
+}
+
 fn quiet(nodes: usize, mode: MirrorMode) -> (World, usize) {
-    let mut world = World::quiet(Plan { mode, trace: std::env::var_os("TRACE").is_some(), ..Plan::new(1, nodes) });
+    let mut world = World::quiet(Plan { mode, ..plan(nodes) });
     world.run_until("service", |world| world.guest.done() > 30);
     let owner = world.owner().expect("somebody serves");
     (world, owner)
@@ -71,6 +85,19 @@ fn rest(world: &mut World) {
     world.run_until("rest", |world| world.guest.is_quiet());
     guest::flush(world);
     world.run_until("a flush", |world| world.guest.is_quiet());
+}
+
+/// The idle primary has told all replicas that its writes are on all of them.
+fn empty_windows(world: &mut World) {
+    let is_empty = |node: &Node| node.boot_record.as_ref().is_some_and(|record| record.window.is_empty());
+    world.run_until("empty windows", |world| world.nodes.iter().all(is_empty));
+}
+
+/// Starts the instance on a node that the agent would not choose.
+fn start_on(world: &mut World, node: usize) {
+    let own = world.log.apply(Command::Own { instance: INSTANCE, node: node_id(node) });
+    let Ok(Applied::Run(run)) = own else { panic!("{own:?}") };
+    guest::begin(world, node, run);
 }
 
 fn heal(world: &mut World) {
@@ -171,7 +198,7 @@ fn in_manual_mode_a_primary_goes_on_alone_and_says_so_afterwards() {
 
 #[test]
 fn where_it_is_not_to_go_on_alone_a_primary_in_manual_mode_waits_for_the_log() {
-    let mut world = World::quiet(Plan { mode: MirrorMode::Manual, continue_alone: false, ..Plan::new(1, 2) });
+    let mut world = World::quiet(Plan { mode: MirrorMode::Manual, continue_alone: false, ..plan(2) });
     world.run_until("service", |world| world.guest.done() > 30);
     let owner = world.owner().expect("somebody serves");
     rest(&mut world);
@@ -372,11 +399,12 @@ fn a_replica_that_comes_back_to_a_disk_that_became_strict_knows_it_before_it_is_
 /// A write is on the primary alone when its daemon is restarted. Its promotion has copied that to one of two members when it
 /// loses its power: whoever is next has to know that the other may lack it.
 fn interrupted_promotion(mutant: Option<Fault>) {
-    let plan = Plan { mutant, trace: std::env::var_os("TRACE").is_some(), ..Plan::new(1, 3) };
+    let plan = Plan { mutant, ..plan(3) };
     let mut world = World::quiet(plan);
     world.run_until("service", |world| world.guest.done() > 30);
     let owner = world.owner().expect("somebody serves");
     rest(&mut world);
+    empty_windows(&mut world);
     let (near, far) = ((owner + 1) % 3, (owner + 2) % 3);
     world.cut_both(owner, far);
     world.kill_daemon(near);
@@ -415,7 +443,7 @@ fn without_the_window_it_is_not() {
 /// Whether a replica that was resynced is a member although the bitmaps that it was told are not on its medium: those that are
 /// there may lack what it has missed (J4).
 fn is_member_before_its_bitmaps_are_durable(mutant: Option<Fault>) -> bool {
-    let mut world = World::quiet(Plan { mutant, ..Plan::new(1, 3) });
+    let mut world = World::quiet(Plan { mutant, ..plan(3) });
     world.run_until("service", |world| world.guest.done() > 30);
     let owner = world.owner().expect("somebody serves");
     let back = (owner + 1) % 3;
@@ -439,7 +467,7 @@ fn a_replica_is_a_member_again_when_its_bitmaps_are_durable() {
 /// The primary's own replica leaves while a write is on its way to its medium, and that takes long. It must not come after
 /// what the replica gets when it joins again.
 fn own_replica_leaves_under_a_write(mutant: Option<Fault>) {
-    let mut world = World::quiet(Plan { mutant, ..Plan::new(1, 2) });
+    let mut world = World::quiet(Plan { mutant, ..plan(2) });
     world.run_until("service", |world| world.guest.done() > 30);
     let owner = world.owner().expect("somebody serves");
     rest(&mut world);

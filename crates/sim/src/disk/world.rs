@@ -154,6 +154,12 @@ impl World {
         self.queue.insert((self.now + micros, self.ties), ev);
     }
 
+    /// What is scheduled and has not happened yet.
+    #[cfg(test)]
+    pub fn upcoming(&self) -> impl Iterator<Item = &Ev> {
+        self.queue.values()
+    }
+
     pub fn violate(&mut self, what: String) {
         if self.violation.is_none() {
             self.violation = Some(format!("at {} µs: {what}", self.now));

@@ -121,17 +121,18 @@ pub fn run(plan: Plan) -> Tally {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::seed;
 
     const HOUR: u64 = 3_600_000_000;
 
     fn hour(loss: u64, cpu: Cpu) -> Tally {
-        run(Plan { seed: 1, micros: HOUR, loss, cpu, lease_ms: LEASE_MS, deaths: false })
+        run(Plan { seed: seed(), micros: HOUR, loss, cpu, lease_ms: LEASE_MS, deaths: false })
     }
 
     /// Everybody is ready in time where nothing disturbs, and never for nothing.
     #[test]
     fn a_death_is_expected_before_it_is_declared() {
-        let plan = Plan { seed: 1, micros: HOUR, loss: 0, cpu: Cpu::Free, lease_ms: LEASE_MS, deaths: true };
+        let plan = Plan { seed: seed(), micros: HOUR, loss: 0, cpu: Cpu::Free, lease_ms: LEASE_MS, deaths: true };
         let tally = run(plan);
         assert_eq!(tally.deaths, 0, "a node that had power was declared dead");
         let shipped = LEVELS.iter().position(|level| *level == LEVEL).unwrap();
@@ -163,7 +164,9 @@ mod tests {
     #[test]
     fn a_master_that_is_late_loses_its_office_before_it_costs_anybody_a_lease() {
         let tally = hour(0, Cpu::OneBusy);
-        assert_eq!((tally.pauses, tally.deaths, tally.changes), (0, 0, 0), "{tally:?}");
+        assert_eq!((tally.pauses, tally.deaths), (0, 0), "{tally:?}");
+        // The one change may come before the counting begins.
+        assert!(tally.changes <= 1, "{tally:?}");
     }
 
     #[test]

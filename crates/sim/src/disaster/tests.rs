@@ -1,19 +1,9 @@
 //! Disasters that happened to others don't happen here: each folder of `disasters` is played with several seeds.
-//!
-//! `SEEDS=a..b` plays those instead.
-#![allow(clippy::expect_used, reason = "helpers of tests are tests too")]
 
-use std::ops::Range;
 use std::path::Path;
 
-use sim::disaster::{ALL, play};
-
-#[allow(clippy::disallowed_methods, reason = "which seeds are run is no part of a run")]
-fn seeds(usual: Range<u64>) -> Range<u64> {
-    let Ok(text) = std::env::var("SEEDS") else { return usual };
-    let parsed = text.split_once("..").and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
-    parsed.unwrap_or_else(|| panic!("SEEDS is {text:?}, not like 100..200"))
-}
+use super::{ALL, play};
+use crate::testing::{seed, seeds};
 
 /// Tells with the failure what happened until then.
 fn does_not_happen(name: &str) {
@@ -83,7 +73,7 @@ fn steps_can_fail() {
             "line 4, \"until vm1 runs on node02 within 20 s\": at ",
         ),
     ] {
-        let answer = play(&format!("{head}{steps}"), 1, &mut |_| {});
+        let answer = play(&format!("{head}{steps}"), seed(), &mut |_| {});
         assert!(answer.as_ref().is_err_and(|found| found.starts_with(why)), "{steps}: {answer:?}");
     }
 }

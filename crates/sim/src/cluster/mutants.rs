@@ -1,0 +1,107 @@
+//! The simulation finds what it is there to find: each rule that is left out violates the invariant that is there for it.
+//!
+//! Four mutants are not here. Two need messages that are late in just the right way, and are found by the exhaustive model (`proof`).
+//! Behind the others stands something else: a guest that goes on without being asked for is one that its agent ends before the
+//! node begins another life (the guard is the last defence, and has its table in `ha`), and a sentence without proof costs
+//! availability alone.
+
+use ha::Mutant;
+
+use super::members::node_id;
+use super::node::{Input, Local, Role};
+use super::scenarios::{SECOND, isolate, plan, start, try_pass, try_until};
+use super::world::World;
+use super::{Flaw, Plan, run};
+use crate::testing::must_find;
+
+fn violation<T>(invariant: &str, result: Result<T, String>) -> Option<String> {
+    result.err().filter(|why| why.contains(&format!(" {invariant}: ")))
+}
+
+/// Random faults find it. The rarest takes about 50 seeds.
+fn by_chance(invariant: &str, spoil: impl Fn(Plan) -> Plan) {
+    must_find(2_000, |seed| violation(invariant, run(spoil(Plan::new(seed)))));
+}
+
+/// A script for two nodes and a witness finds it, and violates nothing with the rule in place. Delays are left to chance, so
+/// a few seeds may be needed.
+fn by_script(invariant: &str, mutant: Mutant, script: fn(&mut World) -> Result<(), String>) {
+    must_find(100, |seed| {
+        assert_eq!(script(&mut start(plan(seed, 3))), Ok(()), "without the mutant");
+        violation(invariant, script(&mut start(Plan { mutant: Some(mutant), ..plan(seed, 3) })))
+    });
+}
+
+fn until_declared_dead(world: &mut World, node: usize) -> Result<(), String> {
+    try_until(world, |world| world.deaths.iter().any(|(_, dead)| *dead == node))
+}
+
+/// Node 1 is cut off until its guest runs on node 0, and for a while longer.
+fn takeover_from_an_isolated_node(world: &mut World) -> Result<(), String> {
+    isolate(world, 1);
+    try_until(world, |world| world.machines[0].guests.values().any(|guest| guest.disk == 1 && guest.runs()))?;
+    try_pass(world, 3 * SECOND)
+}
+
+#[test]
+fn a_guest_that_goes_on_after_a_while() {
+    by_script("I7", Mutant::ContinuedOnTimeout, takeover_from_an_isolated_node);
+}
+
+/// A guard that starts on an isolated node learns of a run, and never had a lease that could end.
+#[test]
+fn a_run_that_slips_in() {
+    by_script("I7", Mutant::RunSlipsIn, |world| {
+        isolate(world, 1);
+        world.kill(1, Role::Guard);
+        world.start(1, Role::Guard);
+        takeover_from_an_isolated_node(world)
+    });
+}
+
+/// The old master's daemon wakes up while its node's death waits in the log, and asks the witness to confirm its term.
+#[test]
+fn a_voter_that_confirms_any_term() {
+    by_script("I6", Mutant::ConfirmsAnyTerm, |world| {
+        let paused = world.now;
+        world.pause(0, Role::Daemon);
+        // It hears its guard first when it wakes up, or it would replace it.
+        world.put(0, Role::Daemon, None, Input::Local(Local::Guard));
+        world.net.cut.extend([(0, 1), (1, 0)]);
+        try_until(world, |world| world.raft.state.office.is_some_and(|office| office.node == node_id(1)))?;
+        world.log_slow = paused + 5 * SECOND / 2;
+        try_until(world, |world| world.now >= paused + 11 * SECOND / 5)?;
+        world.go_on(0, Role::Daemon);
+        until_declared_dead(world, 0)
+    });
+}
+
+/// The node is heard again while its death waits in the log.
+#[test]
+fn a_grant_to_the_condemned() {
+    by_script("I6", Mutant::GrantToCondemned, |world| {
+        isolate(world, 1);
+        world.log_slow = world.now + 3 * SECOND;
+        try_pass(world, 2 * SECOND)?;
+        world.net.cut.clear();
+        until_declared_dead(world, 1)
+    });
+}
+
+macro_rules! by_chance {
+    ($($name:ident: $field:ident = $fault:expr, $invariant:ident;)*) => {
+        $(#[test]
+        fn $name() {
+            by_chance(stringify!($invariant), |plan| Plan { $field: Some($fault), ..plan });
+        })*
+    };
+}
+
+by_chance! {
+    a_voter_that_forgets: mutant = Mutant::VoterForgets, I6;
+    a_grant_without_a_round: mutant = Mutant::GrantWithoutRound, I6;
+    a_grant_before_office: mutant = Mutant::GrantBeforeOffice, I6;
+    a_master_that_does_not_fence: mutant = Mutant::NoFenceWait, I6;
+    a_node_that_is_armed_before_it_knows: flaw = Flaw::ArmedBeforeItKnows, I8;
+    a_reset_that_is_ordered_twice: flaw = Flaw::AnyOrderRepeated, I14;
+}

@@ -1,0 +1,140 @@
+//! Situations in which a primary could wait for ever, or refuse a good replica for ever.
+
+use mirror::engine::{DiskCommand, Event, Outcome};
+use model::{Command, DiskRejection, Evidence, MirrorMode, RunId};
+
+use super::{goes_on, heal, quiet, rest, start_on, status};
+use crate::disk::log::{boot_name, node_id, rid};
+use crate::disk::world::{Ev, World};
+use crate::disk::{agent, guest};
+
+/// The other of two nodes becomes the master and declares this one dead.
+fn declare_dead(world: &mut World, node: usize) {
+    let dead = Command::NodeDead { node: node_id(node), life: world.log.life(node), evidence: Evidence::AssertedOff };
+    world.log.apply(Command::TakeOffice { node: node_id(1 - node), term: 2 }).expect("a later term");
+    world.log.apply(dead).expect("it lived");
+    world.changed();
+}
+
+/// A node that was declared dead is back in the same boot, with these runs.
+fn rejoin(world: &mut World, node: usize, runs: Vec<RunId>) {
+    let life = world.log.join(node, boot_name(node, world.nodes[node].boot), runs);
+    world.nodes[node].life = life;
+    world.tell(node, Event::Life(life));
+    world.tell(node, Event::View(world.log.view()));
+    world.changed();
+}
+
+/// Stops when a proposal to outdate a node's replica is on its way to the log.
+fn until_outdate_is_proposed(world: &mut World, node: usize) {
+    let outdate = DiskCommand::Outdate(vec![rid(node)]);
+    let proposes = |ev: &Ev| matches!(ev, Ev::Propose { command, .. } if *command == outdate);
+    world.run_until("the proposal", |world| world.upcoming().any(proposes));
+}
+
+/// The primary's backing device has failed, and the guest is served from the other replica. Returns the primary.
+fn served_by_the_peer() -> (World, usize) {
+    let (mut world, owner) = quiet(2, MirrorMode::Strict);
+    world.nodes[owner].broken = true;
+    goes_on(&mut world);
+    assert_eq!(world.log.mirror().in_sync(), [rid(1 - owner)].into());
+    (world, owner)
+}
+
+#[test]
+fn a_primary_that_holds_nothing_releases_the_disk_without_its_last_member() {
+    let (mut world, owner) = served_by_the_peer();
+    world.cut_both(0, 1);
+    world.run_until("the suspension", |world| status(world, owner).suspended);
+    assert_eq!(status(&world, owner).stranded, None, "the member may come back as it was");
+    let run = world.log.instance().run;
+    agent::fail_over(&mut world, owner);
+    assert_ne!(world.log.instance().run, run, "the disk was not released");
+}
+
+#[test]
+fn a_run_whose_last_member_has_lost_power_is_reported_as_stranded() {
+    let (mut world, owner) = served_by_the_peer();
+    let run = world.guest.run;
+    world.cut_power(1 - owner);
+    world.run_until("the report", |world| status(world, owner).stranded == Some(run));
+}
+
+/// 5.6, step 3. The new primary has lost its window, so it takes the peer as its source and proposes to outdate its own replica.
+/// The peer's node is declared dead first, which leaves the own replica as the last member.
+#[test]
+fn a_promotion_goes_on_when_its_source_is_declared_dead() {
+    let (mut world, owner) = quiet(2, MirrorMode::Strict);
+    let other = 1 - owner;
+    rest(&mut world);
+    world.cut_power(owner);
+    world.boot(owner);
+    start_on(&mut world, owner);
+    let run = world.guest.run;
+    until_outdate_is_proposed(&mut world, owner);
+    world.cut_both(0, 1);
+    declare_dead(&mut world, other);
+    assert_eq!(world.log.mirror().in_sync(), [rid(owner)].into());
+    goes_on(&mut world);
+    assert_eq!(world.guest.run, run, "the run was given up");
+    rejoin(&mut world, other, Vec::new());
+    world.finish();
+}
+
+/// While a proposal is on its way, the primary's node is declared dead and comes back with its guest. The rejection is about
+/// the earlier life. And the own replica, which the log has outdated, is resynced although it had answered writes.
+#[test]
+fn a_primary_keeps_its_role_when_a_proposal_of_its_earlier_life_is_rejected() {
+    let (mut world, owner) = quiet(2, MirrorMode::Strict);
+    world.cut_both(0, 1);
+    until_outdate_is_proposed(&mut world, 1 - owner);
+    let (run, start) = (world.guest.run, world.nodes[owner].superblock.start);
+    declare_dead(&mut world, owner);
+    // The view of its death is overtaken.
+    rejoin(&mut world, owner, vec![run]);
+    assert_eq!(world.log.mirror().in_sync(), [rid(1 - owner)].into());
+    let rejects = |ev: &Ev| matches!(ev, Ev::Outcome(.., Outcome::Rejected(DiskRejection::LifeEnded(_))));
+    world.run_until("the rejection", |world| world.upcoming().any(rejects));
+    heal(&mut world);
+    world.run_until("in sync", |world| world.log.mirror().in_sync().len() == 2);
+    assert_eq!(world.nodes[owner].superblock.start, start, "it was promoted again");
+    goes_on(&mut world);
+    world.finish();
+}
+
+/// J1: a replica has not gone back in time because it has answered nothing since its reboot.
+#[test]
+fn answers_of_an_earlier_boot_are_not_held_against_a_member() {
+    let (mut world, owner) = quiet(2, MirrorMode::Strict);
+    let other = 1 - owner;
+    rest(&mut world);
+    world.cut_power(other);
+    world.run_until("it to be outdated", |world| !world.log.mirror().is_member_on(node_id(other)));
+    world.run_until("in sync", |world| world.log.mirror().is_member_on(node_id(other)));
+    world.run_for(100);
+    let ver = world.log.mirror().ver;
+    world.kill_daemon(other);
+    world.run_until("a new link", |world| world.nodes[other].daemon.as_ref().is_some_and(|it| it.status().linked));
+    world.guest.paused = false;
+    goes_on(&mut world);
+    assert_eq!(world.log.mirror().ver, ver, "it was outdated");
+    world.finish();
+}
+
+/// S5. One member has answered a flush and is cut off; the other is outdated. The flush now waits only until the first has
+/// adopted the new version, so that one has to be outdated too.
+#[test]
+fn a_member_that_cannot_adopt_a_version_is_outdated() {
+    let (mut world, owner) = quiet(3, MirrorMode::Strict);
+    let (early, late) = ((owner + 1) % 3, (owner + 2) % 3);
+    rest(&mut world);
+    world.cut_both(owner, early);
+    guest::flush(&mut world);
+    world.run_for(300);
+    world.cut_both(owner, late);
+    world.run_until("the first Outdate", |world| !world.log.mirror().is_member_on(node_id(early)));
+    assert!(world.log.mirror().is_member_on(node_id(late)) && !world.guest.is_quiet());
+    world.run_until("the flush", |world| world.guest.is_quiet());
+    assert_eq!(world.log.mirror().in_sync(), [rid(owner)].into());
+    world.finish();
+}

@@ -1,0 +1,53 @@
+//! A mirrored disk under random faults: the protocol's invariants hold after every step, and in the end everything is healed,
+//! in sync and equal.
+
+use std::ops::Range;
+
+use super::{Plan, Tally};
+use crate::testing::{must_pass, seeds, trace};
+
+fn run(seed: u64, replicas: usize) -> (u64, Tally) {
+    let command = format!("cardume sim mirror --replicas {replicas}");
+    must_pass(&command, seed, || super::run(Plan { trace: trace(), ..Plan::new(seed, replicas) }))
+}
+
+fn run_all(replicas: usize, default: Range<u64>) {
+    for seed in seeds(default) {
+        run(seed, replicas);
+    }
+}
+
+#[test]
+fn two_replicas_keep_every_promise() {
+    run_all(2, 0..300);
+}
+
+#[test]
+fn three_replicas_keep_every_promise() {
+    run_all(3, 0..150);
+}
+
+#[test]
+fn the_same_seed_gives_the_same_run() {
+    for replicas in [2, 3] {
+        assert_eq!(run(7, replicas), run(7, replicas));
+        assert_ne!(run(7, replicas), run(8, replicas));
+    }
+}
+
+mod long {
+    use super::*;
+    use crate::testing::from_seed;
+
+    #[test]
+    fn more_seeds() {
+        run_all(2, 300..2_000);
+        run_all(3, 150..1_000);
+    }
+
+    #[test]
+    fn fresh_seeds() {
+        run_all(2, from_seed(2_000));
+        run_all(3, from_seed(1_000));
+    }
+}
