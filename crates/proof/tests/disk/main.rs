@@ -16,7 +16,7 @@ mod world;
 use stateright::{Model, Property};
 
 use action::Action;
-use explore::{MOST_STEPS, explore, first_steps};
+use explore::{MOST_STEPS, explore};
 use log::{Log, Record};
 use size::{Left, Rule, Size};
 use world::World;
@@ -142,23 +142,6 @@ fn three_replicas_with_a_restart() {
     holds("three, restart", size(3, ONE_BLOCK, left), &[FAILOVER]);
 }
 
-/// Each as far as the steps go.
-#[test]
-fn larger_worlds() {
-    let steps = first_steps();
-    let all = Left { writes: 2, flushes: 1, breaks: 1, restarts: 1, power: 1, takeovers: 1, ..Left::default() };
-    for (name, size) in [
-        ("two, all faults", size(2, TWO_BLOCKS, all)),
-        ("two, two failovers", size(2, ONE_BLOCK, Left { takeovers: 2, delays: 1, ..all })),
-        ("three, broken link", size(3, ONE_BLOCK, Left { writes: 2, breaks: 1, takeovers: 2, ..Left::default() })),
-        ("three, a second write", size(3, ONE_BLOCK, Left { flushes: 0, power: 0, ..all })),
-        ("three, all faults", size(3, ONE_BLOCK, all)),
-    ] {
-        let found = explore(name, Disk::new(size), steps);
-        assert!(found.violated.is_empty(), "{name}: {:#?}", found.violated);
-    }
-}
-
 /// Without any one of the rules an invariant is violated: these worlds are large enough to need them.
 #[test]
 fn every_rule_is_needed() {
@@ -184,5 +167,43 @@ fn every_rule_is_needed() {
         let size = Size { without: Some(rule), ..size(replicas, ONE_BLOCK, left) };
         let found = explore(&format!("without {rule:?}"), Disk::new(size), MOST_STEPS);
         assert!(!found.violated.is_empty(), "nothing shows that {rule:?} is left out");
+    }
+}
+
+/// Worlds of a million states and more.
+mod long {
+    use super::*;
+
+    fn all_faults() -> Left {
+        Left { writes: 2, flushes: 1, breaks: 1, restarts: 1, power: 1, takeovers: 1, ..Left::default() }
+    }
+
+    #[test]
+    fn two_replicas_with_all_faults() {
+        holds("all faults", size(2, TWO_BLOCKS, all_faults()), &[FAILOVER]);
+    }
+
+    #[test]
+    fn two_replicas_with_two_failovers() {
+        holds("two failovers", size(2, ONE_BLOCK, Left { takeovers: 2, delays: 1, ..all_faults() }), &[FAILOVER]);
+    }
+
+    #[test]
+    fn three_replicas_with_a_broken_link() {
+        let left = Left { writes: 2, breaks: 1, takeovers: 2, ..Left::default() };
+        holds("three, broken link", size(3, ONE_BLOCK, left), &[FAILOVER]);
+    }
+
+    #[test]
+    fn three_replicas_with_a_second_write() {
+        holds("three, a second write", size(3, ONE_BLOCK, Left { flushes: 0, power: 0, ..all_faults() }), &[FAILOVER]);
+    }
+
+    /// This world is too large to exhaust. The search is breadth first, so all short runs are covered.
+    #[test]
+    fn three_replicas_with_all_faults_up_to_the_step_limit() {
+        let found = explore("three, all faults", Disk::new(size(3, ONE_BLOCK, all_faults())), MOST_STEPS);
+        assert!(found.violated.is_empty(), "{:#?}", found.violated);
+        assert!(found.reached.contains(&FAILOVER));
     }
 }

@@ -5,13 +5,7 @@ use std::time::Instant;
 use stateright::{Checker, DiscoveryClassification, HasDiscoveries, Model, Path};
 
 /// A test ends after that many steps: a space that needs more is no test any more.
-pub const MOST_STEPS: usize = 6_000_000;
-
-/// How many steps to make in each world that is too large for a test: usually the first ones only.
-pub fn first_steps() -> usize {
-    std::env::var("CARDUME_PROOF_STATES")
-        .map_or(300_000, |steps| steps.parse().expect("CARDUME_PROOF_STATES is a number"))
-}
+pub const MOST_STEPS: usize = 25_000_000;
 
 /// What was found.
 #[derive(Debug)]

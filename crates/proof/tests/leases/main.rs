@@ -8,7 +8,7 @@ mod world;
 use ha::Mutant;
 use stateright::{Model, Property};
 
-use explore::{MOST_STEPS, explore, first_steps};
+use explore::{MOST_STEPS, explore};
 use world::{Action, Size, World};
 
 /// Without that, I6 would say nothing.
@@ -81,20 +81,6 @@ fn messages_that_are_late() {
     holds("late", LATE);
 }
 
-/// Each as far as the steps go.
-#[test]
-fn larger_worlds() {
-    let steps = first_steps();
-    for (name, size) in [
-        ("election, lost question, three ticks", election(3, 1)),
-        ("election, two lost questions", election(2, 2)),
-        ("election, late", Size { late: 1, ..election(2, 0) }),
-    ] {
-        let found = explore(name, Leases(size), steps);
-        assert!(found.violated.is_empty(), "{name}: {:#?}", found.violated);
-    }
-}
-
 /// Without any one of the rules a node is declared dead that still has a lease: these worlds are large enough to need them.
 /// [`Mutant::CondemnUnproved`] is not among them. That rule spares nodes that a master can't hear; I6 holds without it.
 #[test]
@@ -118,4 +104,24 @@ fn every_rule_is_needed() {
 #[test]
 fn nodes_are_spared_not_saved_by_a_proof_of_the_network() {
     holds("without CondemnUnproved", Size { without: Some(Mutant::CondemnUnproved), ..election(3, 0) });
+}
+
+/// Worlds of about a million states.
+mod long {
+    use super::*;
+
+    #[test]
+    fn an_election_with_a_lost_question_and_three_ticks() {
+        holds("election, lost question, three ticks", election(3, 1));
+    }
+
+    #[test]
+    fn an_election_with_two_lost_questions() {
+        holds("election, two lost questions", election(2, 2));
+    }
+
+    #[test]
+    fn an_election_with_late_messages() {
+        holds("election, late", Size { late: 1, ..election(2, 0) });
+    }
 }
