@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 
 use crate::mounts::BIN;
 use crate::sys::{self, PidFd, Terminal};
-use crate::{Error, Node, Pty, emulated};
+use crate::{Error, Node, Pty, coverage, emulated};
 
 /// How long a command may take where nothing else is said.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -204,6 +204,7 @@ impl Running {
             });
         }
         let status = self.child.wait().map_err(failed)?;
+        coverage::record(&self.line, status);
         Ok(Output { status, stdout, stderr, elapsed })
     }
 }

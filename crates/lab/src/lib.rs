@@ -39,6 +39,7 @@ pub mod bench;
 mod cables;
 pub mod cli;
 mod cluster;
+mod coverage;
 mod demo;
 mod emulated;
 mod error;

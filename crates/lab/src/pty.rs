@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use nix::pty::{Winsize, openpty};
 
-use crate::Error;
 use crate::exec::Exec;
 use crate::sys::{self, PidFd, Terminal};
+use crate::{Error, coverage};
 
 /// A command on a terminal of 80 columns and 24 rows. It is hung up on and killed when this is dropped.
 #[derive(Debug)]
@@ -98,6 +98,7 @@ impl Pty {
             });
         }
         let status = self.child.wait().map_err(|error| self.failed(error))?;
+        coverage::record(&self.line, status);
         Ok((status, seen))
     }
 
