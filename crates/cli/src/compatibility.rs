@@ -1,4 +1,4 @@
-//! docs/ganeti-compatibility.md against the command line.
+//! docs/ganeti-compatibility.md against the command line. That the commands work is checked by scripts/compatibility.sh.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,8 +19,8 @@ fn rows() -> Vec<Vec<String>> {
 #[test]
 fn the_page_has_every_subcommand_and_says_what_is_so() {
     let mut listed: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for row in rows().iter().filter(|row| row.len() == 5) {
-        let [tool, command, state, seen, remark] = &row[..] else { unreachable!() };
+    for row in rows().iter().filter(|row| row.len() == 4) {
+        let [tool, command, state, remark] = &row[..] else { unreachable!() };
         assert!(listed.entry(tool.clone()).or_default().insert(command.clone()), "{tool} {command} is there twice");
         let exists = definition(tool).is_some_and(|all| all.find_subcommand(command).is_some());
         match state.as_str() {
@@ -30,13 +30,6 @@ fn the_page_has_every_subcommand_and_says_what_is_so() {
                 assert_eq!(absent::why(tool, command), Some(remark.as_str()), "{tool} {command}");
             }
             other => panic!("{tool} {command}: '{other}' is no state"),
-        }
-        if state == "works" || seen != "–" {
-            // Somebody types it there.
-            let places = ["crates/lab/tests/cluster", "crates/lab/src"].map(|folder| root().join(folder).join(seen));
-            let source = places.iter().find_map(|path| std::fs::read_to_string(path).ok());
-            let typed = source.is_some_and(|source| source.contains(&format!("{tool} {command}")));
-            assert!(typed, "{seen} does not type '{tool} {command}'");
         }
         assert!(state != "partly" || !remark.is_empty(), "{tool} {command}: what is missing?");
     }
