@@ -30,13 +30,18 @@ run_tests() {
 	profile=$1
 	shift
 	times=target/nextest/$profile/junit.xml
-	rm -f "$times"
+	export CARDUME_TEST_COMMAND_LOG="$top/target/commands-$profile.log"
+	rm -f "$times" "$CARDUME_TEST_COMMAND_LOG"
 	status=0
 	cargo nextest run --cargo-quiet --locked --workspace --profile "$profile" "$@" || status=$?
 	if [ -f "$times" ]; then
 		say "the slowest tests; $times has them all"
 		sed -n 's/^ *<testcase name="\([^"]*\)" classname="\([^"]*\)".* time="\([0-9.]*\)".*/\3 \2 \1/p' "$times" |
 			LC_ALL=C sort -rn | LC_ALL=C awk 'NR <= 10 { printf "%9.1f s  %s %s\n", $1, $2, $3 }'
+	fi
+	# Only a complete run that passed has to have run every command.
+	if [ "$status" = 0 ] && [ $# = 0 ]; then
+		scripts/compatibility.sh "$profile" "$CARDUME_TEST_COMMAND_LOG" || status=$?
 	fi
 	return "$status"
 }
