@@ -1,5 +1,7 @@
 //! Commands: the only way in which the state changes.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Cluster, ClusterChange};
@@ -11,6 +13,7 @@ use crate::ids::{DiskId, GroupId, InstanceId, JobId, Life, NetworkId, NodeId, Re
 use crate::incarnation::{ForkPoint, Incarnation};
 use crate::instance::{AdminState, Instance, InstanceChange, NodeLife};
 use crate::job::{JobChange, NewJob};
+use crate::level::Level;
 use crate::network::{Network, NetworkChange};
 use crate::node::{Fence, NewNode, NodeChange};
 
@@ -404,6 +407,13 @@ pub enum Command {
     },
     /// Until then instances that ended although they should run are left alone; `None`: they are seen to again.
     PauseWatcher(Option<Timestamp>),
+    /// Raises the feature level (protocol, section 15). No job may be in progress.
+    SetLevel {
+        /// The new level.
+        level: Level,
+        /// The nodes that have stamped their stores with it. Every node must be among them.
+        stamped: BTreeSet<NodeId>,
+    },
 }
 
 /// A batch of commands, accepted or rejected as a whole: one log entry.

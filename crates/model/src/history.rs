@@ -202,6 +202,13 @@ pub enum Happening {
         /// Nodes that an operator asserted to be off.
         off: Vec<NodeId>,
     },
+    /// A node's copy of the state differed from the majority's, and was replaced.
+    StateRepaired {
+        /// The node.
+        node: NodeId,
+        /// Index of the Raft log entry at which the states were compared.
+        index: u64,
+    },
 }
 
 /// Why a node's life could be declared dead: why its lease had surely run out, or it was surely off.

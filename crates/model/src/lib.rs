@@ -19,6 +19,7 @@ mod ids;
 mod incarnation;
 mod instance;
 mod job;
+mod level;
 pub mod network;
 mod node;
 pub mod params;
@@ -49,6 +50,7 @@ pub use instance::{
 pub use job::{
     Job, JobChange, JobEnd, JobStatus, LogEntry, LogKind, MAX_QUEUED_JOBS, NewJob, Op, OpStatus, Step, StepDone,
 };
+pub use level::Level;
 pub use node::{Fence, NewNode, Node, NodeChange, NodeRole};
 pub use params::{ParamValue, Params};
 pub use state::{Office, State};

@@ -5,6 +5,7 @@
 
 mod absent;
 mod kvm;
+mod named;
 mod vlan;
 mod xen;
 
@@ -15,6 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::instance::DiskTemplate;
+use crate::level::Level;
 
 pub use kvm::KVM;
 pub use vlan::Vlans;
@@ -104,10 +106,12 @@ pub struct ParamDef {
     pub default: &'static str,
     /// What it does.
     pub help: &'static str,
+    /// The feature level that introduced it; below that it can't be set.
+    pub since: Level,
 }
 
 const fn def(name: &'static str, kind: ParamKind, default: &'static str, help: &'static str) -> ParamDef {
-    ParamDef { name, kind, default, help }
+    ParamDef { name, kind, default, help, since: Level::FIRST }
 }
 
 use ParamKind::{Address, Bool, Choice, Cpus, Int, Mib, Text, Vlan};

@@ -12,6 +12,7 @@ use crate::ids::{GroupId, InstanceId, JobId, NetworkId, NodeId, Timestamp, Uuid}
 use crate::incarnation::{ForkPoint, Incarnation};
 use crate::instance::{DiskTemplate, Instance, Nic};
 use crate::job::Job;
+use crate::level::Level;
 use crate::network::Network;
 use crate::node::{Node, NodeRole};
 use crate::params::{self, Params};
@@ -73,6 +74,9 @@ pub struct State {
     /// What happened, for `cardume why`.
     #[serde(default)]
     pub history: History,
+    /// The feature level: what every member is known to understand.
+    #[serde(default, skip_serializing_if = "Level::is_first")]
+    pub level: Level,
 }
 
 impl State {
@@ -89,6 +93,11 @@ impl State {
     /// Name of a node; its number if it is gone.
     pub fn node_name(&self, id: NodeId) -> String {
         self.nodes.get(&id).map_or_else(|| format!("#{id}"), |node| node.name.clone())
+    }
+
+    /// The jobs that have started and not ended.
+    pub fn jobs_in_progress(&self) -> impl Iterator<Item = &Job> {
+        self.jobs.values().filter(|job| job.start.is_some() && !job.status.is_final())
     }
 
     /// What a node is in the cluster.

@@ -1,5 +1,7 @@
 //! Commands on the cluster as a whole.
 
+use std::collections::BTreeSet;
+
 use super::{touch, unknown};
 use crate::cluster::{Cluster, ClusterChange, OsSettings};
 use crate::command::{Applied, Rejection};
@@ -9,6 +11,7 @@ use crate::history::Happening;
 use crate::ids::{GroupId, NodeId, Timestamp, Uuid};
 use crate::incarnation::{ForkPoint, Incarnation};
 use crate::instance::DiskTemplate;
+use crate::level::Level;
 use crate::node::NewNode;
 use crate::params;
 use crate::policy::{OwnPolicy, Policy, PolicyChange};
@@ -183,6 +186,21 @@ impl State {
             filled.check_cluster().map_err(Rejection::Invalid)?;
         }
         Ok(())
+    }
+
+    pub(super) fn set_level(&mut self, level: Level, stamped: &BTreeSet<NodeId>) -> Result<Applied, Rejection> {
+        if level < self.level {
+            return Err(Rejection::State(format!("The feature level is {}, and can't be lowered", self.level)));
+        }
+        if let Some((_, node)) = self.nodes.iter().find(|(id, _)| !stamped.contains(id)) {
+            return Err(Rejection::State(format!("Node '{}' has not confirmed feature level {level}", node.name)));
+        }
+        // Names and results of a job's steps may differ between levels.
+        if let Some(job) = self.jobs_in_progress().next() {
+            return Err(Rejection::State(format!("Job {} is in progress", job.id)));
+        }
+        self.level = level;
+        Ok(Applied::Done)
     }
 
     pub(super) fn take_office(&mut self, node: NodeId, term: u64, at: Timestamp) -> Result<Applied, Rejection> {

@@ -114,6 +114,7 @@ impl State {
             Command::SetPriority { job, priority } => self.set_priority(*job, *priority),
             Command::SetFilter { id, filter } => Ok(self.set_filter(*id, filter)),
             Command::DropFilter { id } => self.drop_filter(*id),
+            Command::SetLevel { level, stamped } => self.set_level(*level, stamped),
             Command::PauseWatcher(until) => {
                 self.watcher_pause = *until;
                 Ok(Applied::Done)

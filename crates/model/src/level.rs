@@ -1,0 +1,233 @@
+//! The cluster's feature level: what every member is known to understand (protocol, section 15).
+//!
+//! Nodes are upgraded one by one, so a build must be able to behave as any older one did. Whatever an older build would
+//! misread (a command, a field, a parameter, a file format, a change of [`State::apply`]) belongs to a new level, and is
+//! used only once [`State::level`] has reached it.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::command::{Command, Proposal, Rejection};
+use crate::history::Happening;
+use crate::state::State;
+
+/// A feature level.
+///
+/// | level | adds |
+/// |---|---|
+/// | 1 | the first release |
+/// | 2 | [`State::level`]; members must state their level; store format 2; [`Happening::StateRepaired`] |
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Level(pub u32);
+
+impl Level {
+    /// The level of the first release, which does not know of levels. A state or a peer that names none has this one.
+    pub const FIRST: Self = Self(1);
+    /// The highest level that this build supports.
+    pub const MAX: Self = Self(2);
+
+    /// For `skip_serializing_if`: at the first level a state is written exactly as the first release wrote it.
+    pub(crate) fn is_first(&self) -> bool {
+        *self == Self::FIRST
+    }
+}
+
+impl Default for Level {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl State {
+    /// Checks that the cluster's level allows `feature`, which was introduced with level `needed`.
+    ///
+    /// # Errors
+    /// [`Rejection::State`], with the advice to finish the upgrade.
+    pub fn require(&self, needed: Level, feature: impl fmt::Display) -> Result<(), Rejection> {
+        if needed <= self.level {
+            return Ok(());
+        }
+        Err(Rejection::State(format!(
+            "{feature} needs feature level {needed}, and the cluster is at level {}. Nothing was changed; finish the \
+             upgrade first ('cardume cluster upgrade status' shows what is left to do)",
+            self.level
+        )))
+    }
+}
+
+impl Proposal {
+    /// Checks that every member will apply this proposal in the same way. Called before it is appended to the log: a check
+    /// in `apply` would come too late for a member that can't even parse it.
+    ///
+    /// # Errors
+    /// See [`State::require`].
+    pub fn check_level(&self, state: &State) -> Result<(), Rejection> {
+        self.commands.iter().try_for_each(|command| {
+            state.require(command.since(), "This change")?;
+            let mut parameters = command.parameters(state).into_iter();
+            parameters.try_for_each(|def| state.require(def.since, format_args!("Parameter '{}'", def.name)))
+        })
+    }
+}
+
+impl Command {
+    /// The level that this command needs. A new field of an existing command is `skip_serializing_if` its default, and
+    /// counts as the new level where it is set.
+    fn since(&self) -> Level {
+        match self {
+            Command::Note(what) => what.since(),
+            // Its proposer has had every member stamp its store with the new level, which an older build can't do.
+            Command::SetLevel { .. } => Level::FIRST,
+            Command::Init { .. }
+            | Command::Destroy
+            | Command::ModifyCluster(_)
+            | Command::TakeOffice { .. }
+            | Command::SetAddressOwner(_)
+            | Command::Found { .. }
+            | Command::AddToken { .. }
+            | Command::DropToken { .. }
+            | Command::AddNode { .. }
+            | Command::ModifyNode { .. }
+            | Command::RemoveNode { .. }
+            | Command::JoinNode { .. }
+            | Command::NodeDead { .. }
+            | Command::NodeOff { .. }
+            | Command::SetWatchdog { .. }
+            | Command::SetFence { .. }
+            | Command::Arm { .. }
+            | Command::Disarm { .. }
+            | Command::AddGroup { .. }
+            | Command::ModifyGroup { .. }
+            | Command::RemoveGroup { .. }
+            | Command::AddNetwork { .. }
+            | Command::ModifyNetwork { .. }
+            | Command::RemoveNetwork { .. }
+            | Command::AddInstance(_)
+            | Command::ModifyInstance { .. }
+            | Command::RemoveInstance { .. }
+            | Command::Own { .. }
+            | Command::Disown { .. }
+            | Command::Takeover { .. }
+            | Command::Outdate { .. }
+            | Command::InSync { .. }
+            | Command::Solo { .. }
+            | Command::Prepare { .. }
+            | Command::Handover { .. }
+            | Command::Cancel { .. }
+            | Command::StandBy { .. }
+            | Command::StandDown { .. }
+            | Command::AddReplica { .. }
+            | Command::RemoveReplica { .. }
+            | Command::Grow { .. }
+            | Command::Compared { .. }
+            | Command::Force { .. }
+            | Command::SubmitJob(_)
+            | Command::RecordJob { .. }
+            | Command::CancelJob { .. }
+            | Command::KillJob { .. }
+            | Command::ArchiveJob { .. }
+            | Command::SetPriority { .. }
+            | Command::SetFilter { .. }
+            | Command::DropFilter { .. }
+            | Command::PauseWatcher(_) => Level::FIRST,
+        }
+    }
+}
+
+impl Happening {
+    /// The level that a record of this event needs.
+    pub fn since(&self) -> Level {
+        match self {
+            Happening::StateRepaired { .. } => Level(2),
+            Happening::Office { .. }
+            | Happening::NodeDead { .. }
+            | Happening::NodeOff { .. }
+            | Happening::NodeJoined { .. }
+            | Happening::Armed { .. }
+            | Happening::TakenOver { .. }
+            | Happening::NotTakenOver { .. }
+            | Happening::Started { .. }
+            | Happening::NotStarted { .. }
+            | Happening::Crashed { .. }
+            | Happening::Moved { .. }
+            | Happening::Forced { .. }
+            | Happening::Outdated { .. }
+            | Happening::InSync { .. }
+            | Happening::Founded { .. } => Level::FIRST,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::apply::testing::{cluster_of, run};
+    use crate::{JobChange, JobEnd, JobId, NewJob, NodeId, Timestamp};
+
+    fn set_level(level: u32, stamped: &[u64]) -> Vec<Command> {
+        vec![Command::SetLevel { level: Level(level), stamped: stamped.iter().copied().map(NodeId).collect() }]
+    }
+
+    #[test]
+    fn the_first_level_is_not_written_and_a_later_one_is_kept() {
+        let mut state = cluster_of("cc");
+        assert_eq!(serde_json::to_value(&state).unwrap().get("level"), None);
+        run(&mut state, set_level(2, &[1, 2])).unwrap();
+        let read: State = serde_json::from_value(serde_json::to_value(&state).unwrap()).unwrap();
+        assert_eq!(read.level, Level(2));
+    }
+
+    #[test]
+    fn the_level_rises_only_when_every_node_has_stamped_its_store() {
+        let mut state = cluster_of("ccw");
+        let refusal = run(&mut state, set_level(2, &[1, 2])).unwrap_err().to_string();
+        assert!(refusal.contains(&state.node_name(NodeId(3))), "{refusal}");
+        assert_eq!(state.level, Level::FIRST);
+    }
+
+    #[test]
+    fn the_level_may_skip_but_never_falls() {
+        let mut state = cluster_of("c");
+        run(&mut state, set_level(5, &[1])).unwrap();
+        run(&mut state, set_level(5, &[1])).unwrap();
+        run(&mut state, set_level(4, &[1])).unwrap_err();
+        assert_eq!(state.level, Level(5));
+    }
+
+    #[test]
+    fn a_job_runs_at_one_level_from_its_start_to_its_end() {
+        let mut state = cluster_of("c");
+        let job = NewJob { ops: vec![(json!({}), "OP".into())], priority: 0, depends: Vec::new(), user: "root".into() };
+        run(&mut state, vec![Command::SubmitJob(job.clone()), Command::SubmitJob(job)]).unwrap();
+        let record = |change| vec![Command::RecordJob { job: JobId(1), changes: vec![change] }];
+        run(&mut state, record(JobChange::Running { op: 0 })).unwrap();
+        let refusal = run(&mut state, set_level(2, &[1])).unwrap_err().to_string();
+        assert!(refusal.contains("Job 1"), "{refusal}");
+
+        // Job 2 is still queued: it has recorded no step.
+        run(&mut state, record(JobChange::Ended { op: 0, end: JobEnd::Success(json!(null)) })).unwrap();
+        run(&mut state, set_level(2, &[1])).unwrap();
+    }
+
+    #[test]
+    fn a_feature_of_a_later_level_is_refused_until_the_upgrade_is_finished() {
+        let mut state = cluster_of("c");
+        let repaired = Command::Note(Box::new(Happening::StateRepaired { node: NodeId(1), index: 7 }));
+        let commands = vec![Command::PauseWatcher(None), repaired];
+        let proposal = Proposal { incarnation: state.incarnation, office: None, at: Timestamp(0), commands };
+        let refusal = proposal.check_level(&state).unwrap_err().to_string();
+        assert!(refusal.contains("needs feature level 2") && refusal.contains("finish the upgrade first"), "{refusal}");
+        run(&mut state, set_level(2, &[1])).unwrap();
+        proposal.check_level(&state).unwrap();
+    }
+}
