@@ -422,5 +422,8 @@ fn help_teaches() {
         let done = alone(line);
         assert!(done.code == 0 && done.out.contains("EXAMPLES") && done.err.is_empty(), "{line:?}: {done:?}");
     }
-    assert_eq!(alone(&["gnt-instance", "--version"]).out, "gnt-instance (cardume) 0.1.0\n");
+    assert_eq!(
+        alone(&["gnt-instance", "--version"]).out,
+        concat!("gnt-instance (cardume) ", env!("CARGO_PKG_VERSION"), "\n")
+    );
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use model::{Incarnation, NodeId, Proposal};
+use model::{Incarnation, Level, NodeId, Proposal, Rejection, State};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{
     ChangeMembershipError, ClientWriteError, Fatal, ForwardReason, InitializeError, LinearizableReadError, RaftError,
@@ -15,6 +15,7 @@ use openraft::raft::ClientWriteResponse;
 use openraft::{AsyncRuntime, ChangeMembers, Instant as _, Raft, RaftMetrics, ReadPolicy, ServerState};
 use tokio::sync::watch;
 
+use crate::checkpoint::{Checkpoint, RepairError, StateFault};
 use crate::config::Config;
 use crate::handler;
 use crate::log::{Committed, Log, MembershipError, NodeInfo, ProposeError, ReadError, Status, TransferError, View};
@@ -55,6 +56,7 @@ pub struct Consensus<Rt: AsyncRuntime> {
     config: Config,
     view: watch::Receiver<View>,
     configuration: watch::Receiver<View>,
+    checkpoint: watch::Receiver<Option<View>>,
     status: watch::Receiver<Status>,
     /// When the leader was last heard of; only a caretaker needs it.
     heard: Arc<Mutex<Rt::Instant>>,
@@ -70,6 +72,7 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
         let failed = |reason: String| StartError::Store { path: store.path().display().to_string(), reason };
         let machine = Machine::restore(store.clone()).map_err(|error| failed(error.to_string()))?;
         let (view, configuration) = (machine.watch(), machine.watch_configuration());
+        let checkpoint = machine.watch_checkpoint();
         let (publish, status) = watch::channel(Status::default());
         let network = Network { store: store.clone(), transport, status: status.clone(), runtime: PhantomData };
         let log = LogStore::new(store.clone());
@@ -82,16 +85,16 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
         if config.caretaker {
             drop(Rt::spawn(stand_in::<Rt>(raft.clone(), config.clone(), Arc::clone(&heard))));
         }
-        Ok(Arc::new(Self { raft, store, config, view, configuration, status, heard }))
+        Ok(Arc::new(Self { raft, store, config, view, configuration, checkpoint, status, heard }))
     }
 
     /// Appends a proposal and waits until it is applied. A leader that has not heard of a majority yet, because it was
     /// elected a moment ago, or that missed a heartbeat or two, refuses before it appends: that is tried again.
-    async fn append(&self, proposal: Proposal) -> Result<Written<Rt>, WriteError<Rt>> {
+    async fn append(&self, request: Request) -> Result<Written<Rt>, WriteError<Rt>> {
         let lease = self.config.lease;
         let give_up = Rt::Instant::now() + lease;
         loop {
-            let error = match self.raft.client_write(Request(proposal.clone())).await {
+            let error = match self.raft.client_write(request.clone()).await {
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))
                     if forward.reason == ForwardReason::LeaseExpired && Rt::Instant::now() < give_up =>
                 {
@@ -239,10 +242,16 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
     }
 
     async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError> {
+        if let Some(reason) = self.store.newer() {
+            return Err(ProposeError::Stopped(reason));
+        }
+        proposal.check_level(&self.state())?;
+        let request = Request::new(&proposal)
+            .map_err(|error| Rejection::Invalid(format!("The change can't be written to the Raft log: {error}")))?;
         let within = self.config.propose_timeout;
-        match Rt::timeout(within, self.append(proposal)).await {
+        match Rt::timeout(within, self.append(request)).await {
             Ok(Ok(done)) => Ok(Committed {
-                applied: done.data.0?,
+                applied: done.data.0.ok_or_else(|| ProposeError::Unknown(self.store.newer().unwrap_or_default()))??,
                 index: done.log_id.index,
                 term: done.log_id.committed_leader_id().term,
             }),
@@ -261,7 +270,9 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
 
     async fn read_barrier(&self, within: Duration) -> Result<u64, ReadError> {
         match Rt::timeout(within, self.raft.ensure_linearizable(ReadPolicy::ReadIndex)).await {
-            Ok(Ok(read)) => Ok(read.log_id().index),
+            Ok(Ok(read)) => {
+                self.store.newer().map_or(Ok(read.log_id().index), |reason| Err(ReadError::Stopped(reason)))
+            }
             Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
                 Err(ReadError::NotLeader { leader: forward.leader_id.map(NodeId) })
             }
@@ -397,12 +408,37 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
         self.raft.trigger().snapshot().await.map_err(|fatal| ReadError::Stopped(fatal.to_string()))
     }
 
+    fn stamped(&self) -> Level {
+        self.store.stamped()
+    }
+
+    async fn stamp(&self, level: Level) -> std::io::Result<()> {
+        self.store.stamp(level).await
+    }
+
+    fn watch_checkpoint(&self) -> watch::Receiver<Option<View>> {
+        self.checkpoint.clone()
+    }
+
+    fn watch_fault(&self) -> watch::Receiver<Option<StateFault>> {
+        self.store.watch_fault()
+    }
+
+    async fn set_diverged(&self, majority: Option<Checkpoint>) -> std::io::Result<()> {
+        self.store.set_diverged(majority).await
+    }
+
+    async fn repair(&self, index: u64, state: Arc<State>) -> Result<(), RepairError> {
+        let repaired = self.raft.with_state_machine(move |machine| Box::pin(machine.repair(index, state))).await;
+        repaired.map_err(|fatal| std::io::Error::other(fatal.to_string()))?
+    }
+
     async fn handle(&self, from: NodeId, request: RaftRequest) -> RaftReply {
         let body = handler::answer(&self.raft, &self.store, from, request, || {
             *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = Rt::Instant::now();
         })
         .await;
-        RaftReply { incarnation: self.store.incarnation(), body }
+        RaftReply { incarnation: self.store.incarnation(), body, levels: Some(self.store.levels()) }
     }
 
     async fn shutdown(&self) {

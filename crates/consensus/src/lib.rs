@@ -6,14 +6,18 @@
 //!
 //! The rules: a leader may act only in office ([`model::State::office`]), never merely because it leads. Every message
 //! carries the incarnation of the cluster, and members of different incarnations refuse each other. A proposal that was
-//! not answered is unknown, never absent.
+//! not answered is unknown, never absent. Nothing is proposed that needs a higher [feature level](model::Level) than the
+//! cluster's, and a member with a [`StateFault`] votes but must not be master.
 //!
 //! [`Consensus`] is generic over its runtime: tokio in production ([`start`]), a simulated one under test, with the same
 //! code in between.
 
+mod checkpoint;
 mod config;
 mod consensus;
+mod format;
 mod handler;
+mod level;
 mod log;
 mod machine;
 mod network;
@@ -27,6 +31,7 @@ mod wire;
 
 use std::sync::Arc;
 
+pub use checkpoint::{Checkpoint, RepairError, StateFault, StateHash, majority};
 pub use config::Config;
 pub use consensus::{Consensus, StartError};
 pub use log::{Committed, Log, MembershipError, NodeInfo, ProposeError, ReadError, Status, TransferError, View};

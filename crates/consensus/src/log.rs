@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use model::{Applied, Incarnation, NodeId, Proposal, Rejection, State};
+use model::{Applied, Incarnation, Level, NodeId, Proposal, Rejection, State};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::checkpoint::{Checkpoint, RepairError, StateFault};
 use crate::wire::{RaftReply, RaftRequest};
 
 /// What every member knows of a member.
@@ -69,7 +70,7 @@ pub struct Status {
 /// Why a proposal was not answered with [`Committed`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// It went through the log and was refused there; nothing changed.
+    /// It was refused, by `apply` or for its feature level; nothing changed.
     #[error(transparent)]
     Rejected(#[from] Rejection),
     /// It was not even appended: another member leads, or nobody. Safe to send to the leader.
@@ -230,6 +231,27 @@ pub trait Log: Send + Sync {
 
     /// Asks for a snapshot now; it is made in the background.
     async fn snapshot(&self) -> Result<(), ReadError>;
+
+    /// The feature level that this member's store is stamped with: builds that support less can't open it.
+    fn stamped(&self) -> Level;
+
+    /// Stamps the store with `level`, durably and for good. Fails for a level that this build does not support.
+    async fn stamp(&self, level: Level) -> std::io::Result<()>;
+
+    /// Follows the state at the newest checkpoint: a log entry whose proposal has no commands. It changes nothing in any
+    /// build, and gives all members the same index at which to compare their states. `None`: this member has applied none
+    /// since its last snapshot.
+    fn watch_checkpoint(&self) -> watch::Receiver<Option<View>>;
+
+    /// Follows why this member's state can't be relied on.
+    fn watch_fault(&self) -> watch::Receiver<Option<StateFault>>;
+
+    /// Records, durably, that this member's state differs from the majority's at that checkpoint. `None`: it agrees again.
+    async fn set_diverged(&self, majority: Option<Checkpoint>) -> std::io::Result<()>;
+
+    /// Replaces this member's state by `state`, the majority's at log index `index`, with the later entries applied to it.
+    /// Durable when it returns; ends [`StateFault::Diverged`].
+    async fn repair(&self, index: u64, state: Arc<State>) -> Result<(), RepairError>;
 
     /// Answers a message of the member `from`, whose identity the caller has checked.
     async fn handle(&self, from: NodeId, request: RaftRequest) -> RaftReply;

@@ -1,19 +1,22 @@
 //! The state machine: applies committed proposals to [`model::State`] and publishes the result.
 
+use std::cmp::Ordering;
 use std::io;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::{Stream, TryStreamExt as _};
-use model::State;
+use model::{Applied, Command, Level, Rejection, State};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{AsyncRuntime, EntryPayload, OptionalSend};
 use tokio::sync::watch;
 
+use crate::checkpoint::{RepairError, StateFault};
 use crate::log::View;
-use crate::store::{SavedSnapshot, Store};
-use crate::types::{LogId, Response, SnapshotMeta, StoredMembership, Types, configures};
+use crate::recover::replay;
+use crate::store::{Op, SavedSnapshot, Store};
+use crate::types::{LogId, Request, Response, SnapshotMeta, StoredMembership, Types, configures};
 
 /// The state and where in the log it stands. Only the last snapshot of it is on disk: at start the log is applied again.
 pub(crate) struct Machine<Rt> {
@@ -22,6 +25,10 @@ pub(crate) struct Machine<Rt> {
     view: watch::Sender<View>,
     /// The view after the last batch that was not only about jobs.
     configuration: watch::Sender<View>,
+    /// The view at the newest checkpoint.
+    checkpoint: watch::Sender<Option<View>>,
+    /// Set by an entry that this build can't apply. It and all later ones are skipped, so `last` stays before it.
+    halted: bool,
     last: Option<LogId>,
     membership: StoredMembership,
     kept: Kept,
@@ -37,13 +44,18 @@ impl Kept {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    async fn save(&self, store: &Store, snapshot: &SavedSnapshot) -> io::Result<()> {
-        store.save_snapshot(snapshot.clone()).await?;
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if kept.as_ref().is_none_or(|kept| kept.last <= snapshot.last) {
+    /// Writes a snapshot, unless the one that is kept `stays`. Decided and queued under one lock: a builder runs beside the
+    /// state machine, and must not overwrite what was installed or repaired meanwhile.
+    async fn save(&self, store: &Store, snapshot: &SavedSnapshot, stays: fn(Ordering) -> bool) -> io::Result<()> {
+        let written = {
+            let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            if kept.as_ref().is_some_and(|kept| stays(kept.last.cmp(&snapshot.last))) {
+                return Ok(());
+            }
             *kept = Some(snapshot.clone());
-        }
-        Ok(())
+            store.write(Op::Snapshot(Box::new(snapshot.clone())))
+        };
+        written.await
     }
 }
 
@@ -63,6 +75,8 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
             store,
             view: watch::Sender::new(View::default()),
             configuration: watch::Sender::new(View::default()),
+            checkpoint: watch::Sender::new(None),
+            halted: false,
             last: None,
             membership: StoredMembership::default(),
             kept: Kept(Arc::new(Mutex::new(saved.clone()))),
@@ -80,6 +94,7 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
         let SavedSnapshot { last, membership, state } = saved;
         self.last = last;
         self.membership = membership;
+        self.store.saw_level(state.level);
         let view = view(last, state);
         self.view.send_replace(view.clone());
         self.configuration.send_replace(view);
@@ -93,6 +108,34 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
     /// Follows the state, but for its jobs.
     pub(crate) fn watch_configuration(&self) -> watch::Receiver<View> {
         self.configuration.subscribe()
+    }
+
+    /// Follows the state at checkpoints.
+    pub(crate) fn watch_checkpoint(&self) -> watch::Receiver<Option<View>> {
+        self.checkpoint.subscribe()
+    }
+
+    /// See [`crate::Log::repair`].
+    pub(crate) async fn repair(&mut self, index: u64, state: Arc<State>) -> Result<(), RepairError> {
+        let applied = self.view.borrow().index;
+        let later = if index < applied { self.store.entries(index + 1..applied + 1)? } else { Vec::new() };
+        if self.halted || index + later.len() as u64 != applied {
+            return Err(RepairError::Entries { index, applied });
+        }
+        let (repaired, _, _) = replay(Arc::clone(&state), self.membership.clone(), &later);
+        self.install(SavedSnapshot { state: Arc::new(repaired), ..self.saved() }).await?;
+        // A later checkpoint was taken of the wrong state.
+        self.checkpoint.send_modify(|checkpoint| {
+            *checkpoint = checkpoint.take().filter(|view| view.index == index).map(|view| View { state, ..view });
+        });
+        Ok(self.store.set_diverged(None).await?)
+    }
+
+    async fn install(&mut self, saved: SavedSnapshot) -> io::Result<()> {
+        self.store.stamp(saved.state.level).await?;
+        self.kept.save(&self.store, &saved, |_| false).await?;
+        self.replace(saved);
+        self.follow_incarnation().await
     }
 
     fn saved(&self) -> SavedSnapshot {
@@ -112,6 +155,27 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
         }
         Ok(())
     }
+}
+
+/// Applies the log entry at `index`.
+///
+/// # Errors
+/// A newer version wrote it; the state is unchanged.
+pub(crate) fn apply_request(
+    state: &mut State,
+    index: u64,
+    request: &Request,
+) -> Result<Result<Vec<Applied>, Rejection>, StateFault> {
+    let proposal = request.proposal();
+    let proposal = proposal.map_err(|error| StateFault::Newer(format!("can't parse log entry {index}: {error}")))?;
+    for command in &proposal.commands {
+        if let Command::SetLevel { level, .. } = command
+            && *level > Level::MAX
+        {
+            return Err(StateFault::Newer(format!("log entry {index} raises the feature level to {level}")));
+        }
+    }
+    Ok(state.apply(proposal))
 }
 
 fn view(last: Option<LogId>, state: Arc<State>) -> View {
@@ -134,26 +198,40 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for Machine<Rt> {
         let mut answers = Vec::with_capacity(batch.len());
         let configured = batch.iter().any(|(entry, _)| configures(entry));
         self.view.send_modify(|view| {
-            let state = Arc::make_mut(&mut view.state);
             for (entry, responder) in batch {
-                let response = match entry.payload {
-                    EntryPayload::Blank => Response(Ok(Vec::new())),
-                    EntryPayload::Normal(request) => Response(state.apply(&request.0)),
+                let mut is_checkpoint = false;
+                let outcome = match entry.payload {
+                    _ if self.halted => None,
+                    EntryPayload::Blank => Some(Ok(Vec::new())),
+                    EntryPayload::Normal(request) => {
+                        is_checkpoint = request.proposal().is_ok_and(|proposal| proposal.commands.is_empty());
+                        let applied = apply_request(Arc::make_mut(&mut view.state), entry.log_id.index, &request);
+                        applied.map_err(|fault| self.store.raise_fault(fault)).ok()
+                    }
                     EntryPayload::Membership(membership) => {
                         self.membership = StoredMembership::new(Some(entry.log_id), membership);
-                        Response(Ok(Vec::new()))
+                        Some(Ok(Vec::new()))
                     }
                 };
-                self.last = Some(entry.log_id);
-                view.index = entry.log_id.index;
-                view.term = entry.log_id.committed_leader_id().term;
-                answers.extend(responder.map(|responder| (responder, response)));
+                self.halted = outcome.is_none();
+                if !self.halted {
+                    self.last = Some(entry.log_id);
+                    view.index = entry.log_id.index;
+                    view.term = entry.log_id.committed_leader_id().term;
+                }
+                if is_checkpoint {
+                    self.checkpoint.send_replace(Some(view.clone()));
+                }
+                answers.extend(responder.map(|responder| (responder, Response(outcome))));
             }
         });
         if configured {
             let view = self.view.borrow().clone();
             self.configuration.send_replace(view);
         }
+        let level = self.view.borrow().state.level;
+        self.store.stamp(level).await?;
+        self.store.saw_level(level);
         self.follow_incarnation().await?;
         // After publishing: who is answered reads his own change.
         for (responder, response) in answers {
@@ -162,15 +240,17 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for Machine<Rt> {
         Ok(())
     }
 
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<Rt>> {
+        // The entries that were skipped must stay in the log, for the newer version to apply.
+        if self.halted && !force { None } else { Some(self.get_snapshot_builder().await) }
+    }
+
     async fn get_snapshot_builder(&mut self) -> Builder<Rt> {
         Builder { store: self.store.clone(), snapshot: self.saved(), kept: self.kept.clone(), runtime: PhantomData }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, state: Arc<State>) -> io::Result<()> {
-        let saved = SavedSnapshot { last: meta.last_log_id, membership: meta.last_membership.clone(), state };
-        self.kept.save(&self.store, &saved).await?;
-        self.replace(saved);
-        self.follow_incarnation().await
+        self.install(SavedSnapshot { last: meta.last_log_id, membership: meta.last_membership.clone(), state }).await
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types<Rt>, Arc<State>>>> {
@@ -182,7 +262,7 @@ impl<Rt: AsyncRuntime> RaftSnapshotBuilder<Types<Rt>> for Builder<Rt> {
     type SnapshotData = Arc<State>;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types<Rt>, Arc<State>>> {
-        self.kept.save(&self.store, &self.snapshot).await?;
+        self.kept.save(&self.store, &self.snapshot, Ordering::is_ge).await?;
         Ok(snapshot::<Rt>(self.snapshot.clone()))
     }
 }

@@ -15,6 +15,7 @@ use openraft::type_config::alias::SnapshotOf;
 use openraft::{AsyncRuntime, OptionalSend};
 use tokio::sync::watch;
 
+use crate::format::Own;
 use crate::log::{NodeInfo, Status};
 use crate::store::Store;
 use crate::transport::{Transport, TransportError};
@@ -79,7 +80,8 @@ fn odd_reply<Rt: AsyncRuntime>() -> Failure<Rt> {
 impl<Rt: AsyncRuntime> Peer<Rt> {
     async fn call(&self, body: RequestBody, within: Duration) -> Result<ReplyBody, Failure<Rt>> {
         let incarnation = self.store.incarnation();
-        let request = RaftRequest { incarnation, from: self.store.owner(), to: self.to, body };
+        let levels = Some(self.store.levels());
+        let request = RaftRequest { incarnation, from: self.store.owner(), to: self.to, body, levels };
         let sent = self.transport.send(self.to, &self.address, request, within);
         // The transport has the deadline too; a reply that never comes would hold up this follower for ever.
         let reply = match Rt::timeout(within, sent).await {
@@ -90,6 +92,10 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
             Ok(Err(error @ TransportError::Unreachable(_))) => return Err(unreachable(error)),
             Ok(Err(TransportError::Refused(reason))) => return Err(self.refused(reason)),
         };
+        // Before the body: a peer of a higher level says so in its refusal.
+        if reply.incarnation == incarnation {
+            self.store.admit_peer(self.to, reply.levels).await.map_err(|reason| self.refused(reason))?;
+        }
         match reply.body {
             ReplyBody::Refused(refusal) => {
                 // Who recovers must choose a higher number than every one in use (protocol, 11.2).
@@ -125,7 +131,7 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
     fn refused(&self, reason: String) -> Failure<Rt> {
         let mut last = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
         if last.as_deref() != Some(&reason) {
-            tracing::warn!(node = %self.to, address = self.address, "refuses our messages: {reason}");
+            tracing::warn!(node = %self.to, address = self.address, "no Raft messages are exchanged with it: {reason}");
         }
         let failure = unreachable(&reason);
         *last = Some(reason);
@@ -146,10 +152,10 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         let [last, commit] = [last, request.leader_commit].map(|id| id.map_or(0, |id| id.index));
         let body = RequestBody::Append {
-            vote: request.vote,
-            prev: request.prev_log_id,
-            entries: request.entries,
-            commit: request.leader_commit,
+            vote: Own(request.vote),
+            prev: Own(request.prev_log_id),
+            entries: Own(request.entries),
+            commit: Own(request.leader_commit),
         };
         // A heartbeat that is late is worth nothing. Entries are: far away, or on a busy disk, they take longer than that.
         let within = if empty { option.soft_ttl() } else { option.soft_ttl().max(ENTRIES) };
@@ -158,9 +164,9 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
                 self.told = last.min(commit);
                 Ok(AppendEntriesResponse::Success)
             }
-            ReplyBody::Append(AppendReply::Partial(last)) => Ok(AppendEntriesResponse::PartialSuccess(last)),
+            ReplyBody::Append(AppendReply::Partial(last)) => Ok(AppendEntriesResponse::PartialSuccess(last.0)),
             ReplyBody::Append(AppendReply::Conflict) => Ok(AppendEntriesResponse::Conflict),
-            ReplyBody::Append(AppendReply::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote)),
+            ReplyBody::Append(AppendReply::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote.0)),
             _ => Err(odd_reply()),
         }
     }
@@ -170,10 +176,13 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
         request: VoteRequest<Types<Rt>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types<Rt>>, Failure<Rt>> {
-        let body =
-            RequestBody::Vote { vote: request.vote, last: request.last_log_id, transfer: request.leadership_transfer };
+        let body = RequestBody::Vote {
+            vote: Own(request.vote),
+            last: Own(request.last_log_id),
+            transfer: request.leadership_transfer,
+        };
         match self.call(body, option.soft_ttl()).await? {
-            ReplyBody::Vote { vote, last, granted } => Ok(VoteResponse::new(vote, last, granted)),
+            ReplyBody::Vote { vote, last, granted } => Ok(VoteResponse::new(vote.0, last.0, granted)),
             _ => Err(odd_reply()),
         }
     }
@@ -183,9 +192,9 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
         request: VoteRequest<Types<Rt>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types<Rt>>, Failure<Rt>> {
-        let body = RequestBody::PreVote { vote: request.vote, last: request.last_log_id };
+        let body = RequestBody::PreVote { vote: Own(request.vote), last: Own(request.last_log_id) };
         match self.call(body, option.soft_ttl()).await? {
-            ReplyBody::Vote { vote, last, granted } => Ok(VoteResponse::new(vote, last, granted)),
+            ReplyBody::Vote { vote, last, granted } => Ok(VoteResponse::new(vote.0, last.0, granted)),
             _ => Err(odd_reply()),
         }
     }
@@ -197,17 +206,19 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types<Rt>>, StreamingError<Types<Rt>>> {
-        let body = RequestBody::Snapshot { vote, meta: snapshot.meta, state: snapshot.snapshot };
+        let body = RequestBody::Snapshot { vote: Own(vote), meta: Own(snapshot.meta), state: snapshot.snapshot };
         let sent = async {
             // To write out the whole state takes long, and would be done twice a second for a member that is away.
-            self.call(RequestBody::Append { vote, prev: None, entries: Vec::new(), commit: None }, option.soft_ttl())
-                .await?;
+            // The reply also shows that its build supports the level of the state.
+            let probe =
+                RequestBody::Append { vote: Own(vote), prev: Own(None), entries: Own(Vec::new()), commit: Own(None) };
+            self.call(probe, option.soft_ttl()).await?;
             self.call(body, option.soft_ttl()).await
         };
         match Rt::select2(cancel, sent).await {
             openraft_rt::Select2::First(closed) => Err(closed.into()),
             openraft_rt::Select2::Second(reply) => match reply? {
-                ReplyBody::Snapshot { vote } => Ok(SnapshotResponse::new(vote)),
+                ReplyBody::Snapshot { vote } => Ok(SnapshotResponse::new(vote.0)),
                 _ => Err(odd_reply().into()),
             },
         }
@@ -219,9 +230,9 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types<Rt>>, Failure<Rt>> {
         let body = RequestBody::Transfer {
-            leader: *request.from_leader(),
+            leader: Own(*request.from_leader()),
             to: *request.to_node_id(),
-            last: request.last_log_id().copied(),
+            last: Own(request.last_log_id().copied()),
         };
         match self.call(body, option.soft_ttl()).await? {
             ReplyBody::Transfer(Ok(())) => Ok(Ok(())),

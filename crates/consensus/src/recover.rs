@@ -12,7 +12,9 @@ use openraft::entry::RaftEntry as _;
 use openraft::vote::RaftLeaderId as _;
 use serde::Serialize;
 
+use crate::checkpoint::StateFault;
 use crate::log::NodeInfo;
+use crate::machine::apply_request;
 use crate::store::{Op, Store, StoreError};
 use crate::types::{Entry, LeaderId, LogId, Membership, Request, StoredMembership, Vote};
 
@@ -64,6 +66,9 @@ pub enum RecoverError {
     /// There is nothing to go on with.
     #[error("this node holds no copy of a cluster; there is nothing to recover")]
     Empty,
+    /// The log has an entry that this build can't apply.
+    #[error("{0}")]
+    Newer(StateFault),
     /// Reading or writing failed.
     #[error("can't recover from {path}", path = .path)]
     Io {
@@ -97,10 +102,9 @@ pub async fn recover(
 }
 
 async fn recover_store(store: &Store, id: Uuid, off: Vec<NodeId>, at: Timestamp) -> Result<Recovered, RecoverError> {
-    let failed = failed_at(store);
-    let (recovered, op) = plan(store, id, off, at).map_err(&failed)?.ok_or(RecoverError::Empty)?;
+    let (recovered, op) = plan(store, id, off, at)?;
     // One transaction: all of them wait together, behind this one call.
-    store.write(op).await.map_err(failed)?;
+    store.write(op).await.map_err(failed_at(store))?;
     Ok(recovered)
 }
 
@@ -112,7 +116,8 @@ pub fn held(store: &Store) -> Result<Held, RecoverError> {
     let read = || -> io::Result<Held> {
         let saved = store.read_snapshot()?.unwrap_or_default();
         let entries = store.entries(saved.last.map_or(0, |last| last.index + 1)..)?;
-        let (state, membership) = replay(saved.state, saved.membership, &entries);
+        // A member that meets something newer still starts, and serves its disks.
+        let (state, membership, _) = replay(saved.state, saved.membership, &entries);
         let voters = membership.membership().voter_ids().map(NodeId).collect();
         let (incarnation, highest_seen) = (store.incarnation(), store.highest_incarnation());
         Ok(Held { incarnation, highest_seen, state, voters })
@@ -160,11 +165,12 @@ fn surplus(store: &Store, fork_point: ForkPoint) -> io::Result<Vec<Surplus>> {
     let beyond = |id: LogId| id.index > fork_point.index || id.committed_leader_id().term > fork_point.term;
     let entries = store.entries(..)?.into_iter().filter(|entry| beyond(entry.log_id));
     let surplus = entries.filter_map(|entry| match entry.payload {
-        EntryPayload::Normal(Request(proposal)) => Some(Surplus {
+        // One that can't be parsed is in the copy of the store all the same.
+        EntryPayload::Normal(request) => request.proposal().ok().map(|proposal| Surplus {
             index: entry.log_id.index,
             term: entry.log_id.committed_leader_id().term,
             at: proposal.at,
-            commands: proposal.commands,
+            commands: proposal.commands.clone(),
         }),
         EntryPayload::Blank | EntryPayload::Membership(_) => None,
     });
@@ -176,15 +182,16 @@ fn failed_at(store: &Store) -> impl Fn(io::Error) -> RecoverError {
     move |source| RecoverError::Io { path: path.clone(), source }
 }
 
-/// What to write. `None` if there is no cluster in the store.
-fn plan(store: &Store, id: Uuid, off: Vec<NodeId>, at: Timestamp) -> io::Result<Option<(Recovered, Op)>> {
-    let me = store.owner();
-    let saved = store.read_snapshot()?.unwrap_or_default();
-    let entries = store.entries(saved.last.map_or(0, |last| last.index + 1)..)?;
-    let Some(last) = entries.last().map(|entry| entry.log_id).max(saved.last) else {
-        return Ok(None);
-    };
-    let (state, membership) = replay(saved.state, saved.membership, &entries);
+/// What to write.
+fn plan(store: &Store, id: Uuid, off: Vec<NodeId>, at: Timestamp) -> Result<(Recovered, Op), RecoverError> {
+    let (me, failed) = (store.owner(), failed_at(store));
+    let saved = store.read_snapshot().map_err(&failed)?.unwrap_or_default();
+    let entries = store.entries(saved.last.map_or(0, |last| last.index + 1)..).map_err(&failed)?;
+    let last = entries.last().map(|entry| entry.log_id).max(saved.last).ok_or(RecoverError::Empty)?;
+    let (state, membership, fault) = replay(saved.state, saved.membership, &entries);
+    if let Some(fault) = fault {
+        return Err(RecoverError::Newer(fault));
+    }
     let mut others: BTreeMap<NodeId, NodeInfo> =
         membership.membership().nodes().map(|(id, info)| (NodeId(*id), info.clone())).collect();
     let info = others.remove(&me).unwrap_or_default();
@@ -204,28 +211,33 @@ fn plan(store: &Store, id: Uuid, off: Vec<NodeId>, at: Timestamp) -> io::Result<
     let term = last.committed_leader_id().term.max(store.vote().map_or(0, |vote| vote.leader_id.term)) + 1;
     let leader = LeaderId::new(term, me.0);
     let next = |step| LogId::new(leader.to_committed(), last.index + step);
-    let alone =
-        Membership::new(vec![BTreeSet::from([me.0])], BTreeMap::from([(me.0, info)])).map_err(io::Error::other)?;
-    let entries =
-        vec![Entry::new_membership(next(1), alone), Entry::new(next(2), EntryPayload::Normal(Request(proposal)))];
+    let alone = Membership::new(vec![BTreeSet::from([me.0])], BTreeMap::from([(me.0, info)]));
+    let alone = alone.map_err(|error| failed(io::Error::other(error)))?;
+    let request = Request::new(&proposal).map_err(|error| failed(io::Error::other(error)))?;
+    let entries = vec![Entry::new_membership(next(1), alone), Entry::new(next(2), EntryPayload::Normal(request))];
     let op =
         Op::Recover { entries, vote: Vote { leader_id: leader, committed: true }, incarnation: recovered.incarnation };
-    Ok(Some((recovered, op)))
+    Ok((recovered, op))
 }
 
-/// The state and the members at the end of the log.
-fn replay(state: Arc<State>, membership: StoredMembership, entries: &[Entry]) -> (State, StoredMembership) {
+/// The state and the members at the end of the log; or before the first entry that can't be applied, and why not.
+pub(crate) fn replay(
+    state: Arc<State>,
+    mut membership: StoredMembership,
+    entries: &[Entry],
+) -> (State, StoredMembership, Option<StateFault>) {
     let mut state = Arc::unwrap_or_clone(state);
-    let mut membership = membership;
     for entry in entries {
         match &entry.payload {
             EntryPayload::Blank => {}
+            // A rejected one changed nothing then, and changes nothing now.
             EntryPayload::Normal(request) => {
-                // A rejected one changed nothing then, and changes nothing now.
-                let _ = state.apply(&request.0);
+                if let Err(fault) = apply_request(&mut state, entry.log_id.index, request) {
+                    return (state, membership, Some(fault));
+                }
             }
             EntryPayload::Membership(new) => membership = StoredMembership::new(Some(entry.log_id), new.clone()),
         }
     }
-    (state, membership)
+    (state, membership, None)
 }

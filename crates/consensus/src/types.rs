@@ -3,11 +3,13 @@
 use std::cmp::Ordering;
 use std::fmt;
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 use model::{Applied, Proposal, Rejection};
 use openraft::vote::RaftLeaderId;
 use openraft::{AsyncRuntime, OptionalSend, RaftTypeConfig};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::value::RawValue;
 
 use crate::log::NodeInfo;
 
@@ -22,21 +24,54 @@ pub(crate) type Membership = openraft::Membership<u64, NodeInfo>;
 pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, NodeInfo>;
 pub(crate) type SnapshotMeta = openraft::storage::SnapshotMeta<CommittedLeaderId, u64, NodeInfo>;
 
-/// What a log entry asks for.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(crate) struct Request(pub(crate) Proposal);
+/// What a log entry asks for: a proposal, kept as the JSON that its proposer wrote. That is what is stored and sent on, so
+/// a member never drops a field that it does not know, and can replicate an entry that it can't apply.
+#[derive(Clone, Debug)]
+pub(crate) struct Request(Arc<(Box<RawValue>, Result<Proposal, String>)>);
 
-impl fmt::Display for Request {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} command(s) of incarnation {}", self.0.commands.len(), self.0.incarnation.n)
+impl Request {
+    /// Encodes a proposal. The proposer applies what is parsed from the JSON, as every other member does.
+    pub(crate) fn new(proposal: &Proposal) -> Result<Self, String> {
+        let request = Self::parse(serde_json::value::to_raw_value(proposal).map_err(|error| error.to_string())?);
+        request.proposal().map_err(str::to_owned)?;
+        Ok(request)
+    }
+
+    fn parse(json: Box<RawValue>) -> Self {
+        let proposal = serde_json::from_str(json.get()).map_err(|error| error.to_string());
+        Self(Arc::new((json, proposal)))
+    }
+
+    /// The proposal, or why this build can't parse it.
+    pub(crate) fn proposal(&self) -> Result<&Proposal, &str> {
+        self.0.1.as_ref().map_err(String::as_str)
     }
 }
 
-/// What came of it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(crate) struct Response(pub(crate) Result<Vec<Applied>, Rejection>);
+impl Serialize for Request {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.0.0.serialize(to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Request {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Box::deserialize(from).map(Self::parse)
+    }
+}
+
+impl fmt::Display for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.proposal() {
+            Ok(it) => write!(f, "{} command(s) of incarnation {}", it.commands.len(), it.incarnation.n),
+            Err(_) => f.write_str("a proposal of a newer version"),
+        }
+    }
+}
+
+/// What came of it. `None`: this member has stopped applying entries.
+#[derive(Clone, Debug)]
+pub(crate) struct Response(pub(crate) Option<Result<Vec<Applied>, Rejection>>);
 
 /// openraft's configuration of types, on runtime `Rt`.
 pub(crate) struct Types<Rt>(PhantomData<fn() -> Rt>);
@@ -99,5 +134,5 @@ impl<Rt> Ord for Types<Rt> {
 
 /// Whether an entry may change the configuration or the members, and not only jobs.
 pub(crate) fn configures(entry: &Entry) -> bool {
-    !matches!(&entry.payload, openraft::EntryPayload::Normal(Request(proposal)) if proposal.is_only_about_jobs())
+    !matches!(&entry.payload, Payload::Normal(request) if request.proposal().is_ok_and(Proposal::is_only_about_jobs))
 }

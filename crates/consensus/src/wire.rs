@@ -5,6 +5,8 @@ use std::sync::Arc;
 use model::{Incarnation, NodeId, State};
 use serde::{Deserialize, Serialize};
 
+use crate::format::Own;
+use crate::level::Levels;
 use crate::types::{Entry, LogId, SnapshotMeta, Vote};
 
 /// A message to another member. What is in it is between the two; the caller only carries it.
@@ -14,6 +16,9 @@ pub struct RaftRequest {
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     pub(crate) body: RequestBody,
+    /// The sender's; the first release states none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) levels: Option<Levels>,
 }
 
 impl RaftRequest {
@@ -26,7 +31,7 @@ impl RaftRequest {
     /// Kind of message, for logs and fault injection.
     pub fn kind(&self) -> &'static str {
         match &self.body {
-            RequestBody::Append { entries, .. } if entries.is_empty() => "heartbeat",
+            RequestBody::Append { entries, .. } if entries.0.is_empty() => "heartbeat",
             RequestBody::Append { .. } => "append",
             RequestBody::Vote { .. } => "vote",
             RequestBody::PreVote { .. } => "pre-vote",
@@ -39,11 +44,11 @@ impl RaftRequest {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RequestBody {
-    Append { vote: Vote, prev: Option<LogId>, entries: Vec<Entry>, commit: Option<LogId> },
-    Vote { vote: Vote, last: Option<LogId>, transfer: bool },
-    PreVote { vote: Vote, last: Option<LogId> },
-    Snapshot { vote: Vote, meta: SnapshotMeta, state: Arc<State> },
-    Transfer { leader: Vote, to: u64, last: Option<LogId> },
+    Append { vote: Own<Vote>, prev: Own<Option<LogId>>, entries: Own<Vec<Entry>>, commit: Own<Option<LogId>> },
+    Vote { vote: Own<Vote>, last: Own<Option<LogId>>, transfer: bool },
+    PreVote { vote: Own<Vote>, last: Own<Option<LogId>> },
+    Snapshot { vote: Own<Vote>, meta: Own<SnapshotMeta>, state: Arc<State> },
+    Transfer { leader: Own<Vote>, to: u64, last: Own<Option<LogId>> },
 }
 
 /// The answer to a [`RaftRequest`].
@@ -51,6 +56,9 @@ pub(crate) enum RequestBody {
 pub struct RaftReply {
     pub(crate) incarnation: Incarnation,
     pub(crate) body: ReplyBody,
+    /// The sender's; the first release states none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) levels: Option<Levels>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -58,12 +66,12 @@ pub struct RaftReply {
 pub(crate) enum ReplyBody {
     Append(AppendReply),
     Vote {
-        vote: Vote,
-        last: Option<LogId>,
+        vote: Own<Vote>,
+        last: Own<Option<LogId>>,
         granted: bool,
     },
     Snapshot {
-        vote: Vote,
+        vote: Own<Vote>,
     },
     /// `Err`: why it can't take over.
     Transfer(Result<(), String>),
@@ -74,9 +82,9 @@ pub(crate) enum ReplyBody {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum AppendReply {
     Success,
-    Partial(Option<LogId>),
+    Partial(Own<Option<LogId>>),
     Conflict,
-    HigherVote(Vote),
+    HigherVote(Own<Vote>),
 }
 
 /// Why a message was not even looked at.
@@ -89,6 +97,7 @@ pub(crate) enum Refusal {
     NotMe { me: NodeId, to: NodeId },
     #[error("it says that it comes from node {said}, but it comes from node {from}")]
     Impostor { said: NodeId, from: NodeId },
-    #[error("consensus has stopped: {0}")]
+    /// Also for a peer of the wrong feature level: the first release parses no other reason that has a text.
+    #[error("{0}")]
     Stopped(String),
 }

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use model::NodeId;
+use model::{Level, NodeId};
 
 /// Why a store can't be opened.
 #[derive(Debug, thiserror::Error)]
@@ -17,8 +17,9 @@ pub enum StoreError {
     },
     /// Its content is damaged.
     #[error(
-        "{path} is damaged ({reason}); restore it only if no other voter remains. Otherwise remove this node from the \
-         cluster, clear its state directory and add it again under a new number", path = .path.display()
+        "{path} is damaged ({reason}), and this node takes no part in the cluster. Restore the file only if no other voter \
+         remains. Otherwise remove this node from the cluster, move the directory 'identity' out of its state directory and \
+         add it again. Keep the rest of the state directory: it has the replicas of mirrored disks", path = .path.display()
     )]
     Corrupt {
         /// The file.
@@ -27,14 +28,15 @@ pub enum StoreError {
         reason: String,
     },
     /// A newer version has written it.
-    #[error("{path} has format {found}, this version knows formats up to {known}; run a newer version", path = .path.display())]
+    #[error(
+        "{path} was written by a newer version of Cardume ({what}; this version supports feature levels up to {max}). \
+         Nothing was changed. Install the version that the other nodes run", path = .path.display(), max = Level::MAX
+    )]
     Newer {
         /// The file.
         path: PathBuf,
-        /// Its format.
-        found: u64,
-        /// The highest that is understood.
-        known: u64,
+        /// What in it is newer.
+        what: String,
     },
     /// It belongs to another node.
     #[error(
@@ -89,6 +91,10 @@ impl StoreError {
         let path = path.to_owned();
         match error.into() {
             redb::Error::DatabaseAlreadyOpen | redb::Error::LockProtocolMismatch => Self::InUse { path },
+            // redb has no error of its own for a file of a later redb.
+            redb::Error::Corrupted(what) if what.starts_with("Expected file format version") => {
+                Self::Newer { path, what }
+            }
             redb::Error::Corrupted(reason) => Self::Corrupt { path, reason },
             redb::Error::RepairAborted => Self::Corrupt { path, reason: "it could not be repaired".into() },
             redb::Error::UpgradeRequired(found) => {

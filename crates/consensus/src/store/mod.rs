@@ -5,6 +5,7 @@
 //! fsync run side by side.
 
 mod error;
+mod fitness;
 mod log_store;
 mod queue;
 #[cfg(test)]
@@ -16,7 +17,7 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-use model::{Incarnation, NodeId, State};
+use model::{Incarnation, Level, NodeId, State};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -28,18 +29,18 @@ pub(crate) use self::log_store::LogStore;
 pub(crate) use self::queue::Op;
 use self::queue::Queue;
 pub use self::queue::Task;
+use crate::checkpoint::StateFault;
+use crate::format::{self, Own};
 use crate::types::{Entry, LogId, StoredMembership, Vote};
 
 /// Name of the file in the state directory.
 pub const FILE_NAME: &str = "raft.redb";
 
-/// Layout of the file. A daemon refuses a file with a higher number.
-const FORMAT: u64 = 1;
-
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 
 mod key {
+    /// The feature level that the store is stamped with. A build refuses a store of a higher level than it supports.
     pub const FORMAT: &str = "format";
     pub const OWNER: &str = "owner";
     pub const INCARNATION: &str = "incarnation";
@@ -48,6 +49,8 @@ mod key {
     pub const COMMITTED: &str = "committed";
     pub const PURGED: &str = "purged";
     pub const SNAPSHOT: &str = "snapshot";
+    /// The majority's checkpoint from which this member's state differed, until the state is repaired.
+    pub const DIVERGED: &str = "diverged";
 }
 
 /// Runs tasks one after the other, in the order in which they come, soon, and not on the caller's stack.
@@ -56,7 +59,9 @@ pub type Executor = Box<dyn Fn(Task) + Send + Sync>;
 /// A snapshot as it is on disk.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SavedSnapshot {
+    #[serde(with = "format")]
     pub(crate) last: Option<LogId>,
+    #[serde(with = "format")]
     pub(crate) membership: StoredMembership,
     pub(crate) state: Arc<State>,
 }
@@ -70,6 +75,10 @@ struct Memory {
     last: Option<LogId>,
     incarnation: Incarnation,
     highest_seen: u64,
+    /// See [`key::FORMAT`].
+    stamp: Level,
+    /// The highest feature level that the cluster is known to have reached.
+    level: Level,
     /// Appended, not yet known to be on disk.
     pending: BTreeMap<u64, Entry>,
     /// The newest of those that are on disk: each is read again for each follower, and to be applied.
@@ -86,6 +95,7 @@ struct Shared {
     memory: Mutex<Memory>,
     /// Index of the newest entry that was appended and is not only about jobs.
     configured: watch::Sender<u64>,
+    fault: watch::Sender<Option<StateFault>>,
     queue: Queue,
     execute: Executor,
 }
@@ -148,6 +158,7 @@ impl Store {
                 db: RwLock::new(Some(Arc::new(db))),
                 memory: Mutex::default(),
                 configured: watch::Sender::new(0),
+                fault: watch::Sender::new(None),
                 queue: Queue::default(),
                 execute,
             }),
@@ -167,9 +178,10 @@ impl Store {
             txn.open_table(META).map(drop).map_err(queue::io)
         })
         .map_err(written)?;
-        let format = self.get::<u64>(key::FORMAT).map_err(read)?;
-        if let Some(found) = format.filter(|found| *found > FORMAT) {
-            return Err(StoreError::Newer { path: path.clone(), found, known: FORMAT });
+        // Opening never raises it: until the upgrade is finished, the older build must be able to open the store again.
+        let stamp = self.get::<Level>(key::FORMAT).map_err(read)?.unwrap_or_default();
+        if stamp > Level::MAX {
+            return Err(StoreError::Newer { path: path.clone(), what: format!("feature level {stamp}") });
         }
         let owner = self.get::<NodeId>(key::OWNER).map_err(read)?;
         if let Some(owner) = owner.filter(|owner| *owner != me) {
@@ -177,7 +189,7 @@ impl Store {
         }
         let known = self.get::<Incarnation>(key::INCARNATION).map_err(read)?.unwrap_or_default();
         self.transact(|txn| {
-            queue::put(txn, key::FORMAT, &FORMAT)?;
+            queue::put(txn, key::FORMAT, &stamp)?;
             queue::put(txn, key::OWNER, &me)?;
             match incarnation {
                 Some(given) if known.n == 0 => queue::put(txn, key::INCARNATION, &given),
@@ -195,10 +207,12 @@ impl Store {
 
     fn load(&self) -> Result<(), StoreError> {
         let read = || -> io::Result<Memory> {
-            let purged = self.get::<LogId>(key::PURGED)?;
+            let purged = self.get(key::PURGED)?.map(|Own::<LogId>(id)| id);
+            self.shared.fault.send_replace(self.get(key::DIVERGED)?.map(StateFault::Diverged));
             Ok(Memory {
-                vote: self.get(key::VOTE)?,
-                committed: self.get::<Option<LogId>>(key::COMMITTED)?.flatten(),
+                vote: self.get(key::VOTE)?.map(|Own::<Vote>(vote)| vote),
+                committed: self.get(key::COMMITTED)?.and_then(|Own::<Option<LogId>>(id)| id),
+                stamp: self.get(key::FORMAT)?.unwrap_or_default(),
                 last: self.last_entry()?.or(purged),
                 purged,
                 incarnation: self.get(key::INCARNATION)?.unwrap_or_default(),
@@ -220,7 +234,8 @@ impl Store {
     }
 
     fn decode_entry(&self, index: u64, bytes: &[u8]) -> io::Result<Entry> {
-        serde_json::from_slice(bytes).map_err(|error| corrupt(&self.shared.path, &format!("log entry {index}"), &error))
+        let entry = serde_json::from_slice(bytes).map(|Own(entry)| entry);
+        entry.map_err(|error| corrupt(&self.shared.path, &format!("log entry {index}"), &error))
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {
@@ -283,10 +298,6 @@ impl Store {
 
     pub(crate) fn read_snapshot(&self) -> io::Result<Option<SavedSnapshot>> {
         self.get(key::SNAPSHOT)
-    }
-
-    pub(crate) async fn save_snapshot(&self, snapshot: SavedSnapshot) -> io::Result<()> {
-        self.write(Op::Snapshot(Box::new(snapshot))).await
     }
 
     pub(crate) fn vote(&self) -> Option<Vote> {

@@ -5,11 +5,13 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use model::Incarnation;
-use redb::{Durability, WriteTransaction};
+use model::{Incarnation, Level};
+use redb::{Durability, ReadableTable as _, WriteTransaction};
 use serde::Serialize;
 
 use super::{Executor, LOG, META, SavedSnapshot, Shared, Store, key};
+use crate::checkpoint::Checkpoint;
+use crate::format::Own;
 use crate::types::{Entry, LogId, Vote};
 
 /// Entries that stay in memory after they were written.
@@ -33,13 +35,17 @@ pub(crate) enum Op {
     Snapshot(Box<SavedSnapshot>),
     Incarnation(Incarnation),
     HighestSeen(u64),
+    /// Raises the stamp to this level.
+    Stamp(Level),
+    /// Sets or clears [`key::DIVERGED`].
+    Diverged(Option<Checkpoint>),
     /// What forced recovery writes, as a whole.
     Recover {
         entries: Vec<Entry>,
         vote: Vote,
         incarnation: Incarnation,
     },
-    /// Everything goes but whose store it is and the highest incarnation that was seen; what is written next belongs to
+    /// Everything goes but whose store it is, its stamp and the highest incarnation that was seen; what is written next belongs to
     /// this incarnation.
     Discard(Incarnation),
     Close,
@@ -182,25 +188,35 @@ impl Op {
     pub(crate) fn write(&self, txn: &WriteTransaction) -> io::Result<()> {
         match self {
             Op::Append(entries) => append(txn, entries),
-            Op::Vote(vote) => put(txn, key::VOTE, vote),
-            Op::Committed(committed) => put(txn, key::COMMITTED, committed),
+            Op::Vote(vote) => put(txn, key::VOTE, &Own(*vote)),
+            Op::Committed(committed) => put(txn, key::COMMITTED, &Own(*committed)),
             Op::Truncate(from) => txn.open_table(LOG).map_err(io)?.retain_in(*from.., |_, _| false).map_err(io),
             Op::Purge(upto) => {
                 txn.open_table(LOG).map_err(io)?.retain_in(..=upto.index, |_, _| false).map_err(io)?;
-                put(txn, key::PURGED, upto)
+                put(txn, key::PURGED, &Own(*upto))
             }
             Op::Snapshot(snapshot) => put(txn, key::SNAPSHOT, snapshot),
             Op::Incarnation(incarnation) => put(txn, key::INCARNATION, incarnation),
             Op::HighestSeen(n) => put(txn, key::HIGHEST_SEEN, n),
+            Op::Stamp(level) => {
+                let meta = txn.open_table(META).map_err(io)?;
+                let stamp = meta.get(key::FORMAT).map_err(io)?.map(|bytes| serde_json::from_slice(bytes.value()));
+                drop(meta);
+                put(txn, key::FORMAT, &stamp.transpose()?.max(Some(*level)))
+            }
+            Op::Diverged(Some(majority)) => put(txn, key::DIVERGED, majority),
+            Op::Diverged(None) => txn.open_table(META).map_err(io)?.remove(key::DIVERGED).map(drop).map_err(io),
             Op::Recover { entries, vote, incarnation } => {
                 append(txn, entries)?;
-                put(txn, key::VOTE, vote)?;
+                put(txn, key::VOTE, &Own(*vote))?;
+                // The only voter is the majority.
+                Op::Diverged(None).write(txn)?;
                 put(txn, key::INCARNATION, incarnation)
             }
             Op::Discard(incarnation) => {
                 txn.open_table(LOG).map_err(io)?.retain(|_, _| false).map_err(io)?;
                 let mut meta = txn.open_table(META).map_err(io)?;
-                for key in [key::VOTE, key::COMMITTED, key::PURGED, key::SNAPSHOT] {
+                for key in [key::VOTE, key::COMMITTED, key::PURGED, key::SNAPSHOT, key::DIVERGED] {
                     meta.remove(key).map_err(io)?;
                 }
                 drop(meta);
@@ -214,7 +230,7 @@ impl Op {
 fn append(txn: &WriteTransaction, entries: &[Entry]) -> io::Result<()> {
     let mut table = txn.open_table(LOG).map_err(io)?;
     for entry in entries {
-        table.insert(entry.log_id.index, serde_json::to_vec(entry)?.as_slice()).map_err(io)?;
+        table.insert(entry.log_id.index, serde_json::to_vec(&Own(entry.clone()))?.as_slice()).map_err(io)?;
     }
     Ok(())
 }

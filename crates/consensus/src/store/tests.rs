@@ -58,14 +58,34 @@ fn the_store_of_another_node_is_refused() {
 }
 
 #[tokio::test]
-async fn a_newer_format_is_refused_kindly() {
+async fn a_store_of_a_newer_version_is_not_called_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path(), NodeId(1), None).unwrap();
-    store.transact(|txn| queue::put(txn, key::FORMAT, &(FORMAT + 1))).unwrap();
+    store.write(Op::Stamp(Level(Level::MAX.0 + 1))).await.unwrap();
     store.close().await;
-    let error = Store::open(dir.path(), NodeId(1), None).unwrap_err();
-    assert!(matches!(error, StoreError::Newer { found: 2, known: 1, .. }), "{error}");
-    assert!(error.to_string().contains("newer version"), "{error}");
+    let text = Store::open(dir.path(), NodeId(1), None).unwrap_err().to_string();
+    assert!(text.contains("newer version") && !text.contains("damaged"), "{text}");
+
+    // The version of redb's own format is the first byte of each of its two commit slots.
+    let path = dir.path().join(FILE_NAME);
+    let mut bytes = std::fs::read(&path).unwrap();
+    (bytes[64], bytes[192]) = (99, 99);
+    std::fs::write(&path, bytes).unwrap();
+    let text = Store::open(dir.path(), NodeId(1), None).unwrap_err().to_string();
+    assert!(text.contains("newer version") && text.contains("found 99"), "{text}");
+}
+
+#[tokio::test]
+async fn the_stamp_is_raised_only_on_request_and_never_lowered() {
+    let dir = tempfile::tempdir().unwrap();
+    let on_disk = |store: &Store| store.get::<u64>(key::FORMAT).unwrap();
+    let store = Store::open(dir.path(), NodeId(1), None).unwrap();
+    assert_eq!(on_disk(&store), Some(1), "the first release opens format 1 only");
+    store.stamp(Level(Level::MAX.0 + 1)).await.unwrap_err();
+    store.stamp(Level(2)).await.unwrap();
+    store.write(Op::Stamp(Level::FIRST)).await.unwrap();
+    store.close().await;
+    assert_eq!(on_disk(&Store::open(dir.path(), NodeId(1), None).unwrap()), Some(2));
 }
 
 #[tokio::test]

@@ -20,16 +20,31 @@ pub fn ids(numbers: impl IntoIterator<Item = u64>) -> BTreeSet<NodeId> {
     numbers.into_iter().map(NodeId).collect()
 }
 
+pub type Edit = fn(u64, &mut serde_json::Value);
+
 /// The network: everybody's handler, and which nodes are cut off.
 #[derive(Default)]
 pub struct Net {
     members: Mutex<BTreeMap<NodeId, Arc<dyn Log>>>,
     cut: Mutex<BTreeSet<NodeId>>,
+    /// Edits the JSON of each message, with the number of its sender: stands in for builds of other versions.
+    pub edit: Mutex<Option<Edit>>,
 }
 
 impl Net {
     pub fn cut(&self, node: u64) {
         self.cut.lock().unwrap().insert(NodeId(node));
+    }
+
+    /// Through JSON, as on the wire.
+    fn carry<T: serde::Serialize + serde::de::DeserializeOwned>(&self, from: NodeId, message: &T) -> T {
+        let mut json = serde_json::to_string(message).unwrap();
+        if let Some(edit) = *self.edit.lock().unwrap() {
+            let mut value = serde_json::from_str(&json).unwrap();
+            edit(from.0, &mut value);
+            json = value.to_string();
+        }
+        serde_json::from_str(&json).unwrap()
     }
 
     pub fn heal(&self) {
@@ -60,15 +75,13 @@ impl Transport for Line {
         }
         let member = self.net.members.lock().unwrap().get(&to).cloned();
         let member = member.ok_or_else(|| TransportError::Unreachable(format!("{address} is off")))?;
-        // Through JSON, as on the wire.
-        let bytes = serde_json::to_vec(&request).unwrap();
-        let reply = tokio::time::timeout(within, member.handle(self.from, serde_json::from_slice(&bytes).unwrap()))
+        let reply = tokio::time::timeout(within, member.handle(self.from, self.net.carry(self.from, &request)))
             .await
             .map_err(|_| TransportError::Timeout)?;
         if cut(&self.net) {
             return Err(TransportError::Timeout);
         }
-        Ok(serde_json::from_slice(&serde_json::to_vec(&reply).unwrap()).unwrap())
+        Ok(self.net.carry(to, &reply))
     }
 }
 

@@ -9,3 +9,4 @@ mod fixture;
 mod frozen;
 mod recovery;
 mod rules;
+mod upgrade;

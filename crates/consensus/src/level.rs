@@ -1,0 +1,53 @@
+//! Which peers a member exchanges Raft messages with, by their feature levels (protocol, U3).
+
+use model::Level;
+use serde::{Deserialize, Serialize};
+
+/// What a member states in each request and reply.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Levels {
+    /// The highest level that the cluster has reached, as far as it knows.
+    pub(crate) cluster: Level,
+    /// The highest level that its build supports.
+    pub(crate) supported: Level,
+}
+
+/// Which of two members runs a build that is too old for the cluster, and the cluster's level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TooOld {
+    Own(Level),
+    Peer(Level),
+}
+
+impl Levels {
+    /// The cluster's level, if both builds support it.
+    pub(crate) fn agree(self, peer: Levels) -> Result<Level, TooOld> {
+        let level = self.cluster.max(peer.cluster);
+        if self.supported < level {
+            Err(TooOld::Own(level))
+        } else if peer.supported < level {
+            Err(TooOld::Peer(level))
+        } else {
+            Ok(level)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_talk_while_both_support_the_level_that_either_knows_of() {
+        let levels = |(cluster, supported)| Levels { cluster: Level(cluster), supported: Level(supported) };
+        for (own, peer, expected) in [
+            ((1, 2), (1, 1), Ok(Level(1))),
+            ((1, 2), (1, 7), Ok(Level(1))),
+            ((1, 2), (2, 2), Ok(Level(2))),
+            ((2, 2), (1, 1), Err(TooOld::Peer(Level(2)))),
+            ((2, 2), (3, 3), Err(TooOld::Own(Level(3)))),
+        ] {
+            assert_eq!(levels(own).agree(levels(peer)), expected, "{own:?} {peer:?}");
+        }
+    }
+}

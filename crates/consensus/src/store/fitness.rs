@@ -1,0 +1,102 @@
+//! Whether this member is fit for its cluster: its feature level, and faults of its state.
+
+use std::io;
+
+use model::{Level, NodeId};
+use tokio::sync::watch;
+
+use super::{Op, Store};
+use crate::checkpoint::{Checkpoint, StateFault};
+use crate::level::{Levels, TooOld};
+
+impl Store {
+    pub(crate) fn stamped(&self) -> Level {
+        self.memory().stamp
+    }
+
+    /// See [`crate::Log::stamp`].
+    pub(crate) async fn stamp(&self, level: Level) -> io::Result<()> {
+        if level > Level::MAX {
+            return Err(io::Error::other(format!("this version supports feature levels up to {}", Level::MAX)));
+        }
+        if level > self.stamped() {
+            self.write(Op::Stamp(level)).await?;
+            let mut memory = self.memory();
+            memory.stamp = memory.stamp.max(level);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn saw_level(&self, level: Level) {
+        let mut memory = self.memory();
+        memory.level = memory.level.max(level);
+    }
+
+    /// What this member states to its peers.
+    pub(crate) fn levels(&self) -> Levels {
+        Levels { cluster: self.memory().level, supported: Level::MAX }
+    }
+
+    /// Checks the levels that a peer has stated, before anything else in its message counts. A member that joins is stamped
+    /// here, before it stores an entry of the cluster's level.
+    pub(crate) async fn admit_peer(&self, peer: NodeId, stated: Option<Levels>) -> Result<(), String> {
+        let too_old = |node: NodeId, level: Level| {
+            format!(
+                "the cluster is at feature level {level}, which the version on node {node} does not support; upgrade it"
+            )
+        };
+        match self.levels().agree(stated.unwrap_or_default()) {
+            Ok(level) => {
+                self.stamp(level).await.map_err(|error| error.to_string())?;
+                self.saw_level(level);
+                Ok(())
+            }
+            Err(TooOld::Peer(level)) => Err(too_old(peer, level)),
+            Err(TooOld::Own(level)) => {
+                self.raise_fault(StateFault::Newer(format!("it is at feature level {level}")));
+                Err(too_old(self.owner(), level))
+            }
+        }
+    }
+
+    pub(crate) fn watch_fault(&self) -> watch::Receiver<Option<StateFault>> {
+        self.shared.fault.subscribe()
+    }
+
+    /// The text of [`StateFault::Newer`], if this member has that fault.
+    pub(crate) fn newer(&self) -> Option<String> {
+        self.shared
+            .fault
+            .borrow()
+            .as_ref()
+            .filter(|fault| matches!(fault, StateFault::Newer(_)))
+            .map(ToString::to_string)
+    }
+
+    pub(crate) fn raise_fault(&self, fault: StateFault) {
+        self.publish_fault(Some(fault));
+    }
+
+    /// See [`crate::Log::set_diverged`].
+    pub(crate) async fn set_diverged(&self, majority: Option<Checkpoint>) -> io::Result<()> {
+        // The master stops at once, and starts again only when the disk no longer says that it must not.
+        if let Some(majority) = &majority {
+            self.raise_fault(StateFault::Diverged(majority.clone()));
+        }
+        self.write(Op::Diverged(majority.clone())).await?;
+        self.publish_fault(majority.map(StateFault::Diverged));
+        Ok(())
+    }
+
+    /// [`StateFault::Newer`] stays: only another build ends it.
+    fn publish_fault(&self, fault: Option<StateFault>) {
+        self.shared.fault.send_if_modified(|known| {
+            let changes = *known != fault && !matches!(known, Some(StateFault::Newer(_)));
+            if changes {
+                fault.iter().for_each(|fault| tracing::error!("{fault}"));
+                *known = fault;
+            }
+            changes
+        });
+    }
+}

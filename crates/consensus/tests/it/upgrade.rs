@@ -1,0 +1,191 @@
+//! Members of different versions, and states that differ.
+
+use std::sync::Arc;
+
+use consensus::{Checkpoint, Log, ProposeError, RepairError, StateFault, StateHash, View};
+use model::{Command, Happening, Level, NodeId};
+use serde_json::{Value, json};
+
+use crate::fixture::*;
+
+fn set_level(level: u32) -> Vec<Command> {
+    vec![Command::SetLevel { level: Level(level), stamped: ids([1]) }]
+}
+
+async fn fault_of(log: &Arc<dyn Log>) -> StateFault {
+    let mut faults = log.watch_fault();
+    tokio::time::timeout(LONG, faults.wait_for(Option::is_some)).await.unwrap().unwrap().clone().unwrap()
+}
+
+async fn checkpoint_of(log: &Arc<dyn Log>, index: u64) -> View {
+    until_applied(log, index).await;
+    log.watch_checkpoint().borrow().clone().filter(|view| view.index == index).unwrap()
+}
+
+/// The commands of the proposals in a message.
+fn commands(message: &mut Value) -> Vec<&mut Value> {
+    let entries = message.pointer_mut("/body/append/entries").and_then(Value::as_array_mut).into_iter().flatten();
+    entries.filter_map(|entry| entry.pointer_mut("/payload/Normal/commands/0")).collect()
+}
+
+#[tokio::test]
+async fn what_needs_a_higher_level_never_enters_the_log() {
+    let lab = Lab::new();
+    let log = lab.found().await;
+    let note = || vec![Command::Note(Box::new(Happening::StateRepaired { node: NodeId(1), index: 1 }))];
+    let before = log.view().index;
+    let refusal = propose(&log, note()).await.unwrap_err();
+    assert!(matches!(refusal, ProposeError::Rejected(_)), "{refusal}");
+    assert!(refusal.to_string().contains("finish the upgrade first"), "{refusal}");
+    assert_eq!(log.stamped(), Level::FIRST);
+
+    assert_eq!(propose(&log, set_level(2)).await.unwrap().index, before + 1);
+    assert_eq!(log.stamped(), Level(2));
+    propose(&log, note()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_peer_that_states_no_level_counts_only_until_the_level_rises() {
+    let lab = Lab::new();
+    *lab.net.edit.lock().unwrap() = Some(|from, message| {
+        if from == 3 {
+            message.as_object_mut().unwrap().remove("levels").unwrap();
+        }
+    });
+    let logs = lab.voters(3).await;
+    lab.net.cut(2);
+    submit(&logs[0], "committed by 1 and 3").await.unwrap();
+    lab.net.heal();
+    let raised = propose(&logs[0], set_level(2)).await.unwrap();
+    until_applied(&logs[1], raised.index).await;
+
+    lab.net.cut(2);
+    submit(&logs[0], "3 does not count").await.unwrap_err();
+    assert_eq!(users(&logs[0]), ["committed by 1 and 3"]);
+
+    // Its requests are refused as well, in words that the first release can parse and log.
+    let vote = json!({"leader_id": {"term": 99, "voted_for": 3}, "committed": false});
+    let body = json!({"vote": {"vote": vote, "last": {"leader_id": 98, "index": 999}, "transfer": true}});
+    let request = json!({"incarnation": logs[1].incarnation(), "from": 3, "to": 2, "body": body});
+    let reply = json!(logs[1].handle(NodeId(3), serde_json::from_value(request).unwrap()).await);
+    assert!(reply["body"]["refused"]["stopped"].as_str().unwrap().contains("feature level 2"), "{reply}");
+    assert!(logs[1].status().term < 99);
+}
+
+#[tokio::test]
+async fn a_new_member_is_stamped_with_the_level_of_its_cluster() {
+    let lab = Lab::new();
+    let first = lab.found().await;
+    propose(&first, set_level(2)).await.unwrap();
+    let second = lab.start(2).await;
+    assert_eq!(second.stamped(), Level::FIRST);
+    first.add_learner(NodeId(2), info(2), LONG).await.unwrap();
+    lab.stop(2).await;
+    lab.net.cut(2);
+    assert_eq!(lab.start(2).await.stamped(), Level(2));
+}
+
+#[tokio::test]
+async fn a_member_says_that_its_cluster_is_of_a_newer_version() {
+    let lab = Lab::new();
+    let logs = lab.voters(3).await;
+    *lab.net.edit.lock().unwrap() = Some(|from, message| {
+        if from == 1 {
+            message["levels"] = json!({"cluster": 99, "supported": 99});
+        }
+    });
+    let fault = fault_of(&logs[1]).await.to_string();
+    assert!(fault.contains("newer version") && fault.contains("feature level 99"), "{fault}");
+    assert_eq!(logs[1].stamped(), Level::FIRST);
+}
+
+#[tokio::test]
+async fn an_entry_that_can_not_be_parsed_is_kept_and_acknowledged_but_ends_applying() {
+    let lab = Lab::new();
+    let logs = lab.voters(3).await;
+    submit(&logs[0], "known").await.unwrap();
+    until_applied(&logs[1], logs[0].view().index).await;
+    lab.net.cut(3);
+    *lab.net.edit.lock().unwrap() = Some(|_, message| {
+        for command in
+            commands(message).into_iter().filter(|it| it.pointer("/submit_job/user") == Some(&json!("newer")))
+        {
+            *command = json!({"teleport": {}});
+        }
+    });
+    // Node 2 is needed for both commits.
+    submit(&logs[0], "newer").await.unwrap();
+    submit(&logs[0], "later").await.unwrap();
+    let fault = fault_of(&logs[1]).await.to_string();
+    assert!(fault.contains("newer version") && fault.contains("teleport") && !fault.contains("damaged"), "{fault}");
+    assert_eq!(users(&logs[1]), ["known"]);
+
+    // Its store still opens, with that entry as it came; and it does not recover by force from half of its log.
+    logs[1].snapshot().await.unwrap();
+    lab.stop(2).await;
+    let recovered =
+        consensus::recover(&lab.dir(2), NodeId(2), model::Uuid::nil(), Vec::new(), Default::default()).await;
+    assert!(recovered.unwrap_err().to_string().contains("teleport"));
+    let again = lab.start(2).await;
+    assert!(fault_of(&again).await.to_string().contains("teleport"));
+    assert_eq!(users(&again), ["known"]);
+}
+
+#[tokio::test]
+async fn a_field_that_is_not_known_is_passed_on_with_its_entry() {
+    let lab = Lab::new();
+    let logs = lab.voters(3).await;
+    lab.net.cut(3);
+    *lab.net.edit.lock().unwrap() = Some(|from, message| {
+        for job in commands(message).into_iter().filter_map(|command| command.get_mut("submit_job")) {
+            match from {
+                1 => job["colour"] = json!("blue"),
+                // Makes visible what node 2 sends, which is read from its disk.
+                _ => job["user"] = json!(job["colour"].to_string()),
+            }
+        }
+    });
+    let index = propose(&logs[0], vec![job("root")]).await.unwrap().index;
+    lab.stop(1).await;
+    lab.stop(2).await;
+    lab.start(2).await;
+    lab.net.heal();
+    until_applied(&logs[2], index).await;
+    assert_eq!(users(&logs[2]), ["\"blue\""]);
+}
+
+#[tokio::test]
+async fn a_state_that_differs_is_replaced_and_the_later_entries_are_applied_to_it() {
+    let lab = Lab::new();
+    let first = lab.found().await;
+    let second = lab.start(2).await;
+    first.add_learner(NodeId(2), info(2), LONG).await.unwrap();
+    *lab.net.edit.lock().unwrap() = Some(|_, message| {
+        let users = commands(message).into_iter().filter_map(|command| command.pointer_mut("/submit_job/user"));
+        users.filter(|user| **user == "before").for_each(|user| *user = json!("wrong"));
+    });
+    submit(&first, "before").await.unwrap();
+    let index = propose(&first, Vec::new()).await.unwrap().index;
+    submit(&first, "after").await.unwrap();
+    let (right, wrong) = (checkpoint_of(&first, index).await, checkpoint_of(&second, index).await);
+    let majority = Checkpoint { index, hash: StateHash::of(&right.state).unwrap() };
+    assert_ne!(StateHash::of(&wrong.state).unwrap(), majority.hash);
+
+    second.set_diverged(Some(majority.clone())).await.unwrap();
+    lab.stop(2).await;
+    let second = lab.start(2).await;
+    assert_eq!(*second.watch_fault().borrow(), Some(StateFault::Diverged(majority)), "it outlives a restart");
+    until_applied(&second, first.view().index).await;
+    assert_eq!(users(&second), ["wrong", "after"]);
+
+    let too_new = second.repair(index + 99, Arc::clone(&right.state)).await;
+    assert!(matches!(too_new, Err(RepairError::Entries { .. })), "{too_new:?}");
+    second.repair(index, right.state).await.unwrap();
+    assert_eq!(*second.watch_fault().borrow(), None);
+    assert_eq!(second.state(), first.state());
+
+    lab.stop(2).await;
+    lab.net.cut(2);
+    let second = lab.start(2).await;
+    assert_eq!((users(&second), second.watch_fault().borrow().clone()), (users(&first), None));
+}
