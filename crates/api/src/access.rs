@@ -55,7 +55,8 @@ pub(crate) fn changes(request: &Request) -> bool {
         | Request::Why { .. }
         | Request::HaBound
         | Request::HaPlan { .. }
-        | Request::HaStatus => false,
+        | Request::HaStatus
+        | Request::UpgradeStatus => false,
         Request::Init(_)
         | Request::Join(_)
         | Request::Destroy
@@ -64,6 +65,7 @@ pub(crate) fn changes(request: &Request) -> bool {
         | Request::HaSwitch { .. }
         | Request::HaFence { .. }
         | Request::HaFenceTest { .. }
+        | Request::UpgradeFinish
         | Request::Submit(_)
         | Request::Try(_)
         | Request::CancelJob { .. }
@@ -103,6 +105,8 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::HaBound => "ha bound".into(),
         Request::HaPlan { .. } => "ha plan".into(),
         Request::HaStatus => "ha status".into(),
+        Request::UpgradeStatus => "upgrade status".into(),
+        Request::UpgradeFinish => "upgrade finish".into(),
         Request::HaFence { node, fence } => {
             format!("ha fence {node} {}", fence.as_ref().map_or("--none", |fence| fence.agent.as_str()))
         }

@@ -19,11 +19,6 @@ pub(crate) const ABSENT: &[(&str, &str, &str)] = &[
          them with what is on the nodes",
     ),
     (
-        "gnt-cluster",
-        "upgrade",
-        "Nodes are upgraded one after the other: replace the binary and restart its daemon; guests go on meanwhile",
-    ),
-    (
         "gnt-debug",
         "iallocator",
         "There are no allocator programs: the cluster itself chooses nodes where 'gnt-instance add' names none",

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use model::{Applied, Command, JobId, NodeId, Rejection, State, Timestamp, Uuid};
 
-use crate::agent::{Call, Reply};
+use crate::agent::{Call, Problem, Reply};
 
 /// Why a proposal has no result.
 #[derive(Clone, Debug)]
@@ -88,6 +88,11 @@ pub trait World: Send + Sync + 'static {
 
     /// What an operator has to decide about nodes that went apart from this one by forced recovery.
     fn conflicts(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Compares the nodes' copies of the state and their feature levels, and returns what is wrong.
+    async fn check_members(&self) -> Vec<Problem> {
         Vec::new()
     }
 

@@ -10,7 +10,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Extension, Json, Router};
-use model::{Applied, Command, NewNode, NodeId, State, Uuid};
+use model::{Applied, Command, Level, NewNode, NodeId, State, Uuid};
 use opcodes::wire::{API_PORT, Join};
 use opcodes::{ErrorCode, Failure};
 use rpc::{ClusterCa, Fault, FaultKind, Identity, JoinReply, JoinRequest, JoinToken, NodeKey, PeerAddr, SecretDigest};
@@ -26,6 +26,13 @@ use crate::member::Member;
 const REQUEST_LIMIT: usize = 64 << 10;
 /// How long a machine may take to send it. Anybody can connect: nobody shall keep a connection by sending slowly.
 const REQUEST_TIME: Duration = Duration::from_secs(10);
+
+/// What a machine tells the cluster besides its name. The first release tells nothing.
+#[derive(Default, Serialize, Deserialize)]
+struct Applicant {
+    /// The highest feature level that its build supports.
+    supported: Level,
+}
 
 /// What the cluster tells a machine besides its certificate.
 #[derive(Default, Serialize, Deserialize)]
@@ -54,7 +61,7 @@ pub async fn join(config: &Config, join: &Join) -> Result<LetIn, Failure> {
         secret: token.secret.clone(),
         node_name: config.host_name.clone(),
         csr_pem: key.csr_pem(&config.host_name).map_err(|error| failed(&error))?,
-        extra: serde_json::Value::Null,
+        extra: serde_json::json!(Applicant { supported: Level::MAX }),
     };
     let reply = rpc::join(address, &token, &request).await.map_err(|error| failed(&error))?;
     let extra: Extra = serde_json::from_value(reply.extra).unwrap_or_default();
@@ -171,6 +178,16 @@ async fn admit(member: &Arc<Member>, request: JoinRequest) -> Result<JoinReply, 
             FaultKind::Conflict,
             format!("the join token is for the machine '{}', this one is called '{}'", new.name, request.node_name),
         ));
+    }
+    let Applicant { supported } = Applicant::deserialize(&request.extra).unwrap_or_default();
+    if supported < state.level {
+        let text = format!(
+            "the cluster is at feature level {}, and this machine's version supports level {supported} only. The token is \
+             still valid: install version {} here, then join again",
+            state.level,
+            crate::VERSION
+        );
+        return Err(Fault::new(FaultKind::Conflict, text));
     }
     let internal = |text: String| Fault::new(FaultKind::Internal, text);
     let Some(cluster) = &state.cluster else { return Err(internal("there is no cluster here".into())) };

@@ -36,6 +36,7 @@ mod tables;
 mod tolerance;
 mod transport;
 mod trees;
+mod upgrade;
 
 pub use config::{Config, OS_SEARCH_PATH, QEMU_USER, boot_id};
 pub use daemon::{Daemon, StartError, start};

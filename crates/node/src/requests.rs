@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use consensus::ReadError;
+use consensus::{ReadError, StateFault};
 use failover::STRICT_VOTERS;
 use jobs::agent::{Call, Reply};
 use jobs::{Answer, to_answer};
@@ -17,7 +17,7 @@ use crate::explain::{self, Known};
 use crate::member::{Member, names};
 use crate::office::Office;
 use crate::tables::{self, Asked, Live};
-use crate::trees;
+use crate::{trees, upgrade};
 
 /// How long a node may take to tell what it runs, before a listing goes on without it.
 const LOOK: Duration = Duration::from_millis(900);
@@ -37,6 +37,10 @@ pub async fn answer(member: &Arc<Member>, request: Request, user: &str) -> Resul
     match request {
         Request::Status => to_answer(&status(member)),
         Request::MasterFailover => master_failover(member).await.map(|()| Answer::default()),
+        Request::UpgradeStatus => {
+            let reports = upgrade::report::collect(member, 0).await;
+            to_answer(&upgrade::status::status(&member.state(), &member.log.status().configurations, &reports))
+        }
         request => ask_master(member, &request, user).await,
     }
 }
@@ -81,6 +85,9 @@ async fn find_master(member: &Arc<Member>, deadline: Instant) -> Result<NodeId, 
         }
         if let Some(reason) = status.failed {
             return Err(Failure::no_master(format!("This node's copy of the configuration can't be used: {reason}")));
+        }
+        if let Some(fault @ StateFault::Newer(_)) = &*member.log.watch_fault().borrow() {
+            return Err(Failure::no_master(format!("No master: {fault}")));
         }
         let in_office = offices.borrow_and_update().is_some();
         match status.leader {
@@ -182,6 +189,9 @@ async fn master_failover(member: &Arc<Member>) -> Result<(), Failure> {
     if !own.may_be_master() {
         return Err(no_candidate(&state));
     }
+    if let Some(fault) = &*member.log.watch_fault().borrow() {
+        return Err(Failure::refused(ErrorCode::WrongState, format!("The master was not changed: {fault}")));
+    }
     let leader = find_master(member, Instant::now() + MASTER_PATIENCE).await?;
     if leader == member.id && !has_master(member, &member.state()) {
         return Err(no_master(member));
@@ -271,8 +281,14 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
         Request::HaFence { node, fence } => office.set_fence(&node, fence).await.map(|_| Answer::default()),
         Request::HaFenceTest { names } => to_answer(&office.test_fences(&names).await?),
         Request::HaSwitch { on } => switch_ha(member, &office, on).await.map(|()| Answer::default()),
+        Request::UpgradeFinish => to_answer(&office.finish_upgrade().await?),
         // The node that gets these answers them.
-        Request::Status | Request::Init(_) | Request::Join(_) | Request::MasterFailover | Request::Recover { .. } => {
+        Request::Status
+        | Request::UpgradeStatus
+        | Request::Init(_)
+        | Request::Join(_)
+        | Request::MasterFailover
+        | Request::Recover { .. } => {
             Err(Failure::failed("this request is answered by the node that gets it, not by the master"))
         }
     }
@@ -319,6 +335,7 @@ async fn queue(office: &Office, submit: Submit, user: &str, is_dry: bool) -> Res
     let state = jobs::World::state(office);
     let spelled = submit.ops.into_iter().map(|op| jobs::ops::spelled_out(&state, op, is_dry));
     for op in spelled.collect::<Result<Vec<_>, _>>()?.iter().flatten() {
+        state.require(op.since(), op.id())?;
         let mut input = serde_json::to_value(op)
             .map_err(|error| Failure::failed(format!("the opcode can't be written: {error}")))?;
         if is_dry {

@@ -11,6 +11,7 @@ pub mod format;
 pub mod op;
 pub mod reason;
 mod submission;
+pub mod upgrade;
 pub mod wire;
 
 pub use failure::{ErrorCode, Failure, FailureKind};

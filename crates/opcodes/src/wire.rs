@@ -138,6 +138,11 @@ pub enum Request {
         /// Of which instances; none: all.
         names: Vec<String>,
     },
+    /// Each node's version, and what keeps an upgrade from being finished. Answered by the node that gets it. Reply:
+    /// [`UpgradeStatus`](crate::upgrade::UpgradeStatus).
+    UpgradeStatus,
+    /// Raises the feature level to the one that all nodes support. Reply: the [`Level`](model::Level).
+    UpgradeFinish,
 }
 
 /// Reply to [`Request::Recover`].

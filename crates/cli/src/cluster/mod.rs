@@ -5,6 +5,7 @@ mod epo;
 mod modify;
 mod queue;
 mod remote;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -78,6 +79,9 @@ pub(crate) enum Command {
     RedistConf(RedistArgs),
     /// Prints the versions of the software and of its interfaces
     Version(JsonArgs),
+    /// Shows how far an upgrade of the nodes is, or finishes it
+    #[command(after_help = upgrade::HELP)]
+    Upgrade(upgrade::UpgradeArgs),
     /// Gives the cluster another name, and the address that the name stands for
     Rename(RenameArgs),
     /// Gives the nodes new keys and certificates, while everything goes on
@@ -302,6 +306,7 @@ impl Command {
                 }
                 Ok(0)
             }
+            Command::Upgrade(args) => upgrade::run(session, args).await,
             Command::RenewCrypto(args) => crypto::renew(session, args).await,
             Command::Run(args) => remote::command(session, args).await,
             Command::Copyfile(args) => remote::copy(session, args).await,

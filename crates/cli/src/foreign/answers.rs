@@ -110,6 +110,10 @@ pub(crate) const ANSWERS: &[Answer] = &[
     refused("replace-disks:disks", "all disks of an instance are replaced together"),
     refused("ignore-remove-failures", "type 'gnt-instance remove --ignore-failures' after the export"),
     refused("use-replication-network", "files go over the cluster's own channel, between the nodes' primary addresses"),
+    refused(
+        "upgrade:to upgrade:resume",
+        "install the new package on one node after the other, then run 'cardume cluster upgrade finish'",
+    ),
     refused("select-os", "'gnt-os list' shows what can be given to -o"),
     refused("debug-simulate-errors", "only what was found is reported"),
     refused("roman", "numbers are written in Arabic numerals"),

@@ -1,5 +1,6 @@
 //! What the master asks of a node. Every call can be repeated: a second one finds the work done.
 
+mod level;
 mod reply;
 mod spec;
 

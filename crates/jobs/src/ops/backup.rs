@@ -25,6 +25,9 @@ const COPY: std::time::Duration = std::time::Duration::from_secs(86_400);
 /// Name of the step that records why an export is given up. A new master that finds it goes on clearing away.
 const GIVEN_UP: &str = "given-up";
 
+/// Version of the format of [`Exported`].
+const FORMAT: u32 = 1;
+
 /// What is written beside the disks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Exported {
@@ -34,6 +37,21 @@ pub struct Exported {
     pub instance: Instance,
     /// Its disks, as they are in the export.
     disks: Vec<DiskRef>,
+}
+
+impl Exported {
+    /// Reads the `config.json` of the export `name`. Its version is read first: a newer one may have any other fields.
+    fn parse(name: &str, config: &str) -> Result<Self, Failure> {
+        let unreadable = |error| Failure::failed(format!("the export of '{name}' can't be read: {error}"));
+        let config: Value = serde_json::from_str(config).map_err(unreadable)?;
+        if let Some(version) = config["version"].as_u64().filter(|version| *version > FORMAT.into()) {
+            return Err(wrong_state(format!(
+                "The export of '{name}' was made by a newer version of Cardume (format {version}; this version reads formats \
+                 up to {FORMAT}). Nothing was changed. Upgrade this cluster, then import it"
+            )));
+        }
+        serde_json::from_value(config).map_err(unreadable)
+    }
 }
 
 /// What is to be done.
@@ -129,7 +147,7 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
         .into());
     }
     let copies = disks(&state, instance).iter().map(|disk| copy_of(ctx, disk)).collect();
-    let exported = Exported { version: 1, instance: instance.clone(), disks: copies };
+    let exported = Exported { version: FORMAT, instance: instance.clone(), disks: copies };
     Ok(Plan { id: instance.id, runs, from: instance.primary, to, exported })
 }
 
@@ -291,11 +309,7 @@ pub async fn source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Expor
     };
     for node in nodes {
         match ctx.call(node, Call::ReadExport { name: name.clone() }).await {
-            Ok(Reply::Export(Some(config))) => {
-                let exported: Exported = serde_json::from_str(&config)
-                    .map_err(|error| Failure::failed(format!("the export of '{name}' can't be read: {error}")))?;
-                return Ok((node, exported));
-            }
+            Ok(Reply::Export(Some(config))) => return Ok((node, Exported::parse(&name, &config)?)),
             Ok(Reply::Export(None)) => {}
             Ok(other) => return Err(instance::unexpected(&other)),
             Err(Halt::Failed(_)) if op.src_node.is_none() => {}
@@ -379,5 +393,18 @@ pub async fn clear(ctx: &Context, instance: &Instance, from: NodeId, exported: &
     match from == instance.primary {
         true => Ok(()),
         false => ctx.step("fetched", || remove_copies(ctx, instance.primary, &exported.disks)).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_export_of_a_newer_version_is_called_that() {
+        let refusal = Exported::parse("vm1", r#"{"version": 2, "machine": {}}"#).unwrap_err();
+        assert!(refusal.text.contains("newer version of Cardume (format 2;"), "{refusal}");
+        let refusal = Exported::parse("vm1", r#"{"version": 1, "machine": {}}"#).unwrap_err();
+        assert!(refusal.text.contains("can't be read"), "{refusal}");
     }
 }

@@ -328,7 +328,7 @@ pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
         Ok(None) => {}
         Ok(Some(why)) => {
             ctx.warn(format!(
-                "Node {name} could not be told that it was removed ({why}); stop its daemon and clear its state directory before it is used again"
+                "Node {name} could not be told that it was removed ({why}); before it is used again, stop its daemon and move the directory 'identity' out of its state directory"
             ))
             .await?;
         }

@@ -108,6 +108,9 @@ where
             let met = tokio::time::timeout(HELLO_TIME, meet(acceptor, &identity, stream)).await;
             match met {
                 Ok(Ok((node, incoming))) => route(node, incoming),
+                Ok(Err(LinkError::Decode(error @ wire::DecodeError::Version(_)))) => {
+                    tracing::warn!(%from, %error, "replication connection refused: the nodes run different versions");
+                }
                 Ok(Err(error)) => tracing::debug!(%from, error = %Chain(&error), "replication connection dropped"),
                 Err(_) => {
                     tracing::debug!(%from, "replication connection dropped: it took too long to say what it wants");

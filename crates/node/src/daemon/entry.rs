@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::NodeInfo;
+use model::{Command, Level, NodeId, Proposal};
 use opcodes::wire::{Init, Join};
 use opcodes::{ErrorCode, Failure};
 
@@ -36,7 +37,12 @@ impl Daemon {
         let mut statuses = log.watch_status();
         statuses.wait_for(|status| status.is_leader).await.map_err(|error| unfounded(&error))?;
         drop(statuses);
+        let at = founding.proposal.at;
         log.propose(founding.proposal).await.map_err(|error| unfounded(&error))?;
+        // A new cluster has nothing to go back to. Nobody is master yet, which counts as term 0.
+        let commands = vec![Command::SetLevel { level: Level::MAX, stamped: [NodeId(identity.node_id())].into() }];
+        let raise = Proposal { incarnation: log.state().incarnation, office: Some(0), at, commands };
+        log.propose(raise).await.map_err(|error| unfounded(&error))?;
         // Only now: with an identity the node is in the cluster for good.
         self.home.settle(&identity)?;
         self.enter(identity, (log, client)).await?;

@@ -35,7 +35,8 @@ pub enum StartError {
     /// The node is in a cluster, but has nothing of its log.
     #[error(
         "this node's copy of the cluster's log is missing from {}, and without it the node must not vote; \
-         take it out of the cluster on the master, clear the state directory and add it again",
+         remove it from the cluster on the master, move the directory 'identity' out of its state directory and add it \
+         again. Keep the rest of the state directory: it has the replicas of mirrored disks",
         .0.display()
     )]
     LogMissing(PathBuf),

@@ -219,6 +219,8 @@ impl Daemon {
         duties.spawn(self.essential("reporting this boot", crate::lives::report_boot(Arc::clone(&member))));
         duties.spawn(self.essential("reporting guests that end", crate::lives::report_ends(Arc::clone(&member))));
         duties.spawn(self.essential("minding its vote", Arc::clone(&member).watch_vote()));
+        let check_state = crate::upgrade::compare::check_own_state(Arc::clone(&member));
+        duties.spawn(self.essential("comparing its state", check_state));
         duties.spawn(watch_log(Arc::clone(&member), self.failed.clone()));
         let mut watchers = JoinSet::new();
         watchers.spawn(watch_membership(Arc::downgrade(self), Arc::clone(&member)));

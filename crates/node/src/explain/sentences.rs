@@ -31,6 +31,10 @@ pub fn sentence(state: &State, record: &Record, before: &[&Record]) -> String {
         Happening::Armed { node: id, armed: false } => {
             format!("{} is not armed any more: only an operator can say that it is dead.", node(id))
         }
+        Happening::StateRepaired { node: id, index } => format!(
+            "The cluster state on {} differed from the majority's at Raft log index {index}, and was replaced by it.",
+            node(id)
+        ),
         Happening::TakenOver { name, from, to, run, reason, .. } if from == to => {
             format!("{name} was given to {} again, in its new life (run {run}): {}", node(to), full(reason))
         }

@@ -69,6 +69,7 @@ fn about(what: &Happening) -> Option<(InstanceId, &str)> {
         | Happening::NodeOff { .. }
         | Happening::NodeJoined { .. }
         | Happening::Armed { .. }
+        | Happening::StateRepaired { .. }
         | Happening::Founded { .. } => None,
     }
 }
@@ -80,6 +81,7 @@ fn of_nodes(what: &Happening) -> Option<NodeId> {
         | Happening::NodeDead { node, .. }
         | Happening::NodeOff { node, .. }
         | Happening::NodeJoined { node, .. }
+        | Happening::StateRepaired { node, .. }
         | Happening::Armed { node, .. } => Some(*node),
         _ => None,
     }

@@ -31,6 +31,7 @@ use crate::home::Home;
 use crate::leases::Voting;
 use crate::office::Office;
 use crate::recovery::greeting::{Greeting, Relation};
+use crate::upgrade::report::Reporter;
 
 /// Paths on the port between nodes.
 const AGENT_PATH: &str = "/agent";
@@ -74,6 +75,7 @@ pub struct Member {
     pub office: watch::Sender<Option<Arc<Office>>>,
     /// This process as a voter about leases.
     pub(crate) voting: Voting,
+    pub(crate) reporter: Reporter,
     gate: Mutex<Gate>,
     /// Set when this node has to forget the cluster.
     leave: watch::Sender<bool>,
@@ -103,6 +105,7 @@ impl Member {
             agent,
             office: watch::Sender::new(None),
             voting: Voting::new(boottime()),
+            reporter: Reporter::default(),
             gate: Mutex::default(),
             leave: watch::Sender::new(false),
             overtaken: watch::Sender::new(None),
@@ -186,8 +189,8 @@ impl Member {
         let text = |node: NodeId| {
             format!(
                 "node '{0}' went on apart from node '{1}', by 'master-failover --no-voting' while others lived. They refuse each other. \
-                 Decide who stays; on the other one stop the daemon and clear its state directory, then \
-                 'gnt-node remove {0}' and 'gnt-node add {0}'",
+                 Decide who stays; on the other one stop the daemon and move the directory 'identity' out of its state \
+                 directory, then 'gnt-node remove {0}' and 'gnt-node add {0}'",
                 state.node_name(node),
                 self.name()
             )
@@ -208,7 +211,7 @@ impl Member {
             Some(node) => format!("This node is in the cluster {name} already, as '{}'", node.name),
             None => format!(
                 "This node was in the cluster {name} and could not be told that it was removed; \
-                 stop its daemon, clear its state directory, start it and try again"
+                 stop its daemon, move the directory 'identity' out of its state directory, start it and try again"
             ),
         };
         Failure::refused(ErrorCode::WrongState, text)
@@ -227,6 +230,8 @@ impl Member {
         order: Envelope<Call>,
         within: Duration,
     ) -> Result<Reply, jobs::CallError> {
+        let allowed = self.state().require(order.payload.since(), format_args!("The call '{}'", order.payload.name()));
+        allowed.map_err(|rejection| jobs::CallError::Failed(rejection.into()))?;
         if node == self.id {
             self.pass(&order).map_err(|_| jobs::CallError::Deposed)?;
             let carried_out = self.carry_out(order.payload);

@@ -20,6 +20,7 @@ use crate::guard::LEASE_PATH;
 use crate::leases::{CONFIRM_PATH, FENCE_PATH};
 use crate::recovery::greeting::{self, Greeting};
 use crate::transport::RAFT_PATH;
+use crate::upgrade::{compare, finish, report};
 use crate::{authority, migration};
 
 /// The other nodes' side of this node.
@@ -86,6 +87,9 @@ impl rpc::Service for PeerService {
                 let millis = member.open_letter(&body)?;
                 rpc::server::to_json(&authority::read_index(member, Duration::from_millis(millis)).await)
             }
+            report::PATH => rpc::server::to_json(&report::own(member, member.open_letter(&body)?).await),
+            compare::STATE_PATH => compare::supply(member, member.open_letter(&body)?).await,
+            finish::STAMP_PATH => rpc::server::to_json(&finish::stamp(member, member.open_letter(&body)?).await?),
             other => Err(Fault::new(FaultKind::NotFound, format!("there is no call {other}"))),
         }
     }

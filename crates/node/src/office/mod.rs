@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use consensus::ProposeError;
+use consensus::{Committed, ProposeError};
 use failover::{Failover, STRICT_VOTERS};
 use ha::Times;
 use jobs::agent::{Call, Reply};
@@ -67,15 +67,26 @@ pub async fn lead(member: Arc<Member>) {
     let mut statuses = member.log.watch_status();
     // A daemon that was killed as master may have left the address behind.
     drop_address(&member).await;
+    let mut faults = member.log.watch_fault();
+    // A term that this node was master in, and gave up because of a fault of its state. It is not resumed: the new lease
+    // server would not know what the old one has granted.
+    let mut resigned = None;
     loop {
         let (leads, term) = {
             let status = statuses.borrow_and_update();
             (status.is_leader, status.term)
         };
         if leads {
+            let is_fit = faults.borrow_and_update().is_none() && resigned != Some(term);
+            let duty =
+                async { if is_fit { serve(Arc::clone(&member), term).await } else { stand_down(&member).await } };
             let closed = tokio::select! {
-                () = serve(Arc::clone(&member), term) => false,
+                () = duty => false,
                 ended = statuses.wait_for(|status| !status.is_leader || status.term != term) => ended.is_err(),
+                Ok(()) = faults.changed(), if is_fit => {
+                    resigned = Some(term);
+                    false
+                }
             };
             drop_address(&member).await;
             if closed {
@@ -85,6 +96,25 @@ pub async fn lead(member: Arc<Member>) {
             return;
         }
     }
+}
+
+/// The other voters that may be master.
+fn candidates(member: &Member) -> BTreeSet<NodeId> {
+    let state = member.state();
+    let may = |id: &NodeId| *id != member.id && state.nodes.get(id).is_some_and(|node| node.may_be_master());
+    member.log.status().voters.into_iter().filter(may).collect()
+}
+
+/// Passes Raft leadership on, as a leader whose state has a fault must (protocol, U6). If no candidate takes it any voter
+/// will do: a witness hands it back, in a new term.
+async fn stand_down(member: &Member) {
+    if member.log.transfer_to_any(&candidates(member), TRANSFER).await.is_err() {
+        let others = member.log.status().voters.into_iter().filter(|id| *id != member.id).collect();
+        if let Err(error) = member.log.transfer_to_any(&others, TRANSFER).await {
+            tracing::info!(%error, "no other voter can lead yet");
+        }
+    }
+    tokio::time::sleep(TICK).await;
 }
 
 /// Takes the cluster's address off this node, if it is on it.
@@ -142,6 +172,7 @@ async fn serve(member: Arc<Member>, term: u64) {
         office.keep_members(),
         office.keep_queue(),
         office.keep_compared(),
+        office.compare_states_periodically(),
         office.check_leases(),
         office.leave_slow_log(),
         crate::recovery::welcome::welcome(&member),
@@ -157,11 +188,8 @@ async fn take(member: &Arc<Member>, term: u64) -> Option<(Arc<Office>, Inbox)> {
     let state = member.state();
     let cluster = state.cluster.as_ref()?;
     if !state.nodes.get(&member.id)?.may_be_master() {
-        let status = member.log.status();
-        let may = |id: &&NodeId| state.nodes.get(id).is_some_and(|node| node.may_be_master());
-        let candidates = status.voters.iter().filter(may).copied().collect();
         // The master before is likely to be among them, and dead. Without any this goes on as the caretaker, and tries again.
-        if let Err(error) = member.log.transfer_to_any(&candidates, TRANSFER).await {
+        if let Err(error) = member.log.transfer_to_any(&candidates(member), TRANSFER).await {
             tracing::info!(%error, "nobody can take the master's office yet");
         }
         return None;
@@ -427,8 +455,13 @@ impl Office {
 
     /// Changes the state in the name of this office, and tells an outcome that is not known from a refusal.
     pub async fn submit(&self, commands: Vec<Command>) -> Result<Vec<Applied>, Failure> {
+        self.commit_entry(commands).await.map(|committed| committed.applied)
+    }
+
+    /// As [`Self::submit`], with the place of the entry in the log.
+    pub(crate) async fn commit_entry(&self, commands: Vec<Command>) -> Result<Committed, Failure> {
         match self.log().propose(self.proposal(commands)).await {
-            Ok(committed) => Ok(committed.applied),
+            Ok(committed) => Ok(committed),
             Err(ProposeError::Rejected(rejection)) => Err(rejection.into()),
             // It was not even appended.
             Err(ProposeError::NotLeader { .. }) => Err(crate::requests::no_master(&self.member)),

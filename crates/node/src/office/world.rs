@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use consensus::NodeInfo;
 use failover::{Master, Votes};
 use jobs::World;
-use jobs::agent::{Call, Reply};
+use jobs::agent::{Call, Problem, Reply};
 use model::{Applied, Command, JobId, Life, NodeId, State, Timestamp, Uuid};
 use rpc::JoinToken;
 
@@ -112,6 +112,12 @@ impl World for Office {
 
     fn conflicts(&self) -> Vec<String> {
         self.member.conflicts()
+    }
+
+    async fn check_members(&self) -> Vec<Problem> {
+        // If the checkpoint can't be committed, neither can the job's next line, and the next master repeats the check.
+        let Ok((index, reports)) = self.compare_states().await else { return Vec::new() };
+        crate::upgrade::status::problems(&self.member.state(), &self.log().status().configurations, index, &reports)
     }
 
     fn check_certificates(&self) -> Vec<String> {

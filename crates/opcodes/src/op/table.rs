@@ -1,12 +1,14 @@
-//! All opcodes: name, parameters, the one of them that names its object (`on`), and the name of its hooks (`=>`).
+//! All opcodes: name, parameters, the one of them that names its object (`on`), the name of its hooks (`=>`),
+//! and the feature level that introduced it, if not the first (`[since 2]`).
 
+use model::Level;
 use schemars::SchemaGenerator;
 use serde::{Deserialize, Serialize};
 
 use super::*;
 
 macro_rules! opcodes {
-    ($($(#[doc = $doc:literal])+ $id:literal $variant:ident($parameters:ty) $(, on $object:ident)? $(=> $hooks:literal)?;)*) => {
+    ($($(#[doc = $doc:literal])+ $([since $level:literal])? $id:literal $variant:ident($parameters:ty) $(, on $object:ident)? $(=> $hooks:literal)?;)*) => {
         /// An operation with its parameters. As JSON: `{"OP_ID": "OP_INSTANCE_STARTUP", "instance_name": "vm1", …}`.
         #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
         #[serde(tag = "OP_ID")]
@@ -30,6 +32,13 @@ macro_rules! opcodes {
                 }
             }
 
+            /// The feature level that introduced it. An older master could not resume a job that has it.
+            pub fn since(&self) -> Level {
+                match self {
+                    $(Opcode::$variant(_) => opcodes!(@level $($level)?),)*
+                }
+            }
+
             /// The object that it works on, as it stands in lists of jobs.
             pub fn object(&self) -> Option<String> {
                 match self {
@@ -39,6 +48,8 @@ macro_rules! opcodes {
             }
         }
     };
+    (@level) => { Level::FIRST };
+    (@level $level:literal) => { Level($level) };
     (@optional) => { None };
     (@optional $value:literal) => { Some($value) };
 }

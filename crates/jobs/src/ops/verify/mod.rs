@@ -123,6 +123,9 @@ pub async fn config(ctx: &Context, op: Verify) -> Result<Value, Halt> {
     for text in ctx.world().conflicts() {
         report.error("ECLUSTERCFG", "cluster", &cluster.name, text).await?;
     }
+    for problem in ctx.world().check_members().await {
+        report.problem(&problem).await?;
+    }
     if let Some(why) = standing_warning(&state) {
         let text = format!("there is no automatic failover: {why}");
         report.warning("ECLUSTERHA", "cluster", &cluster.name, text).await?;

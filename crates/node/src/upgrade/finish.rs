@@ -1,0 +1,69 @@
+//! `cardume cluster upgrade finish`: raises the feature level (protocol, U2).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use model::{Command, Level, NodeId};
+use opcodes::{ErrorCode, Failure};
+use rpc::{Fault, FaultKind, Lane};
+
+use super::status::status;
+use crate::member::Member;
+use crate::office::Office;
+
+/// Path on the port between nodes. The request has the level that the member is to stamp its store with.
+pub const STAMP_PATH: &str = "/stamp";
+
+/// How long a member may take to stamp its store.
+const STAMP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Answers [`STAMP_PATH`].
+pub async fn stamp(member: &Member, level: Level) -> Result<(), Fault> {
+    member.log.stamp(level).await.map_err(|error| Fault::new(FaultKind::Conflict, error.to_string()))
+}
+
+async fn ask_to_stamp(member: &Member, node: NodeId, level: Level) -> Result<(), String> {
+    if node == member.id {
+        return stamp(member, level).await.map_err(|fault| fault.message);
+    }
+    let address = member.address_of(node).ok_or("it is not in the cluster")?;
+    let request = member.letter(level);
+    let answer = member.client.call_json(node.0, address, Lane::Control, STAMP_PATH, &request, STAMP_TIMEOUT).await;
+    answer.map_err(|error| crate::chain(&error))
+}
+
+impl Office {
+    /// Raises the level to the one that all members support, and returns it. Can be repeated after any failure.
+    pub(crate) async fn finish_upgrade(&self) -> Result<Level, Failure> {
+        let member = &*self.member;
+        let (_, reports) = self.compare_states().await?;
+        let state = member.state();
+        let status = status(&state, &member.log.status().configurations, &reports);
+        if !status.blockers.is_empty() {
+            return Err(Failure::refused(ErrorCode::WrongState, status.refusal()));
+        }
+        let level = status.target;
+        if level == state.level {
+            return Ok(level);
+        }
+        let interrupted = |cause: String| {
+            format!(
+                "The upgrade was not finished: {cause}. Nodes that have stamped their stores can't go back to the older \
+                 version; 'cardume cluster upgrade status' shows them. Run 'cardume cluster upgrade finish' again"
+            )
+        };
+        let stamped: BTreeSet<NodeId> = reports.into_keys().collect();
+        let stamps = stamped.iter().map(|node| async {
+            let failed = |why| format!("node {} has not stamped its store ({why})", state.node_name(*node));
+            ask_to_stamp(member, *node, level).await.map_err(failed)
+        });
+        futures::future::try_join_all(stamps).await.map_err(|cause| Failure::failed(interrupted(cause)))?;
+        match self.submit(vec![Command::SetLevel { level, stamped }]).await {
+            Ok(_) => {
+                tracing::info!(%level, "the feature level was raised");
+                Ok(level)
+            }
+            Err(failure) => Err(Failure { text: interrupted(failure.text), ..failure }),
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! What a member reports about its version and its copy of the state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::{Checkpoint, StateFault, StateHash};
+use model::{Level, NodeId, State};
+use rpc::{CallError, FaultKind, Lane};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+
+use crate::member::Member;
+
+/// Path on the port between nodes. The request has the index of a checkpoint to wait for, or 0.
+pub const PATH: &str = "/report";
+
+/// How long a member waits until it has applied the checkpoint that it is asked about.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a member may take to report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The only release that does not have [`PATH`].
+const FIRST_RELEASE: &str = "0.1.0";
+
+/// A member's answer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    pub version: String,
+    /// The highest feature level that its build supports.
+    pub supported: Level,
+    /// See [`consensus::Log::stamped`].
+    pub stamped: Level,
+    /// Its newest checkpoint.
+    pub checkpoint: Option<Checkpoint>,
+    pub fault: Option<StateFault>,
+    /// Index of the checkpoint at which this daemon last repaired its state.
+    pub repaired: Option<u64>,
+}
+
+/// Every node's report, or why there is none.
+pub type Reports = BTreeMap<NodeId, Result<Report, String>>;
+
+/// What a member remembers for its reports.
+#[derive(Default)]
+pub struct Reporter {
+    /// The state that was hashed last. Locked while a hash is computed, so that one is computed for all who ask.
+    hashed: Mutex<Option<(Arc<State>, StateHash)>>,
+    /// See [`Report::repaired`].
+    pub(super) repaired: Mutex<Option<u64>>,
+}
+
+/// This member's newest checkpoint.
+pub(super) async fn checkpoint(member: &Member) -> Option<Checkpoint> {
+    let view = member.log.watch_checkpoint().borrow().clone()?;
+    let mut hashed = member.reporter.hashed.lock().await;
+    if hashed.as_ref().is_none_or(|(state, _)| !Arc::ptr_eq(state, &view.state)) {
+        let state = Arc::clone(&view.state);
+        let hash = rpc::aside(move || StateHash::of(&state)).await;
+        *hashed = Some((view.state, hash.inspect_err(|error| tracing::error!(%error, "can't hash the state")).ok()?));
+    }
+    hashed.as_ref().map(|(_, hash)| Checkpoint { index: view.index, hash: hash.clone() })
+}
+
+/// This member's report, once it has a checkpoint at `index` or later, or has waited for that in vain.
+pub async fn own(member: &Member, index: u64) -> Report {
+    let mut checkpoints = member.log.watch_checkpoint();
+    let reached = checkpoints.wait_for(|view| view.as_ref().map_or(0, |view| view.index) >= index);
+    drop(tokio::time::timeout(CHECKPOINT_TIMEOUT, reached).await);
+    let checkpoint = checkpoint(member).await;
+    let fault = member.log.watch_fault().borrow().clone();
+    let repaired = *member.reporter.repaired.lock().await;
+    let version = crate::VERSION.into();
+    Report { version, supported: Level::MAX, stamped: member.log.stamped(), checkpoint, fault, repaired }
+}
+
+/// Asks a member, which may be this one.
+pub(super) async fn ask(member: &Member, node: NodeId, index: u64) -> Result<Report, String> {
+    if node == member.id {
+        return Ok(own(member, index).await);
+    }
+    let address = member.address_of(node).ok_or("it is not in the cluster")?;
+    match member.client.call_json(node.0, address, Lane::Control, PATH, &member.letter(index), REPORT_TIMEOUT).await {
+        Ok(report) => Ok(report),
+        Err(CallError::Refused { fault, .. }) if fault.kind == FaultKind::NotFound => {
+            Ok(Report { version: FIRST_RELEASE.into(), ..Report::default() })
+        }
+        Err(error) => Err(crate::chain(&error)),
+    }
+}
+
+/// Asks all nodes at once: voters, learners, witnesses, and those that are marked offline.
+pub async fn collect(member: &Member, index: u64) -> Reports {
+    let nodes: Vec<NodeId> = member.state().nodes.keys().copied().collect();
+    let asked = nodes.into_iter().map(|node| async move { (node, ask(member, node, index).await) });
+    futures::future::join_all(asked).await.into_iter().collect()
+}

@@ -1,0 +1,176 @@
+//! From the members' reports to what `cardume cluster upgrade status` and `gnt-cluster verify` say. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use consensus::{Checkpoint, StateFault};
+use jobs::agent::Problem;
+use model::{Level, NodeId, State};
+use opcodes::upgrade::{NodeUpgrade, StateCheck, UpgradeStatus};
+
+use super::report::{Report, Reports};
+
+/// How many jobs a message names.
+const NAMED_JOBS: usize = 5;
+
+/// How each reporting member's state compares with the majority's.
+fn checks(voters: &[BTreeSet<NodeId>], reports: &Reports) -> BTreeMap<NodeId, StateCheck> {
+    let checkpoint =
+        |(node, report): (&NodeId, &Result<Report, String>)| Some((*node, report.clone().ok()?.checkpoint?));
+    let checkpoints: BTreeMap<NodeId, Checkpoint> = reports.iter().filter_map(checkpoint).collect();
+    let majority = consensus::majority(voters, &checkpoints);
+    let check = |report: &Report| {
+        let contradicts = |other: &Checkpoint| {
+            report.checkpoint.as_ref().is_some_and(|own| own.index == other.index && own.hash != other.hash)
+        };
+        match majority {
+            _ if matches!(report.fault, Some(StateFault::Diverged(_))) => StateCheck::Differs,
+            Some(majority) if report.checkpoint.as_ref() == Some(majority) => StateCheck::Same,
+            Some(majority) if contradicts(majority) => StateCheck::Differs,
+            None if checkpoints.values().any(contradicts) => StateCheck::Undecided,
+            _ => StateCheck::Unknown,
+        }
+    };
+    reports.iter().map(|(node, report)| (*node, report.as_ref().map_or(StateCheck::Unknown, check))).collect()
+}
+
+/// What is wrong with a member's state, and what to do.
+fn state_problem(check: StateCheck) -> Option<&'static str> {
+    match check {
+        StateCheck::Same | StateCheck::Unknown => None,
+        StateCheck::Differs => Some(
+            "its copy of the cluster state differs from the majority's; it fetches the majority's by itself, and can't be \
+             master until then",
+        ),
+        StateCheck::Undecided => Some(
+            "its copy of the cluster state differs from another node's, and no majority of the voters agrees on one; see \
+             'States that differ' in the manual's page on upgrades",
+        ),
+    }
+}
+
+/// How far an upgrade is. `voters`: [`consensus::Status::configurations`].
+pub fn status(state: &State, voters: &[BTreeSet<NodeId>], reports: &Reports) -> UpgradeStatus {
+    let checks = checks(voters, reports);
+    let target = reports.values().flatten().map(|report| report.supported).fold(state.level, Level::max);
+    let (mut nodes, mut blockers) = (Vec::new(), Vec::new());
+    for (id, report) in reports {
+        let node = state.node_name(*id);
+        match report {
+            Err(why) => {
+                blockers.push(format!("Node {node} does not answer ({why}): start it, or remove it from the cluster"))
+            }
+            Ok(report) if report.supported < target => blockers.push(format!(
+                "Node {node} supports feature level {} only: install the new version there",
+                report.supported
+            )),
+            Ok(_) => blockers.extend(state_problem(checks[id]).map(|problem| format!("Node {node}: {problem}"))),
+        }
+        let report = report.as_ref().ok();
+        nodes.push(NodeUpgrade {
+            node,
+            version: report.map(|report| report.version.clone()),
+            supported: report.map(|report| report.supported),
+            stamped: report.map(|report| report.stamped),
+            state: checks[id],
+        });
+    }
+    let jobs: Vec<String> = state.jobs_in_progress().take(NAMED_JOBS).map(|job| job.id.to_string()).collect();
+    if !jobs.is_empty() {
+        blockers.push(format!("Jobs are in progress ({}): wait for their end, or cancel them", jobs.join(", ")));
+    }
+    if target == state.level {
+        blockers.clear();
+    }
+    UpgradeStatus { level: state.level, target, nodes, blockers }
+}
+
+/// What `gnt-cluster verify` says after a checkpoint at `index`.
+pub fn problems(state: &State, voters: &[BTreeSet<NodeId>], index: u64, reports: &Reports) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let mut add = |code: &str, kind: &str, name: String, text: String, warning| {
+        problems.push(Problem { code: code.into(), kind: kind.into(), name, text, warning });
+    };
+    for (id, check) in checks(voters, reports) {
+        let Ok(report) = &reports[&id] else { continue };
+        let (text, warning) = match (&report.fault, state_problem(check)) {
+            (Some(fault @ StateFault::Newer(_)), _) => (fault.to_string(), false),
+            _ if report.repaired == Some(index) => {
+                ("its copy of the cluster state differed from the majority's, and was replaced".into(), true)
+            }
+            (_, Some(problem)) => (problem.into(), false),
+            (_, None) => continue,
+        };
+        add("ENODESTATE", "node", state.node_name(id), text, warning);
+    }
+    let target = status(state, voters, reports).target;
+    if let Some(cluster) = state.cluster.as_ref().filter(|_| target > state.level) {
+        let text =
+            format!("the upgrade to feature level {target} is not finished; see 'cardume cluster upgrade status'");
+        add("ECLUSTERUPGRADE", "cluster", cluster.name.clone(), text, true);
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use consensus::StateHash;
+    use model::testing::cluster_of;
+
+    use super::*;
+
+    /// A node a character. `a`, `b`, `c`: this build, with that state; `1`: the first release; `3`: a later one; `-`: silent.
+    fn reports(nodes: &str) -> Reports {
+        let report = |node: char| {
+            let hash = StateHash::of(&State { last_run: node.into(), ..State::default() }).unwrap();
+            let checkpoint = node.is_alphabetic().then_some(Checkpoint { index: 9, hash });
+            let supported = Level(node.to_digit(10).unwrap_or(2));
+            if node == '-' { Err("timeout".into()) } else { Ok(Report { supported, checkpoint, ..Report::default() }) }
+        };
+        (1..).map(NodeId).zip(nodes.chars().map(report)).collect()
+    }
+
+    fn voters() -> Vec<BTreeSet<NodeId>> {
+        vec![(1..=3).map(NodeId).collect()]
+    }
+
+    #[test]
+    fn every_node_has_to_be_there_with_the_newest_version_and_the_same_state() {
+        for (nodes, target, expected) in [
+            ("aaaa", 2, vec![]),
+            ("1111", 1, vec![]),
+            ("11-1", 1, vec![]),
+            ("a1aa", 2, vec!["Node node02 supports feature level 1 only"]),
+            ("aaa-", 2, vec!["Node node04 does not answer"]),
+            ("baaa", 2, vec!["Node node01: its copy of the cluster state differs from the majority's"]),
+            ("3331", 3, vec!["Node node04 supports feature level 1 only"]),
+        ] {
+            let status = status(&cluster_of("cccc"), &voters(), &reports(nodes));
+            assert_eq!((status.target, status.blockers.len()), (Level(target), expected.len()), "{nodes}: {status:?}");
+            for (blocker, expected) in status.blockers.iter().zip(expected) {
+                assert!(blocker.starts_with(expected), "{nodes}: {blocker}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_missing_hash_is_no_difference_and_without_a_majority_nobody_is_blamed() {
+        use StateCheck::*;
+        for (nodes, expected) in [
+            ("aa1b", [Same, Same, Unknown, Differs]),
+            ("a-1a", [Unknown, Unknown, Unknown, Unknown]),
+            ("ab1-", [Undecided, Undecided, Unknown, Unknown]),
+        ] {
+            assert_eq!(checks(&voters(), &reports(nodes)).into_values().collect::<Vec<_>>(), expected, "{nodes}");
+        }
+    }
+
+    #[test]
+    fn verify_names_a_state_that_differs_and_an_upgrade_that_is_not_finished() {
+        let found = |nodes| -> Vec<String> {
+            let problems = problems(&cluster_of("ccc"), &voters(), 9, &reports(nodes));
+            problems.iter().map(|it| format!("{} {} {}", it.code, it.kind, it.warning)).collect()
+        };
+        assert_eq!(found("aba"), ["ENODESTATE node false", "ECLUSTERUPGRADE cluster true"]);
+        assert_eq!(found("111"), [""; 0]);
+    }
+}

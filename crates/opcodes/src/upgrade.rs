@@ -1,0 +1,62 @@
+//! The reply to [`Request::UpgradeStatus`](crate::wire::Request::UpgradeStatus).
+
+use model::Level;
+use serde::{Deserialize, Serialize};
+
+/// How far a rolling upgrade is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpgradeStatus {
+    /// The cluster's feature level.
+    pub level: Level,
+    /// The highest level that a node supports. Equal to `level` where there is nothing to finish.
+    pub target: Level,
+    /// All nodes, witnesses included.
+    pub nodes: Vec<NodeUpgrade>,
+    /// What keeps the upgrade from being finished, and what to do about it; a sentence each.
+    pub blockers: Vec<String>,
+}
+
+impl UpgradeStatus {
+    /// The blockers, a line each.
+    pub fn blocker_list(&self) -> String {
+        self.blockers.iter().map(|blocker| format!("\n  - {blocker}")).collect()
+    }
+
+    /// What `finish` says while there are blockers.
+    pub fn refusal(&self) -> String {
+        format!(
+            "The upgrade to feature level {} can't be finished yet. Nothing was changed.{}",
+            self.target,
+            self.blocker_list()
+        )
+    }
+}
+
+/// One node of an [`UpgradeStatus`]. The options are `None` for a node that does not answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeUpgrade {
+    /// Its name.
+    pub node: String,
+    /// The version of its daemon.
+    pub version: Option<String>,
+    /// The highest level that this version supports.
+    pub supported: Option<Level>,
+    /// The level that its store is stamped with: it can't go back to a version that supports less.
+    pub stamped: Option<Level>,
+    /// Its copy of the state at the newest checkpoint.
+    pub state: StateCheck,
+}
+
+/// How a node's copy of the state compares with the majority's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StateCheck {
+    /// It is the same.
+    Same,
+    /// It differs, and the node fetches the majority's.
+    Differs,
+    /// It differs from another node's, and no majority of the voters agrees.
+    Undecided,
+    /// There is no hash to compare.
+    Unknown,
+}
