@@ -25,6 +25,7 @@ mod recovery;
 mod site;
 mod support;
 mod takeover;
+mod upgrade;
 mod verify;
 mod vigil;
 mod volumes;

@@ -72,11 +72,16 @@ pub fn up(nodes: u8, witness: bool) -> Cluster {
 }
 
 fn up_with(nodes: u8, witness: bool, faulty_disks: bool) -> Cluster {
+    up_configured(nodes, witness, |config| config.faulty_disks = faulty_disks)
+}
+
+/// As [`up`], with a change to the lab's configuration.
+pub fn up_configured(nodes: u8, witness: bool, change: impl FnOnce(&mut Config)) -> Cluster {
     let lock = LabLock::shared().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
     BETWEEN_LOOKS.store(20, Ordering::Relaxed);
     let guests = Guests::find().unwrap_or_else(|missing| panic!("the tests of a cluster can't run: {missing}"));
-    let mut config =
-        Config { dir: lock.dir().into(), nodes, witness, binary: binary(), faulty_disks, ..Config::default() };
+    let mut config = Config { dir: lock.dir().into(), nodes, witness, binary: binary(), ..Config::default() };
+    change(&mut config);
     config.daemon.extend(guests.daemon_options());
     // Where each node has a folder of its own.
     config.daemon.extend(["--hooks-dir=/run/hooks", "--restricted-commands=/run/restricted"].map(str::to_owned));
@@ -145,7 +150,7 @@ pub fn emulated(xen: bool) -> Cluster {
     cluster
 }
 
-fn form(cluster: Cluster, options: &[&str]) -> Cluster {
+pub fn form(cluster: Cluster, options: &[&str]) -> Cluster {
     let parameters = Guests::find().unwrap().parameters();
     let usual = ["--enabled-hypervisors=kvm,fake", "--master-netdev=br0", "-H", &parameters];
     cluster.form(&[&usual, options].concat()).expect("a cluster");

@@ -60,6 +60,11 @@ impl<'a> Vigil<'a> {
         self.guest.wait(ANSWERS, PATIENCE).unwrap();
     }
 
+    /// How often it has booted since that moment, which is after the last [`Self::is_sound`].
+    pub fn boots_since(&self, since: Moment) -> usize {
+        self.guest.boots_since(since.at)
+    }
+
     /// The node on which its process runs now.
     pub fn home(&self) -> Option<String> {
         self.runs.so_far().home(self.name)

@@ -5,3 +5,4 @@ pub mod systems;
 mod third;
 mod torture;
 mod unfenced;
+mod upgrade;

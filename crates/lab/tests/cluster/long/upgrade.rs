@@ -1,0 +1,222 @@
+//! Rolling upgrades with two real programs: the released one, which `CARDUME_RELEASED_BIN` names, and this build.
+
+use std::fs;
+use std::path::PathBuf;
+
+use lab::{Api, Part};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::Value;
+
+use crate::support::*;
+use crate::vigil::{Moment, Vigil, other};
+
+const RELEASED: &str = "0.1.0";
+const CURRENT: &str = env!("CARGO_PKG_VERSION");
+
+/// In a node's state directory: the path of the program that is installed there.
+const INSTALLED: &str = "installed";
+
+fn released_binary() -> PathBuf {
+    std::env::var_os("CARDUME_RELEASED_BIN")
+        .expect("CARDUME_RELEASED_BIN; scripts/released.sh builds that program")
+        .into()
+}
+
+/// The shell's words for the program that a node has: at first the released one.
+fn program() -> String {
+    format!("\"$(cat /var/lib/cardume/{INSTALLED} 2>/dev/null || echo '{}')\"", released_binary().display())
+}
+
+/// Nodes with the released program, in no cluster yet.
+fn released_nodes(nodes: u8) -> Cluster {
+    up_configured(nodes, true, |config| {
+        let start = ["sh".into(), "-c".into(), format!("exec {} \"$@\"", program()), "sh".into()];
+        config.daemon.splice(..1, start);
+    })
+}
+
+/// The lab restarts a guard more slowly than systemd does, so leases are long.
+fn released_cluster() -> Cluster {
+    form(released_nodes(2), &["--lease=8000"])
+}
+
+fn version_of(cluster: &Cluster, node: &str) -> Option<String> {
+    Some(Api::of(&cluster.at(node)).ok()?.status().ok()?.version)
+}
+
+/// Does what the package does: replaces the program and restarts the guard, which restarts the daemon.
+fn replace_program(cluster: &Cluster, node: &str, version: &str) {
+    let program = if version == RELEASED { released_binary() } else { "cardume".into() };
+    fs::write(cluster.at(node).state_dir().join(INSTALLED), program.to_str().unwrap()).unwrap();
+    kill(Pid::from_raw(cluster.at(node).pid_of(&Part::Guard).unwrap().expect("a guard")), Signal::SIGTERM).unwrap();
+}
+
+/// One step of the manual's procedure.
+fn install(cluster: &Cluster, node: &str, version: &str) {
+    println!("installing {version} on {node}");
+    replace_program(cluster, node, version);
+    eventually("the daemon has the other version", || version_of(cluster, node).as_deref() == Some(version));
+    cluster.wait_for_master(node);
+    cluster.wait_for_sync(node);
+    cluster.wait_for_arming(node).unwrap();
+}
+
+/// Runs a command of the node's own program.
+#[track_caller]
+fn command(cluster: &Cluster, node: &str, words: &str) -> String {
+    cluster.ok(node, &format!("{} {words}", program()))
+}
+
+fn status(cluster: &Cluster, node: &str) -> Value {
+    serde_json::from_str(&cluster.ok(node, "cardume cluster upgrade status --json")).unwrap()
+}
+
+fn migrate_and_change_master(cluster: &Cluster, vigil: &Vigil<'_>) {
+    let target = other(&vigil.home().expect("it runs"));
+    command(cluster, target, "instance migrate -f vm1");
+    eventually("the guest has moved", || vigil.home().as_deref() == Some(target));
+    let next = other(&cluster.master("witness"));
+    command(cluster, next, "cluster master-failover");
+    eventually("the master has changed", || cluster.master("witness") == next);
+}
+
+/// Upgrades the nodes in this order and downgrades them in the same one. Of the four stages with mixed versions each has a
+/// migration and a change of master, and the one numbered `death` the death of the guest's node as well.
+fn up_and_down(order: [&str; 3], death: usize) {
+    let cluster = released_cluster();
+    let mut vigil = Vigil::over_new_guest(&cluster, "node02");
+    let mut stage = 0;
+    for version in [CURRENT, RELEASED] {
+        for node in order {
+            let (begun, is_mixed) = (Moment::now(), node != order[2]);
+            install(&cluster, node, version);
+            if is_mixed {
+                migrate_and_change_master(&cluster, &vigil);
+                stage += 1;
+            }
+            vigil.answers();
+            assert_eq!(vigil.boots_since(begun), 0, "with {version} on {node}");
+            vigil.is_sound();
+            if is_mixed && stage == death {
+                let (home, died) = (vigil.home().expect("it runs"), Moment::now());
+                cluster.wait_for_sync(&home);
+                cluster.kill(&home).unwrap();
+                vigil.moved(other(&home), died);
+                cluster.start(&home).unwrap();
+                cluster.wait_for_master(&home);
+                cluster.wait_for_sync(&home);
+                assert_eq!(vigil.boots_since(died), 1);
+                vigil.is_sound();
+            }
+        }
+        if version == CURRENT {
+            // Three states that two programs have built in turn.
+            let verify = cluster.ok("node01", "gnt-cluster verify --error-codes");
+            assert!(verify.contains("WARNING:ECLUSTERUPGRADE") && !verify.contains("ENODESTATE"), "{verify}");
+            let status = status(&cluster, "witness");
+            let nodes = status["nodes"].as_array().unwrap();
+            assert!(nodes.iter().all(|node| node["state"] == "same" && node["stamped"] == 1), "{status}");
+        }
+    }
+    drop(vigil);
+    cluster.stop_and_compare("witness", "vm1");
+    cluster.assert_whole("witness");
+}
+
+#[test]
+fn node01_node02_witness() {
+    up_and_down(["node01", "node02", "witness"], 1);
+}
+
+#[test]
+fn node01_witness_node02() {
+    up_and_down(["node01", "witness", "node02"], 2);
+}
+
+#[test]
+fn node02_node01_witness() {
+    up_and_down(["node02", "node01", "witness"], 3);
+}
+
+#[test]
+fn node02_witness_node01() {
+    up_and_down(["node02", "witness", "node01"], 4);
+}
+
+#[test]
+fn witness_node01_node02() {
+    up_and_down(["witness", "node01", "node02"], 1);
+}
+
+#[test]
+fn witness_node02_node01() {
+    up_and_down(["witness", "node02", "node01"], 2);
+}
+
+#[test]
+fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
+    let cluster = released_cluster();
+    let mut vigil = Vigil::over_new_guest(&cluster, "node02");
+    let begun = Moment::now();
+    let store = cluster.at("witness").state_dir().join("raft/raft.redb");
+    cluster.stop("witness").unwrap();
+    let unstamped = fs::read(&store).unwrap();
+    cluster.start("witness").unwrap();
+    cluster.wait_for_master("witness");
+
+    // The master is still of the released version.
+    install(&cluster, "node02", CURRENT);
+    println!("{}", cluster.ok("node02", "cardume cluster upgrade status"));
+    let finish = "cardume cluster upgrade finish";
+    cluster.refused(
+        "node02",
+        finish,
+        1,
+        &["Nothing was changed", "node01 supports feature level 1", "witness supports"],
+    );
+    install(&cluster, "node01", CURRENT);
+    install(&cluster, "witness", CURRENT);
+    cluster.wait_for_jobs("node02");
+    assert!(cluster.ok("node02", finish).contains("is finished"));
+    cluster.assert_whole("node02");
+
+    let logs = |node: &str, words: &str| {
+        let logged = || fs::read_to_string(cluster.at(node).daemon_log()).unwrap().contains(words);
+        eventually(&format!("{node} logs '{words}'"), logged);
+    };
+    replace_program(&cluster, "witness", RELEASED);
+    logs("witness", "has format 2, this version knows formats up to 1");
+
+    // Not even with a store from before, which nobody should restore.
+    cluster.stop("witness").unwrap();
+    fs::write(&store, unstamped).unwrap();
+    cluster.start("witness").unwrap();
+    logs(&cluster.master("node02"), "the cluster is at feature level 2, which the version on node 3 does not support");
+
+    cluster.ok("node01", "gnt-instance migrate -f vm1");
+    vigil.answers();
+    assert_eq!(status(&cluster, "node01")["level"], 2);
+    assert_eq!(vigil.boots_since(begun), 0);
+    vigil.is_sound();
+}
+
+#[test]
+fn a_new_cluster_lets_a_machine_of_the_released_version_in_only_after_its_upgrade() {
+    let cluster = released_nodes(1);
+    replace_program(&cluster, "node01", CURRENT);
+    eventually("the daemon has the other version", || version_of(&cluster, "node01").as_deref() == Some(CURRENT));
+    cluster.ok("node01", "gnt-cluster init --enabled-hypervisors=fake --master-netdev=br0 cluster01");
+
+    let add = ["gnt-node", "add", "--master-capable=no", "--vm-capable=no", "witness"];
+    let mut adding = cluster.at("node01").command(add).pty().unwrap();
+    adding.read_until("cardume join ", PATIENCE).unwrap();
+    let join = format!("cardume join {}", adding.read_until("\n", PATIENCE).unwrap().trim());
+    cluster.refused("witness", &join, 1, &["feature level 2", "The token is still valid"]);
+
+    replace_program(&cluster, "witness", CURRENT);
+    eventually("the daemon has the other version", || version_of(&cluster, "witness").as_deref() == Some(CURRENT));
+    cluster.ok("witness", &join);
+    assert!(adding.finish(PATIENCE).unwrap().0.success());
+    assert_eq!(status(&cluster, "witness")["nodes"][1]["stamped"], 2);
+}
