@@ -11,7 +11,7 @@ use opcodes::{Failure, Opcode};
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
-use crate::agent::{Call, Reply};
+use crate::agent::{Call, Problem, Reply};
 use crate::context::{Context, Halt};
 use crate::hooks::Hooks;
 use crate::world::{CallError, ProposeError, Quorum, World};
@@ -160,6 +160,10 @@ impl World for Threshold {
 
     fn conflicts(&self) -> Vec<String> {
         self.world.conflicts()
+    }
+
+    async fn check_members(&self) -> Vec<Problem> {
+        self.world.check_members().await
     }
 
     fn check_certificates(&self) -> Vec<String> {

@@ -212,7 +212,7 @@ fn a_new_cluster_lets_a_machine_of_the_released_version_in_only_after_its_upgrad
     let mut adding = cluster.at("node01").command(add).pty().unwrap();
     adding.read_until("cardume join ", PATIENCE).unwrap();
     let join = format!("cardume join {}", adding.read_until("\n", PATIENCE).unwrap().trim());
-    cluster.refused("witness", &join, 1, &["feature level 2", "The token is still valid"]);
+    cluster.refused("witness", &join, 12, &["feature level 2", "The token is still valid"]);
 
     replace_program(&cluster, "witness", CURRENT);
     eventually("the daemon has the other version", || version_of(&cluster, "witness").as_deref() == Some(CURRENT));
