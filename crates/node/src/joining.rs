@@ -223,5 +223,6 @@ mod tests {
     #[test]
     fn frozen_join_details_are_read_and_written_as_they_were() {
         frozen::assert_messages::<super::Extra>("join-reply-extra", &[]);
+        frozen::assert_messages::<super::Applicant>("join-request-extra", &[]);
     }
 }

@@ -18,6 +18,7 @@ fn replies_are_read_and_keep_their_keys() {
     frozen::assert_replies::<wire::NodeStatus>("api-status", &[]);
     frozen::assert_replies::<wire::Recovery>("api-recover", &[]);
     frozen::assert_replies::<wire::Why>("api-why", &["record"]);
+    frozen::assert_replies::<opcodes::upgrade::UpgradeStatus>("api-upgrade-status", &[]);
     frozen::assert_replies::<wire::InstanceBound>("api-ha-bound", &[]);
     frozen::assert_replies::<wire::NodePlan>("api-ha-plan", &[]);
     frozen::assert_replies::<wire::NodeLease>("api-ha-status", &[]);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use consensus::{Config, FILE_NAME, Log, ProposeError, RaftReply, RaftRequest};
 use model::params::{self, ParamDef};
-use model::{Applied, DiskTemplate, NodeId, Proposal, Rejection, State};
+use model::{Applied, DiskTemplate, Level, NodeId, Proposal, Rejection, State};
 use serde_json::{Value, json};
 
 use crate::fixture::{LONG, Lab, ids, info, until, until_applied};
@@ -46,6 +46,7 @@ fn each_entry_has_the_result_and_leaves_the_state_that_it_did() {
             let place = format!("{}, entry {}: {}", log.display(), entry["index"], entry["proposal"]);
             let proposal: Proposal = serde_json::from_value(entry["proposal"].clone()).expect(&place);
             assert_eq!(json!(proposal), entry["proposal"], "{place}");
+            assert_eq!(proposal.check_level(&state), Ok(()), "{place}");
             let result = json!(state.apply(&proposal));
             assert_eq!(without_text(&result), without_text(&entry["result"]), "{place}\n{result}");
             assert_eq!(digest(&state), entry["state"], "{place}\n{}", json!(state));
@@ -116,7 +117,8 @@ fn raft_messages_are_read_and_written_as_they_were() {
 #[test]
 fn the_parameters_defaults_and_limits_of_level_1_are_unchanged() {
     let table = |table: &[ParamDef]| -> Value {
-        table.iter().map(|it| (it.name, json!({"kind": format!("{:?}", it.kind), "default": it.default}))).collect()
+        let of_level_1 = table.iter().filter(|it| it.since == Level::FIRST);
+        of_level_1.map(|it| (it.name, json!({"kind": format!("{:?}", it.kind), "default": it.default}))).collect()
     };
     let current = json!({
         "hypervisor": params::HYPERVISORS.iter().map(|(name, all)| (*name, table(all))).collect::<Value>(),

@@ -3,7 +3,7 @@
 
 use ha::message;
 
-use crate::{authority, guard, leases, migration, recovery, tolerance, transport};
+use crate::{authority, guard, leases, migration, recovery, tolerance, transport, upgrade};
 
 #[test]
 fn lease_messages_are_read_and_written_as_they_were() {
@@ -26,6 +26,7 @@ fn other_messages_are_read_and_written_as_they_were() {
     frozen::assert_messages::<migration::Arrival>("peer-migrate", &[]);
     frozen::assert_messages::<migration::Frames>("peer-migrate-frames", &[]);
     frozen::assert_messages::<tolerance::Origin>("peer-checkpoints", &[]);
+    frozen::assert_messages::<upgrade::report::Report>("peer-report", &[]);
 }
 
 #[test]
@@ -47,6 +48,9 @@ fn the_paths_of_calls_are_kept() {
         "migrate": migration::PATH,
         "migrate frames": migration::FRAMES_PATH,
         "checkpoints": tolerance::PATH,
+        "report": upgrade::report::PATH,
+        "stamp": upgrade::finish::STAMP_PATH,
+        "state": upgrade::compare::STATE_PATH,
         "join": rpc::join::JOIN_PATH,
     });
     frozen::assert_listing_is_kept("messages/peer-paths.json", &current);
