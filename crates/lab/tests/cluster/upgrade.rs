@@ -69,7 +69,7 @@ fn an_upgrade_is_finished_when_all_nodes_answer_and_no_job_is_in_progress() {
     assert_eq!(column(&cluster, "stamped"), json!([1, 1, 1]));
 
     eventually("nothing is left to do", || status(&cluster, "witness")["blockers"] == json!([]));
-    let said = cluster.ok("witness", "cardume cluster upgrade status");
+    let said = cluster.ok("witness", "gnt-cluster upgrade status");
     assert!(said.starts_with("Feature level: 1\n") && said.contains("'cardume cluster upgrade finish'"), "{said}");
     assert!(cluster.ok("witness", finish).contains("The upgrade is finished: the cluster is at feature level 2"));
     assert_eq!(column(&cluster, "stamped"), json!([2, 2, 2]));

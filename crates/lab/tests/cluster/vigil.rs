@@ -60,6 +60,18 @@ impl<'a> Vigil<'a> {
         self.guest.wait(ANSWERS, PATIENCE).unwrap();
     }
 
+    /// Has `migrate` move it to `node`. Processes are not watched meanwhile: from outside, the source of a live migration
+    /// seems to run until it is ended.
+    #[track_caller]
+    pub fn migrated(&mut self, node: &str, migrate: impl FnOnce()) {
+        assert_eq!(self.runs.so_far().twice, Vec::<String>::new());
+        migrate();
+        eventually("its only process is on the target", || self.cluster.homes(self.name) == [node]);
+        self.runs = RunWatch::start(self.cluster).unwrap();
+        eventually("it runs there", || self.home().as_deref() == Some(node));
+        self.answers();
+    }
+
     /// How often it has booted since that moment, which is after the last [`Self::is_sound`].
     pub fn boots_since(&self, since: Moment) -> usize {
         self.guest.boots_since(since.at)

@@ -72,10 +72,9 @@ fn status(cluster: &Cluster, node: &str) -> Value {
     serde_json::from_str(&cluster.ok(node, "cardume cluster upgrade status --json")).unwrap()
 }
 
-fn migrate_and_change_master(cluster: &Cluster, vigil: &Vigil<'_>) {
+fn migrate_and_change_master(cluster: &Cluster, vigil: &mut Vigil<'_>) {
     let target = other(&vigil.home().expect("it runs"));
-    command(cluster, target, "instance migrate -f vm1");
-    eventually("the guest has moved", || vigil.home().as_deref() == Some(target));
+    vigil.migrated(target, || drop(command(cluster, target, "instance migrate -f vm1")));
     let next = other(&cluster.master("witness"));
     command(cluster, next, "cluster master-failover");
     eventually("the master has changed", || cluster.master("witness") == next);
@@ -92,7 +91,7 @@ fn up_and_down(order: [&str; 3], death: usize) {
             let (begun, is_mixed) = (Moment::now(), node != order[2]);
             install(&cluster, node, version);
             if is_mixed {
-                migrate_and_change_master(&cluster, &vigil);
+                migrate_and_change_master(&cluster, &mut vigil);
                 stage += 1;
             }
             vigil.answers();
@@ -194,8 +193,7 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
     cluster.start("witness").unwrap();
     logs(&cluster.master("node02"), "the cluster is at feature level 2, which the version on node 3 does not support");
 
-    cluster.ok("node01", "gnt-instance migrate -f vm1");
-    vigil.answers();
+    vigil.migrated("node01", || drop(cluster.ok("node01", "gnt-instance migrate -f vm1")));
     assert_eq!(status(&cluster, "node01")["level"], 2);
     assert_eq!(vigil.boots_since(begun), 0);
     vigil.is_sound();
