@@ -61,7 +61,7 @@ fn an_upgrade_is_finished_when_all_nodes_answer_and_no_job_is_in_progress() {
 
     start(&cluster, &NODES[2..]);
     assert!(cluster.ok("node01", "gnt-cluster verify --error-codes").contains("WARNING:ECLUSTERUPGRADE"));
-    let job = cluster.ok("node01", "gnt-debug delay --submit --print-jobid 600").lines().next().unwrap().to_owned();
+    let job = cluster.ok("node01", "gnt-debug delay --submit 600").trim().trim_start_matches("JobID: ").to_owned();
     eventually("the job is in progress", || status(&cluster, "node02")["blockers"] != json!([]));
     cluster.refused("node02", finish, 1, &[&format!("Jobs are in progress ({job})")]);
     cluster.ok("node01", &format!("gnt-job cancel --kill --yes-do-it {job}"));

@@ -103,7 +103,13 @@ fn a_port_of_a_node_is_reached_from_the_machine() {
 fn the_command_line_brings_a_lab_up_shows_it_and_takes_it_down() {
     let lock = shared();
     let tool = |args: &[&str]| {
-        let output = Command::new(labtool()).arg("--dir").arg(lock.dir()).args(args).output().unwrap();
+        let output = Command::new(labtool())
+            .env("CARDUME_BIN", labtool())
+            .arg("--dir")
+            .arg(lock.dir())
+            .args(args)
+            .output()
+            .unwrap();
         let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
         (output.status.code().unwrap(), text.into_owned())
     };

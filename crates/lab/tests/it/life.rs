@@ -131,7 +131,13 @@ mod alone {
         let before = Machine::now(&lock);
         let record = lock.dir().join("lab.json");
         for started in 0..=4 {
-            let mut interrupted = Command::new(labtool()).arg("--dir").arg(lock.dir()).arg("up").spawn().unwrap();
+            let mut interrupted = Command::new(labtool())
+                .env("CARDUME_BIN", labtool())
+                .arg("--dir")
+                .arg(lock.dir())
+                .arg("up")
+                .spawn()
+                .unwrap();
             eventually("the interrupted lab has come far enough", || {
                 fs::read_to_string(&record).is_ok_and(|text| text.matches("\"pid\"").count() > started)
             });

@@ -53,11 +53,13 @@ fn replace_program(cluster: &Cluster, node: &str, version: &str) {
 }
 
 /// One step of the manual's procedure.
-fn install(cluster: &Cluster, node: &str, version: &str) {
+fn install(cluster: &Cluster, vigil: &Vigil<'_>, node: &str, version: &str) {
     println!("installing {version} on {node}");
     replace_program(cluster, node, version);
     eventually("the daemon has the other version", || version_of(cluster, node).as_deref() == Some(version));
     cluster.wait_for_master(node);
+    // The guest first: once it writes again, a replica that the restart has outdated is known to be so.
+    vigil.answers();
     cluster.wait_for_sync(node);
     cluster.wait_for_arming(node).unwrap();
 }
@@ -89,7 +91,7 @@ fn up_and_down(order: [&str; 3], death: usize) {
     for version in [CURRENT, RELEASED] {
         for node in order {
             let (begun, is_mixed) = (Moment::now(), node != order[2]);
-            install(&cluster, node, version);
+            install(&cluster, &vigil, node, version);
             if is_mixed {
                 migrate_and_change_master(&cluster, &mut vigil);
                 stage += 1;
@@ -165,7 +167,7 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
     cluster.wait_for_master("witness");
 
     // The master is still of the released version.
-    install(&cluster, "node02", CURRENT);
+    install(&cluster, &vigil, "node02", CURRENT);
     println!("{}", cluster.ok("node02", "cardume cluster upgrade status"));
     let finish = "cardume cluster upgrade finish";
     cluster.refused(
@@ -174,8 +176,8 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
         1,
         &["Nothing was changed", "node01 supports feature level 1", "witness supports"],
     );
-    install(&cluster, "node01", CURRENT);
-    install(&cluster, "witness", CURRENT);
+    install(&cluster, &vigil, "node01", CURRENT);
+    install(&cluster, &vigil, "witness", CURRENT);
     cluster.wait_for_jobs("node02");
     assert!(cluster.ok("node02", finish).contains("is finished"));
     cluster.assert_whole("node02");
