@@ -25,14 +25,16 @@ fn a_taken_port_a_damaged_store_and_a_full_disk_are_named() {
 
     // A damaged store: the daemon does not start, and says which file it is and what to do.
     let store = cluster.at("node01").state_dir().join("raft/raft.redb");
-    let good = fs::read(&store).unwrap();
+    // Renamed, not copied: the daemon is still writing to it, and the next one may start at any moment of its return.
+    let good = store.with_extension("good");
+    fs::rename(&store, &good).unwrap();
     fs::write(&store, vec![0x5a; 100_000]).unwrap();
     cluster.at("node01").kill_daemon().unwrap();
     eventually("the damage is in the log", || log().contains("/var/lib/cardume/raft/raft.redb is damaged"));
     let output = cluster.run("node01", "gnt-cluster info");
     assert_eq!(output.code(), 1, "{}", output.stderr);
     assert!(output.stderr.contains("daemon does not answer"), "{}", output.stderr);
-    fs::write(&store, good).unwrap();
+    fs::rename(&good, &store).unwrap();
     cluster.wait_for_master("node01");
     cluster.ok("node01", "gnt-debug delay 0");
     cluster.ok("node01", "gnt-cluster destroy --yes-do-it");
