@@ -31,6 +31,8 @@ mod wire;
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
+
 pub use checkpoint::{Checkpoint, RepairError, StateFault, StateHash, majority};
 pub use config::Config;
 pub use consensus::{Consensus, StartError};
@@ -44,6 +46,14 @@ pub use wire::{RaftReply, RaftRequest};
 ///
 /// # Errors
 /// [`StartError`].
-pub async fn start(store: Store, config: Config, transport: Arc<dyn Transport>) -> Result<Arc<dyn Log>, StartError> {
-    Ok(Consensus::<openraft_rt_tokio::TokioRuntime>::start(store, config, transport).await?)
+pub fn start(
+    store: Store,
+    config: Config,
+    transport: Arc<dyn Transport>,
+) -> BoxFuture<'static, Result<Arc<dyn Log>, StartError>> {
+    // Boxed, so that openraft is compiled for tokio here and not in each crate that polls this.
+    Box::pin(async move {
+        let log: Arc<dyn Log> = Consensus::<openraft_rt_tokio::TokioRuntime>::start(store, config, transport).await?;
+        Ok(log)
+    })
 }

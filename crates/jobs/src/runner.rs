@@ -5,6 +5,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use model::{JobChange, JobEnd, JobId, JobStatus, State};
@@ -73,7 +74,12 @@ impl Runner {
     }
 
     /// Runs jobs until it is dropped.
-    pub async fn run(self: Arc<Self>) {
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        // The body of an `async fn` is compiled in each crate that polls it. Boxed, all operations are compiled once, here.
+        self.run_jobs().boxed()
+    }
+
+    async fn run_jobs(self: Arc<Self>) {
         // Not tasks of a runtime: the simulator runs this, too.
         let mut tasks = FuturesUnordered::new();
         let mut running = BTreeSet::new();
