@@ -50,7 +50,9 @@ impl Home {
         let path = self.identity_dir();
         let identity = Identity::load(&path).map_err(|source| StartError::Identity { path, source })?;
         // A voter without its log has forgotten what it promised: it could elect a master that lacks what is committed.
-        if identity.is_some() && !self.log_dir().join(consensus::FILE_NAME).exists() {
+        // An empty file would be taken for a new store.
+        let has_log = std::fs::metadata(self.log_dir().join(consensus::FILE_NAME)).is_ok_and(|file| file.len() > 0);
+        if identity.is_some() && !has_log {
             return Err(StartError::LogMissing(self.log_dir()));
         }
         Ok(identity)
@@ -335,6 +337,8 @@ mod tests {
     fn a_member_without_its_log_is_not_started() {
         let dir = tempfile::tempdir().unwrap();
         let home = settled(dir.path());
+        std::fs::write(home.log_dir().join(consensus::FILE_NAME), "").unwrap();
+        assert!(matches!(home.identity(), Err(StartError::LogMissing(_))));
         std::fs::remove_dir_all(home.log_dir()).unwrap();
         let error = home.identity().unwrap_err().to_string();
         assert!(error.contains(&home.log_dir().display().to_string()), "{error}");
