@@ -14,7 +14,7 @@ help:
 	@echo 'make setup         only install what is missing on this machine'
 	@echo 'make clean         remove what was built here; not what was installed, nor /var/cache/cardume'
 	@echo
-	@echo 'demo, the tests, guest and setup need root on Debian 12.'
+	@echo 'demo, the tests, guest and setup need root; Debian 12 and 13 get what is missing installed.'
 
 demo:
 	@KEEP='$(KEEP)' scripts/demo.sh
