@@ -4,7 +4,6 @@
 //! states differ without any error. Members therefore hash their state at a common index, and the majority decides.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::io;
 
 use model::{Level, NodeId, State};
@@ -21,27 +20,8 @@ impl StateHash {
     /// # Errors
     /// The state can't be written as JSON.
     pub fn of(state: &State) -> serde_json::Result<Self> {
-        let mut hasher = Hasher(ring::digest::Context::new(&ring::digest::SHA256));
-        serde_json::to_writer(&mut hasher, state)?;
-        let mut hex = String::new();
-        for byte in hasher.0.finish().as_ref() {
-            // Writing to a string does not fail.
-            let _ = write!(hex, "{byte:02x}");
-        }
-        Ok(Self(hex))
-    }
-}
-
-struct Hasher(ring::digest::Context);
-
-impl io::Write for Hasher {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.update(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        let digest = ring::digest::digest(&ring::digest::SHA256, &serde_json::to_vec(state)?);
+        Ok(Self(digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()))
     }
 }
 

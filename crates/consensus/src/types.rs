@@ -38,7 +38,7 @@ impl Request {
     }
 
     fn parse(json: Box<RawValue>) -> Self {
-        let proposal = serde_json::from_str(json.get()).map_err(|error| error.to_string());
+        let proposal = serde_json::from_slice(json.get().as_bytes()).map_err(|error| error.to_string());
         Self(Arc::new((json, proposal)))
     }
 
