@@ -25,8 +25,10 @@ pub struct Level(pub u32);
 impl Level {
     /// The level of the first release, which does not know of levels. A state or a peer that names none has this one.
     pub const FIRST: Self = Self(1);
+    /// The level of version 0.3.0.
+    pub const THIRD: Self = Self(3);
     /// The highest level that this build supports.
-    pub const MAX: Self = Self(2);
+    pub const MAX: Self = Self::THIRD;
 
     /// For `skip_serializing_if`: at the first level a state is written exactly as the first release wrote it.
     pub(crate) fn is_first(&self) -> bool {
