@@ -61,6 +61,7 @@ pub(crate) fn changes(request: &Request) -> bool {
         | Request::Join(_)
         | Request::Destroy
         | Request::MasterFailover
+        | Request::PrepareShutdown { .. }
         | Request::Recover { .. }
         | Request::HaSwitch { .. }
         | Request::HaFence { .. }
@@ -82,6 +83,7 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::Join(join) => format!("join {}", join.address),
         Request::Destroy => "destroy".into(),
         Request::MasterFailover => "master-failover".into(),
+        Request::PrepareShutdown { .. } => "prepare shutdown".into(),
         Request::Submit(submit) | Request::Try(submit) => {
             let ops: Vec<_> = submit.ops.iter().map(opcodes::Opcode::summary).collect();
             let how = if matches!(request, Request::Try(_)) { "try" } else { "submit" };

@@ -25,7 +25,7 @@ pub struct DaemonArgs {
     pub run_dir: PathBuf,
     /// Folder for the logs of guests and of operating systems' scripts.
     #[arg(long, value_name = "DIR", default_value = "/var/log/cardume", env = "CARDUME_LOG_DIR")]
-    log_dir: PathBuf,
+    pub log_dir: PathBuf,
     /// Folders with definitions of operating systems, separated by ':'; searched before the usual ones.
     #[arg(long, value_name = "DIRS", env = "CARDUME_OS_SEARCH_PATH")]
     os_search_path: Option<String>,
@@ -41,7 +41,7 @@ pub struct DaemonArgs {
     listen: Ipv4Addr,
     /// QEMU's program.
     #[arg(long, value_name = "FILE", default_value = "/usr/bin/qemu-system-x86_64", env = "CARDUME_QEMU")]
-    qemu: PathBuf,
+    pub qemu: PathBuf,
     /// A watchdog that resets this machine if its guard hangs, such as /dev/watchdog. It lets instances without mirrored
     /// disks be taken over; the guard alone uses it.
     #[arg(long, value_name = "DEVICE", env = "CARDUME_WATCHDOG")]

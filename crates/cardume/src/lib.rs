@@ -10,6 +10,7 @@ mod guard;
 mod lab;
 mod log;
 mod rapi_user;
+mod shutdown;
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -46,6 +47,8 @@ enum Command {
     Daemon(daemon::DaemonArgs),
     /// Run the guard of this node: it starts the daemon, and stops guests when the node's lease runs out.
     Guard(guard::GuardArgs),
+    /// Empty this node because its machine is shutting down. The init system runs this before it stops the guard.
+    PrepareShutdown(shutdown::ShutdownArgs),
     /// A whole cluster on this machine, in network namespaces: up, status, exec, kill, cut, heal, demo, down.
     Lab,
     /// Measure: commands, jobs, change of master, what daemons cost; beside a named peer's figures.
@@ -123,6 +126,7 @@ pub fn main() -> ExitCode {
     match Cardume::parse_from(&args).command {
         Command::Daemon(args) => report(daemon::run(args)),
         Command::Guard(args) => report(guard::run(args)),
+        Command::PrepareShutdown(args) => report(shutdown::run(args)),
         Command::Lab | Command::Bench | Command::Sim => report(lab::exec(&args)),
         Command::RapiUser(args) => report(rapi_user::run(args)),
         Command::DrbdFence { socket, disk } => ExitCode::from(mirror::drbd::ask(&socket, &disk)),

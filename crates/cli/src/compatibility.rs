@@ -34,12 +34,14 @@ fn the_page_has_every_subcommand_and_says_what_is_so() {
         assert!(state != "partly" || !remark.is_empty(), "{tool} {command}: what is missing?");
     }
     assert_eq!(listed.values().map(BTreeSet::len).sum::<usize>(), 132, "Ganeti's subcommands");
+    let page = std::fs::read_to_string(root().join("docs/ganeti-compatibility.md")).unwrap();
     for (tool, commands) in &listed {
         let all = definition(tool)
             .into_iter()
             .flat_map(|tool| tool.get_subcommands().map(|command| command.get_name().to_owned()).collect::<Vec<_>>());
         for command in all {
-            assert!(commands.contains(&command), "{tool} {command} is not on the page");
+            let is_ours = page.contains(&format!("`cardume {} {command}", tool.trim_start_matches("gnt-")));
+            assert!(commands.contains(&command) || is_ours, "{tool} {command} is not on the page");
         }
     }
 }

@@ -295,6 +295,7 @@ fn plan(plan: &NodePlan) -> String {
 fn table(leases: &[NodeLease]) -> String {
     let row = |lease: &NodeLease| {
         let newest = match (lease.dead, lease.age_ms) {
+            _ if lease.left => "shut down".to_owned(),
             (true, _) => "dead".to_owned(),
             (false, Some(age)) => format!("{:.2} s ago", age as f64 / 1000.0),
             (false, None) => "none".to_owned(),

@@ -147,6 +147,7 @@ fn the_plan_has_a_line_for_each_instance() {
 
 fn leases() -> Vec<NodeLease> {
     let lease = |node: &str, life, dead, armed, age_ms, note: Option<&str>| NodeLease {
+        left: false,
         node: node.into(),
         life,
         dead,

@@ -9,6 +9,7 @@ use model::{Command, Instance, NodeId, State};
 use opcodes::Opcode;
 use opcodes::op::InstanceMigrate;
 
+use crate::resuming::Resuming;
 use crate::watching::job;
 use crate::{Failover, runs_of, should_run};
 
@@ -23,10 +24,13 @@ impl Failover<'_> {
     /// Sees to what the state tells of, until it is dropped.
     pub(crate) async fn keep_settled(&self) {
         let mut pauses = BTreeMap::new();
+        let mut resuming = Resuming::default();
         loop {
             self.master.sleep(LOOK).await;
             let (state, now) = (self.master.state(), self.master.uptime());
-            for instance in state.instances.values().filter(|it| is_marooned(&state, it)) {
+            self.resume(&mut resuming).await;
+            let is_due = |it: &&Instance| is_marooned(&state, it) && !resuming.awaits(&state, it.primary, now);
+            for instance in state.instances.values().filter(is_due) {
                 self.hear_of_orphan(instance.id, "its node died before it was started there").await;
             }
             pauses.retain(|_, until| now < *until);

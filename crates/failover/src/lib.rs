@@ -11,6 +11,7 @@ mod leftovers;
 mod lives;
 mod master;
 mod ready;
+mod resuming;
 mod rooms;
 mod starting;
 #[cfg(test)]
@@ -134,6 +135,7 @@ fn newest_of(state: &State, id: InstanceId) -> Option<&Happening> {
         | Happening::Started { instance, .. }
         | Happening::NotStarted { instance, .. }
         | Happening::Crashed { instance, .. }
+        | Happening::ShutDown { instance, .. }
         | Happening::Moved { instance, .. }
         | Happening::Forced { instance, .. } => *instance == id,
         _ => false,

@@ -90,6 +90,9 @@ impl Failover<'_> {
         if state.watcher_pause.is_some_and(|until| self.master.now() < until) {
             return false;
         }
+        if crate::resuming::waits_for_its_node(state, instance) {
+            return false;
+        }
         let starting = self.memory.is_starting(instance.id);
         instance.migration.is_none() && !starting && !worked_on(state).contains(&instance.name)
     }

@@ -70,9 +70,9 @@ pub fn candidates(state: &State, instance: &Instance) -> Vec<Candidate> {
         let mirrors = instance.disks.iter().filter(|_| !anywhere).map(|disk| disk.mirror.as_ref());
         let boots: Option<Vec<&String>> = mirrors.map(|mirror| mirror?.replica_on(*id)?.1.member.as_ref()).collect();
         let boots = boots.filter(|boots| anywhere || !boots.is_empty())?;
-        let able = node.vm_capable && !node.offline && state.live(*id).is_some();
+        let able = node.vm_capable && !node.offline && state.live(*id).is_some() && !node.is_shutting_down();
         let shaken = boots.iter().any(|boot| **boot != node.boot);
-        able.then_some(Candidate { node: *id, drained: node.drained, shaken })
+        able.then_some(Candidate { node: *id, drained: node.drained || node.maintenance.is_some(), shaken })
     };
     state.nodes.iter().filter_map(suits).collect()
 }
@@ -173,6 +173,8 @@ fn lacks(state: &State, instance: &Instance, id: NodeId) -> String {
         })
     });
     match missing {
+        _ if node.left => format!("{name} was shut down"),
+        _ if node.is_shutting_down() => format!("{name} is shutting down"),
         _ if node.dead => format!("{name} is dead"),
         Some(missing) => missing,
         None if node.offline => format!("{name} is marked offline"),

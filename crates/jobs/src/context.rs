@@ -87,6 +87,11 @@ impl Context {
         }
     }
 
+    /// As [`Self::within`], for a part whose progress the administrator wants to see.
+    pub fn stage(&self, part: &str) -> Self {
+        Self { quiet: self.quiet, ..self.within(part) }
+    }
+
     /// The name under which a step is recorded.
     pub(crate) fn full_name(&self, step: &str) -> String {
         format!("{}{step}", self.part)
@@ -449,6 +454,7 @@ impl Context {
         loop {
             let state = self.state();
             match state.nodes.get(&node) {
+                Some(now) if now.left => return "it was shut down".into(),
                 Some(now) if now.dead => return "it was declared dead".into(),
                 Some(now) if first.is_some_and(|first| first != Life(0) && first != now.life) => {
                     return "it was restarted meanwhile".into();

@@ -106,6 +106,7 @@ fn is_look(call: &Call) -> bool {
             | Call::Verify(_)
             | Call::CheckInstance { .. }
             | Call::Replicas { .. }
+            | Call::StoredReplicas { .. }
             | Call::LookAtRun { .. }
             | Call::CaughtUp { .. }
     )
@@ -176,6 +177,10 @@ impl World for Threshold {
 
     async fn answers(&self, address: Ipv4Addr, port: u16) -> bool {
         self.world.answers(address, port).await
+    }
+
+    async fn is_at(&self, node: NodeId, address: Ipv4Addr) -> bool {
+        self.world.is_at(node, address).await
     }
 
     fn new_token(&self) -> Result<(String, String), String> {

@@ -108,6 +108,11 @@ pub trait World: Send + Sync + 'static {
     /// Whether something answers on that TCP port.
     async fn answers(&self, address: std::net::Ipv4Addr, port: u16) -> bool;
 
+    /// Whether this very node answers at that address, as its certificate proves.
+    async fn is_at(&self, _node: NodeId, _address: std::net::Ipv4Addr) -> bool {
+        false
+    }
+
     /// Makes a one-time token for joining; returns the word to type and the SHA-256 of its secret.
     ///
     /// # Errors

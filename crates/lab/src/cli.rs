@@ -87,7 +87,7 @@ enum LabCommand {
         #[arg(value_name = "PROCESS")]
         part: String,
     },
-    /// Stop a node in good order
+    /// Shut a node down as 'poweroff' does: its guests are moved away or shut down first
     Stop {
         /// The node
         node: String,

@@ -17,7 +17,7 @@ use crate::cables::{self, Cable, Cut};
 use crate::emulated::{self, Emulated, Machine};
 use crate::error::Error;
 use crate::faultfs::{self, DiskFaults, DiskRequest};
-use crate::init::{self, Orders, PATIENCE};
+use crate::init::{self, Orders, PATIENCE, SHUTDOWN_TIMEOUT};
 use crate::launch::Launch;
 use crate::layout::{self, Files, MAX_NODES, SWITCH};
 use crate::mounts::MOUNT_POINTS;
@@ -288,18 +288,21 @@ impl Lab {
         })
     }
 
-    /// Ends a node in good order: its daemon is asked to end, then everything else in it is killed.
+    /// Shuts a node down as `poweroff` does: it is emptied and leaves, its daemon is asked to end, then everything else in it is
+    /// killed. Several nodes can be stopped at the same time.
     pub fn stop(&self, name: &str) -> Result<(), Error> {
-        if self.record()?.member(name)?.machine.is_some() {
+        let record = self.record()?;
+        let member = record.member(name)?;
+        if member.machine.is_some() {
             // Its process ends with it.
             emulated::switch_off(&self.node(name)?)?;
-            return self.update(|record| {
-                record.member_mut(name)?.process = None;
-                cables::unplug(&switch(record)?, name)
-            });
+        } else {
+            let process = member.running().ok_or_else(|| Error::NotRunning(name.to_owned()))?;
+            end(&[process], Signal::SIGTERM, SHUTDOWN_TIMEOUT + 2 * PATIENCE).map_err(Error::process("end", name))?;
         }
-        self.end_member(name, |_, _, process| {
-            end(&[process], Signal::SIGTERM, 2 * PATIENCE).map_err(Error::process("end", name))
+        self.update(|record| {
+            record.member_mut(name)?.process = None;
+            cables::unplug(&switch(record)?, name)
         })
     }
 

@@ -30,6 +30,9 @@ pub(crate) const NAMESPACES: CloneFlags = CloneFlags::CLONE_NEWNET
 /// How long the guard and its daemon may take to end after SIGTERM.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
+/// How long `cardume prepare-shutdown` may take before that; it has shorter timeouts of its own.
+pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(28 * 60);
+
 /// A daemon that has run this long was well: the next restart is without delay again.
 const WELL: Duration = Duration::from_secs(10);
 const FIRST_DELAY: Duration = Duration::from_millis(100);
@@ -83,6 +86,7 @@ pub(crate) fn run() -> io::Result<()> {
         }
         if stop {
             if let Some(daemon) = daemon.as_mut() {
+                daemon.prepare_shutdown(&signals)?;
                 daemon.stop(&signals)?;
             }
             // The kernel kills whatever else is in the namespace when its PID 1 ends.
@@ -134,16 +138,35 @@ impl Daemon {
     }
 
     fn spawn(&mut self) -> io::Result<()> {
-        let (program, args) = self.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+        self.pid = Some(self.run(&self.command)?);
+        self.started = Instant::now();
+        Ok(())
+    }
+
+    fn run(&self, line: &[String]) -> io::Result<Pid> {
+        let (program, args) = line.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let mut command = Command::new(program);
         command.args(args).current_dir("/").stdin(Stdio::null());
         command.stdout(self.log.try_clone()?).stderr(self.log.try_clone()?);
         sys::unblock_signals(&mut command);
-        let child = command
-            .spawn()
-            .map_err(|e| io::Error::new(e.kind(), format!("can't start '{}': {e}", self.command.join(" "))))?;
-        self.pid = Some(Pid::from_raw(child.id() as i32));
-        self.started = Instant::now();
+        let child =
+            command.spawn().map_err(|e| io::Error::new(e.kind(), format!("can't start '{}': {e}", line.join(" "))))?;
+        Ok(Pid::from_raw(child.id() as i32))
+    }
+
+    /// Does what the package's `cardume-guests.service` does, where the daemon is `cardume guard`.
+    fn prepare_shutdown(&mut self, signals: &SignalFd) -> io::Result<()> {
+        let mut line = self.command.clone();
+        let Some(word) = line.get_mut(1).filter(|word| *word == "guard") else { return Ok(()) };
+        "prepare-shutdown".clone_into(word);
+        let (pid, deadline) = (self.run(&line)?, Instant::now() + SHUTDOWN_TIMEOUT);
+        // It can be signalled until it is reaped.
+        while kill(pid, None).is_ok() && Instant::now() < deadline {
+            if sys::readable(signals.as_fd(), deadline.saturating_duration_since(Instant::now()))? {
+                while signals.read_signal()?.is_some() {}
+            }
+            reap(Some(self));
+        }
         Ok(())
     }
 

@@ -123,6 +123,26 @@ pub enum Command {
         /// How that is known.
         evidence: Evidence,
     },
+    /// A node announces that its machine is shutting down (protocol, 9.1): see [`Node::stopping`](crate::Node::stopping).
+    /// Migrations to it are cancelled.
+    NodeStopping {
+        /// The node, which proposes this itself.
+        by: NodeLife,
+    },
+    /// A stopping node runs no guest any more, and ends its life: see [`Node::left`](crate::Node::left).
+    NodeLeft {
+        /// The node, which proposes this itself.
+        by: NodeLife,
+    },
+    /// Begins or ends a node's maintenance: see [`Node::maintenance`](crate::Node::maintenance).
+    SetMaintenance {
+        /// The node.
+        node: NodeId,
+        /// Which of the two.
+        on: bool,
+    },
+    /// Begins or cancels the shutdown of the cluster: see [`Node::halted`](crate::Node::halted). Migrations are cancelled.
+    Halt(bool),
     /// The node's guard feeds a watchdog, or does not any more. Committed before the guard gets a lease on it.
     SetWatchdog {
         /// The node.

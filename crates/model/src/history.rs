@@ -70,6 +70,32 @@ pub enum Happening {
         /// How that is known.
         evidence: Evidence,
     },
+    /// A node's life ended as planned.
+    NodeLeft {
+        /// The node.
+        node: NodeId,
+    },
+    /// A node's maintenance began or ended.
+    Maintenance {
+        /// The node.
+        node: NodeId,
+        /// Whether it began.
+        on: bool,
+    },
+    /// The cluster was shut down, or that was cancelled.
+    Halted {
+        /// Whether it was shut down.
+        on: bool,
+    },
+    /// A guest was shut down for a planned absence of its node, and is started when that is over.
+    ShutDown {
+        /// The instance.
+        instance: InstanceId,
+        /// Its name.
+        name: String,
+        /// The node.
+        node: NodeId,
+    },
     /// A node began a life.
     NodeJoined {
         /// The node.

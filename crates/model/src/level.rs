@@ -86,6 +86,11 @@ impl Command {
     fn since(&self) -> Level {
         match self {
             Command::Note(what) => what.since(),
+            Command::NodeStopping { .. }
+            | Command::NodeLeft { .. }
+            | Command::SetMaintenance { .. }
+            | Command::Halt(_) => Level::THIRD,
+            Command::ModifyNode { change, .. } if change.primary_ip.is_some() => Level::THIRD,
             // Its proposer has had every member stamp its store with the new level, which an older build can't do.
             Command::SetLevel { .. } => Level::FIRST,
             Command::Init { .. }
@@ -149,6 +154,10 @@ impl Happening {
     pub fn since(&self) -> Level {
         match self {
             Happening::StateRepaired { .. } => Level(2),
+            Happening::NodeLeft { .. }
+            | Happening::Maintenance { .. }
+            | Happening::Halted { .. }
+            | Happening::ShutDown { .. } => Level::THIRD,
             Happening::Office { .. }
             | Happening::NodeDead { .. }
             | Happening::NodeOff { .. }

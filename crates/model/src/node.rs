@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{GroupId, Life, RunId, Timestamp, Uuid};
+use crate::ids::{GroupId, InstanceId, Life, RunId, Timestamp, Uuid};
 use crate::params::{ParamValue, Params};
 
 /// A node, as it is configured, and what the cluster knows of its current boot.
@@ -73,6 +73,19 @@ pub struct Node {
     /// How it is switched off from outside.
     #[serde(default)]
     pub fence: Option<Fence>,
+    /// Its machine is shutting down: it is given no instance. Ends when it joins again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stopping: bool,
+    /// [`Self::life`] has ended as planned (protocol, 9.1). [`Self::dead`] is set too, so whatever holds for an ended life
+    /// holds; only people are not told of a death. Ends when it joins again, also in the same boot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub left: bool,
+    /// The cluster was shut down: it is given no instance until its next boot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub halted: bool,
+    /// Set while it is in maintenance: the instances that ran on it, and come back afterwards. Outlives its lives.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<BTreeSet<InstanceId>>,
 }
 
 /// A program of Debian's `fence-agents` that switches a machine off, by its management board or its socket.
@@ -116,6 +129,9 @@ pub struct NodeChange {
     pub offline: Option<bool>,
     /// See [`Node::drained`].
     pub drained: Option<bool>,
+    /// See [`Node::primary_ip`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub primary_ip: Option<Ipv4Addr>,
     /// See [`Node::secondary_ip`].
     pub secondary_ip: Option<Ipv4Addr>,
     /// See [`Node::group`].
@@ -178,6 +194,26 @@ impl Node {
     /// A witness votes and does nothing else.
     pub fn is_witness(&self) -> bool {
         !self.master_capable && !self.vm_capable
+    }
+
+    /// Whether its machine or the whole cluster is shutting down. No instance can be given to it.
+    pub fn is_shutting_down(&self) -> bool {
+        (self.stopping || self.halted) && !self.dead
+    }
+
+    /// The planned absence for which no instance is placed on it, as the rest of a sentence that begins with its name.
+    pub fn why_unavailable(&self) -> Option<&'static str> {
+        if self.left {
+            Some("was shut down, and has not come back since")
+        } else if self.dead {
+            None
+        } else if self.stopping {
+            Some("is shutting down")
+        } else if self.halted {
+            Some("was stopped by 'cardume cluster shutdown'; reboot it, or type 'cardume cluster shutdown --cancel'")
+        } else {
+            self.maintenance.as_ref().map(|_| "is in maintenance")
+        }
     }
 
     /// Whether it may be given a vote.

@@ -133,16 +133,17 @@ async fn propose(member: &Member, asked: &Asked) -> Answer {
     }
 }
 
-/// Proposes for a peer what only a disk's primary may ask for.
+/// Proposes for a peer what a node may ask for without the master.
 pub(crate) async fn propose_for(member: &Member, peer: NodeId, asked: Asked) -> Result<Answer, Fault> {
     check(peer, &asked.command)?;
     Ok(propose(member, &asked).await)
 }
 
-/// Whether it is a command of a disk's primary, and in the peer's own name.
+/// Whether it is a command of a disk's primary or of a node's shutdown, and in the peer's own name.
 fn check(peer: NodeId, command: &Command) -> Result<(), Fault> {
     let by = match command {
         Command::Outdate { by, .. } | Command::InSync { by, .. } | Command::Solo { by, .. } => by,
+        Command::NodeStopping { by } | Command::NodeLeft { by } => by,
         _ => return Err(Fault::new(FaultKind::Conflict, "this is not a command of a disk's primary")),
     };
     if by.node != peer {

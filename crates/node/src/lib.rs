@@ -31,6 +31,7 @@ pub mod priority;
 mod recovery;
 mod requests;
 mod settings;
+pub mod shutdown;
 mod ssconf;
 mod tables;
 mod tolerance;

@@ -35,7 +35,9 @@ pub async fn report_boot(member: Arc<Member>) {
     let mut pause = PAUSE;
     loop {
         let state = Arc::clone(&views.borrow_and_update().state);
-        if !state.nodes.contains_key(&member.id) || member.life().is_some() {
+        // A shutdown that this daemon knows nothing of did not take place.
+        let is_current = |own: &model::Node| member.life().is_some() && !own.stopping;
+        if state.nodes.get(&member.id).is_none_or(is_current) || member.shutdown.has_begun() {
             pause = PAUSE;
             drop(state);
             if views.changed().await.is_err() {
@@ -118,7 +120,7 @@ pub async fn report_ends(member: Arc<Member>) {
 /// The runs that are this node's by the state, and not by its hypervisors.
 async fn missing(member: &Member) -> Vec<RunId> {
     let given = given(member);
-    if given.is_empty() {
+    if given.is_empty() || member.shutdown.refuses_guests() {
         return Vec::new();
     }
     let here = member.agent.runs().await;

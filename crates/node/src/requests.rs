@@ -189,6 +189,11 @@ async fn master_failover(member: &Arc<Member>) -> Result<(), Failure> {
     if !own.may_be_master() {
         return Err(no_candidate(&state));
     }
+    if own.maintenance.is_some() {
+        let text =
+            format!("The master was not changed: end the maintenance first ('cardume node maintenance off {name}')");
+        return Err(Failure::refused(ErrorCode::WrongState, text));
+    }
     if let Some(fault) = &*member.log.watch_fault().borrow() {
         return Err(Failure::refused(ErrorCode::WrongState, format!("The master was not changed: {fault}")));
     }
@@ -288,6 +293,7 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
         | Request::Init(_)
         | Request::Join(_)
         | Request::MasterFailover
+        | Request::PrepareShutdown { .. }
         | Request::Recover { .. } => {
             Err(Failure::failed("this request is answered by the node that gets it, not by the master"))
         }

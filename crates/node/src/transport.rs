@@ -1,5 +1,6 @@
 //! Carries the log's messages between members, on a lane of their own.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -11,7 +12,11 @@ use rpc::{CallError, Client, Lane};
 pub const RAFT_PATH: &str = "/raft";
 
 /// Sends through the mutually authenticated connections between nodes.
-pub struct Wire(pub Client);
+pub struct Wire {
+    pub client: Client,
+    /// The state, once the log has started. Raft's membership keeps the address that a node had when it was added.
+    pub views: OnceLock<tokio::sync::watch::Receiver<consensus::View>>,
+}
 
 #[async_trait]
 impl Transport for Wire {
@@ -22,12 +27,16 @@ impl Transport for Wire {
         request: RaftRequest,
         within: Duration,
     ) -> Result<RaftReply, TransportError> {
-        let address = address
+        let mut address: std::net::SocketAddr = address
             .parse()
             .map_err(|error| TransportError::Unreachable(format!("'{address}' is no address: {error}")))?;
+        if let Some(current) = self.views.get().and_then(|views| Some(views.borrow().state.nodes.get(&to)?.primary_ip))
+        {
+            address.set_ip(current.into());
+        }
         // Heartbeats don't wait behind a snapshot of the whole state.
         let lane = if request.is_bulk() { Lane::Bulk } else { Lane::Raft };
-        self.0.call_json(to.0, address, lane, RAFT_PATH, &request, within).await.map_err(|error| match error {
+        self.client.call_json(to.0, address, lane, RAFT_PATH, &request, within).await.map_err(|error| match error {
             CallError::Refused { fault, .. } => TransportError::Refused(fault.message),
             CallError::Deadline { .. } => TransportError::Timeout,
             other => TransportError::Unreachable(crate::chain(&other)),

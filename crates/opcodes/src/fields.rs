@@ -150,6 +150,7 @@ const NODE: &[FieldDef] = &[
     def("dfree", "DFree", Unit, "Space that is free for disks"),
     def("disk_state", "DiskState", Other, NO_VALUE),
     def("drained", "Drained", Bool, "Whether it takes no new instances"),
+    def("maintenance", "Maintenance", Bool, "Whether it is in maintenance"),
     def("dtotal", "DTotal", Unit, "Space for disks, free or not"),
     def("group", "Group", Text, "Its group"),
     def("group.uuid", "GroupUUID", Text, "Identity of its group"),

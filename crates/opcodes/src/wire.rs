@@ -44,6 +44,14 @@ pub enum Request {
     Destroy,
     /// Makes this node the master. Reply: null, when it is in office.
     MasterFailover,
+    /// This node's machine is shutting down: empties the node, hands the master role over and records a planned leave.
+    /// Answered by the node itself. Reply: a list of warnings, when no guest runs here any more.
+    PrepareShutdown {
+        /// Seconds that the cluster has to empty the node. Guests that are left then are shut down locally.
+        timeout: u32,
+        /// Seconds that a guest has to shut down by itself.
+        shutdown_timeout: u32,
+    },
     /// Forced recovery (protocol, section 11): this node goes on alone, in a new incarnation of the cluster. Answered by the
     /// node itself, and only on its local socket. Reply: [`Recovery`].
     Recover {
@@ -235,7 +243,10 @@ pub struct NodeLease {
     pub life: u64,
     /// Whether that was declared dead.
     pub dead: bool,
-    /// Whether it may be, without an operator.
+    /// Whether it ended as planned instead.
+    #[serde(default)]
+    pub left: bool,
+    /// Whether it may be declared dead without an operator.
     pub armed: bool,
     /// How long ago the newest confirmed round began that granted it a lease, milliseconds.
     pub age_ms: Option<u64>,

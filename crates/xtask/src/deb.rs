@@ -105,6 +105,7 @@ pub fn run(args: &DebArgs) -> anyhow::Result<()> {
     manual::write(&tree, &date.show("+%F")?)?;
     completions::write(&tree)?;
     tree.file("lib/systemd/system/cardume.service", 0o644, include_str!("../debian/cardume.service"))?;
+    tree.file("lib/systemd/system/cardume-guests.service", 0o644, include_str!("../debian/cardume-guests.service"))?;
     tree.file("etc/default/cardume", 0o644, include_str!("../debian/default"))?;
     tree.file("usr/share/lintian/overrides/cardume", 0o644, include_str!("../debian/lintian-overrides"))?;
     documents(&tree, &root, &version, &maintainer, &date)?;

@@ -64,6 +64,7 @@ step 'installed'
 package -i /tmp/old.deb || die "$(cat /tmp/said)"
 getent group cardume >/dev/null || die 'there is no group cardume'
 [ -L /etc/systemd/system/multi-user.target.wants/cardume.service ] || die 'the unit is not enabled'
+[ -L /etc/systemd/system/multi-user.target.wants/cardume-guests.service ] || die 'the unit for a shutdown is not enabled'
 [ ! -e /var/lib/cardume ] || die 'the installation has made state'
 gnt-cluster --version | grep -q cardume || die 'gnt-cluster is something else'
 cardume sim disaster | grep -q 'To play one' || die 'cardume does not find cardume-lab'
@@ -127,7 +128,7 @@ package -i /tmp/new.deb || die "$(cat /tmp/said)"
 rm /var/lib/cardume/disks/1/data
 package -P cardume || die "$(cat /tmp/said)"
 for path in /var/lib/cardume /var/log/cardume /etc/default/cardume /usr/bin/cardume /usr/bin/cardume-lab \
-	/usr/share/cardume /etc/systemd/system/multi-user.target.wants/cardume.service; do
+	/usr/share/cardume /etc/systemd/system/multi-user.target.wants/cardume*.service; do
 	if [ -e "$path" ] || [ -L "$path" ]; then die "$path is left"; fi
 done
 

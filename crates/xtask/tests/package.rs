@@ -86,6 +86,7 @@ fn everything_is_in_it_as_debian_wants_it() {
     let needed = [
         "/etc/default/cardume",
         "/lib/systemd/system/cardume.service",
+        "/lib/systemd/system/cardume-guests.service",
         "/usr/share/cardume/os/busybox/create",
         "/usr/share/cardume/os/busybox/cardume-guest",
         "/usr/share/doc/cardume/changelog.gz",

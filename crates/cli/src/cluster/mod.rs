@@ -5,6 +5,7 @@ mod epo;
 mod modify;
 mod queue;
 mod remote;
+mod shutdown;
 mod upgrade;
 
 use std::collections::BTreeMap;
@@ -132,6 +133,9 @@ pub(crate) enum Command {
         gnt-cluster epo --groups rack2"
     )]
     Epo(epo::EpoArgs),
+    /// Shuts all guests down without migrating any, until their nodes are booted again
+    #[command(after_help = shutdown::HELP)]
+    Shutdown(shutdown::ShutdownArgs),
     /// Ends the cluster; it must have no instances and no other nodes
     Destroy(DestroyArgs),
 }
@@ -293,6 +297,7 @@ impl Command {
     pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         match self {
             Command::Init(args) => init(session, *args).await,
+            Command::Shutdown(args) => args.run(session).await,
             Command::Epo(args) => args.run(session).await,
             Command::Modify(args) => args.run(session).await,
             Command::Rename(args) => {

@@ -1,5 +1,6 @@
 //! `cardume disk`: mirrored disks. What `/proc/drbd` showed, for the whole cluster at once.
 
+mod orphans;
 mod picture;
 mod replica;
 mod status;
@@ -35,6 +36,9 @@ pub(crate) enum Command {
         cardume disk remove-replica vm1 node03"
     )]
     RemoveReplica(replica::RemoveArgs),
+    /// Deletes the replicas on a node that belong to no instance
+    #[command(after_help = orphans::HELP)]
+    RemoveOrphans(orphans::RemoveArgs),
     /// Compares the replicas of an instance's disks as a whole
     #[command(
         after_help = "The instance may run meanwhile: the comparison gives way to its guest. Ends with 1 if replicas differed, \
@@ -51,6 +55,7 @@ impl Command {
             Command::Status(args) => args.run(session).await,
             Command::AddReplica(args) => args.run(session).await,
             Command::RemoveReplica(args) => args.run(session).await,
+            Command::RemoveOrphans(args) => args.run(session).await,
             Command::Verify(args) => args.run(session).await,
         }
     }

@@ -1,6 +1,7 @@
 //! `gnt-node`.
 
 mod machine;
+mod maintenance;
 mod moves;
 mod restricted;
 
@@ -28,7 +29,9 @@ pub(crate) enum Command {
     /// Adds a node: prints the line to type on it, and waits until that was done
     #[command(after_help = "EXAMPLES\n  \
         gnt-node add node02\n  \
-        gnt-node add --master-capable=no --vm-capable=no witness     a vote, but no instances\n\n\
+        gnt-node add --master-capable=no --vm-capable=no witness     a vote, but no instances\n  \
+        gnt-node add --readd --primary-ip=10.0.0.66 node02           it has a new address\n  \
+        gnt-node add --readd --reinstalled node02                    it was installed again\n\n\
         The line that is printed ('cardume join --token T ADDRESS') is typed as root on the new node, within 5 minutes.")]
     Add(AddArgs),
     /// Lists the nodes
@@ -59,6 +62,9 @@ pub(crate) enum Command {
         gnt-node evacuate -p node02            its instances, not the second replicas that it holds\n  \
         gnt-node evacuate -s -n node03 node02  the second replicas, to node03")]
     Evacuate(moves::EvacuateArgs),
+    /// Empties a node for maintenance, or brings its instances back afterwards
+    #[command(after_help = maintenance::HELP)]
+    Maintenance(maintenance::MaintenanceArgs),
     /// Shows how machines are, as their oob_program or fence agent says
     #[command(after_help = "Of a node with neither nothing is known; 'cardume ha fence' names an agent.")]
     Health(machine::HealthArgs),
@@ -179,6 +185,7 @@ impl Command {
             Command::Migrate(args) => args.run(session).await,
             Command::Failover(args) => args.run(session).await,
             Command::Evacuate(args) => args.run(session).await,
+            Command::Maintenance(args) => args.run(session).await,
             Command::Health(args) => args.run(session).await,
             Command::Power(args) => args.run(session).await,
             Command::Powercycle(args) => args.run(session).await,
@@ -198,8 +205,12 @@ impl Command {
 async fn add(session: &mut Session, args: AddArgs) -> Result<u8, Error> {
     let [node_name] = usage::exactly("add", args.args)?;
     let op = Opcode::NodeAdd(NodeAdd { node_name, ndparams: args.parameters.changes()?, ..args.op });
-    follow::one(session, op, &args.job).await?;
-    Ok(0)
+    // A reinstalled node gets its replicas by further jobs.
+    let Some(result) = follow::one(session, op, &args.job).await?.filter(|result| !result.is_null()) else {
+        return Ok(0);
+    };
+    let jobs = follow::submitted(&result)?.into_iter().flatten().map(|id| (id, None)).collect();
+    Ok(u8::from(follow::all(session, jobs, &JobOptions::default(), true).await? > 0))
 }
 
 async fn modify(session: &mut Session, args: ModifyArgs) -> Result<u8, Error> {

@@ -9,6 +9,7 @@ impl Call {
     /// `skip_serializing_if` its default, and counts as the new level where it is set.
     pub fn since(&self) -> Level {
         match self {
+            Call::StoredReplicas { .. } | Call::RemoveOrphan(_) => Level::THIRD,
             Call::Ping
             | Call::Facts { .. }
             | Call::MeasureVolume { .. }

@@ -50,6 +50,13 @@ pub enum Call {
     CreateDisk(DiskRef),
     /// Takes a disk away; of a mirrored one, this node's replica. Reply: [`Reply::Done`].
     RemoveDisk(DiskRef),
+    /// The replicas that take space on this node, known to the cluster or not. Reply: [`Reply::StoredReplicas`].
+    StoredReplicas {
+        /// `/dev/<volume group>`; empty: there is none.
+        volumes: String,
+    },
+    /// Deletes one of them that belongs to no instance. Reply: [`Reply::Done`].
+    RemoveOrphan(StoredReplica),
     /// How large a volume is that is to become a disk. Reply: [`Reply::Mib`].
     MeasureVolume {
         /// `/dev/<volume group>`.
@@ -440,6 +447,8 @@ impl Call {
             Call::CheckInstance { .. } => "check_instance",
             Call::CreateDisk(_) => "create_disk",
             Call::RemoveDisk(_) => "remove_disk",
+            Call::StoredReplicas { .. } => "stored_replicas",
+            Call::RemoveOrphan(_) => "remove_orphan",
             Call::GrowDisk { .. } => "grow_disk",
             Call::ShowSize { .. } => "show_size",
             Call::AttachDisks { .. } => "attach_disks",

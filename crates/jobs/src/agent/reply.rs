@@ -1,6 +1,6 @@
 //! What nodes answer.
 
-use model::RunId;
+use model::{DiskId, ReplicaId, RunId};
 use opcodes::disks::ReplicaReport;
 use serde::{Deserialize, Serialize};
 
@@ -199,6 +199,19 @@ pub struct StorageUnit {
     pub allocatable: bool,
 }
 
+/// A replica as it is found on a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredReplica {
+    /// Its identity.
+    pub replica: ReplicaId,
+    /// Its disk; `None` of a logical volume that no file refers to.
+    pub disk: Option<DiskId>,
+    /// Its data: a file or a logical volume.
+    pub path: String,
+    /// Its size, MiB.
+    pub size_mib: u64,
+}
+
 /// A node's answer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -240,6 +253,8 @@ pub enum Reply {
     Paths(Vec<String>),
     /// See [`Call::Replicas`].
     Replicas(Vec<ReplicaReport>),
+    /// See [`Call::StoredReplicas`].
+    StoredReplicas(Vec<StoredReplica>),
     /// SHA-256 of each [`DIGEST_CHUNK`] bytes of the disk, hexadecimal.
     Digests(Vec<String>),
     /// See [`Call::LookAtRun`]; `None`: there is no such run.

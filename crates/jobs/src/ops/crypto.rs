@@ -55,7 +55,8 @@ pub async fn nodes(ctx: &Context) -> Result<(), Halt> {
     Ok(())
 }
 
-async fn one(ctx: &Context, node: NodeId) -> Result<(), Halt> {
+/// Gives a node a new key and certificate.
+pub async fn one(ctx: &Context, node: NodeId) -> Result<(), Halt> {
     let request = match ctx.call_briefly(node, Call::RequestCertificate, WRITE).await? {
         Reply::Request(request) => request,
         other => return Err(super::unexpected(&other)),

@@ -70,7 +70,8 @@ pub async fn create_all(ctx: &Context, instances: Vec<InstanceCreate>) -> Result
 type Places = BTreeMap<NodeId, u64>;
 
 async fn places(ctx: &Context, state: &State, op: &NodeEvacuate, from: NodeId) -> Result<Places, Halt> {
-    let usable = |id: &NodeId| state.nodes.get(id).is_some_and(|it| it.vm_capable && !it.offline && !it.drained);
+    let is_usable = |it: &model::Node| it.vm_capable && !it.offline && !it.drained && it.why_unavailable().is_none();
+    let usable = |id: &NodeId| state.nodes.get(id).is_some_and(is_usable);
     let candidates: Vec<NodeId> = match &op.remote_node {
         Some(name) => {
             let node = find_node(state, name)?;

@@ -142,7 +142,13 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<Way, Halt> {
         if op.ignore_consistency {
             return Ok(Way::Forced(force::begin(ctx, &state, instance, to).await?));
         }
-        let how = if node.dead { "was declared dead" } else { "is marked offline" };
+        let how = if node.left {
+            "was shut down"
+        } else if node.dead {
+            "was declared dead"
+        } else {
+            "is marked offline"
+        };
         return Err(wrong_state(format!(
             "Node '{from}', which has instance '{name}', {how}. {}",
             way_out(&state, instance, to)

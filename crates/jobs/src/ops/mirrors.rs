@@ -70,6 +70,9 @@ pub fn volume_group(state: &State, template: DiskTemplate) -> Option<String> {
 pub fn usable_node(state: &State, name: &str, role: &str) -> Result<NodeId, Failure> {
     let id = find_node(state, name)?;
     let node = &state.nodes[&id];
+    if let Some(why) = node.why_unavailable() {
+        return Err(wrong_state(format!("Cannot use {role} node '{name}': it {why}")));
+    }
     let refused = if node.offline {
         "offline"
     } else if node.drained {

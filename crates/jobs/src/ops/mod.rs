@@ -18,16 +18,19 @@ mod force;
 mod groups;
 mod hotplug;
 mod instance;
+mod maintenance;
 mod migrate;
 mod mirrors;
 mod modify;
 mod networks;
 mod nics;
 mod nodes;
+mod orphans;
 mod place;
 mod policy;
 mod power;
 mod queue;
+mod readd;
 mod recreate;
 mod reinstall;
 mod relocate;
@@ -36,6 +39,7 @@ mod rename;
 mod replicas;
 mod restart;
 mod scripts;
+mod shutdown;
 mod spare;
 mod spec;
 mod storage;
@@ -49,6 +53,7 @@ pub use self::instance::{current_run, stop_call, unexpected};
 pub use self::migrate::unsettled;
 pub use self::mirrors::nodes_of;
 pub use self::replicas::spelled_out;
+pub use self::shutdown::{by_priority, evacuations};
 pub use self::spec::spec;
 
 use model::{Command, NodeId, Proposal, Rejection, State};
@@ -98,6 +103,12 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         | Opcode::TagsDel(_) => {}
         Opcode::ClusterRename(_) => {
             wants.insert(Lock::Cluster, Mode::Exclusive);
+        }
+        // The power may be running out: it waits for no other job.
+        Opcode::ClusterShutdown(_) => wants.clear(),
+        Opcode::NodeMaintenance(opcodes::op::NodeMaintenance { node_name, .. })
+        | Opcode::NodeRemoveOrphans(opcodes::op::NodeRemoveOrphans { node_name }) => {
+            wants.extend(node(node_name).map(|lock| (lock, Mode::Shared)));
         }
         Opcode::OobCommand(op) => {
             wants.extend(op.node_names.iter().filter_map(|name| node(name)).map(|lock| (lock, Mode::Shared)));
@@ -174,6 +185,8 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         }
         Opcode::InstanceMigrate(opcodes::op::InstanceMigrate { instance_name: name, .. })
         | Opcode::InstanceFailover(opcodes::op::InstanceFailover { instance_name: name, .. })
+        | Opcode::InstanceEvacuate(opcodes::op::InstanceEvacuate { instance_name: name, .. })
+        | Opcode::InstanceReturn(opcodes::op::InstanceReturn { instance_name: name, .. })
         | Opcode::InstanceRestart(opcodes::op::InstanceRestart { instance_name: name, .. })
         | Opcode::InstanceReplaceDisks(opcodes::op::InstanceReplaceDisks { instance_name: name, .. })
         | Opcode::InstanceAddReplica(opcodes::op::InstanceReplica { instance_name: name, .. })
@@ -255,6 +268,11 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
         Opcode::InstanceVerifyDisks(op) => compare::verify(ctx, op).await,
         Opcode::NodeMigrate(op) => evacuate::migrate(ctx, op).await,
         Opcode::NodeEvacuate(op) => evacuate::evacuate(ctx, op).await,
+        Opcode::NodeMaintenance(op) => maintenance::switch(ctx, op).await,
+        Opcode::InstanceEvacuate(op) => shutdown::evacuate(ctx, op).await,
+        Opcode::InstanceReturn(op) => maintenance::bring_back(ctx, op).await,
+        Opcode::ClusterShutdown(op) => shutdown::cluster(ctx, op).await,
+        Opcode::NodeRemoveOrphans(op) => orphans::remove(ctx, &op.node_name).await,
         Opcode::ClusterRename(op) => cluster::rename(ctx, op).await,
         Opcode::ClusterRenewCrypto(op) => crypto::renew(ctx, op).await,
         Opcode::ClusterRunCommand(op) => remote::command(ctx, op).await,

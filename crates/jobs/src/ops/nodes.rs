@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use model::{Command, NewNode, Node, NodeChange, NodeId, State, Timestamp, Uuid, params};
+use model::{Command, NewNode, NodeChange, NodeId, State, Timestamp, Uuid, params};
 use opcodes::op::{NodeAdd, NodeSetParams};
 use opcodes::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
@@ -31,75 +31,14 @@ struct Plan {
 pub async fn add(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
     checked(params::NODE, &op.ndparams)?;
     if op.readd {
-        return readd(ctx, op).await;
+        return super::readd::readd(ctx, op).await;
     }
     let change = NodeChange { ndparams: op.ndparams.clone(), ..NodeChange::default() };
     admit(ctx, op, change).await
 }
 
-/// A node that still knows the cluster only loses its marks. One that was installed anew has forgotten how it voted, so it must
-/// not come back under its old number: it is removed, and joins with what was set for it.
-async fn readd(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
-    let (id, old, answers) = ctx.step("old", || returning(ctx, &op)).await?;
-    let ndparams =
-        old.ndparams.into_iter().map(|(name, value)| (name, Some(value))).chain(op.ndparams.clone()).collect();
-    let change = NodeChange {
-        offline: Some(false),
-        drained: Some(false),
-        group: Some(old.group),
-        add_tags: old.tags,
-        secondary_ip: op.secondary_ip,
-        ndparams,
-        ..NodeChange::default()
-    };
-    if answers {
-        return ctx.commit("back", vec![Command::ModifyNode { node: id, change }]).await.map(|_| Value::Null);
-    }
-    remove(&ctx.within("removal"), &op.node_name).await?;
-    let op = NodeAdd {
-        primary_ip: op.primary_ip.or(Some(old.primary_ip)),
-        secondary_ip: op.secondary_ip.or(Some(old.secondary_ip).filter(|own| *own != old.primary_ip)),
-        master_capable: old.master_capable,
-        vm_capable: old.vm_capable,
-        ..op
-    };
-    admit(ctx, op, change).await
-}
-
-/// The node that is to come back, and whether it answers.
-async fn returning(ctx: &Context, op: &NodeAdd) -> Result<(NodeId, Node, bool), Halt> {
-    let (state, name) = (ctx.state(), &op.node_name);
-    let id = find_node(&state, name)?;
-    let mut node = state.nodes[&id].clone();
-    let answers = match ctx.ask_briefly(id, Call::Ping, Duration::from_secs(2)).await {
-        Err(CallError::Deposed) => return Err(Halt::Interrupted),
-        answer => answer.is_ok(),
-    };
-    if !answers && !op.reinstalled {
-        let text = format!("Node '{name}' does not answer. If it has lost its state, --reinstalled lets it join anew");
-        return Err(wrong_state(text).into());
-    }
-    if answers && op.primary_ip.is_some_and(|address| address != node.primary_ip) {
-        return Err(wrong_input(format!("Node '{name}' is a member still, and keeps its address")).into());
-    }
-    // Before it is removed: what was set for it would be lost.
-    let asked = [op.primary_ip, op.secondary_ip];
-    let has_one = |other: &Node| asked.contains(&Some(other.primary_ip)) || asked.contains(&Some(other.secondary_ip));
-    if let Some((_, other)) = state.nodes.iter().find(|(other, it)| **other != id && has_one(it)) {
-        return Err(wrong_input(format!("That address is already used by node '{}'", other.name)).into());
-    }
-    if let Some(group) = &op.group {
-        super::groups::find_group(&state, group)?;
-    }
-    // Whoever may read sees a job's record, and a fence agent's options have passwords.
-    if node.fence.take().is_some() && !answers {
-        ctx.warn(format!("Its fence agent has to be named again, by 'cardume ha fence {name}'")).await?;
-    }
-    Ok((id, node, answers))
-}
-
 /// Lets a machine join, and makes that change to the node that it becomes.
-async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Value, Halt> {
+pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Value, Halt> {
     let plan = ctx.step("check", || plan(ctx, &op)).await?;
     let add = Command::AddToken {
         id: plan.token,

@@ -78,6 +78,7 @@ fn left_to_give(state: &State, node: NodeId, cpus: u32) -> (u64, u64) {
 /// All nodes that can take an instance; who does not answer takes none.
 pub async fn places(ctx: &Context, state: &State) -> Result<Vec<Place>, Halt> {
     let usable = state.nodes.iter().filter(|(_, it)| it.vm_capable && !it.offline && !it.drained && !it.dead);
+    let usable = usable.filter(|(_, it)| it.why_unavailable().is_none());
     let asked = usable.map(|(id, node)| async move { (*id, node.group, facts(ctx, state, *id).await) });
     let mut places = Vec::new();
     for (node, group, answer) in futures::future::join_all(asked).await {

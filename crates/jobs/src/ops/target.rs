@@ -106,6 +106,9 @@ fn check_usable(state: &State, instance: &Instance, to: NodeId) -> Result<(), Fa
     if node.offline {
         return Err(wrong_state(format!("Can't use offline node '{to_name}' as the target of instance '{name}'")));
     }
+    if let Some(why) = node.why_unavailable() {
+        return Err(wrong_state(format!("Can't use node '{to_name}' as the target of instance '{name}': it {why}")));
+    }
     if node.dead {
         return Err(wrong_state(format!(
             "Can't use node '{to_name}' as the target of instance '{name}': it was declared dead, and has not come back since"

@@ -46,7 +46,7 @@ const VOLUMES: u64 = 8 << 30;
 /// How long such a machine may take to boot. It takes 6 to 25 s on two good cores, and minutes on busy ones.
 const BOOT: Duration = Duration::from_secs(300);
 /// How long it may take to be switched off.
-const OFF: Duration = Duration::from_secs(90);
+const OFF: Duration = Duration::from_secs(600);
 /// The daemon's socket, in the machine and in the namespaces around it.
 const API_SOCKET: &str = "/run/cardume/api.sock";
 /// The node, for the lab's own commands.
@@ -269,8 +269,10 @@ fn install(node: &Node) -> Result<(), Error> {
 
 /// Switches the machine off in good order. Its process, and with it the node, may end at once or be left to be ended.
 pub(crate) fn switch_off(node: &Node) -> Result<(), Error> {
-    // systemd knows the word; the small script takes the signal.
-    node.exec(["sh", "-c", "if [ -d /run/systemd/system ]; then systemctl poweroff; else kill -TERM 1; fi"])?;
+    // Only the package's unit empties the node by itself. systemd knows the word; the small script takes the signal.
+    let script = "systemctl --quiet is-active cardume-guests.service 2>/dev/null || cardume prepare-shutdown
+        if [ -d /run/systemd/system ]; then systemctl poweroff; else kill -TERM 1; fi";
+    node.command(["sh", "-c", script]).timeout(OFF).output()?;
     let started = Instant::now();
     while node.pid().is_ok() {
         if started.elapsed() > OFF {

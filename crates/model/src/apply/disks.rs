@@ -285,6 +285,7 @@ impl State {
         if instance.migration.is_some() {
             return refuse("is migrating already".to_owned());
         }
+        self.check_not_shutting_down(to)?;
         let Some(destination) = self.live(to) else {
             return refuse(format!("can't move to node '{}', which is dead or has not joined", self.node_name(to)));
         };

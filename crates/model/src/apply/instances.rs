@@ -233,6 +233,10 @@ impl State {
         if matches!(instance.provision, Provision::Removing(_)) {
             return Err(Rejection::State(format!("Instance '{}' is being removed", instance.name)));
         }
+        self.check_not_shutting_down(node)?;
+        if at.left {
+            return Err(Rejection::State(format!("node '{}' was shut down, and has not come back since", at.name)));
+        }
         if at.dead {
             return Err(Rejection::State(format!(
                 "node '{}' was declared dead; it is given nothing before it has joined again",

@@ -10,7 +10,9 @@ use crate::state::State;
 impl State {
     pub(super) fn submit_job(&mut self, new: &NewJob, at: Timestamp) -> Result<Applied, Rejection> {
         let drained = self.cluster.as_ref().is_some_and(|cluster| cluster.drained);
-        if drained && !is_about_queue(new.ops.iter().map(|(input, _)| input)) {
+        // A machine that shuts down does not wait for the queue to be opened.
+        let evacuates = matches!(&new.ops[..], [(input, _)] if input["OP_ID"] == "OP_INSTANCE_EVACUATE");
+        if drained && !evacuates && !is_about_queue(new.ops.iter().map(|(input, _)| input)) {
             return Err(Rejection::Queue("Job queue is drained, refusing job".into()));
         }
         let unfinished = self.jobs.values().filter(|job| !job.status.is_final()).count();
@@ -152,9 +154,12 @@ impl State {
 }
 
 /// Whether opcodes are all about the queue itself: their names begin with `OP_QUEUE_`. Such a job is taken although the queue
-/// is drained, and begun although others have all places: else nobody could open it again.
+/// is drained, and begun although others have all places: else nobody could open it again. So is the shutdown of the cluster,
+/// which can't wait.
 pub fn is_about_queue<'a>(inputs: impl IntoIterator<Item = &'a serde_json::Value>) -> bool {
-    let about = |input: &serde_json::Value| input["OP_ID"].as_str().is_some_and(|id| id.starts_with("OP_QUEUE_"));
+    let about = |input: &serde_json::Value| {
+        input["OP_ID"].as_str().is_some_and(|id| id.starts_with("OP_QUEUE_") || id == "OP_CLUSTER_SHUTDOWN")
+    };
     let mut inputs = inputs.into_iter().peekable();
     inputs.peek().is_some() && inputs.all(about)
 }

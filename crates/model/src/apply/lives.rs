@@ -164,11 +164,17 @@ impl State {
             }
             _ => {}
         }
-        self.bury(id);
+        // An empty node in maintenance, or of a cluster that was shut down, may be switched off at any time.
+        let owner = Some(NodeLife { node: id, life });
+        if (node.maintenance.is_some() || node.halted) && self.instances.values().all(|it| it.owner != owner) {
+            self.end_as_planned(id, at);
+        } else {
+            self.bury(id);
+            self.record(at, Happening::NodeDead { node: id, life, evidence: evidence.clone() });
+        }
         if let Some(node) = self.nodes.get_mut(&id) {
             node.off = !matches!(evidence, Evidence::LeaseEnded { .. });
         }
-        self.record(at, Happening::NodeDead { node: id, life, evidence: evidence.clone() });
         Ok(Applied::Done)
     }
 
@@ -309,7 +315,7 @@ impl State {
         let Some(owner) = self.live(to) else {
             return refuse(format!("node '{}' is dead or has not joined", self.node_name(to)));
         };
-        if let Err(why) = self.check_vm_capable(to) {
+        if let Err(why) = self.check_vm_capable(to).and_then(|()| self.check_not_shutting_down(to)) {
             return refuse(why.to_string());
         }
         if let Some(why) = self.unprotected(instance) {

@@ -8,6 +8,7 @@ mod jobs;
 mod lives;
 mod networks;
 mod nodes;
+mod shutdown;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -61,6 +62,10 @@ impl State {
             Command::JoinNode { node, boot, previous, runs } => self.join_node(*node, boot, *previous, runs, at),
             Command::NodeDead { node, life, evidence } => self.node_dead(*node, *life, evidence, at),
             Command::NodeOff { node, life, evidence } => self.node_off(*node, *life, evidence, at),
+            Command::NodeStopping { by } => self.node_stopping(*by),
+            Command::NodeLeft { by } => self.node_left(*by, at),
+            Command::SetMaintenance { node, on } => self.set_maintenance(*node, *on, at),
+            Command::Halt(on) => self.halt(*on, at),
             Command::SetWatchdog { node, seconds } => self.set_watchdog(*node, *seconds),
             Command::SetFence { node, fence } => self.set_fence(*node, fence.as_ref()),
             Command::Arm { node, life } => self.arm(*node, *life, at),
@@ -139,6 +144,8 @@ impl State {
             command,
             Command::TakeOffice { .. }
                 | Command::JoinNode { .. }
+                | Command::NodeStopping { .. }
+                | Command::NodeLeft { .. }
                 | Command::Outdate { .. }
                 | Command::InSync { .. }
                 | Command::Solo { .. }

@@ -51,6 +51,10 @@ impl State {
                 watchdog_s: None,
                 watchdog_after: RunId(0),
                 fence: None,
+                stopping: false,
+                left: false,
+                halted: false,
+                maintenance: None,
             },
         );
         Ok(id)
@@ -143,6 +147,16 @@ impl State {
             let candidates = self.nodes.values().filter(|node| node.master_candidate).count();
             next.master_candidate = candidates < pool;
         }
+        if let Some(address) = change.primary_ip {
+            let has_it = |other: &Node| other.primary_ip == address || other.secondary_ip == address;
+            if let Some((_, other)) = self.nodes.iter().find(|(other, it)| **other != id && has_it(it)) {
+                return Err(Rejection::Invalid(format!("Address {address} is already used by node '{}'", other.name)));
+            }
+            if next.secondary_ip == next.primary_ip {
+                next.secondary_ip = address;
+            }
+            next.primary_ip = address;
+        }
         if let Some(address) = change.secondary_ip {
             next.secondary_ip = address;
         }
@@ -231,6 +245,8 @@ impl State {
                 node.name, node.life
             )));
         }
+        node.stopping = false;
+        node.halted &= node.boot == boot;
         if node.boot == boot && node.life != Life(0) && !node.dead {
             // A restart of the daemon: the same life goes on.
             return Ok(Applied::Life(node.life));
@@ -238,7 +254,8 @@ impl State {
         self.last_life += 1;
         node.life = Life(self.last_life);
         node.boot = boot.to_owned();
-        let was_dead = std::mem::take(&mut node.dead);
+        let had_left = std::mem::take(&mut node.left);
+        let was_dead = std::mem::take(&mut node.dead) && !had_left;
         node.off = false;
         let owner = NodeLife { node: id, life: node.life };
         for instance in self.instances.values_mut() {

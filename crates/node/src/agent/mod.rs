@@ -13,10 +13,12 @@ mod look;
 mod machine;
 mod migration;
 mod nics;
+mod orphans;
 mod programs;
 mod remote;
 mod replicas;
 mod resources;
+mod shutdown;
 mod systems;
 
 use std::collections::BTreeMap;
@@ -39,6 +41,7 @@ use arming::Arming;
 use disks::Attached;
 use exports::Task;
 use guests::{Over, Turns};
+pub(crate) use shutdown::stop_guests;
 
 /// What this node can do.
 pub struct Agent {
@@ -70,11 +73,8 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Gets to work: guests that an earlier daemon started are taken over.
-    pub async fn start(config: Arc<Config>) -> Result<Arc<Self>, Failure> {
-        // First of all: taking guests over may last, and the guard waits for a sign of life.
-        let guard = GuardLink::start(&config.run_dir, ha::Times::default());
-        let arming = Arc::new(Arming::new(&config.state_dir));
+    /// The hypervisors of this node, which have not adopted their guests yet.
+    pub(crate) async fn drivers(config: &Config) -> Result<Vec<Arc<dyn Hypervisor>>, Failure> {
         let (uid, gid) = config.qemu_user;
         let qemu = Qemu::new(QemuConfig {
             binary: config.qemu.clone(),
@@ -101,6 +101,15 @@ impl Agent {
             drivers
                 .extend([Arc::new(Xen::pvm(of("xen-pvm"))) as Arc<dyn Hypervisor>, Arc::new(Xen::hvm(of("xen-hvm")))]);
         }
+        Ok(drivers)
+    }
+
+    /// Gets to work: guests that an earlier daemon started are taken over.
+    pub async fn start(config: Arc<Config>) -> Result<Arc<Self>, Failure> {
+        // First of all: taking guests over may last, and the guard waits for a sign of life.
+        let guard = GuardLink::start(&config.run_dir, ha::Times::default());
+        let arming = Arc::new(Arming::new(&config.state_dir));
+        let drivers = Self::drivers(&config).await?;
         let hypervisors: BTreeMap<_, _> = drivers.into_iter().map(|driver| (driver.name(), driver)).collect();
         let mut standbys = BTreeMap::new();
         for (name, driver) in &hypervisors {
@@ -153,6 +162,8 @@ impl Agent {
             }
             Call::CreateDisk(disk) => self.create_disk(&disk).await.map(|()| Reply::Done),
             Call::RemoveDisk(disk) => self.remove_disk(&disk).await.map(|()| Reply::Done),
+            Call::StoredReplicas { volumes } => self.stored_replicas(&volumes).await.map(Reply::StoredReplicas),
+            Call::RemoveOrphan(orphan) => self.remove_orphan(&orphan).await.map(|()| Reply::Done),
             Call::InstallSystem { script, spec, run } => {
                 self.run_script(script, &spec, run).await.map(|()| Reply::Done)
             }

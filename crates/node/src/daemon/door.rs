@@ -20,6 +20,12 @@ impl Handle for Door {
         let daemon = &self.0;
         daemon.settled().await;
         let member = daemon.member().await;
+        if let Request::PrepareShutdown { timeout, shutdown_timeout } = request {
+            let timeouts = crate::shutdown::Timeouts { cluster: timeout, guest: shutdown_timeout };
+            // In a task of its own: it must not stop half-way if the client goes away.
+            let task = tokio::spawn(crate::shutdown::prepare(Arc::clone(&daemon.agent), member, timeouts));
+            return to_answer(&task.await.map_err(|error| Failure::failed(error.to_string()))??);
+        }
         if member.is_none()
             && let Some(apart) = &*daemon.apart.lock().await
         {

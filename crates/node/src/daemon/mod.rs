@@ -167,7 +167,9 @@ impl Daemon {
         let client = Client::new(Arc::clone(identity));
         let caretaker = self.home.is_witness();
         let config = consensus::Config { caretaker, ..consensus::Config::for_lease(self.home.lease_ms()) };
-        let log = consensus::start(store, config, Arc::new(Wire(client.clone()))).await?;
+        let wire = Arc::new(Wire { client: client.clone(), views: Default::default() });
+        let log = consensus::start(store, config, wire.clone()).await?;
+        wire.views.get_or_init(|| log.watch_configuration());
         Ok((log, client))
     }
 

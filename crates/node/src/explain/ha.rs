@@ -119,6 +119,9 @@ fn plan_of(state: &State, known: &Known, id: NodeId) -> NodePlan {
 /// Why nothing happens by itself when a node dies: one sentence, without a full stop.
 fn why_not(state: &State, known: &Known, id: NodeId) -> Option<String> {
     let node = state.nodes.get(&id)?;
+    if node.left {
+        return Some("it was shut down".into());
+    }
     if node.dead {
         return Some("it is dead already".into());
     }
@@ -151,7 +154,8 @@ pub fn status(state: &State, known: &Known) -> Vec<NodeLease> {
     let lease = |(id, node): (&NodeId, &model::Node)| NodeLease {
         node: node.name.clone(),
         life: node.life.0,
-        dead: node.dead,
+        dead: node.dead && !node.left,
+        left: node.left,
         armed: node.armed,
         age_ms: known.ages.get(id).map(|age| age.as_millis() as u64),
         note: match node.armed {

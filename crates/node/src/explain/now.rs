@@ -15,7 +15,7 @@ pub fn instance(state: &State, known: &Known, instance: &Instance) -> Vec<String
         Provision::Removing(job) => vec![format!("{name} is being removed, by job {job}.")],
         Provision::Converting(job) => vec![format!("The disks of {name} are being converted, by job {job}.")],
         Provision::Ready => match owner {
-            None => vec![idle(instance)],
+            None => vec![awaiting(state, instance).unwrap_or_else(|| idle(instance))],
             Some(owner) if state.is_void(owner) => orphaned(state, known, instance, owner),
             Some(owner) => vec![owned(state, known, instance, owner)],
         },
@@ -27,6 +27,17 @@ pub fn instance(state: &State, known: &Known, instance: &Instance) -> Vec<String
     now.extend(instance.disks.iter().enumerate().map(|(index, it)| disk(state, instance, index, it)));
     now.extend(owner.and_then(|owner| prospect(state, known, instance, owner)));
     now
+}
+
+/// It should run, and its node is out of service as planned.
+fn awaiting(state: &State, instance: &Instance) -> Option<String> {
+    let node = state.nodes.get(&instance.primary).filter(|_| instance.want == AdminState::Up)?;
+    Some(format!(
+        "{} is started when its node is back in service: {} {}.",
+        instance.name,
+        node.name,
+        node.why_unavailable()?
+    ))
 }
 
 /// Nobody has it.
@@ -66,6 +77,7 @@ fn orphaned(state: &State, known: &Known, instance: &Instance, owner: NodeLife) 
     let (name, had) = (&instance.name, state.node_name(owner.node));
     let past = match state.nodes.get(&owner.node) {
         None => "has left the cluster",
+        Some(node) if node.left => "was shut down",
         Some(node) if node.dead => "is dead",
         Some(_) => "has been booted anew since",
     };
@@ -111,7 +123,8 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk) -> String
     let dead = |node: NodeId| state.nodes.get(&node).is_none_or(|node| node.dead);
     let with_state = |node: NodeId| {
         let name = state.node_name(node);
-        if dead(node) { format!("{name} (dead)") } else { name }
+        let how = if state.nodes.get(&node).is_some_and(|node| node.left) { "shut down" } else { "dead" };
+        if dead(node) { format!("{name} ({how})") } else { name }
     };
     // The one where it lives first.
     let mut replicas: Vec<_> = mirror.replicas.values().collect();
@@ -155,11 +168,13 @@ pub fn node(state: &State, known: &Known, id: NodeId) -> Vec<String> {
     }
     now.push(match state.live(id) {
         Some(at) => format!("{name} is a member in life {}.", at.life),
+        None if node.left => format!("{name} has left as planned. It joins again when it is back."),
         None if node.dead => {
             format!("{name} is dead: its life {} has ended. When it is back it begins another one.", node.life)
         }
         None => format!("{name} has not joined yet."),
     });
+    now.extend(node.why_unavailable().filter(|_| !node.left).map(|why| format!("It {why}.")));
     if node.offline {
         now.push(
             "It is marked offline: it is not asked for anything ('gnt-node modify --offline=no' ends that).".into(),

@@ -17,6 +17,15 @@ pub fn sentence(state: &State, record: &Record, before: &[&Record]) -> String {
         Happening::NodeOff { node: id, evidence } => {
             format!("{} surely runs nothing any more: {}.", node(id), reason(state, evidence))
         }
+        Happening::NodeLeft { node: id } => format!("{} left as planned.", node(id)),
+        Happening::Maintenance { node: id, on } => {
+            format!("The maintenance of {} {}.", node(id), if *on { "began" } else { "ended" })
+        }
+        Happening::Halted { on: true } => "An operator shut the cluster down.".into(),
+        Happening::Halted { on: false } => "An operator cancelled the shutdown of the cluster.".into(),
+        Happening::ShutDown { name, node: id, .. } => {
+            format!("{name} was shut down as planned, until {} is back in service.", node(id))
+        }
         Happening::NodeJoined { node: id, life, was_dead: true } => format!(
             "{} is back, in life {life}: it has ended what was given to others, and follows from now on.",
             node(id)
@@ -116,7 +125,13 @@ fn since(record: &Record, before: &[&Record]) -> String {
     let cause = before.iter().rev().find_map(|earlier| match earlier.what {
         Happening::TakenOver { instance, .. } if instance == id => Some(Some((earlier.at, "it was taken over"))),
         Happening::Crashed { instance, .. } if instance == id => Some(Some((earlier.at, "its end was seen"))),
-        Happening::Started { instance, .. } | Happening::Moved { instance, .. } if instance == id => Some(None),
+        Happening::Started { instance, .. }
+        | Happening::Moved { instance, .. }
+        | Happening::ShutDown { instance, .. }
+            if instance == id =>
+        {
+            Some(None)
+        }
         _ => None,
     });
     let Some(Some((at, what))) = cause else { return String::new() };

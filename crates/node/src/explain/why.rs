@@ -60,6 +60,7 @@ fn about(what: &Happening) -> Option<(InstanceId, &str)> {
         | Happening::Started { instance, name, .. }
         | Happening::NotStarted { instance, name, .. }
         | Happening::Crashed { instance, name, .. }
+        | Happening::ShutDown { instance, name, .. }
         | Happening::Moved { instance, name, .. }
         | Happening::Forced { instance, name, .. }
         | Happening::Outdated { instance, name, .. }
@@ -67,6 +68,9 @@ fn about(what: &Happening) -> Option<(InstanceId, &str)> {
         Happening::Office { .. }
         | Happening::NodeDead { .. }
         | Happening::NodeOff { .. }
+        | Happening::NodeLeft { .. }
+        | Happening::Maintenance { .. }
+        | Happening::Halted { .. }
         | Happening::NodeJoined { .. }
         | Happening::Armed { .. }
         | Happening::StateRepaired { .. }
@@ -80,6 +84,8 @@ fn of_nodes(what: &Happening) -> Option<NodeId> {
         Happening::Office { node }
         | Happening::NodeDead { node, .. }
         | Happening::NodeOff { node, .. }
+        | Happening::NodeLeft { node }
+        | Happening::Maintenance { node, .. }
         | Happening::NodeJoined { node, .. }
         | Happening::StateRepaired { node, .. }
         | Happening::Armed { node, .. } => Some(*node),
@@ -94,6 +100,7 @@ fn involved(what: &Happening) -> Vec<NodeId> {
         Happening::Started { node, .. }
         | Happening::NotStarted { node, .. }
         | Happening::Crashed { node, .. }
+        | Happening::ShutDown { node, .. }
         | Happening::InSync { node, .. } => vec![*node],
         Happening::Forced { from, to, .. } => from.iter().chain([to]).copied().collect(),
         Happening::Outdated { nodes, .. } => nodes.clone(),
@@ -108,7 +115,7 @@ fn nodes_in_history(state: &State, id: InstanceId) -> BTreeSet<NodeId> {
 
 fn concerns_node(state: &State, what: &Happening, id: NodeId) -> bool {
     match what {
-        Happening::Founded { .. } => true,
+        Happening::Founded { .. } | Happening::Halted { .. } => true,
         Happening::NotTakenOver { instance, .. } => {
             state.instances.get(instance).is_some_and(|instance| instance.primary == id)
         }

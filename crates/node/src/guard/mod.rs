@@ -14,6 +14,7 @@ mod lookout;
 mod process;
 mod renewals;
 mod server;
+mod shutdown;
 mod supervisor;
 mod timer;
 mod watchdog;
@@ -28,6 +29,7 @@ pub use link::{GuardError, GuardLink};
 pub use lookout::lookout;
 pub use process::{GuardConfig, GuardStartError, run};
 pub(crate) use renewals::LEASE_PATH;
+pub(crate) use shutdown::{kill_paused, kill_protected};
 pub(crate) use wire::ClusterAddress;
 
 /// The guard's socket in the run directory.

@@ -34,7 +34,7 @@ use crate::recovery::greeting::{Greeting, Relation};
 use crate::upgrade::report::Reporter;
 
 /// Paths on the port between nodes.
-const AGENT_PATH: &str = "/agent";
+pub(crate) const AGENT_PATH: &str = "/agent";
 const REQUEST_PATH: &str = "/request";
 pub(crate) const LIFE_PATH: &str = "/life";
 pub(crate) const ENDED_PATH: &str = "/ended";
@@ -76,6 +76,8 @@ pub struct Member {
     /// This process as a voter about leases.
     pub(crate) voting: Voting,
     pub(crate) reporter: Reporter,
+    /// How far the shutdown of this machine is.
+    pub(crate) shutdown: crate::shutdown::Progress,
     gate: Mutex<Gate>,
     /// Set when this node has to forget the cluster.
     leave: watch::Sender<bool>,
@@ -106,6 +108,7 @@ impl Member {
             office: watch::Sender::new(None),
             voting: Voting::new(boottime()),
             reporter: Reporter::default(),
+            shutdown: Default::default(),
             gate: Mutex::default(),
             leave: watch::Sender::new(false),
             overtaken: watch::Sender::new(None),
@@ -482,6 +485,10 @@ mod tests {
             watchdog_s: None,
             watchdog_after: Default::default(),
             fence: None,
+            stopping: false,
+            left: false,
+            halted: false,
+            maintenance: None,
         };
         state.nodes.insert(NodeId(1), node);
         assert!(is_admitted(&state, NodeId(1)));

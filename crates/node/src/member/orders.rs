@@ -103,7 +103,7 @@ impl Member {
             }
             _ => instance.run == Some(run) && instance.owner.is_some() && instance.owner == self.life(),
         });
-        if known && given {
+        if known && given && !self.shutdown.refuses_guests() {
             return Ok(());
         }
         Err(Failure::failed(format!(

@@ -6,6 +6,7 @@
 
 mod address;
 mod fences;
+mod successor;
 mod world;
 
 use std::collections::BTreeSet;
@@ -175,6 +176,7 @@ async fn serve(member: Arc<Member>, term: u64) {
         office.compare_states_periodically(),
         office.check_leases(),
         office.leave_slow_log(),
+        office.hand_over_for_maintenance(),
         crate::recovery::welcome::welcome(&member),
         bugs
     );

@@ -148,6 +148,17 @@ impl World for Office {
         matches!(tokio::time::timeout(crate::founding::PROBE, connect).await, Ok(Ok(_)))
     }
 
+    async fn is_at(&self, node: NodeId, address: Ipv4Addr) -> bool {
+        let (member, timeout) = (&self.member, Duration::from_secs(3));
+        let address = SocketAddr::from((address, member.config.node_port));
+        // A connection of its own: nothing that is open already, or leads elsewhere, may answer in its place.
+        let client = rpc::Client::new(Arc::clone(&member.identity));
+        let ping = self.order(Call::Ping, None);
+        let answer: Result<serde_json::Value, _> =
+            client.call_json(node.0, address, rpc::Lane::Control, crate::member::AGENT_PATH, &ping, timeout).await;
+        answer.is_ok()
+    }
+
     fn new_token(&self) -> Result<(String, String), String> {
         let token = JoinToken::generate(self.member.identity.ca_fingerprint()).map_err(|error| crate::chain(&error))?;
         Ok((token.to_string(), token.secret.digest().to_string()))

@@ -92,6 +92,7 @@ pub fn cell(state: &State, live: &Live, instances: &Instances<'_>, id: NodeId, n
         "vm_capable" => Cell::value(node.vm_capable),
         "offline" => Cell::value(node.offline),
         "drained" => Cell::value(node.drained),
+        "maintenance" => Cell::value(node.maintenance.is_some()),
         "powered" => Cell::value(node.powered),
         "pinst_cnt" => Cell::value(instances.primary(id).len()),
         "pinst_list" => list(instances.primary(id).iter().copied()),

@@ -26,6 +26,7 @@ pub fn node_info(state: &State, names: &[String]) -> Result<Tree, Failure> {
             entry("master_capable", truth(node.master_capable)),
             entry("vm_capable", truth(node.vm_capable)),
         ];
+        entries.extend(node.maintenance.as_ref().map(|_| entry("maintenance", truth(true))));
         if node.vm_capable {
             entries.push(under("primary for instances", list(instances.primary(id))));
             entries.push(under("secondary for instances", list(instances.secondary(id))));

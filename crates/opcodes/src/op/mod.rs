@@ -16,6 +16,7 @@ mod network;
 mod node;
 mod queue;
 mod read;
+mod shutdown;
 mod table;
 mod tags;
 
@@ -30,6 +31,7 @@ pub use moves::*;
 pub use network::*;
 pub use node::*;
 pub use queue::*;
+pub use shutdown::*;
 pub use table::{ABSENT, DEFINITIONS, Opcode};
 pub use tags::*;
 

@@ -33,11 +33,11 @@ pub struct NodeAdd {
     #[serde(default = "yes")]
     #[arg(long, value_name = "YES/NO", value_parser = yes_no, action = clap::ArgAction::Set, default_value = "yes")]
     pub vm_capable: bool,
-    /// It is a node already: take it back into service.
+    /// It is a node already: take it back into service, at its new address if it has one.
     #[serde(default)]
     #[arg(long, conflicts_with_all = ["group", "master_capable", "vm_capable"])]
     pub readd: bool,
-    /// With that: it has lost its state, so it is removed and joins again, with its settings (not in Ganeti).
+    /// With that: it has lost its state, so it is removed and joins again, with its settings and new replicas (not in Ganeti).
     #[serde(default)]
     #[arg(long, requires = "readd")]
     pub reinstalled: bool,
@@ -91,6 +91,13 @@ pub struct NodeSetParams {
 /// Parameters of `OP_NODE_REMOVE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeRemove {
+    /// Its name.
+    pub node_name: String,
+}
+
+/// Parameters of `OP_NODE_REMOVE_ORPHANS`. The result is the list of the replicas that were deleted.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeRemoveOrphans {
     /// Its name.
     pub node_name: String,
 }

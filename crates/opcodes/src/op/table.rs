@@ -108,6 +108,18 @@ opcodes! {
     "OP_NODE_MIGRATE" NodeMigrate(NodeMigrate), on node_name => "node-migrate";
     /// Submits jobs that move the node's instances, or their second replicas, elsewhere.
     "OP_NODE_EVACUATE" NodeEvacuate(NodeEvacuate), on node_name;
+    /// Begins or ends a node's maintenance: submits jobs that empty it, or that bring its instances back (not an opcode of
+    /// Ganeti).
+    [since 3] "OP_NODE_MAINTENANCE" NodeMaintenance(NodeMaintenance), on node_name;
+    /// Takes a running instance off a node: by live migration, else by failover, else by a shutdown until the node is back
+    /// (not an opcode of Ganeti). Each attempt runs the hooks of its own opcode.
+    [since 3] "OP_INSTANCE_EVACUATE" InstanceEvacuate(InstanceEvacuate), on instance_name;
+    /// Migrates an instance back to a node when its replicas there are in sync (not an opcode of Ganeti).
+    [since 3] "OP_INSTANCE_RETURN" InstanceReturn(InstanceReturn), on instance_name;
+    /// Shuts all guests down until their nodes are booted again (not an opcode of Ganeti).
+    [since 3] "OP_CLUSTER_SHUTDOWN" ClusterShutdown(ClusterShutdown);
+    /// Deletes the replicas on a node that belong to no instance (not an opcode of Ganeti).
+    [since 3] "OP_NODE_REMOVE_ORPHANS" NodeRemoveOrphans(NodeRemoveOrphans), on node_name;
     /// Gives the cluster another name and address.
     "OP_CLUSTER_RENAME" ClusterRename(ClusterRename), on name => "cluster-rename";
     /// Gives nodes new keys and certificates.

@@ -112,6 +112,19 @@ pub async fn remove_replica(folder: &Path, name: &str) -> Result<()> {
     change(folder, move || volume.remove()).await
 }
 
+/// The names and sizes in bytes of the volumes that hold replicas.
+///
+/// # Errors
+/// [`Error::NoGroup`]; what LVM says.
+pub async fn replicas(folder: &Path) -> Result<Vec<(String, u64)>> {
+    let group = Group::of(folder)?;
+    blocking(folder, move || {
+        let replicas = group.volumes()?.into_iter().filter(|found| found.ours && found.name.ends_with(".replica"));
+        Ok(replicas.map(|found| (found.name, found.bytes)).collect())
+    })
+    .await
+}
+
 /// Makes the volume of a replica larger, by zeroes.
 ///
 /// # Errors

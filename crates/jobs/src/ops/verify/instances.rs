@@ -35,7 +35,14 @@ pub(super) async fn instance_status(
         match facts.get(&instance.primary) {
             None if wanted => {
                 let dead = state.nodes.get(&instance.primary).is_some_and(|node| node.dead && !node.offline);
-                let how = if dead { "dead" } else { "offline" };
+                let left = state.nodes.get(&instance.primary).is_some_and(|node| node.left);
+                let how = if left {
+                    "shut down"
+                } else if dead {
+                    "dead"
+                } else {
+                    "offline"
+                };
                 let text = format!("is marked as running and lives on {how} node {node}");
                 report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
             }
@@ -103,7 +110,11 @@ pub(super) async fn mirror_status(
             let text = format!("instance has offline secondary node(s) {}", offline.join(", "));
             report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
         }
-        let is_dead = |id: &&NodeId| state.nodes.get(id).is_some_and(|node| node.dead && !node.offline);
+        let is_dead = |id: &&NodeId| state.nodes.get(id).is_some_and(|node| node.dead && !node.left && !node.offline);
+        for node in instance.secondaries.iter().filter_map(|id| state.nodes.get(id)).filter(|node| node.left) {
+            let text = format!("its secondary node {} was shut down", node.name);
+            report.warning("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
+        }
         let dead: Vec<String> = instance.secondaries.iter().filter(is_dead).map(|id| state.node_name(*id)).collect();
         if !dead.is_empty() {
             let text = format!("instance has dead secondary node(s) {}", dead.join(", "));

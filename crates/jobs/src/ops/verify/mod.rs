@@ -193,6 +193,11 @@ pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<Value, Halt> {
     for problem in with_code(&problems, "ENODEORPHANLV") {
         report.problem(problem).await?;
     }
+    for (id, found) in gather(&online, |id| super::orphans::warnings(ctx, id)).await {
+        for text in found? {
+            report.warning("ENODEORPHANLV", "node", &state.node_name(id), text).await?;
+        }
+    }
     if !report.options.skip_checks.contains(&OptionalCheck::SpareMemory) {
         report.stage("Verifying N+1 Memory redundancy").await?;
         spare_memory(&mut report, &state, &facts).await?;
@@ -323,7 +328,11 @@ async fn node_status(
             };
             report.stage(text).await?;
         }
+        if let Some(why) = state.nodes[id].why_unavailable() {
+            report.warning("ENODEPLANNED", "node", &name, why.to_owned()).await?;
+        }
         match facts.get(id) {
+            None if state.nodes[id].left => {}
             None if state.nodes[id].dead && !state.nodes[id].offline => {
                 let text = "was declared dead, and has not come back since".to_owned();
                 report.error("ENODERPC", "node", &name, text).await?;
@@ -393,7 +402,8 @@ async fn notes(report: &Report<'_>, state: &State, members: &[NodeId]) -> Result
     if offline > 0 {
         report.notice(format!("{offline} offline node(s) found.")).await?;
     }
-    let dead = members.iter().filter(|id| state.nodes[id].dead && !state.nodes[id].offline).count();
+    let dead =
+        members.iter().filter(|id| state.nodes[id].dead && !state.nodes[id].left && !state.nodes[id].offline).count();
     if dead > 0 {
         report.notice(format!("{dead} dead node(s) found.")).await?;
     }

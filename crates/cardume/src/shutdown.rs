@@ -1,0 +1,78 @@
+//! `cardume prepare-shutdown`: what the init system runs when the machine shuts down, before it stops the guard.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+use cli::client::{CallError, Client};
+use opcodes::wire::Request;
+
+use crate::daemon::DaemonArgs;
+use crate::log;
+
+/// How long a daemon that is being restarted may take to listen again.
+const DAEMON_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// What the daemon may take beyond the two timeouts: for the master role and the leave.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Options of `cardume prepare-shutdown`: the daemon's, and two timeouts. Their limits keep the whole below the 30 minutes
+/// after which systemd ends a shutdown by force.
+#[derive(Args)]
+pub struct ShutdownArgs {
+    #[command(flatten)]
+    daemon: DaemonArgs,
+    /// How long the cluster has to empty this node, at most 1200. Guests that are left then are shut down locally.
+    #[arg(long, value_name = "SECONDS", default_value = "900", env = "CARDUME_EVACUATION_TIMEOUT")]
+    evacuation_timeout: String,
+    /// How long a guest has to shut down by itself, at most 300.
+    #[arg(long, value_name = "SECONDS", default_value = "120", env = "CARDUME_SHUTDOWN_TIMEOUT")]
+    shutdown_timeout: String,
+}
+
+/// A wrong setting is no reason to refuse: the machine goes down in any case.
+fn seconds(name: &str, text: &str, limit: u32) -> u32 {
+    text.parse().ok().filter(|seconds| *seconds <= limit).unwrap_or_else(|| {
+        tracing::warn!("the {name} '{text}' is not a number of seconds from 0 to {limit}; using {limit}");
+        limit
+    })
+}
+
+/// Empties the node.
+pub fn run(args: ShutdownArgs) -> anyhow::Result<ExitCode> {
+    let ShutdownArgs { daemon, evacuation_timeout, shutdown_timeout } = args;
+    log::begin(daemon.log_format, std::io::stderr);
+    let evacuation_timeout = seconds("evacuation timeout", &evacuation_timeout, 1200);
+    let shutdown_timeout = seconds("shutdown timeout", &shutdown_timeout, 300);
+    let mut config = node::Config::new(daemon.state_dir).context("can't find out which boot this is")?;
+    (config.run_dir, config.log_dir, config.qemu) = (daemon.run_dir, daemon.log_dir, daemon.qemu);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("can't start")?;
+    let warnings = runtime.block_on(async {
+        let timeout = Duration::from_secs((evacuation_timeout + shutdown_timeout).into()) + LEAVE_TIMEOUT;
+        let outcome = tokio::time::timeout(timeout, prepare(&config, evacuation_timeout, shutdown_timeout)).await;
+        node::shutdown::kill_protected(&config);
+        outcome.context("the daemon has not emptied this node in time")?
+    });
+    runtime.shutdown_background();
+    warnings?.iter().for_each(|line| tracing::warn!("{line}"));
+    tracing::info!("no guest runs on this node any more");
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn prepare(config: &node::Config, timeout: u32, shutdown_timeout: u32) -> anyhow::Result<Vec<String>> {
+    let client = Client::new(config.run_dir.join("api.sock"));
+    let mut last_seen = tokio::time::Instant::now();
+    loop {
+        match client.call(&Request::PrepareShutdown { timeout, shutdown_timeout }).await {
+            Err(CallError::Lost(_)) => last_seen = tokio::time::Instant::now(),
+            Err(CallError::NoDaemon { .. }) if last_seen.elapsed() < DAEMON_TIMEOUT => {}
+            Err(CallError::NoDaemon { .. }) => {
+                tracing::warn!("the daemon does not run: the guests are stopped without it");
+                return Ok(node::shutdown::without_daemon(config, Duration::from_secs(shutdown_timeout.into())).await?);
+            }
+            outcome => return Ok(outcome?),
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}

@@ -1,0 +1,47 @@
+//! `cardume disk remove-orphans`.
+
+use clap::Args;
+use opcodes::Opcode;
+use opcodes::op::NodeRemoveOrphans;
+
+use crate::error::Error;
+use crate::options::JobOptions;
+use crate::session::Session;
+use crate::{confirm, follow, usage};
+
+pub(super) const HELP: &str = "\
+A node keeps such replicas if it was away when their instance was removed. 'gnt-cluster verify' warns of them.
+
+EXAMPLES
+  cardume disk remove-orphans --dry-run node02      only lists them
+  cardume disk remove-orphans node02";
+
+#[derive(Args)]
+pub(crate) struct RemoveArgs {
+    /// Name of the node
+    #[arg(value_name = "NODE")]
+    args: Vec<String>,
+    /// Don't ask
+    #[arg(short, long)]
+    force: bool,
+    /// Print the deleted replicas as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    job: JobOptions,
+}
+
+impl RemoveArgs {
+    pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+        let [node_name] = usage::exactly("remove-orphans", self.args)?;
+        let question = format!("Delete all replicas on node {node_name} that belong to no instance?");
+        confirm::confirm(session, self.force || self.job.dry_run, &question, "--force")?;
+        let op = Opcode::NodeRemoveOrphans(NodeRemoveOrphans { node_name });
+        if !self.json {
+            follow::one(session, op, &self.job).await?;
+        } else if let Some(deleted) = follow::quietly(session, op, &self.job).await? {
+            session.json(&deleted)?;
+        }
+        Ok(0)
+    }
+}

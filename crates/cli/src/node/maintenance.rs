@@ -1,0 +1,82 @@
+//! `cardume node maintenance on|off NODE`.
+
+use std::time::Duration;
+
+use clap::Args;
+use opcodes::Opcode;
+use opcodes::op::NodeMaintenance;
+use opcodes::wire::{NodeStatus, Request};
+use tokio::time::{Instant, sleep};
+
+use crate::error::Error;
+use crate::options::JobOptions;
+use crate::session::Session;
+use crate::{follow, usage};
+
+pub(super) const HELP: &str = "\
+'on' migrates the node's guests to other nodes. One that can't be migrated is restarted there; one that can't run elsewhere is
+shut down. Then the master role moves, and the node may be rebooted or switched off. It is refused if the other voters would
+be no majority.
+
+'off' starts the guests that were shut down, and migrates the others back when their replicas are in sync.
+
+EXAMPLES
+  cardume node maintenance on node02
+  cardume node maintenance off node02
+  gnt-node list -o +maintenance";
+
+/// How long the master role may take to move.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Args)]
+pub(crate) struct MaintenanceArgs {
+    /// Whether the maintenance begins or ends, and the name of the node
+    #[arg(value_name = "on|off NODE")]
+    args: Vec<String>,
+    #[command(flatten)]
+    op: NodeMaintenance,
+    #[command(flatten)]
+    job: JobOptions,
+}
+
+impl MaintenanceArgs {
+    pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+        let [word, name] = usage::exactly("maintenance", self.args)?;
+        if !["on", "off"].contains(&word.as_str()) {
+            return Err(Error::message(format!("Command '{word}' is not valid; there are on and off")));
+        }
+        let op = NodeMaintenance { node_name: name.clone(), on: word == "on", ..self.op };
+        let done = follow::submitting(session, Opcode::NodeMaintenance(op.clone()), &self.job).await?;
+        let Some((all, failed)) = done else { return Ok(0) };
+        match (op.on, failed) {
+            (true, 0) if has_handed_over(session, &name, op.ignore_quorum).await? => {
+                session.say(format_args!("Node {name} is in maintenance and runs no guest; it may be switched off."))?
+            }
+            (true, 0) => session.say(format_args!("Node {name} is in maintenance and runs no guest, but is still the master."))?,
+            (true, _) => session.warn(format_args!(
+                "Node {name} is in maintenance, but {failed} of {all} instance(s) may still run there. Remove the cause, \
+                 and repeat the command."
+            )),
+            (false, 0) => session.say(format_args!("Node {name} is back in service."))?,
+            (false, _) => session.warn(format_args!(
+                "Node {name} is back in service, but {failed} of {all} instance(s) stay where they are; \
+                 'gnt-instance migrate' moves them."
+            )),
+        }
+        Ok(u8::from(failed > 0))
+    }
+}
+
+/// Waits for another node to be the master; only briefly where there may be none that can.
+async fn has_handed_over(session: &Session, name: &str, may_be_alone: bool) -> Result<bool, Error> {
+    let deadline = Instant::now() + if may_be_alone { HANDOVER_TIMEOUT / 10 } else { HANDOVER_TIMEOUT };
+    loop {
+        let status: NodeStatus = session.client.call(&Request::Status).await?;
+        let has_moved = status.master.as_deref() != Some(name);
+        if has_moved || Instant::now() >= deadline {
+            return Ok(has_moved);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

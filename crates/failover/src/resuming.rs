@@ -1,0 +1,71 @@
+//! Guests that were shut down for a planned absence of their node: they wait for it, and are started when it is back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ha::Now;
+use model::{Command, Happening, Instance, InstanceId, NodeId, State};
+use opcodes::Opcode;
+use opcodes::op::InstanceRestart;
+
+use crate::watching::job;
+use crate::{Failover, newest_of, should_run};
+
+/// How long a master waits for a node that has left, before it starts that node's guests on other nodes.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// What one master remembers for this.
+#[derive(Default)]
+pub(crate) struct Resuming {
+    /// When it first saw that a node has left.
+    left: BTreeMap<NodeId, Now>,
+    /// The instances for which it has queued a start. If that fails the watcher goes on.
+    queued: BTreeSet<InstanceId>,
+}
+
+impl Resuming {
+    /// Whether the node's guests still wait for its return.
+    pub(crate) fn awaits(&self, state: &State, node: NodeId, now: Now) -> bool {
+        let has_left = state.nodes.get(&node).is_some_and(|it| it.left);
+        has_left && self.left.get(&node).is_none_or(|since| now < *since + RETURN_TIMEOUT)
+    }
+}
+
+/// Whether the watcher has to leave an instance alone, because its node is going out of service.
+pub(crate) fn waits_for_its_node(state: &State, instance: &Instance) -> bool {
+    let waits = |node: &model::Node| {
+        node.is_shutting_down() || !node.dead && node.maintenance.is_some() && instance.owner.is_none()
+    };
+    state.nodes.get(&instance.primary).is_some_and(waits)
+}
+
+fn was_shut_down(state: &State, instance: &Instance) -> bool {
+    should_run(instance)
+        && instance.owner.is_none()
+        && state.live(instance.primary).is_some()
+        && !waits_for_its_node(state, instance)
+        && matches!(newest_of(state, instance.id), Some(Happening::ShutDown { .. }))
+}
+
+impl Failover<'_> {
+    /// Queues the starts of the guests whose nodes are back in service, the highest `ha_priority` first.
+    pub(crate) async fn resume(&self, memory: &mut Resuming) {
+        let (state, now) = (self.master.state(), self.master.uptime());
+        let left = state.nodes.iter().filter(|(_, node)| node.left);
+        memory.left = left.map(|(id, _)| (*id, memory.left.get(id).copied().unwrap_or(now))).collect();
+        let mut due = jobs::ops::by_priority(&state, |it| was_shut_down(&state, it));
+        memory.queued.retain(|id| due.iter().any(|it| it.id == *id));
+        due.retain(|it| !memory.queued.contains(&it.id) && self.is_free(&state, it));
+        for instance in due {
+            let (instance_name, target_node) = (instance.name.clone(), state.node_name(instance.primary));
+            let Ok(job) = job(&Opcode::InstanceRestart(InstanceRestart { instance_name, run: None, target_node }))
+            else {
+                continue;
+            };
+            if self.submit(vec![Command::SubmitJob(job)]).await.is_err() {
+                return;
+            }
+            memory.queued.insert(instance.id);
+        }
+    }
+}

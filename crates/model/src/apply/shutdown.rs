@@ -1,0 +1,107 @@
+//! Commands on planned absences: a machine's shutdown, maintenance, the shutdown of the whole cluster (protocol, 9.1).
+
+use super::{touch, unknown};
+use crate::command::{Applied, Rejection};
+use crate::history::Happening;
+use crate::ids::{NodeId, Timestamp};
+use crate::instance::NodeLife;
+use crate::node::Node;
+use crate::state::State;
+
+impl State {
+    /// Refuses to give anything to a node that is shutting down.
+    pub(super) fn check_not_shutting_down(&self, id: NodeId) -> Result<(), Rejection> {
+        match self.nodes.get(&id) {
+            Some(node) if node.is_shutting_down() => {
+                Err(Rejection::State(format!("node '{}' {}", node.name, node.why_unavailable().unwrap_or_default())))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn live_mut(&mut self, at: NodeLife) -> Result<&mut Node, Rejection> {
+        let is_live = self.live(at.node) == Some(at);
+        let node = self.nodes.get_mut(&at.node).ok_or_else(|| unknown("Node", at.node))?;
+        if is_live {
+            Ok(node)
+        } else {
+            Err(Rejection::State(format!("life {} of node '{}' has ended", at.life, node.name)))
+        }
+    }
+
+    pub(super) fn node_stopping(&mut self, at: NodeLife) -> Result<Applied, Rejection> {
+        self.live_mut(at)?.stopping = true;
+        self.cancel_arrivals();
+        Ok(Applied::Done)
+    }
+
+    /// Cancels the migrations to nodes that are shutting down, and their standby runs.
+    fn cancel_arrivals(&mut self) {
+        let refuses = |to: NodeLife| self.nodes.get(&to.node).is_some_and(Node::is_shutting_down);
+        for instance in self.instances.values_mut() {
+            instance.migration.take_if(|migration| refuses(migration.to));
+            instance.standby.take_if(|standby| refuses(standby.to));
+        }
+    }
+
+    pub(super) fn node_left(&mut self, by: NodeLife, at: Timestamp) -> Result<Applied, Rejection> {
+        let node = self.live_mut(by)?;
+        if !node.stopping {
+            // It may have been given an instance since it stopped its guests.
+            return Err(Rejection::State(format!("node '{}' has not announced its shutdown", node.name)));
+        }
+        node.off = true;
+        self.end_as_planned(by.node, at);
+        Ok(Applied::Done)
+    }
+
+    /// Ends a node's life like a death, but for its replicas of idle disks.
+    pub(super) fn end_as_planned(&mut self, id: NodeId, at: Timestamp) {
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        (node.left, node.dead) = (true, true);
+        for instance in self.instances.values_mut() {
+            instance.migration.take_if(|migration| migration.to.node == id || instance.primary == id);
+            instance.standby.take_if(|standby| standby.to.node == id);
+        }
+        // An idle disk keeps its replica here in sync: its instance can start on this node when it is back.
+        let n = self.incarnation.n;
+        let nodes = self.nodes.iter().filter(|(_, node)| !node.dead);
+        let live: Vec<NodeLife> = nodes.map(|(id, node)| NodeLife { node: *id, life: node.life }).collect();
+        for mirror in self.mirrors_mut().filter(|mirror| mirror.primary.is_some_and(|it| live.contains(&it))) {
+            let Some((rid, _)) = mirror.replica_on(id) else { continue };
+            if mirror.is_member(rid) && mirror.in_sync().len() > 1 {
+                mirror.leave(&[rid]);
+                mirror.touch(n);
+            }
+        }
+        self.record(at, Happening::NodeLeft { node: id });
+    }
+
+    pub(super) fn set_maintenance(&mut self, id: NodeId, on: bool, at: Timestamp) -> Result<Applied, Rejection> {
+        let running = self.instances.values().filter(|it| it.owner.is_some_and(|owner| owner.node == id));
+        let running: Vec<_> = running.map(|it| it.id).collect();
+        let node = self.nodes.get_mut(&id).ok_or_else(|| unknown("Node", id))?;
+        let was_on = node.maintenance.is_some();
+        match on {
+            true => node.maintenance.get_or_insert_default().extend(running),
+            false => node.maintenance = None,
+        }
+        if was_on != on {
+            touch(&mut node.serial_no, &mut node.mtime, at);
+            self.record(at, Happening::Maintenance { node: id, on });
+        }
+        Ok(Applied::Done)
+    }
+
+    pub(super) fn halt(&mut self, on: bool, at: Timestamp) -> Result<Applied, Rejection> {
+        if !on && !self.nodes.values().any(|node| node.halted) {
+            return Err(Rejection::State("The cluster is not shut down, so there is nothing to cancel".into()));
+        }
+        for node in self.nodes.values_mut() {
+            node.halted = on && node.vm_capable;
+        }
+        self.cancel_arrivals();
+        self.record(at, Happening::Halted { on });
+        Ok(Applied::Done)
+    }
+}

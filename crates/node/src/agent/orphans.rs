@@ -1,0 +1,76 @@
+//! The replicas that take space on this node, whatever the state says.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use jobs::agent::StoredReplica;
+use model::{DiskId, ReplicaId};
+use opcodes::Failure;
+
+use super::{Agent, mirror_failed, storage_failed};
+
+impl Agent {
+    pub(super) async fn stored_replicas(&self, volumes: &str) -> Result<Vec<StoredReplica>, Failure> {
+        let directory = self.config.replicas();
+        let failed = |error: io::Error| Failure::failed(format!("{}: {error}", self.config.replicas().display()));
+        let files = tokio::task::spawn_blocking(move || in_directory(&directory)).await;
+        let mut found = files.map_err(io::Error::other).flatten().map_err(failed)?;
+        if !volumes.is_empty() {
+            // A reinstalled node may have kept its volume group.
+            for (name, bytes) in storage::lvm::replicas(volumes.as_ref()).await.map_err(storage_failed)? {
+                let Some(replica) = replica_of(name.as_ref()) else { continue };
+                let (disk, path) = (found.get(&replica).and_then(|it| it.disk), format!("{volumes}/{name}"));
+                found.insert(replica, StoredReplica { replica, disk, path, size_mib: bytes >> 20 });
+            }
+        }
+        Ok(found.into_values().collect())
+    }
+
+    pub(super) async fn remove_orphan(&self, orphan: &StoredReplica) -> Result<(), Failure> {
+        let (keeper, replica) = (self.keeper()?, orphan.replica);
+        let state = keeper.newest().await.ok_or_else(|| Failure::failed("the replicated log can't be reached"))?;
+        let mut mirrors = state.instances.values().flat_map(|it| &it.disks).filter_map(|disk| disk.mirror.as_ref());
+        if mirrors.any(|mirror| mirror.replicas.contains_key(&replica)) {
+            return Err(Failure::failed(format!("replica {replica} belongs to an instance, and was not deleted")));
+        }
+        if let Some(disk) = orphan.disk {
+            keeper.remove(disk, replica).await.map_err(mirror_failed)?;
+        }
+        let (path, volume) = (Path::new(&orphan.path), format!("{replica}.replica"));
+        match path.parent().filter(|_| path.ends_with(&volume)) {
+            Some(group) => storage::lvm::remove_replica(group, &volume).await.map_err(storage_failed),
+            None => Ok(()),
+        }
+    }
+}
+
+fn replica_of(file: &Path) -> Option<ReplicaId> {
+    file.file_stem()?.to_str()?.parse().ok().map(ReplicaId)
+}
+
+/// Finds `<disk>/<replica>.data`: a file, or a link to a logical volume.
+fn in_directory(directory: &Path) -> io::Result<BTreeMap<ReplicaId, StoredReplica>> {
+    let mut found = BTreeMap::new();
+    for directory in entries(directory)? {
+        let Some(disk) = directory.file_name().and_then(|name| name.to_str()?.parse().ok()).map(DiskId) else {
+            continue;
+        };
+        for data in entries(&directory)?.into_iter().filter(|file| file.extension().is_some_and(|it| it == "data")) {
+            let Some(replica) = replica_of(&data) else { continue };
+            let size_mib = data.metadata().map_or(0, |file| file.len() >> 20);
+            let path = data.read_link().unwrap_or(data).display().to_string();
+            found.insert(replica, StoredReplica { replica, disk: Some(disk), path, size_mib });
+        }
+    }
+    Ok(found)
+}
+
+/// A directory that is gone has none.
+fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    match std::fs::read_dir(directory) {
+        Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,42 @@
+//! Who becomes master when this node goes out of service.
+
+use std::time::Duration;
+
+use model::{Node, NodeId, State};
+
+use super::{Office, hand_over};
+
+/// How often a master in maintenance checks whether it can hand over.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Delay after a failed attempt, each of which takes the master IP down.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+impl Office {
+    /// The best other node that can be master now: one in service before others, then a voter.
+    pub(crate) fn successor(&self, state: &State) -> Option<NodeId> {
+        let voters = self.log().status().voters;
+        let is_able = |(id, node): &(&NodeId, &Node)| {
+            **id != self.member.id && node.may_be_master() && !node.dead && !node.stopping && self.desk.is_served(**id)
+        };
+        let able = state.nodes.iter().filter(is_able);
+        able.min_by_key(|(id, node)| (node.why_unavailable().is_some(), !voters.contains(id))).map(|(id, _)| *id)
+    }
+
+    /// Hands the master role over whenever this node is in maintenance and its guests are gone.
+    pub(super) async fn hand_over_for_maintenance(&self) {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let (state, own) = (self.member.state(), self.member.id);
+            let in_maintenance = |id| state.nodes.get(&id).is_some_and(|node| node.maintenance.is_some());
+            if !in_maintenance(own) || crate::shutdown::is_being_emptied(&state, own) {
+                continue;
+            }
+            if let Some(next) = self.successor(&state).filter(|next| !in_maintenance(*next))
+                && let Err(failure) = hand_over(&self.member, next).await
+            {
+                tracing::warn!(%failure, "this node is in maintenance, but stays master");
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+}

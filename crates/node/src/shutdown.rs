@@ -1,0 +1,276 @@
+//! What a node does before its machine shuts down (protocol, 9.1): it is emptied, hands the master role over, and leaves.
+//!
+//! Every step that needs the cluster may fail or time out. The guests are stopped in any case.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::future::join_all;
+use jobs::agent::Call;
+use mirror::driver::Authority as _;
+use model::{Command, JobId, JobStatus, Level, NodeId, NodeLife, State};
+use opcodes::Failure;
+use opcodes::reason::Reason;
+use opcodes::wire::{Request, Submit};
+use tokio::time::{Instant, sleep};
+
+use crate::agent::{Agent, stop_guests};
+use crate::authority::DiskAuthority;
+use crate::config::Config;
+use crate::member::Member;
+use crate::{guard, office, requests};
+
+/// Delay between the announcement and the first migration: servers on one UPS are told to shut down at about the same time.
+const EVACUATION_DELAY: Duration = Duration::from_secs(2);
+/// How long there may be no master before the cluster is given up; two leases if that is longer.
+const MASTER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long each of the steps after the evacuation may take, even when the time for the whole is over.
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long another node may take to answer.
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Of the evacuation's jobs: before those of people, after the watcher's.
+const PRIORITY: i8 = -5;
+
+/// How far the shutdown is. Not durable: a daemon that is started again takes guests again.
+#[derive(Default)]
+pub(crate) struct Progress {
+    /// Held by the one request that is carried out.
+    turn: tokio::sync::Mutex<()>,
+    begun: AtomicBool,
+    refuses_guests: AtomicBool,
+}
+
+impl Progress {
+    /// From then on this daemon does not join again.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.begun.load(Ordering::SeqCst)
+    }
+
+    /// From then on no guest is started here, and none is reported to have ended.
+    pub(crate) fn refuses_guests(&self) -> bool {
+        self.refuses_guests.load(Ordering::SeqCst)
+    }
+}
+
+/// In seconds; see [`Request::PrepareShutdown`].
+pub(crate) struct Timeouts {
+    pub cluster: u32,
+    pub guest: u32,
+}
+
+/// Carries out [`Request::PrepareShutdown`].
+pub(crate) async fn prepare(
+    agent: Arc<Agent>,
+    member: Option<Arc<Member>>,
+    timeouts: Timeouts,
+) -> Result<Vec<String>, Failure> {
+    let guest_timeout = Duration::from_secs(timeouts.guest.into());
+    let Some(member) = member else { return agent.stop_guests(guest_timeout).await };
+    let _turn = member.shutdown.turn.lock().await;
+    member.shutdown.begun.store(true, Ordering::SeqCst);
+    let deadline = Instant::now() + Duration::from_secs(timeouts.cluster.into());
+    let shutdown = Shutdown { member: &member, deadline };
+    let mut warnings = Vec::new();
+
+    tracing::info!("the machine is shutting down: emptying this node");
+    let announced = shutdown.announce().await;
+    match &announced {
+        Ok(_) => warnings.extend(shutdown.evacuate(timeouts.guest).await.unwrap_or_else(|why| vec![why])),
+        Err(why) => warnings.push(format!("The cluster could not be told of this shutdown: {why}")),
+    }
+    member.shutdown.refuses_guests.store(true, Ordering::SeqCst);
+    agent.abort_starts(&member.state(), member.id);
+    warnings.extend(agent.stop_guests(guest_timeout).await?);
+    if let Ok(life) = announced {
+        warnings.extend(shutdown.leave(life).await.err());
+    }
+    Ok(warnings)
+}
+
+/// Stops this machine's guests while no daemon runs, and says which.
+///
+/// # Errors
+/// The hypervisors can't be asked, or a guest is still there.
+pub async fn without_daemon(config: &Config, timeout: Duration) -> Result<Vec<String>, Failure> {
+    // Their disks were served by the daemon, or nobody would pause them any more.
+    kill_protected(config);
+    let drivers = Agent::drivers(config).await?;
+    for driver in &drivers {
+        driver.adopt().await.map_err(|error| Failure::failed(crate::chain(&error)))?;
+    }
+    stop_guests(config, &drivers, timeout).await
+}
+
+/// Kills the guests that must not run without a lease. The last step of every shutdown, whatever came of the others.
+pub fn kill_protected(config: &Config) {
+    guard::kill_protected(&config.run_dir, &config.boot);
+}
+
+/// Whether a job is taking an instance off that node, or will.
+pub(crate) fn is_being_emptied(state: &State, node: NodeId) -> bool {
+    let name = state.node_name(node);
+    let mut ops = state.jobs.values().filter(|job| !job.status.is_final()).flat_map(|job| &job.ops);
+    ops.any(|op| op.input["OP_ID"] == "OP_INSTANCE_EVACUATE" && op.input["node_name"] == name.as_str())
+}
+
+fn has_guests(state: &State, node: NodeId) -> bool {
+    state.instances.values().any(|it| it.owner.is_some_and(|owner| owner.node == node && !state.is_void(owner)))
+}
+
+struct Shutdown<'a> {
+    member: &'a Arc<Member>,
+    /// Until then it waits for jobs and for other nodes.
+    deadline: Instant,
+}
+
+impl Shutdown<'_> {
+    /// Commits that this node is stopping. Returns the life that is to end; `None` below the feature level that records it.
+    async fn announce(&self) -> Result<Option<NodeLife>, String> {
+        let member = self.member;
+        let Some(by) = member.life().filter(|_| member.state().level >= Level::THIRD) else {
+            return self
+                .poll(STEP_TIMEOUT, || ready(requests::has_master(member, &member.state())))
+                .await
+                .map(|()| None);
+        };
+        self.commit(Command::NodeStopping { by }, |own| own.stopping).await.map(|()| Some(by))
+    }
+
+    /// Has the master move or shut down each guest, and waits for those jobs. Returns what went wrong with them.
+    async fn evacuate(&self, shutdown_timeout: u32) -> Result<Vec<String>, String> {
+        let member = self.member;
+        if !has_guests(&member.state(), member.id) {
+            return Ok(Vec::new());
+        }
+        sleep(EVACUATION_DELAY).await;
+        let (mut jobs, mut warnings) = (Vec::new(), Vec::new());
+        for opcode in jobs::ops::evacuations(&member.state(), member.id, shutdown_timeout) {
+            let reason = vec![Reason::of_user(&format!("shutdown of node {}", member.name()))];
+            let submit = Submit { ops: vec![opcode], priority: PRIORITY, reason, ..Submit::default() };
+            let queued = requests::answer(member, Request::Submit(submit), "root").await;
+            match queued
+                .and_then(|id| serde_json::from_str::<JobId>(id.get()).map_err(|it| Failure::failed(it.to_string())))
+            {
+                Ok(id) => jobs.push(id),
+                Err(failure) => {
+                    warnings.push(format!("No further instance could be evacuated: {}", failure.text));
+                    break;
+                }
+            }
+        }
+        tracing::info!(?jobs, "waiting for the jobs that empty this node");
+        let status = |id: &JobId| member.state().jobs.get(id).map(|job| job.status);
+        let all_ended = || ready(jobs.iter().all(|id| status(id).is_some_and(JobStatus::is_final)));
+        if let Err(why) = self.poll(self.remaining(), all_ended).await {
+            // Else they would go on after the next boot. Without a master this has no effect.
+            let kills = join_all(jobs.iter().map(|id| requests::answer(member, Request::KillJob { id: *id }, "root")));
+            drop(tokio::time::timeout(PING_TIMEOUT, kills).await);
+            return Err(format!("This node was not emptied: {why}"));
+        }
+        let failed = jobs.iter().filter(|id| status(id) != Some(JobStatus::Success));
+        warnings.extend(failed.map(|id| format!("Job {id} has failed; see 'gnt-job info {id}'")));
+        Ok(warnings)
+    }
+
+    /// Everything after the last guest is gone.
+    async fn leave(&self, life: Option<NodeLife>) -> Result<(), String> {
+        let member = self.member;
+        // Guests that are still shutting down elsewhere need this node's vote, and keep their replicas here in sync. Two
+        // nodes whose evacuations have failed must not wait for each other.
+        if !has_guests(&member.state(), member.id) {
+            self.wait_for_stopping_nodes(has_guests).await;
+        }
+        let handed_over = self.hand_over().await;
+        if let Some(by) = life {
+            let left = self.commit(Command::NodeLeft { by }, |own| own.left).await;
+            left.map_err(|why| format!("The leave of this node could not be recorded: {why}"))?;
+            tracing::info!("this node has left as planned");
+            self.stay_while_needed().await;
+        }
+        handed_over
+    }
+
+    /// The leave is committed, and this node still votes. Whatever else needs its vote has to happen now.
+    async fn stay_while_needed(&self) {
+        self.wait_for_stopping_nodes(|_, _| true).await;
+    }
+
+    async fn hand_over(&self) -> Result<(), String> {
+        let member = self.member;
+        let Some(next) = member.office.borrow().as_ref().and_then(|office| office.successor(&member.state())) else {
+            return Ok(());
+        };
+        let failed = |why: String| format!("The master role was not handed over: {why}");
+        office::hand_over(member, next).await.map_err(|failure| failed(failure.text))?;
+        let has_changed = || ready(member.state().office.is_some_and(|office| office.node != member.id));
+        self.poll(STEP_TIMEOUT, has_changed).await.map_err(failed)
+    }
+
+    /// Waits for the other stopping nodes for which `is_busy` holds, as long as they answer.
+    async fn wait_for_stopping_nodes(&self, is_busy: fn(&State, NodeId) -> bool) {
+        let member = self.member;
+        let none_is_busy = || async move {
+            let state = member.state();
+            let stopping = state.nodes.iter().filter(|(id, it)| **id != member.id && it.stopping && !it.dead);
+            let busy: Vec<NodeId> = stopping.map(|(id, _)| *id).filter(|id| is_busy(&state, *id)).collect();
+            for id in busy {
+                let Some(address) = member.address_of(id) else { continue };
+                if member.ask(id, address, member.letter(Call::Ping), PING_TIMEOUT).await.is_ok() {
+                    return false;
+                }
+            }
+            true
+        };
+        if let Err(why) = self.poll(self.remaining().max(STEP_TIMEOUT), none_is_busy).await {
+            tracing::info!(why, "not waiting for other stopping nodes any longer");
+        }
+    }
+
+    /// Proposes a command of this node until its effect is in the local state.
+    async fn commit(&self, command: Command, is_done: fn(&model::Node) -> bool) -> Result<(), String> {
+        let member = self.member;
+        let log = DiskAuthority::new(member);
+        let is_done = || member.state().nodes.get(&member.id).is_some_and(is_done);
+        let attempt = || async {
+            if !is_done() && member.log.status().leader.is_some() {
+                log.propose(member.incarnation(), command.clone()).await;
+            }
+            is_done()
+        };
+        self.poll(STEP_TIMEOUT, attempt).await
+    }
+
+    fn remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    /// Waits until something holds. Gives up after `timeout`, or when the cluster stays without a master.
+    async fn poll<F: Future<Output = bool>>(&self, timeout: Duration, holds: impl Fn() -> F) -> Result<(), String> {
+        let begun = Instant::now();
+        let mut master_seen = begun;
+        loop {
+            let state = self.member.state();
+            let voters = self.member.log.status().voters;
+            let absent = voters.iter().filter(|id| state.nodes.get(id).is_none_or(|node| node.left)).count();
+            // No election is to be expected among nodes that have left.
+            let master_timeout = match absent * 2 > voters.len() {
+                true => Duration::ZERO,
+                false => MASTER_TIMEOUT.max(2 * crate::tolerance::lease(&state)),
+            };
+            if holds().await {
+                return Ok(());
+            } else if requests::has_master(self.member, &state) {
+                master_seen = Instant::now();
+            } else if master_seen.elapsed() >= master_timeout {
+                return Err("there is no master".into());
+            }
+            if begun.elapsed() >= timeout {
+                return Err(format!("timeout after {} s", timeout.as_secs()));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
