@@ -41,6 +41,11 @@ pub trait Device: Send + Sync + 'static {
         false
     }
 
+    /// Whether the disk can have holes. Without them a large [`Device::write_zeroes`] may write every byte.
+    async fn has_holes(&self) -> bool {
+        true
+    }
+
     /// Reads `len` bytes; the answer is exactly that long.
     async fn read(&self, offset: u64, len: u32) -> Result<Bytes, IoRefusal>;
 

@@ -27,7 +27,7 @@ use tempfile::TempDir;
 
 const MIB: u64 = 1 << 20;
 const SLOT: u64 = 256 << 10;
-const LIMITS: Limits = Limits { concurrency: 4, slowest: Duration::from_secs(30), lock: Duration::ZERO };
+const LIMITS: Limits = Limits { concurrency: 4, lock: Duration::ZERO };
 
 struct Lab {
     directory: TempDir,
@@ -132,7 +132,8 @@ async fn a_discard_gives_space_back_and_reads_as_zeroes() {
     let mut plain = noise(8 * MIB as usize, 5);
     backing.write(range(0, 8 * MIB), Content::Data(plain.clone().into()), false).await.unwrap();
     let before = allocated(&lab.paths.data);
-    assert!(backing.discard(range(MIB + 512, 4 * MIB)).await.unwrap());
+    backing.write(range(MIB + 512, 4 * MIB), Content::Zeroes, false).await.unwrap();
+    assert!(backing.punches_holes());
     plain[(MIB + 512) as usize..(5 * MIB + 512) as usize].fill(0);
     assert!(bytes(&backing, range(0, 8 * MIB)).await == plain);
     assert!(allocated(&lab.paths.data) <= before - 4 * MIB + 65536);
@@ -457,7 +458,8 @@ async fn reserved_space_is_there_from_the_beginning_and_stays() {
     backing.write(range(MIB, MIB), Content::Data(data.into()), false).await.unwrap();
     backing.write(range(0, MIB / 2), Content::Zeroes, false).await.unwrap();
     backing.write_zeroes(range(MIB / 2, MIB / 2 + 512), true, false).await.unwrap();
-    assert!(backing.discard(range(MIB + 512, MIB - 512)).await.unwrap());
+    backing.write(range(MIB + 512, MIB - 512), Content::Zeroes, false).await.unwrap();
+    assert!(!backing.punches_holes());
     assert!(bytes(&backing, range(0, 16 * MIB)).await.iter().all(|byte| *byte == 0));
     assert!(has(16), "space was given back");
 
@@ -501,12 +503,12 @@ async fn a_block_device_is_a_medium_too_also_one_of_large_sectors() {
         fs::write(&file, noise(16 * MIB as usize, 4)).unwrap();
         let device = Loop::new(&file, sector).await;
         lab.paths.data = device.device.clone();
-        let large = Backing::create(&lab.paths, &newborn(17 * MIB)).await;
+        let large = Backing::adopt(&lab.paths, &newborn(17 * MIB)).await;
         assert!(matches!(large, Err(BackingError::Short { .. })), "{large:?}");
-        Backing::create(&lab.paths, &newborn(16 * MIB)).await.unwrap();
+        Backing::adopt(&lab.paths, &newborn(16 * MIB)).await.unwrap();
         let Opened { backing, .. } = lab.open().await.unwrap();
-        let mut plain = vec![0; 16 * MIB as usize];
-        assert!(bytes(&backing, range(0, 16 * MIB)).await == plain, "a new disk is not zeroes");
+        assert!(!backing.punches_holes());
+        let mut plain = noise(16 * MIB as usize, 4);
         for (offset, len) in [(0, 4096), (512, 512), (1536, 3 * 4096), (MIB, 2 * MIB)] {
             let new = noise(len as usize, offset);
             plain[offset as usize..(offset + len) as usize].copy_from_slice(&new);

@@ -342,14 +342,14 @@ async fn what_a_killed_daemon_left_is_cleared_away() {
 }
 
 /// A replica whose data file is such a file: its medium hangs and fails when the test says so.
-async fn failing_medium(lab: &Lab, slowest: Duration) -> Opened {
+async fn failing_medium(lab: &Lab) -> Opened {
     let id = |n| Uuid::from_u128(n);
     let size = MIB as u64;
     let superblock =
         Superblock::newborn(DiskId(id(1)), ReplicaId(id(2)), size, Incarnation::first(id(3)), MirrorMode::Strict);
     let paths = Paths { data: lab.file(), meta: Path::new(env!("CARGO_TARGET_TMPDIR")).join(unique("meta", lab)) };
     let boot = BootPlace { directory: lab.directory.path().to_owned(), boot: id(4) };
-    let limits = Limits { concurrency: 2, slowest, lock: Duration::ZERO };
+    let limits = Limits { concurrency: 2, lock: Duration::ZERO };
     Backing::adopt(&paths, &superblock).await.unwrap();
     let opened = Backing::open(&paths, &boot, limits).await.unwrap();
     // The open file is all that is needed from now on.
@@ -373,7 +373,7 @@ fn data() -> Content {
 async fn a_failed_write_or_sync_fails_the_replica_for_good() {
     for sync in [false, true] {
         let lab = Lab::new(MIB).await;
-        let Opened { backing, .. } = failing_medium(&lab, Duration::from_secs(30)).await;
+        let Opened { backing, .. } = failing_medium(&lab).await;
         backing.write(page(0), data(), true).await.unwrap();
         *lab.disk.refusal.lock().unwrap() = Some(IoRefusal::Medium);
         let read = backing.read(page(0)).await;
@@ -396,9 +396,9 @@ async fn a_failed_write_or_sync_fails_the_replica_for_good() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_write_fails_the_replica_at_once_but_ends_only_at_its_end() {
+async fn a_slow_write_ends_only_at_its_end_and_leaves_the_medium_usable() {
     let lab = Lab::new(MIB).await;
-    let Opened { backing, .. } = failing_medium(&lab, Duration::from_secs(1)).await;
+    let Opened { backing, .. } = failing_medium(&lab).await;
     lab.disk.hold(true);
     let writes: Vec<_> = (0..3)
         .map(|number| {
@@ -407,8 +407,6 @@ async fn a_slow_write_fails_the_replica_at_once_but_ends_only_at_its_end() {
         })
         .collect();
     lab.disk.until_waiting(2).await;
-    let failure = backing.failure().wait_for(Option::is_some).await.unwrap().clone().unwrap();
-    assert!(failure.to_string().contains("longer than 1 s"), "{failure}");
     assert_eq!(*lab.disk.waiting.borrow(), 2);
     assert!(writes.iter().filter(|write| !write.is_finished()).count() >= 2, "one was reported before its end");
     let drained = backing.drained();
@@ -421,9 +419,8 @@ async fn a_slow_write_fails_the_replica_at_once_but_ends_only_at_its_end() {
     lab.disk.hold(false);
     drained.await;
     for write in writes {
-        let result = write.await.unwrap();
-        assert!(matches!(result, Err(BackingError::Failed { .. })), "{result:?}");
+        write.await.unwrap().unwrap();
     }
     let written = lab.disk.snapshot();
-    assert_eq!(written.chunks(4096).filter(|page| page[0] == 7).count(), 2, "the third was never begun");
+    assert_eq!(written.chunks(4096).filter(|page| page[0] == 7).count(), 3);
 }

@@ -58,7 +58,11 @@ fn is_comparable(state: &State, instance: &Instance) -> bool {
 
 /// The job that compares an instance's disks.
 pub fn job(instance: &Instance) -> serde_json::Result<NewJob> {
-    let op = Opcode::InstanceVerifyDisks(InstanceVerifyDisks { instance_name: instance.name.clone(), repair: false });
+    let op = Opcode::InstanceVerifyDisks(InstanceVerifyDisks {
+        instance_name: instance.name.clone(),
+        repair: false,
+        repair_from: None,
+    });
     let ops = vec![(serde_json::to_value(&op)?, op.summary())];
     Ok(NewJob { ops, priority: PRIORITY, depends: Vec::new(), user: "schedule".into() })
 }

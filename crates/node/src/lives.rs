@@ -90,10 +90,7 @@ pub async fn report_ends(member: Arc<Member>) {
     let mut tell_at = None;
     loop {
         if Instant::now() >= look_at {
-            for run in member.agent.end_stranded().await {
-                pending
-                    .insert(run, "it was ended: the node with the only good replica of its disk was restarted".into());
-            }
+            pending.extend(member.agent.end_stranded().await);
             for run in missing(&member).await {
                 pending.entry(run).or_insert_with(|| "its process is gone".into());
             }

@@ -44,7 +44,7 @@ pub(crate) enum Command {
         after_help = "The instance may run meanwhile: the comparison gives way to its guest. Ends with 1 if replicas differed, \
         also if they were repaired. All disks in use are compared every 30 days by themselves; 'gnt-cluster modify -D \
         drbd:verify-interval=DAYS' changes that.\n\nEXAMPLES\n  cardume disk verify vm1\n  \
-        cardume disk verify --repair vm1"
+        cardume disk verify --repair vm1\n  cardume disk verify --repair --from node02 vm1"
     )]
     Verify(verify::VerifyArgs),
 }

@@ -25,6 +25,9 @@ pub(crate) struct VerifyArgs {
     /// Copy what differs from the primary node's replicas to the others. Only while the disks are in use
     #[arg(long)]
     repair: bool,
+    /// With --repair: copy from the replicas on this node instead, also to the primary node
+    #[arg(long, value_name = "NODE", requires = "repair")]
+    from: Option<String>,
     #[command(flatten)]
     job: JobOptions,
     /// Print JSON
@@ -41,7 +44,9 @@ struct Compared {
 impl VerifyArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name] = usage::exactly("verify", self.args)?;
-        let op = InstanceVerifyDisks { instance_name: instance_name.clone(), repair: self.repair };
+        // Never both: an older master ignores `repair_from`, and would copy in the wrong direction.
+        let (repair, repair_from) = (self.repair && self.from.is_none(), self.from);
+        let op = InstanceVerifyDisks { instance_name: instance_name.clone(), repair, repair_from };
         let op = Opcode::InstanceVerifyDisks(op);
         let result = if self.json {
             follow::quietly(session, op, &self.job).await?

@@ -10,6 +10,7 @@ impl Call {
     pub fn since(&self) -> Level {
         match self {
             Call::StoredReplicas { .. } | Call::RemoveOrphan(_) => Level::THIRD,
+            Call::ZeroVolume { .. } | Call::RepairDisk { .. } => Level::THIRD,
             Call::Ping
             | Call::Facts { .. }
             | Call::MeasureVolume { .. }

@@ -71,6 +71,15 @@ pub enum Call {
         /// The size that it shall have.
         size_mib: u64,
     },
+    /// Creates or extends the logical volume of this node's replica, and zeroes what is new for about half a second. It is
+    /// repeated until nothing is left; [`Call::CreateDisk`] and [`Call::GrowDisk`] would do the rest without progress.
+    /// Reply: [`Reply::Mib`], what is left.
+    ZeroVolume {
+        /// The disk, with the size that it has.
+        disk: DiskRef,
+        /// The size that it shall have.
+        size_mib: u64,
+    },
     /// Shows a running guest the new size of a disk that has grown on all its nodes. Reply: [`Reply::Done`].
     ShowSize {
         /// Hypervisor that has it.
@@ -120,6 +129,13 @@ pub enum Call {
         disk: DiskId,
         /// Copy what differs from this node's replica to the others.
         repair: bool,
+    },
+    /// As [`Call::VerifyDisk`]; what differs is copied from one replica to all others. Reply: [`Reply::Done`].
+    RepairDisk {
+        /// The disk.
+        disk: DiskId,
+        /// The node whose replica is right.
+        from: NodeId,
     },
     /// Digests of this node's replica of a disk that nobody serves. Reply: [`Reply::Digests`].
     DigestDisk(DiskRef),
@@ -450,12 +466,14 @@ impl Call {
             Call::StoredReplicas { .. } => "stored_replicas",
             Call::RemoveOrphan(_) => "remove_orphan",
             Call::GrowDisk { .. } => "grow_disk",
+            Call::ZeroVolume { .. } => "zero_volume",
             Call::ShowSize { .. } => "show_size",
             Call::AttachDisks { .. } => "attach_disks",
             Call::DetachDisks { .. } => "detach_disks",
             Call::CopyDisk { .. } => "copy_disk",
             Call::Replicas { .. } => "replicas",
             Call::VerifyDisk { .. } => "verify_disk",
+            Call::RepairDisk { .. } => "repair_disk",
             Call::DigestDisk(_) => "digest_disk",
             Call::InstallSystem { .. } => "install_system",
             Call::Start { .. } => "start",

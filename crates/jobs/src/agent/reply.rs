@@ -220,7 +220,7 @@ pub enum Reply {
     Powered(bool),
     /// It is done.
     Done,
-    /// See [`Call::MeasureVolume`]: a size in MiB.
+    /// See [`Call::MeasureVolume`] and [`Call::ZeroVolume`]: a size in MiB.
     Mib(u64),
     /// See [`Call::Facts`].
     Facts(Box<Facts>),

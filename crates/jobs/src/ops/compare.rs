@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use model::{Command, DiskTemplate, Epoch, Instance, InstanceId, NodeId, RunId, State};
+use model::{Command, DiskTemplate, Epoch, Instance, InstanceId, Level, NodeId, RunId, State};
 use opcodes::Failure;
 use opcodes::disks::{DiskComparison, VerifyReport};
 use opcodes::op::InstanceVerifyDisks;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::instance::{current_run, find, find_id, unexpected};
 use super::mirrors::{holders, not_in_sync};
 use super::spec::disks;
-use super::wrong_state;
+use super::{find_node, wrong_input, wrong_state};
 use crate::agent::{Call, DIGEST_CHUNK, DiskRef, Reply};
 use crate::context::{Context, Halt};
 
@@ -31,6 +31,9 @@ struct Plan {
     node: NodeId,
     /// The run that has the disks.
     run: Option<RunId>,
+    /// The node whose replicas replace what differs, if it was named.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    source: Option<NodeId>,
 }
 
 pub async fn verify(ctx: &Context, op: InstanceVerifyDisks) -> Result<Value, Halt> {
@@ -39,10 +42,10 @@ pub async fn verify(ctx: &Context, op: InstanceVerifyDisks) -> Result<Value, Hal
     let mut results = Vec::new();
     for disk in disks(&state, find_id(&state, plan.id)?) {
         let found = match plan.run {
-            Some(run) => in_use(ctx, &plan, run, &disk, op.repair).await?,
+            Some(run) => in_use(ctx, &plan, run, &disk, op.repair || plan.source.is_some()).await?,
             None => at_rest(ctx, &plan, &disk).await?,
         };
-        ctx.say(format!("* disk/{}: {}", disk.index, summary(&found))).await?;
+        ctx.say(format!("* disk/{}: {}", disk.index, summary(&found, op.repair_from.as_deref()))).await?;
         if found.unchecked_bytes == 0 {
             let differing = if found.repaired { 0 } else { found.differing_bytes };
             let compared = Command::Compared { disk: disk.disk.id, differing };
@@ -77,23 +80,42 @@ fn check(state: &State, op: &InstanceVerifyDisks) -> Result<Plan, Failure> {
              or by 'gnt-instance activate-disks --wait-for-sync {name}'"
         )));
     }
-    if run.is_none() && op.repair {
+    let source = op.repair_from.as_deref().map(|node| check_source(state, instance, op, node)).transpose()?;
+    if run.is_none() && (op.repair || source.is_some()) {
         return Err(wrong_state(format!(
             "Instance '{name}' is stopped, and replicas are repaired only while their disks are in use; start it, or use \
              'gnt-instance activate-disks {name}'"
         )));
     }
-    Ok(Plan { id: instance.id, node: instance.primary, run })
+    Ok(Plan { id: instance.id, node: instance.primary, run, source })
 }
 
-fn summary(found: &DiskComparison) -> String {
+/// The node that a repair is to copy from.
+fn check_source(state: &State, instance: &Instance, op: &InstanceVerifyDisks, name: &str) -> Result<NodeId, Failure> {
+    state.require(Level::THIRD, "A repair from a named node")?;
+    if op.repair {
+        return Err(wrong_input("Give either 'repair', which copies from the primary node, or 'repair_from'"));
+    }
+    let node = find_node(state, name)?;
+    match instance.disks.iter().position(|disk| !disk.mirror.as_ref().is_some_and(|it| it.is_member_on(node))) {
+        None => Ok(node),
+        Some(index) => Err(wrong_state(format!(
+            "Node '{name}' has no replica of disk {index} of instance '{0}' that is in sync. Nothing was changed; \
+             'cardume disk status {0}' shows which nodes have one",
+            instance.name
+        ))),
+    }
+}
+
+fn summary(found: &DiskComparison, source: Option<&str>) -> String {
     let (nodes, mib) = (found.replicas.join(", "), found.bytes >> 20);
     let differing = found.differing_bytes.div_ceil(1024);
     let mut text = match (differing, found.repaired) {
         (0, _) => format!("{mib} MiB compared on {nodes}: equal"),
         (_, false) => format!("{differing} KiB of {mib} MiB differ between {nodes}"),
         (_, true) => {
-            format!("{differing} KiB of {mib} MiB differed between {nodes}, and were copied from the primary node")
+            let source = source.unwrap_or("the primary node");
+            format!("{differing} KiB of {mib} MiB differed between {nodes}, and were copied from {source}")
         }
     };
     if found.unchecked_bytes > 0 {
@@ -115,7 +137,9 @@ async fn in_use(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef, repair: 
                 .await?;
             follow(ctx, plan, run, disk).await?;
         }
-        ctx.call(plan.node, Call::VerifyDisk { disk: id, repair }).await.map(drop)
+        let call =
+            plan.source.map_or(Call::VerifyDisk { disk: id, repair }, |from| Call::RepairDisk { disk: id, from });
+        ctx.call(plan.node, call).await.map(drop)
     })
     .await?;
     let step = format!("disk-{}", disk.index);

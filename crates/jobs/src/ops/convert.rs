@@ -159,8 +159,7 @@ async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     for (disk, nodes) in &to {
         for node in nodes {
             let step = format!("disk-{}-{node}", disk.index);
-            let call = Call::CreateDisk(disk.clone());
-            ctx.step(&step, || async { ctx.call(*node, call).await.map(drop) }).await?;
+            ctx.step(&step, || super::volumes::create(ctx, *node, disk)).await?;
         }
     }
     if mirrored {

@@ -122,8 +122,7 @@ async fn build(
     for disk in new_disks(&ctx.state(), op, instance) {
         for node in mirrors::holders(instance, &disk.disk) {
             let name = format!("disk-{}-{node}", disk.index);
-            let call = Call::CreateDisk(disk.clone());
-            ctx.step(&name, || async { ctx.call(node, call).await.map(|_| ()) }).await?;
+            ctx.step(&name, || super::volumes::create(ctx, node, &disk)).await?;
         }
     }
     ctx.say(format!("adding instance {} to cluster config", instance.name)).await?;

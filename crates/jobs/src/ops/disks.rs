@@ -37,8 +37,7 @@ pub async fn grow(ctx: &Context, op: InstanceGrowDisk) -> Result<Value, Halt> {
     let refs = disks(&state, instance);
     let disk = refs.get(op.disk).ok_or_else(|| no_disk(instance, op.disk))?;
     for node in holders(instance, &disk.disk) {
-        let call = Call::GrowDisk { disk: disk.clone(), size_mib };
-        ctx.step(&format!("grow-{node}"), || async { ctx.call(node, call).await.map(drop) }).await?;
+        ctx.step(&format!("grow-{node}"), || super::volumes::grow(ctx, node, disk, size_mib)).await?;
     }
     commit_on_newest(ctx, "grow", |state| {
         let instance = find_id(state, id)?;

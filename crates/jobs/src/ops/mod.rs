@@ -47,6 +47,7 @@ mod swap;
 mod tags;
 mod target;
 mod verify;
+mod volumes;
 
 pub use self::create::planned;
 pub use self::instance::{current_run, stop_call, unexpected};

@@ -71,8 +71,7 @@ pub async fn swap(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
 async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     for (disk, nodes) in fresh(&ctx.state(), plan)? {
         for node in nodes {
-            let (step, call) = (format!("disk-{}-{node}", disk.index), Call::CreateDisk(disk.clone()));
-            ctx.step(&step, || async { ctx.call(node, call).await.map(drop) }).await?;
+            ctx.step(&format!("disk-{}-{node}", disk.index), || super::volumes::create(ctx, node, &disk)).await?;
         }
     }
     if let Some(run) = plan.change.under.filter(|_| !plan.old.is_empty()) {

@@ -10,7 +10,7 @@ use crate::lab::Lab;
 
 /// The same, and what differs is copied from the primary node.
 fn repair_disks(name: &str) -> Opcode {
-    Opcode::InstanceVerifyDisks(InstanceVerifyDisks { instance_name: name.into(), repair: true })
+    Opcode::InstanceVerifyDisks(InstanceVerifyDisks { instance_name: name.into(), repair: true, repair_from: None })
 }
 
 /// What a comparison of a disk finds.

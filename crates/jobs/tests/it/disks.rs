@@ -152,7 +152,7 @@ pub fn grow(name: &str, disk: usize, amount: u64) -> Opcode {
 }
 
 pub fn verify_disks(name: &str) -> Opcode {
-    Opcode::InstanceVerifyDisks(InstanceVerifyDisks { instance_name: name.into(), repair: false })
+    Opcode::InstanceVerifyDisks(InstanceVerifyDisks { instance_name: name.into(), repair: false, repair_from: None })
 }
 
 /// The second replicas go to that node; `None`: they are made anew.

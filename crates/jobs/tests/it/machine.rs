@@ -156,6 +156,7 @@ impl Machine {
                 }
             }
             Call::GrowDisk { disk, size_mib } => self.grow(disk, *size_mib)?,
+            Call::ZeroVolume { .. } => return Ok(Reply::Mib(0)),
             Call::ShowSize { run, disk, .. } => {
                 if disk.template == DiskTemplate::Drbd {
                     let grown = self.replica(&disk.disk)?.size_mib >= disk.disk.size_mib;
@@ -171,6 +172,7 @@ impl Machine {
             Call::CopyDisk { from, to, run } => self.copy(from, to, *run)?,
             Call::Replicas { disks } => return Ok(Reply::Replicas(self.reports(disks, state))),
             Call::VerifyDisk { disk, repair } => self.compare(*disk, *repair)?,
+            Call::RepairDisk { disk, .. } => self.compare(*disk, true)?,
             Call::DigestDisk(disk) => return self.digests(disk),
             Call::InstallSystem { script, spec, run } => {
                 assert!(!self.runs(&spec.name), "a system is installed under a running guest");

@@ -119,6 +119,6 @@ pub struct Failure {
     pub attempt: &'static str,
     /// On what.
     pub path: PathBuf,
-    /// The operating system's reason, or that it took too long.
+    /// The operating system's reason.
     pub reason: String,
 }

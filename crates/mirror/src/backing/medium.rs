@@ -2,8 +2,9 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, SeekFrom};
-use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ pub(super) struct Medium {
     is_file: bool,
     /// The file has all of its space, and keeps it.
     is_reserved: bool,
+    /// The file system has refused to punch a hole.
+    no_holes: AtomicBool,
     /// Writes of parts of an aligned block read it first: two at a time would undo each other.
     part: Mutex<()>,
 }
@@ -39,15 +42,9 @@ pub(super) enum Space {
     Reserved,
 }
 
-/// Makes a file of zeroes, or fills a device with them, durably.
+/// Makes a file of zeroes, durably.
 pub(super) fn create(path: &Path, size: u64, space: Space) -> Result<(), BackingError> {
     let failed = |attempt| move |source| BackingError::io(attempt, path, source);
-    if std::fs::metadata(path).is_ok_and(|found| found.file_type().is_block_device()) {
-        let medium = Medium::open(path, Duration::ZERO)?;
-        medium.has(size)?;
-        medium.zero(Range::new(0, size), true).map_err(failed("zero"))?;
-        return medium.sync().map_err(failed("sync"));
-    }
     let file = match OpenOptions::new().write(true).create_new(true).mode(0o600).open(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             return Err(BackingError::Exists { path: path.to_owned() });
@@ -88,7 +85,15 @@ impl Medium {
             Ok((sys::direct_alignment(&file)?, is_file, is_file && sys::is_reserved(&file)?))
         };
         let (align, is_file, is_reserved) = look().map_err(|source| BackingError::io("look at", path, source))?;
-        Ok(Self { file, path: path.to_owned(), align, is_file, is_reserved, part: Mutex::new(()) })
+        Ok(Self {
+            file,
+            path: path.to_owned(),
+            align,
+            is_file,
+            is_reserved,
+            no_holes: AtomicBool::new(false),
+            part: Mutex::new(()),
+        })
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -164,8 +169,9 @@ impl Medium {
     pub fn zero(&self, range: Range, may_unmap: bool) -> io::Result<()> {
         let (inner, may_unmap) = (self.inner(range), may_unmap && !self.is_reserved);
         if inner.len > 0 {
-            let done = (may_unmap && sys::punch(&self.file, inner)?) || sys::zero_range(&self.file, inner)?;
-            if !done {
+            let punched = may_unmap && sys::punch(&self.file, inner)?;
+            self.no_holes.fetch_or(may_unmap && !punched, Ordering::Relaxed);
+            if !punched && !sys::zero_range(&self.file, inner)? {
                 let zeroes = Aligned::zeroed(inner.len.min(ZEROES) as usize);
                 let mut at = inner.offset;
                 while at < inner.end() {
@@ -178,18 +184,13 @@ impl Medium {
         self.zero_edges(range, inner)
     }
 
-    /// Punches a hole, or zeroes what is reserved; `false` if that is not possible, and nothing has changed then.
-    pub fn discard(&self, range: Range) -> io::Result<bool> {
-        if self.is_reserved {
-            self.zero(range, false)?;
-            return Ok(true);
-        }
-        let inner = self.inner(range);
-        if inner.len == 0 || !sys::punch(&self.file, inner)? {
-            return Ok(false);
-        }
-        self.zero_edges(range, inner)?;
-        Ok(true)
+    /// Whether zeroes become holes, as far as is known.
+    pub fn punches_holes(&self) -> bool {
+        self.is_file && !self.is_reserved && !self.no_holes.load(Ordering::Relaxed)
+    }
+
+    pub fn is_file(&self) -> bool {
+        self.is_file
     }
 
     /// Zeroes what `range` has beyond `inner`: holes are made of whole pages.

@@ -59,15 +59,13 @@ impl Paths {
 pub struct Limits {
     /// I/Os that run at one time; more wait.
     pub concurrency: usize,
-    /// An I/O that takes longer fails the backing (`t_disk`).
-    pub slowest: Duration,
     /// How long to wait at open for the lock, which an older process keeps until the end of its last I/O.
     pub lock: Duration,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { concurrency: 16, slowest: Duration::from_secs(30), lock: Duration::from_secs(5) }
+        Self { concurrency: 16, lock: Duration::from_secs(5) }
     }
 }
 
@@ -85,10 +83,10 @@ pub struct Opened {
 /// The open medium of a replica. Clones are the same.
 ///
 /// Operations run at the same time. They have no order between them but that an overlap of two *writes* is for the caller
-/// to avoid (rule W2). Their futures end when the I/O has ended, never before, however long that takes; an I/O that is
-/// slower than [`Limits::slowest`] fails the backing while it runs. To drop a future does not stop its I/O.
+/// to avoid (rule W2). Their futures end when the I/O has ended, never before, however long that takes: it is the
+/// engine that times them. To drop a future does not stop its I/O.
 ///
-/// A failed write or sync, or a slow I/O, fails the backing for good: nothing more is begun, nothing is ever tried again
+/// A failed write or sync fails the backing for good: nothing more is begun, nothing is ever tried again
 /// (rule S7), and [`Backing::failure`] tells. A failed read fails only itself.
 #[derive(Clone, Debug)]
 pub struct Backing {
@@ -96,15 +94,14 @@ pub struct Backing {
 }
 
 impl Backing {
-    /// Makes the files of a new replica: a sparse data file of zeroes (a block device is filled with them), and the meta
+    /// Makes the files of a new replica: a sparse data file of zeroes, and the meta
     /// file, which comes last and as a whole. A data file that is there already is refused.
     pub async fn create(paths: &Paths, superblock: &Superblock) -> Result<(), BackingError> {
         Self::make(paths, superblock, Space::Sparse).await
     }
 
     /// As [`Self::create`], with a data file that has all of its space from now on: no write to it, and no growth that was
-    /// granted, fails for want of space, and nothing gives the space back before the file is removed. On a block device there is
-    /// no difference.
+    /// granted, fails for want of space, and nothing gives the space back before the file is removed.
     ///
     /// # Errors
     /// [`BackingError::Io`] if there is not enough space, or the file system can't reserve it: nothing was made then.
@@ -220,11 +217,14 @@ impl Backing {
             .await
     }
 
-    /// Gives the space of a range back, unless it is reserved, if it then reads as zeroes (rule W8). `false`: the medium can't, and the content
-    /// is what it was.
-    pub async fn discard(&self, range: Range) -> Result<bool, BackingError> {
-        self.pool.check(range)?;
-        self.pool.change("discard a range of", move |pool| pool.medium.discard(range)).await
+    /// Whether zeroes give space back and cost no writes (rule W8): the data is a sparse file that can have holes.
+    pub fn punches_holes(&self) -> bool {
+        self.pool.medium.punches_holes()
+    }
+
+    /// Whether the data is a file, and not a block device.
+    pub fn is_file(&self) -> bool {
+        self.pool.medium.is_file()
     }
 
     /// Makes every write that ended before this call durable.

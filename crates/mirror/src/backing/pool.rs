@@ -1,10 +1,9 @@
-//! Threads for I/O: not more than so many at a time, none forgotten, none too slow.
+//! Threads for I/O: not more than so many at a time, and none forgotten.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use tokio::sync::{Semaphore, watch};
 
@@ -21,7 +20,6 @@ pub(super) struct Pool {
     meta: Mutex<Meta>,
     meta_path: PathBuf,
     size: AtomicU64,
-    slowest: Duration,
     /// One permit a thread; closed when the backing has failed.
     threads: Arc<Semaphore>,
     running: watch::Sender<usize>,
@@ -71,7 +69,6 @@ impl Pool {
             meta_path: meta.path.clone(),
             meta: Mutex::new(meta),
             size: AtomicU64::new(size),
-            slowest: limits.slowest,
             threads: Arc::new(Semaphore::new(limits.concurrency.max(1))),
             running: watch::Sender::new(0),
             failure: watch::Sender::new(None),
@@ -138,7 +135,7 @@ impl Pool {
         let Ok(thread) = self.threads.clone().acquire_owned().await else {
             return Err(self.failed());
         };
-        let mut task = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             let pool = counted.0.clone();
             // Told here and not where the result is waited for, because that future may be gone.
             let unwinding = Unwinding { pool: &pool, attempt, part };
@@ -153,16 +150,7 @@ impl Pool {
             drop(counted);
             result
         });
-        let ended = tokio::select! {
-            biased;
-            ended = &mut task => ended,
-            () = tokio::time::sleep(self.slowest) => {
-                self.fail(attempt, part, format!("it takes longer than {} s", self.slowest.as_secs_f32()));
-                // It is not over because it takes too long: what it writes can still appear on the medium.
-                task.await
-            }
-        };
-        match ended {
+        match task.await {
             Ok(Ok(value)) if !self.is_failed() => Ok(value),
             Ok(Ok(_)) => Err(self.failed()),
             Ok(Err(source)) => Err(BackingError::io(attempt, self.path(part), source)),

@@ -1,45 +1,81 @@
 //! The replica as a guest of one run sees it.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use async_trait::async_trait;
 use bytes::Bytes;
-use model::RunId;
-use tokio::sync::oneshot;
+use model::{RunId, State};
+use tokio::sync::{oneshot, watch};
 
 use super::Driver;
 use super::actor::Message;
+use crate::backing::Backing;
 use crate::device::{Device, Extent, IoRefusal};
 use crate::engine::{GuestError, GuestOp, GuestReply};
 use crate::wire::{Content, Range};
 
-pub(super) struct RunDevice {
-    pub driver: Driver,
+/// Most bytes of one write of zeroes (W8). A device without offload writes all of them, within `t_disk`.
+const ZERO_PIECE: u64 = 4 << 20;
+
+pub(crate) struct RunDevice {
+    /// The replica; `None` while it is being reopened.
+    pub drivers: watch::Receiver<Option<Driver>>,
+    /// Bytes of the disk, as they were seen last.
+    pub size: AtomicU64,
+    pub states: watch::Receiver<Arc<State>>,
     pub run: RunId,
 }
 
 impl RunDevice {
     async fn ask(&self, op: GuestOp) -> Result<Option<Content>, IoRefusal> {
-        let (reply, answer) = oneshot::channel();
-        self.driver.tell(Message::Guest(self.run, op, reply));
-        match answer.await {
-            Ok(GuestReply::Done) => Ok(None),
-            Ok(GuestReply::Read(content)) => Ok(Some(content)),
-            Ok(GuestReply::Error(GuestError::RunOver)) => Err(IoRefusal::Closing),
-            Ok(GuestReply::Error(GuestError::Medium)) => Err(IoRefusal::Medium),
-            // The replica is gone, not the guest: it asks again when it is back (W1: never an error for a lost role).
-            Err(_) => std::future::pending().await,
+        let mut drivers = self.drivers.clone();
+        loop {
+            let (reply, answer) = oneshot::channel();
+            match drivers.borrow_and_update().as_ref() {
+                Some(driver) => driver.tell(Message::Guest(self.run, op.clone(), reply)),
+                None => drop(reply),
+            }
+            match answer.await {
+                Ok(GuestReply::Done) => return Ok(None),
+                Ok(GuestReply::Read(content)) => return Ok(Some(content)),
+                Ok(GuestReply::Error(GuestError::RunOver)) => return Err(IoRefusal::Closing),
+                Ok(GuestReply::Error(GuestError::Medium)) => return Err(IoRefusal::Medium),
+                // The replica is gone, not the guest: the request is repeated when it is back (W1: never an error for a
+                // lost role).
+                Err(_) if drivers.changed().await.is_ok() => {}
+                Err(_) => std::future::pending().await,
+            }
         }
+    }
+
+    /// The own medium, if it holds everything that the run may read.
+    async fn complete(&self) -> Option<Backing> {
+        let (reply, answer) = oneshot::channel();
+        self.drivers.borrow().as_ref()?.tell(Message::Complete(self.run, reply));
+        answer.await.ok()?
+    }
+
+    /// Whether replicas may be logical volumes. The primary does not know the media of the others.
+    fn may_have_volumes(&self) -> bool {
+        self.states.borrow().cluster.as_ref().is_some_and(|cluster| !cluster.volume_group.is_empty())
     }
 }
 
 #[async_trait]
 impl Device for RunDevice {
     fn size(&self) -> u64 {
-        self.driver.size()
+        let now = self.drivers.borrow().as_ref().map_or(0, Driver::size);
+        self.size.fetch_max(now, Ordering::Relaxed).max(now)
     }
 
     /// The replica orders flushes by what it has acknowledged, wherever that came from.
     fn multi_conn(&self) -> bool {
         true
+    }
+
+    async fn has_holes(&self) -> bool {
+        !self.may_have_volumes() && self.complete().await.is_some_and(|backing| backing.is_file())
     }
 
     async fn read(&self, offset: u64, len: u32) -> Result<Bytes, IoRefusal> {
@@ -57,23 +93,58 @@ impl Device for RunDevice {
         self.ask(GuestOp::Flush).await.map(drop)
     }
 
+    /// Ignored unless it makes holes: anywhere else it would be written, and give no space back (W8).
     async fn trim(&self, offset: u64, len: u64, fua: bool) -> Result<(), IoRefusal> {
-        self.write_zeroes(offset, len, fua, true).await
+        let punches = || async { self.complete().await.is_some_and(|backing| backing.punches_holes()) };
+        if self.may_have_volumes() || !punches().await {
+            return Ok(());
+        }
+        for range in pieces(offset, &self.map(offset, len).await?) {
+            self.ask(GuestOp::Zero { range, fua }).await?;
+            // That a file system has no holes shows at the first attempt.
+            if !punches().await {
+                break;
+            }
+        }
+        Ok(())
     }
 
+    /// A replica gives the space back or keeps it as it was made to, whatever `may_unmap` says.
     async fn write_zeroes(&self, offset: u64, len: u64, fua: bool, _may_unmap: bool) -> Result<(), IoRefusal> {
-        // Disks are sparse everywhere: a hole is as good as zeroes.
-        self.ask(GuestOp::Zero { range: Range::new(offset, len), fua }).await.map(drop)
+        if len <= ZERO_PIECE {
+            return self.ask(GuestOp::Zero { range: Range::new(offset, len), fua }).await.map(drop);
+        }
+        for range in pieces(offset, &self.map(offset, len).await?) {
+            self.ask(GuestOp::Zero { range, fua: false }).await?;
+        }
+        // Also for the holes that were left out: they may not be durable yet.
+        if fua { self.flush().await } else { Ok(()) }
     }
+
     /// Holes of this replica's medium, if that is one of those that hold every acknowledged write.
     async fn map(&self, offset: u64, len: u64) -> Result<Vec<Extent>, IoRefusal> {
         let unknown = vec![Extent { len, hole: false }];
-        let (reply, answer) = oneshot::channel();
-        self.driver.tell(Message::Complete(self.run, reply));
-        let Ok(Some(backing)) = answer.await else { return Ok(unknown) };
+        let Some(backing) = self.complete().await else { return Ok(unknown) };
         let range = Range::new(offset, len);
         Ok(backing.allocated(range).await.map_or(unknown, |data| extents(range, &data)))
     }
+}
+
+/// Ranges of at most [`ZERO_PIECE`] bytes that cover the data in a map which begins at `offset`.
+fn pieces(offset: u64, map: &[Extent]) -> Vec<Range> {
+    let (mut pieces, mut at) = (Vec::<Range>::new(), offset);
+    for extent in map {
+        let end = at + extent.len;
+        match pieces.last_mut() {
+            _ if extent.hole => {}
+            Some(last) if end - last.offset <= ZERO_PIECE => last.len = end - last.offset,
+            _ => {
+                pieces.extend((at..end).step_by(ZERO_PIECE as usize).map(|at| Range::new(at, ZERO_PIECE.min(end - at))))
+            }
+        }
+        at = end;
+    }
+    pieces
 }
 
 /// A map of a range in which `data` is stored, ascending and inside it.
@@ -97,6 +168,15 @@ fn extents(range: Range, data: &[Range]) -> Vec<Extent> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn zeroes_are_split_and_leave_holes_out() {
+        const MIB: u64 = 1 << 20;
+        let map = [(100, true), (9, false), (1, true), (1, false), (50, true), (1, false), (7, true)];
+        let found = pieces(MIB, &map.map(|(mib, hole)| Extent { len: mib * MIB, hole }));
+        let in_mib: Vec<_> = found.iter().map(|range| (range.offset / MIB, range.len / MIB)).collect();
+        assert_eq!(in_mib, [(101, 4), (105, 4), (109, 3), (162, 1)]);
+    }
 
     #[test]
     fn a_map_has_no_gaps() {

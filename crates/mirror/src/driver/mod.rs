@@ -16,12 +16,13 @@ mod report;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use model::{DiskId, Life, NodeId, RunId};
+use model::{DiskId, Life, NodeId};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 pub use authority::{Authority, outcome_of};
 pub(crate) use chain::Chain;
+pub(crate) use device::RunDevice;
 pub use lease::Lease;
 pub(crate) use network::{Connector, Incoming, accept};
 pub use progress::Progress;
@@ -29,7 +30,6 @@ pub(crate) use report::Report;
 pub use report::{Counters, Resync};
 
 use crate::backing::{Backing, BackingError, BootPlace, Limits, Opened, Paths};
-use crate::device::Device;
 use crate::engine::{Config, Event, Notice, Opening};
 use actor::{Actor, Fault, Files, Message, Surroundings};
 
@@ -66,9 +66,7 @@ pub(crate) struct Running {
 impl Driver {
     /// Locks and opens a replica's files and starts it, as a secondary that serves nobody (protocol, section 6).
     pub async fn open(outside: Outside, paths: &Paths, place: &BootPlace) -> Result<(Self, Running), BackingError> {
-        let limits =
-            Limits { slowest: std::time::Duration::from_millis(outside.engine.t_disk_ms), ..Limits::default() };
-        let Opened { backing, boot, stored } = Backing::open(paths, place, limits).await?;
+        let Opened { backing, boot, stored } = Backing::open(paths, place, Limits::default()).await?;
         let size = Arc::new(AtomicU64::new(stored.superblock.size));
         let Outside { disk, node, life, boot: boot_id, engine, authority, connector, lease, progress, notices } =
             outside;
@@ -115,11 +113,6 @@ impl Driver {
         let (answer, backing) = oneshot::channel();
         self.tell(Message::Backing(answer));
         backing.await.ok()
-    }
-
-    /// The disk as the guest of a run sees it.
-    pub fn device(&self, run: RunId) -> Arc<dyn Device> {
-        Arc::new(device::RunDevice { driver: self.clone(), run })
     }
 
     /// Lets it end, without an orderly end in the sense of the protocol.

@@ -21,6 +21,10 @@ pub struct Progress {
     pub suspended: bool,
     /// Its medium failed.
     pub medium_failed: bool,
+    /// Its medium was only slow, and answers again: it is to be reopened.
+    pub recovered: bool,
+    /// It has been closed for too long to let a guest wait for it.
+    pub unusable: bool,
     /// Why the replica is not there at all: its files can't be opened, or a fault of the program ended it.
     pub failed: Option<String>,
 }
@@ -30,11 +34,11 @@ impl Progress {
     pub fn note(&mut self, notice: &Notice) {
         match notice {
             Notice::Serving { epoch, run } => {
-                *self = Self { medium_failed: self.medium_failed, ..Self::default() };
+                *self = Self { medium_failed: self.medium_failed, recovered: self.recovered, ..Self::default() };
                 self.serving = Some((*epoch, *run));
             }
             Notice::Deposed { epoch } => {
-                *self = Self { medium_failed: self.medium_failed, ..Self::default() };
+                *self = Self { medium_failed: self.medium_failed, recovered: self.recovered, ..Self::default() };
                 self.deposed = Some(*epoch);
             }
             Notice::Quiesced { migration, epoch, seq } => {
@@ -48,6 +52,7 @@ impl Progress {
             Notice::Stopped => self.stopped = true,
             Notice::Suspended => self.suspended = true,
             Notice::MediumFailed => self.medium_failed = true,
+            Notice::MediumRecovered => self.recovered = true,
             // Said of another replica.
             Notice::Refused { .. } => {}
         }

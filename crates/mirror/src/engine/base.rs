@@ -119,6 +119,8 @@ pub(super) struct Base {
     pub held_strict: bool,
     /// The medium failed (S7): nothing is asked of it any more.
     pub failed: bool,
+    /// It failed by `t_disk` alone, and [`Notice::MediumRecovered`] is still to come.
+    only_slow: bool,
     pub clean: Clean,
     jobs: BTreeMap<IoId, (Micros, Job)>,
     next: u64,
@@ -161,6 +163,7 @@ impl Base {
             lease: true,
             held_strict: false,
             failed: false,
+            only_slow: false,
             clean: Clean::No,
             jobs: BTreeMap::new(),
             next: 0,
@@ -369,7 +372,7 @@ impl Base {
     pub fn io_done(&mut self, id: IoId, result: IoResult) {
         let Some((_, job)) = self.jobs.remove(&id) else { return };
         match job {
-            Job::Orphan => {}
+            Job::Orphan => self.only_slow &= result.is_ok(),
             Job::Superblock(stored) => {
                 self.storing = false;
                 match result {
@@ -400,6 +403,7 @@ impl Base {
 
     /// The medium failed (S7).
     pub fn fail(&mut self) {
+        self.only_slow &= self.broken(Mutant::ReopenAfterError);
         if !self.failed {
             self.failed = true;
             self.finishing.clear();
@@ -411,9 +415,20 @@ impl Base {
         !self.jobs.is_empty()
     }
 
-    /// Whether an I/O has taken too long.
-    pub fn is_overdue(&self) -> bool {
-        self.jobs.values().any(|(since, _)| self.now.ms_since(*since) >= self.cfg.t_disk_ms)
+    /// Fails the medium if an I/O has taken too long (S7).
+    pub fn check_timeouts(&mut self) {
+        if !self.failed && self.jobs.values().any(|(since, _)| self.now.ms_since(*since) >= self.cfg.t_disk_ms) {
+            self.fail();
+            self.only_slow = !self.broken(Mutant::SlowFailsForGood);
+        }
+    }
+
+    /// Tells when a slow medium has ended all I/O that was begun on it (S7).
+    pub fn check_recovery(&mut self) {
+        if self.only_slow && self.jobs.len() == self.unlogged.len() {
+            self.only_slow = false;
+            self.tell(Notice::MediumRecovered);
+        }
     }
 
     /// Changes the superblock; [`Self::is_settled`] tells when that is durable.

@@ -118,6 +118,9 @@ pub enum Notice {
     Suspended,
     /// This replica's medium failed.
     MediumFailed,
+    /// The medium had failed only by being slow, and all of its I/O has ended without an error: the replica is to be closed and
+    /// opened again (S7).
+    MediumRecovered,
     /// A replica is kept aside: it holds writes that are not part of the disk's history, or its state went back in time.
     Refused {
         /// The replica.

@@ -133,6 +133,8 @@ pub enum Event {
     /// Compare all members with this one, which serves the disk, under the guest's I/O; `true`: copy what differs to them.
     /// [`Status`](super::Status) has what was found.
     Verify(bool),
+    /// The same; what differs is copied from this member to all others (R3).
+    RepairFrom(model::ReplicaId),
     /// The limits of resync and comparison have changed: [`Config::min_rate`](super::Config::min_rate), `max_rate`.
     Rates(u64, u64),
     /// The backing has grown to this size in bytes.

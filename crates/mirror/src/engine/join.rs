@@ -23,6 +23,8 @@ const FLUSH_EVERY: u64 = 64 << 20;
 pub(super) struct Copy {
     pub target: ReplicaId,
     pub range: Range,
+    /// Of a repair: the only replica that may be its source (R3).
+    repair_from: Option<ReplicaId>,
     /// Where it is read, once its range is free.
     source: Option<ReplicaId>,
     /// Digests of the source's and the target's content, where these are compared first; what can't be read has none.
@@ -296,12 +298,21 @@ impl Primary {
                     break;
                 }
                 let Some(range) = self.next_copy(base, target) else { break };
-                let id = base.fresh();
-                self.copies.insert(id, Copy { target, range, source: None, digests: [None, None] });
-                if base.broken(Mutant::CopyWithoutLock) || self.locks.acquire(range, Holder::Copy(id)) {
-                    self.begin_copy(base, id);
-                }
+                self.queue_copy(base, target, range, None);
             }
+        }
+    }
+
+    /// Begins a copy as soon as its range is free.
+    pub fn queue_copy(&mut self, base: &mut Base, target: ReplicaId, range: Range, repair_from: Option<ReplicaId>) {
+        if repair_from.is_some() {
+            // A replica that is away may have the wrong content too.
+            base.mark_all(range);
+        }
+        let id = base.fresh();
+        self.copies.insert(id, Copy { target, range, repair_from, source: None, digests: [None, None] });
+        if base.broken(Mutant::CopyWithoutLock) || self.locks.acquire(range, Holder::Copy(id)) {
+            self.begin_copy(base, id);
         }
     }
 
@@ -356,7 +367,8 @@ impl Primary {
     /// The range of a copy is free: read it, or compare it first.
     pub fn begin_copy(&mut self, base: &mut Base, id: u64) {
         let Some((target, range)) = self.copies.get(&id).map(|copy| (copy.target, copy.range)) else { return };
-        let local = self.source_for(target).is_some_and(|source| source.local);
+        let is_repair = self.copies.get(&id).is_some_and(|copy| copy.repair_from.is_some());
+        let local = !is_repair && self.source_for(target).is_some_and(|source| source.local);
         let doubtful = self.peers.get(&target).filter(|peer| local && !peer.local && peer.doubt.touches(range));
         match doubtful.and_then(|peer| peer.data) {
             Some(data) => {
@@ -382,7 +394,13 @@ impl Primary {
         let Some((target, range)) = self.copies.get(&id).map(|copy| (copy.target, copy.range)) else { return };
         // What was compared and is equal costs next to nothing.
         self.pace.take(range.len);
-        let Some(source) = self.source_for(target) else { return self.give_up_copy(base, id) };
+        let source = match self.copies.get(&id).and_then(|copy| copy.repair_from) {
+            Some(named) if !base.broken(Mutant::RepairFromAnyMember) => {
+                self.peers.get(&named).filter(|peer| peer.stage == Stage::Member && self.must_ack.contains(&named))
+            }
+            _ => self.source_for(target),
+        };
+        let Some(source) = source else { return self.give_up_copy(base, id) };
         if source.local {
             base.submit(Io::Read(range), Job::CopyRead(id));
         } else if let Some(data) = source.data {
@@ -428,11 +446,17 @@ impl Primary {
     }
 
     fn give_up_copy(&mut self, base: &mut Base, id: u64) {
-        if let Some(copy) = self.copies.remove(&id)
-            && let Some(peer) = self.peers.get_mut(&copy.target)
-            && peer.is_copied_to()
-        {
-            peer.todo.set(copy.range);
+        match self.copies.remove(&id) {
+            // It is reported, and never made from another source.
+            Some(Copy { repair_from: Some(_), range, .. }) => {
+                self.verify.iter_mut().for_each(|verify| verify.unchecked += range.len);
+            }
+            Some(copy) => {
+                if let Some(peer) = self.peers.get_mut(&copy.target).filter(|peer| peer.is_copied_to()) {
+                    peer.todo.set(copy.range);
+                }
+            }
+            None => {}
         }
         self.release(base, Holder::Copy(id));
     }

@@ -44,6 +44,14 @@ pub enum Mutant {
     NoForkTest,
     /// W1: requests of any run are admitted.
     AnyRun,
+    /// W8: writes of zeroes don't count against the limit of bytes under way.
+    ZeroesNotCounted,
+    /// S7: a replica that was only slow stays failed.
+    SlowFailsForGood,
+    /// S7: a slow replica is opened again although one of its writes has failed.
+    ReopenAfterError,
+    /// R3: a repair copies from the usual source, and not from the replica that was named.
+    RepairFromAnyMember,
     /// S3: a write does not wait until its extent is in the activity log.
     WriteBeforeLog,
     /// S3: only the primary keeps an activity log.

@@ -62,6 +62,7 @@ impl Replica {
         self.take(event);
         self.settle();
         self.base.store_new_marks();
+        self.base.check_recovery();
         self.wake();
         out.append(&mut self.base.out);
     }
@@ -102,7 +103,12 @@ impl Replica {
             }
             Event::Verify(repair) => {
                 if let Some(primary) = &mut self.primary {
-                    primary.begin_verify(repair);
+                    primary.begin_verify(repair.then_some(primary.own));
+                }
+            }
+            Event::RepairFrom(source) => {
+                if let Some(primary) = &mut self.primary {
+                    primary.begin_verify(Some(source));
                 }
             }
             Event::Rates(min, max) => {
@@ -135,9 +141,7 @@ impl Replica {
 
     fn tick(&mut self) {
         self.wake_at = None;
-        if self.base.is_overdue() {
-            self.base.fail();
-        }
+        self.base.check_timeouts();
         if let Some(primary) = &mut self.primary {
             primary.look_at_links(&mut self.base);
             primary.tidy_activity(&mut self.base);

@@ -3,7 +3,7 @@
 //! A range is locked against writes from before its digests are asked for until all of them are there, so what they are of
 //! is the same moment everywhere. Of a range that differs each block is looked at by itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use model::ReplicaId;
 
@@ -23,7 +23,10 @@ type Answer = Option<Option<Digest>>;
 /// A comparison under way, or done.
 #[derive(Default)]
 pub(super) struct Verify {
-    repair: bool,
+    /// The member whose content replaces what differs from it (R3).
+    source: Option<ReplicaId>,
+    /// Blocks that are still to be copied from it, and to whom.
+    repairs: VecDeque<(ReplicaId, Range)>,
     /// Everything before this byte has been begun.
     at: u64,
     /// Blocks of ranges that differ.
@@ -53,9 +56,9 @@ impl Verify {
 
 impl Primary {
     /// Begins a comparison; one that is under way goes on instead.
-    pub fn begin_verify(&mut self, repair: bool) {
+    pub fn begin_verify(&mut self, source: Option<ReplicaId>) {
         if self.verify.as_ref().is_none_or(|verify| verify.finished) {
-            self.verify = Some(Verify { repair, ..Verify::default() });
+            self.verify = Some(Verify { source, ..Verify::default() });
         }
     }
 
@@ -74,12 +77,35 @@ impl Primary {
                 self.begin_check(base, id);
             }
         }
+        self.repair(base);
         self.finish_verify(base);
+    }
+
+    /// Begins the copies that are due, as many as may be under way.
+    fn repair(&mut self, base: &mut Base) {
+        let most = if self.is_guest_busy(base) { base.cfg.busy_copies } else { base.cfg.max_copies };
+        while self.copies.len() < most {
+            let Some(verify) = &mut self.verify else { return };
+            let (Some(source), Some(&(target, range))) = (verify.source, verify.repairs.front()) else { return };
+            let Some(peer) = self.peers.get(&target).filter(|peer| peer.stage == Stage::Member) else {
+                verify.repairs.pop_front();
+                verify.unchecked += range.len;
+                continue;
+            };
+            if !peer.local && !peer.resync.is_some_and(|(_, open)| open) {
+                return self.open_resync(base, target);
+            }
+            verify.repairs.pop_front();
+            self.queue_copy(base, target, range, Some(source));
+        }
     }
 
     fn next_check(&mut self, base: &Base) -> Option<Range> {
         let most = if self.is_guest_busy(base) { 1 } else { CHECKS };
-        if self.verify.as_ref().is_none_or(|verify| verify.finished || verify.checks.len() >= most)
+        if self
+            .verify
+            .as_ref()
+            .is_none_or(|verify| verify.finished || verify.checks.len() + verify.repairs.len() >= most)
             || !self.may_move(base)
         {
             return None;
@@ -141,26 +167,21 @@ impl Primary {
             return;
         }
         let Some(Check { range, ours, theirs }) = verify.checks.remove(&id) else { return };
-        let ours = ours.flatten();
-        if ours.is_none() || theirs.is_empty() || theirs.values().any(|theirs| *theirs == Some(None)) {
+        let mut digests: BTreeMap<_, _> = theirs.into_iter().map(|(rid, answer)| (rid, answer.flatten())).collect();
+        digests.insert(self.own, ours.flatten());
+        let right = digests.get(&verify.source.unwrap_or(self.own)).copied().flatten();
+        if right.is_none() || digests.len() < 2 || digests.values().any(Option::is_none) {
             verify.unchecked += range.len;
         }
-        let differs =
-            |theirs: &Answer| ours.is_some() && theirs.iter().flatten().any(|theirs| Some(theirs) != ours.as_ref());
-        let different: Vec<ReplicaId> =
-            theirs.iter().filter(|(_, theirs)| differs(theirs)).map(|(rid, _)| *rid).collect();
+        let differs = |digest: &Option<Digest>| right.is_some() && digest.is_some() && *digest != right;
+        let different: Vec<ReplicaId> = digests.iter().filter(|(_, it)| differs(it)).map(|(rid, _)| *rid).collect();
         if !different.is_empty() && range.len > BLOCK {
             let blocks = (range.offset..range.end()).step_by(BLOCK as usize);
             verify.closer.extend(blocks.map(|block| base.within(Range::new(block, BLOCK))));
         } else if !different.is_empty() {
             verify.differing.set(range);
-            if verify.repair {
-                for rid in different {
-                    if let Some(peer) = self.peers.get_mut(&rid) {
-                        peer.todo.set(range);
-                    }
-                    self.open_resync(base, rid);
-                }
+            if verify.source.is_some() {
+                verify.repairs.extend(different.into_iter().map(|rid| (rid, range)));
             }
         }
         self.release(base, Holder::Check(id));
@@ -170,8 +191,7 @@ impl Primary {
     fn finish_verify(&mut self, base: &mut Base) {
         let Some(verify) = self.verify.as_ref().filter(|verify| !verify.finished) else { return };
         let compared = verify.at >= base.sb.size && verify.checks.is_empty() && verify.closer.is_empty();
-        let repairs = |rid: &ReplicaId| self.peers.get(rid).is_some_and(|peer| !peer.todo.is_empty());
-        if !compared || !self.copies.is_empty() || self.must_ack.iter().any(repairs) {
+        if !compared || !self.copies.is_empty() || !verify.repairs.is_empty() {
             return;
         }
         let flush = match verify.flush {

@@ -77,9 +77,7 @@ impl Primary {
     }
 
     fn wait_for_range(&mut self, base: &mut Base, request: RequestId, range: Range, content: Content, fua: bool) {
-        if let Content::Data(data) = &content {
-            self.write_bytes += data.len() as u64;
-        }
+        self.write_bytes += cost(base, range, &content);
         let ticket = base.fresh();
         self.waiting_writes.insert(ticket, WaitingWrite { request, range, content, fua });
         if self.locks.acquire(range, Holder::Ticket(ticket)) {
@@ -162,9 +160,7 @@ impl Primary {
         }
         if done && let Some(write) = self.writes.remove(&seq) {
             base.leave_window(write.place);
-            if let Content::Data(data) = &write.content {
-                self.write_bytes -= data.len() as u64;
-            }
+            self.write_bytes -= cost(base, write.range, &write.content);
             self.release(base, Holder::Write(seq));
         }
     }
@@ -180,6 +176,11 @@ impl Primary {
             }
         }
     }
+}
+
+/// What a write counts against `max_write_bytes`. Zeroes count too: a device may have to write every one of them (W8).
+fn cost(base: &Base, range: Range, content: &Content) -> u64 {
+    if *content == Content::Zeroes && base.broken(Mutant::ZeroesNotCounted) { 0 } else { range.len }
 }
 
 /// Gives a replica its part of a write.

@@ -247,6 +247,10 @@ impl Filesystem for DiskFile {
             _ => return reply.error(Errno::EOPNOTSUPP),
         };
         self.start(|disk| async move {
+            // A loop device turns the discard of mkfs into this. It must not become a write of the whole disk.
+            if may_unmap && !disk.device.has_holes().await {
+                return reply.error(Errno::EOPNOTSUPP);
+            }
             match disk.zero(offset, length, may_unmap).await {
                 Ok(()) => reply.ok(),
                 Err(error) => reply.error(error),

@@ -30,7 +30,7 @@ pub struct NewReplica {
     pub born_in_sync: bool,
     /// It takes space as the guest writes. Else all of it is reserved now, and what a guest discards stays reserved.
     pub sparse: bool,
-    /// A block device for its data, which it fills with zeroes. Else it is a file.
+    /// A block device for its data, which holds zeroes. Else it is a file.
     pub device: Option<PathBuf>,
 }
 
@@ -75,6 +75,7 @@ impl Folder {
                 path: data,
                 source,
             })?;
+            return Backing::adopt(&paths, &superblock).await.map_err(failed);
         }
         let created = match sparse {
             true => Backing::create(&paths, &superblock).await,

@@ -14,6 +14,13 @@ use crate::engine::{Event, View};
 
 /// Pause before files that can't be opened are tried again.
 const REOPEN: Duration = Duration::from_secs(2);
+/// So many attempts in a row may fail before a replica counts as unusable.
+const OPEN_ATTEMPTS: u32 = 5;
+/// A replica that has been open for this long has its attempts counted from zero.
+const STABLE_DELAY: Duration = Duration::from_secs(60);
+/// A slow replica that is no member waits this long before it is reopened, times the number of earlier times. Each of its
+/// failures stalls the guest for `t_disk`.
+const SLOW_REOPEN_DELAY: Duration = Duration::from_secs(300);
 /// Pause before the log is asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
@@ -62,35 +69,62 @@ struct Minder {
 
 impl Minder {
     async fn mind(self) {
-        let mut states = self.shared.authority.watch();
-        let (driver, mut running, life) = tokio::select! {
-            biased;
-            () = self.stopped() => return,
-            opened = self.open(&mut states) => opened,
-        };
-        self.progress.send_modify(|progress| progress.failed = None);
-        self.driver.send_replace(Some(driver.clone()));
-        let failed = tokio::select! {
-            biased;
-            () = self.stopped() => None,
-            why = running.ended() => Some(why.unwrap_or_else(|| "it was closed".to_owned())),
-            never = self.follow(&driver, life, states) => match never {},
-        };
-        self.driver.send_replace(None);
-        self.shared.exports.withdraw(self.disk);
-        match failed {
-            None => {
-                driver.close();
-                running.ended().await;
+        let (mut failures, mut slow) = (0, 0);
+        loop {
+            let mut states = self.shared.authority.watch();
+            let (driver, mut running, life) = tokio::select! {
+                biased;
+                () = self.stopped() => return,
+                opened = self.open(&mut states, &mut failures) => opened,
+            };
+            let opened = tokio::time::Instant::now();
+            self.progress.send_modify(|progress| (progress.failed, progress.unusable) = (None, false));
+            self.driver.send_replace(Some(driver.clone()));
+            let failed = tokio::select! {
+                biased;
+                () = self.stopped() => None,
+                why = running.ended() => Some(why.unwrap_or_else(|| "it was closed".to_owned())),
+                () = self.recovered(&mut slow) => None,
+                never = self.follow(&driver, life, states) => match never {},
+            };
+            self.driver.send_replace(None);
+            // After a slow medium the hypervisor stays connected, and its requests are repeated.
+            if failed.is_some() || *self.stop.borrow() {
+                self.shared.exports.withdraw(self.disk);
             }
-            Some(why) => {
-                // What went wrong would go wrong again, so it is not opened again before a restart of the daemon.
-                tracing::error!(disk = %self.disk, replica = %self.replica, why, "a replica has failed");
-                self.progress.send_modify(|progress| *progress = Progress::default());
-                self.progress.send_modify(|progress| progress.failed = Some(why));
-                self.stopped().await;
+            driver.close();
+            running.ended().await;
+            self.progress.send_replace(Progress::default());
+            if opened.elapsed() >= STABLE_DELAY {
+                failures = 0;
+            }
+            if let Some(why) = failed {
+                self.note_failure(why, &mut failures);
+                let _ = tokio::time::timeout(REOPEN, self.stopped()).await;
             }
         }
+    }
+
+    /// Resolves when a replica that failed only by being slow is to be reopened (S7). `times`: how often it was before.
+    async fn recovered(&self, times: &mut u32) {
+        // The sender is this minder's own.
+        drop(self.progress.subscribe().wait_for(|progress| progress.recovered).await);
+        let state = self.shared.authority.watch().borrow().clone();
+        if !views::find(&state, self.disk).is_some_and(|(_, mirror)| mirror.is_member(self.replica)) {
+            tokio::time::sleep(SLOW_REOPEN_DELAY * *times).await;
+        }
+        *times += 1;
+        tracing::warn!(disk = %self.disk, replica = %self.replica, "a slow replica answers again, and is reopened");
+    }
+
+    /// The replica is not open, and that is tried again.
+    fn note_failure(&self, why: String, failures: &mut u32) {
+        *failures = failures.saturating_add(1);
+        if self.progress.borrow().failed.as_ref() != Some(&why) {
+            tracing::error!(disk = %self.disk, replica = %self.replica, why, "a replica can't be used");
+        }
+        let unusable = *failures >= OPEN_ATTEMPTS;
+        self.progress.send_modify(|progress| (progress.failed, progress.unusable) = (Some(why), unusable));
     }
 
     async fn stopped(&self) {
@@ -101,12 +135,16 @@ impl Minder {
     }
 
     /// Opens the replica, as soon as its files are there and the node has a life in this boot.
-    async fn open(&self, states: &mut watch::Receiver<Arc<State>>) -> (Driver, Running, Life) {
+    async fn open(&self, states: &mut watch::Receiver<Arc<State>>, failures: &mut u32) -> (Driver, Running, Life) {
         let Shared { config, .. } = &*self.shared;
         loop {
             let life = joined(states, self.shared.config.node, &self.shared.config.boot).await;
             if !self.shared.folder.has(self.disk, self.replica) {
-                self.files.notified().await;
+                // A job is about to make them, or their file system is not mounted yet.
+                if tokio::time::timeout(REOPEN, self.files.notified()).await.is_err() {
+                    let meta = self.shared.folder.paths(self.disk, self.replica).meta;
+                    self.note_failure(format!("{} is missing", meta.display()), failures);
+                }
                 continue;
             }
             let mut engine = config.engine.clone();
@@ -125,12 +163,20 @@ impl Minder {
                 notices: self.shared.notices.clone(),
             };
             let paths = self.shared.folder.paths(self.disk, self.replica);
-            match Driver::open(outside, &paths, &self.shared.boot_place).await {
+            let mut opening = std::pin::pin!(Driver::open(outside, &paths, &self.shared.boot_place));
+            let opened = match tokio::time::timeout(Duration::from_millis(config.engine.t_disk_ms), &mut opening).await
+            {
+                Ok(opened) => opened,
+                Err(_) => {
+                    *failures = OPEN_ATTEMPTS;
+                    self.note_failure("its device does not answer".to_owned(), failures);
+                    opening.await
+                }
+            };
+            match opened {
                 Ok((driver, running)) => return (driver, running, life),
                 Err(error) => {
-                    let why = Chain(&error).to_string();
-                    tracing::error!(disk = %self.disk, replica = %self.replica, why, "cannot open a replica");
-                    self.progress.send_modify(|progress| progress.failed = Some(why));
+                    self.note_failure(Chain(&error).to_string(), failures);
                     // Something else may use them for a while yet, or somebody may put them right.
                     let _ = tokio::time::timeout(REOPEN, self.files.notified()).await;
                 }
@@ -215,7 +261,8 @@ impl Minder {
     }
 
     fn offer(&self, driver: &Driver, run: RunId) {
-        if let Err(error) = self.shared.exports.offer(self.disk, run, driver.device(run)) {
+        let device = self.shared.device(self.driver.subscribe(), driver, run);
+        if let Err(error) = self.shared.exports.offer(self.disk, run, device) {
             tracing::error!(error = %Chain(&error), "a disk can't be exported");
         }
     }

@@ -11,6 +11,7 @@ mod files;
 mod minder;
 mod runs;
 mod status;
+mod stranded;
 pub(crate) mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,11 +30,12 @@ pub use error::KeeperError;
 pub use exports::Export;
 pub use files::NewReplica;
 pub use status::{Connection, DiskState, PeerStatus, ReplicaStatus, Role};
+pub use stranded::{Stranded, can_move};
 
 use crate::backing::BootPlace;
 use crate::device::Device;
 use crate::drbd::{self, Drbd, Part};
-use crate::driver::{Authority, Connector, Driver, Incoming, Lease, Progress, accept};
+use crate::driver::{Authority, Connector, Driver, Incoming, Lease, Progress, RunDevice, accept};
 use crate::engine::{Config, Event, Notice};
 use crate::nbd::{Server, SocketOptions};
 use exports::Exports;
@@ -269,6 +271,19 @@ impl Keeper {
         self.shared.boot_place.remove(replica).map_err(failed)
     }
 
+    /// Whether a replica has been made on this node.
+    pub fn has(&self, disk: DiskId, replica: ReplicaId) -> bool {
+        self.drbd.has(disk, replica) || self.shared.folder.has(disk, replica)
+    }
+
+    /// Bytes of this node's replica. It grows before the log knows.
+    ///
+    /// # Errors
+    /// [`KeeperError::NotOpen`].
+    pub async fn size(&self, disk: DiskId) -> Result<u64, KeeperError> {
+        Ok(self.open_slot(disk, OPEN_TIME).await?.1.size())
+    }
+
     /// The block device that has a replica's data; `None` if that is a file.
     pub fn device_of(&self, disk: DiskId, replica: ReplicaId) -> Option<PathBuf> {
         std::fs::read_link(self.shared.folder.paths(disk, replica).data).ok()
@@ -345,6 +360,20 @@ impl Keeper {
     /// # Errors
     /// [`KeeperError::NotOpen`]; [`KeeperError::NotServed`].
     pub async fn verify(&self, disk: DiskId, repair: bool) -> Result<(), KeeperError> {
+        self.compare(disk, Event::Verify(repair)).await
+    }
+
+    /// As [`Self::verify`]; what differs is copied from the replica on `node` to all others.
+    ///
+    /// # Errors
+    /// As [`Self::verify`].
+    pub async fn repair_from(&self, disk: DiskId, node: NodeId) -> Result<(), KeeperError> {
+        let source = views::find(&self.state(), disk).and_then(|(_, mirror)| Some(mirror.replica_on(node)?.0));
+        let missing = || KeeperError::NotOpen { disk, why: Some("the node to copy from has no replica".to_owned()) };
+        self.compare(disk, Event::RepairFrom(source.ok_or_else(missing)?)).await
+    }
+
+    async fn compare(&self, disk: DiskId, event: Event) -> Result<(), KeeperError> {
         if self.drbd.disk(disk).is_some() {
             let why = "it compares replicas by itself, with 'drbdadm verify'".to_owned();
             return Err(KeeperError::Drbd { disk, why });
@@ -353,7 +382,7 @@ impl Keeper {
         if slot.progress.borrow().serving.is_none() {
             return Err(KeeperError::NotServed { disk });
         }
-        driver.event(Event::Verify(repair));
+        driver.event(event);
         Ok(())
     }
 
@@ -363,8 +392,8 @@ impl Keeper {
     /// [`KeeperError::NotOpen`].
     pub fn device(&self, disk: DiskId, run: RunId) -> Result<Arc<dyn Device>, KeeperError> {
         let slot = self.shared.slot(disk);
-        match slot.as_ref().and_then(|slot| slot.driver.borrow().clone()) {
-            Some(driver) => Ok(driver.device(run)),
+        match slot.as_ref().and_then(|slot| Some((slot.driver.clone(), slot.driver.borrow().clone()?))) {
+            Some((drivers, driver)) => Ok(self.shared.device(drivers, &driver, run)),
             None => Err(KeeperError::NotOpen { disk, why: slot.and_then(|it| it.progress.borrow().failed.clone()) }),
         }
     }
@@ -393,16 +422,6 @@ impl Keeper {
             replica,
             source: Box::new(source),
         })
-    }
-
-    /// The runs that can never go on: see [`Status::stranded`](crate::engine::Status::stranded).
-    pub async fn stranded(&self) -> Vec<RunId> {
-        let slots = self.shared.slots.borrow().by_disk.clone();
-        let asked = slots.values().filter(|slot| slot.progress.borrow().suspended).map(|slot| async {
-            let driver = slot.driver.borrow().clone()?;
-            tokio::time::timeout(STATUS_TIME, driver.report()).await.ok()??.status.stranded
-        });
-        futures::future::join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// How this node's replicas are, in the order of their disks.
@@ -517,6 +536,11 @@ impl Keeper {
 impl Shared {
     fn slot(&self, disk: DiskId) -> Option<Arc<Slot>> {
         self.slots.borrow().by_disk.get(&disk).cloned()
+    }
+
+    /// The disk as the guest of a run sees it: through `driver`, and through those that follow it when it is reopened.
+    fn device(&self, drivers: watch::Receiver<Option<Driver>>, driver: &Driver, run: RunId) -> Arc<dyn Device> {
+        Arc::new(RunDevice { drivers, size: driver.size().into(), states: self.authority.watch(), run })
     }
 
     /// Takes all replicas, for good.

@@ -21,8 +21,8 @@ impl Keeper {
     /// [`KeeperError::Late`]: not within that time; it may still happen.
     pub async fn serving(&self, disk: DiskId, run: RunId, within: Duration) -> Result<Export, KeeperError> {
         let admitted = |progress: &Progress| progress.serving.is_some_and(|(_, served)| served == Some(run));
-        let (_, driver) = self.wait(disk, "served", within, |_, _| {}, admitted).await?;
-        self.shared.exports.offer(disk, run, driver.device(run))?;
+        self.wait(disk, "served", within, |_, _| {}, admitted).await?;
+        self.shared.exports.offer(disk, run, self.device(disk, run)?)?;
         Ok(self.shared.exports.export(disk, run))
     }
 
@@ -45,7 +45,7 @@ impl Keeper {
     pub async fn standby(&self, disk: DiskId, run: RunId) -> Result<Export, KeeperError> {
         let (_, driver) = self.open_slot(disk, OPEN_TIME).await?;
         driver.event(Event::Standby(run));
-        self.shared.exports.offer(disk, run, driver.device(run))?;
+        self.shared.exports.offer(disk, run, self.device(disk, run)?)?;
         Ok(self.shared.exports.export(disk, run))
     }
 
@@ -142,6 +142,8 @@ impl Keeper {
         };
         tokio::select! {
             biased;
+            // Nothing is there to bring to an end. For the members it is as if this node had died.
+            () = self.given_up(disk) => Ok(()),
             released = self.wait(disk, "released", within, ask, |progress| progress.released) => released.map(drop),
             never = again => never,
         }

@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -73,11 +73,14 @@ pub struct Way {
     cut: watch::Sender<bool>,
     /// Proposals that got no answer.
     unanswered: watch::Sender<u64>,
+    /// The next proposal panics, in the task of the replica that makes it.
+    panics: AtomicBool,
 }
 
 #[async_trait]
 impl Authority for Way {
     async fn propose(&self, incarnation: Incarnation, command: Command) -> Outcome {
+        assert!(!self.panics.swap(false, Ordering::SeqCst), "as the test wants");
         if *self.cut.borrow() {
             self.unanswered.send_modify(|count| *count += 1);
             return Outcome::Unknown;
@@ -176,7 +179,12 @@ impl Lab {
         let nodes = (1..=nodes).map(|number| Node {
             number,
             boot: AtomicU32::new(0),
-            way: Arc::new(Way { log: log.clone(), cut: watch::Sender::new(false), unanswered: watch::Sender::new(0) }),
+            way: Arc::new(Way {
+                log: log.clone(),
+                cut: watch::Sender::new(false),
+                unanswered: watch::Sender::new(0),
+                panics: false.into(),
+            }),
             identity: Arc::new(identity(&ca, cluster, number)),
             until: watch::Sender::new(Duration::MAX),
             strict: watch::Sender::new(false),
@@ -297,6 +305,11 @@ impl Lab {
     /// Cuts a node's way to the log, or mends it.
     pub fn cut_log(&self, node: usize, cut: bool) {
         self.node(node).way.cut.send_replace(cut);
+    }
+
+    /// Ends the task of the next replica on a node that proposes something.
+    pub fn panic_at_proposal(&self, node: usize) {
+        self.node(node).way.panics.store(true, Ordering::SeqCst);
     }
 
     /// Waits until so many proposals of a node got no answer.

@@ -11,6 +11,7 @@
 
 mod guest;
 mod lab;
+mod media;
 
 use std::process::Stdio;
 use std::sync::Arc;

@@ -13,6 +13,7 @@ use model::{DiskId, DiskTemplate, Mirror, ReplicaId, RunId};
 use opcodes::Failure;
 
 use super::copy::{self, Side};
+use super::volumes::volume_of;
 use super::{Agent, mirror_failed, storage_failed};
 
 /// How long a disk may take until it serves the run that was committed for it: an election and members that do not answer
@@ -25,7 +26,7 @@ const CLOSE: Duration = Duration::from_secs(5);
 /// How long QEMU waits for a daemon that is away before the guest sees an error, in seconds: as good as for ever.
 const RECONNECT: u32 = 86_400;
 
-const MIB: u64 = 1 << 20;
+pub(super) const MIB: u64 = 1 << 20;
 
 /// Mirrored disks that are shown as files, each to one run.
 pub(super) type Attached = BTreeMap<DiskId, (RunId, Mount)>;
@@ -52,16 +53,11 @@ impl Agent {
         };
         let keeper = self.keeper()?;
         let (replica, born_in_sync) = own_replica(&keeper, disk, mirror)?;
-        let (folder, in_kernel) = (disk.file_storage_dir.as_str(), mirror.kernel.is_some());
-        let device = match folder {
-            "" => None,
-            _ => {
-                let (name, size) = (volume_of(replica), volume_size(mirror, disk.disk.size_mib));
-                let made = storage::lvm::create_replica(folder.as_ref(), &name, &disk.instance, size, in_kernel).await;
-                Some(made.map_err(storage_failed)?)
-            }
-        };
-        if let Some(device) = device.as_deref().filter(|_| in_kernel) {
+        if keeper.has(disk.disk.id, replica) {
+            return Ok(());
+        }
+        let device = self.finish_volume(disk, disk.disk.size_mib).await?;
+        if let Some(device) = device.as_deref().filter(|_| mirror.kernel.is_some()) {
             return keeper.create_in_kernel(disk.disk.id, replica, device).map_err(mirror_failed);
         }
         let new = NewReplica {
@@ -92,19 +88,14 @@ impl Agent {
         if folder.as_os_str().is_empty() {
             return Ok(());
         }
+        self.zeroing(&folder, replica).end().await?;
         storage::lvm::remove_replica(&folder, &volume_of(replica)).await.map_err(storage_failed)
     }
 
     pub(super) async fn grow_disk(&self, disk: &DiskRef, size_mib: u64) -> Result<(), Failure> {
-        if let Some(mirror) = mirror_of(disk)? {
-            let keeper = self.keeper()?;
-            let (replica, _) = own_replica(&keeper, disk, mirror)?;
-            if let Some(folder) = keeper.device_of(disk.disk.id, replica).as_deref().and_then(Path::parent) {
-                let grown =
-                    storage::lvm::grow_replica(folder, &volume_of(replica), volume_size(mirror, size_mib)).await;
-                grown.map_err(storage_failed)?;
-            }
-            return keeper.grow(disk.disk.id, size_mib * MIB).await.map_err(mirror_failed);
+        if mirror_of(disk)?.is_some() {
+            self.finish_volume(disk, size_mib).await?;
+            return self.keeper()?.grow(disk.disk.id, size_mib * MIB).await.map_err(mirror_failed);
         }
         let (spec, template) = self.disk(disk)?;
         template.grow(&spec, size_mib).await.map_err(storage_failed)
@@ -263,23 +254,13 @@ impl Agent {
     }
 }
 
-/// The logical volume of a replica, where those are volumes.
-fn volume_of(replica: ReplicaId) -> String {
-    format!("{replica}.replica")
-}
-
-/// Its size for a disk, MiB.
-fn volume_size(mirror: &Mirror, size_mib: u64) -> u64 {
-    if mirror.kernel.is_some() { mirror::drbd::with_metadata(size_mib) } else { size_mib }
-}
-
 /// Whether the kernel's DRBD replicates a disk.
 pub(super) fn in_kernel(disk: &DiskRef) -> bool {
     disk.disk.mirror.as_ref().is_some_and(|mirror| mirror.kernel.is_some())
 }
 
 /// The record of a mirrored disk; `None` for others.
-fn mirror_of(disk: &DiskRef) -> Result<Option<&Mirror>, Failure> {
+pub(super) fn mirror_of(disk: &DiskRef) -> Result<Option<&Mirror>, Failure> {
     match (disk.template, &disk.disk.mirror) {
         (DiskTemplate::Drbd, Some(mirror)) => Ok(Some(mirror)),
         (DiskTemplate::Drbd, None) => Err(Failure::failed(format!(
@@ -291,7 +272,7 @@ fn mirror_of(disk: &DiskRef) -> Result<Option<&Mirror>, Failure> {
 }
 
 /// This node's replica, and whether it is in sync by the record.
-fn own_replica(keeper: &Arc<Keeper>, disk: &DiskRef, mirror: &Mirror) -> Result<(ReplicaId, bool), Failure> {
+pub(super) fn own_replica(keeper: &Arc<Keeper>, disk: &DiskRef, mirror: &Mirror) -> Result<(ReplicaId, bool), Failure> {
     let found = mirror.replica_on(keeper.node()).map(|(rid, replica)| (rid, replica.member.is_some()));
     found.ok_or_else(|| {
         Failure::failed(format!("disk {} of instance {} has no replica on this node", disk.index, disk.instance))

@@ -1,6 +1,7 @@
 //! Guests that have ended, and guests that are to end because they are not this node's any more.
 
 use hypervisor::{EventKind, StopReason};
+use mirror::keeper::Stranded;
 use model::{RunId, State};
 use opcodes::Failure;
 use tokio::sync::broadcast::error::RecvError;
@@ -36,16 +37,20 @@ impl Agent {
         ends
     }
 
-    /// Ends guests that would wait for their disks for ever, and says which.
-    pub(crate) async fn end_stranded(&self) -> Vec<RunId> {
+    /// Ends guests that would wait for their disks for ever, and says which and why: one sentence without a full stop.
+    pub(crate) async fn end_stranded(&self) -> Vec<(RunId, String)> {
         let Ok(keeper) = self.keeper() else { return Vec::new() };
         let stranded = keeper.stranded().await;
         if !stranded.is_empty()
-            && let Err(failure) = self.end_runs(&keeper.state(), |_, run| stranded.contains(&run)).await
+            && let Err(failure) = self.end_runs(&keeper.state(), |_, run| stranded.iter().any(|it| it.0 == run)).await
         {
             tracing::warn!(%failure, "a guest whose disk can't go on could not be ended");
         }
-        stranded
+        let explain = |why| match why {
+            Stranded::LostWrites => "the node with the only good replica of its disk was restarted".to_owned(),
+            Stranded::Unusable(why) => format!("the replica of its disk on its node can't be opened ({why})"),
+        };
+        stranded.into_iter().map(|(run, why)| (run, format!("it was ended: {}", explain(why)))).collect()
     }
 
     /// Ends runs that the hypervisors have, without asking the guests: those of which `over` says so, by the instance's name and

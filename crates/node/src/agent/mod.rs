@@ -20,6 +20,8 @@ mod replicas;
 mod resources;
 mod shutdown;
 mod systems;
+mod volumes;
+mod zeroing;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -240,6 +242,7 @@ impl Agent {
                 Ok(Reply::Done)
             }
             Call::GrowDisk { disk, size_mib } => self.grow_disk(&disk, size_mib).await.map(|()| Reply::Done),
+            Call::ZeroVolume { disk, size_mib } => self.zero_volume(&disk, size_mib).await.map(Reply::Mib),
             Call::ShowSize { hypervisor, run, disk } => {
                 self.show_size(&hypervisor, run, &disk).await.map(|()| Reply::Done)
             }
@@ -250,6 +253,9 @@ impl Agent {
             Call::VerifyDisk { disk, repair } => {
                 self.keeper()?.verify(disk, repair).await.map_err(mirror_failed)?;
                 Ok(Reply::Done)
+            }
+            Call::RepairDisk { disk, from } => {
+                self.keeper()?.repair_from(disk, from).await.map(|()| Reply::Done).map_err(mirror_failed)
             }
             Call::DigestDisk(disk) => self.digest_disk(&disk).await.map(Reply::Digests),
             Call::Quiesce { migration, disks } => self.quiesce(migration, &disks).await.map(|()| Reply::Done),

@@ -109,6 +109,9 @@ pub struct InstanceVerifyDisks {
     /// Copy what differs from the primary node's replicas to the others. Only while the disks are in use.
     #[serde(default)]
     pub repair: bool,
+    /// Copy what differs from this node's replicas to the others. Instead of `repair`; needs feature level 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repair_from: Option<String>,
 }
 
 /// Parameters of `OP_INSTANCE_RECREATE_DISKS`.

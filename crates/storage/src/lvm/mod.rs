@@ -87,20 +87,14 @@ pub async fn adoptable(folder: &Path, name: &str) -> Result<u64> {
     .await
 }
 
-/// Makes a volume for a replica of a mirrored disk and gives the device. With `zeroes` it holds nothing else; without, what is
-/// on it is for the replica to overwrite. One that is there is left as it is.
+/// Makes a volume for a replica of a mirrored disk. It holds what was there before. One that exists is left as it is.
 ///
 /// # Errors
 /// As [`Template::create`].
-pub async fn create_replica(folder: &Path, name: &str, instance: &str, size_mib: u64, zeroes: bool) -> Result<PathBuf> {
+pub async fn create_replica(folder: &Path, name: &str, instance: &str, size_mib: u64) -> Result<()> {
     let volume = Group::of(folder)?.volume(name)?;
     let instance = instance.to_owned();
-    change(folder, move || {
-        let contents = if zeroes { Contents::Zeroes } else { Contents::AsItIs };
-        volume.create(size_mib, 1, &instance, contents)?;
-        Ok(volume.path())
-    })
-    .await
+    change(folder, move || volume.create(size_mib, 1, &instance, Contents::AsItIs)).await
 }
 
 /// Removes the volume of a replica. One that isn't there is as good as removed.
@@ -125,13 +119,18 @@ pub async fn replicas(folder: &Path) -> Result<Vec<(String, u64)>> {
     .await
 }
 
-/// Makes the volume of a replica larger, by zeroes.
+/// Extends the volume of a replica to at least that size; a growth that was cancelled may have left it larger. The new part
+/// holds what was there before.
 ///
 /// # Errors
 /// As [`Template::grow`].
 pub async fn grow_replica(folder: &Path, name: &str, size_mib: u64) -> Result<()> {
     let volume = Group::of(folder)?.volume(name)?;
-    change(folder, move || volume.grow(size_mib, Contents::Zeroes)).await
+    change(folder, move || match volume.grow(size_mib) {
+        Err(Error::Shrink { .. }) => Ok(()),
+        outcome => outcome,
+    })
+    .await
 }
 
 fn locate(disk: &DiskSpec) -> Result<Volume> {
@@ -176,7 +175,7 @@ impl Template for Lvm {
 
     async fn grow(&self, disk: &DiskSpec, size_mib: u64) -> Result<()> {
         let volume = locate(disk)?;
-        change(&disk.folder, move || volume.grow(size_mib, Contents::AsItIs)).await
+        change(&disk.folder, move || volume.grow(size_mib)).await
     }
 
     async fn activate(&self, disk: &DiskSpec) -> Result<Attachment> {

@@ -39,11 +39,9 @@ pub(super) struct Found {
     pub extent: u64,
 }
 
-/// What a new volume, or a new part of one, holds.
+/// What a new volume holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contents {
-    /// Zeroes all over.
-    Zeroes,
     /// What was there, but no file system or partition table is found.
     WithoutLabels,
     /// What was there.
@@ -165,22 +163,18 @@ impl Volume {
         let options =
             ["--yes", "--wipesignatures", "n", "--zero", "n", "--size", &size, "--stripes", &stripes, "--name"];
         run("lvcreate", &[&options[..], &[&self.name, &self.group]].concat())?;
-        self.clean(0, contents)?;
+        if contents == Contents::WithoutLabels {
+            self.clear_labels()?;
+        }
         self.tag(&["--addtag", TAG, "--addtag", instance])
     }
 
-    /// Brings what is behind `from` bytes into that state, durably.
-    fn clean(&self, from: u64, contents: Contents) -> Result<()> {
+    /// Zeroes both of its ends, durably.
+    fn clear_labels(&self) -> Result<()> {
         let path = self.path();
         let file = File::options().write(true).open(&path).map_err(io("open", &path))?;
         let end = crate::space::device_size(&file).map_err(io("look at", &path))?;
-        let ranges = match contents {
-            Contents::Zeroes => vec![(from, end)],
-            Contents::WithoutLabels => {
-                vec![(from, end.min(from + LABELS)), (end.saturating_sub(LABELS).max(from), end)]
-            }
-            Contents::AsItIs => Vec::new(),
-        };
+        let ranges = [(0, end.min(LABELS)), (end.saturating_sub(LABELS), end)];
         for (from, to) in ranges.into_iter().filter(|(from, to)| from < to) {
             let (offset, length) = (i64::try_from(from), i64::try_from(to - from));
             let (Ok(offset), Ok(length)) = (offset, length) else { continue };
@@ -206,8 +200,8 @@ impl Volume {
         }
     }
 
-    /// Makes it larger. Also when it has the size: an earlier attempt may have been cut off before what is new was clean.
-    pub fn grow(&self, size_mib: u64, contents: Contents) -> Result<()> {
+    /// Makes it larger, unless it has the size.
+    pub fn grow(&self, size_mib: u64) -> Result<()> {
         let path = self.path();
         let found = self.look()?.ok_or_else(|| Error::Missing { path: path.clone() })?;
         let wanted = size_mib.saturating_mul(MIB);
@@ -221,7 +215,6 @@ impl Volume {
                 return Err(Error::NoSpace { path, needed_mib, available_mib });
             }
             run("lvextend", &["--size", &format!("{size_mib}m"), &self.full()])?;
-            self.clean(found.bytes, contents)?;
         }
         Ok(())
     }

@@ -116,7 +116,7 @@ async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     for disk in with_fresh(&state, instance, plan) {
         ctx.say(format!(" - INFO: adding new local storage on {node} for disk/{}", disk.index)).await?;
         let step = format!("disk-{}", disk.index);
-        ctx.step(&step, || async { ctx.call(plan.node, Call::CreateDisk(disk)).await.map(drop) }).await?;
+        ctx.step(&step, || super::volumes::create(ctx, plan.node, &disk)).await?;
     }
     stages.next("Changing drbd configuration").await?;
     // Before anything is taken away: after a loss of power the replica that goes may have writes that the primary's lacks, until

@@ -1,0 +1,84 @@
+//! Runs that would wait for their disks for ever. They are ended, and booted on a member (protocol, O6).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::{Command, DiskId, MirrorMode, NodeId, RunId, State};
+
+use super::minder::Slot;
+use super::{Keeper, STATUS_TIME, views};
+
+/// How often a release checks whether the replica has been given up.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Why a run can't go on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Stranded {
+    /// See [`Status::stranded`](crate::engine::Status::stranded).
+    LostWrites,
+    /// This node's replica can't be opened, for this reason.
+    Unusable(String),
+}
+
+/// Whether the instance of a disk could be booted on another node without the replica on `node`, and lose nothing.
+pub fn can_move(state: &State, disk: DiskId, node: NodeId) -> bool {
+    let Some((instance, mirror)) = views::find(state, disk) else { return false };
+    // It may have gone on alone (7.2). Only its superblock would tell, and that can't be read.
+    if mirror.mode == MirrorMode::Manual && mirror.is_member_on(node) {
+        return false;
+    }
+    let has_all = |other| instance.disks.iter().filter_map(|it| it.mirror.as_ref()).all(|it| it.is_member_on(other));
+    let mut others = state.nodes.iter().filter(|(id, other)| **id != node && !other.offline);
+    others.any(|(id, _)| state.live(*id).is_some() && has_all(*id))
+}
+
+impl Keeper {
+    /// The runs that can never go on here. An unusable replica of such a run is outdated first.
+    pub async fn stranded(&self) -> Vec<(RunId, Stranded)> {
+        let slots = self.shared.slots.borrow().by_disk.clone();
+        let asked = slots.iter().map(|(disk, slot)| async move {
+            let progress = slot.progress.borrow().clone();
+            if progress.unusable {
+                let run = self.outdate_own(*disk, slot).await?;
+                return Some((run, Stranded::Unusable(progress.failed.unwrap_or_default())));
+            }
+            let driver = slot.driver.borrow().clone().filter(|_| progress.suspended)?;
+            let run = tokio::time::timeout(STATUS_TIME, driver.report()).await.ok()??.status.stranded?;
+            Some((run, Stranded::LostWrites))
+        });
+        futures::future::join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// Takes a replica that can't be opened out of the in-sync set, as its engine would have (O5). Returns the run that
+    /// waits for it, if that can be booted elsewhere.
+    async fn outdate_own(&self, disk: DiskId, slot: &Slot) -> Option<RunId> {
+        let waiting = |state: &Arc<State>| {
+            let (by, (_, mirror)) = (self.shared.me(state)?, views::find(state, disk)?);
+            let run = views::run_of(mirror, by).filter(|_| can_move(state, disk, by.node))?;
+            let (epoch, ver, replicas) = (mirror.epoch, mirror.ver, vec![slot.replica]);
+            Some((run, mirror.is_member(slot.replica).then_some(Command::Outdate { disk, by, epoch, ver, replicas })))
+        };
+        waiting(&self.state())?;
+        let mut state = self.newest().await?;
+        if let (_, Some(outdate)) = waiting(&state)? {
+            // The state below tells the outcome.
+            self.shared.authority.propose(state.incarnation, outdate).await;
+            state = self.newest().await?;
+        }
+        let (run, outdate) = waiting(&state)?;
+        (outdate.is_none() && slot.progress.borrow().unusable).then_some(run)
+    }
+
+    /// Resolves when this node's replica of a disk can't be opened and is no member.
+    pub(super) async fn given_up(&self, disk: DiskId) {
+        loop {
+            if let Some(slot) = self.shared.slot(disk)
+                && slot.progress.borrow().unusable
+                && views::find(&self.state(), disk).is_some_and(|(_, mirror)| !mirror.is_member(slot.replica))
+            {
+                return;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! The logical volumes of replicas: creating and extending them, with zeroes in what is new.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use jobs::agent::DiskRef;
+use model::{Mirror, ReplicaId};
+use opcodes::Failure;
+
+use super::disks::{MIB, mirror_of, own_replica};
+use super::zeroing::Zeroing;
+use super::{Agent, mirror_failed, storage_failed};
+
+impl Agent {
+    /// See [`jobs::agent::Call::ZeroVolume`].
+    pub(super) async fn zero_volume(&self, disk: &DiskRef, size_mib: u64) -> Result<u64, Failure> {
+        match self.extend_volume(disk, size_mib).await? {
+            Some((zeroing, new)) => Ok(zeroing.advance(new).await?.div_ceil(MIB)),
+            None => Ok(0),
+        }
+    }
+
+    /// Gives a replica's volume its size, with zeroes in all that is new. Returns its device; `None` for a replica in a file.
+    pub(super) async fn finish_volume(&self, disk: &DiskRef, size_mib: u64) -> Result<Option<PathBuf>, Failure> {
+        let Some((zeroing, new)) = self.extend_volume(disk, size_mib).await? else { return Ok(None) };
+        while zeroing.advance(new.clone()).await? > 0 {}
+        zeroing.end().await?;
+        Ok(Some(zeroing.device))
+    }
+
+    /// Creates or extends a replica's volume. Returns the bytes that may have to be zeroed; `None` for a replica in a file.
+    async fn extend_volume(&self, disk: &DiskRef, size_mib: u64) -> Result<Option<(Zeroing, Range<u64>)>, Failure> {
+        let Some(mirror) = mirror_of(disk)? else { return Ok(None) };
+        let (keeper, id) = (self.keeper()?, disk.disk.id);
+        let (replica, _) = own_replica(&keeper, disk, mirror)?;
+        let exists = keeper.has(id, replica);
+        let folder = match exists {
+            true => keeper.device_of(id, replica).as_deref().and_then(Path::parent).map(Path::to_owned),
+            false => Some(PathBuf::from(&disk.file_storage_dir)).filter(|_| !disk.file_storage_dir.is_empty()),
+        };
+        let Some(folder) = folder else { return Ok(None) };
+        let zeroing = self.zeroing(&folder, replica);
+        let (size, volume_mib) = (zeroing.size().await?, volume_size(mirror, size_mib));
+        // The kernel's DRBD has its metadata at the very end of the volume.
+        let (begin, new) = match (exists, mirror.kernel.is_some()) {
+            (false, true) => (0, 0..u64::MAX),
+            (false, false) => (0, 0..size_mib * MIB),
+            (true, true) => (size, disk.disk.size_mib * MIB..u64::MAX),
+            (true, false) => (0, keeper.size(id).await.map_err(mirror_failed)?..size_mib * MIB),
+        };
+        if exists && size == 0 {
+            return Err(Failure::failed(format!("{} is missing; nothing was changed", zeroing.device.display())));
+        }
+        let zeroed = zeroing.begin(begin).await?;
+        // LVM's programs take too long to run them for every piece.
+        if size < volume_mib * MIB || (!exists && zeroed == 0) {
+            let name = volume_of(replica);
+            let extended = match exists {
+                true => storage::lvm::grow_replica(&folder, &name, volume_mib).await,
+                false => storage::lvm::create_replica(&folder, &name, &disk.instance, volume_mib).await,
+            };
+            extended.map_err(storage_failed)?;
+        }
+        Ok(Some((zeroing, new)))
+    }
+
+    pub(super) fn zeroing(&self, folder: &Path, replica: ReplicaId) -> Zeroing {
+        let progress = self.config.run_dir.join("zeroing").join(replica.to_string());
+        Zeroing { device: folder.join(volume_of(replica)), progress }
+    }
+}
+
+/// The logical volume of a replica, where those are volumes.
+pub(super) fn volume_of(replica: ReplicaId) -> String {
+    format!("{replica}.replica")
+}
+
+/// Its size for a disk, MiB.
+fn volume_size(mirror: &Mirror, size_mib: u64) -> u64 {
+    if mirror.kernel.is_some() { mirror::drbd::with_metadata(size_mib) } else { size_mib }
+}

@@ -1,0 +1,147 @@
+//! Zeroing the new part of a replica's logical volume, in pieces.
+//!
+//! How far a volume is zeroed stands in a file in the run directory. So a repeated call continues where the last one stopped,
+//! also after a restart of the daemon. After a reboot it begins again, as the device's cache may be lost.
+
+use std::fs::{self, File};
+use std::io::{self, Seek as _, SeekFrom};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::fcntl::{FallocateFlags, Flock, FlockArg, fallocate};
+use opcodes::Failure;
+
+/// Bytes that are zeroed by one system call.
+const PIECE: u64 = 16 << 20;
+/// After this long no further piece is begun in one [`Zeroing::advance`].
+const BATCH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The zeroing of one volume.
+#[derive(Clone)]
+pub(super) struct Zeroing {
+    /// The volume.
+    pub device: PathBuf,
+    /// The file with the offset up to which it is zeroed.
+    pub progress: PathBuf,
+}
+
+impl Zeroing {
+    /// Bytes of the volume; 0 if it does not exist.
+    pub async fn size(&self) -> Result<u64, Failure> {
+        self.blocking(|it| match File::open(&it.device) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+            device => device?.seek(SeekFrom::End(0)),
+        })
+        .await
+    }
+
+    /// Notes that the volume is to be zeroed from `offset` on, unless that is under way. Returns where it continues.
+    pub async fn begin(&self, offset: u64) -> Result<u64, Failure> {
+        self.blocking(move |it| {
+            it.progress.parent().map_or(Ok(()), fs::create_dir_all)?;
+            let _lock = it.lock()?;
+            let offset = it.offset()?.unwrap_or(offset);
+            it.store(offset).map(|()| offset)
+        })
+        .await
+    }
+
+    /// Zeroes for a moment, only within `range`, and returns how many bytes are left. With 0, all is durable.
+    pub async fn advance(&self, range: std::ops::Range<u64>) -> Result<u64, Failure> {
+        self.blocking(move |it| {
+            // Before the offset is read: a call whose future was dropped may still be at work.
+            let _lock = it.lock()?;
+            let mut at = it.offset()?.ok_or_else(|| io::Error::other("it was finished or removed meanwhile"))?;
+            at = at.max(range.start);
+            let mut device = File::options().write(true).open(&it.device)?;
+            let end = device.seek(SeekFrom::End(0))?.min(range.end);
+            let began = Instant::now();
+            while at < end && began.elapsed() < BATCH_TIMEOUT {
+                let len = PIECE.min(end - at);
+                zero(&device, at, len)?;
+                at += len;
+            }
+            if at >= end {
+                device.sync_all()?;
+            }
+            it.store(at)?;
+            Ok(end.saturating_sub(at))
+        })
+        .await
+    }
+
+    /// Waits for a piece that is under way; no other follows. To be called before the new part is used, or the volume removed.
+    pub async fn end(&self) -> Result<(), Failure> {
+        self.blocking(|it| {
+            if it.progress.exists() {
+                let _lock = it.lock()?;
+                fs::remove_file(&it.progress)?;
+                fs::remove_file(it.progress.with_extension("lock"))?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    fn lock(&self) -> io::Result<Flock<File>> {
+        let file = File::create(self.progress.with_extension("lock"))?;
+        Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| errno.into())
+    }
+
+    fn offset(&self) -> io::Result<Option<u64>> {
+        match fs::read_to_string(&self.progress) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            text => text?.parse().map(Some).map_err(io::Error::other),
+        }
+    }
+
+    fn store(&self, offset: u64) -> io::Result<()> {
+        let new = self.progress.with_extension("new");
+        fs::write(&new, offset.to_string())?;
+        fs::rename(new, &self.progress)
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let it = self.clone();
+        let done = tokio::task::spawn_blocking(move || work(&it)).await;
+        let failed = |error| Failure::failed(format!("{} can't be zeroed: {error}", self.device.display()));
+        done.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(failed)
+    }
+}
+
+/// Has the device unmap the range if it reads as zeroes then; else the kernel writes them.
+fn zero(device: &File, offset: u64, len: u64) -> io::Result<()> {
+    let call = |how| fallocate(device, how | FallocateFlags::FALLOC_FL_KEEP_SIZE, offset as i64, len as i64);
+    match call(FallocateFlags::FALLOC_FL_PUNCH_HOLE) {
+        Err(Errno::EOPNOTSUPP) => Ok(call(FallocateFlags::FALLOC_FL_ZERO_RANGE)?),
+        outcome => Ok(outcome?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_new_part_is_zeroed_and_nothing_after_the_end() {
+        let dir = tempfile::tempdir().unwrap();
+        let zeroing = Zeroing { device: dir.path().join("volume"), progress: dir.path().join("zeroing/replica") };
+        assert_eq!(zeroing.size().await, Ok(0));
+        fs::write(&zeroing.device, [7; 16384]).unwrap();
+        let pages = || fs::read(&zeroing.device).unwrap().chunks(4096).map(|page| page[0]).collect::<Vec<_>>();
+        zeroing.begin(4096).await.unwrap();
+        // A repeated call finds the volume extended already.
+        zeroing.begin(16384).await.unwrap();
+        assert_eq!(zeroing.advance(0..8192).await, Ok(0));
+        assert_eq!(pages(), [7, 0, 7, 7]);
+        assert_eq!(zeroing.advance(12288..u64::MAX).await, Ok(0));
+        assert_eq!(pages(), [7, 0, 7, 0], "what is in use stays, whatever the progress says");
+        zeroing.end().await.unwrap();
+        assert!(zeroing.advance(0..u64::MAX).await.is_err());
+        assert_eq!(pages(), [7, 0, 7, 0]);
+    }
+}
