@@ -50,7 +50,8 @@ anew. A node is switched off only if an instance waits for that.
 
 AGENT is a program of Debian's package fence-agents, which every node that may be master has to have. What follows are its
 options, as 'AGENT --help' names them; a value that begins with @ is read from that file. The option action says what is done
-with the machine: reboot (the usual one) or off. Passwords are kept in the cluster's state, which root can read on every node.
+with the machine: reboot (the usual one) or off. Options with which an agent can succeed while the machine runs are refused:
+other actions, method=cycle, missing_as_off. Passwords are kept in the cluster's state, which root can read on every node.
 
 EXAMPLES
   cardume ha fence node01 fence_ipmilan ip=10.0.9.1 username=admin password=@/root/ipmi lanplus=1

@@ -50,13 +50,13 @@ impl<'a> Failover<'a> {
             doubtful.retain(|key, _| dead.contains_key(key));
             for (&(id, life), node) in &dead {
                 let it = doubtful.entry((id, life)).or_insert(Doubtful { since: now, due: Some(now), counted: None });
-                if let Some(seconds) = node.watchdog_s
-                    && now >= it.since + Duration::from_secs(u64::from(seconds)) + FED
+                if let Some((seconds, reset_s)) = node.watchdog_s.zip(node.watchdog_reset_s())
+                    && now >= it.since + Duration::from_secs(reset_s) + FED
                     && it.counted.is_none_or(|last| now >= last + AGAIN)
                 {
                     it.counted = Some(now);
                     self.is_off(id, life, Evidence::Watchdog { seconds }).await;
-                } else if let Some(fence) = &node.fence
+                } else if let Some(fence) = node.sound_fence()
                     && it.due.is_some_and(|due| now >= due)
                     && is_waited_for(&state, id)
                 {
@@ -110,7 +110,7 @@ impl<'a> Failover<'a> {
     pub(crate) async fn look_at_power(&self, node: NodeId, starts: &Starts<'a>) {
         // The life is read first: a machine that is off afterwards has ended it, however late the answer is.
         let state = self.master.state();
-        let fence = state.nodes.get(&node).and_then(|it| it.fence.clone());
+        let fence = state.nodes.get(&node).and_then(|it| it.sound_fence().cloned());
         let (Some(fence), Some(silent), Some(office)) = (fence, state.live(node), state.office) else { return };
         let evidence = Evidence::FoundOff { agent: fence.agent.clone() };
         if self.fence(office.node, fence, FenceAction::Status).await == Ok(false) {

@@ -8,7 +8,7 @@ use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
 use futures::future::BoxFuture;
 use jobs::CallError;
 use jobs::agent::Call;
-use model::{Applied, Command, Happening, Instance, InstanceId, NodeId, Params, RunId, State};
+use model::{Applied, Command, DiskTemplate, Happening, Instance, InstanceId, NodeId, Params, RunId, State};
 
 use crate::{Failover, Memory, lock};
 
@@ -28,6 +28,12 @@ const PATIENCE: Duration = Duration::from_secs(20);
 const STOP_AGAIN: Duration = Duration::from_secs(1);
 /// Pause before a node is asked again that does not answer.
 const RETRY: Duration = Duration::from_millis(100);
+
+/// How long a start waits for the dead node's lock on a shared file. NFSv4 releases it with that node's lease, usually after
+/// 90 s; NFSv3 when that node has booted again.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(900);
+/// How often the start is tried meanwhile.
+const LOCK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A run that was given to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,50 +90,62 @@ impl<'a> Failover<'a> {
 
     /// Carries out what [`Self::start_all`] wants, until it is dropped.
     pub(crate) fn mind_starts(self, queued: UnboundedReceiver<Vec<Starting<'a>>>) -> BoxFuture<'a, ()> {
-        let on_node =
-            move |runs| futures::stream::iter(runs).for_each_concurrent(AT_ONCE, move |run| self.see_to_start(run));
+        let on_node = move |runs: Vec<Starting<'a>>| {
+            let starts = futures::stream::iter(runs).map(move |run| self.see_to_start(run, true));
+            // Those that wait for a lock don't hold up the others.
+            starts.buffer_unordered(AT_ONCE).for_each_concurrent(None, move |locked| self.wait_for_lock(locked))
+        };
         Box::pin(queued.for_each_concurrent(None, on_node))
     }
 
-    /// Starts a run; where that fails for good, on another node that has the data.
-    async fn see_to_start(self, first: Starting<'a>) {
+    /// Tries a start again and again while a disk is locked. That is no crash, and another node would meet the same lock.
+    async fn wait_for_lock(self, mut locked: Option<Starting<'a>>) {
+        let deadline = self.master.uptime() + LOCK_TIMEOUT;
+        while let Some(starting) = locked {
+            self.master.sleep(LOCK_INTERVAL).await;
+            locked = self.see_to_start(starting, self.master.uptime() < deadline).await;
+        }
+    }
+
+    /// Starts a run; where that fails for good, on another node that has the data. With `may_wait` it returns a run whose
+    /// shared disk is still locked.
+    async fn see_to_start(self, first: Starting<'a>, may_wait: bool) -> Option<Starting<'a>> {
         let mut starting = first;
         let mut tried = BTreeSet::new();
         loop {
             let given = starting.1;
             tried.insert(given.node);
             let state = self.master.state();
-            let Some(instance) = state.instances.get(&given.instance) else { return };
+            let instance = state.instances.get(&given.instance)?;
             let (name, node) = (instance.name.clone(), state.node_name(given.node));
             let begun = self.master.uptime();
             let reason = match self.start_run(given).await {
                 Outcome::Over => {
                     tracing::info!(instance = name, node, run = %given.run, "not started any more");
-                    return;
+                    return None;
                 }
                 Outcome::Started => {
                     let ms = (self.master.uptime() - begun).as_millis() as u64;
                     tracing::info!(instance = name, node, run = %given.run, ms, "started");
                     let Given { instance, node, run } = given;
-                    return self.note(vec![Happening::Started { instance, name, node, run }]).await;
+                    self.note(vec![Happening::Started { instance, name, node, run }]).await;
+                    return None;
+                }
+                Outcome::Failed(reason) if may_wait && is_locked(instance, &reason) => {
+                    tracing::warn!(instance = name, node, reason, "its disk is still locked; the start is tried again");
+                    return Some(starting);
                 }
                 Outcome::Failed(reason) => reason,
             };
             tracing::warn!(instance = name, node, run = %given.run, reason, "did not start");
             // Before it is reported: what is reported the next master does not look after.
             if !self.end_rest(given).await {
-                return;
+                return None;
             }
             let (id, at, run) = (given.instance, given.node, given.run);
             self.note(vec![Happening::NotStarted { instance: id, name, node: at, run, reason }]).await;
-            match self.give_elsewhere(given, &tried).await {
-                Some(next) => match Starting::begin(self.memory, next) {
-                    Some(next) => starting = next,
-                    None => return,
-                },
-                // It stays where it is, and the watcher's.
-                None => return,
-            }
+            // Without another node it stays where it is, and the watcher's.
+            starting = Starting::begin(self.memory, self.give_elsewhere(given, &tried).await?)?;
         }
     }
 
@@ -228,6 +246,12 @@ impl<'a> Failover<'a> {
             tracing::info!(failure = failure.text, "the history lacks something");
         }
     }
+}
+
+/// Whether QEMU refused to start because another process has a lock on a shared disk (`block/file-posix.c`).
+fn is_locked(instance: &Instance, reason: &str) -> bool {
+    let phrases = ["\" lock", "Failed to lock byte"];
+    instance.disk_template == DiskTemplate::SharedFile && phrases.iter().any(|phrase| reason.contains(phrase))
 }
 
 /// The instance, if the run is its and its node's.

@@ -59,7 +59,11 @@ fn obey() -> io::Result<ExitCode> {
         return Err(io::Error::other(format!("there is no outlet '{port}'")));
     }
     match option("action") {
-        Some("status") => Ok(ExitCode::from(if UnixStream::connect(&path).is_ok() { 0 } else { OFF })),
+        Some("status") => {
+            let (word, code) = if UnixStream::connect(&path).is_ok() { ("ON", 0) } else { ("OFF", OFF) };
+            writeln!(io::stdout(), "Status: {word}")?;
+            Ok(ExitCode::from(code))
+        }
         Some("off") => {
             if let Ok(mut outlet) = UnixStream::connect(&path) {
                 // It may be gone before it has read that.

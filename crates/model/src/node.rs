@@ -97,6 +97,40 @@ pub struct Fence {
     pub options: BTreeMap<String, String>,
 }
 
+impl Fence {
+    /// Why this agent can succeed while the machine still runs, so that it proves nothing: a sentence without a full stop.
+    pub fn flaw(&self) -> Option<String> {
+        self.options.iter().find_map(|(name, value)| {
+            // As the agents' library reads them.
+            let (key, word) = (name.trim().replace('-', "_"), value.trim().trim_matches('"').to_lowercase());
+            let why = match (key.as_str(), word.as_str()) {
+                _ if name.contains(['=', '\n']) || value.contains('\n') => {
+                    return Some(format!("option {name:?} would be read as other options"));
+                }
+                ("action", "off" | "reboot") | ("missing_as_off", "0" | "no" | "off" | "false") => return None,
+                ("action", _) => "does not switch the machine off; use action=off or action=reboot",
+                ("method", "cycle") => "succeeds without checking that the power was off; use method=onoff",
+                ("missing_as_off", _) => "takes a wrong port for a machine that is off; leave it out",
+                ("help" | "version", _) => "makes the agent succeed without doing anything; leave it out",
+                _ => return None,
+            };
+            Some(format!("{name}={value} {why}"))
+        })
+    }
+}
+
+impl Node {
+    /// Its fence agent, if that proves anything. Older versions have stored options that are refused now.
+    pub fn sound_fence(&self) -> Option<&Fence> {
+        self.fence.as_ref().filter(|fence| fence.flaw().is_none())
+    }
+
+    /// Seconds after which its watchdog has surely reset it: twice the timeout, as some (iTCO) count down twice.
+    pub fn watchdog_reset_s(&self) -> Option<u64> {
+        self.watchdog_s.map(|seconds| 2 * u64::from(seconds))
+    }
+}
+
 /// What `gnt-node add` asks for.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewNode {

@@ -121,6 +121,19 @@ fn root_runs_commands_and_copies_files_and_nobody_else_does() {
 }
 
 #[test]
+fn a_fence_agent_that_an_older_version_accepted_is_no_proof_and_is_reported() {
+    let lab = Lab::new();
+    let fence = Fence { agent: "fence_test".into(), options: [("method".into(), "Cycle".into())].into() };
+    lab.apply(vec![Command::SetFence { node: NodeId(4), fence: Some(fence) }]).unwrap();
+    assert!(!lab.state().after_death(NodeId(4)).nodes[&NodeId(4)].off);
+    let verify = serde_json::from_value(serde_json::json!({"OP_ID": "OP_CLUSTER_VERIFY_CONFIG"})).unwrap();
+    lab.run(verify).unwrap();
+    let state = lab.state();
+    let mut lines = state.jobs.values().flat_map(|job| &job.ops).flat_map(|op| &op.log);
+    assert!(lines.any(|line| line.message.contains("not used for takeovers: method=Cycle")));
+}
+
+#[test]
 fn machines_are_switched_by_their_fence_agents() {
     let lab = Lab::new();
     let fence = Fence { agent: "fence_test".into(), options: Default::default() };

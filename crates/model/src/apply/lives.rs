@@ -68,7 +68,7 @@ impl State {
         let node = self.nodes.get(&owner.node)?;
         let template = instance.disk_template;
         let name = &node.name;
-        Some(match (&node.fence, node.watchdog_s) {
+        Some(match (node.sound_fence(), node.watchdog_reset_s()) {
             (Some(fence), _) => {
                 format!(
                     "it is {template}, and {name} has to be switched off first; {} has not confirmed that",
@@ -77,6 +77,9 @@ impl State {
             }
             (None, Some(seconds)) => {
                 format!("it is {template}, and the watchdog of {name} has surely reset it only after {seconds} s")
+            }
+            (None, None) if node.fence.is_some() => {
+                format!("it is {template}, and the options of the fence agent of {name} prove nothing")
             }
             (None, None) => format!(
                 "it is {template}, and nothing proves that {name} is off: it has neither a fence agent nor a watchdog"
@@ -90,7 +93,7 @@ impl State {
         let mut next = self.clone();
         next.bury(node);
         if let Some(node) = next.nodes.get_mut(&node) {
-            node.off = node.fence.is_some() || node.watchdog_s.is_some();
+            node.off = node.sound_fence().is_some() || node.watchdog_s.is_some();
         }
         next
     }

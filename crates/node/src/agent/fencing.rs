@@ -11,7 +11,7 @@ use opcodes::Failure;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
-/// The exit code of `status` for a machine that is off.
+/// The exit code of `status` for a machine that is off. Agents also exit with it for bad arguments.
 const OFF: i32 = 2;
 
 /// Runs one. Whether the machine is on, as it says; after [`FenceAction::Off`] it surely was off.
@@ -40,9 +40,10 @@ pub async fn run(fence: &Fence, action: FenceAction) -> Result<bool, Failure> {
     let output = tokio::time::timeout(FENCE_PATIENCE, child.wait_with_output()).await;
     let output = output.map_err(|_| failed(format!("has not ended within {} s", FENCE_PATIENCE.as_secs())))?;
     let output = output.map_err(|error| failed(error.to_string()))?;
+    let says_off = String::from_utf8_lossy(&output.stdout).lines().any(|line| line.trim() == "Status: OFF");
     match (output.status.code(), action) {
         (Some(0), _) => Ok(matches!(action, FenceAction::Status | FenceAction::PowerOn | FenceAction::PowerCycle)),
-        (Some(OFF), FenceAction::Status) => Ok(false),
+        (Some(OFF), FenceAction::Status) if says_off => Ok(false),
         _ => {
             let said = String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
             let said =
@@ -76,7 +77,9 @@ mod tests {
         assert_eq!(ask(&expects(&format!("{common}status")), FenceAction::Status, &options).await, Ok(true));
         assert_eq!(ask(&expects(&format!("{common}reboot")), FenceAction::Off, &options).await, Ok(false));
         assert_eq!(ask(&expects("action=off"), FenceAction::Off, &[("action", "off")]).await, Ok(false));
-        assert_eq!(ask("exit 2", FenceAction::Status, &[]).await, Ok(false));
+        assert_eq!(ask("echo 'Status: OFF'; exit 2", FenceAction::Status, &[]).await, Ok(false));
+        let bad_arguments = ask("echo 'Failed: no plug' >&2; exit 2", FenceAction::Status, &[]).await;
+        assert_eq!(bad_arguments, Err("AGENT: failed (exit status: 2): Failed: no plug".into()));
     }
 
     #[tokio::test]

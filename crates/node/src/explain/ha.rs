@@ -163,7 +163,7 @@ pub fn status(state: &State, known: &Known) -> Vec<NodeLease> {
             false if !node.vm_capable => Some("it runs no instances".into()),
             false => Some(known.why_unarmed(state, *id)),
         },
-        proof: match (&node.fence, node.watchdog_s) {
+        proof: match (node.sound_fence(), node.watchdog_s) {
             (Some(fence), _) => Some(fence.agent.clone()),
             (None, Some(seconds)) => Some(format!("watchdog, {seconds} s")),
             (None, None) => None,

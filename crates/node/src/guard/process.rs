@@ -317,9 +317,11 @@ impl Process {
                     }
                     let without_address = if self.address_is_gone { without_address } else { 0 };
                     let ha::guard::Identity { inc, node, life } = identity;
-                    if let Some(watchdog) = self.watchdog.as_mut().filter(|watchdog| watchdog.seconds().is_none()) {
-                        // What must not run without a lease was told to stand still, so it may begin.
-                        watchdog.feed(boottime());
+                    // What must not run without a lease was told to stand still, so it may begin.
+                    if let Some(watchdog) = &mut self.watchdog
+                        && !watchdog.start(boottime).await
+                    {
+                        continue;
                     }
                     let watchdog_s = self.watchdog.as_ref().and_then(Watchdog::seconds);
                     let renew = Renew { inc, node, life, q, without_address, watchdog_s };

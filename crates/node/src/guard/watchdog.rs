@@ -12,6 +12,12 @@ use nix::errno::Errno;
 
 /// How often it is fed.
 const EVERY: Duration = Duration::from_secs(1);
+/// How long the process that fed it before may take to close it. The device can be open only once.
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often it is tried to be opened meanwhile.
+const HANDOVER_INTERVAL: Duration = Duration::from_millis(2);
+/// So many of these attempts are waited for at one time: the guard has guests to stop.
+const HANDOVER_ATTEMPTS: u32 = 25;
 /// How long it waits if the device does not say. Only a plain file does not, which stands in for one in tests.
 const SILENT_DEVICE_S: u32 = 10;
 
@@ -29,17 +35,38 @@ pub(super) struct Watchdog {
     open: Option<(File, u32)>,
     /// When it is fed next, or tried to be opened.
     due: Now,
+    /// Since when another process has it open.
+    busy_since: Option<Now>,
 }
 
 impl Watchdog {
     /// It runs from when it is fed first.
     pub fn new(path: PathBuf) -> Self {
-        Self { path, open: None, due: Now::ZERO }
+        Self { path, open: None, due: Now::ZERO, busy_since: None }
     }
 
     /// Seconds after which it resets the machine; `None` while it does not run.
     pub fn seconds(&self) -> Option<u32> {
         self.open.as_ref().map(|(_, seconds)| *seconds)
+    }
+
+    /// Starts it, if it does not run. `false`: the lookout of the guard before still has it. No lease may be asked for then:
+    /// the request would say that there is no watchdog, and the instances that run would lose its protection for good.
+    pub async fn start(&mut self, clock: impl Fn() -> Now) -> bool {
+        for _ in 0..HANDOVER_ATTEMPTS {
+            if self.open.is_none() {
+                self.feed(clock());
+            }
+            if !self.awaits_handover(clock()) {
+                return true;
+            }
+            tokio::time::sleep(HANDOVER_INTERVAL).await;
+        }
+        false
+    }
+
+    fn awaits_handover(&self, now: Now) -> bool {
+        self.open.is_none() && self.busy_since.is_some_and(|since| now < since + HANDOVER_TIMEOUT)
     }
 
     /// Feeds it, if it is due. A device that can't be opened is tried again: who fed it before may have it yet.
@@ -55,7 +82,12 @@ impl Watchdog {
                 self.open = Some((device, seconds));
             }),
         };
-        if let Err(error) = outcome {
+        if outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
+            self.busy_since.get_or_insert(now);
+        }
+        if self.awaits_handover(now) {
+            self.due = now;
+        } else if let Err(error) = outcome {
             tracing::error!(%error, path = %self.path.display(), "the watchdog can't be fed");
         }
     }
@@ -78,7 +110,8 @@ fn open(path: &Path) -> io::Result<(File, u32)> {
     // SAFETY: the descriptor is open, and the kernel writes one int to where the pointer points.
     match unsafe { get_timeout(device.as_raw_fd(), &raw mut seconds) } {
         Ok(_) => Ok((device, u32::try_from(seconds).unwrap_or(SILENT_DEVICE_S))),
-        Err(Errno::ENOTTY) => Ok((device, SILENT_DEVICE_S)),
+        // Like a device, the file is open once at a time.
+        Err(Errno::ENOTTY) => device.try_lock().map(|()| (device, SILENT_DEVICE_S)).map_err(|_| Errno::EBUSY.into()),
         Err(error) => Err(error.into()),
     }
 }
@@ -102,6 +135,24 @@ mod tests {
         assert_eq!(watchdog.seconds(), Some(SILENT_DEVICE_S));
         watchdog.stop();
         assert_eq!(std::fs::read_to_string(file.path()).unwrap(), "\n\nV");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_lease_is_asked_for_while_the_lookout_still_has_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let new = || Watchdog::new(file.path().into());
+        let (mut lookout, mut guard, mut third) = (new(), new(), new());
+        lookout.feed(at(0));
+        guard.feed(at(0));
+        assert!(!guard.start(|| at(10)).await);
+        drop(lookout);
+        assert!(guard.start(|| at(20)).await);
+        assert_eq!(guard.seconds(), Some(SILENT_DEVICE_S));
+
+        // One that another program keeps does not cost the node its lease.
+        assert!(!third.start(|| at(30)).await);
+        assert!(third.start(|| at(30) + HANDOVER_TIMEOUT).await);
+        assert_eq!(third.seconds(), None);
     }
 
     #[test]

@@ -12,7 +12,7 @@ impl Office {
     /// Says how a node is switched off from outside.
     ///
     /// # Errors
-    /// There is no such node; the agent is no name of a program.
+    /// There is no such node; the agent is no name of a program; its options prove nothing.
     pub(crate) async fn set_fence(&self, name: &str, fence: Option<Fence>) -> Result<(), Failure> {
         if let Some(fence) = &fence
             && !fence.agent.starts_with('/')
@@ -25,6 +25,10 @@ impl Office {
                     fence.agent
                 ),
             ));
+        }
+        if let Some(flaw) = fence.as_ref().and_then(Fence::flaw) {
+            let text = format!("This would not prove that node '{name}' is off: {flaw}. Nothing was changed");
+            return Err(Failure::refused(ErrorCode::WrongInput, text));
         }
         let node = jobs::ops::find_node(&self.member.state(), name)?;
         self.submit(vec![Command::SetFence { node, fence }]).await.map(drop)
@@ -55,7 +59,10 @@ impl Office {
             let state = &state;
             async move {
                 let agent = fence.agent.clone();
-                let on = self.failover().fence(by, fence, FenceAction::Status).await;
+                let on = match fence.flaw() {
+                    Some(flaw) => Err(format!("it proves nothing: {flaw}")),
+                    None => self.failover().fence(by, fence, FenceAction::Status).await,
+                };
                 FenceTest { node: state.node_name(id), agent, from: state.node_name(by), on }
             }
         };

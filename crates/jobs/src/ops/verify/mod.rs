@@ -130,6 +130,12 @@ pub async fn config(ctx: &Context, op: Verify) -> Result<Value, Halt> {
         let text = format!("there is no automatic failover: {why}");
         report.warning("ECLUSTERHA", "cluster", &cluster.name, text).await?;
     }
+    for node in state.nodes.values() {
+        if let Some(flaw) = node.fence.as_ref().and_then(model::Fence::flaw) {
+            let text = format!("its fence agent is not used for takeovers: {flaw} ('cardume ha fence' sets it again)");
+            report.error("ECLUSTERHA", "node", &node.name, text).await?;
+        }
+    }
     together::votes(&mut report, &state, &cluster.name).await?;
     report.stage("Verifying cluster certificate files").await?;
     for text in ctx.world().check_certificates() {
