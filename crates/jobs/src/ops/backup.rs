@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::instance::{check_online, find, find_id};
 use super::mirrors::usable_node;
 use super::spec::disks;
-use super::{attachment, find_node, instance, remote, scripts, wrong_input, wrong_state};
+use super::{attachment, find_node, instance, remote, scripts, shared_exports, wrong_input, wrong_state};
 use crate::agent::{Call, DiskRef, EXPORTS, Reply, SystemScript};
 use crate::context::{Context, Halt};
 
@@ -24,6 +24,9 @@ const COPY: std::time::Duration = std::time::Duration::from_secs(86_400);
 
 /// Name of the step that records why an export is given up. A new master that finds it goes on clearing away.
 const GIVEN_UP: &str = "given-up";
+
+/// Name of the step that makes the copies an export, and removes an older one.
+const FINISH: &str = "export";
 
 /// Version of the format of [`Exported`].
 const FORMAT: u32 = 1;
@@ -109,8 +112,12 @@ pub async fn export(ctx: &Context, op: BackupExport) -> Result<Value, Halt> {
         },
     };
     if let Some(failure) = failure {
-        for node in [plan.from, plan.to] {
-            remove_copies(ctx, node, &plan.exported.disks).await?;
+        if may_be_finished(ctx, &plan).await? {
+            ctx.warn("The new export may have replaced the older one already, so its disks are kept").await?;
+        } else {
+            for node in [plan.from, plan.to] {
+                remove_copies(ctx, node, &plan.exported.disks).await?;
+            }
         }
         return Err(failure.into());
     }
@@ -211,28 +218,63 @@ async fn let_go(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
 /// Brings the copies to the node that gets them, and makes them an export: an older one of the same name goes only then.
 async fn deliver(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let (name, copies) = (&plan.exported.instance.name, &plan.exported.disks);
-    if plan.from != plan.to {
-        ctx.say(format!("* sending the export to node {}...", ctx.state().node_name(plan.to))).await?;
-        send(ctx, plan.from, plan.to, copies).await?;
-        remove_copies(ctx, plan.from, copies).await?;
-    }
-    let config = serde_json::to_vec(&plan.exported).map_err(|error| Failure::failed(error.to_string()))?;
-    let config = String::from_utf8(config).map_err(|error| Failure::failed(error.to_string()))?;
-    let keep = copies.iter().map(|disk| disk.disk.id).collect();
-    ctx.step("export", || async {
-        ctx.call(plan.to, Call::FinishExport { name: name.clone(), config, keep }).await.map(drop)
-    })
-    .await?;
-    // An older one elsewhere would be taken for this one when it is imported.
     let state = ctx.state();
-    let others =
-        state.nodes.iter().filter(|(id, node)| **id != plan.to && node.vm_capable && !node.offline && !node.dead);
-    for (id, node) in others {
-        if let Err(Halt::Failed(why)) = ctx.call(*id, Call::RemoveExport { name: name.clone() }).await {
-            ctx.warn(format!("An older export may be left on node '{}': {}", node.name, why.text)).await?;
+    let online = state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead);
+    let others = online.map(|(id, _)| *id).chain([plan.from]).filter(|id| *id != plan.to).collect();
+    let mut sharing = shared_exports::probe(ctx, &format!("export-{}", plan.id), plan.to, others).await?;
+    sharing.insert(plan.to, Ok(true));
+    let is_there = sharing.get(&plan.from).cloned().unwrap_or(Ok(false))?;
+    if !is_there {
+        ctx.say(format!("* sending the export to node {}...", state.node_name(plan.to))).await?;
+        send(ctx, plan.from, plan.to, copies).await?;
+    }
+    // An NFS client may not see yet what another one has written.
+    let writer = if is_there { plan.from } else { plan.to };
+    let config = serde_json::to_string(&plan.exported).map_err(|error| Failure::failed(error.to_string()))?;
+    let keep = copies.iter().map(|disk| disk.disk.id).collect();
+    let finish = Call::FinishExport { name: name.clone(), config, keep };
+    ctx.step(FINISH, || async { ctx.call(writer, finish).await.map(drop) }).await?;
+    // The copies on the instance's node go too. An older export elsewhere would be taken for this one when it is imported.
+    for (id, shares) in sharing {
+        let removed = match shares {
+            Ok(true) => continue,
+            Ok(false) => ctx.call(id, Call::RemoveExport { name: name.clone() }).await.map(drop),
+            Err(failure) => Err(failure.into()),
+        };
+        match removed {
+            Err(Halt::Failed(why)) => {
+                let node = state.node_name(id);
+                ctx.warn(format!("An older export may be left on node '{node}': {}", why.text)).await?;
+            }
+            outcome => outcome?,
         }
     }
     Ok(())
+}
+
+/// Whether the copies of an export that failed may be the only backup by now: the answer to [`FINISH`] can get lost.
+async fn may_be_finished(ctx: &Context, plan: &Plan) -> Result<bool, Halt> {
+    if !ctx.is_open(FINISH) {
+        return Ok(ctx.is_done(FINISH));
+    }
+    for node in [plan.from, plan.to] {
+        match has_export(ctx, node, &plan.exported).await {
+            Ok(false) => {}
+            Ok(true) | Err(Halt::Failed(_)) => return Ok(true),
+            Err(halt) => return Err(halt),
+        }
+    }
+    Ok(false)
+}
+
+/// Whether the export that a node has of an instance consists of the same disks as this one.
+async fn has_export(ctx: &Context, node: NodeId, exported: &Exported) -> Result<bool, Halt> {
+    let name = &exported.instance.name;
+    match ctx.call(node, Call::ReadExport { name: name.clone() }).await? {
+        Reply::Export(None) => Ok(false),
+        Reply::Export(Some(config)) => Ok(Exported::parse(name, &config).is_ok_and(|it| it.disks == exported.disks)),
+        other => Err(instance::unexpected(&other)),
+    }
 }
 
 /// Copies disks of an export from one node to another.
@@ -374,7 +416,7 @@ pub fn filled(state: &State, op: &InstanceCreate, exported: &Exported) -> Result
 /// Puts the content of an export on the disks of a new instance.
 pub async fn restore(ctx: &Context, instance: &Instance, from: NodeId, exported: &Exported) -> Result<(), Halt> {
     let to = instance.primary;
-    if from != to {
+    if !shared_exports::is_shared(ctx, &format!("fetch-{}", instance.id), to, from).await? {
         ctx.say(format!("* fetching the export from node {}...", ctx.state().node_name(from))).await?;
         send(ctx, from, to, &exported.disks).await?;
     }
@@ -390,10 +432,26 @@ pub async fn restore(ctx: &Context, instance: &Instance, from: NodeId, exported:
 
 /// Removes what was fetched of an export.
 pub async fn clear(ctx: &Context, instance: &Instance, from: NodeId, exported: &Exported) -> Result<(), Halt> {
-    match from == instance.primary {
-        true => Ok(()),
-        false => ctx.step("fetched", || remove_copies(ctx, instance.primary, &exported.disks)).await,
+    let to = instance.primary;
+    if from == to {
+        return Ok(());
     }
+    let is_original = || async {
+        Ok(has_export(ctx, to, exported).await?
+            || shared_exports::is_shared(ctx, &format!("clear-{}", instance.id), to, from).await?)
+    };
+    ctx.step("fetched", || async {
+        match is_original().await {
+            Ok(true) => Ok(()),
+            Ok(false) => remove_copies(ctx, to, &exported.disks).await,
+            Err(Halt::Failed(why)) => {
+                let node = ctx.state().node_name(to);
+                ctx.warn(format!("A copy of the export may be left on node '{node}': {}", why.text)).await
+            }
+            Err(halt) => Err(halt),
+        }
+    })
+    .await
 }
 
 #[cfg(test)]

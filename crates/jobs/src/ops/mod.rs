@@ -39,6 +39,7 @@ mod rename;
 mod replicas;
 mod restart;
 mod scripts;
+mod shared_exports;
 mod shutdown;
 mod spare;
 mod spec;

@@ -134,7 +134,8 @@ pub async fn transfer(
     nodes: &[NodeId],
     path: &str,
 ) -> Result<Vec<Option<String>>, Halt> {
-    let copy = ctx.new_uuid();
+    // A temporary file for each node: where they share the directory, one would rename it while another still writes.
+    let copies: Vec<_> = nodes.iter().map(|_| ctx.new_uuid()).collect();
     let mut failed: Vec<Option<String>> = vec![None; nodes.len()];
     let mut offset = 0;
     loop {
@@ -142,7 +143,7 @@ pub async fn transfer(
             Reply::File(part) => part,
             other => return Err(super::instance::unexpected(&other)),
         };
-        let sent = nodes.iter().zip(&failed).map(|(id, failed)| {
+        let sent = nodes.iter().zip(&copies).zip(&failed).map(|((id, &copy), failed)| {
             let call = Call::WriteFile { path: path.to_owned(), copy, offset, part: part.clone() };
             async move {
                 match failed {

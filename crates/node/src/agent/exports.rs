@@ -39,8 +39,12 @@ fn finish(root: &Path, name: &str, config: &str, keep: &[DiskId]) -> io::Result<
     for entry in fs::read_dir(&folder)? {
         let entry = entry?;
         let file = entry.file_name().to_string_lossy().into_owned();
-        if file != CONFIG && !keep.iter().any(|disk| file.starts_with(&disk.to_string())) {
-            fs::remove_file(entry.path())?;
+        // The export is complete, so this must not fail it. NFS refuses to remove what is still open.
+        if file != CONFIG
+            && !keep.iter().any(|disk| file.starts_with(&disk.to_string()))
+            && let Err(error) = fs::remove_file(entry.path())
+        {
+            tracing::warn!(%error, path = %entry.path().display(), "a file of an older export is left");
         }
     }
     Ok(())
