@@ -67,6 +67,9 @@ impl Attachment {
         }
         match self {
             Self::Bridged { bridge, untagged, tagged } => {
+                // A bridge takes on the lowest MTU among its ports.
+                let mtu = link::get(net, bridge).await?.mtu;
+                link::change(net, "set the MTU of", &port, |it| it.mtu(mtu)).await?;
                 bridge::attach(net, bridge, tap).await?;
                 if self.has_vlans() {
                     let set =

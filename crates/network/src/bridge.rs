@@ -1,11 +1,18 @@
 //! Bridges: where guests' tap devices and a node's uplink meet.
 
+use std::time::Duration;
+
 use rtnetlink::LinkBridge;
-use rtnetlink::packet_route::link::InfoKind;
+use rtnetlink::packet_route::link::{BridgeStpState, InfoBridge, InfoKind};
 
 use crate::link::{self, Link};
 use crate::netlink::io_error;
 use crate::{Error, Netlink};
+
+/// How long STP may keep a new port from forwarding: twice the longest forward delay, and a margin.
+const FORWARDING_TIMEOUT: Duration = Duration::from_secs(65);
+/// How often such a port's state is read.
+const FORWARDING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Is there a bridge of this name? An interface of another kind under that name is an error.
 pub async fn exists(net: &Netlink, name: &str) -> Result<bool, Error> {
@@ -39,6 +46,31 @@ pub async fn attach(net: &Netlink, bridge: &str, port: &str) -> Result<(), Error
     is_bridge(&target)?;
     let port = link::get(net, port).await?;
     link::change(net, "attach to its bridge", &port, |l| l.controller(target.index)).await
+}
+
+/// How long the kernel's STP keeps a new port of this bridge from forwarding; `None` if it does not run there. It knows no edge
+/// ports, and lets nobody else set a port's state.
+pub async fn stp_delay(net: &Netlink, name: &str) -> Result<Option<Duration>, Error> {
+    let settings = link::get(net, name).await?.bridge;
+    let delay = settings.iter().find_map(|setting| match setting {
+        // Hundredths of a second, once for listening and once for learning.
+        InfoBridge::ForwardDelay(delay) => Some(Duration::from_millis(20 * u64::from(*delay))),
+        _ => None,
+    });
+    Ok(delay.filter(|_| settings.contains(&InfoBridge::StpState(BridgeStpState::KernelStp))))
+}
+
+/// Waits until STP lets a port forward. Without STP, or for an interface that is in no bridge, it returns at once.
+pub async fn wait_until_forwarding(net: &Netlink, port: &str) -> Result<(), Error> {
+    let deadline = tokio::time::Instant::now() + FORWARDING_TIMEOUT;
+    while link::get(net, port).await?.is_blocked() {
+        if tokio::time::Instant::now() >= deadline {
+            let why = format!("STP still blocks it after {} s; see 'bridge link'", FORWARDING_TIMEOUT.as_secs());
+            return Err(Error::link("forward frames to", port)(std::io::Error::other(why)));
+        }
+        tokio::time::sleep(FORWARDING_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Takes `port` out of its bridge. Repeatable.

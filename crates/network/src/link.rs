@@ -1,7 +1,10 @@
 //! What all interfaces have in common: to be found, set up and down, deleted.
 
 use futures::TryStreamExt;
-use rtnetlink::packet_route::link::{InfoBridge, InfoData, InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::link::{
+    BridgePortState, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoPortData, LinkAttribute, LinkFlags, LinkInfo,
+    LinkMessage,
+};
 use rtnetlink::{LinkMessageBuilder, LinkUnspec};
 
 use crate::netlink::{io_error, unless};
@@ -22,8 +25,19 @@ pub(crate) struct Link {
     /// Index of the bridge that it is a port of.
     pub controller: Option<u32>,
     pub up: bool,
+    pub mtu: u32,
+    /// Its spanning tree state, if it is a port of a bridge.
+    pub port_state: Option<BridgePortState>,
     /// How it is set, if it is a bridge.
     pub bridge: Vec<InfoBridge>,
+}
+
+impl Link {
+    /// Whether it is a port of a bridge that STP does not let forward, or not yet.
+    pub fn is_blocked(&self) -> bool {
+        use BridgePortState::{Blocking, Learning, Listening};
+        matches!(self.port_state, Some(Blocking | Listening | Learning))
+    }
 }
 
 impl From<LinkMessage> for Link {
@@ -35,6 +49,8 @@ impl From<LinkMessage> for Link {
             kind: None,
             alias: None,
             controller: None,
+            mtu: 0,
+            port_state: None,
             bridge: Vec::new(),
             up: message.header.flags.contains(LinkFlags::Up),
         };
@@ -42,6 +58,7 @@ impl From<LinkMessage> for Link {
             match attribute {
                 LinkAttribute::IfName(name) => link.name = name,
                 LinkAttribute::Address(mac) => link.mac = mac,
+                LinkAttribute::Mtu(mtu) => link.mtu = mtu,
                 LinkAttribute::IfAlias(alias) => link.alias = Some(alias),
                 LinkAttribute::Controller(index) => link.controller = Some(index),
                 LinkAttribute::LinkInfo(infos) => {
@@ -49,6 +66,12 @@ impl From<LinkMessage> for Link {
                         match info {
                             LinkInfo::Kind(kind) => link.kind = Some(kind),
                             LinkInfo::Data(InfoData::Bridge(settings)) => link.bridge = settings,
+                            LinkInfo::PortData(InfoPortData::BridgePort(settings)) => {
+                                link.port_state = settings.into_iter().find_map(|setting| match setting {
+                                    InfoBridgePort::State(state) => Some(state),
+                                    _ => None,
+                                });
+                            }
                             _ => {}
                         }
                     }

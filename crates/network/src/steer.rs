@@ -24,7 +24,7 @@ pub async fn hold(net: &Netlink, tap: &str) -> Result<(), Error> {
 /// around by a frame with the guest's address, from which switches (and the bridge that the guest was on) learn where it
 /// is; in `vlan`, if its frames get that tag. Undoes [`hold`]. Repeatable.
 ///
-/// Whatever the guest itself still sends from elsewhere would turn the frames back.
+/// The tap must be [forwarding](crate::bridge::wait_until_forwarding). Whatever the guest itself still sends from elsewhere would turn the frames back.
 pub async fn take(net: &Netlink, tap: &str, mac: [u8; 6], vlan: Option<u16>) -> Result<(), Error> {
     let port = port(net, tap).await?;
     // As if the bridge had learnt it: until now it knows the guest behind another of its ports, and a frame that comes in
@@ -42,6 +42,10 @@ pub async fn take(net: &Netlink, tap: &str, mac: [u8; 6], vlan: Option<u16>) -> 
         // This frame goes past the bridge's filter, and other guests may be in other VLANs.
         let is_stranger = vlan.is_some() && other.name.starts_with(crate::tap::PREFIX);
         if is_stranger || other.controller != port.controller || other.index == port.index || !other.up {
+            continue;
+        }
+        // It also goes past STP: switches would learn a path on which the guest's frames are dropped.
+        if other.is_blocked() {
             continue;
         }
         match socket.send(other.index, &frame) {

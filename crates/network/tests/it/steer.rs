@@ -34,6 +34,18 @@ impl Guest {
         assert_eq!(self.0.write(&frame).unwrap(), frame.len());
     }
 
+    /// Whether a reverse ARP request of the guest is among the frames that wait.
+    fn has_announcement(&mut self) -> bool {
+        while poll(&mut [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)], PollTimeout::from(200u16)).unwrap() > 0 {
+            let mut frame = [0; 2048];
+            let length = self.0.read(&mut frame).unwrap();
+            if length >= HEADER + 14 && frame[HEADER + 6..HEADER + 14] == [&GUEST[..], &[0x80, 0x35]].concat() {
+                return true;
+            }
+        }
+        false
+    }
+
     /// The number of the next of our frames; `None` if none is there within so many milliseconds.
     fn receive(&mut self, within: u16) -> Option<u16> {
         loop {
@@ -143,4 +155,40 @@ fn what_is_no_port_of_a_bridge_can_not_be_steered_to() {
     let (node, _) = bridged("br0", &[]);
     let refused = node.configure(|net| async move { steer::take(&net, "br0", GUEST, None).await }).unwrap_err();
     assert!(refused.to_string().contains("br0"), "{refused}");
+}
+
+#[test]
+fn under_stp_a_tap_is_waited_for_and_no_announcement_leaves_a_blocked_port() {
+    let (node, _) = bridged("br0", &[]);
+    sh(&node, "ip", &["link", "set", "br0", "type", "bridge", "forward_delay", "200"]);
+    let delay = || node.configure(|net| async move { bridge::stp_delay(&net, "br0").await }).unwrap();
+    assert_eq!(delay(), None);
+    sh(&node, "ip", &["link", "set", "br0", "type", "bridge", "stp_state", "1"]);
+    assert_eq!(delay(), Some(std::time::Duration::from_secs(4)));
+    let add = |name: &'static str| {
+        let tap = node.configure(|net| async move { tap::create(&net, name, &Attachment::bridged("br0"), "i").await });
+        Guest(tap.unwrap().into())
+    };
+    let (mut open, _guest) = (add("open0"), add("gntguest-0"));
+    for port in ["open0", "gntguest-0"] {
+        node.configure(|net| async move { bridge::wait_until_forwarding(&net, port).await }).unwrap();
+    }
+    // For as long as the test lasts.
+    sh(&node, "ip", &["link", "set", "br0", "type", "bridge", "forward_delay", "3000"]);
+    let mut blocked = add("blocked0");
+    node.configure(|net| async move { steer::take(&net, "gntguest-0", GUEST, None).await }).unwrap();
+    assert!(open.has_announcement());
+    assert!(!blocked.has_announcement());
+}
+
+#[test]
+fn a_tap_leaves_its_bridge_the_mtu_of_the_uplink() {
+    let (node, _uplink) = bridged("br0", &["up0"]);
+    sh(&node, "ip", &["link", "set", "up0", "mtu", "9000"]);
+    let to = Attachment::bridged("br0");
+    let _tap = node.configure(|net| async move { tap::create(&net, "gntguest-0", &to, "i").await }).unwrap();
+    for name in ["br0", "gntguest-0"] {
+        let shown = sh(&node, "ip", &["link", "show", name]);
+        assert!(shown.contains("mtu 9000"), "{shown}");
+    }
 }
