@@ -145,7 +145,9 @@ impl Member {
         let stream = self.client.open_stream(node.0, address, Lane::Bulk, PATH, origin.into(), duty.options.silence);
         let stream = stream.await.map_err(|error| chain(&error))?;
         let (end, ours) = tunnel::ends().map_err(|error| chain(&error))?;
-        let _carrying = tunnel::Carrying::start(ours, stream, std::future::ready(()));
+        let carrying = tunnel::Carrying::start(ours, stream, std::future::ready(()));
+        // The guest waits for each checkpoint.
+        carrying.stop_pacing();
         let (stored, told) = watch::channel(None);
         self.agent.protections.lock().insert(duty.run, told);
         driver.send_checkpoints(&name, end, duty.options, stored).await.map_err(|error| chain(&error))

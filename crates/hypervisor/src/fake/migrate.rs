@@ -217,7 +217,8 @@ mod tests {
     }
 
     fn options(timeout: Duration) -> MigrateOptions {
-        MigrateOptions { max_bandwidth: None, throttle: false, downtime_limit: Duration::from_millis(100), timeout }
+        let downtime_limit = Duration::from_millis(100);
+        MigrateOptions { max_bandwidth: None, throttle: false, downtime_limit, max_downtime: downtime_limit, timeout }
     }
 
     fn pair() -> (OwnedFd, OwnedFd) {

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use super::convergence::{Action, Convergence, Sample, THROTTLE_STEPS};
 use super::qmp::QmpError;
 use super::run::Run;
 use super::status::is_under_way;
@@ -23,8 +24,6 @@ use crate::state::{LiveState, StopReason};
 
 /// How often QEMU is asked how far it is.
 const POLL: Duration = Duration::from_millis(200);
-/// How often the time is doubled in which the rest has to be sent, and how many times at most.
-const EASE: (Duration, u32) = (Duration::from_secs(1), 4);
 /// How long a cancelled migration may take to end.
 const CANCEL_PATIENCE: Duration = Duration::from_secs(5);
 /// How long QEMU may take to tell the state in which a migration left it.
@@ -46,6 +45,7 @@ struct Info {
     total_time: u64,
     downtime: u64,
     setup_time: u64,
+    cpu_throttle_percentage: u64,
     ram: Ram,
 }
 
@@ -56,6 +56,7 @@ struct Ram {
     remaining: u64,
     total: u64,
     dirty_pages_rate: u64,
+    dirty_sync_count: u64,
     page_size: u64,
 }
 
@@ -75,6 +76,16 @@ impl Info {
             total: self.ram.total,
             dirty_rate: self.ram.dirty_pages_rate.saturating_mul(self.ram.page_size),
             switching: false,
+        }
+    }
+
+    fn sample(&self) -> Sample {
+        Sample {
+            elapsed: Duration::from_millis(self.total_time),
+            syncs: self.ram.dirty_sync_count,
+            transferred: self.ram.transferred,
+            remaining: self.ram.remaining,
+            throttle: self.cpu_throttle_percentage,
         }
     }
 
@@ -200,6 +211,8 @@ impl Run {
         let parameters = json!({
             "max-bandwidth": options.max_bandwidth.unwrap_or(0),
             "downtime-limit": options.downtime_limit.as_millis() as u64,
+            "cpu-throttle-initial": THROTTLE_STEPS.0,
+            "cpu-throttle-increment": THROTTLE_STEPS.1,
         });
         let begin = async {
             let throttle = json!({"capability": "auto-converge", "state": options.throttle});
@@ -210,10 +223,11 @@ impl Run {
         if let Err(error) = begin.await {
             return Err(about.refused(error).await);
         }
-        // When it was cancelled for taking too long.
-        let mut given_up = None;
-        let (mut eased, mut ease_at) = (0, Instant::now() + EASE.0);
+        // When it was given up, and why.
+        let mut given_up: Option<(Instant, String)> = None;
+        let mut convergence = Convergence::new(options);
         loop {
+            let mut action = Action::Continue;
             // A QEMU that doesn't answer now may do so later; for how long is decided below.
             if let Ok(info) = self.query_migrate().await {
                 match info.status.as_str() {
@@ -224,8 +238,8 @@ impl Run {
                     "failed" | "cancelled" => {
                         self.settle(&about).await?;
                         // One that is cancelled while its stream is stuck fails for QEMU.
-                        return Err(if given_up.is_some() {
-                            about.failed(too_long(options.timeout))
+                        return Err(if let Some((_, why)) = given_up {
+                            about.failed(why)
                         } else if info.status == "cancelled" || self.cancelled.load(Ordering::Relaxed) {
                             about.cancelled()
                         } else {
@@ -236,6 +250,7 @@ impl Run {
                     "cancelling" => {}
                     _ => {
                         about.phase = info.phase();
+                        action = convergence.observe(info.sample());
                         progress.send_modify(|progress| {
                             *progress = MigrationProgress { switching: progress.switching, ..info.progress() };
                         });
@@ -243,21 +258,23 @@ impl Run {
                 }
             }
             let now = Instant::now();
-            if now >= ease_at && eased < EASE.1 {
-                (eased, ease_at) = (eased + 1, now + EASE.0);
-                let limit = (options.downtime_limit.as_millis() as u64) << eased;
-                // Without it, it takes longer.
-                let _ = self.command("migrate-set-parameters", json!({"downtime-limit": limit})).await;
+            if now >= deadline {
+                action = Action::GiveUp(format!("it was not done within {:?} and was cancelled", options.timeout));
             }
-            match given_up {
-                None if now >= deadline => {
+            match (&given_up, action) {
+                (None, Action::SetDowntime(limit)) => {
+                    let limit = json!({"downtime-limit": limit.as_millis() as u64});
+                    // Without it, it takes longer.
+                    let _ = self.command("migrate-set-parameters", limit).await;
+                }
+                (None, Action::GiveUp(why)) => {
                     // Its answer shows in the state.
                     let _ = self.command("migrate_cancel", Value::Null).await;
-                    given_up = Some(Instant::now());
+                    given_up = Some((Instant::now(), why));
                     continue;
                 }
-                Some(at) if now >= at + CANCEL_PATIENCE => {
-                    return Err(about.failed(format!("{}, which it does not obey", too_long(options.timeout))));
+                (Some((at, why)), _) if now >= *at + CANCEL_PATIENCE => {
+                    return Err(about.failed(format!("{why}; QEMU does not obey the cancellation")));
                 }
                 _ => {}
             }
@@ -343,8 +360,4 @@ impl Run {
 fn announcements(prefix: &str) -> Value {
     let times = [("initial", 10), ("step", 20), ("max", 100), ("rounds", 5)];
     times.into_iter().map(|(name, value): (_, u32)| (format!("{prefix}{name}"), value)).collect()
-}
-
-fn too_long(timeout: Duration) -> String {
-    format!("it was not done within {timeout:?} and was cancelled")
 }

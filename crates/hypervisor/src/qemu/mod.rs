@@ -2,6 +2,7 @@
 
 mod capabilities;
 mod command;
+mod convergence;
 #[cfg(test)]
 mod frozen;
 mod hotplug;

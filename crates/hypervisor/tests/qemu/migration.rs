@@ -176,7 +176,13 @@ fn sockets() -> (OwnedFd, OwnedFd) {
 }
 
 fn fast() -> MigrateOptions {
-    MigrateOptions { max_bandwidth: None, throttle: false, downtime_limit: Duration::from_millis(100), timeout: NEVER }
+    MigrateOptions {
+        max_bandwidth: None,
+        throttle: false,
+        downtime_limit: Duration::from_millis(100),
+        max_downtime: NEVER,
+        timeout: NEVER,
+    }
 }
 
 async fn state(driver: &Qemu) -> Option<LiveState> {

@@ -14,6 +14,7 @@ fn options() -> MigrateOptions {
         max_bandwidth: None,
         throttle: false,
         downtime_limit: Duration::from_millis(300),
+        max_downtime: PATIENCE,
         timeout: PATIENCE,
     }
 }

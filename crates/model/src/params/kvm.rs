@@ -2,6 +2,7 @@
 
 use super::ParamKind::{Bool, Choice, Cpus, Int, Text};
 use super::{CDROM, LOCALTIME, ParamDef, VNC_ADDRESS, def};
+use crate::level::Level;
 
 /// Parameters of the hypervisor `kvm`: QEMU, with KVM where it really runs guests, else its translator (TCG).
 pub const KVM: &[ParamDef] = &[
@@ -34,9 +35,17 @@ pub const KVM: &[ParamDef] = &[
         "migration_caps",
         Choice(&["", "auto-converge"]),
         "",
-        "auto-converge: a guest that is too busy to be migrated is slowed down",
+        "auto-converge: throttle the guest whatever migration_throttle says",
     ),
     def("migration_downtime", Int, "20", "milliseconds that a migration may stop it, at first"),
+    ParamDef {
+        since: Level::THIRD,
+        ..def("migration_max_downtime", Int, "2000", "milliseconds to which migration_downtime may grow")
+    },
+    ParamDef {
+        since: Level::THIRD,
+        ..def("migration_throttle", Bool, "true", "slow the guest's CPUs down if a migration does not converge")
+    },
     def("nic_type", Choice(&["paravirtual", "e1000", "rtl8139"]), "paravirtual", "network cards that the guest sees"),
     def("reboot_behavior", Choice(&["reboot", "exit"]), "reboot", "what happens when the guest reboots itself"),
     def("root_path", Text, "/dev/vda1", "root device given to kernel_path"),

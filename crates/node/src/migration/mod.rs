@@ -1,6 +1,7 @@
 //! The memory of a guest on its way to another node (protocol, H3): from QEMU over a unix socket to this daemon, over TLS to
 //! the other one, over a unix socket to its QEMU, and back.
 
+mod pacing;
 mod record;
 mod sending;
 #[cfg(test)]
@@ -32,7 +33,7 @@ pub const FRAMES_PATH: &str = "/migrate/frames";
 
 /// How long this node waits to hear that the migration was prepared.
 const PREPARED: Duration = Duration::from_secs(10);
-/// How long a migration may take. A guest that changes its memory faster than that is sent would never be done.
+/// How long a migration may take. One that does not converge is given up earlier.
 const MOST: Duration = Duration::from_secs(3600);
 /// How long what is still in the tunnel may take once the destination has all memory.
 const DRAIN: Duration = Duration::from_secs(5);

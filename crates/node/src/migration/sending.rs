@@ -25,16 +25,22 @@ use crate::agent::run_name;
 const OPEN: Duration = Duration::from_secs(10);
 /// A guest is stopped for the switch as soon as the rest can be sent in this time, at first.
 const DOWNTIME: Duration = Duration::from_millis(20);
+/// The longest downtime that QEMU accepts.
+const LONGEST_DOWNTIME: Duration = Duration::from_secs(2000);
 /// How often a sending that is cancelled is told so: it may have been about to begin.
 const INSIST: Duration = Duration::from_millis(50);
 
 /// How a guest with these parameters is sent.
 pub fn options(hvparams: &model::Params) -> MigrateOptions {
     let number = |name| hvparams.get(name)?.as_int().map(i64::unsigned_abs).filter(|number| *number > 0);
+    let millis = |name| number(name).map(|millis| Duration::from_millis(millis).min(LONGEST_DOWNTIME));
+    let downtime_limit = millis("migration_downtime").unwrap_or(DOWNTIME);
     MigrateOptions {
         max_bandwidth: number("migration_bandwidth").map(|mib| mib.saturating_mul(1 << 20)),
-        downtime_limit: number("migration_downtime").map_or(DOWNTIME, Duration::from_millis),
-        throttle: hvparams.get("migration_caps").is_some_and(|caps| caps.as_text() == Some("auto-converge")),
+        downtime_limit,
+        max_downtime: millis("migration_max_downtime").unwrap_or(downtime_limit),
+        throttle: hvparams.get("migration_throttle").and_then(model::ParamValue::as_bool) == Some(true)
+            || hvparams.get("migration_caps").is_some_and(|caps| caps.as_text() == Some("auto-converge")),
         timeout: MOST,
     }
 }
@@ -241,6 +247,9 @@ impl Order {
                 sent = &mut sending => break sent,
                 Ok(()) = told.changed() => {
                     let MigrationProgress { transferred, remaining, total, switching, .. } = *told.borrow();
+                    if switching {
+                        carrying.stop_pacing();
+                    }
                     if let Some(mut frames) = frames.take_if(|_| switching) {
                         tracing::debug!(run = name, "the guest stands still");
                         // Who does not hear it is told by the master, later.

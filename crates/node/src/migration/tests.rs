@@ -153,7 +153,7 @@ impl Pair {
             run: FROM,
             migration: MIGRATION,
             mode,
-            options: super::sending::options(&model::Params::new()),
+            options: super::sending::options(&model::params::fill(model::params::KVM, &[])),
             fault_points: Some(self.points()),
         };
         let (arrival, frames) = (Bytes::from_static(b"a guest"), Bytes::from_static(b"its frames"));

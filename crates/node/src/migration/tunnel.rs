@@ -7,7 +7,11 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::UnixStream;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::pacing::Pacer;
 
 /// The most bytes that are carried at once.
 const CHUNK: usize = 256 << 10;
@@ -22,38 +26,53 @@ pub fn ends() -> io::Result<(OwnedFd, UnixStream)> {
 }
 
 /// A tunnel at work. Dropping it closes both its ends.
-pub struct Carrying(JoinHandle<()>);
+pub struct Carrying {
+    task: JoinHandle<()>,
+    paced: watch::Sender<bool>,
+}
 
 impl Drop for Carrying {
     fn drop(&mut self) {
-        self.0.abort();
+        self.task.abort();
     }
 }
 
 impl Carrying {
     /// Carries bytes in both directions, each until its end, which is passed on; after an error of either nothing more.
-    /// What flows from here waits for `begun` once it flows.
+    /// What flows from here waits for `begun` once it flows, and is paced to leave room on the link.
     pub fn start<S>(local: UnixStream, peer: S, begun: impl Future<Output = ()> + Send + 'static) -> Self
     where
         S: AsyncRead + AsyncWrite + Send + 'static,
     {
-        Self(tokio::spawn(async move {
-            if let Err(error) = carry(local, peer, begun).await {
+        let (paced, pacing) = watch::channel(true);
+        let task = tokio::spawn(async move {
+            if let Err(error) = carry(local, peer, begun, pacing).await {
                 // Either hypervisor says more about it.
                 tracing::debug!(%error, "the stream of a migration broke");
             }
-        }))
+        });
+        Self { task, paced }
+    }
+
+    /// Sends as fast as the link allows from now on: a guest is paused until the rest has arrived.
+    pub fn stop_pacing(&self) {
+        self.paced.send_replace(false);
     }
 
     /// Waits for the end of both directions; for that long at most.
     pub async fn ended(&mut self, within: Duration) {
-        if tokio::time::timeout(within, &mut self.0).await.is_err() {
+        if tokio::time::timeout(within, &mut self.task).await.is_err() {
             tracing::debug!(?within, "the stream of a migration does not end by itself");
         }
     }
 }
 
-async fn carry<S>(local: UnixStream, peer: S, begun: impl Future<Output = ()>) -> io::Result<()>
+async fn carry<S>(
+    local: UnixStream,
+    peer: S,
+    begun: impl Future<Output = ()>,
+    paced: watch::Receiver<bool>,
+) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite,
 {
@@ -61,28 +80,70 @@ where
     let (from_peer, mut to_peer) = tokio::io::split(peer);
     let there = async {
         let mut from_local = from_local;
-        pour(&mut (&mut from_local).take(FIRST), &mut to_peer).await?;
+        pour(&mut (&mut from_local).take(FIRST), &mut to_peer, None).await?;
         begun.await;
-        pour(&mut from_local, &mut to_peer).await?;
+        pour(&mut from_local, &mut to_peer, Some(paced)).await?;
         to_peer.shutdown().await
     };
     let back = async {
         let (mut from_peer, mut to_local) = (from_peer, to_local);
-        pour(&mut from_peer, &mut to_local).await?;
+        pour(&mut from_peer, &mut to_local, None).await?;
         to_local.shutdown().await
     };
     tokio::try_join!(there, back).map(drop)
 }
 
 /// Until the end. What was read is sent before more is waited for: the last words of a migration are few.
-async fn pour(from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+async fn pour(
+    from: &mut (impl AsyncRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
+    mut paced: Option<watch::Receiver<bool>>,
+) -> io::Result<()> {
+    let mut pacer = Pacer::new(Instant::now());
     let mut buffer = vec![0; CHUNK];
     loop {
         let length = from.read(&mut buffer).await?;
         if length == 0 {
             return Ok(());
         }
+        let begun = Instant::now();
         to.write_all(&buffer[..length]).await?;
         to.flush().await?;
+        let now = Instant::now();
+        let next = pacer.wrote(length, begun, now);
+        if let Some(paced) = paced.as_mut().filter(|_| next > now) {
+            // Either is a reason to go on.
+            let _ = tokio::time::timeout_at(next, paced.wait_for(|paced| !paced)).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Simulated seconds in which 100 MiB pass a link that takes a chunk each 10 ms.
+    async fn seconds(paced: bool) -> f64 {
+        let (mut near, mut far) = tokio::io::duplex(CHUNK);
+        let link = async {
+            let mut buffer = vec![0; CHUNK];
+            while far.read(&mut buffer).await.unwrap() > 0 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let (_sender, paced) = watch::channel(paced);
+        let begun = Instant::now();
+        let send = async {
+            pour(&mut vec![0; 100 << 20].as_slice(), &mut near, Some(paced)).await.unwrap();
+            near.shutdown().await.unwrap();
+        };
+        tokio::join!(link, send);
+        begun.elapsed().as_secs_f64()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_leaves_room_on_its_link_unless_the_guest_is_paused_for_the_switch() {
+        let share = seconds(false).await / seconds(true).await;
+        assert!((0.7..0.85).contains(&share), "{share}");
     }
 }

@@ -162,6 +162,8 @@ mod tests {
                 "    migration_bandwidth: 0",
                 "    migration_caps: ",
                 "    migration_downtime: 20",
+                "    migration_max_downtime: 2000",
+                "    migration_throttle: True",
                 "    nic_type: paravirtual",
                 "    reboot_behavior: reboot",
                 "    root_path: /dev/vda1",

@@ -1,0 +1,104 @@
+//! Keeps a migration from filling the link that heartbeats, leases and mirrors use too. No I/O.
+//!
+//! The link's speed is not known, and other traffic changes what is left of it, so it is measured: when the stream has spent
+//! nearly a whole interval waiting for the link, what it sent in that time is the capacity. It then keeps to three quarters of
+//! that, so that queues drain, and after some seconds measures again.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The time over which the link is measured.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a limit holds.
+const LIMIT_INTERVAL: Duration = Duration::from_secs(5);
+/// The part of an interval spent waiting for the link at which that counts as saturated.
+const SATURATED: f64 = 0.9;
+/// The part of the link's capacity that a migration takes.
+const SHARE: f64 = 0.75;
+/// The lowest limit, in bytes a second.
+const MIN_RATE: f64 = 1_048_576.0;
+
+/// The pace of one stream.
+#[derive(Debug)]
+pub struct Pacer {
+    /// When the current measurement began, and the bytes and the time spent in writes since.
+    measured: (Instant, usize, Duration),
+    /// The latest limit in bytes a second, and until when it holds.
+    limit: (f64, Instant),
+    /// When the bytes that were written so far are due at that limit.
+    due: Instant,
+}
+
+impl Pacer {
+    pub fn new(now: Instant) -> Self {
+        Self { measured: (now, 0, Duration::ZERO), limit: (MIN_RATE, now), due: now }
+    }
+
+    /// Takes note of a write that lasted from `begun` until `now`. Returns when the next one may begin.
+    pub fn wrote(&mut self, bytes: usize, begun: Instant, now: Instant) -> Instant {
+        let (since, sent, blocked) = &mut self.measured;
+        *sent += bytes;
+        *blocked += now - begun;
+        let lasted = now - *since;
+        if lasted >= MEASURE_INTERVAL {
+            if *blocked >= lasted.mul_f64(SATURATED) {
+                let capacity = *sent as f64 / lasted.as_secs_f64();
+                // A single hiccup of the other node is not the link's speed.
+                self.limit = ((capacity * SHARE).max(self.limit.0 / 2.0).max(MIN_RATE), now + LIMIT_INTERVAL);
+            }
+            self.measured = (now, 0, Duration::ZERO);
+        }
+        let (rate, until) = self.limit;
+        if now >= until {
+            return now;
+        }
+        // Timers are late by a millisecond or so, which is made up for; a longer pause earns no burst.
+        let earliest = begun.checked_sub(MEASURE_INTERVAL / 50).unwrap_or(begun);
+        self.due = self.due.max(earliest) + Duration::from_secs_f64(bytes as f64 / rate);
+        self.due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CHUNK: usize = 256 << 10;
+
+    /// Sends for a minute over a link of that many bytes a second, behind a socket buffer of 4 MiB, from a source that takes
+    /// `source` for each chunk. Returns the parts of the time in which the link was busy, and in which its queue was long.
+    fn send(link: f64, source: Duration) -> (f64, f64) {
+        let start = Instant::now();
+        let (buffer, chunk) =
+            (Duration::from_secs_f64(4_194_304.0 / link), Duration::from_secs_f64(CHUNK as f64 / link));
+        let (mut pacer, mut now, mut drained) = (Pacer::new(start), start, start);
+        let (mut busy, mut queued) = (Duration::ZERO, Duration::ZERO);
+        while now - start < Duration::from_secs(60) {
+            let begun = now + source;
+            drained = drained.max(begun) + chunk;
+            let written = begun.max(drained - buffer);
+            let next = pacer.wrote(CHUNK, begun, written).max(written);
+            busy += chunk;
+            if drained - written > buffer / 2 {
+                queued += next - now;
+            }
+            now = next;
+        }
+        (busy.as_secs_f64() / 60.0, queued.as_secs_f64() / 60.0)
+    }
+
+    #[test]
+    fn a_link_is_used_well_and_its_queue_is_mostly_empty() {
+        for link in [117e6, 1170e6] {
+            let (busy, queued) = send(link, Duration::ZERO);
+            assert!((0.7..0.85).contains(&busy) && queued < 0.15, "{link}: busy {busy}, queued {queued}");
+        }
+    }
+
+    #[test]
+    fn a_source_that_is_slower_than_the_link_is_not_held_back() {
+        let (busy, _) = send(CHUNK as f64 * 1000.0, Duration::from_millis(2));
+        assert!(busy > 0.499, "{busy}");
+    }
+}
