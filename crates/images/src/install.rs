@@ -49,6 +49,15 @@ pub async fn rename(system: &System, environment: &Environment, log_file: &Path,
     change("rename", system, environment, log_file, lock_file).await
 }
 
+/// Waits until nothing is left of a [`create`] or [`rename`] whose future was dropped: no process, and no loop device.
+///
+/// # Errors
+/// [`Error::Busy`]; [`Error::Io`].
+pub async fn wait_until_idle(lock_file: &Path) -> Result<()> {
+    let file = lock_file.to_owned();
+    on_a_thread(lock_file.to_owned(), move |control| lock::take(&file, || control.cancelled()).map(drop)).await
+}
+
 /// Runs a script that writes to the instance's disks.
 async fn change(
     name: &'static str,

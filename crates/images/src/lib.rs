@@ -15,4 +15,4 @@ mod script;
 pub use definition::{API_VERSIONS, Definition, System, discover, find, find_with_any_variant};
 pub use environment::{DiskEnv, Environment, NicEnv};
 pub use error::{Error, Result};
-pub use install::{create, rename, verify};
+pub use install::{create, rename, verify, wait_until_idle};

@@ -21,12 +21,17 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// How long it goes on asking while something stands still for the answer, or where it can do without: long enough for a
 /// daemon that is started again.
 const BRIEFLY: Duration = Duration::from_secs(5);
-/// How long a single call may take, unless the operation says otherwise. Who asked for a job's end waits for longer ones in
-/// vain.
+/// How long a single call may take, unless the operation says otherwise. Longer work must obey `gnt-job cancel --kill`: see
+/// [`Context::unless_killed`] and [`Context::call_to_its_end`].
 const CALL_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Name of the step that records that an operation was told to end.
 const KILLED: &str = "killed";
+
+/// The failure of a job that `gnt-job cancel --kill` has ended; also a node's answer to a call that it has aborted for that.
+pub fn killed(job: JobId) -> Failure {
+    Failure::failed(format!("Job {job} was ended by request"))
+}
 
 /// Why an operation does not go on.
 #[derive(Clone, Debug)]
@@ -310,12 +315,15 @@ impl Context {
     /// # Errors
     /// As [`Self::call`].
     pub async fn call_within(&self, node: NodeId, call: Call, deadline: Duration) -> Result<Reply, Halt> {
-        let answer = self.ask(node, call, deadline).await;
-        self.answered(node, answer)
+        match self.ask(node, call, deadline).await {
+            Err(CallError::Failed(failure)) if failure == killed(self.job) => Err(self.end_by_request().await),
+            answer => self.answered(node, answer),
+        }
     }
 
     /// Does something that may last. If somebody wants the job to end meanwhile this fails: once, so that what was begun is
-    /// undone as after any other failure. Not for what a node works on: it would go on with that.
+    /// undone as after any other failure. A node may still be at work afterwards; where that matters, see
+    /// [`Self::call_to_its_end`].
     ///
     /// # Errors
     /// [`Halt::Failed`] if somebody wants that, or [`Halt::Interrupted`].
@@ -333,8 +341,8 @@ impl Context {
         }
     }
 
-    /// As [`Self::call_within`], for what a node works on for long and can't be kept from: if somebody wants the job to end
-    /// meanwhile, this fails when the node is done.
+    /// As [`Self::call_within`], for long work that must be over before anything is undone. If somebody wants the job to end
+    /// meanwhile, the node sees that in the state and aborts the work; one of an older version finishes it. Then this fails.
     ///
     /// # Errors
     /// As [`Self::call`] and [`Self::unless_killed`].
@@ -361,7 +369,7 @@ impl Context {
         match self.propose(vec![Command::RecordJob { job: self.job, changes }]).await {
             Err(Halt::Interrupted) => Halt::Interrupted,
             // Another part of the operation may have recorded it already.
-            _ => Failure::failed(format!("Job {} was ended by request", self.job)).into(),
+            _ => killed(self.job).into(),
         }
     }
 

@@ -20,7 +20,7 @@ mod standing;
 mod threshold;
 mod world;
 
-pub use context::{Context, Halt};
+pub use context::{Context, Halt, killed};
 pub use entry::Entry;
 pub use handle::{Answer, Console, Handle, to_answer};
 pub use runner::Runner;

@@ -271,7 +271,7 @@ async fn stop(ctx: &Context, op: &InstanceFailover, plan: &Plan) -> Result<(), H
             ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was ended")).await
         }
         Ok(_) => Ok(()),
-        Err(Halt::Failed(failure)) => {
+        Err(Halt::Failed(failure)) if failure != crate::killed(ctx.job()) => {
             let from = state.node_name(plan.from);
             let text = format!(
                 "Could not shut down instance '{name}' on node '{from}': {}. It stays on that node, because nobody can tell whether it still runs there",

@@ -421,7 +421,7 @@ pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
         return Ok(Value::Null);
     }
     match stop(ctx, id, run, op.shutdown_timeout, Some(AdminState::Down)).await {
-        Err(Halt::Failed(failure)) if op.ignore_failures => {
+        Err(Halt::Failed(failure)) if op.ignore_failures && failure != crate::killed(ctx.job()) => {
             ctx.warn(format!("Could not shut down instance '{}': {}", op.instance_name, failure.text)).await?;
             // Who ignores failures answers for what may still run there. It can't be started anywhere else, because it
             // is about to be gone.

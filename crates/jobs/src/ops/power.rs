@@ -86,7 +86,7 @@ pub async fn oob(ctx: &Context, op: OobCommand) -> Result<Value, Halt> {
     let mut rows = Vec::new();
     for (index, (id, node)) in nodes.into_iter().enumerate() {
         if index > 0 && op.command == OobAction::PowerOn && op.power_delay > 0.0 {
-            ctx.world().sleep(Duration::from_secs_f64(op.power_delay.min(3600.0))).await;
+            ctx.unless_killed(ctx.world().sleep(Duration::from_secs_f64(op.power_delay.min(3600.0)))).await?;
         }
         rows.push(json!([Cell::value(node.name.as_str()), one(ctx, id, node, &op).await?]));
     }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::groups::find_group;
 use super::{find_node, wrong_input};
-use crate::agent::{Call, Reply};
+use crate::agent::{Call, FilePart, Reply};
 use crate::context::{Context, Halt};
 use crate::world::CallError;
 
@@ -68,7 +68,7 @@ pub async fn command(ctx: &Context, op: ClusterRunCommand) -> Result<Value, Halt
         let mut said = Vec::new();
         for (id, name) in &nodes {
             let call = Call::RunCommand { command: command.clone() };
-            said.push(match ctx.call_once(*id, call, LONGEST).await {
+            said.push(match ctx.unless_killed(ctx.call_once(*id, call, LONGEST)).await? {
                 Ok(Reply::Output { code, text }) => json!([name, code.unwrap_or(-1), text]),
                 Ok(other) => return Err(super::instance::unexpected(&other)),
                 Err(CallError::Failed(failure)) => json!([name, Value::Null, failure.text]),
@@ -94,7 +94,8 @@ pub async fn restricted(ctx: &Context, op: RestrictedCommand) -> Result<Value, H
     let command = &op.command;
     ctx.step("run", || async {
         let call = Call::RunRestricted { command: command.clone() };
-        let answers = join_all(nodes.iter().map(|id| ctx.call_once(*id, call.clone(), LONGEST))).await;
+        let answers = join_all(nodes.iter().map(|id| ctx.call_once(*id, call.clone(), LONGEST)));
+        let answers = ctx.unless_killed(answers).await?;
         let said = answers.into_iter().zip(&op.nodes).map(|(answer, node)| {
             let why = match answer {
                 Ok(Reply::Output { code: Some(0), text }) => return Ok(json!([true, text])),
@@ -139,9 +140,18 @@ pub async fn transfer(
     let mut failed: Vec<Option<String>> = vec![None; nodes.len()];
     let mut offset = 0;
     loop {
-        let part = match ctx.call_within(source, Call::ReadFile { path: path.to_owned(), offset }, PART).await? {
-            Reply::File(part) => part,
-            other => return Err(super::instance::unexpected(&other)),
+        let read = ctx.call_within(source, Call::ReadFile { path: path.to_owned(), offset }, PART);
+        let part = match ctx.unless_killed(read).await.and_then(|read| read) {
+            Ok(Reply::File(part)) => part,
+            Ok(other) => return Err(super::instance::unexpected(&other)),
+            Err(Halt::Failed(failure)) if offset > 0 => {
+                // An empty part before the end makes a node delete its unfinished copy, and fail.
+                let part = FilePart { at: offset, data: String::new(), size: u64::MAX, mode: 0, uid: 0, gid: 0 };
+                let abort = Call::WriteFile { path: path.to_owned(), copy, offset, part };
+                join_all(nodes.iter().map(|id| ctx.call_once(*id, abort.clone(), PART))).await;
+                return Err(failure.into());
+            }
+            Err(halt) => return Err(halt),
         };
         let sent = nodes.iter().zip(&copies).zip(&failed).map(|((id, &copy), failed)| {
             let call = Call::WriteFile { path: path.to_owned(), copy, offset, part: part.clone() };

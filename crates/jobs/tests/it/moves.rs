@@ -132,7 +132,14 @@ fn a_long_transfer_tells_how_far_it_is_and_a_paused_guest_stays_paused() {
     lab.take_office(1).settle();
     assert_eq!(lab.status(job), JobStatus::Success);
     let lines = lab.lines(job);
-    assert_eq!(lines.iter().filter(|line| *line == "* memory transfer progress: 25.00 %").count(), 1, "{lines:?}");
+    assert_eq!(
+        lines
+            .iter()
+            .filter(|line| *line == "* memory transfer progress: 25.00 % (3.0 MiB remaining, 0.0 MiB/s)")
+            .count(),
+        1,
+        "{lines:?}"
+    );
     assert!(only(&lab).unwrap().2.paused);
 }
 

@@ -180,7 +180,7 @@ fn a_job_that_runs_can_be_ended_and_leaves_nothing() {
     assert_eq!(lab.status(job), JobStatus::Running);
     lab.apply(vec![Command::KillJob { job }]).unwrap();
     office.settle();
-    // The node goes on with the installation whatever becomes of the job.
+    // Nothing is undone before the node has answered.
     assert_eq!(lab.status(job), JobStatus::Running);
     lab.open_gate();
     office.settle();

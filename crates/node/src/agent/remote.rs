@@ -11,7 +11,8 @@ use base64::engine::general_purpose::STANDARD;
 use jobs::agent::{FilePart, Reply};
 use model::Uuid;
 use nix::errno::Errno;
-use nix::unistd::{Whence, lseek};
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::{Pid, Whence, lseek};
 use opcodes::Failure;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
@@ -33,10 +34,12 @@ pub async fn command(line: &str) -> Result<Reply, Failure> {
 }
 
 /// Runs a program; its exit code, `None` where a signal ended it, and the beginning of what it wrote to its standard output. It
-/// gets nothing on its standard input, and ends with this future.
+/// gets nothing on its standard input, and is killed with its process group if this future is dropped.
 pub async fn output(command: &mut Command) -> io::Result<(Option<i32>, String)> {
     command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
-    let mut child = command.spawn()?;
+    let mut child = command.process_group(0).spawn()?;
+    // Dropped before the child is reaped, so the number is still the group's.
+    let mut group = KillOnDrop(child.id().map(|pid| Pid::from_raw(pid.cast_signed())));
     let mut text = Vec::new();
     if let Some(mut stdout) = child.stdout.take() {
         let mut part = vec![0; 8 << 10];
@@ -49,12 +52,24 @@ pub async fn output(command: &mut Command) -> io::Result<(Option<i32>, String)> 
             text.extend_from_slice(&part[..length.min(room)]);
         }
     }
-    let status = child.wait().await?;
+    let status = child.wait().await;
+    group.0 = None;
+    let status = status?;
     let mut text = String::from_utf8_lossy(&text).into_owned();
     if text.len() >= OUTPUT {
         text.push_str("\n(more was written than is kept)\n");
     }
     Ok((status.code(), text))
+}
+
+/// A process group.
+struct KillOnDrop(Option<Pid>);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        // It may have ended in this moment.
+        let _ = self.0.map(|group| killpg(group, Signal::SIGKILL));
+    }
 }
 
 async fn blocking<T: Send + 'static>(

@@ -70,6 +70,11 @@ impl Agent {
         self.check_machine(spec)
     }
 
+    /// The file that the scripts of an instance hold locked.
+    pub(crate) fn script_lock(&self, instance: model::InstanceId) -> std::path::PathBuf {
+        self.config.run_dir.join(format!("os/{instance}.lock"))
+    }
+
     /// Runs a script of the operating system on the instance's disks. Mirrored ones are shown to it in `run`, and stay so.
     pub(super) async fn run_script(
         &self,
@@ -108,7 +113,7 @@ impl Agent {
         let os = spec.os.replace('/', "_");
         let started = crate::member::now().seconds();
         let log = self.config.log_dir.join(format!("os/{what}-{os}-{}-{started}.log", spec.name));
-        let lock = self.config.run_dir.join(format!("os/{}.lock", spec.id));
+        let lock = self.script_lock(spec.id);
         let done = match script {
             SystemScript::Create | SystemScript::Reinstall => images::create(&system, &environment, &log, &lock).await,
             SystemScript::Rename { old } => {

@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod frozen;
+mod kill;
 mod orders;
 mod service;
 
@@ -237,7 +238,7 @@ impl Member {
         allowed.map_err(|rejection| jobs::CallError::Failed(rejection.into()))?;
         if node == self.id {
             self.pass(&order).map_err(|_| jobs::CallError::Deposed)?;
-            let carried_out = self.carry_out(order.payload);
+            let carried_out = self.carry_out_for(order.job, order.payload);
             return match tokio::time::timeout(within, carried_out).await {
                 Ok(outcome) => outcome.map_err(jobs::CallError::Failed),
                 Err(_) => Err(jobs::CallError::Unreachable(format!("no answer within {} s", within.as_secs()))),

@@ -38,7 +38,7 @@ impl rpc::Service for PeerService {
             AGENT_PATH => {
                 let order: Envelope<Call> = rpc::server::from_json(&body)?;
                 member.pass(&order)?;
-                rpc::server::to_json(&member.carry_out(order.payload).await)
+                rpc::server::to_json(&member.carry_out_for(order.job, order.payload).await)
             }
             REQUEST_PATH => {
                 let Forwarded { request, user } = member.open_letter(&body)?;

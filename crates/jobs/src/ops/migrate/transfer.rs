@@ -13,16 +13,18 @@ use crate::context::{Context, Halt};
 use crate::ops::instance::{mirrored, unexpected};
 use crate::ops::spec::spec;
 
-/// How long a hypervisor may take to make a destination.
-const RECEIVE: Duration = Duration::from_secs(60);
-/// How long an answer about a transfer is waited for at the node; Ganeti's interval of progress lines.
-const LONG_POLL: Duration = Duration::from_secs(10);
+/// How long a hypervisor may take to make a destination, and STP to let its taps forward.
+const RECEIVE: Duration = Duration::from_secs(130);
+/// How long an answer about a transfer is waited for at the node, and so the interval of progress lines.
+const LONG_POLL: Duration = Duration::from_secs(5);
 /// How long a call may take beyond what it waits for.
 const ANSWER: Duration = Duration::from_secs(30);
 /// How long the disks may take to come to rest.
 const QUIESCE: Duration = Duration::from_secs(30);
 /// How often, and in which intervals, a destination is looked at that has its memory but does not say so yet.
 const ARRIVAL: (u32, Duration) = (200, Duration::from_millis(10));
+
+const MIB: f64 = 1_048_576.0;
 
 /// Name of the step that records the figures.
 pub const FIGURES: &str = "figures";
@@ -58,7 +60,8 @@ pub async fn transfer(ctx: &Context, trip: &Trip, mode: MigrationMode) -> Result
         migration: plan.migration,
         machine: plan.guest.machine.clone(),
     };
-    named(ctx.call_briefly(plan.to, receive, RECEIVE).await, || format!("node '{to}' can't receive it"))?;
+    let received = ctx.unless_killed(ctx.call_briefly(plan.to, receive, RECEIVE)).await?;
+    named(received, || format!("node '{to}' can't receive it"))?;
     let send = Call::Send {
         hypervisor: hypervisor.clone(),
         instance: name.clone(),
@@ -119,7 +122,7 @@ fn as_it_runs(mut spec: InstanceSpec, trip: &Trip) -> InstanceSpec {
 async fn watch(ctx: &Context, trip: &Trip, hypervisor: &str, mut sending: Reply) -> Result<Figures, Halt> {
     let plan = &trip.plan;
     let mut told = String::new();
-    let mut first = true;
+    let mut previous = None;
     loop {
         match sending {
             Reply::Sending(Sending::Complete { total_ms, downtime_ms, bytes, paused }) => {
@@ -129,13 +132,21 @@ async fn watch(ctx: &Context, trip: &Trip, hypervisor: &str, mut sending: Reply)
                 let to = ctx.state().node_name(plan.to);
                 return Err(Failure::failed(format!("the transfer of its memory to node '{to}' failed: {why}")).into());
             }
-            Reply::Sending(Sending::Active { remaining, total, .. }) => {
-                let line = format!("* memory transfer progress: {:.2} %", percent(remaining, total));
-                if !first && line != told {
-                    ctx.say(line.clone()).await?;
-                    told = line;
+            Reply::Sending(Sending::Active { transferred, remaining, total }) => {
+                let now = ctx.now();
+                if let Some((then, before)) = previous.replace((now, transferred)) {
+                    let seconds = Duration::from_micros(now.0.saturating_sub(then.0).max(1)).as_secs_f64();
+                    let line = format!(
+                        "* memory transfer progress: {:.2} % ({:.1} MiB remaining, {:.1} MiB/s)",
+                        percent(remaining, total),
+                        remaining as f64 / MIB,
+                        transferred.saturating_sub(before) as f64 / MIB / seconds
+                    );
+                    if line != told {
+                        ctx.say(line.clone()).await?;
+                        told = line;
+                    }
                 }
-                first = false;
             }
             other => return Err(unexpected(&other)),
         }
@@ -145,7 +156,7 @@ async fn watch(ctx: &Context, trip: &Trip, hypervisor: &str, mut sending: Reply)
             migration: plan.migration,
             wait_ms: LONG_POLL.as_millis() as u64,
         };
-        let answer = ctx.call_briefly(plan.from, look, LONG_POLL + ANSWER).await;
+        let answer = ctx.unless_killed(ctx.call_briefly(plan.from, look, LONG_POLL + ANSWER)).await?;
         sending = named(answer, || "nobody knows how far its memory was sent".to_owned())?;
     }
 }

@@ -1,0 +1,65 @@
+//! `gnt-job cancel --kill` on a node: long work for a job is aborted as soon as the replicated state says that the job is to end.
+//! The master sends no call for that, so none can be lost or overtaken.
+
+use jobs::agent::{Call, HookPhase, Reply};
+use model::JobId;
+use opcodes::Failure;
+
+use super::Member;
+
+/// Whether a call may take long and can be dropped at any point. None of these is used to undo what a killed job had begun.
+fn is_abortable(call: &Call) -> bool {
+    matches!(
+        call,
+        Call::CopyDisk { .. }
+            | Call::DigestDisk(_)
+            | Call::InstallSystem { .. }
+            | Call::RunHooks { phase: HookPhase::Pre, .. }
+            | Call::RunCommand { .. }
+            | Call::RunRestricted { .. }
+            | Call::OutOfBand { .. }
+            | Call::Delay { .. }
+            | Call::Stop { timeout: 1.., .. }
+    )
+}
+
+impl Member {
+    /// Carries out a call, unless its job is killed first.
+    pub(super) async fn carry_out_for(&self, job: Option<u64>, call: Call) -> Result<Reply, Failure> {
+        let Some(job) = job.map(JobId).filter(|_| is_abortable(&call)) else {
+            return self.carry_out(call).await;
+        };
+        let mut work = Box::pin(self.carry_out(call.clone()));
+        tokio::select! {
+            biased;
+            () = self.killed(job) => {}
+            outcome = &mut work => return outcome,
+        }
+        // Only the wait for the guest is aborted. Once that is gone, its disks have to be released.
+        if let Call::Stop { run, .. } = &call
+            && !self.agent.runs().await.contains(run)
+        {
+            return work.await;
+        }
+        drop(work);
+        tracing::info!(%job, call = call.name(), "aborted: its job was killed");
+        if let Call::InstallSystem { spec, .. } = &call
+            && let Err(error) = images::wait_until_idle(&self.agent.script_lock(spec.id)).await
+        {
+            tracing::warn!(
+                instance = spec.name,
+                error = crate::chain(&error),
+                "an OS script that was killed has not ended"
+            );
+        }
+        Err(jobs::killed(job))
+    }
+
+    async fn killed(&self, job: JobId) {
+        let mut views = self.log.watch();
+        let is_closed = views.wait_for(|view| view.state.jobs.get(&job).is_some_and(|job| job.cancel)).await.is_err();
+        if is_closed {
+            std::future::pending::<()>().await;
+        }
+    }
+}
