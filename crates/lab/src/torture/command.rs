@@ -72,13 +72,15 @@ fn summary(report: &Report) -> String {
     format!(
         "\nSeed {}: {survived} of {} faults survived in {:.0} s; the first guest changed its node {moved} times.\n\
          Until all guests were in service at most {:.1} s, until all was whole {:.1} s, from the end of a fault.\n\
-         {} numbers acknowledged by the guests; what they had acknowledged was looked for after each fault.\n",
+         {} numbers acknowledged by the guests; what they had acknowledged was looked for after each fault.\n\
+         {} times a guest was booted again for a reason: it was killed, or its node died or was cut off and taken over.\n",
         report.seed,
         report.faults.len(),
         report.lasted_s,
         longest(|it| it.in_service_s),
         longest(|it| it.whole_s),
         report.answers,
+        report.faults.iter().map(|it| it.booted.len()).sum::<usize>(),
     )
 }
 

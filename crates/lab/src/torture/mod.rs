@@ -1,5 +1,6 @@
 //! `cardume lab torture`: random faults in a row, on a lab of its own, under guests that write and count. After each of them
-//! everything has to be whole again, and nothing that a guest acknowledged may be missing.
+//! everything has to be whole again, nothing that a guest acknowledged may be missing, and no guest may have been booted
+//! again without a reason.
 //!
 //! ```text
 //!   plan (seed) ─► strike: a fault comes, lasts, goes ─► whole: in service, in sync ─► the next one
@@ -9,15 +10,18 @@
 mod command;
 mod plan;
 mod strike;
+mod verdict;
 mod vigil;
 mod whole;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail, ensure};
+use model::Happening;
+use opcodes::wire::{Request, Why};
 use serde::Serialize;
 
 pub use command::TortureArgs;
@@ -25,8 +29,8 @@ pub(crate) use command::run as command;
 pub use plan::{STEPS, Side};
 
 use crate::demo::keep_logs;
-use crate::{Config, Guests, Lab, Running};
-use plan::{Plan, Round, Scene, Strike};
+use crate::{Api, Config, Guests, Lab, Running};
+use plan::{Blow, Plan, Round, Scene, Strike};
 use strike::{Roles, carry_out, other};
 use vigil::Vigil;
 
@@ -71,6 +75,8 @@ pub struct Survived {
     pub in_service_s: Option<f64>,
     /// From its end until all replicas were in sync and all nodes armed, seconds; `None`: never.
     pub whole_s: Option<f64>,
+    /// The guests that were booted again, each with the reason.
+    pub booted: Vec<String>,
 }
 
 /// What came of it all.
@@ -141,6 +147,7 @@ impl Torture {
                 outcome: "not survived".to_owned(),
                 in_service_s: None,
                 whole_s: None,
+                booted: Vec::new(),
             });
             let outcome = report.faults.last_mut().map_or(Ok(()), |it| one(lab, &mut vigil, &round, &roles, it));
             let said = report.faults.last().map_or("", |it| &it.outcome);
@@ -161,17 +168,31 @@ impl Torture {
 
 /// A round, from a whole cluster to a whole cluster.
 fn one(lab: &Lab, vigil: &mut Vigil<'_>, round: &Round, roles: &Roles, it: &mut Survived) -> anyhow::Result<()> {
+    let begun = SystemTime::now();
+    let homes = vigil.names().map(|guest| Ok((guest, vigil.home(guest)?))).collect::<anyhow::Result<Vec<_>>>()?;
     let job = strike(lab, round, roles)?;
     let ended = Instant::now();
     // How the command ends is its own affair; that it ends is not.
     let migrated = job.map(|job| job.finish(2 * PATIENCE)).transpose()?;
-    if migrated.is_some() || round.strikes.iter().any(|strike| strike.blow.leaves_guests_alone()) {
+    if migrated.is_some()
+        || round.strikes.iter().any(|strike| strike.blow.leaves_guests_alone() || strike.blow == Blow::Reboot)
+    {
         vigil.allow_what_ran_twice();
     }
     let mut by_hand = whole::in_service(lab, vigil, migrated.as_ref().map(|_| FIRST))?;
     it.in_service_s = Some(ended.elapsed().as_secs_f64());
     by_hand.extend(whole::in_sync(lab, vigil)?);
     vigil.check()?;
+    let booted = vigil.take_booted();
+    for (guest, home) in homes.iter().filter(|(guest, _)| booted.contains(guest)) {
+        let Some(why) = verdict::reason_for_boot(guest, home, round, roles, &history(lab, guest, begun)?) else {
+            bail!(
+                "{guest} was booted again, but it was not killed, and its node neither died nor was cut off from a majority that \
+                 took it over"
+            );
+        };
+        it.booted.push(format!("{guest}: {why}"));
+    }
     it.whole_s = Some(ended.elapsed().as_secs_f64());
 
     let home = vigil.home(FIRST)?;
@@ -179,10 +200,20 @@ fn one(lab: &Lab, vigil: &mut Vigil<'_>, round: &Round, roles: &Roles, it: &mut 
     let seconds = |time: Option<f64>| time.unwrap_or_default();
     it.outcome =
         format!("{place}, in service {:.1} s, whole {:.1} s after", seconds(it.in_service_s), seconds(it.whole_s));
+    if !it.booted.is_empty() {
+        it.outcome += &format!(" (booted {})", it.booted.join("; "));
+    }
     if !by_hand.is_empty() {
         it.outcome += &format!(" (by hand: {})", by_hand.join("; "));
     }
     Ok(())
+}
+
+/// What the cluster has recorded about a guest since then.
+fn history(lab: &Lab, guest: &str, since: SystemTime) -> anyhow::Result<Vec<Happening>> {
+    let why: Why = Api::of(&lab.node("witness")?)?.call(&Request::Why { name: guest.to_owned() })?;
+    let recent = why.events.into_iter().filter(|event| UNIX_EPOCH + Duration::from_micros(event.at.0) >= since);
+    Ok(recent.map(|event| event.record.what).collect())
 }
 
 /// Lets everything of a round happen; returns the migration that was under way, if any.
@@ -238,7 +269,7 @@ fn strike(lab: &Lab, round: &Round, roles: &Roles) -> anyhow::Result<Option<Runn
 fn describe(round: &Round, roles: &Roles) -> String {
     let strikes: Vec<String> = round.strikes.iter().map(|strike| roles.describe(strike)).collect();
     match round.scene {
-        Scene::Work => strikes.join("; "),
+        Scene::Work | Scene::TotalCut => strikes.join("; "),
         Scene::Migration(point, _) => format!("{FIRST} migrates; at {point} {}", strikes.join("; ")),
         Scene::TimedMigration(delay) => {
             format!("{FIRST} migrates; after {} ms {}", delay.as_millis(), strikes.join("; "))

@@ -9,6 +9,11 @@ use crate::{Cable, Cut, DiskFault, DiskFaults, Random};
 const LASTS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 /// The most that the second of two faults comes after the first.
 const APART: Duration = Duration::from_secs(4);
+/// How long all nodes are cut off from each other: for more than a minute in the first such round and in every fourth after it.
+const TOTAL_CUT: [(Duration, Duration); 2] =
+    [(Duration::from_secs(65), Duration::from_secs(75)), (Duration::from_secs(8), Duration::from_secs(12))];
+/// When the second of two losses in turn comes: after the exemption, which follows a voter's absence of 10 s.
+const SECOND_LOSS_DELAY: Duration = Duration::from_secs(16);
 
 /// A node, by what it is when the fault comes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +46,8 @@ pub enum Target {
 pub enum Blow {
     /// It loses its power, and with it what it had not synced; where there is a number, a random part of that survives.
     Power(Option<u64>),
+    /// It is shut down in order, and started again.
+    Reboot,
     /// Something is wrong with its cables.
     Cable(Cable, Cut),
     /// Processes stand still.
@@ -94,6 +101,8 @@ const TAKEOVER: [&str; 2] = ["master.takeover.before", "master.takeover.after"];
 pub enum Scene {
     /// The guests write.
     Work,
+    /// They write, and every node is cut off from every other.
+    TotalCut,
     /// The first guest migrates, and has come to this step when the faults come.
     Migration(&'static str, Side),
     /// The first of the faults makes the other node take over; the others come when that has come to this point.
@@ -132,7 +141,7 @@ impl Round {
                 }
                 self.scene = Scene::Work;
             }
-            Scene::Work | Scene::TimedMigration(_) => {}
+            Scene::Work | Scene::TotalCut | Scene::TimedMigration(_) => {}
         }
         self
     }
@@ -162,6 +171,10 @@ enum Kind {
     InMigration,
     InTakeover,
     Two,
+    TotalCut,
+    SlowWitness,
+    Reboot,
+    TwoLosses,
 }
 
 /// Those of a single fault.
@@ -186,23 +199,30 @@ const SINGLE: [Kind; 18] = [
     Kind::FullDisk,
 ];
 
+/// The others.
+const COMPOSED: [Kind; 7] =
+    [Kind::InMigration, Kind::InTakeover, Kind::Two, Kind::TotalCut, Kind::SlowWitness, Kind::Reboot, Kind::TwoLosses];
+
 /// Rounds without an end, the same for the same seed.
 #[derive(Debug)]
 pub struct Plan {
     dice: Random,
     left: Vec<Kind>,
+    /// How often all kinds have come, or are coming.
+    cycles: u32,
 }
 
 impl Plan {
     pub fn new(seed: u64) -> Plan {
-        Plan { dice: Random::new(seed), left: Vec::new() }
+        Plan { dice: Random::new(seed), left: Vec::new(), cycles: 0 }
     }
 
     /// The next one.
     pub fn round(&mut self) -> Round {
         if self.left.is_empty() {
             self.left = SINGLE.to_vec();
-            self.left.extend([Kind::InMigration, Kind::InTakeover, Kind::Two]);
+            self.left.extend(COMPOSED);
+            self.cycles += 1;
         }
         let kind = self.left.remove(self.dice.below(self.left.len()));
         let dice = &mut self.dice;
@@ -221,6 +241,13 @@ impl Plan {
                 Round { scene: Scene::Takeover(point), strikes: vec![first, strike(dice, Place::Peer, blow)] }
             }
             Kind::Two => Round { scene: Scene::Work, strikes: two(dice) },
+            Kind::TotalCut => Round { scene: Scene::TotalCut, strikes: total_cut(dice, self.cycles % 4 == 1) },
+            Kind::SlowWitness => Round { scene: Scene::Work, strikes: slow_witness(dice) },
+            Kind::Reboot => {
+                let place = dice.one_of([Place::Home, Place::Peer, Place::Master]);
+                Round { scene: Scene::Work, strikes: vec![strike(dice, place, Blow::Reboot)] }
+            }
+            Kind::TwoLosses => Round { scene: Scene::Work, strikes: two_losses(dice, self.cycles % 2 == 1) },
             single => {
                 let place = dice.one_of([Place::Home, Place::Home, Place::Peer, Place::Master, Place::Witness]);
                 Round { scene: Scene::Work, strikes: vec![of_kind(dice, single, place)] }
@@ -274,7 +301,7 @@ fn of_kind(dice: &mut Random, kind: Kind, place: Place) -> Strike {
         }
         Kind::FailingDisk => Blow::Disk(operations(dice, Some(DiskFault::Fails), replicas)),
         Kind::FullDisk => Blow::Disk(DiskFaults { full: true, only_replicas: replicas, ..DiskFaults::default() }),
-        Kind::Power | Kind::InMigration | Kind::InTakeover | Kind::Two => Blow::Power(torn(dice)),
+        _ => Blow::Power(torn(dice)),
     };
     // The guest is where it is.
     let place =
@@ -321,6 +348,44 @@ fn two(dice: &mut Random) -> Vec<Strike> {
     strikes
 }
 
+/// The switches are gone. Their ports come back within a second or two of each other.
+fn total_cut(dice: &mut Random, long: bool) -> Vec<Strike> {
+    let (least, most) = TOTAL_CUT[usize::from(!long)];
+    let (lasts, spread) = (dice.between(least, most), Duration::from_secs(if long { 2 } else { 0 }));
+    let cut = |place| Strike {
+        place,
+        blow: Blow::Cable(Cable::Both, Cut::Both),
+        after: Duration::ZERO,
+        lasts: lasts + spread.mul_f64(dice.fraction()),
+    };
+    [Place::Home, Place::Peer, Place::Witness].map(cut).into()
+}
+
+/// The witness needs up to a second for an fsync, and the master dies: an election needs the slow vote.
+fn slow_witness(dice: &mut Random) -> Vec<Strike> {
+    let delay = dice.between(Duration::from_millis(200), Duration::from_secs(1));
+    let sync = Some(DiskFault::Slow(Duration::from_millis(delay.as_millis() as u64)));
+    let (blow, second) = (Blow::Disk(DiskFaults { sync, ..DiskFaults::default() }), Duration::from_secs(1));
+    vec![
+        Strike { place: Place::Witness, blow, after: Duration::ZERO, lasts: LASTS.1 },
+        Strike { place: Place::Master, blow: Blow::Power(torn(dice)), after: second, lasts: LASTS.1 - second },
+    ]
+}
+
+/// The witness and a server are lost, one well after the other. The server that is left has no majority for a while.
+fn two_losses(dice: &mut Random, witness_first: bool) -> Vec<Strike> {
+    let power = Blow::Power(torn(dice));
+    let server = (dice.one_of([Place::Home, Place::Peer]), dice.one_of([power, Blow::Reboot]));
+    let witness = (Place::Witness, dice.one_of([Blow::Power(None), Blow::Cable(Cable::Both, Cut::Both)]));
+    let (first, second) = if witness_first { (witness, server) } else { (server, witness) };
+    // Longer than a lease.
+    let lasts = dice.between(LASTS.1 / 2, LASTS.1 * 3 / 4);
+    vec![
+        Strike { place: first.0, blow: first.1, after: Duration::ZERO, lasts: SECOND_LOSS_DELAY + lasts },
+        Strike { place: second.0, blow: second.1, after: SECOND_LOSS_DELAY, lasts },
+    ]
+}
+
 impl Blow {
     /// Whether a replica may be given up for it.
     pub fn may_cost_a_medium(self) -> bool {
@@ -354,6 +419,7 @@ impl fmt::Display for Blow {
         match self {
             Blow::Power(None) => f.write_str("no power"),
             Blow::Power(Some(_)) => f.write_str("no power, torn writes"),
+            Blow::Reboot => f.write_str("shut down in order"),
             Blow::Cable(cable, cut) => {
                 let cable = match cable {
                     Cable::Public => "public cable",
@@ -389,13 +455,37 @@ mod tests {
     #[test]
     fn every_kind_comes_before_any_comes_again() {
         for seed in 0..50 {
-            let all = rounds(seed, SINGLE.len() + 3);
+            let all = rounds(seed, SINGLE.len() + COMPOSED.len());
             let count = |wanted: &dyn Fn(&Round) -> bool| all.iter().filter(|round| wanted(round)).count();
             assert_eq!(count(&|round| matches!(round.scene, Scene::Migration(..))), 1);
             assert_eq!(count(&|round| matches!(round.scene, Scene::Takeover(_))), 1);
-            assert_eq!(count(&|round| round.strikes.len() == 2), 2);
+            assert_eq!(count(&|round| round.strikes.len() == 2), 4);
+            assert_eq!(count(&|round| round.scene == Scene::TotalCut), 1);
+            assert_eq!(count(&|round| matches!(round.strikes[..], [Strike { blow: Blow::Reboot, .. }])), 1);
             let is_disk = |round: &Round| matches!(round.strikes[..], [Strike { blow: Blow::Disk(_), .. }]);
             assert_eq!(count(&is_disk), 3);
+        }
+    }
+
+    #[test]
+    fn a_hundred_faults_have_a_long_total_cut_and_both_orders_of_two_losses() {
+        for seed in 0..50 {
+            let all = rounds(seed, 100);
+            let is_long = |round: &&Round| round.strikes.iter().all(|it| it.lasts > Duration::from_secs(60));
+            let long: Vec<_> = all.iter().filter(is_long).collect();
+            assert!(matches!(long[..], [Round { scene: Scene::TotalCut, strikes }] if strikes.len() == 3), "{long:?}");
+            let witness_first = all.iter().filter_map(|round| match round.strikes[..] {
+                [first, second] if second.after == SECOND_LOSS_DELAY => {
+                    assert_eq!(first.lasts, second.after + second.lasts, "both are away at the same time");
+                    assert_ne!(first.place == Place::Witness, second.place == Place::Witness);
+                    Some(first.place == Place::Witness)
+                }
+                _ => None,
+            });
+            assert_eq!(witness_first.collect::<Vec<_>>(), [true, false, true, false]);
+            let end = |round: &Round| round.strikes.iter().map(|it| it.after + it.lasts).max().unwrap();
+            let faulty: Duration = all.iter().map(end).sum();
+            assert!(faulty < Duration::from_secs(10 * 60), "{faulty:?}");
         }
     }
 
@@ -432,7 +522,7 @@ mod tests {
                     assert!(first.after.is_zero() && second.after > lease, "{timed:?}");
                     assert_eq!(first.lasts, second.after + second.lasts, "they end together");
                 }
-                _ => assert_eq!((round.scene, &timed), (Scene::Work, &round)),
+                _ => assert!(matches!(round.scene, Scene::Work | Scene::TotalCut) && timed == round, "{timed:?}"),
             }
         }
     }

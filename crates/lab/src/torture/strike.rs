@@ -57,12 +57,20 @@ pub(super) fn carry_out(lab: &Lab, roles: &Roles, strikes: &[Strike]) -> Result<
         .flat_map(|strike| [(strike.after, true, strike), (strike.after + strike.lasts, false, strike)])
         .collect();
     moments.sort_by_key(|(at, ..)| *at);
-    let begun = Instant::now();
+    let mut begun = Instant::now();
     for (at, begins, strike) in moments {
         // For that long it is to last; nothing is waited for.
         thread::sleep(at.saturating_sub(begun.elapsed()));
         let node = roles.node(strike.place);
-        if begins { begin(lab, node, strike.blow)? } else { end(lab, node, strike.blow)? }
+        if begins {
+            begin(lab, node, strike.blow)?
+        } else {
+            end(lab, node, strike.blow)?
+        }
+        if begins && strike.blow == Blow::Reboot {
+            // Its time counts from when the node is off.
+            begun += begun.elapsed().saturating_sub(at);
+        }
     }
     Ok(())
 }
@@ -72,6 +80,7 @@ pub(super) fn begin(lab: &Lab, node: &str, blow: Blow) -> Result<(), Error> {
     match blow {
         Blow::Power(None) => lab.kill(node),
         Blow::Power(Some(seed)) => lab.kill_torn(node, seed),
+        Blow::Reboot => lab.stop(node),
         Blow::Cable(cable, cut) => lab.cut(node, cable, cut),
         Blow::Disk(faults) => lab.set_disk(node, faults),
         Blow::Hang(target) => parts(target).iter().try_for_each(|part| unless_gone(lab.node(node)?.stop_part(part))),
@@ -82,7 +91,7 @@ pub(super) fn begin(lab: &Lab, node: &str, blow: Blow) -> Result<(), Error> {
 /// A fault ends.
 pub(super) fn end(lab: &Lab, node: &str, blow: Blow) -> Result<(), Error> {
     match blow {
-        Blow::Power(_) => lab.start(node),
+        Blow::Power(_) | Blow::Reboot => lab.start(node),
         Blow::Cable(..) => lab.heal(node),
         Blow::Disk(_) => lab.set_disk(node, DiskFaults::default()),
         // It may have been ended because it hung.

@@ -51,6 +51,10 @@ struct Guest {
     last: u64,
     /// How many it has acknowledged until then.
     answers: usize,
+    /// The boot id in its last answer.
+    boot: Option<String>,
+    /// Whether that has changed since [`Vigil::take_booted`].
+    booted: bool,
 }
 
 impl<'a> Vigil<'a> {
@@ -66,7 +70,7 @@ impl<'a> Vigil<'a> {
             let service = Continuity::start(&lab.client()?, address)?;
             service.wait(ANSWERS, PATIENCE)?;
             in_console(&lab.node(home)?, name, &LOAD.join("\n"), "sync", PATIENCE)?;
-            guests.push(Guest { name, address, service, last: 0, answers: 0 });
+            guests.push(Guest { name, address, service, last: 0, answers: 0, boot: None, booted: false });
         }
         let mut vigil = Vigil { lab, guests, runs, allowed: 0 };
         vigil.check()?;
@@ -81,6 +85,11 @@ impl<'a> Vigil<'a> {
     /// How many numbers all of them have acknowledged, as far as they were looked at.
     pub fn answers(&self) -> usize {
         self.guests.iter().map(|guest| guest.answers).sum()
+    }
+
+    /// The guests that [`Self::check`] has found booted again since this was last asked.
+    pub fn take_booted(&mut self) -> Vec<&'static str> {
+        self.guests.iter_mut().filter_map(|guest| std::mem::take(&mut guest.booted).then_some(guest.name)).collect()
     }
 
     /// Where a guest runs now; an error where that is nowhere.
@@ -117,6 +126,9 @@ impl<'a> Vigil<'a> {
             ensure!(first > guest.last, "{name} has lost what it had synced: {first} came after {}", guest.last);
             guest.last = last;
             guest.answers += seen.0.len();
+            for answer in &seen.0 {
+                guest.booted |= guest.boot.replace(answer.boot.clone()).is_some_and(|before| before != answer.boot);
+            }
             let home = self.lab.node(&self.home(name)?)?;
             let missing = missing(&home, name, &seen, PATIENCE)?;
             ensure!(missing == 0, "{missing} of {} numbers that {name} acknowledged are not on its disk", seen.0.len());
@@ -157,6 +169,8 @@ impl<'a> Vigil<'a> {
     /// The guest's last word before it is shut down.
     pub fn end(mut self) -> anyhow::Result<usize> {
         self.check()?;
+        let booted = self.take_booted();
+        ensure!(booted.is_empty(), "booted again after the last fault: {booted:?}");
         Ok(self.answers())
     }
 }
