@@ -57,6 +57,7 @@ pub(crate) fn changes(request: &Request) -> bool {
         | Request::HaPlan { .. }
         | Request::HaStatus
         | Request::UpgradeStatus => false,
+        Request::HaSet { grace_s, exempt_after } => grace_s.is_some() || exempt_after.is_some(),
         Request::Init(_)
         | Request::Join(_)
         | Request::Destroy
@@ -112,6 +113,7 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::HaFence { node, fence } => {
             format!("ha fence {node} {}", fence.as_ref().map_or("--none", |fence| fence.agent.as_str()))
         }
+        Request::HaSet { .. } => "ha set".into(),
         Request::HaFenceTest { .. } => "ha fence-test".into(),
         Request::HaSwitch { on } => format!("ha {}", if *on { "arm" } else { "disarm" }),
     }

@@ -1,8 +1,8 @@
 //! `cardume ha`: automatic failover. What would happen, how long it would take, whether it is on.
 
 use clap::{Args, Parser, Subcommand};
-use model::Fence;
-use opcodes::wire::{FenceTest, InstanceBound, NodeLease, NodePlan, Request};
+use model::{Fence, HaSettings};
+use opcodes::wire::{ExemptAfter, FenceTest, InstanceBound, NodeLease, NodePlan, Request};
 use serde::Serialize;
 
 use crate::error::Error;
@@ -40,7 +40,25 @@ EXAMPLES
 const STATUS_HELP: &str = "\
 Each node has a lease: the right to run its instances for the next moment. The master renews it all the time, as long as a
 majority of the voting nodes follows it. A node whose lease ends stops its guests by itself, so when it has ended for long
-enough the node can be declared dead, reachable or not. A node is armed when it does that, and its disks know it.";
+enough the node can be declared dead, reachable or not. A node is armed when it does that, and its disks know it. A node is
+exempt while the other voters are no majority without it: see 'cardume ha set --help'.";
+
+const SET_HELP: &str = "\
+Without options the settings are shown.
+
+--exempt-after: while a voter is absent, the other voters may be no majority without a node, so that nothing could be taken
+over from it. That node is then exempted from its lease: its guests keep running when the majority is lost. An exempt node is
+never declared dead automatically. So if the witness is away, a server dies and the witness returns, that server's instances
+stay down until 'gnt-node failover --ignore-consistency'. With 'never' they are taken over, but the surviving server's guests
+are paused until the witness returns.
+
+--grace: after a cold start, or a long time without a majority, the first nodes to form one wait for the others. Their own
+guests start or continue at once. A new value also applies to a wait that has begun.
+
+EXAMPLES
+  cardume ha set
+  cardume ha set --grace 300
+  cardume ha set --exempt-after never";
 
 const FENCE_HELP: &str = "\
 Instances with mirrored disks need none of this: their disks let only one node write. Instances of the templates diskless and
@@ -89,6 +107,9 @@ pub(crate) enum Command {
     Fence(FenceArgs),
     /// Asks fence agents whether their machines are on, from every node that may have to switch them off
     FenceTest(PlanArgs),
+    /// Shows or changes how long absent nodes are waited for
+    #[command(after_help = SET_HELP)]
+    Set(SetArgs),
     /// Switches automatic failover on
     #[command(after_help = ARM_HELP)]
     Arm(ListArgs),
@@ -114,6 +135,26 @@ pub(crate) struct PlanArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct SetArgs {
+    /// Wait for late nodes after a cold start or a long loss of the majority, 0 to 3600 (default: 120)
+    #[arg(long, value_name = "SECONDS")]
+    grace: Option<u32>,
+    /// Exempt nodes from their leases after a voter's absence of 0 to 3600 seconds, or never (default: 10)
+    #[arg(long, value_name = "SECONDS|never", value_parser = exempt_after)]
+    exempt_after: Option<ExemptAfter>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+fn exempt_after(text: &str) -> Result<ExemptAfter, &'static str> {
+    match text {
+        "never" => Ok(ExemptAfter::Never),
+        _ => text.parse().map(ExemptAfter::Seconds).map_err(|_| "give a number of seconds, or 'never'"),
+    }
 }
 
 #[derive(Args)]
@@ -172,6 +213,17 @@ impl Command {
                     |tests| tests.iter().map(fence_test).collect(),
                 )?;
                 Ok(u8::from(tests.iter().any(|test| test.on.is_err())))
+            }
+            Command::Set(args) => {
+                let request = Request::HaSet { grace_s: args.grace, exempt_after: args.exempt_after };
+                let settings: HaSettings = session.client.call(&request).await?;
+                if args.json {
+                    session.json(&serde_json::json!(settings))?;
+                } else {
+                    let after = settings.exempt_after_s.map_or_else(|| "never".to_owned(), |s| format!("{s} s"));
+                    session.say(format!("grace: {} s\nexempt-after: {after}", settings.grace_s))?;
+                }
+                Ok(0)
             }
             Command::Arm(args) => {
                 usage::none("arm", &args.args)?;
@@ -301,7 +353,11 @@ fn table(leases: &[NodeLease]) -> String {
             (false, Some(age)) => format!("{:.2} s ago", age as f64 / 1000.0),
             (false, None) => "none".to_owned(),
         };
-        let armed = if lease.armed { "yes" } else { "no" };
+        let armed = match (lease.armed, lease.exempt) {
+            (true, true) => "exempt",
+            (true, false) => "yes",
+            (false, _) => "no",
+        };
         let proof = lease.proof.clone().unwrap_or_else(|| "-".into());
         [
             lease.node.clone(),

@@ -155,6 +155,7 @@ fn leases() -> Vec<NodeLease> {
         age_ms,
         note: note.map(str::to_owned),
         proof: (node == "node02").then(|| "fence_ipmilan".into()),
+        exempt: false,
     };
     vec![
         lease("node01", 4, false, true, Some(120), None),

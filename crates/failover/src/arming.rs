@@ -6,7 +6,7 @@ use std::time::Duration;
 use ha::Now;
 use jobs::CallError;
 use jobs::agent::Call;
-use model::{Command, NodeId, State};
+use model::{Command, Exemption, NodeId, State};
 use opcodes::Failure;
 
 use crate::{Failover, lock};
@@ -75,10 +75,14 @@ impl Failover<'_> {
         }
     }
 
-    /// Arms a node, if it is not.
+    /// Arms a node if it is not, or ends its revoked exemption. The node has to confirm the same for both (E4).
     async fn arm(&self, state: &State, id: NodeId) -> Result<(), Unarmed> {
         let not_asked = |text: &str| Unarmed { text: text.into(), asked: false };
-        let Some(node) = state.nodes.get(&id).filter(|node| !node.armed) else { return Ok(()) };
+        let revoked = match state.exemptions.get(id) {
+            Some(Exemption::Revoked { serial }) => Some(*serial),
+            Some(Exemption::Active { .. }) | None => None,
+        };
+        let Some(node) = state.nodes.get(&id).filter(|node| !node.armed || revoked.is_some()) else { return Ok(()) };
         let Some(at) = state.live(id) else { return Err(not_asked("it has not joined since it was away")) };
         if node.offline {
             return Err(not_asked("it is marked offline"));
@@ -94,9 +98,11 @@ impl Failover<'_> {
             }
             Err(CallError::Deposed) => return Err(not_asked("it obeys another master")),
         }
-        self.submit(vec![Command::Arm { node: id, life: at.life }])
-            .await
-            .map_err(|failure| Unarmed { text: failure.text, asked: true })?;
+        let command = match revoked {
+            Some(serial) => Command::EndExemption { by: at, serial },
+            None => Command::Arm { node: id, life: at.life },
+        };
+        self.submit(vec![command]).await.map_err(|failure| Unarmed { text: failure.text, asked: true })?;
         tracing::info!(node = node.name, "armed: it may be declared dead when its lease has run out");
         Ok(())
     }

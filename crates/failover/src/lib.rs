@@ -6,6 +6,7 @@
 //! The log, the nodes and the clock are reached through [`Master`] alone, so the simulator runs this very code.
 
 mod arming;
+mod exemptions;
 mod fencing;
 mod leftovers;
 mod lives;
@@ -56,6 +57,8 @@ impl Failover<'_> {
             self.keep_watch(),
             self.keep_settled(),
             self.keep_armed(),
+            self.probe_voters(),
+            self.update_exemptions(),
             self.keep_rooms(),
         );
     }
@@ -87,6 +90,8 @@ pub struct Memory {
     judging: tokio::sync::Mutex<()>,
     /// Why nodes are not armed, one sentence each.
     unarmed: Mutex<BTreeMap<NodeId, String>>,
+    /// The voters that no voter reaches, and since when. `None` until they have been probed.
+    unreachable: Mutex<Option<BTreeMap<NodeId, ha::Now>>>,
 }
 
 impl Memory {

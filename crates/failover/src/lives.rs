@@ -86,7 +86,7 @@ impl<'a> Failover<'a> {
             if !lives || refused.is_some() {
                 break;
             }
-            let choices = plan(&next, &self.memory.rooms());
+            let choices = self.plan(next);
             tracing::warn!(node = name, %life, ?evidence, "declared dead");
             let mut commands = vec![death.clone()];
             commands.extend(takeovers(&state, &choices));
@@ -111,6 +111,19 @@ impl<'a> Failover<'a> {
             }
         }
         false
+    }
+
+    /// Plans takeovers without the nodes that are silent and yet not about to be declared dead. An instance that is given to
+    /// one of them would wait for it.
+    fn plan(&self, mut state: State) -> Vec<Choice> {
+        // One that owns instances in an ended life has only just joined; its guard asks in a moment.
+        let owners = state.instances.values().filter_map(|instance| instance.owner);
+        let joined: BTreeSet<NodeId> = owners.filter(|owner| state.is_void(*owner)).map(|owner| owner.node).collect();
+        for (id, node) in state.nodes.iter_mut().filter(|(id, _)| !joined.contains(id)) {
+            node.offline |=
+                self.master.is_awaited(*id) || state.exemptions.contains(*id) && !self.master.is_served(*id);
+        }
+        plan(&state, &self.memory.rooms())
     }
 
     /// Looks which choices took effect.
@@ -168,7 +181,7 @@ impl<'a> Failover<'a> {
         let busy = worked_on(&state);
         let mut waits = false;
         let mut choices = Vec::new();
-        for choice in plan(&state, &self.memory.rooms()) {
+        for choice in self.plan(State::clone(&state)) {
             let Some(instance) = state.instances.get(&choice.instance) else { continue };
             if !orphans.contains(&instance.id) {
                 continue;

@@ -23,6 +23,9 @@ pub trait Master: jobs::World {
     /// Whether the node's guard gets leases.
     fn is_served(&self, node: NodeId) -> bool;
 
+    /// Whether the node has not been heard since the majority formed, and is still within its grace period (L11).
+    fn is_awaited(&self, node: NodeId) -> bool;
+
     /// Who decides in the log.
     fn votes(&self) -> Votes;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use model::{Evidence, Incarnation, Life, NodeId};
 
+use crate::grace::{Grace, is_outage};
 use crate::message::Renew;
 use crate::mutant::{Broken, Mutant};
 use crate::{Now, Times};
@@ -27,6 +28,10 @@ pub enum Event {
     Nodes(BTreeMap<NodeId, Standing>),
     /// Who votes; two sets during a joint change.
     Voters(Vec<BTreeSet<NodeId>>),
+    /// The length of the grace period (L11); there is none until this comes.
+    Grace(Duration),
+    /// The next [`Self::Fenced`] is from a voter that has confirmed no older master since it started.
+    ColdVoter,
     /// A guard asks.
     Renew(Renew),
     /// A voter confirmed a round (its answer to [`Effect::Confirm`]).
@@ -155,6 +160,7 @@ pub struct Grants {
     /// Begin of the newest confirmed round, and who confirmed it.
     proof: Option<(Now, BTreeSet<NodeId>)>,
     fence: Fence,
+    grace: Grace,
     /// Lives that are about to be declared dead.
     condemned: BTreeMap<NodeId, Life>,
     /// When it last looked around.
@@ -177,6 +183,7 @@ impl Grants {
             rounds: 0,
             proof: None,
             fence: Fence::Asking { answers: BTreeMap::new(), again: now },
+            grace: Grace::default(),
             condemned: BTreeMap::new(),
             now,
             broken: Broken::default(),
@@ -199,6 +206,10 @@ impl Grants {
         match event {
             Event::Nodes(nodes) => self.know(now, nodes),
             Event::Voters(voters) => self.voters = voters,
+            Event::Grace(_) if self.broken.is(Mutant::NoGrace) => {}
+            Event::Grace(length) => self.grace.length = length,
+            Event::ColdVoter if self.fenced().is_none() => self.grace.begin(now, Now::ZERO),
+            Event::ColdVoter => {}
             Event::Renew(renew) => self.asked(now, &renew, out),
             Event::Confirmed { voter, round } => {
                 if let Some(current) = self.round.as_mut().filter(|current| current.number == round) {
@@ -258,6 +269,11 @@ impl Grants {
         self.last(node).map(|last| now.saturating_sub(last))
     }
 
+    /// How much longer a node is waited for that has not been heard since the majority formed (L11).
+    pub fn grace_left(&self, node: NodeId, now: Now) -> Duration {
+        self.grace.until(self.heard.get(&node).and_then(|heard| heard.granted)).saturating_sub(now)
+    }
+
     /// How long an answer of voters is waited for.
     fn patience(&self) -> Duration {
         self.times.renew * 2
@@ -279,7 +295,7 @@ impl Grants {
     fn lapse(&self, node: NodeId) -> Now {
         let heard = self.heard.get(&node).copied().unwrap_or_default();
         let last = self.last(node).unwrap_or_default().max(heard.since);
-        (last + self.times.wait()).max(self.office + self.times.renew * 3)
+        (last + self.times.wait()).max(self.office + self.times.renew * 3).max(self.grace.until(heard.granted))
     }
 
     /// The nodes that can be declared dead.
@@ -333,6 +349,10 @@ impl Grants {
         let patience = self.patience();
         let Fence::Asking { answers, .. } = &self.fence else { return };
         if self.is_majority(|voter| answers.contains_key(voter)) {
+            let absence = now.saturating_sub(answers.values().copied().min().unwrap_or(now));
+            if is_outage(&self.times, absence) || self.broken.is(Mutant::GraceAfterEveryElection) {
+                self.grace.begin(now, Now::ZERO);
+            }
             self.fence = Fence::Done(answers.values().copied().max().unwrap_or(now));
             return;
         }
@@ -354,6 +374,10 @@ impl Grants {
             return;
         }
         let Some(round) = self.round.take() else { return };
+        let previous = self.proof.as_ref().map_or(self.office, |(begun, _)| *begun);
+        if is_outage(&self.times, round.begun.saturating_sub(previous)) {
+            self.grace.begin(self.now, round.begun);
+        }
         for request in round.requests {
             self.grant(round.begun, request, out);
         }

@@ -26,6 +26,24 @@ pub struct Identity {
     pub life: Life,
 }
 
+/// What happens to a run when the lease ends (L8).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Protection {
+    /// Nothing: no other node can take its instance over.
+    None,
+    /// It is paused until a grant names it or the log gives it away. Its mirrored disks fence it meanwhile (class A).
+    Mirrored,
+    /// It is paused, and killed after [`Times::park`]: nothing else would keep it from a successor's disks (class C).
+    Unfenced,
+}
+
+impl Protection {
+    /// Whether the run must not go on without a lease.
+    pub fn needs_lease(self) -> bool {
+        self != Self::None
+    }
+}
+
 /// What a guard reacts to.
 #[derive(Clone, Debug)]
 pub enum Event {
@@ -33,12 +51,12 @@ pub enum Event {
     DaemonBegins,
     /// The daemon gives a sign of life, and says who the node is. `None`: it is in no cluster.
     Daemon(Option<Identity>),
-    /// A run is there, still paused or adopted. `protected`: it is to be stopped when the lease runs out.
+    /// A run is there, still paused or adopted.
     Register {
         /// The run.
         run: RunId,
-        /// Whether it is of an instance that another node may take over.
-        protected: bool,
+        /// What happens to it when the lease ends.
+        protection: Protection,
     },
     /// The run's process has ended.
     Ended(RunId),
@@ -84,7 +102,7 @@ pub enum Effect {
 /// A guest's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Run {
-    protected: bool,
+    protection: Protection,
     phase: Phase,
 }
 
@@ -190,8 +208,8 @@ impl Guard {
                 self.replacing = false;
                 self.identify(identity, out);
             }
-            Event::Register { run, protected } => {
-                self.runs.entry(run).or_insert(Run { protected, phase: Phase::Free }).protected = protected;
+            Event::Register { run, protection } => {
+                self.runs.entry(run).or_insert(Run { protection, phase: Phase::Free }).protection = protection;
             }
             Event::Ended(run) => {
                 self.runs.remove(&run);
@@ -270,7 +288,7 @@ impl Guard {
             Answer::Ended { now, term } if now >= identity.life && term >= self.term => {
                 self.term = term;
                 self.until = Now::ZERO;
-                let over = |run: &Run| run.protected || run.phase != Phase::Free;
+                let over = |run: &Run| run.protection.needs_lease() || run.phase != Phase::Free;
                 let over = self.runs.iter().filter(|(_, run)| over(run)).map(|(id, _)| *id).collect();
                 self.end(over, out);
             }
@@ -354,7 +372,7 @@ impl Guard {
         let lapsed = std::mem::replace(&mut self.held, holds) && !holds;
         if self.identity.is_some() && !holds && (lapsed || !self.broken.is(Mutant::RunSlipsIn)) {
             let phase = Phase::Stopped { since: self.now, before: self.q };
-            let free = |run: &Run| run.protected && run.phase == Phase::Free;
+            let free = |run: &Run| run.protection.needs_lease() && run.phase == Phase::Free;
             let free = self.runs.iter().filter(|(_, run)| free(run)).map(|(id, _)| *id).collect();
             let stopped = self.change(free, phase);
             if !stopped.is_empty() {
@@ -383,8 +401,15 @@ impl Guard {
     /// When a stopped run is ended at the latest.
     fn parked_until(&self, run: &Run) -> Option<Now> {
         let park = if self.broken.is(Mutant::ContinuedOnTimeout) { self.times.lease } else { self.times.park };
+        let is_limited = match run.protection {
+            Protection::None => false,
+            Protection::Mirrored => {
+                self.broken.is(Mutant::KilledOnTimeout) || self.broken.is(Mutant::ContinuedOnTimeout)
+            }
+            Protection::Unfenced => true,
+        };
         match run.phase {
-            Phase::Stopped { since, .. } if run.protected && self.identity.is_some() => Some(since + park),
+            Phase::Stopped { since, .. } if is_limited && self.identity.is_some() => Some(since + park),
             _ => None,
         }
     }

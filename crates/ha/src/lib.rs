@@ -5,6 +5,8 @@
 //! the boot of the node that judges, by the clock that goes on while the machine sleeps (`CLOCK_BOOTTIME`).
 
 pub mod bound;
+pub mod exemption;
+mod grace;
 pub mod grants;
 pub mod guard;
 pub mod message;

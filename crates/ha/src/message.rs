@@ -88,4 +88,7 @@ pub struct Fence {
 pub struct Fenced {
     /// Age of the voter's last confirmation of a lower term, milliseconds, rounded down; at the most the age of its process.
     pub age_ms: u64,
+    /// It has confirmed none since its process started (L11).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cold: bool,
 }

@@ -29,6 +29,12 @@ pub enum Mutant {
     ContinuedOnTimeout,
     /// L8: a run that is registered while there is no lease runs on.
     RunSlipsIn,
+    /// L8: a paused guest is killed after a while, although its disks fence it.
+    KilledOnTimeout,
+    /// L11: a majority that has just formed does not wait for the other nodes.
+    NoGrace,
+    /// L11: every new master waits, also after a plain election.
+    GraceAfterEveryElection,
 }
 
 /// Which rule is left out, if one is.

@@ -26,7 +26,7 @@ pub struct Times {
     pub daemon_unsettled: Duration,
     /// How long the daemon waits for a sign of life of its guard before it replaces it and stops guests itself (L9).
     pub guard_silence: Duration,
-    /// `t_park`: how long stopped guests are kept for a lease that may come back (L8).
+    /// `t_park`: how long paused guests without a storage fence are kept for a lease that may come back (L8).
     pub park: Duration,
 }
 

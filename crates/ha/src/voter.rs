@@ -13,13 +13,15 @@ pub struct Voter {
     /// When it last confirmed a lower term than that; at the latest when its process started, because what it did before
     /// that is forgotten.
     before: Now,
+    /// [`Self::before`] is the time of a confirmation, and not of the start.
+    has_older: bool,
     broken: Broken,
 }
 
 impl Voter {
     /// A voter whose process has just started.
     pub fn new(started: Now) -> Self {
-        Self { newest: None, before: started, broken: Broken::default() }
+        Self { newest: None, before: started, has_older: false, broken: Broken::default() }
     }
 
     /// The same with a rule left out.
@@ -40,11 +42,16 @@ impl Voter {
         match self.newest {
             // Its durable term grows, so no lower one is ever confirmed after a higher one.
             Some((newest, _)) if newest > term => return self.broken.is(Mutant::ConfirmsAnyTerm),
-            Some((newest, last)) if newest < term => self.before = last,
+            Some((newest, last)) if newest < term => (self.before, self.has_older) = (last, true),
             _ => {}
         }
         self.newest = Some((term, now));
         true
+    }
+
+    /// Whether it has confirmed no master of a lower term than `term` since its process started (L11).
+    pub fn is_cold(&self, term: u64) -> bool {
+        !self.has_older && self.newest.is_none_or(|(newest, _)| newest >= term)
     }
 
     /// How long ago it last confirmed a master of a lower term than `term`; the age of its process if it does not remember

@@ -170,6 +170,27 @@ pub enum Command {
         /// The node.
         node: NodeId,
     },
+    /// The node is not declared dead automatically, and runs its guests without a lease once it has read this (protocol, 7.5).
+    Exempt {
+        /// The node.
+        node: NodeId,
+        /// The voters without which the others are no majority.
+        absent: BTreeSet<NodeId>,
+    },
+    /// The node is to enforce its lease again. It counts as exempt until [`Self::EndExemption`].
+    RevokeExemption {
+        /// The node.
+        node: NodeId,
+    },
+    /// The node has confirmed that it enforces its lease, and that the log knows of all that it wrote alone.
+    EndExemption {
+        /// The node, in the life in which it did.
+        by: NodeLife,
+        /// The revocation that it confirmed.
+        serial: u64,
+    },
+    /// Replaces the settings of automatic failover.
+    SetHa(crate::HaSettings),
 
     /// Adds a node group; it has no nodes yet.
     AddGroup {

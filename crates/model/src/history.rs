@@ -112,6 +112,18 @@ pub enum Happening {
         /// Whether it is.
         armed: bool,
     },
+    /// A node was exempted from its lease, or the reason for that has changed.
+    Exempted {
+        /// The node.
+        node: NodeId,
+        /// The voters that were absent.
+        absent: Vec<NodeId>,
+    },
+    /// A node that was exempt enforces its lease again.
+    ExemptionEnded {
+        /// The node.
+        node: NodeId,
+    },
     /// An instance whose node's life had ended was given to another node, or to the same in its new life.
     TakenOver {
         /// The instance.

@@ -18,6 +18,7 @@ use crate::state::State;
 /// |---|---|
 /// | 1 | the first release |
 /// | 2 | [`State::level`]; members must state their level; store format 2; [`Happening::StateRepaired`] |
+/// | 3 | exemptions and their settings |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Level(pub u32);
@@ -91,6 +92,10 @@ impl Command {
             | Command::SetMaintenance { .. }
             | Command::Halt(_) => Level::THIRD,
             Command::ModifyNode { change, .. } if change.primary_ip.is_some() => Level::THIRD,
+            Command::Exempt { .. }
+            | Command::RevokeExemption { .. }
+            | Command::EndExemption { .. }
+            | Command::SetHa(_) => Level::THIRD,
             // Its proposer has had every member stamp its store with the new level, which an older build can't do.
             Command::SetLevel { .. } => Level::FIRST,
             Command::Init { .. }
@@ -158,6 +163,7 @@ impl Happening {
             | Happening::Maintenance { .. }
             | Happening::Halted { .. }
             | Happening::ShutDown { .. } => Level::THIRD,
+            Happening::Exempted { .. } | Happening::ExemptionEnded { .. } => Level::THIRD,
             Happening::Office { .. }
             | Happening::NodeDead { .. }
             | Happening::NodeOff { .. }

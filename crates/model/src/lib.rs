@@ -12,6 +12,7 @@ mod apply;
 mod cluster;
 mod command;
 mod disk;
+mod exemption;
 mod filter;
 mod group;
 pub mod history;
@@ -39,6 +40,7 @@ pub use disk::{
     Comparison, DiskRejection, Epoch, Forced, KernelDrbd, MAX_REPLICAS, Migration, Mirror, MirrorMode, MirrorReplica,
     Version,
 };
+pub use exemption::{Exemption, Exemptions, HaSettings};
 pub use filter::{FilterAction, JobFilter};
 pub use group::{AllocPolicy, Group, GroupChange};
 pub use history::{Evidence, Happening, History, Record};

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Cluster, JoinToken, OsSettings};
+use crate::exemption::{Exemptions, HaSettings};
 use crate::filter::JobFilter;
 use crate::group::Group;
 use crate::history::History;
@@ -74,6 +75,12 @@ pub struct State {
     /// What happened, for `cardume why`.
     #[serde(default)]
     pub history: History,
+    /// The nodes that run their guests without a lease.
+    #[serde(default, skip_serializing_if = "Exemptions::is_unused")]
+    pub exemptions: Exemptions,
+    /// The settings of automatic failover.
+    #[serde(default, skip_serializing_if = "HaSettings::is_default")]
+    pub ha_settings: HaSettings,
     /// The feature level: what every member is known to understand.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level: Level,

@@ -166,11 +166,11 @@ impl Home {
         self.renounce()?;
         remove(&self.given_up_dir())?;
         remove(&self.log_dir())?;
-        match std::fs::remove_file(armed_mark(&self.dir)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(failed("remove", &armed_mark(&self.dir))(error));
+        for mark in [armed_mark(&self.dir), exemption_mark(&self.dir)] {
+            match std::fs::remove_file(&mark) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("remove", &mark)(error)),
+                _ => {}
             }
-            _ => {}
         }
         self.keep_api_certificate(None)?;
         self.mark_witness(false);
@@ -199,6 +199,11 @@ pub fn noted_lease(state_dir: &Path) -> u32 {
 /// A file in a node's state directory that says that the node may be armed.
 pub fn armed_mark(state_dir: &Path) -> PathBuf {
     state_dir.join("armed")
+}
+
+/// A file in a node's state directory with what the node knows of its exemption from the lease.
+pub fn exemption_mark(state_dir: &Path) -> PathBuf {
+    state_dir.join("exemption")
 }
 
 /// The file that is locked where two daemons may not share a folder.

@@ -285,6 +285,10 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
         }
         Request::HaFence { node, fence } => office.set_fence(&node, fence).await.map(|_| Answer::default()),
         Request::HaFenceTest { names } => to_answer(&office.test_fences(&names).await?),
+        Request::HaSet { grace_s, exempt_after } => {
+            confirmed(member).await?;
+            to_answer(&office.set_ha(grace_s, exempt_after).await?)
+        }
         Request::HaSwitch { on } => switch_ha(member, &office, on).await.map(|()| Answer::default()),
         Request::UpgradeFinish => to_answer(&office.finish_upgrade().await?),
         // The node that gets these answers them.

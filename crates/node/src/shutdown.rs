@@ -195,6 +195,11 @@ impl Shutdown<'_> {
 
     /// The leave is committed, and this node still votes. Whatever else needs its vote has to happen now.
     async fn stay_while_needed(&self) {
+        let voters: Vec<NodeId> = self.member.log.status().voters.into_iter().collect();
+        let are_exempt = || ready(!ha::exemption::is_pending(&self.member.state(), &voters));
+        if let Err(why) = self.poll(STEP_TIMEOUT, are_exempt).await {
+            tracing::warn!(why, "the remaining nodes were not exempted from their leases");
+        }
         self.wait_for_stopping_nodes(|_, _| true).await;
     }
 

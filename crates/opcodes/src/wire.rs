@@ -91,6 +91,13 @@ pub enum Request {
         /// On.
         on: bool,
     },
+    /// Changes the settings of automatic failover that are given. Reply: [`model::HaSettings`], as they are then.
+    HaSet {
+        /// See [`model::HaSettings::grace_s`].
+        grace_s: Option<u32>,
+        /// See [`model::HaSettings::exempt_after_s`].
+        exempt_after: Option<ExemptAfter>,
+    },
     /// Queues a job. Reply: its [`JobId`].
     Submit(Submit),
     /// Queues a job that only checks whether it could be done, and changes nothing. Reply: its [`JobId`].
@@ -255,6 +262,19 @@ pub struct NodeLease {
     /// What proves that it is off when it was declared dead: its fence agent, or its watchdog.
     #[serde(default)]
     pub proof: Option<String>,
+    /// Whether it runs its guests without a lease. It is not declared dead automatically then; `note` says why.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub exempt: bool,
+}
+
+/// When nodes are exempted from their leases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ExemptAfter {
+    /// When a voter has been absent for so long.
+    Seconds(u32),
+    /// Not at all.
+    Never,
 }
 
 /// What came of asking a fence agent from one node.

@@ -87,6 +87,20 @@ fn a_run_that_comes_after_the_lease_ended_waits_for_the_next() {
     caught(Mutant::RunSlipsIn, REGISTERED_TOO_LATE);
 }
 
+#[test]
+fn a_mirrored_run_stays_paused_until_a_grant_names_it() {
+    let table = "
+          0  daemon 7             | drop-address; renew 1 as 7 to all
+         10  granted 1 7 5 1      | lease 1000
+         20  run 4 mirrored       |
+       1000  tick                 | stop 4; drop-address; lease 1000; renew 2 as 7 to all
+       6000  daemon 7             | renew 3 as 7 to all
+    3600000  daemon 7             | renew 4 as 7 to all
+    3600010  granted 4 7 6 1 4    | lease 3601000; continue 4
+    ";
+    caught(Mutant::KilledOnTimeout, table);
+}
+
 const PARKED: &str = "
        0  daemon 7             | drop-address; renew 1 as 7 to all
       10  granted 1 7 5 1      | lease 1000

@@ -56,7 +56,8 @@ proptest! {
                 }
                 ToGuard::Register(run, protected) => {
                     runs.insert(RunId(run), protected);
-                    guard::Event::Register { run: RunId(run), protected }
+                    let protection = if protected { guard::Protection::Mirrored } else { guard::Protection::None };
+                    guard::Event::Register { run: RunId(run), protection }
                 }
                 ToGuard::Ended(run) => {
                     runs.remove(&RunId(run));

@@ -80,7 +80,14 @@ impl Machine for GuardTable {
             ["daemon", "begins"] => Event::DaemonBegins,
             ["daemon", "none"] => Event::Daemon(None),
             ["daemon", life] => Event::Daemon(Some(identity(life))),
-            ["run", run, rest @ ..] => Event::Register { run: RunId(number(run)), protected: rest.is_empty() },
+            ["run", run, rest @ ..] => {
+                let protection = match rest {
+                    [] => guard::Protection::Unfenced,
+                    ["mirrored"] => guard::Protection::Mirrored,
+                    _ => guard::Protection::None,
+                };
+                Event::Register { run: RunId(number(run)), protection }
+            }
             ["ended", run] => Event::Ended(RunId(number(run))),
             // granted <q> <life> <term> <master> <runs>
             ["granted", q, life, term, master, rest @ ..] => {

@@ -11,6 +11,7 @@ impl Call {
         match self {
             Call::StoredReplicas { .. } | Call::RemoveOrphan(_) => Level::THIRD,
             Call::ZeroVolume { .. } | Call::RepairDisk { .. } => Level::THIRD,
+            Call::Probe { .. } => Level::THIRD,
             Call::Ping
             | Call::Facts { .. }
             | Call::MeasureVolume { .. }

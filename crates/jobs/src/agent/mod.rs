@@ -20,6 +20,11 @@ pub use self::spec::{Device, DiskRef, Hardware, InstanceSpec, NicRef, PluggedDis
 pub enum Call {
     /// Nothing: does the node answer? Reply: [`Reply::Done`].
     Ping,
+    /// Does this node reach another one's daemon? Reply: [`Reply::Done`], or a failure.
+    Probe {
+        /// The other one.
+        node: NodeId,
+    },
     /// What the node has and runs. Reply: [`Reply::Facts`].
     Facts {
         /// Folder for disks, whose space is asked for.
@@ -456,6 +461,7 @@ impl Call {
     pub fn name(&self) -> &'static str {
         match self {
             Call::Ping => "ping",
+            Call::Probe { .. } => "probe",
             Call::Facts { .. } => "facts",
             Call::MeasureVolume { .. } => "measure_volume",
             Call::Verify(_) => "verify",

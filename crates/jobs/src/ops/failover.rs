@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use model::{
-    AdminState, Applied, Command, Evidence, Instance, InstanceChange, InstanceId, MirrorMode, NodeId, Params, RunId,
-    State,
+    AdminState, Applied, Command, Evidence, Instance, InstanceChange, InstanceId, NodeId, Params, RunId, State,
 };
 use opcodes::Failure;
 use opcodes::op::InstanceFailover;
@@ -133,7 +132,7 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<Way, Halt> {
             return Ok(Way::Ordered(record(ctx, plan, name, Vec::new()).await?));
         }
         // Its life is over, and no write was acknowledged that the other one lacks.
-        if node.dead && is_strict(instance) && check_in_sync(&state, instance, to).is_ok() {
+        if node.dead && is_strict(&state, instance) && check_in_sync(&state, instance, to).is_ok() {
             let start = instance.want == AdminState::Up;
             check_room(ctx, &state, instance, to, start.then(|| state.memory_mib(instance))).await?;
             let plan = Plan { id: instance.id, from: instance.primary, to, run: None, start, asserted_off: false };
@@ -242,8 +241,8 @@ fn assertion(state: &State, id: NodeId) -> Option<Command> {
 }
 
 /// Whether nothing was acknowledged for its disks that the in-sync set lacks.
-fn is_strict(instance: &Instance) -> bool {
-    instance.disks.iter().all(|disk| disk.mirror.as_ref().is_some_and(|it| it.mode == MirrorMode::Strict))
+fn is_strict(state: &State, instance: &Instance) -> bool {
+    instance.disks.iter().all(|disk| disk.mirror.as_ref().is_some_and(|it| !state.may_write_alone(it)))
 }
 
 /// What can be lost, and what to type.

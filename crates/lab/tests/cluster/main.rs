@@ -19,6 +19,7 @@ mod migration;
 mod mirrors;
 mod moves;
 mod power;
+mod quorum;
 mod rapi;
 mod reasons;
 mod recovery;

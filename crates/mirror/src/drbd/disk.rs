@@ -200,7 +200,7 @@ impl Place {
         let state = self.authority.watch().borrow().clone();
         let Some(view) = View::of(&state, self, disk, None) else { return false };
         let strict = *self.strict.borrow() || view.mirror.mode == MirrorMode::Strict;
-        if strict || !view.known.serves {
+        if strict && !*self.exempt.borrow() || !view.known.serves {
             return false;
         }
         match write(&self.file(disk, view.own, ALONE), "") {

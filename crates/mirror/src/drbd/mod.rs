@@ -68,6 +68,8 @@ pub(crate) struct Place {
     pub authority: Arc<dyn Authority>,
     /// Whether all replicas are strict, whatever the log says (protocol, 7.3).
     pub strict: watch::Receiver<bool>,
+    /// Whether the node is exempt from its lease (protocol, 7.5).
+    pub exempt: watch::Receiver<bool>,
     /// How long a primary in manual mode waits for the log before it goes on alone; `None`: for ever.
     pub alone_after: Option<Duration>,
     /// Replicas that were removed, or are being: they are left alone, whatever an old state says.

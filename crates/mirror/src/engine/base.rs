@@ -117,6 +117,10 @@ pub(super) struct Base {
     pub lease: bool,
     /// Strict, whatever the log says.
     pub held_strict: bool,
+    /// See [`super::Event::Exempt`].
+    pub exempt: bool,
+    /// See [`super::Event::PostponeSync`].
+    pub postponed: std::collections::BTreeSet<NodeId>,
     /// The medium failed (S7): nothing is asked of it any more.
     pub failed: bool,
     /// It failed by `t_disk` alone, and [`Notice::MediumRecovered`] is still to come.
@@ -162,6 +166,8 @@ impl Base {
             view: None,
             lease: true,
             held_strict: false,
+            exempt: false,
+            postponed: Default::default(),
             failed: false,
             only_slow: false,
             clean: Clean::No,
@@ -192,6 +198,16 @@ impl Base {
             Some(view) => view.mirror.mode,
             None => self.sb.mode,
         }
+    }
+
+    /// Whether a primary needs neither a lease nor the log to answer its guest (7.2, 7.5).
+    pub fn may_write_alone(&self) -> bool {
+        self.exempt || self.mode() == MirrorMode::Manual
+    }
+
+    /// How long such a primary waits for the log, milliseconds. An exempt one has no operator's mistake to wait out.
+    pub fn solo_delay_ms(&self) -> u64 {
+        if self.exempt { 2 * self.cfg.t_out_strict_ms } else { self.cfg.t_out_manual_ms }
     }
 
     /// Stores the mode, if it is another one.

@@ -52,7 +52,7 @@ impl Primary {
     /// Gets on with what was begun.
     pub fn close_down(&mut self, base: &mut Base) {
         // What was acknowledged alone has to be in the log before anybody else may get the disk (7.2).
-        if !self.soloed.is_empty() {
+        if self.high_water().solo {
             return;
         }
         // No member is there to bring to an end. For them it is as if this node had died.
@@ -139,7 +139,11 @@ impl Primary {
 impl Base {
     /// Whether this replica went on alone, and the log still takes others for its equals (7.2).
     pub fn is_ahead_of_log(&self) -> bool {
-        let unaware = |view: &View| view.mirror.is_member(self.sb.rid) && view.mirror.in_sync().len() > 1;
+        // As long as this life is the primary, an InSync that it proposed before a restart may still be accepted (7.6).
+        let is_primary =
+            |view: &View| view.mirror.primary == Some(model::NodeLife { node: self.node, life: self.life });
+        let unaware =
+            |view: &View| view.mirror.is_member(self.sb.rid) && (view.mirror.in_sync().len() > 1 || is_primary(view));
         self.sb.hw.solo && self.view.as_ref().is_none_or(unaware)
     }
 }

@@ -1,6 +1,6 @@
 //! What a replica is told.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use model::{DiskRejection, Incarnation, Life, Mirror, NodeId, ReplicaId, RunId, Uuid};
@@ -130,6 +130,12 @@ pub enum Event {
     /// Whether the node was told to get ready for leases (protocol, 7.3): the replica is strict then, durably, whatever the
     /// log says. Not until told so.
     Strict(bool),
+    /// Whether the node is exempt from its lease (protocol, 7.5): a primary then acts as in manual mode. Not until told so.
+    Exempt(bool),
+    /// The nodes whose replicas are not declared in sync until this node's exemption has been reviewed (E5).
+    PostponeSync(BTreeSet<NodeId>),
+    /// The node's copy of the state makes it the primary of this epoch, and the log can't be reached to confirm that (7.6).
+    Unconfirmed(model::Epoch),
     /// Compare all members with this one, which serves the disk, under the guest's I/O; `true`: copy what differs to them.
     /// [`Status`](super::Status) has what was found.
     Verify(bool),

@@ -17,6 +17,7 @@
 //! - Guest requests lie within the disk; their number is bounded by the export.
 
 mod activity;
+mod alone;
 mod base;
 mod bitmap;
 mod config;

@@ -8,6 +8,8 @@ pub enum Mutant {
     AckBeforeOutdate,
     /// 5.6: no empty Outdate after a restart of the daemon.
     NoEmptyOutdate,
+    /// 7.6: a daemon that resumes without the log takes its view of the in-sync set for current.
+    ResumeTrustsView,
     /// J5: a replica leaves `must_ack` although its InSync may still be accepted.
     DropBeforeVersionGrew,
     /// J4: InSync is proposed before the replica is in `must_ack`.

@@ -1,6 +1,6 @@
 //! Members that do not answer (5.4), and going on alone in manual mode (7.2).
 
-use model::{MirrorMode, ReplicaId, Version};
+use model::{ReplicaId, Version};
 
 use super::base::Base;
 use super::event::{Outcome, ProposalId};
@@ -113,7 +113,6 @@ impl Primary {
 
     /// How long a member may stay away (O1, O3, 7.2).
     fn look_at_member(&mut self, base: &mut Base, rid: ReplicaId, awaited: bool) {
-        let manual = base.mode() == MirrorMode::Manual;
         let member = self.must_ack.contains(&rid);
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         if !member || peer.stage == Stage::Member || self.step < Step::Adopt {
@@ -128,7 +127,7 @@ impl Primary {
         if held >= base.cfg.t_out_strict_ms || peer.left || base.broken(Mutant::AckBeforeOutdate) {
             self.outdating.insert(rid);
         }
-        if manual && base.cfg.continue_alone && held >= base.cfg.t_out_manual_ms {
+        if base.may_write_alone() && base.cfg.continue_alone && held >= base.solo_delay_ms() {
             self.go_on_alone(base, rid);
         }
     }
@@ -152,7 +151,7 @@ impl Primary {
     }
 
     /// Goes on without a member: what it lacks is marked from here on (O3).
-    fn let_go(&mut self, base: &mut Base, rid: ReplicaId, left: Version) {
+    pub fn let_go(&mut self, base: &mut Base, rid: ReplicaId, left: Version) {
         self.outdating.remove(&rid);
         let exact = self.step == Step::Serve;
         let Some(peer) = self.peers.get_mut(&rid) else {
@@ -191,6 +190,8 @@ impl Primary {
         let again = base.now.plus_ms(base.cfg.t_propose_ms);
         match outcome {
             Outcome::Accepted => {
+                // The version has grown past every proposal of an earlier start.
+                self.unconfirmed = false;
                 // It was compared with the version, so the record is what it was with this change.
                 if let Some(view) = base.view.as_ref().filter(|view| view.mirror.ver == proposal.ver) {
                     let boot = |rid| self.peers.get(&rid).and_then(|peer| Some(peer.state.as_ref()?.boot.clone()));

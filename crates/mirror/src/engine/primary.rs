@@ -90,6 +90,10 @@ pub(super) struct Primary {
     pub unread: Option<Version>,
     /// An Outdate has to be committed whatever it names (5.6, step 1).
     pub restarted: bool,
+    /// It went on alone in place of that Outdate, and no proposal of this start has been accepted yet (7.6).
+    pub unconfirmed: bool,
+    /// When the promotion began.
+    pub began: Micros,
     /// Where the content of this epoch comes from, once that is decided.
     pub source: Option<ReplicaId>,
     pub suspended: bool,
@@ -133,7 +137,7 @@ impl Primary {
     }
 
     pub fn high_water(&self) -> HighWater {
-        HighWater { ver: self.ver, solo: !self.soloed.is_empty() }
+        HighWater { ver: self.ver, solo: !self.soloed.is_empty() || self.unconfirmed }
     }
 
     /// All writes up to this one are on all members.
@@ -158,14 +162,16 @@ impl Primary {
             self.unread = None;
         }
         self.learn_replicas(base, view);
+        self.distrust_view();
         if !grew {
             return;
         }
         self.restarted = false;
         // Solo has been recorded for those that the log has let go.
-        self.soloed.retain(|rid| self.in_sync.contains(rid));
+        self.soloed.retain(|rid| self.in_sync.contains(rid) || self.unconfirmed);
         self.forgetful.retain(|rid| self.in_sync.contains(rid));
-        let joined: Vec<ReplicaId> = self.in_sync.difference(&before).copied().collect();
+        let joined: Vec<ReplicaId> =
+            self.in_sync.difference(&before).filter(|rid| !self.soloed.contains(rid)).copied().collect();
         for rid in joined {
             self.joined(base, rid);
         }
@@ -297,13 +303,13 @@ impl Primary {
                 base.tell(Notice::Suspended);
             }
         }
-        let ready = self.peers.values().find(|peer| peer.stage == Stage::Joined);
+        let ready = self.peers.values().find(|peer| peer.stage == Stage::Joined && !is_postponed(base, peer));
         let manual = base.view.as_ref().is_some_and(|view| view.mirror.mode == MirrorMode::Manual);
         let command = if !solo.is_empty() && manual {
             DiskCommand::Solo(lost)
         } else if !lost.is_empty() {
             DiskCommand::Outdate(lost)
-        } else if self.restarted && self.step == Step::Drain {
+        } else if self.restarted && self.step == Step::Drain || self.unconfirmed {
             DiskCommand::Outdate(Vec::new())
         } else if let Some((rid, life)) = ready.and_then(|it| Some((it.rid, it.state.as_ref()?.life))) {
             let ver = self.ver;
@@ -344,6 +350,13 @@ impl Primary {
     pub fn ignores(&self, base: &Base, rid: ReplicaId) -> bool {
         base.broken(Mutant::AckBeforeOutdate) && self.outdating.contains(&rid)
     }
+}
+
+/// E5. An exemption that does not end must not keep the disk degraded, so the wait has a limit.
+fn is_postponed(base: &Base, peer: &Peer) -> bool {
+    const POSTPONE_TIMEOUT_MS: u64 = 15_000;
+    base.postponed.contains(&peer.node)
+        && peer.joins.last().is_some_and(|at| base.now.ms_since(*at) < POSTPONE_TIMEOUT_MS)
 }
 
 /// The digest that an I/O has answered; nothing if the range can't be read.

@@ -63,6 +63,8 @@ impl Primary {
             propose_after: base.now,
             unread: None,
             restarted,
+            unconfirmed: false,
+            began: base.now,
             source: None,
             suspended: false,
             forgetful: BTreeSet::new(),
@@ -145,7 +147,8 @@ impl Primary {
 
     /// Waits until every other member has answered, or has to be done without (step 3).
     fn greet(&mut self, base: &mut Base, until: Micros) {
-        let others: Vec<ReplicaId> = self.in_sync.iter().copied().filter(|rid| *rid != self.own).collect();
+        let others: Vec<ReplicaId> =
+            self.in_sync.intersection(&self.must_ack).copied().filter(|rid| *rid != self.own).collect();
         for rid in others {
             let ready = self.peers.get(&rid).is_some_and(|peer| peer.stage == Stage::Ready);
             // What this node wrote alone, no other has.

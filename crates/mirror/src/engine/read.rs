@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use model::{MirrorMode, ReplicaId};
+use model::ReplicaId;
 
 use super::base::{Base, Job};
 use super::effect::{Effect, GuestError, GuestReply, Io};
@@ -86,7 +86,7 @@ impl Primary {
 
     /// R2. Writes and flushes need it as reads do: a node whose life is over may not know that it was replaced.
     pub fn has_lease(&self, base: &Base) -> bool {
-        base.lease || base.mode() == MirrorMode::Manual
+        base.lease || base.may_write_alone()
     }
 
     /// Whoever was asked is gone: ask another.

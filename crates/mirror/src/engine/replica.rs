@@ -36,6 +36,8 @@ pub struct Replica {
     pub(super) secondary: Secondary,
     pub(super) primary: Option<Primary>,
     wake_at: Option<Micros>,
+    /// See [`Event::Unconfirmed`].
+    pub(super) unconfirmed_epoch: Option<model::Epoch>,
 }
 
 impl Replica {
@@ -53,13 +55,21 @@ impl Replica {
         }
         base.set_superblock(|sb| sb.start += 1);
         out.append(&mut base.out);
-        Self { base, guest: Guest::default(), secondary: Secondary::default(), primary: None, wake_at: None }
+        Self {
+            base,
+            guest: Guest::default(),
+            secondary: Secondary::default(),
+            primary: None,
+            wake_at: None,
+            unconfirmed_epoch: None,
+        }
     }
 
     /// Takes an event, and gives what it wants done.
     pub fn step(&mut self, now: Micros, event: Event, out: &mut Vec<Effect>) {
         self.base.now = self.base.now.max(now);
         self.take(event);
+        self.promote_alone();
         self.settle();
         self.base.store_new_marks();
         self.base.check_recovery();
@@ -101,6 +111,9 @@ impl Replica {
                 base.held_strict = held;
                 base.store_mode();
             }
+            Event::Exempt(exempt) => base.exempt = exempt,
+            Event::PostponeSync(nodes) => base.postponed = nodes,
+            Event::Unconfirmed(epoch) => self.unconfirmed_epoch = self.primary.is_none().then_some(epoch),
             Event::Verify(repair) => {
                 if let Some(primary) = &mut self.primary {
                     primary.begin_verify(repair.then_some(primary.own));
@@ -194,7 +207,8 @@ impl Replica {
         self.end_role();
     }
 
-    fn promote(&mut self, view: View) {
+    pub(super) fn promote(&mut self, view: View) {
+        self.unconfirmed_epoch = None;
         let own = self.base.sb.rid;
         self.see(view.clone());
         let newest = self.base.view.as_ref() == Some(&view);

@@ -122,7 +122,7 @@ impl Replica {
             epoch: base.sb.epoch,
             ver: primary.map_or(base.sb.hw.ver, |primary| primary.ver),
             consistent: base.sb.consistent,
-            strict: base.durably(|sb| sb.mode == model::MirrorMode::Strict) && !base.is_ahead_of_log(),
+            strict: base.durably(|sb| sb.mode == model::MirrorMode::Strict) && !base.exempt && !base.is_ahead_of_log(),
             failed: base.failed,
             linked: self.secondary.linked().is_some(),
             replicas: primary.map(|primary| replicas(primary, base)).unwrap_or_default(),

@@ -1,5 +1,6 @@
 //! The task that minds one replica: opens it, tells it what the log says of its disk, promotes it where the log has.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -194,6 +195,9 @@ impl Minder {
         let node = self.shared.config.node;
         let mut strict = self.shared.config.strict.clone();
         driver.event(Event::Strict(*strict.borrow_and_update()));
+        let mut exempt = self.shared.config.exempt.clone();
+        driver.event(Event::Exempt(*exempt.borrow_and_update()));
+        let mut postponed = BTreeSet::new();
         let mut told: Option<View> = None;
         let mut rates = None;
         let mut standby: Option<RunId> = None;
@@ -219,6 +223,12 @@ impl Minder {
             }
             let me = NodeLife { node, life };
             if let Some((instance, mirror)) = views::find(&state, self.disk) {
+                let nodes = mirror.replicas.values().map(|replica| replica.node);
+                let now: BTreeSet<_> = nodes.filter(|peer| state.exemptions.postpones_sync(node, *peer)).collect();
+                if now != postponed {
+                    postponed = now;
+                    driver.event(Event::PostponeSync(postponed.clone()));
+                }
                 let view = views::view(&state, self.disk);
                 if view.is_some() && view != told {
                     view.clone().into_iter().for_each(|view| driver.event(Event::View(view)));
@@ -229,7 +239,7 @@ impl Minder {
                     self.offer(driver, run);
                     if promoted != Some((mirror.epoch, life)) {
                         promoted = Some((mirror.epoch, life));
-                        barrier = Some(self.barrier().boxed()).into();
+                        barrier = Some(self.barrier(driver, mirror.epoch).boxed()).into();
                     }
                 }
                 let prepared = views::prepared_for(instance, me);
@@ -245,6 +255,7 @@ impl Minder {
                     std::future::pending::<()>().await;
                 },
                 Ok(()) = strict.changed() => driver.event(Event::Strict(*strict.borrow_and_update())),
+                Ok(()) = exempt.changed() => driver.event(Event::Exempt(*exempt.borrow_and_update())),
                 Some(state) = &mut barrier => {
                     barrier = None.into();
                     // If the disk has gone on meanwhile, the news of that is on its way.
@@ -267,12 +278,13 @@ impl Minder {
         }
     }
 
-    /// A state that was read with a barrier.
-    async fn barrier(&self) -> Arc<State> {
+    /// A state that was read with a barrier. Until there is one, the replica may serve `epoch` alone (protocol, 7.6).
+    async fn barrier(&self, driver: &Driver, epoch: Epoch) -> Arc<State> {
         loop {
             if let Some(state) = self.shared.authority.barrier().await {
                 return state;
             }
+            driver.event(Event::Unconfirmed(epoch));
             tokio::time::sleep(ASK_AGAIN).await;
         }
     }

@@ -78,6 +78,8 @@ pub struct KeeperConfig {
     pub lease: Lease,
     /// Whether all replicas are strict, whatever the log says (protocol, 7.3).
     pub strict: watch::Receiver<bool>,
+    /// Whether the node is exempt from its lease (protocol, 7.5).
+    pub exempt: watch::Receiver<bool>,
 }
 
 /// What everything of a keeper shares.
@@ -170,6 +172,7 @@ impl Keeper {
             run_dir: shared.config.run_dir.clone(),
             authority: shared.authority.clone(),
             strict: shared.config.strict.clone(),
+            exempt: shared.config.exempt.clone(),
             alone_after: engine.continue_alone.then(|| Duration::from_millis(engine.t_out_manual_ms)),
             removed: Mutex::default(),
         };
@@ -313,7 +316,7 @@ impl Keeper {
     }
 
     /// Waits until all replicas of this node are strict, durably; they were told so by [`KeeperConfig::strict`]. Those that
-    /// can't be used are none of which anybody is a member.
+    /// can't be used are skipped, unless they may hold writes that the other members lack.
     ///
     /// # Errors
     /// [`KeeperError::Late`]: not within that time; it may still happen.
@@ -330,7 +333,13 @@ impl Keeper {
             let strict = async {
                 let mut drivers = slot.driver.clone();
                 let mut progress = slot.progress.subscribe();
-                let unusable = |progress: &Progress| progress.failed.is_some() || progress.medium_failed;
+                let node = self.node();
+                let may_be_ahead = views::find(&state, disk).is_some_and(|(_, mirror)| {
+                    let is_primary = mirror.primary.is_some_and(|primary| primary.node == node);
+                    is_primary && mirror.is_member_on(node) && mirror.in_sync().len() > 1
+                });
+                let unusable =
+                    |progress: &Progress| !may_be_ahead && (progress.failed.is_some() || progress.medium_failed);
                 loop {
                     let opened = tokio::select! {
                         opened = drivers.wait_for(Option::is_some) => opened.ok().and_then(|driver| driver.clone()),

@@ -264,6 +264,7 @@ impl Lab {
             engine: self.engine.clone(),
             lease: Lease::new(it.until.subscribe(), || Duration::ZERO),
             strict: it.strict.subscribe(),
+            exempt: watch::channel(false).1,
         };
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let way = it.way.clone();

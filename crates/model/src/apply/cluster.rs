@@ -259,8 +259,9 @@ impl State {
         for id in off.iter().filter(|id| node != Some(**id)) {
             self.bury(*id);
         }
-        for node in self.nodes.values_mut() {
+        for (id, node) in &mut self.nodes {
             node.armed = false;
+            self.exemptions.remove(*id);
         }
         for instance in self.instances.values_mut() {
             instance.migration = None;

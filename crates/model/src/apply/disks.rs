@@ -427,10 +427,10 @@ impl State {
         }
     }
 
-    /// The node whose life ended while it served a disk in manual mode. It may have gone on alone without a word to the log
+    /// The node whose life ended while it served a disk in manual mode or exempt. It may have gone on alone without a word to the log
     /// (protocol, 7.2), so the other members prove nothing until it has been promoted again.
     pub fn may_be_ahead(&self, mirror: &Mirror) -> Option<NodeId> {
-        let last = mirror.primary.filter(|primary| self.is_void(*primary) && mirror.mode == MirrorMode::Manual)?;
+        let last = mirror.primary.filter(|primary| self.is_void(*primary) && self.may_write_alone(mirror))?;
         mirror.is_member_on(last.node).then_some(last.node)
     }
 

@@ -37,6 +37,9 @@ impl State {
             DiskTemplate::Plain => return Some("its disks are volumes that only its node has".into()),
             DiskTemplate::Diskless | DiskTemplate::SharedFile => return self.unfenced(instance),
         }
+        if let Some(why) = instance.owner.and_then(|owner| self.why_exempt(owner.node)) {
+            return Some(format!("{why}, so it may have writes that no other node has"));
+        }
         let mirrors = instance.disks.iter().map(|disk| disk.mirror.as_ref()).enumerate();
         for (index, mirror) in mirrors {
             let Some(mirror) = mirror else {
@@ -61,6 +64,9 @@ impl State {
     /// The same of an instance that nothing but its node's lease and guard keeps from running twice (class C).
     fn unfenced(&self, instance: &Instance) -> Option<String> {
         let owner = instance.owner.filter(|owner| !self.is_over(*owner))?;
+        if let Some(why) = self.why_exempt(owner.node) {
+            return Some(why);
+        }
         let unfenced = self.filled_beparams(&instance.beparams).get("ha_unfenced").and_then(ParamValue::as_bool);
         if unfenced == Some(true) {
             return None;
@@ -92,7 +98,7 @@ impl State {
     pub fn after_death(&self, node: NodeId) -> State {
         let mut next = self.clone();
         next.bury(node);
-        if let Some(node) = next.nodes.get_mut(&node) {
+        if let Some(node) = next.nodes.get_mut(&node).filter(|_| !self.exemptions.contains(node)) {
             node.off = node.sound_fence().is_some() || node.watchdog_s.is_some();
         }
         next
@@ -157,6 +163,9 @@ impl State {
         }
         if self.office.is_some_and(|office| office.node == id) {
             return refuse("is the master in office, which can't declare itself dead".into());
+        }
+        if self.exemptions.contains(id) && *evidence != Evidence::AssertedOff {
+            return refuse("is exempt from its lease: only an operator can declare it dead".into());
         }
         match evidence {
             Evidence::LeaseEnded { .. } if !node.armed => {
@@ -247,9 +256,12 @@ impl State {
             }
             instance.standby.take_if(|standby| standby.to.node == id);
         }
+        let is_exempt = self.exemptions.contains(id);
         for mirror in self.mirrors_mut() {
             let Some((rid, _)) = mirror.replica_on(id) else { continue };
-            if mirror.is_member(rid) && mirror.in_sync().len() > 1 {
+            // It may be the only member that has everything.
+            let may_be_ahead = is_exempt && mirror.primary.is_some_and(|primary| primary.node == id);
+            if mirror.is_member(rid) && mirror.in_sync().len() > 1 && !may_be_ahead {
                 mirror.leave(&[rid]);
                 mirror.touch(n);
             }
@@ -359,6 +371,7 @@ impl State {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.armed != armed) else { return };
         node.armed = armed;
         node.disarmings += u64::from(!armed);
+        self.exemptions.remove(id);
         self.settle_modes();
         self.record(at, Happening::Armed { node: id, armed });
     }

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod disks;
+mod exemptions;
 mod groups;
 mod instances;
 mod jobs;
@@ -70,6 +71,10 @@ impl State {
             Command::SetFence { node, fence } => self.set_fence(*node, fence.as_ref()),
             Command::Arm { node, life } => self.arm(*node, *life, at),
             Command::Disarm { node } => self.disarm(*node, at),
+            Command::Exempt { node, absent } => self.exempt(*node, absent, at),
+            Command::RevokeExemption { node } => self.revoke_exemption(*node),
+            Command::EndExemption { by, serial } => self.end_exemption(*by, *serial, at),
+            Command::SetHa(settings) => self.set_ha(*settings),
             Command::Note(what) => Ok(self.note(what, at)),
 
             Command::AddGroup { id, group } => self.add_group(*id, group, at),

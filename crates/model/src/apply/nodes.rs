@@ -221,6 +221,7 @@ impl State {
             )));
         }
         self.nodes.remove(&id);
+        self.exemptions.remove(id);
         if self.address_owner == Some(id) {
             self.address_owner = None;
         }

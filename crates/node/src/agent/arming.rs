@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use ha::guard::Protection;
 use hypervisor::Carrier;
 use model::{Instance, NodeId, ParamValue, RunId, State};
 use opcodes::{ErrorCode, Failure};
@@ -127,7 +128,7 @@ impl Arming {
     }
 }
 
-fn sync_folder(path: &std::path::Path) -> io::Result<()> {
+pub(super) fn sync_folder(path: &std::path::Path) -> io::Result<()> {
     match path.parent() {
         Some(folder) => std::fs::File::open(folder)?.sync_all(),
         None => Ok(()),
@@ -138,7 +139,7 @@ fn sync_folder(path: &std::path::Path) -> io::Result<()> {
 const LEASE: Duration = Duration::from_secs(5);
 
 impl Agent {
-    /// Gets ready to be armed. When this returns, this node keeps to leases and to strict disks, also after a crash.
+    /// Gets ready to be armed, or for the end of its exemption. When this returns, this node keeps to leases and to strict disks, also after a crash.
     pub(super) async fn arm(&self) -> Result<(), Failure> {
         let guard = &self.guard;
         let refused = |text: &str| Err(Failure::refused(ErrorCode::WrongState, text));
@@ -150,14 +151,21 @@ impl Agent {
         }
         let keeper = self.keeper()?;
         let Some(newest) = keeper.newest().await else { return refused("the replicated log can't be reached") };
+        self.exemption
+            .follow(&newest, keeper.node(), true)
+            .await
+            .map_err(|error| Failure::failed(format!("The end of this node's exemption can't be stored: {error}")))?;
+        if self.exemption.is_active() {
+            return refused("this node is exempt from its lease");
+        }
         self.store_ready(Ready::at(&newest, keeper.node())).await.map_err(|error| {
             Failure::failed(format!("It can't be made durable on this node that it is armed: {error}"))
         })?;
         keeper.all_strict(STORE).await.map_err(mirror_failed)?;
         let state = keeper.state();
         for (run, carrier) in self.here().await {
-            let protected = self.protects(&state, run).unwrap_or(true);
-            if let Err(error) = guard.register(run, carrier, protected).await
+            let protection = self.protection_of(&state, run).unwrap_or(Protection::Unfenced);
+            if let Err(error) = guard.register(run, carrier, protection).await
                 && self.runs().await.contains(&run)
             {
                 return Err(Failure::failed(format!("Run {run} can't be watched: {error}")));
@@ -182,6 +190,9 @@ impl Agent {
 
     /// Does what the state says of this node: it may have been disarmed without being told.
     pub(crate) async fn follow_arming(&self, state: &State, node: NodeId) {
+        if let Err(error) = self.exemption.follow(state, node, false).await {
+            tracing::error!(%error, "the change of this node's exemption can't be stored");
+        }
         let now = Ready::at(state, node);
         if state.nodes.get(&node).is_some_and(|own| own.armed) {
             if self.arming.get() < Some(now)
@@ -202,14 +213,23 @@ impl Agent {
         tokio::task::spawn_blocking(move || arming.store(ready)).await?
     }
 
-    /// Whether a run is to be stopped when the lease runs out; `None`: it is no instance's by this state.
-    fn protects(&self, state: &State, run: RunId) -> Option<bool> {
-        runs(state).find(|(it, _)| *it == run).map(|(_, instance)| self.guards(state, instance))
+    /// What happens to a run when the lease ends; `None`: it is no instance's by this state.
+    fn protection_of(&self, state: &State, run: RunId) -> Option<Protection> {
+        runs(state).find(|(it, _)| *it == run).map(|(_, instance)| self.protection(state, instance))
     }
 
-    fn guards(&self, state: &State, instance: &Instance) -> bool {
+    fn protection(&self, state: &State, instance: &Instance) -> Protection {
         let mirrored = !instance.disks.is_empty() && instance.disks.iter().all(|disk| disk.mirror.is_some());
-        (mirrored || counts_on_guard(state, instance)) && self.arming.is_strict()
+        match self.strongest_protection() {
+            Protection::Unfenced if mirrored => Protection::Mirrored,
+            Protection::Unfenced if counts_on_guard(state, instance) => Protection::Unfenced,
+            _ => Protection::None,
+        }
+    }
+
+    /// For a run whose instance is not known.
+    fn strongest_protection(&self) -> Protection {
+        if self.arming.is_strict() && !self.exemption.is_active() { Protection::Unfenced } else { Protection::None }
     }
 
     /// The runs of this node's hypervisors, with what carries them.
@@ -230,20 +250,20 @@ impl Agent {
         // In one pass: this is done for each entry of the log.
         let instances: BTreeMap<RunId, &Instance> = runs(state).filter(|(run, _)| all.contains(run)).collect();
         for (run, carrier) in here {
-            let known = || self.guard.is_protected(run).unwrap_or(self.arming.is_strict());
-            let protected = instances.get(&run).map_or_else(known, |instance| self.guards(state, instance));
-            self.guard.know(run, carrier, protected);
+            let known = || self.guard.protection(run).unwrap_or(self.strongest_protection());
+            let protection = instances.get(&run).map_or_else(known, |instance| self.protection(state, instance));
+            self.guard.know(run, carrier, protection);
         }
     }
 
     /// Has the guard watch a run before its guest goes on, and refuses that where it must not.
     pub(super) async fn before_it_runs(&self, run: RunId, carrier: Option<Carrier>) -> Result<(), Failure> {
-        let protected = match self.keeper() {
-            Ok(keeper) => self.protects(&keeper.state(), run).unwrap_or(self.arming.is_strict()),
-            Err(_) => false,
+        let protection = match self.keeper() {
+            Ok(keeper) => self.protection_of(&keeper.state(), run).unwrap_or(self.strongest_protection()),
+            Err(_) => Protection::None,
         };
-        let registered = self.guard.register(run, carrier, protected).await;
-        if !protected {
+        let registered = self.guard.register(run, carrier, protection).await;
+        if !protection.needs_lease() {
             return Ok(());
         }
         let text = match registered {

@@ -69,6 +69,11 @@ impl Agent {
         let mut node = |code: &str, text: String, warning: bool| {
             problems.push(Problem { code: code.into(), kind: "node".into(), name: String::new(), text, warning });
         };
+        if self.guard.is_outdated() {
+            let text = "its guard is older than its daemon, and kills guests that were paused for 60 s; \
+                        'systemctl restart cardume' replaces it, and guests keep running";
+            node("ENODEVERSION", text.into(), true);
+        }
         for name in &request.hypervisors {
             match self.hypervisor(name) {
                 Ok(driver) => {

@@ -5,6 +5,7 @@ mod backups;
 mod copy;
 mod disks;
 mod ends;
+mod exemption;
 mod exports;
 pub(crate) mod fencing;
 mod guests;
@@ -52,6 +53,7 @@ pub struct Agent {
     /// The connection to this node's guard, which has the lease.
     pub(crate) guard: Arc<GuardLink>,
     pub(crate) arming: Arc<Arming>,
+    pub(crate) exemption: exemption::OwnExemption,
     hypervisors: BTreeMap<&'static str, Arc<dyn Hypervisor>>,
     /// Mirrored disks, while this node is in a cluster.
     keeper: Mutex<Option<Arc<Keeper>>>,
@@ -128,6 +130,7 @@ impl Agent {
             }
         }
         Ok(Arc::new(Self {
+            exemption: exemption::OwnExemption::new(&config.state_dir),
             config,
             address: AddressKeeper::default(),
             guard,
@@ -280,6 +283,7 @@ impl Agent {
             Call::Send { .. }
             | Call::Verify(_)
             | Call::CaughtUp { .. }
+            | Call::Probe { .. }
             | Call::RequestCertificate
             | Call::TakeCertificate { .. }
             | Call::TakeApiCertificate { .. }

@@ -244,6 +244,7 @@ impl Daemon {
             engine: mirror::engine::Config::default(),
             lease: mirror::driver::Lease::new(self.agent.guard.lease(), crate::clock::boottime),
             strict: self.agent.arming.strict(),
+            exempt: self.agent.exemption.watch(),
         };
         Keeper::start(config, identity, Arc::new(DiskAuthority::new(member))).await
     }
@@ -269,6 +270,7 @@ impl Daemon {
         self.stop(inside).await;
         let forgotten = self.home.forget();
         self.agent.arming.read();
+        self.agent.exemption.forget().await;
         self.agent.guard.identify(None);
         forgotten
     }

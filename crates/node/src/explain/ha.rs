@@ -131,6 +131,9 @@ fn why_not(state: &State, known: &Known, id: NodeId) -> Option<String> {
     if !node.armed {
         return Some(format!("it is not armed: {}", known.why_unarmed(state, id)));
     }
+    if let Some(why) = state.why_exempt(id) {
+        return Some(why);
+    }
     if known.voters.len() < STRICT_VOTERS {
         return Some(format!("{} nodes have to vote for that, and {} does", STRICT_VOTERS, known.voters.len()));
     }
@@ -157,9 +160,10 @@ pub fn status(state: &State, known: &Known) -> Vec<NodeLease> {
         dead: node.dead && !node.left,
         left: node.left,
         armed: node.armed,
+        exempt: state.exemptions.contains(*id),
         age_ms: known.ages.get(id).map(|age| age.as_millis() as u64),
         note: match node.armed {
-            true => None,
+            true => state.why_exempt(*id),
             false if !node.vm_capable => Some("it runs no instances".into()),
             false => Some(known.why_unarmed(state, *id)),
         },

@@ -34,6 +34,8 @@ pub struct Known {
     rooms: BTreeMap<NodeId, Room>,
     /// How long ago the newest round began that could have granted a node its lease.
     ages: BTreeMap<NodeId, Duration>,
+    /// How much of its grace period a node has left.
+    grace: BTreeMap<NodeId, Duration>,
     /// Why nodes are not armed.
     unarmed: BTreeMap<NodeId, String>,
     /// Who votes.
@@ -50,6 +52,7 @@ impl Known {
             facts: BTreeMap::new(),
             rooms: office.failover().memory.rooms(),
             ages: nodes().filter_map(|id| Some((id, office.desk.age(id)?))).collect(),
+            grace: nodes().map(|id| (id, office.desk.grace_left(id))).collect(),
             unarmed: nodes().filter_map(|id| Some((id, office.failover().memory.why_unarmed(id)?))).collect(),
             voters: office.log().status().voters,
             times: office.desk.times(),

@@ -187,13 +187,23 @@ pub fn node(state: &State, known: &Known, id: NodeId) -> Vec<String> {
         now.push("It runs no instances.".into());
         return now;
     }
-    if node.armed {
+    if let Some(why) = state.why_exempt(id) {
+        now.push(format!(
+            "{why}. Its guests run without a majority. If it dies, 'gnt-node failover --ignore-consistency {name}' moves them."
+        ));
+    } else if node.armed {
         now.push(
             "It is armed: it stops its guests when its lease ends, so it is declared dead without an operator.".into(),
         );
     } else {
         let why = known.why_unarmed(state, id);
         now.push(format!("It is not armed, so only an operator can say that it is dead: {}", full(&why)));
+    }
+    if let Some(left) = known.grace.get(&id).filter(|left| !left.is_zero() && node.armed && !node.dead) {
+        now.push(format!(
+            "It is waited for {} more, because the majority has only just formed; 'cardume ha set --grace' shortens that.",
+            seconds(*left)
+        ));
     }
     match known.ages.get(&id) {
         Some(age) => now.push(format!("Its newest lease was granted {} ago.", seconds(*age))),

@@ -40,6 +40,15 @@ pub fn sentence(state: &State, record: &Record, before: &[&Record]) -> String {
         Happening::Armed { node: id, armed: false } => {
             format!("{} is not armed any more: only an operator can say that it is dead.", node(id))
         }
+        Happening::Exempted { node: id, absent } => format!(
+            "{} was exempted from its lease during the absence of {}: its guests run without a majority, and only an \
+             operator can declare it dead.",
+            node(id),
+            named(state, absent.iter().copied())
+        ),
+        Happening::ExemptionEnded { node: id } => {
+            format!("{} enforces its lease again, and its instances can be taken over automatically.", node(id))
+        }
         Happening::StateRepaired { node: id, index } => format!(
             "The cluster state on {} differed from the majority's at Raft log index {index}, and was replaced by it.",
             node(id)

@@ -41,6 +41,7 @@ impl Stage {
             facts: live.collect(),
             rooms: rooms.into(),
             ages: [1, 2, 3].map(|node| (NodeId(node), Duration::from_millis(120))).into(),
+            grace: BTreeMap::new(),
             unarmed: BTreeMap::new(),
             voters: [1, 2, 3].map(NodeId).into(),
             times: Times::default(),

@@ -73,6 +73,8 @@ fn about(what: &Happening) -> Option<(InstanceId, &str)> {
         | Happening::Halted { .. }
         | Happening::NodeJoined { .. }
         | Happening::Armed { .. }
+        | Happening::Exempted { .. }
+        | Happening::ExemptionEnded { .. }
         | Happening::StateRepaired { .. }
         | Happening::Founded { .. } => None,
     }
@@ -88,6 +90,8 @@ fn of_nodes(what: &Happening) -> Option<NodeId> {
         | Happening::Maintenance { node, .. }
         | Happening::NodeJoined { node, .. }
         | Happening::StateRepaired { node, .. }
+        | Happening::Exempted { node, .. }
+        | Happening::ExemptionEnded { node }
         | Happening::Armed { node, .. } => Some(*node),
         _ => None,
     }

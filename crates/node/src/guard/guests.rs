@@ -116,7 +116,8 @@ impl Guests {
                 Err(error) => return Err(format!("{carrier} can't be watched: {error}")),
             },
         };
-        let guest = Guest { may_be_stopped: watched.protected, watched: watched.clone(), grip };
+        let was_protected = known.is_some_and(|guest| guest.watched.protected || guest.may_be_stopped);
+        let guest = Guest { may_be_stopped: watched.protected || was_protected, watched: watched.clone(), grip };
         let before = self.guests.insert(watched.run, guest);
         if before.is_none_or(|before| before.watched != watched) {
             self.save();

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use ha::guard::Protection;
 use ha::{Now, Times};
 use hypervisor::{Carrier, Grip, Pidfd};
 use model::RunId;
@@ -17,7 +18,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::SOCKET;
-use super::wire::{ClusterAddress, Standing, Surroundings, ToDaemon, ToGuard, Watched, line};
+use super::wire::{ClusterAddress, Standing, Surroundings, ToDaemon, ToGuard, VERSION, Watched, line};
 use crate::clock::boottime;
 
 /// How often the daemon gives a sign of life.
@@ -73,6 +74,8 @@ struct Known {
     waiting: BTreeMap<u64, oneshot::Sender<Result<(), String>>>,
     /// When the guard last gave a sign of life.
     heard: Now,
+    /// The version of its messages, if it has named one.
+    version: Option<u32>,
 }
 
 struct Run {
@@ -103,6 +106,11 @@ impl GuardLink {
     /// Whether a guard answers.
     pub fn connected(&self) -> bool {
         *self.connected.borrow()
+    }
+
+    /// Whether the guard is of an older version than this daemon, and so ignores some of what it is told.
+    pub fn is_outdated(&self) -> bool {
+        self.connected() && self.lock().version < Some(VERSION)
     }
 
     /// Until when the node's lease lasts, by [`boottime`]; past if it has none. It ends without a word: compare it with
@@ -139,7 +147,7 @@ impl GuardLink {
     }
 
     /// Has the guard watch a run, and returns when it does. `carrier` is `None` for a run that nothing carries (the fake
-    /// hypervisor's). Repeatable; also to change `protected`: whether it is to be stopped when the lease runs out.
+    /// hypervisor's). Repeatable; also to change `protection`.
     ///
     /// The run is known from now on even if there is no guard now: it is registered with the next one.
     ///
@@ -149,9 +157,9 @@ impl GuardLink {
         self: &Arc<Self>,
         run: RunId,
         carrier: Option<Carrier>,
-        protected: bool,
+        protection: Protection,
     ) -> Result<(), GuardError> {
-        answered(self.send(Watched { run, carrier, protected })?).await
+        answered(self.send(Watched::new(run, carrier, protection))?).await
     }
 
     /// Has the guard put the cluster's address on this node, as on that of the master of `term`.
@@ -177,8 +185,8 @@ impl GuardLink {
     }
 
     /// The same without waiting, where something of it is news: for runs that go on whatever the guard says.
-    pub(crate) fn know(self: &Arc<Self>, run: RunId, carrier: Option<Carrier>, protected: bool) {
-        let watched = Watched { run, carrier, protected };
+    pub(crate) fn know(self: &Arc<Self>, run: RunId, carrier: Option<Carrier>, protection: Protection) {
+        let watched = Watched::new(run, carrier, protection);
         let is_news = self.lock().runs.get(&run).is_none_or(|known| known.watched != watched);
         if is_news {
             // With the next guard, if there is none.
@@ -186,9 +194,9 @@ impl GuardLink {
         }
     }
 
-    /// How a run was registered last: whether it is protected.
-    pub(crate) fn is_protected(&self, run: RunId) -> Option<bool> {
-        self.lock().runs.get(&run).map(|known| known.watched.protected)
+    /// How a run was registered last.
+    pub(crate) fn protection(&self, run: RunId) -> Option<Protection> {
+        self.lock().runs.get(&run).map(|known| known.watched.protection())
     }
 
     /// Forgets the runs that are not among these and not carried by a process, whose end is seen without being told.
@@ -249,7 +257,9 @@ impl GuardLink {
     fn greet(&self, out: mpsc::UnboundedSender<ToGuard>) {
         let mut known = self.lock();
         known.heard = boottime();
-        // First, so that the guard asks for a lease while it takes the rest.
+        known.version = None;
+        let _ = out.send(ToGuard::Hello(VERSION));
+        // Before the runs, so that the guard asks for a lease while it takes the rest.
         let _ = out.send(ToGuard::Tick(*self.standing.borrow()));
         let _ = out.send(ToGuard::Surroundings(self.around.borrow().clone()));
         known.out = Some(out);
@@ -269,6 +279,7 @@ impl GuardLink {
         let mut known = self.lock();
         known.heard = boottime();
         match message {
+            ToDaemon::Hello(version) => known.version = Some(version),
             ToDaemon::Lease(until) => {
                 if boottime() < until {
                     // It was only late: what was stopped in its place is its own again, and goes on with the next lease.

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ha::guard::{Effect, Event, Guard};
+use ha::guard::{Effect, Event, Guard, Protection};
 use ha::message::{Answer, Renew};
 use ha::{Now, Times};
 use hypervisor::Grip;
@@ -153,7 +153,7 @@ async fn lock(config: &GuardConfig) -> Result<File, GuardStartError> {
 fn rehearse(times: Times) {
     let (now, mut out) = (boottime(), Vec::new());
     let mut machine = Guard::new(times, now);
-    machine.step(now, Event::Register { run: RunId(1), protected: true }, &mut out);
+    machine.step(now, Event::Register { run: RunId(1), protection: Protection::Unfenced }, &mut out);
     machine.step(now + times.park, Event::Tick, &mut out);
     let own = i32::try_from(std::process::id()).ok().and_then(|pid| hypervisor::ProcessId::of(pid).ok());
     if let Some(Ok(Some(process))) = own.map(|own| own.open()) {
@@ -263,6 +263,7 @@ impl Process {
 
     async fn hear(&mut self, said: ToGuard) {
         match said {
+            ToGuard::Hello(_) => self.tell(ToDaemon::Hello(super::wire::VERSION)),
             ToGuard::Tick(standing) => {
                 let identity = self.guests.identify(standing).map(ha::guard::Identity::from);
                 if let Some(identity) = identity {
@@ -290,13 +291,13 @@ impl Process {
 
     /// Watches a run; it is stopped already when this returns, if it must not go on.
     async fn watch(&mut self, watched: Watched) -> Result<(), String> {
-        let Watched { run, protected, .. } = watched;
+        let (run, protection) = (watched.run, watched.protection());
         if self.guests.is_another(&watched) {
             // The end of the first one was not seen yet.
             self.step(Event::Ended(run)).await;
         }
         self.guests.add(watched)?;
-        self.step(Event::Register { run, protected }).await;
+        self.step(Event::Register { run, protection }).await;
         Ok(())
     }
 

@@ -94,7 +94,8 @@ async fn daemon(dir: &Path) {
     link.surround(Surroundings { nodes: BTreeMap::from([(MASTER, orders.master)]), address: None });
     link.identify(Some(ha::guard::Identity { inc: Incarnation::default(), node: NODE, life: LIFE }));
     for (run, process, protected) in orders.runs {
-        link.know(run, Some(process.into()), protected);
+        let protection = if protected { ha::guard::Protection::Mirrored } else { ha::guard::Protection::None };
+        link.know(run, Some(process.into()), protection);
     }
     std::future::pending::<()>().await;
 }

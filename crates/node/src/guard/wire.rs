@@ -4,14 +4,26 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use ha::Now;
+use ha::guard::Protection;
 use hypervisor::Carrier;
 use model::{Incarnation, Life, NodeId, RunId};
 use serde::{Deserialize, Serialize};
+
+/// The version of these messages. A guard starts whichever daemon is installed, so the two may differ; each has to work with
+/// every older one.
+///
+/// | version | adds |
+/// |---|---|
+/// | 1 | the first release, which ignores [`ToGuard::Hello`] |
+/// | 2 | [`Watched::mirrored`] |
+pub(super) const VERSION: u32 = 2;
 
 /// Said by the daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum ToGuard {
+    /// The first line, with the daemon's [`VERSION`]; answered by [`ToDaemon::Hello`].
+    Hello(u32),
     /// It lives, and knows that of the node; answered by [`ToDaemon::Lease`].
     Tick(Standing),
     /// Whom the guard may have to ask.
@@ -41,6 +53,8 @@ pub(super) enum ToGuard {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum ToDaemon {
+    /// The guard's [`VERSION`].
+    Hello(u32),
     /// It lives, and the lease lasts until then.
     Lease(Now),
     /// What became of a request.
@@ -96,6 +110,23 @@ pub(super) struct Watched {
     pub carrier: Option<Carrier>,
     /// It is to be stopped when the lease runs out.
     pub protected: bool,
+    /// It may stay paused without a time limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub mirrored: bool,
+}
+
+impl Watched {
+    pub fn new(run: RunId, carrier: Option<Carrier>, protection: Protection) -> Self {
+        Self { run, carrier, protected: protection.needs_lease(), mirrored: protection == Protection::Mirrored }
+    }
+
+    pub fn protection(&self) -> Protection {
+        match (self.protected, self.mirrored) {
+            (false, _) => Protection::None,
+            (true, true) => Protection::Mirrored,
+            (true, false) => Protection::Unfenced,
+        }
+    }
 }
 
 /// The guard's way to the master, and what it may have to take off the node.
@@ -135,7 +166,7 @@ mod tests {
             nodes: BTreeMap::from([(NodeId(1), ([10, 0, 0, 5], 5081).into())]),
             address: Some(ClusterAddress { address: [10, 0, 0, 1].into(), netmask: 32, netdev: "br0".into() }),
         };
-        let watched = Watched { run: RunId(7), carrier: None, protected: true };
+        let watched = Watched::new(RunId(7), None, Protection::Mirrored);
         for message in [
             ToGuard::Tick(Standing::Inside(As { inc: Incarnation::default(), node: NodeId(1), life: Life(3) })),
             ToGuard::Tick(Standing::Unknown),

@@ -80,6 +80,16 @@ impl Desk {
         self.grants().age(node, boottime())
     }
 
+    /// See [`Grants::has_lapsed`].
+    pub fn has_lapsed(&self, node: NodeId) -> bool {
+        self.grants().has_lapsed(node, boottime())
+    }
+
+    /// See [`Grants::grace_left`].
+    pub fn grace_left(&self, node: NodeId) -> Duration {
+        self.grants().grace_left(node, boottime())
+    }
+
     /// Whether everything that older masters granted has ended (L6).
     pub fn is_settled(&self) -> bool {
         // A node that there never was got nothing from this one.
@@ -113,12 +123,17 @@ impl Desk {
         let mut views = member.log.watch_configuration();
         let mut statuses = member.log.watch_status();
         let mut standings = None;
+        let mut grace = None;
         let mut voters = Vec::new();
         let mut waiting = Waiting::default();
         let mut asked = JoinSet::new();
         loop {
             let mut effects = Vec::new();
             {
+                let grace_s = views.borrow().state.ha_settings.grace_s;
+                if grace.replace(grace_s) != Some(grace_s) {
+                    self.step(Event::Grace(Duration::from_secs(grace_s.into())), &mut effects);
+                }
                 let now_standing = standings_in(&views.borrow_and_update().state);
                 if standings.as_ref() != Some(&now_standing) {
                     self.step(Event::Nodes(now_standing.clone()), &mut effects);
@@ -222,18 +237,23 @@ impl Desk {
 
     fn fence(&self, voters: &BTreeSet<NodeId>, member: &Arc<Member>, asked: &mut JoinSet<()>) {
         let fence = Fence { inc: self.incarnation, term: self.term };
-        let fenced = |voter, fenced: Fenced| Event::Fenced { voter, age: Duration::from_millis(fenced.age_ms) };
+        let fenced = |voter, fenced: Fenced| {
+            let answer = Event::Fenced { voter, age: Duration::from_millis(fenced.age_ms) };
+            fenced.cold.then_some(Event::ColdVoter).into_iter().chain([answer])
+        };
         for voter in voters.iter().copied() {
             if voter == member.id {
                 let own = member.voting.fence(member.incarnation(), &member.log.status(), &fence, boottime());
-                own.into_iter().for_each(|own| self.tell(fenced(voter, own)));
+                own.into_iter().flat_map(|own| fenced(voter, own)).for_each(|event| self.tell(event));
                 continue;
             }
             let (inbox, within) = (self.inbox.clone(), self.patience());
             let call = ask::<_, Option<Fenced>>(Arc::clone(member), voter, FENCE_PATH, fence, within);
             asked.spawn(async move {
                 if let Some(Some(answer)) = call.await {
-                    let _ = inbox.send(Word::Event(fenced(voter, answer))).await;
+                    for event in fenced(voter, answer) {
+                        let _ = inbox.send(Word::Event(event)).await;
+                    }
                 }
             });
         }
@@ -285,8 +305,8 @@ async fn until(due: Option<Now>) {
 
 /// The nodes, as leases see them.
 fn standings_in(state: &State) -> BTreeMap<NodeId, Standing> {
-    // The master in office can't declare itself dead.
-    let other = |id: NodeId| state.office.is_none_or(|office| office.node != id);
+    // The master can't declare itself dead, nor an exempt node.
+    let other = |id: NodeId| state.office.is_none_or(|office| office.node != id) && !state.exemptions.contains(id);
     let standing =
         |id: NodeId, node: &model::Node| Standing { life: node.life, dead: node.dead, armed: node.armed && other(id) };
     state.nodes.iter().map(|(id, node)| (*id, standing(*id, node))).collect()

@@ -44,7 +44,7 @@ impl Voting {
         let inner = self.current(status, now);
         let promises = inner.votes && asked.inc == own;
         let age = promises.then(|| inner.voter.fence(asked.term, status.term, now)).flatten()?;
-        Some(Fenced { age_ms: age.as_millis() as u64 })
+        Some(Fenced { age_ms: age.as_millis() as u64, cold: inner.voter.is_cold(asked.term) })
     }
 
     fn current(&self, status: &Status, now: Now) -> MutexGuard<'_, Inner> {

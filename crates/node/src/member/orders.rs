@@ -49,6 +49,7 @@ impl Member {
             Call::Verify(request) => {
                 Ok(Reply::Problems([self.agent.verify(&request).await?, self.certificates.problems(now())].concat()))
             }
+            Call::Probe { node } => self.probe(node).await.map(|()| Reply::Done),
             Call::RequestCertificate => self.certificates.request(&self.name()).map(Reply::Request),
             Call::TakeCertificate { certificate } => self.certificates.take(&certificate).map(|()| Reply::Done),
             Call::TakeApiCertificate { file } => self.certificates.take_api(file.as_ref()).map(|()| Reply::Done),
@@ -75,6 +76,18 @@ impl Member {
                 }
                 self.agent.carry_out(call).await
             }
+        }
+    }
+
+    /// Succeeds if another node's daemon answers within a lease, whatever it answers.
+    async fn probe(&self, node: model::NodeId) -> Result<(), Failure> {
+        let address = self.address_of(node).ok_or_else(|| Failure::unknown("Node", node))?;
+        let (ping, timeout) = (self.letter(Call::Ping), crate::config::address_lease(&self.state()));
+        let answer: Result<Result<Reply, Failure>, _> =
+            self.client.call_json(node.0, address, rpc::Lane::Control, super::AGENT_PATH, &ping, timeout).await;
+        match answer {
+            Ok(_) | Err(rpc::CallError::Refused { .. }) => Ok(()),
+            Err(error) => Err(Failure::failed(crate::chain(&error))),
         }
     }
 

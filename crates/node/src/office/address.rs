@@ -73,7 +73,10 @@ impl Office {
     /// itself, its daemon or its guard. One whose guard was never armed has dropped it by itself after a time.
     async fn has_dropped_address(&self, state: &State, cluster: &model::Cluster, old: NodeId, since: Instant) -> bool {
         let gone = |state: &State| state.nodes.get(&old).is_none_or(|node| node.dead);
-        if gone(state) || self.desk.without_address(old) >= self.term {
+        let armed = state.nodes.get(&old).is_some_and(|node| node.armed);
+        // Its guard has dropped it with the lease, also where the node is exempt or within its grace period.
+        let lapsed = armed && self.desk.has_lapsed(old);
+        if gone(state) || lapsed || self.desk.without_address(old) >= self.term {
             return true;
         }
         let call =
@@ -84,7 +87,6 @@ impl Office {
             // It is declared dead while it is asked.
             dead = views.wait_for(|view| gone(&view.state)) => dead.is_ok(),
         };
-        let armed = state.nodes.get(&old).is_some_and(|node| node.armed);
         dropped || !armed && since.elapsed() >= address_lease(state) + ADDRESS_SLACK
     }
 }

@@ -19,7 +19,8 @@ use ha::Times;
 use jobs::agent::{Call, Reply};
 use jobs::locks::LockRow;
 use jobs::{Runner, World};
-use model::{Applied, ClusterChange, Command, Incarnation, JobId, NodeId, Proposal, State, voters};
+use model::{Applied, ClusterChange, Command, HaSettings, Incarnation, JobId, NodeId, Proposal, State, voters};
+use opcodes::wire::ExemptAfter;
 use opcodes::{ErrorCode, Failure};
 use rpc::Envelope;
 use tokio::sync::{Mutex, mpsc};
@@ -265,6 +266,28 @@ impl Office {
         let change = ClusterChange { ha: Some(on), ..ClusterChange::default() };
         self.submit(vec![Command::ModifyCluster(change)]).await?;
         if on { Ok(()) } else { self.failover().disarm_all().await }
+    }
+
+    /// Changes the settings of automatic failover that are given, and returns all of them.
+    ///
+    /// # Errors
+    /// A value is out of range, or the change could not be committed.
+    pub(crate) async fn set_ha(
+        &self,
+        grace_s: Option<u32>,
+        exempt: Option<ExemptAfter>,
+    ) -> Result<HaSettings, Failure> {
+        let old = self.member.state().ha_settings;
+        let exempt_after_s = match exempt {
+            Some(ExemptAfter::Seconds(seconds)) => Some(seconds),
+            Some(ExemptAfter::Never) => None,
+            None => old.exempt_after_s,
+        };
+        let new = HaSettings { grace_s: grace_s.unwrap_or(old.grace_s), exempt_after_s };
+        if new != old {
+            self.submit(vec![Command::SetHa(new)]).await?;
+        }
+        Ok(new)
     }
 
     /// What its jobs have locked and wait for.

@@ -191,6 +191,10 @@ impl Master for Office {
         self.desk.is_served(node)
     }
 
+    fn is_awaited(&self, node: NodeId) -> bool {
+        !self.desk.grace_left(node).is_zero()
+    }
+
     fn votes(&self) -> Votes {
         let status = self.log().status();
         Votes { count: status.voters.len(), joint: status.joint }

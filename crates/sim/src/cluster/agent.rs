@@ -118,7 +118,14 @@ impl World {
             Call::Ping | Call::CheckInstance { .. } | Call::TakeFrames { .. } => {}
             Call::RunHooks { .. } => return Ok(Reply::Hooks(Vec::new())),
             Call::Facts { .. } => return Ok(Reply::Facts(Box::new(self.facts(node)))),
-            Call::Arm => self.arm(node)?,
+            Call::Probe { node: other } => {
+                let reaches = self.are_linked(node, index(*other)) && self.is_awake(index(*other));
+                demand(reaches && !self.plan.has(Flaw::ProbesFail), "it does not answer")?;
+            }
+            Call::Arm => {
+                barrier?;
+                self.arm(node)?;
+            }
             Call::StandBy { spec, run } => {
                 let disk = disk_named(spec.id);
                 self.is_given(node, *run, self.instance(node, disk).standby.map(|it| (it.to, it.run)))?;
@@ -222,9 +229,10 @@ impl World {
 
     /// Gets ready to be declared dead (7.3).
     fn arm(&mut self, node: usize) -> Attempt {
-        if self.plan.has(Flaw::ArmedBeforeItKnows) {
+        if self.plan.has(Flaw::ArmedBeforeItKnows) || self.plan.has(Flaw::KeepsExemption) {
             return Ok(());
         }
+        demand(!self.machines[node].mark.exempt, "it is exempt")?;
         demand(self.has_lease(node), "it has no lease yet")?;
         self.become_strict(node);
         let mut replicas = self.machines[node].stores.values().filter_map(|store| store.replica.as_ref());
@@ -262,7 +270,7 @@ impl World {
     /// The guard knows a run, and the node has a lease, if it needs one (L8).
     fn is_guarded(&mut self, node: usize, run: RunId) -> Attempt {
         let guarded = self.register(node, run) && self.has_lease(node);
-        wait(guarded || !self.machines[node].strict, "this node has no lease now", MASTER)
+        wait(guarded || !self.protection(node).needs_lease(), "this node has no lease now", MASTER)
     }
 
     /// `cont`.

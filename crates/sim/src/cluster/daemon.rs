@@ -1,9 +1,10 @@
 //! The daemon: it votes, follows the log, has the replicas, and looks after guests.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ha::Now;
-use ha::guard::Identity;
+use ha::exemption::Mark;
+use ha::guard::{Identity, Protection};
 use ha::message::{Answer, Confirm, Fence, Renew};
 use ha::voter::Voter;
 use jobs::CallError;
@@ -16,6 +17,7 @@ use crate::cluster::guest::Guest;
 use crate::cluster::members::node_id;
 use crate::cluster::node::{Input, Local, Role, Signal};
 use crate::cluster::office::Office;
+use crate::cluster::plan::Flaw;
 use crate::cluster::raft::Outcome;
 use crate::cluster::world::{Ev, World};
 
@@ -42,8 +44,8 @@ pub enum Message {
     Confirmed(Confirm),
     /// A master asks after older ones.
     Fence(Fence),
-    /// A voter answers.
-    Fenced(Fence, Now),
+    /// A voter answers; whether it has confirmed no older master since it started.
+    Fenced(Fence, Now, bool),
     /// A master's order.
     Order(Box<Order>),
     /// The answer to the order of that number.
@@ -82,7 +84,7 @@ pub struct Daemon {
     /// When the guard was last heard.
     guard_heard: u64,
     /// Runs that the guard has acknowledged; of the guard in this start.
-    registered: (u64, BTreeSet<RunId>),
+    registered: (u64, BTreeMap<RunId, Protection>),
     /// From where on the log is behind nothing that was committed before this daemon started.
     barrier: Option<usize>,
     /// When it may join again.
@@ -106,7 +108,7 @@ impl Daemon {
             until: Now::ZERO,
             lease: false,
             guard_heard: now,
-            registered: (0, BTreeSet::new()),
+            registered: (0, BTreeMap::new()),
             barrier: None,
             join_at: 0,
             proposals: BTreeSet::new(),
@@ -162,11 +164,11 @@ impl World {
         match local {
             Local::Guard => daemon.guard_heard = now,
             Local::Lease(until) => daemon.until = until,
-            Local::Registered(run) => {
+            Local::Registered(run, protection) => {
                 if daemon.registered.0 != guard {
-                    daemon.registered = (guard, BTreeSet::new());
+                    daemon.registered = (guard, BTreeMap::new());
                 }
-                daemon.registered.1.insert(run);
+                daemon.registered.1.insert(run, protection);
             }
             _ => {}
         }
@@ -196,7 +198,8 @@ impl World {
                 let Some(daemon) = self.daemon(node) else { return };
                 if let Some(age) = daemon.voter.fence(fence.term, term, now) {
                     let age = Now::from_millis(age.as_millis() as u64);
-                    self.send(node, from, Role::Daemon, Message::Fenced(fence, age));
+                    let cold = daemon.voter.is_cold(fence.term);
+                    self.send(node, from, Role::Daemon, Message::Fenced(fence, age, cold));
                 }
             }
             Message::Order(order) => self.agent_hears(node, from, *order),
@@ -248,6 +251,11 @@ impl World {
             daemon.barrier = Some(barrier);
         }
         self.watch_guard(node);
+        if self.plan.has(Flaw::ExemptsItself) {
+            let soon = self.clock(node) + self.times.renew * 3;
+            let is_ending = self.daemon(node).is_some_and(|daemon| !daemon.until.is_zero() && daemon.until < soon);
+            self.machines[node].mark.exempt |= is_ending;
+        }
         self.apply_lease(node);
         self.live(node);
         self.mind_disks(node);
@@ -276,7 +284,7 @@ impl World {
         daemon.guard_heard = now;
         self.note(|| format!("node {node}: the guard is silent"));
         let runs: Vec<RunId> =
-            self.machines[node].guests.keys().copied().filter(|_| self.machines[node].strict).collect();
+            self.machines[node].guests.keys().copied().filter(|_| self.protection(node).needs_lease()).collect();
         self.signal(node, runs, Signal::Stop);
         self.kill(node, Role::Guard);
         let delay = self.rng.range(10_000, 100_000);
@@ -298,6 +306,7 @@ impl World {
         if self.raft.members[node].state.nodes.get(&node_id(node)).is_some_and(|it| it.armed) {
             self.become_strict(node);
         }
+        self.follow_exemption(node);
         self.show_disks(node);
         self.office_sees(node);
     }
@@ -360,10 +369,29 @@ impl World {
         }
     }
 
+    /// The node adopts what its state says of its exemption, unless it knows something newer (E3).
+    fn follow_exemption(&mut self, node: usize) {
+        let state = &self.raft.members[node].state;
+        let (seen, known) = (Mark::of(state.incarnation.n, &state.exemptions, node_id(node)), self.machines[node].mark);
+        if seen > known && !(known.exempt && self.plan.has(Flaw::KeepsExemption)) {
+            self.machines[node].mark = seen;
+            self.every_disk(node, |_| Event::Exempt(seen.exempt));
+        }
+    }
+
+    /// What happens to the node's guests when its lease ends.
+    pub fn protection(&self, node: usize) -> Protection {
+        let machine = &self.machines[node];
+        if machine.strict && !machine.mark.exempt { Protection::Mirrored } else { Protection::None }
+    }
+
     /// Tells the guard of a run that it is to protect, unless it knows. Whether it does.
     pub fn register(&mut self, node: usize, run: RunId) -> bool {
         let guard = self.machines[node].guard.as_ref().map(|process| process.start);
-        let knows = |daemon: &mut Daemon| Some(daemon.registered.0) == guard && daemon.registered.1.contains(&run);
+        let protection = self.protection(node);
+        let knows = |daemon: &mut Daemon| {
+            Some(daemon.registered.0) == guard && daemon.registered.1.get(&run) == Some(&protection)
+        };
         let known = self.daemon(node).is_some_and(knows);
         if !known && self.machines[node].strict {
             self.tell(node, Role::Guard, Local::Register(run));

@@ -8,19 +8,22 @@ use mirror::engine::{
     Micros, Notice, Opening, Outcome, ProposalId, Replica, StoreKind, Stored, Superblock, View,
 };
 use mirror::wire::Content;
-use model::{Command, Epoch, Life, Mirror, NodeLife, Rejection, State, Version};
+use model::{Command, Epoch, Life, Mirror, NodeId, NodeLife, Rejection, State, Version};
 
 use crate::cluster::daemon::Token;
 use crate::cluster::invariants;
 use crate::cluster::links::{End, Parcel};
 use crate::cluster::members::{disk_id, index, instance_id, node_id};
 use crate::cluster::node::{Disks, Input, Role};
+use crate::cluster::plan::Flaw;
 use crate::cluster::world::{Ev, World};
 use crate::medium::Medium;
 use crate::trace::brief;
 
 /// Bytes of an extent of the activity log: a quarter of a disk.
 const EXTENT: u64 = 8192;
+/// How long a daemon waits for a read barrier, microseconds; as in `node::authority`.
+const BARRIER_TIMEOUT: u64 = 2_500_000;
 
 /// An I/O or a store that is under way.
 #[derive(Debug)]
@@ -112,6 +115,8 @@ impl World {
             extents_ahead: 0,
             t_rest_ms: 500,
             t_out_manual_ms: 1_500,
+            #[cfg(feature = "mutants")]
+            mutant: self.plan.has(Flaw::ResumeTrustsView).then_some(mirror::engine::Mutant::ResumeTrustsView),
             ..Config::default()
         }
     }
@@ -146,7 +151,8 @@ impl World {
             crate::cluster::guest::resend(self, node, disk);
         }
         self.every_disk(node, |_| Event::Lease(false));
-        let strict = self.machines[node].strict;
+        let (strict, exempt) = (self.machines[node].strict, self.machines[node].mark.exempt);
+        self.every_disk(node, |_| Event::Exempt(exempt));
         self.every_disk(node, |_| Event::Strict(strict));
         self.show_disks(node);
     }
@@ -199,7 +205,19 @@ impl World {
     /// Replicas see the newest state.
     pub fn show_disks(&mut self, node: usize) {
         let disks: Vec<usize> = self.machines[node].stores.keys().copied().collect();
+        let state = &self.raft.members[node].state;
+        let postpones = |peer: &NodeId| state.exemptions.postpones_sync(node_id(node), *peer);
+        let postponed: BTreeSet<NodeId> = state
+            .nodes
+            .keys()
+            .copied()
+            .filter(|peer| postpones(peer) && !self.plan.has(Flaw::SyncsWhileExempt))
+            .collect();
+        let was_ever_exempt = state.exemptions.serial() > 0;
         for disk in disks {
+            if was_ever_exempt {
+                self.disk_takes(node, disk, Event::PostponeSync(postponed.clone()));
+            }
             if let Some(view) = self.view(node, disk) {
                 self.disk_takes(node, disk, Event::View(view));
             }
@@ -208,12 +226,19 @@ impl World {
 
     /// As the keeper does it: a replica is promoted once in each epoch and life that the state gives it, behind a barrier.
     pub fn mind_disks(&mut self, node: usize) {
-        let Some(own) = self.living(node).filter(|_| self.is_current(node)) else { return };
+        let Some(own) = self.living(node) else { return };
+        let is_current = self.is_current(node);
+        if !is_current && self.now < self.machines[node].served.1 + BARRIER_TIMEOUT {
+            return;
+        }
         let (committed, applied) = (self.committed(), self.raft.members[node].applied);
         for disk in 0..self.plan.disks {
             let mine = mirror_in(&self.raft.members[node].state, disk).filter(|mirror| mirror.primary == Some(own));
             let (Some(mirror), Some(store)) = (mine, self.machines[node].stores.get_mut(&disk)) else { continue };
-            if store.promoted.replace((mirror.epoch, own.life)) != Some((mirror.epoch, own.life)) {
+            if !is_current {
+                let epoch = mirror.epoch;
+                self.disk_takes(node, disk, Event::Unconfirmed(epoch));
+            } else if store.promoted.replace((mirror.epoch, own.life)) != Some((mirror.epoch, own.life)) {
                 store.barrier = Some(committed);
             } else if store.barrier.take_if(|barrier| applied >= *barrier).is_some()
                 && let Some(view) = self.view(node, disk)

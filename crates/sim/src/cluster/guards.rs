@@ -1,9 +1,9 @@
 //! The guard's process: what `ha::guard` decides is carried out.
 
-use ha::guard::{Effect, Event, Guard, Identity};
+use ha::guard::{Effect, Event, Guard, Identity, Protection};
 use ha::message::{Answer, Renew};
 use model::RunId;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::daemon::Message;
 use crate::cluster::members::index;
@@ -25,7 +25,7 @@ pub struct Watchman {
 #[derive(Clone, Default)]
 pub struct Notes {
     /// Runs that it was told of.
-    pub runs: BTreeSet<RunId>,
+    pub runs: BTreeMap<RunId, Protection>,
     /// As whom it asks; what its daemon has told it.
     pub identity: Option<Identity>,
 }
@@ -42,8 +42,8 @@ impl World {
     /// It goes on with what the one before it watched.
     pub fn guard_resumes(&mut self, node: usize) {
         let Notes { runs, identity } = self.machines[node].notes.clone();
-        for run in runs {
-            self.guard_learns(node, Event::Register { run, protected: true });
+        for (run, protection) in runs {
+            self.guard_learns(node, Event::Register { run, protection });
         }
         self.guard_learns(node, Event::Daemon(identity));
     }
@@ -63,8 +63,10 @@ impl World {
                 Event::Daemon(identity.or(self.machines[node].notes.identity))
             }
             Input::Local(Local::Register(run)) => {
-                self.tell(node, Role::Daemon, Local::Registered(run));
-                Event::Register { run, protected: true }
+                // Read on arrival: the real socket keeps messages in order, and `tell` does not.
+                let protection = self.protection(node);
+                self.tell(node, Role::Daemon, Local::Registered(run, protection));
+                Event::Register { run, protection }
             }
             Input::Local(Local::Ended(run)) => Event::Ended(run),
             Input::Local(Local::Address(term)) => return self.put_address_on(node, term),
@@ -79,8 +81,8 @@ impl World {
         let machine = &mut self.machines[node];
         let Some(process) = &mut machine.guard else { return };
         match &event {
-            Event::Register { run, .. } => {
-                machine.notes.runs.insert(*run);
+            Event::Register { run, protection } => {
+                machine.notes.runs.insert(*run, *protection);
                 process.it.doubtful.insert(*run);
             }
             Event::Ended(run) => {

@@ -101,6 +101,8 @@ pub fn founding<E>(
         node: new_node(0),
     }])?;
     run(vec![Command::TakeOffice { node: node_id(0), term }])?;
+    run(vec![Command::SetLevel { level: model::Level::MAX, stamped: [node_id(0)].into() }])?;
+    run(vec![Command::SetHa(plan.settings)])?;
     for node in 1..plan.kinds.len() {
         let token = Uuid::from_u128(0x7000 + node as u128);
         let (node, expires) = (new_node(node), Timestamp(9));

@@ -23,6 +23,8 @@ mod office;
 mod operator;
 mod plan;
 mod port;
+#[cfg(test)]
+mod quorum;
 mod raft;
 #[cfg(test)]
 mod scenarios;

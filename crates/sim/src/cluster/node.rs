@@ -47,10 +47,10 @@ pub enum Input {
 pub enum Local {
     /// The daemon lives, and says who the node is.
     Daemon(Option<ha::guard::Identity>),
-    /// A run is there; it is protected.
+    /// A run is there, to be protected as the node's runs are.
     Register(RunId),
     /// It is known to the guard.
-    Registered(RunId),
+    Registered(RunId, ha::guard::Protection),
     /// A guest's process has ended: what the guard sees by itself.
     Ended(RunId),
     /// The guard lives.
@@ -125,6 +125,8 @@ pub struct Machine {
     pub guests: BTreeMap<RunId, Guest>,
     /// It has said that it is ready to be armed; durable.
     pub strict: bool,
+    /// What it knows of its exemption; durable.
+    pub mark: ha::exemption::Mark,
     /// The cluster's address is on its interface.
     pub has_address: bool,
     /// Its replicas, by disk.
@@ -151,6 +153,7 @@ impl Machine {
             served: (false, 0),
             guests: BTreeMap::new(),
             strict,
+            mark: Default::default(),
             has_address: false,
             stores: BTreeMap::new(),
             last_signal: 0,

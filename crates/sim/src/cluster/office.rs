@@ -72,6 +72,7 @@ impl World {
                 return;
             }
             let everybody = voters(&self.raft.state);
+            self.leases_step(node, Event::Grace(std::time::Duration::from_secs(self.plan.settings.grace_s.into())));
             self.leases_step(node, Event::Voters(vec![everybody]));
         }
         let Some(office) = self.office(node) else { return };
@@ -95,7 +96,14 @@ impl World {
         let voters = self.raft.voters.len();
         let in_office = state.office.filter(|office| office.node == node_id(node)).map(|office| office.term);
         let standing = |(id, it): (&NodeId, &model::Node)| {
-            (*id, Standing { life: it.life, dead: it.dead, armed: it.armed && *id != node_id(node) })
+            (
+                *id,
+                Standing {
+                    life: it.life,
+                    dead: it.dead,
+                    armed: it.armed && *id != node_id(node) && !state.exemptions.contains(*id),
+                },
+            )
         };
         let nodes: BTreeMap<NodeId, Standing> = state.nodes.iter().map(standing).collect();
         let Some(office) = self.office(node) else { return };
@@ -140,7 +148,10 @@ impl World {
             Message::Confirmed(confirm) if confirm.term == term => {
                 self.leases_step(node, Event::Confirmed { voter: node_id(from), round: confirm.round });
             }
-            Message::Fenced(fence, age) if fence.term == term => {
+            Message::Fenced(fence, age, cold) if fence.term == term => {
+                if cold {
+                    self.leases_step(node, Event::ColdVoter);
+                }
                 self.leases_step(node, Event::Fenced { voter: node_id(from), age });
             }
             Message::Ended(run) => self.tell_duties(node, |duties| duties.hear_of_end(node_id(from), run)),
@@ -222,6 +233,7 @@ impl World {
         let holder = state.address_owner;
         let is_dead = |id: NodeId| state.nodes.get(&id).is_none_or(|it| it.dead);
         let old_is_dead = holder.is_some_and(is_dead);
+        let (old_is_armed, clock) = (holder.is_some_and(|id| state.nodes[&id].armed), self.clock(node));
         let Some(office) = self.office(node).filter(|office| now >= office.address_at) else { return };
         office.address_at = now + 50_000;
         let next = match holder {
@@ -230,6 +242,7 @@ impl World {
             }
             None => Some(own),
             Some(old) if old_is_dead || office.grants.without_address(old) >= term => None,
+            Some(old) if old_is_armed && office.grants.has_lapsed(old, clock) => None,
             Some(_) => return,
         };
         self.ask_to_commit(node, vec![Command::SetAddressOwner(next)], Some(term), Token::Office);

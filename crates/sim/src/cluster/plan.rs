@@ -1,5 +1,7 @@
 //! What one run is.
 
+use model::HaSettings;
+
 use crate::rng::Rng;
 
 /// What one run is.
@@ -13,6 +15,8 @@ pub struct Plan {
     pub disks: usize,
     /// Whether automatic failover is on from the beginning; else an operator switches it on, among the faults.
     pub ha: bool,
+    /// The grace period, and when nodes are exempted.
+    pub settings: HaSettings,
     /// How long faults go on, milliseconds.
     pub faults_ms: u64,
     /// Whether the log is kept by the consensus that ships, not by an oracle.
@@ -36,6 +40,16 @@ pub enum Flaw {
     ArmedBeforeItKnows,
     /// An order that can't be repeated is sent again like any other.
     AnyOrderRepeated,
+    /// E1: a node whose lease is about to end takes itself for exempt.
+    ExemptsItself,
+    /// E1: only the master's own view decides which voters are absent.
+    ProbesFail,
+    /// E4: a node confirms a revocation, and stays exempt.
+    KeepsExemption,
+    /// E5: a returning replica is in sync before the exemption has ended.
+    SyncsWhileExempt,
+    /// 7.6: [`mirror::engine::Mutant::ResumeTrustsView`].
+    ResumeTrustsView,
 }
 
 /// The largest cluster, a witness included.
@@ -63,6 +77,11 @@ impl Plan {
             kinds: &"cccccccccw"[end - nodes..end],
             disks: (nodes - usize::from(witness)).min(4),
             ha: seed % 7 != 6,
+            // Short ones, so that random faults outlast them.
+            settings: HaSettings {
+                grace_s: if seed % 4 == 1 { 3 } else { 0 },
+                exempt_after_s: [None, Some(0), Some(2)][(seed % 3) as usize],
+            },
             faults_ms: if seed % 5 == 4 { 60_000 } else { 12_000 },
             consensus: false,
             trace: false,

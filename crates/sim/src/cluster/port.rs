@@ -43,6 +43,8 @@ pub struct Traffic {
     pub uptime: Now,
     /// Nodes whose guards get leases.
     pub served: BTreeSet<NodeId>,
+    /// Nodes that are within their grace period.
+    pub awaited: BTreeSet<NodeId>,
     /// What the world has not taken yet.
     pub wants: Vec<Want>,
     ids: u64,
@@ -92,6 +94,10 @@ impl Master for Port {
         self.traffic().served.contains(&node)
     }
 
+    fn is_awaited(&self, node: NodeId) -> bool {
+        self.traffic().awaited.contains(&node)
+    }
+
     fn votes(&self) -> Votes {
         Votes { count: self.voters, joint: false }
     }
@@ -131,6 +137,10 @@ impl jobs::World for Port {
 
     fn now(&self) -> Timestamp {
         self.traffic().now
+    }
+
+    fn quorum(&self) -> jobs::Quorum {
+        jobs::Quorum { voters: super::members::voters(&self.state()).into_iter().collect(), ..Default::default() }
     }
 
     fn applied_index(&self) -> u64 {

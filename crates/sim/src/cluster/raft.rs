@@ -159,7 +159,7 @@ impl World {
     }
 
     /// Its daemon runs, and is not stopped.
-    fn is_awake(&self, node: usize) -> bool {
+    pub fn is_awake(&self, node: usize) -> bool {
         self.machines[node].daemon.as_ref().is_some_and(|daemon| !daemon.paused)
     }
 

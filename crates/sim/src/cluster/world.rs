@@ -331,6 +331,9 @@ impl World {
             if node.dead || node.boot != self.boot_of(index) {
                 return Some(format!("node {index} has not joined: {node:?}"));
             }
+            if let Some(why) = state.why_exempt(*id) {
+                return Some(why);
+            }
         }
         if let Some(job) = state.jobs.values().find(|job| !job.status.is_final()) {
             return Some(format!("job {} has not ended: {}", job.id, job.ops[0].input));

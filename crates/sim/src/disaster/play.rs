@@ -39,7 +39,8 @@ impl<'a> Stage<'a> {
     /// # Errors
     /// The cluster can't be made.
     pub fn new(steps: &'a Steps, seed: u64, tell: &'a mut dyn FnMut(String)) -> Result<Self, String> {
-        let plan = Plan { kinds: steps.kinds, disks: steps.instances, ha: true, ..Plan::new(seed) };
+        let settings = model::HaSettings::default();
+        let plan = Plan { kinds: steps.kinds, disks: steps.instances, ha: true, settings, ..Plan::new(seed) };
         let mut world = World::new(plan)?;
         world.faults = false;
         let mut course = Course::default();

@@ -481,6 +481,6 @@ impl World {
     /// Its guard learns of its guest.
     pub fn register(&mut self, node: usize) {
         let run = self.nodes[node].run;
-        self.guard_takes(node, guard::Event::Register { run, protected: true });
+        self.guard_takes(node, guard::Event::Register { run, protection: guard::Protection::Mirrored });
     }
 }

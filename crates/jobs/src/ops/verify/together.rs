@@ -25,13 +25,21 @@ pub(super) async fn votes(report: &mut Report<'_>, state: &State, cluster: &str)
     let (there, all) = (voters.len() - silent.len(), voters.len());
     if !silent.is_empty() && there <= all / 2 + 1 {
         let text = format!(
-            "{there} of {all} voters answer: with one less there is no master, and armed nodes stop their guests"
+            "{there} of {all} voters answer: with one less there is no master, and nodes that are not exempt pause their guests"
         );
         report.warning("ECLUSTERQUORUM", "cluster", cluster, text).await?;
     }
     for (id, node) in &state.nodes {
         if node.is_witness() && silent.contains(id) {
             report.warning("ECLUSTERWITNESS", "node", &node.name, "the witness does not answer".into()).await?;
+        }
+        if let Some(why) = state.why_exempt(*id) {
+            let text = format!(
+                "{why}: its guests run without a majority, but if it dies they stay down until \
+                 'gnt-node failover --ignore-consistency {}'",
+                node.name
+            );
+            report.warning("ENODEEXEMPT", "node", &node.name, text).await?;
         }
         // An armed one is declared dead for that.
         if unleased.contains(id) && node.vm_capable && !(node.armed || node.dead || node.offline) {

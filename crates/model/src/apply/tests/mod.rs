@@ -1,6 +1,7 @@
 //! What each command demands, what it does, and what holds whatever is proposed.
 
 mod cluster;
+mod exemptions;
 mod instances;
 mod jobs;
 mod lives;

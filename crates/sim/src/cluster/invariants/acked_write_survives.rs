@@ -1,7 +1,5 @@
 //! I2: the content of every member contains all acknowledged writes (G2), its durable content all flushed ones (G1).
 
-use model::MirrorMode;
-
 use crate::cluster::disk::{members_of, mirror_in};
 use crate::cluster::world::World;
 
@@ -11,9 +9,10 @@ pub fn check(world: &World) -> Option<String> {
 
 fn of_disk(world: &World, disk: usize) -> Option<String> {
     let mirror = mirror_in(&world.raft.state, disk)?;
-    // In manual mode one of them may have gone on alone before the log knows (7.2).
-    let went_alone =
-        |node: &usize| mirror.mode == MirrorMode::Manual && world.machines[*node].stores[&disk].superblock.hw.solo;
+    // In manual mode, or on an exempt node, one of them may have gone on alone before the log knows (7.2).
+    let went_alone = |node: &usize| {
+        world.raft.state.may_write_alone(mirror) && world.machines[*node].stores[&disk].superblock.hw.solo
+    };
     let alone = members_of(mirror).find(went_alone);
     let mut members = members_of(mirror).filter(|member| alone.is_none_or(|alone| alone == *member));
     members

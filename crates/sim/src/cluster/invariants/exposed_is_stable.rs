@@ -11,7 +11,9 @@ pub fn serving(world: &mut World, node: usize, disk: usize) -> Option<String> {
         return None;
     }
     let (run, epoch) = (mirror.run, mirror.epoch);
-    let members: Vec<usize> = members_of(mirror).collect();
+    // The log does not know yet that the others are behind (7.6).
+    let is_alone = world.raft.state.may_write_alone(mirror) && world.machines[node].stores[&disk].superblock.hw.solo;
+    let members: Vec<usize> = members_of(mirror).filter(|member| !is_alone || *member == node).collect();
     let source = if members.contains(&node) { node } else { *members.first()? };
     let store = world.machines[source].stores.get(&disk)?;
     let shown = store.medium.cache.clone();

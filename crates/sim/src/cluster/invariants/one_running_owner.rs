@@ -40,7 +40,7 @@ fn counts(world: &World, node: usize, run: model::RunId) -> bool {
     let guard = machine.guard.as_ref().map(|process| &process.it);
     let leased = guard.is_some_and(|it| it.guard.holds(clock));
     let (guarded, since) = machine.guarded;
-    let knows = machine.notes.runs.contains(&run);
+    let knows = machine.notes.runs.contains_key(&run);
     let stops = guarded && knows && world.now > since + SLACK;
     let silence = world.times.guard_silence.as_micros() as u64 + 2 * SLACK;
     let (served, from) = machine.served;

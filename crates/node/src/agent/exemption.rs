@@ -1,0 +1,144 @@
+//! This node's own record of its exemption from the lease (protocol, E3).
+
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use ha::exemption::Mark;
+use model::{NodeId, State};
+use tokio::sync::{Mutex, watch};
+
+/// The newest [`Mark`] that this node has seen, in memory and in a file.
+pub(crate) struct OwnExemption {
+    path: PathBuf,
+    record: Mutex<Record>,
+    exempt: watch::Sender<bool>,
+}
+
+#[derive(Default)]
+struct Record {
+    /// `None`: the file is unreadable, so any copy of the state may be older than what the node has confirmed.
+    mark: Option<Mark>,
+    is_stored: bool,
+}
+
+impl OwnExemption {
+    /// Reads the file.
+    pub fn new(state_dir: &Path) -> Self {
+        let path = crate::home::exemption_mark(state_dir);
+        let mark = match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Some(Mark::default()),
+            read => read.ok().and_then(|text| parse(&text)),
+        };
+        if mark.is_none() {
+            tracing::error!(path = %path.display(), "the file is unreadable; this node enforces its lease");
+        }
+        let exempt = watch::Sender::new(mark.is_some_and(|mark| mark.exempt));
+        Self { path, record: Mutex::new(Record { mark, is_stored: true }), exempt }
+    }
+
+    /// Whether the node runs its guests without a lease.
+    pub fn is_active(&self) -> bool {
+        *self.exempt.borrow()
+    }
+
+    /// [`Self::is_active`] from now on.
+    pub fn watch(&self) -> watch::Receiver<bool> {
+        self.exempt.subscribe()
+    }
+
+    /// Adopts what the state says, unless the node knows something newer. `is_current`: the state was read with a barrier.
+    ///
+    /// # Errors
+    /// The file can't be written. The change is in effect all the same, but must not be confirmed to the master.
+    pub async fn follow(&self, state: &State, node: NodeId, is_current: bool) -> io::Result<()> {
+        let seen = Mark::of(state.incarnation.n, &state.exemptions, node);
+        let mut record = self.record.lock().await;
+        // Until there has been an exemption there is no file, as at the earlier feature levels.
+        let is_news = |mark: Mark| seen > mark && (seen.serial > 0 || mark.serial > 0);
+        if record.mark.map_or(is_current, is_news) {
+            *record = Record { mark: Some(seen), is_stored: false };
+            if self.exempt.send_if_modified(|exempt| std::mem::replace(exempt, seen.exempt) != seen.exempt) {
+                tracing::warn!(exempt = seen.exempt, "this node's exemption from its lease has changed");
+            }
+        }
+        if let (Some(mark), false) = (record.mark, record.is_stored) {
+            let path = self.path.clone();
+            tokio::task::spawn_blocking(move || store(&path, mark)).await??;
+            record.is_stored = true;
+        }
+        Ok(())
+    }
+
+    /// The node has left its cluster, and the file is gone.
+    pub async fn forget(&self) {
+        *self.record.lock().await = Record { mark: Some(Mark::default()), is_stored: true };
+        self.exempt.send_replace(false);
+    }
+}
+
+fn parse(text: &str) -> Option<Mark> {
+    let [incarnation, serial, exempt] = text.split_whitespace().collect::<Vec<_>>().try_into().ok()?;
+    Some(Mark { incarnation: incarnation.parse().ok()?, serial: serial.parse().ok()?, exempt: exempt.parse().ok()? })
+}
+
+fn store(path: &Path, mark: Mark) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    let mut file = std::fs::File::create(&temporary)?;
+    writeln!(file, "{} {} {}", mark.incarnation, mark.serial, mark.exempt)?;
+    file.sync_all()?;
+    std::fs::rename(&temporary, path)?;
+    super::arming::sync_folder(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: NodeId = NodeId(1);
+
+    /// The state while the node is exempt, and after the revocation.
+    fn states() -> (State, State) {
+        let mut exempt = State::default();
+        exempt.incarnation.n = 1;
+        exempt.exemptions.grant(NODE, [NodeId(3)].into());
+        let mut revoked = exempt.clone();
+        revoked.exemptions.revoke(NODE);
+        (exempt, revoked)
+    }
+
+    #[tokio::test]
+    async fn an_older_state_does_not_bring_back_a_revoked_exemption_after_a_restart() {
+        let (dir, (exempt, revoked)) = (tempfile::tempdir().unwrap(), states());
+        OwnExemption::new(dir.path()).follow(&exempt, NODE, false).await.unwrap();
+        assert_eq!(frozen::text(&dir.path().join("exemption")), frozen::text(&frozen::path(3, "node/state/exemption")));
+        let restarted = OwnExemption::new(dir.path());
+        assert!(restarted.is_active());
+        restarted.follow(&revoked, NODE, true).await.unwrap();
+        let restarted = OwnExemption::new(dir.path());
+        restarted.follow(&exempt, NODE, false).await.unwrap();
+        assert!(!restarted.is_active());
+    }
+
+    #[tokio::test]
+    async fn with_a_damaged_file_only_a_current_state_counts() {
+        let (dir, (exempt, _)) = (tempfile::tempdir().unwrap(), states());
+        std::fs::write(dir.path().join("exemption"), [0xff; 8]).unwrap();
+        let own = OwnExemption::new(dir.path());
+        own.follow(&exempt, NODE, false).await.unwrap();
+        assert!(!own.is_active());
+        own.follow(&exempt, NODE, true).await.unwrap();
+        assert!(own.is_active());
+    }
+
+    #[tokio::test]
+    async fn a_revocation_that_is_not_stored_is_in_effect_but_not_confirmed() {
+        let (dir, (exempt, revoked)) = (tempfile::tempdir().unwrap(), states());
+        let own = OwnExemption::new(dir.path());
+        own.follow(&exempt, NODE, false).await.unwrap();
+        std::fs::create_dir(dir.path().join("exemption.new")).unwrap();
+        for _ in 0..2 {
+            own.follow(&revoked, NODE, true).await.unwrap_err();
+            assert!(!own.is_active());
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! Losing the majority: paused guests (L8), exemptions (7.5), restarts without the log (7.6) and the grace period (L11).
+//!
+//! Each scenario returns what went wrong, so that it also shows that its rule is needed.
+
+use ha::Mutant;
+use model::{Exemption, HaSettings, RunId};
+
+use super::disk::mirror_in;
+use super::members::{instance_id, node_id};
+use super::node::Role;
+use super::scenarios::{SECOND, isolate, plan, start, try_pass, try_until};
+use super::world::World;
+use super::{Flaw, Plan};
+use crate::testing::{must_find, seed};
+
+const WITNESS: usize = 2;
+
+type Outcome = Result<(), String>;
+
+/// Two servers and a witness with the default settings.
+fn usual(seed: u64) -> Plan {
+    Plan { settings: HaSettings::default(), ..plan(seed, 3) }
+}
+
+fn ensure(holds: bool, otherwise: &str) -> Outcome {
+    holds.then_some(()).ok_or_else(|| otherwise.to_owned())
+}
+
+/// The scenario passes, and fails in this way without the rule.
+fn needs_rule(scenario: fn(&mut World) -> Outcome, spoil: impl Fn(Plan) -> Plan, symptom: &str) {
+    must_find(20, |seed| {
+        assert_eq!(scenario(&mut start(usual(seed))), Ok(()), "with the rule");
+        scenario(&mut start(spoil(usual(seed)))).err().filter(|why| why.contains(symptom))
+    });
+}
+
+fn mutant(mutant: Mutant) -> impl Fn(Plan) -> Plan {
+    move |plan| Plan { mutant: Some(mutant), ..plan }
+}
+
+fn flaw(flaw: Flaw) -> impl Fn(Plan) -> Plan {
+    move |plan| Plan { flaw: Some(flaw), ..plan }
+}
+
+fn runs(world: &World) -> Vec<Option<RunId>> {
+    world.raft.state.instances.values().map(|instance| instance.run).collect()
+}
+
+fn is_exempt(world: &World, node: usize) -> bool {
+    matches!(world.raft.state.exemptions.get(node_id(node)), Some(Exemption::Active { .. }))
+}
+
+fn has_exemptions(world: &World) -> bool {
+    (0..2).any(|node| world.raft.state.exemptions.contains(node_id(node)))
+}
+
+fn runs_on(world: &World, node: usize, disk: usize) -> bool {
+    world.machines[node].guests.values().any(|guest| guest.disk == disk && guest.runs())
+}
+
+fn pass_seconds(world: &mut World, seconds: u64) -> Outcome {
+    (0..seconds).try_for_each(|_| try_pass(world, SECOND))
+}
+
+/// The node's guest is never paused in that time, and its disk answers at the end.
+fn keeps_working(world: &mut World, node: usize, seconds: u64) -> Outcome {
+    let end = world.now + seconds * SECOND;
+    try_until(world, |world| world.now >= end || !runs_on(world, node, node))?;
+    ensure(runs_on(world, node, node), "the guest was paused")?;
+    ensure(world.now < world.shared[node].answered + SECOND, "the guest's disk hangs")
+}
+
+/// After healing everything is in order, with these runs, and nobody is exempt.
+fn recovers_with(world: &mut World, before: &[Option<RunId>]) -> Outcome {
+    world.heal();
+    try_until(world, |world| world.disorder().is_none())?;
+    ensure(runs(world).starts_with(before), "a guest was booted again")
+}
+
+fn lose_the_witness(world: &mut World) -> Outcome {
+    world.cut_power(WITNESS);
+    try_until(world, |world| world.machines[..2].iter().all(|machine| machine.mark.exempt))?;
+    try_pass(world, SECOND)
+}
+
+fn total_cut(world: &mut World, seconds: u64) -> Outcome {
+    let before = runs(world);
+    (0..3).for_each(|node| isolate(world, node));
+    pass_seconds(world, seconds)?;
+    ensure(!runs_on(world, 0, 0) && !runs_on(world, 1, 1), "a guest runs without a lease")?;
+    recovers_with(world, &before)
+}
+
+#[test]
+fn guests_keep_their_memory_through_80_seconds_without_a_network() {
+    needs_rule(|world| total_cut(world, 80), mutant(Mutant::KilledOnTimeout), "booted again");
+}
+
+#[test]
+fn guests_keep_their_memory_through_an_hour_without_a_network() {
+    total_cut(&mut start(usual(seed())), 3600).unwrap();
+}
+
+#[test]
+fn either_server_goes_on_when_the_other_follows_the_witness() {
+    for survivor in 0..2 {
+        let world = &mut start(usual(seed()));
+        let run = runs(world)[survivor];
+        lose_the_witness(world).unwrap();
+        world.cut_power(1 - survivor);
+        keeps_working(world, survivor, 20).unwrap();
+        recovers_with(world, &[]).unwrap();
+        assert_eq!(runs(world)[survivor], run);
+    }
+}
+
+#[test]
+fn a_server_goes_on_with_both_guests_when_the_witness_follows_the_other() {
+    let world = &mut start(usual(seed()));
+    world.cut_power(1);
+    try_until(world, |world| runs_on(world, 0, 1) && world.machines[0].mark.exempt).unwrap();
+    try_pass(world, SECOND).unwrap();
+    let before = runs(world);
+    world.cut_power(WITNESS);
+    keeps_working(world, 0, 20).unwrap();
+    recovers_with(world, &before).unwrap();
+}
+
+/// The price of an exemption; without the setting the instance is taken over instead.
+#[test]
+fn an_exempt_server_that_dies_is_not_taken_over_when_the_witness_returns() {
+    for exempt_after_s in [Some(10), None] {
+        let world = &mut start(Plan { settings: HaSettings { grace_s: 0, exempt_after_s }, ..usual(seed()) });
+        world.cut_power(WITNESS);
+        pass_seconds(world, 15).unwrap();
+        world.cut_power(1);
+        pass_seconds(world, 5).unwrap();
+        assert_eq!(runs_on(world, 0, 0), exempt_after_s.is_some());
+        world.boot(WITNESS);
+        pass_seconds(world, 30).unwrap();
+        assert_eq!(runs_on(world, 0, 1), exempt_after_s.is_none());
+        assert!(runs_on(world, 0, 0) && world.machines[0].has_address);
+        recovers_with(world, &[]).unwrap();
+    }
+}
+
+/// Node 0 is in the in-sync set when node 1 returns, and lacks writes.
+#[test]
+fn what_an_exempt_server_wrote_alone_outlives_its_reboot() {
+    let world = &mut start(usual(seed()));
+    lose_the_witness(world).unwrap();
+    isolate(world, 1);
+    keeps_working(world, 1, 10).unwrap();
+    world.cut_power(1);
+    recovers_with(world, &[]).unwrap();
+    assert_eq!(world.raft.state.instances[&instance_id(1)].primary, node_id(1));
+}
+
+fn takeover_from_an_isolated_server(world: &mut World) -> Outcome {
+    isolate(world, 1);
+    try_until(world, |world| runs_on(world, 0, 1))?;
+    try_pass(world, 3 * SECOND)
+}
+
+#[test]
+fn a_node_never_exempts_itself() {
+    needs_rule(takeover_from_an_isolated_server, flaw(Flaw::ExemptsItself), " I7: ");
+}
+
+#[test]
+fn an_exemption_ends_only_when_its_node_enforces_the_lease_again() {
+    let scenario = |world: &mut World| {
+        lose_the_witness(world)?;
+        recovers_with(world, &[])?;
+        takeover_from_an_isolated_server(world)
+    };
+    needs_rule(scenario, flaw(Flaw::KeepsExemption), " I7: ");
+}
+
+#[test]
+fn a_witness_that_one_server_reaches_is_not_absent() {
+    let scenario = |world: &mut World| {
+        world.net.cut.extend([(0, WITNESS), (WITNESS, 0)]);
+        pass_seconds(world, 20)?;
+        ensure(!has_exemptions(world), "the servers are exempt")
+    };
+    needs_rule(scenario, flaw(Flaw::ProbesFail), "are exempt");
+}
+
+#[test]
+fn the_exemption_ends_before_the_returning_replica_is_in_sync() {
+    let scenario = |world: &mut World| {
+        world.cut_power(1);
+        try_until(world, |world| is_exempt(world, 0))?;
+        world.boot(1);
+        let is_in_sync = |world: &World, disk| mirror_in(&world.raft.state, disk).unwrap().is_member_on(node_id(1));
+        try_until(world, |world| is_in_sync(world, 0) || is_in_sync(world, 1))?;
+        ensure(!has_exemptions(world), "in sync while exempt")
+    };
+    needs_rule(scenario, flaw(Flaw::SyncsWhileExempt), "in sync while exempt");
+}
+
+fn restart(world: &mut World, node: usize, role: Role) {
+    world.kill(node, role);
+    world.start(node, role);
+}
+
+/// With and without a witness, before and after the survivor has written alone.
+#[test]
+fn the_survivor_serves_its_guest_after_restarts_without_a_majority() {
+    for (nodes, alone_s) in [(2, 0), (2, 10), (3, 0), (3, 10)] {
+        let world = &mut start(Plan { settings: HaSettings::default(), ..plan(seed(), nodes) });
+        let run = runs(world)[1];
+        if nodes == 3 {
+            lose_the_witness(world).unwrap();
+        }
+        world.cut_power(0);
+        pass_seconds(world, alone_s).unwrap();
+        for role in [Role::Daemon, Role::Guard, Role::Daemon] {
+            restart(world, 1, role);
+            keeps_working(world, 1, 8).unwrap_or_else(|why| panic!("{nodes} nodes, {alone_s} s, {role:?}: {why}"));
+        }
+        recovers_with(world, &[]).unwrap();
+        assert_eq!(runs(world)[1], run);
+    }
+}
+
+/// The earlier daemon's InSync is stuck in the log while the new one writes alone.
+#[test]
+fn a_restarted_primary_does_not_trust_its_view_of_the_in_sync_set() {
+    let scenario = |world: &mut World| {
+        lose_the_witness(world)?;
+        isolate(world, 1);
+        pass_seconds(world, 5)?;
+        world.heal_cut(0, 1);
+        world.heal_cut(1, 0);
+        try_until(world, |world| mirror_in(&world.raft.members[1].state, 1).unwrap().in_sync().len() == 1)?;
+        world.log_slow = world.now + 12 * SECOND;
+        pass_seconds(world, 2)?;
+        isolate(world, 1);
+        restart(world, 1, Role::Daemon);
+        keeps_working(world, 1, 8)?;
+        world.boot(WITNESS);
+        pass_seconds(world, 5)?;
+        recovers_with(world, &[])
+    };
+    needs_rule(scenario, flaw(Flaw::ResumeTrustsView), " I2: ");
+}
+
+/// The switch's port to node 1 comes up a minute after the others.
+#[test]
+fn a_server_that_is_late_after_a_long_cut_keeps_its_guest() {
+    let scenario = |world: &mut World| {
+        let before = runs(world);
+        (0..3).for_each(|node| isolate(world, node));
+        pass_seconds(world, 30)?;
+        world.heal_cut(0, WITNESS);
+        world.heal_cut(WITNESS, 0);
+        pass_seconds(world, 5)?;
+        keeps_working(world, 0, 55)?;
+        recovers_with(world, &before)
+    };
+    needs_rule(scenario, mutant(Mutant::NoGrace), "booted again");
+}
+
+/// Node 0 has the master IP address when the power goes, and stays off.
+#[test]
+fn after_a_cold_start_only_the_death_of_the_missing_server_waits() {
+    let scenario = |world: &mut World| {
+        (0..3).for_each(|node| world.cut_power(node));
+        pass_seconds(world, 1)?;
+        world.boot(1);
+        world.boot(WITNESS);
+        pass_seconds(world, 10)?;
+        ensure(runs_on(world, 1, 1) && world.machines[1].has_address, "node 1 waits")?;
+        pass_seconds(world, 105)?;
+        ensure(world.deaths.is_empty(), "declared dead early")?;
+        pass_seconds(world, 15)?;
+        ensure(runs_on(world, 1, 0), "not taken over")
+    };
+    needs_rule(scenario, mutant(Mutant::NoGrace), "declared dead early");
+}
+
+#[test]
+fn the_death_of_the_master_gets_no_grace() {
+    let scenario = |world: &mut World| {
+        world.cut_power(0);
+        pass_seconds(world, 4)?;
+        ensure(runs_on(world, 1, 0), "not taken over")
+    };
+    needs_rule(scenario, mutant(Mutant::GraceAfterEveryElection), "not taken over");
+}
