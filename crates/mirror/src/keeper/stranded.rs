@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{Command, DiskId, MirrorMode, NodeId, RunId, State};
+use model::{Command, DiskId, NodeId, RunId, State};
 
 use super::minder::Slot;
 use super::{Keeper, STATUS_TIME, views};
@@ -23,8 +23,8 @@ pub enum Stranded {
 /// Whether the instance of a disk could be booted on another node without the replica on `node`, and lose nothing.
 pub fn can_move(state: &State, disk: DiskId, node: NodeId) -> bool {
     let Some((instance, mirror)) = views::find(state, disk) else { return false };
-    // It may have gone on alone (7.2). Only its superblock would tell, and that can't be read.
-    if mirror.mode == MirrorMode::Manual && mirror.is_member_on(node) {
+    // It may have gone on alone (7.2, 7.5). Only its superblock would tell, and that can't be read.
+    if state.may_write_alone(mirror) && mirror.is_member_on(node) {
         return false;
     }
     let has_all = |other| instance.disks.iter().filter_map(|it| it.mirror.as_ref()).all(|it| it.is_member_on(other));
