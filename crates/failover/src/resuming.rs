@@ -11,9 +11,6 @@ use opcodes::op::InstanceRestart;
 use crate::watching::job;
 use crate::{Failover, newest_of, should_run};
 
-/// How long a master waits for a node that has left, before it starts that node's guests on other nodes.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(300);
-
 /// What one master remembers for this.
 #[derive(Default)]
 pub(crate) struct Resuming {
@@ -24,10 +21,11 @@ pub(crate) struct Resuming {
 }
 
 impl Resuming {
-    /// Whether the node's guests still wait for its return.
+    /// Whether the node's guests still wait for its return: for the grace period, before they are started on other nodes.
     pub(crate) fn awaits(&self, state: &State, node: NodeId, now: Now) -> bool {
         let has_left = state.nodes.get(&node).is_some_and(|it| it.left);
-        has_left && self.left.get(&node).is_none_or(|since| now < *since + RETURN_TIMEOUT)
+        let grace = Duration::from_secs(state.ha_settings.grace_s.into());
+        has_left && self.left.get(&node).is_none_or(|since| now < *since + grace)
     }
 }
 
@@ -67,5 +65,31 @@ impl Failover<'_> {
             }
             memory.queued.insert(instance.id);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::testing::{join, mirrored, run};
+
+    use super::*;
+
+    #[test]
+    fn a_guest_waits_for_its_own_node_but_not_for_ever() {
+        let (mut state, node) = (mirrored("ccw", 2), NodeId(1));
+        let vm = |state: &State| state.instances.values().next().unwrap().clone();
+        let note = Happening::ShutDown { instance: vm(&state).id, name: "vm1".into(), node };
+        let by = state.live(node).unwrap();
+        run(&mut state, vec![Command::Halt(true), Command::Note(Box::new(note))]).unwrap();
+        assert!(waits_for_its_node(&state, &vm(&state)) && !was_shut_down(&state, &vm(&state)));
+
+        run(&mut state, vec![Command::NodeStopping { by }, Command::NodeLeft { by }]).unwrap();
+        let memory = Resuming { left: [(node, Now::ZERO)].into(), ..Resuming::default() };
+        let grace = Duration::from_secs(state.ha_settings.grace_s.into());
+        assert!(memory.awaits(&state, node, grace / 2) && !memory.awaits(&state, node, grace));
+        assert!(!was_shut_down(&state, &vm(&state)));
+
+        join(&mut state, 1, "another", Vec::new());
+        assert!(was_shut_down(&state, &vm(&state)));
     }
 }

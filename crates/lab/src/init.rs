@@ -157,7 +157,7 @@ impl Daemon {
     /// Does what the package's `cardume-guests.service` does, where the daemon is `cardume guard`.
     fn prepare_shutdown(&mut self, signals: &SignalFd) -> io::Result<()> {
         let mut line = self.command.clone();
-        let Some(word) = line.get_mut(1).filter(|word| *word == "guard") else { return Ok(()) };
+        let Some(word) = line.iter_mut().find(|word| *word == "guard") else { return Ok(()) };
         "prepare-shutdown".clone_into(word);
         let (pid, deadline) = (self.run(&line)?, Instant::now() + SHUTDOWN_TIMEOUT);
         // It can be signalled until it is reaped.

@@ -29,6 +29,7 @@ mod replica_sets;
 mod replicas;
 mod restarts;
 mod rules;
+mod shutdown;
 mod systems;
 mod tags;
 mod transcript;

@@ -30,6 +30,8 @@ mod raft;
 mod scenarios;
 #[cfg(test)]
 mod seeds;
+#[cfg(test)]
+mod shutdown;
 pub(crate) mod world;
 
 #[cfg(feature = "mutants")]

@@ -7,6 +7,7 @@ mod jobs;
 mod lives;
 mod nodes;
 mod properties;
+mod shutdown;
 
 use super::testing::{cluster_of, new_node, run};
 use crate::{

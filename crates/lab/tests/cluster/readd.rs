@@ -1,0 +1,72 @@
+//! One of two servers comes back: with replicas that nobody needs, at another address, or reinstalled.
+
+use std::fs;
+
+use crate::support::*;
+
+/// Changes the address on the machine and in the hosts file of every node.
+fn renumber(cluster: &Cluster, from: &str, to: &str) {
+    cluster.ok("node02", &format!("ip address del {from}/24 dev br0 && ip address add {to}/24 dev br0"));
+    for node in ["node01", "node02", "witness"] {
+        cluster.ok(node, &format!("hosts=$(sed 's/^{from}\\b/{to}/' /etc/hosts) && echo \"$hosts\" >/etc/hosts"));
+    }
+}
+
+#[test]
+fn a_server_loses_its_orphans_changes_its_address_and_is_reinstalled() {
+    let cluster = &formed_for_failover(2, true);
+    let add = |options: &str| cluster.ok("node01", &format!("{ADD_FAKE} -s 16m {options}"));
+    add("-t drbd -n node01:node02 db");
+    add("-t drbd -n node01:node02 gone");
+    add("-t drbd -n node02:node01 --no-start idle");
+    let replicas = || cluster.at("node02").replicas().unwrap();
+
+    cluster.stop("node02").unwrap();
+    cluster.ok("node01", "gnt-instance remove -f --ignore-failures gone");
+    cluster.start("node02").unwrap();
+    cluster.wait_for_master("node02");
+    cluster.wait_for_sync("node01");
+    let verify = cluster.ok("node01", "gnt-cluster verify --error-codes");
+    assert_eq!(
+        verify.matches("WARNING:ENODEORPHANLV:node:node02:replica /var/lib/cardume/disks/").count(),
+        1,
+        "{verify}"
+    );
+    assert!(cluster.ok("node01", "cardume disk remove-orphans --dry-run node02").contains("(16 MiB)"));
+    assert_eq!(replicas().len(), 3);
+    cluster.ok("node01", "cardume disk remove-orphans -f node02");
+    let kept = replicas();
+    assert_eq!(kept.len(), 2);
+
+    let readd = "gnt-node add --readd";
+    cluster.refused("node01", &format!("{readd} --primary-ip=10.0.0.5 node02"), 1, &["already used by node 'node01'"]);
+    cluster.refused("node01", &format!("{readd} --primary-ip=10.0.0.66 node02"), 1, &["keeps the address 10.0.0.6."]);
+    renumber(cluster, "10.0.0.6", "10.0.0.66");
+    let said = cluster.ok("node01", &format!("{readd} node02"));
+    assert!(said.contains("has the address 10.0.0.66") && !said.contains("WARNING"), "{said}");
+    // The witness has no second network: its vote shows that Raft follows the address.
+    cluster.ok("node02", "gnt-cluster master-failover");
+    cluster.ok("witness", "gnt-cluster redist-conf");
+    cluster.ok("node01", "gnt-cluster master-failover");
+    cluster.wait_for_sync("node01");
+    assert_eq!(replicas(), kept);
+    add("-t file -n node02 local");
+    cluster.assert_whole("node01");
+
+    cluster.kill("node02").unwrap();
+    let state = cluster.at("node02").state_dir();
+    fs::remove_dir_all(&state).and_then(|()| fs::create_dir(&state)).unwrap();
+    fs::remove_dir_all(cluster.at("node02").disks_dir().join("local")).unwrap();
+    cluster.start("node02").unwrap();
+    cluster.wait_for_daemon("node02").unwrap();
+    let remove = "gnt-instance remove --ignore-failures local";
+    cluster.refused("node01", &format!("{readd} --reinstalled node02"), 1, &["nothing was changed", remove]);
+    cluster.ok("node01", &format!("{remove} -f"));
+    // The lab has given it its first address again.
+    cluster.add_node("node01", "node02", &["--readd", "--reinstalled", "--primary-ip=10.0.0.6"]).unwrap();
+    let rows = cluster.table("node01", "instance", "name,pnode,snodes,status");
+    assert_eq!(rows, [["db", "node01", "node02", "running"], ["idle", "node01", "node02", "ADMIN_down"]]);
+    assert_eq!(replicas().len(), 2);
+    cluster.wait_for_voters("node01", 3).unwrap();
+    cluster.ok("node01", "gnt-instance migrate -f db");
+}

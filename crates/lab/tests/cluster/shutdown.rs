@@ -1,0 +1,153 @@
+//! Planned absences: a machine's shutdown, maintenance, the shutdown of the cluster.
+
+use crate::support::*;
+
+/// db is mirrored, files is not; both run on node01. db has the higher priority.
+fn add_guests(cluster: &Cluster) {
+    cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -B ha_priority=5 -n node01:node02 db"));
+    cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node01 files"));
+}
+
+#[track_caller]
+fn wait_until_running(cluster: &Cluster, db: &str, files: &str) {
+    let wanted = format!("db:{db}:running\nfiles:{files}:running\n");
+    let list = "gnt-instance list --no-headers --separator=: -o name,pnode,status";
+    eventually(&wanted, || cluster.run("witness", list).stdout == wanted);
+}
+
+/// How often `cardume why` says that.
+fn told(cluster: &Cluster, name: &str, words: &str) -> usize {
+    cluster.ok("witness", &format!("cardume why {name}")).matches(words).count()
+}
+
+/// The master node01 is powered off and on, with the guests of [`add_guests`].
+fn reboot_node01(cluster: &Cluster) {
+    cluster.stop("node01").unwrap();
+    assert_eq!(cluster.master("witness"), "node02");
+    assert_eq!(cluster.guests("node02"), ["db"]);
+    assert_eq!(told(cluster, "db", "moved from node01 to node02 while it ran"), 1);
+    assert_eq!(told(cluster, "files", "was shut down as planned"), 1);
+    assert_eq!(told(cluster, "node01", "node01 left as planned"), 1);
+    for line in ["cardume why node01", "cardume why db", "cardume ha status", "gnt-cluster verify"] {
+        let said = cluster.run("witness", &format!("gnt-cluster queue undrain; {line}")).stdout;
+        assert!(!said.contains(" dead") && said.contains("node01"), "{line}: {said}");
+    }
+    cluster.start("node01").unwrap();
+    wait_until_running(cluster, "node02", "node01");
+}
+
+#[test]
+fn a_node_that_shuts_down_or_goes_into_maintenance_is_emptied_first() {
+    let cluster = &formed(2, true);
+    add_guests(cluster);
+    cluster.ok("node01", "gnt-cluster queue drain");
+    reboot_node01(cluster);
+
+    // Without waiting for the resync: the command does.
+    let said = cluster.ok("witness", "cardume node maintenance on node02");
+    assert!(said.contains("it may be switched off"), "{said}");
+    assert_eq!(cluster.master("witness"), "node01");
+    assert_eq!(cluster.guests("node01"), ["db", "files"]);
+    assert_eq!(cluster.table("witness", "node", "maintenance"), [["N"], ["Y"], ["N"]]);
+    cluster.refused("node01", "cardume node maintenance on witness", 1, &["no majority", "node02", "--ignore-quorum"]);
+    cluster.refused("node01", "gnt-instance migrate -f db", 1, &["is in maintenance"]);
+    cluster.refused("node01", "cardume node maintenance off node01", 1, &["is not in maintenance"]);
+    cluster.stop("node02").unwrap();
+    cluster.start("node02").unwrap();
+    cluster.ok("witness", "cardume node maintenance off node02");
+    assert_eq!(cluster.guests("node02"), ["db"]);
+    assert_eq!([told(cluster, "db", "while it ran"), told(cluster, "db", "shut down")], [3, 0]);
+    assert_eq!(told(cluster, "files", "although it should"), 0);
+    cluster.assert_whole("node01");
+}
+
+#[test]
+fn guests_are_not_moved_when_all_servers_shut_down_and_return_to_their_own_nodes() {
+    let cluster = &formed(2, true);
+    add_guests(cluster);
+    cluster.ok("node01", "gnt-instance migrate -f db");
+    let power_on = || {
+        // node01 could run db long before node02 is back.
+        cluster.start("node01").unwrap();
+        eventually("files runs", || cluster.status_of("witness", "files").as_deref() == Some("running"));
+        cluster.start("node02").unwrap();
+        wait_until_running(cluster, "node02", "node01");
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| cluster.stop("node01").unwrap());
+        cluster.stop("node02").unwrap();
+    });
+    power_on();
+    assert_eq!([told(cluster, "node01", "left as planned"), told(cluster, "node02", "left as planned")], [1, 1]);
+
+    cluster.ok("node01", "gnt-debug delay --submit -n node01 600");
+    let said = cluster.ok("witness", "cardume cluster shutdown --force");
+    assert!(said.find("ha_priority 0").unwrap() < said.find("ha_priority 5").unwrap(), "{said}");
+    assert!(cluster.guests("node01").is_empty() && cluster.guests("node02").is_empty());
+    cluster.ok("node01", "gnt-job cancel --kill --yes-do-it $(gnt-job list --running --no-headers -o id)");
+    cluster.refused("node01", "gnt-instance startup db", 1, &["cardume cluster shutdown --cancel"]);
+    cluster.ok("witness", "cardume cluster shutdown --cancel");
+    wait_until_running(cluster, "node02", "node01");
+
+    cluster.ok("witness", "cardume cluster shutdown --force");
+    ["node02", "node01"].into_iter().for_each(|node| cluster.stop(node).unwrap());
+    power_on();
+    assert_eq!([told(cluster, "db", "was shut down as planned"), told(cluster, "db", "moved from")], [3, 1]);
+    assert_eq!(told(cluster, "db", " dead"), 0);
+}
+
+mod long {
+    use super::*;
+    use crate::vigil::Vigil;
+
+    /// The command is typed, because the end of a lab's node would kill what it has left.
+    #[test]
+    fn without_a_majority_or_a_daemon_paused_guests_are_killed_and_others_shut_down() {
+        let cluster = &formed_for_failover(2, true);
+        let vigil = Vigil::over_new_guest(cluster, "node02");
+        for (node, name, address) in [("node02", "vm2", "10.0.0.11"), ("node01", "vm3", "10.0.0.12")] {
+            cluster.ok("node01", &format!("{ADD} -n {node} --net 0:ip={address} {name}"));
+            cluster.in_console("node01", name, "echo up-$((40+2))", "up-42");
+        }
+        let powered_down = |node: &str, name: &str| {
+            cluster.run(node, &format!("grep -rl 'Power down' /var/log/cardume/instances | grep {name}")).code() == 0
+        };
+        cluster.cut("node02", lab::Cable::Both, lab::Cut::Both).unwrap();
+        eventually("vm1 runs on node01, and is paused on node02", || cluster.homes("vm1").len() == 2);
+        vigil.answers();
+        cluster.ok("node02", "cardume prepare-shutdown");
+        assert_eq!(cluster.guests("node02"), [""; 0]);
+        assert_eq!([powered_down("node02", "vm1"), powered_down("node02", "vm2")], [false, true]);
+
+        // As if its service had been stopped: the lab would start guard and daemon again.
+        cluster.at("node01").stop_part(&lab::Part::named("guard")).unwrap();
+        cluster.at("node01").kill_daemon().unwrap();
+        cluster.ok("node01", "cardume prepare-shutdown");
+        assert_eq!(cluster.guests("node01"), [""; 0]);
+        assert_eq!([powered_down("node01", "vm1"), powered_down("node01", "vm3")], [false, true]);
+    }
+}
+
+mod machines {
+    use super::*;
+
+    #[test]
+    fn systemd_empties_a_node_at_poweroff_and_at_no_other_time() {
+        let cluster = &emulated(false);
+        add_guests(cluster);
+        // node01 has systemd. Without the package's unit the lab would run its command in its place.
+        cluster.ok("node01", "systemctl is-active cardume-guests.service");
+        cluster.ok("node01", "systemctl restart cardume-guests.service");
+        cluster.ok("node01", "dpkg --install /lab/cardume.deb");
+        cluster.ok("node01", "systemctl is-active cardume-guests.service");
+        wait_until_running(cluster, "node01", "node01");
+        assert!(!cluster.ok("witness", "gnt-job list").contains("EVACUATE"));
+        assert_eq!(told(cluster, "node01", "left as planned"), 0);
+
+        // The restart of the daemon may have moved the role.
+        if cluster.master("node01") != "node01" {
+            cluster.ok("node01", "gnt-cluster master-failover");
+        }
+        reboot_node01(cluster);
+    }
+}
