@@ -45,7 +45,7 @@ impl JobOptions {
 /// The option of the cluster, of groups and of nodes.
 #[derive(Args)]
 pub(crate) struct NodeParameters {
-    /// Parameters of nodes: oob_program, spindle_count. Example: --node-parameters=spindle_count=4
+    /// Parameters of nodes: memory_percent, oob_program, spindle_count. Example: --node-parameters=spindle_count=4
     #[arg(long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     node_parameters: Vec<Settings>,
 }

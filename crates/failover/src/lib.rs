@@ -22,11 +22,11 @@ mod watching;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use ha::takeover::Room;
 use jobs::ProposeError;
 use jobs::locks::Lock;
 use model::{AdminState, Applied, Command, Happening, Instance, InstanceId, NodeId, NodeLife, Provision, RunId, State};
 use opcodes::{Failure, Opcode};
+use placement::Host;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 pub use arming::STRICT_VOTERS;
@@ -83,7 +83,9 @@ impl Failover<'_> {
 /// What one term in office knows for this.
 #[derive(Default)]
 pub struct Memory {
-    rooms: Mutex<BTreeMap<NodeId, Room>>,
+    rooms: Mutex<BTreeMap<NodeId, Host>>,
+    /// A node has got something that it lacked: an instance that fitted nowhere may fit now.
+    need_met: tokio::sync::Notify,
     /// Instances whose runs are being started without a job, and the newest of these runs.
     starting: Mutex<BTreeMap<InstanceId, RunId>>,
     /// Held while it is judged what becomes of a guest that has ended, so that nobody judges it twice.
@@ -96,7 +98,7 @@ pub struct Memory {
 
 impl Memory {
     /// What the nodes have room for, as they told last.
-    pub fn rooms(&self) -> BTreeMap<NodeId, Room> {
+    pub fn rooms(&self) -> BTreeMap<NodeId, Host> {
         lock(&self.rooms).clone()
     }
 

@@ -61,6 +61,7 @@ impl<'a> Failover<'a> {
                     None => return,
                 },
                 _ = self.master.changed(&state) => {}
+                () = self.memory.need_met.notified() => seen = None,
                 () = self.master.sleep(again.saturating_sub(self.master.uptime())) => {}
             }
         }

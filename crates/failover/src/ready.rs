@@ -107,7 +107,7 @@ impl<'a> Failover<'a> {
 }
 
 /// What is to stand ready if `node` dies. Instances on which jobs work are theirs.
-pub(crate) fn preparations(state: &State, node: NodeId, rooms: &BTreeMap<NodeId, ha::takeover::Room>) -> Vec<Command> {
+pub(crate) fn preparations(state: &State, node: NodeId, rooms: &BTreeMap<NodeId, placement::Host>) -> Vec<Command> {
     let busy = worked_on(state);
     let choices = ha::takeover::rehearse(state, node, rooms).into_iter().filter_map(|choice| {
         let instance = state.instances.get(&choice.instance)?;

@@ -1,10 +1,11 @@
-//! What the nodes have room for: asked in the background, because nobody has the time when a node has died.
+//! What the nodes have for instances: asked in the background, because nobody has the time when a node has died.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ha::takeover::Room;
-use jobs::agent::{Call, Reply};
+use jobs::agent::{Call, Facts, Reply};
 use model::{NodeId, State};
+use placement::{Host, Need};
 
 use crate::{Failover, lock};
 
@@ -22,36 +23,62 @@ impl Failover<'_> {
         let mut volumes_due = self.master.uptime();
         loop {
             let state = self.master.state();
-            let mut call = Call::facts_soon(&state);
+            let mut call = survey(&state);
             let now = self.master.uptime();
-            match &mut call {
-                Call::Facts { volumes, .. } if now < volumes_due => volumes.clear(),
-                _ => volumes_due = now + VOLUMES,
+            if now < volumes_due {
+                call = call.without_volumes();
+            } else {
+                volumes_due = now + VOLUMES;
             }
-            self.ask_for_rooms(&state, &call).await;
+            let poll = |node| {
+                let call = call.clone();
+                async move {
+                    if let Some(facts) = self.ask_host(node, call, ANSWER).await {
+                        self.end_strays(node, &facts).await;
+                    }
+                }
+            };
+            futures::future::join_all(hosts(&state).map(poll)).await;
+            lock(&self.memory.rooms).retain(|id, _| state.nodes.contains_key(id));
             let lease = state.cluster.as_ref().map_or(0, |cluster| cluster.lease_ms);
             drop(state);
             self.master.sleep(EVERY.max(Duration::from_millis(lease.into()))).await;
         }
     }
 
-    async fn ask_for_rooms(&self, state: &State, call: &Call) {
-        let nodes = state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead);
-        let asked = nodes.map(|(id, _)| self.room_on(*id, call.clone()));
-        let rooms: Vec<(NodeId, Room)> = futures::future::join_all(asked).await.into_iter().flatten().collect();
-        let mut known = lock(&self.memory.rooms);
-        known.retain(|id, _| state.nodes.contains_key(id));
-        known.extend(rooms);
+    /// Asks the nodes at once, for who is about to predict a takeover. Returns the answers that came `within` that time.
+    pub async fn refresh_rooms(&self, state: &State, within: Duration) -> Vec<(NodeId, Facts)> {
+        let call = survey(state).without_volumes();
+        let ask = |node| {
+            let call = call.clone();
+            async move { Some((node, self.ask_host(node, call, within).await?)) }
+        };
+        futures::future::join_all(hosts(state).map(ask)).await.into_iter().flatten().collect()
     }
 
-    async fn room_on(&self, node: NodeId, call: Call) -> Option<(NodeId, Room)> {
-        match self.master.ask(node, call, ANSWER).await {
-            Ok(Reply::Facts(facts)) => {
-                self.end_strays(node, &facts).await;
-                Some((node, Room { memory_mib: Some(facts.memory_free_mib) }))
+    /// Asks a node and remembers its answer. Without one, what it had last is a better guess than nothing.
+    async fn ask_host(&self, node: NodeId, call: Call, within: Duration) -> Option<Facts> {
+        let Ok(Reply::Facts(facts)) = self.master.ask(node, call, within).await else { return None };
+        let mut host = facts.host();
+        let mut known = lock(&self.memory.rooms);
+        let earlier = known.get(&node).and_then(|host: &Host| host.inventory.as_ref());
+        if let (Some(now), Some(earlier)) = (&mut host.inventory, earlier) {
+            now.complete(earlier);
+            if earlier.unmet.iter().any(|(need, _)| now.lacks(need).is_none()) {
+                self.memory.need_met.notify_one();
             }
-            // What it had last is a better guess than nothing.
-            _ => None,
         }
+        known.insert(node, host);
+        Some(*facts)
     }
+}
+
+fn hosts(state: &State) -> impl Iterator<Item = NodeId> {
+    state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead).map(|(id, _)| *id)
+}
+
+/// The question for everything that any instance needs.
+fn survey(state: &State) -> Call {
+    let needs: BTreeSet<Need> = state.instances.values().flat_map(|it| placement::needs_of(state, it)).collect();
+    Call::facts_soon(state).asking(needs.into_iter().collect(), false)
 }

@@ -8,6 +8,7 @@ use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
 use futures::future::BoxFuture;
 use jobs::CallError;
 use jobs::agent::Call;
+use jobs::ops::cdroms;
 use model::{Applied, Command, DiskTemplate, Happening, Instance, InstanceId, NodeId, Params, RunId, State};
 
 use crate::{Failover, Memory, lock};
@@ -129,6 +130,7 @@ impl<'a> Failover<'a> {
                     tracing::info!(instance = name, node, run = %given.run, ms, "started");
                     let Given { instance, node, run } = given;
                     self.note(vec![Happening::Started { instance, name, node, run }]).await;
+                    self.note_missing_cdroms(given).await;
                     return None;
                 }
                 Outcome::Failed(reason) if may_wait && is_locked(instance, &reason) => {
@@ -182,6 +184,18 @@ impl<'a> Failover<'a> {
         }
     }
 
+    /// Adds to the history which CDs the node has left out of a run.
+    async fn note_missing_cdroms(&self, given: Given) {
+        let state = self.master.state();
+        let Some(instance) = still(&state, given) else { return };
+        let spec = jobs::ops::spec(&state, instance, &Params::new(), &Params::new());
+        let Some(question) = cdroms::question(&spec, given.run) else { return };
+        let Ok(answer) = self.master.ask(given.node, question, cdroms::HARDWARE_TIMEOUT).await else { return };
+        let mut missing = cdroms::left_out(&spec, given.node, given.run, &answer);
+        missing.retain(|what| what.since() <= state.level);
+        self.note(missing).await;
+    }
+
     /// Resolves when the state does not give the run to its node any more.
     async fn no_longer(&self, given: Given) {
         let mut state = self.master.state();
@@ -217,7 +231,7 @@ impl<'a> Failover<'a> {
     async fn give_elsewhere(&self, given: Given, tried: &BTreeSet<NodeId>) -> Option<Given> {
         let state = self.master.state();
         let instance = still(&state, given)?;
-        let to = next_node(&state, instance, tried)?;
+        let to = next_node(&state, instance, tried, &self.memory.rooms())?;
         let reason = format!("it did not start on node '{}'", state.node_name(given.node));
         let commands = vec![
             Command::Disown { instance: given.instance, run: given.run, want: None },
@@ -261,8 +275,13 @@ fn still(state: &State, given: Given) -> Option<&Instance> {
     (instance.run == Some(given.run) && owner.is_some()).then_some(instance)
 }
 
-/// A node that has all of the instance's data and was not tried.
-pub(crate) fn next_node(state: &State, instance: &Instance, tried: &BTreeSet<NodeId>) -> Option<NodeId> {
-    let candidates = ha::takeover::candidates(state, instance).into_iter().map(|candidate| candidate.node);
-    candidates.into_iter().find(|id| !tried.contains(id))
+/// A node that can run the instance and was not tried.
+pub(crate) fn next_node(
+    state: &State,
+    instance: &Instance,
+    tried: &BTreeSet<NodeId>,
+    rooms: &BTreeMap<NodeId, placement::Host>,
+) -> Option<NodeId> {
+    let mut candidates = ha::takeover::candidates(state, instance).into_iter().map(|candidate| candidate.node);
+    candidates.find(|id| !tried.contains(id) && ha::takeover::fits(state, instance, *id, rooms))
 }

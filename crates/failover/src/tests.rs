@@ -96,12 +96,16 @@ fn an_instance_is_a_jobs_from_when_it_is_queued_until_it_has_ended() {
 fn a_run_that_does_not_start_goes_where_all_of_its_data_are() {
     let state = cluster();
     let vm1 = find(&state, "vm1");
-    assert_eq!(next_node(&state, vm1, &[NodeId(1)].into()), Some(NodeId(2)));
-    assert_eq!(next_node(&state, vm1, &[NodeId(1), NodeId(2)].into()), None, "both were tried");
-    assert_eq!(next_node(&state, find(&state, "vm3"), &[NodeId(1)].into()), None, "nobody else has its data");
+    assert_eq!(next_node(&state, vm1, &[NodeId(1)].into(), &Default::default()), Some(NodeId(2)));
+    assert_eq!(next_node(&state, vm1, &[NodeId(1), NodeId(2)].into(), &Default::default()), None, "both were tried");
+    assert_eq!(
+        next_node(&state, find(&state, "vm3"), &[NodeId(1)].into(), &Default::default()),
+        None,
+        "nobody else has its data"
+    );
     let mut away = state.clone();
     away.nodes.get_mut(&NodeId(2)).unwrap().dead = true;
-    assert_eq!(next_node(&away, vm1, &[NodeId(1)].into()), None);
+    assert_eq!(next_node(&away, vm1, &[NodeId(1)].into(), &Default::default()), None);
 }
 
 #[test]

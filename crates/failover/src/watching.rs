@@ -101,7 +101,7 @@ impl Failover<'_> {
     async fn see_to(&self, state: &State, case: &Case<'_>) -> bool {
         let Case { instance, run, node, how } = *case;
         let at = state.node_name(node);
-        let (decision, target) = match judge(state, instance.id, self.master.now()) {
+        let (decision, target) = match judge(state, instance.id, self.master.now(), &self.memory.rooms()) {
             Verdict::Restart => (format!("{STARTED}again on {at}"), Some(node)),
             Verdict::Move(to) => {
                 let to_name = state.node_name(to);

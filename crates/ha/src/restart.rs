@@ -1,8 +1,11 @@
 //! What becomes of a guest that crashed: restarted on its node, moved after repeated crashes, given up in the end.
 
-use model::{Happening, InstanceId, NodeId, State, Timestamp};
+use std::collections::BTreeMap;
 
-use crate::takeover::candidates;
+use model::{Happening, InstanceId, NodeId, State, Timestamp};
+use placement::Host;
+
+use crate::takeover::{candidates, fits};
 
 /// Crashes longer ago are forgotten, microseconds.
 const WINDOW: u64 = 10 * 60 * 1_000_000;
@@ -26,7 +29,7 @@ pub enum Verdict {
 
 /// Judges by the crashes that the history has of it: two restarts on a node within ten minutes, then the other node, and so
 /// on; given up after six crashes in ten minutes. The crash that is judged is not in the history yet.
-pub fn judge(state: &State, instance: InstanceId, now: Timestamp) -> Verdict {
+pub fn judge(state: &State, instance: InstanceId, now: Timestamp, rooms: &BTreeMap<NodeId, Host>) -> Verdict {
     let Some(instance) = state.instances.get(&instance) else {
         return Verdict::GiveUp("it is not in the cluster any more".into());
     };
@@ -50,7 +53,8 @@ pub fn judge(state: &State, instance: InstanceId, now: Timestamp) -> Verdict {
     if instance.disks.iter().filter_map(|disk| disk.mirror.as_ref()).any(|it| state.may_be_ahead(it).is_some()) {
         return Verdict::Restart;
     }
-    let others = candidates(state, instance);
+    let mut others = candidates(state, instance);
+    others.retain(|it| it.node == here || fits(state, instance, it.node, rooms));
     if others.iter().all(|it| it.node != here)
         && let Some(other) = others.iter().min_by_key(|it| (it.drained, it.shaken, it.node))
     {

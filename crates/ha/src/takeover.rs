@@ -4,13 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use model::{AdminState, Instance, InstanceId, NodeId, Provision, State};
-
-/// What the master knows of a node besides the state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Room {
-    /// Memory for further guests, MiB; of a node that was never asked it is taken to be enough.
-    pub memory_mib: Option<u64>,
-}
+use placement::{Demand, Host, Loss, Obstacle, Purpose, Target};
 
 /// What becomes of one instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,15 +18,15 @@ pub struct Choice {
 /// Where every instance goes that should run and whose owner's life has ended, the important ones first (parameter
 /// `ha_priority`, then the name). `state` is as it will be: with the dead node's death applied. Nodes that are dead, offline or
 /// not `vm_capable` get nothing; drained ones only if there is nobody else.
-pub fn plan(state: &State, rooms: &BTreeMap<NodeId, Room>) -> Vec<Choice> {
+pub fn plan(state: &State, rooms: &BTreeMap<NodeId, Host>) -> Vec<Choice> {
     let mut orphans: Vec<&Instance> = state.instances.values().filter(|instance| is_orphan(state, instance)).collect();
     orphans.sort_by_key(|instance| (Reverse(priority(state, instance)), &instance.name));
-    let mut free: BTreeMap<NodeId, u64> =
-        rooms.iter().filter_map(|(node, room)| Some((*node, room.memory_mib?))).collect();
+    let target = |node: &NodeId| (*node, Target::new(state, *node, rooms.get(node), None));
+    let mut targets: BTreeMap<NodeId, Target<'_>> = state.nodes.keys().map(target).collect();
     let place = |instance: &Instance| {
-        let to = place(state, instance, &free);
+        let to = place(state, instance, &targets);
         if let Ok((node, _)) = &to
-            && let Some(memory) = free.get_mut(node)
+            && let Some(memory) = targets.get_mut(node).and_then(|target| target.free_mib.as_mut())
         {
             *memory = memory.saturating_sub(state.memory_mib(instance));
         }
@@ -42,7 +36,7 @@ pub fn plan(state: &State, rooms: &BTreeMap<NodeId, Room>) -> Vec<Choice> {
 }
 
 /// What [`plan`] would do if `node` died now; for a node that is dead already, or owns nothing, empty.
-pub fn rehearse(state: &State, node: NodeId, rooms: &BTreeMap<NodeId, Room>) -> Vec<Choice> {
+pub fn rehearse(state: &State, node: NodeId, rooms: &BTreeMap<NodeId, Host>) -> Vec<Choice> {
     let owned = |choice: &Choice| {
         let owner = state.instances.get(&choice.instance).and_then(|instance| instance.owner);
         owner.is_some_and(|owner| owner.node == node && !state.is_void(owner))
@@ -77,6 +71,12 @@ pub fn candidates(state: &State, instance: &Instance) -> Vec<Candidate> {
     state.nodes.iter().filter_map(suits).collect()
 }
 
+/// Whether the instance could be booted on a node now, by what that has reported.
+pub fn fits(state: &State, instance: &Instance, node: NodeId, rooms: &BTreeMap<NodeId, Host>) -> bool {
+    let target = Target::new(state, node, rooms.get(&node), Some(&instance.name));
+    placement::check(state, &Demand::new(state, instance, Purpose::Takeover), &target).is_ok()
+}
+
 fn is_orphan(state: &State, instance: &Instance) -> bool {
     instance.want == AdminState::Up
         && instance.provision == Provision::Ready
@@ -88,28 +88,48 @@ fn priority(state: &State, instance: &Instance) -> i64 {
     filled.get("ha_priority").and_then(|value| value.as_int()).unwrap_or(0)
 }
 
-fn place(state: &State, instance: &Instance, free: &BTreeMap<NodeId, u64>) -> Result<(NodeId, String), String> {
+fn place(
+    state: &State,
+    instance: &Instance,
+    targets: &BTreeMap<NodeId, Target<'_>>,
+) -> Result<(NodeId, String), String> {
     if let Some(why) = state.unprotected(instance) {
         return Err(why);
     }
-    let needs = state.memory_mib(instance);
-    let has = |candidate: &Candidate| free.get(&candidate.node).copied();
-    let all = candidates(state, instance);
-    let fits = all.iter().filter(|candidate| has(candidate).is_none_or(|memory| memory >= needs));
+    let demand = Demand::new(state, instance, Purpose::Takeover);
+    let has = |candidate: &Candidate| targets[&candidate.node].free_mib;
+    let (mut able, mut unable): (Vec<(Candidate, Vec<Loss>)>, _) = (Vec::new(), Vec::new());
+    for candidate in candidates(state, instance) {
+        match placement::check(state, &demand, &targets[&candidate.node]) {
+            Ok(losses) => able.push((candidate, losses)),
+            Err(obstacle) => unable.push((candidate.node, obstacle)),
+        }
+    }
     let backup = state.tolerance(instance).and_then(|it| it.backup);
-    let best = fits.min_by_key(|candidate| {
+    let emulates = |node: NodeId| Some(!targets.get(&node)?.inventory?.qemu.as_ref()?.kvm);
+    let is_slower = |node: NodeId| {
+        instance.hypervisor == "kvm" && emulates(node) == Some(true) && emulates(instance.primary) == Some(false)
+    };
+    let best = able.iter().min_by_key(|(candidate, losses)| {
         let memory = has(candidate).unwrap_or(u64::MAX);
         // After a loss of power everywhere it stays at home, if its data is as good there.
         let (away, boots) = (candidate.node != instance.primary, Some(candidate.node) != backup);
-        (candidate.drained, candidate.shaken, away, boots, Reverse(memory), candidate.node)
+        let lacks = (is_slower(candidate.node), losses.len());
+        (candidate.drained, candidate.shaken, away, boots, lacks, Reverse(memory), candidate.node)
     });
-    let Some(best) = best else {
-        return Err(why_nowhere(state, instance, &all, needs, free));
+    let Some((best, losses)) = best else {
+        return Err(why_nowhere(state, instance, &unable));
     };
     let has_it = if instance.disk_template.is_anywhere() { "can run it" } else { "has all data of it in sync" };
     let mut reason = format!("{} {has_it}", state.node_name(best.node));
     if let Some(memory) = has(best) {
         reason += &format!(" and {memory} MiB free");
+    }
+    for loss in losses {
+        reason += &format!("; it boots there without {loss}");
+    }
+    if is_slower(best.node) {
+        reason += "; it is emulated there, for lack of KVM";
     }
     if best.drained {
         reason += "; it is drained, but no other node could take it";
@@ -120,20 +140,19 @@ fn place(state: &State, instance: &Instance, free: &BTreeMap<NodeId, u64>) -> Re
     Ok((best.node, reason))
 }
 
-fn why_nowhere(
-    state: &State,
-    instance: &Instance,
-    all: &[Candidate],
-    needs: u64,
-    free: &BTreeMap<NodeId, u64>,
-) -> String {
-    if !all.is_empty() {
-        let memory = |candidate: &Candidate| {
-            let free = free.get(&candidate.node).copied().unwrap_or_default();
-            format!("{} has {free} MiB free", state.node_name(candidate.node))
+/// `unable`: the nodes that have its data.
+fn why_nowhere(state: &State, instance: &Instance, unable: &[(NodeId, Obstacle)]) -> String {
+    if !unable.is_empty() {
+        let clause = |(node, obstacle): &(NodeId, Obstacle)| match obstacle {
+            Obstacle::Memory { free_mib, .. } => format!("{} has {free_mib} MiB free", state.node_name(*node)),
+            _ => format!("{}: {obstacle}", state.node_name(*node)),
         };
-        let each: Vec<String> = all.iter().map(memory).collect();
-        return format!("its {needs} MiB of memory fit nowhere that has its data: {}", each.join(", "));
+        let each: Vec<String> = unable.iter().map(clause).collect();
+        if unable.iter().all(|(_, obstacle)| matches!(obstacle, Obstacle::Memory { .. })) {
+            let needs = state.memory_mib(instance);
+            return format!("its {needs} MiB of memory fit nowhere that has its data: {}", each.join(", "));
+        }
+        return format!("no node that has its data can run it: {}", each.join("; "));
     }
     if instance.disk_template.is_anywhere() {
         return "no other node lives that may run instances".into();

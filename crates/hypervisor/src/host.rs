@@ -23,10 +23,11 @@ pub(crate) fn read() -> Result<Host> {
         let names = entries.flatten().map(|entry| entry.file_name());
         names.filter(|name| is_numa_node(&name.to_string_lossy())).count()
     });
+    let arcstats = std::fs::read_to_string("/proc/spl/kstat/zfs/arcstats").unwrap_or_default();
     let (cpus, cpu_sockets) = count_cpus(&cpuinfo);
     Ok(Host {
         memory_total_mib: field_mib(&meminfo, "MemTotal"),
-        memory_available_mib: field_mib(&meminfo, "MemAvailable"),
+        memory_available_mib: field_mib(&meminfo, "MemAvailable") + reclaimable_arc_mib(&arcstats),
         cpus,
         cpu_nodes: (numa as u32).max(1),
         cpu_sockets,
@@ -45,6 +46,15 @@ fn field_mib(text: &str, name: &str) -> u64 {
         .filter_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
         .find_map(|value| value.split_ascii_whitespace().next()?.parse::<u64>().ok())
         .map_or(0, |kib| kib / 1024)
+}
+
+/// What ZFS would give back of its cache, which `MemAvailable` does not count. Lines are `name type bytes`.
+fn reclaimable_arc_mib(arcstats: &str) -> u64 {
+    let bytes = |name: &str| {
+        let mut rows = arcstats.lines().map(|line| line.split_ascii_whitespace().collect::<Vec<_>>());
+        rows.find(|row| row.first() == Some(&name)).and_then(|row| row.get(2)?.parse::<u64>().ok()).unwrap_or(0)
+    };
+    bytes("size").saturating_sub(bytes("c_min")) >> 20
 }
 
 fn is_numa_node(name: &str) -> bool {
@@ -78,6 +88,8 @@ mod tests {
         assert_eq!(field_mib(meminfo, "MemTotal"), 24105);
         assert_eq!(field_mib(meminfo, "MemAvailable"), 2);
         assert_eq!(field_mib(meminfo, "Mem"), 0);
+        let arcstats = "name type data\nc_min   4    1048576\nsize   4    5242880\ndata_size 4 7\n";
+        assert_eq!([arcstats, ""].map(reclaimable_arc_mib), [4, 0]);
         let cpuinfo = "processor\t: 0\nphysical id\t: 0\n\nprocessor\t: 1\nphysical id\t: 1\n";
         assert_eq!(count_cpus(cpuinfo), (2, 2));
         assert_eq!(count_cpus("processor : 0\n"), (1, 1));

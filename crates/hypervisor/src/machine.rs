@@ -41,8 +41,8 @@ pub struct MachineSpec {
     pub serial: bool,
     /// What a reboot of the guest does.
     pub reboot: RebootBehavior,
-    /// Images of CDs, readable for the user that QEMU runs as. Their ids are `cdrom0` and so on.
-    pub cdroms: Vec<PathBuf>,
+    /// Images of CDs, readable for the user that QEMU runs as. Their ids are `cdrom0` and so on. `None` is an empty drive.
+    pub cdroms: Vec<Option<PathBuf>>,
     /// Where its screen is shown.
     pub vnc: Option<Vnc>,
     /// Its clock has the node's local time.
@@ -308,6 +308,8 @@ pub enum Plug<'a> {
     Disk(&'a DiskSpec, DiskBus),
     /// The virtual CPU with that number, from 0, unless it is there.
     Cpu(u32),
+    /// Another CD, or none, for the drive with that number, from 0.
+    Cdrom(usize, Option<&'a std::path::Path>),
 }
 
 /// What a reboot of the guest does (Ganeti's `reboot_behavior`).

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use crate::agent::{Call, Reply};
 use crate::entry::Entry;
+use crate::reservations::{Locked, Reservation, Reservations};
 use crate::world::{CallError, ProposeError, World};
 
 /// How long an operation goes on asking a node that does not answer. A daemon that is started again is back in a second.
@@ -60,6 +61,7 @@ pub struct Context {
     /// Only warnings are told.
     quiet: bool,
     earlier: Arc<Mutex<Option<Earlier>>>,
+    reservations: Arc<Reservations>,
 }
 
 /// What earlier runs of the operation have said.
@@ -70,8 +72,18 @@ struct Earlier {
 }
 
 impl Context {
-    pub(crate) fn new(world: Arc<dyn World>, job: JobId, op: usize) -> Self {
-        Self { world, job, op, part: String::new(), quiet: false, earlier: Arc::default() }
+    pub(crate) fn new(world: Arc<dyn World>, job: JobId, op: usize, reservations: Arc<Reservations>) -> Self {
+        Self { world, job, op, part: String::new(), quiet: false, earlier: Arc::default(), reservations }
+    }
+
+    /// The memory that jobs have reserved, and the state that goes with it.
+    pub(crate) fn reservations(&self) -> (Locked<'_>, Arc<State>) {
+        self.reservations.lock(|| self.state())
+    }
+
+    /// A reservation that lasts as long as this opcode.
+    pub(crate) fn reservation(&self, instance: &str, node: NodeId, memory_mib: u64) -> Reservation {
+        Reservation { job: self.job, op: self.op, instance: instance.to_owned(), node, memory_mib }
     }
 
     /// The same in another world.
@@ -89,6 +101,7 @@ impl Context {
             part: format!("{}{part}/", self.part),
             quiet: true,
             earlier: Arc::clone(&self.earlier),
+            reservations: Arc::clone(&self.reservations),
         }
     }
 

@@ -15,6 +15,7 @@ mod hooks;
 pub mod locks;
 pub mod ops;
 pub mod queue;
+mod reservations;
 mod runner;
 mod standing;
 mod threshold;

@@ -16,6 +16,7 @@ use crate::context::{Context, Halt};
 use crate::locks::{LockRow, LockTable, Wants};
 use crate::ops;
 use crate::queue::{self, Decision};
+use crate::reservations::Reservations;
 use crate::threshold::{DRY_RUN, Threshold};
 use crate::world::World;
 
@@ -26,6 +27,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 pub struct Runner {
     world: Arc<dyn World>,
     locks: Mutex<Locks>,
+    reservations: Arc<Reservations>,
 }
 
 #[derive(Default)]
@@ -70,7 +72,7 @@ struct Turn {
 impl Runner {
     /// A runner for one office. `world` proposes in the name of that office, and is refused when it has ended.
     pub fn new(world: Arc<dyn World>) -> Arc<Self> {
-        Arc::new(Self { world, locks: Mutex::default() })
+        Arc::new(Self { world, locks: Mutex::default(), reservations: Arc::default() })
     }
 
     /// Runs jobs until it is dropped.
@@ -186,7 +188,7 @@ impl Runner {
     /// Carries out one opcode and records its end.
     async fn op(&self, turn: &mut Turn) -> Result<(), Halt> {
         let op = turn.op;
-        let context = Context::new(Arc::clone(&self.world), turn.job, op);
+        let context = Context::new(Arc::clone(&self.world), turn.job, op, Arc::clone(&self.reservations));
         let opcode = match &turn.opcode {
             Ok(opcode) => opcode.clone(),
             Err(failure) => {

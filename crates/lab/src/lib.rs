@@ -69,6 +69,7 @@ mod takeover;
 mod thesis;
 pub mod torture;
 mod travel;
+mod verify;
 
 pub use api::Api;
 pub use cables::{Cable, Cut};
@@ -87,3 +88,4 @@ pub use parts::{Part, Usage};
 pub use pty::Pty;
 pub use random::Random;
 pub use record::LabLock;
+pub use verify::warnings;

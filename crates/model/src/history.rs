@@ -159,6 +159,19 @@ pub enum Happening {
         /// Which run.
         run: RunId,
     },
+    /// A run was started without a CD, because its node could not read the image.
+    CdromMissing {
+        /// The instance.
+        instance: InstanceId,
+        /// Its name.
+        name: String,
+        /// Where.
+        node: NodeId,
+        /// Which run.
+        run: RunId,
+        /// The image.
+        path: String,
+    },
     /// A run that was taken over, or restarted, did not start.
     NotStarted {
         /// The instance.

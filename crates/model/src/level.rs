@@ -158,6 +158,7 @@ impl Happening {
     /// The level that a record of this event needs.
     pub fn since(&self) -> Level {
         match self {
+            Happening::CdromMissing { .. } => Level::THIRD,
             Happening::StateRepaired { .. } => Level(2),
             Happening::NodeLeft { .. }
             | Happening::Maintenance { .. }

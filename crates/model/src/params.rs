@@ -145,6 +145,10 @@ pub const BACKEND: &[ParamDef] = &[
 
 /// Parameters of a node; it has its group's, and that the cluster's.
 pub const NODE: &[ParamDef] = &[
+    ParamDef {
+        since: Level::THIRD,
+        ..def("memory_percent", Int, "100", "percent of its memory that may be promised to guests; 0: no limit")
+    },
     def("oob_program", Text, "", "program on the master that switches the node from outside, by Ganeti's interface"),
     def("spindle_count", Int, "1", "devices for disks; times the policy's spindle ratio, what instances may use"),
 ];

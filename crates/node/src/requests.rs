@@ -252,7 +252,12 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
             to_answer(&trees::cluster_info(&state, &status.voters, &member.config.os_search_path))
         }
         Request::ClusterSettings => to_answer(&crate::settings::of_cluster(&*confirmed(member).await?)),
-        Request::NodeInfo { names } => to_answer(&trees::node_info(&*confirmed(member).await?, &names)?),
+        Request::NodeInfo { names } => {
+            let state = confirmed(member).await?;
+            let named = (!names.is_empty()).then(|| names.clone());
+            let query = Query { what: Resource::Node, fields: vec!["mtotal".into()], names: named };
+            to_answer(&trees::node_info(&state, &look(&office, &state, &query).await, &names)?)
+        }
         Request::InstanceInfo { names, is_static } => {
             let state = confirmed(member).await?;
             let query = Query {
@@ -269,15 +274,15 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
         }
         Request::Why { name } => {
             let state = confirmed(member).await?;
-            to_answer(&explain::why(&state, &Known::asked(&office, &state, &name).await, &name)?)
+            to_answer(&explain::why(&state, &Known::asked(&office, &state).await, &name)?)
         }
         Request::HaBound => {
             let state = confirmed(member).await?;
-            to_answer(&explain::bounds(&state, &Known::at_hand(&office, &state)))
+            to_answer(&explain::bounds(&state, &Known::asked(&office, &state).await))
         }
         Request::HaPlan { names } => {
             let state = confirmed(member).await?;
-            to_answer(&explain::plans(&state, &Known::at_hand(&office, &state), &names)?)
+            to_answer(&explain::plans(&state, &Known::asked(&office, &state).await, &names)?)
         }
         Request::HaStatus => {
             let state = confirmed(member).await?;

@@ -24,8 +24,8 @@ fn drain(state: &mut State, number: u64) {
     modify(state, number, NodeChange { drained: Some(true), ..NodeChange::default() });
 }
 
-fn rooms(memory: &[(u64, u64)]) -> BTreeMap<NodeId, Room> {
-    memory.iter().map(|(node, mib)| (NodeId(*node), Room { memory_mib: Some(*mib) })).collect()
+fn rooms(memory: &[(u64, u64)]) -> BTreeMap<NodeId, Host> {
+    memory.iter().map(|(node, mib)| (NodeId(*node), Host::with_memory(*mib))).collect()
 }
 
 fn lines(state: &State, choices: Vec<Choice>) -> Vec<String> {
@@ -303,4 +303,23 @@ fn it_goes_where_its_checkpoint_is_though_another_node_has_more_room() {
     instance.hypervisor = "xen-pvm".into();
     instance.hvparams.insert("ft".into(), model::ParamValue::Bool(true));
     assert_eq!(to(&state), NodeId(2));
+}
+
+#[test]
+fn a_node_that_lacks_something_is_passed_over() {
+    let mut state = cluster();
+    add(&mut state, 1, 128, 5, &[1, 2, 3]);
+    die(&mut state, 1);
+    let need = placement::Need::Hypervisor(state.instances[&vm(1)].hypervisor.clone());
+    let lacking = placement::Inventory { unmet: vec![(need, "it is not installed".into())], ..Default::default() };
+    let mut rooms = rooms(&[(2, 100), (3, 500)]);
+    rooms.get_mut(&NodeId(3)).unwrap().inventory = Some(lacking);
+    let nowhere =
+        "vm1 stays: no node that has its data can run it: node02 has 100 MiB free; node03: it is not installed";
+    assert_eq!(lines(&state, plan(&state, &rooms)), [nowhere]);
+    rooms.insert(NodeId(2), Host::with_memory(200));
+    assert_eq!(
+        lines(&state, plan(&state, &rooms)),
+        ["vm1 -> node02: node02 has all data of it in sync and 200 MiB free"]
+    );
 }

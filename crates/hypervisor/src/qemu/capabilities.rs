@@ -50,9 +50,26 @@ struct Machine {
 
 /// Asks the program.
 pub(super) async fn ask(binary: &Path) -> Result<Capabilities> {
+    let questions = |qmp: Qmp| async move {
+        let version = qmp.execute("query-version", Value::Null, PATIENCE).await?;
+        let machines = qmp.execute("query-machines", Value::Null, PATIENCE).await?;
+        understand(version, machines).map_err(|error| QmpError::Lost {
+            instance: "(none)".into(),
+            command: "query-machines".into(),
+            reason: error.to_string(),
+        })
+    };
+    converse(binary, "tcg", questions).await
+}
+
+/// Starts the program without a machine, asks it questions, and ends it.
+pub(super) async fn converse<T, F>(binary: &Path, accelerator: &str, questions: impl FnOnce(Qmp) -> F) -> Result<T>
+where
+    F: Future<Output = std::result::Result<T, QmpError>>,
+{
     let (ours, its) = socket_pair().map_err(Error::io("make a socket pair"))?;
     let spawned = Command::new(binary)
-        .args(["-machine", "none", "-accel", "tcg", "-nodefaults", "-no-user-config"])
+        .args(["-machine", "none", "-accel", accelerator, "-nodefaults", "-no-user-config"])
         .args(["-display", "none", "-S", "-qmp", "stdio"])
         .env("LC_ALL", "C")
         .stdin(its.0)
@@ -62,16 +79,7 @@ pub(super) async fn ask(binary: &Path) -> Result<Capabilities> {
         .spawn();
     let mut child = spawned.map_err(|source| spawn_error(binary, source))?;
     let (qmp, conversation) = Qmp::open(ours, "(none)", |_| {});
-    let told = async {
-        let version = qmp.execute("query-version", Value::Null, PATIENCE).await?;
-        let machines = qmp.execute("query-machines", Value::Null, PATIENCE).await?;
-        understand(version, machines).map_err(|error| QmpError::Lost {
-            instance: "(none)".into(),
-            command: "query-machines".into(),
-            reason: error.to_string(),
-        })
-    };
-    let told = told.await;
+    let told = questions(qmp).await;
     conversation.abort();
     // What it has to say it has said; what is left is to reap it.
     let _ = child.start_kill();

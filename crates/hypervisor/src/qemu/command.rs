@@ -290,12 +290,14 @@ fn on_ide(place: usize) -> String {
 fn add_cdroms(line: &mut Line, spec: &MachineSpec) {
     let taken = if spec.qemu.disk_bus == DiskBus::Ide { spec.disks.len() } else { 0 };
     for ((id, image), place) in spec.cdrom_ids().iter().zip(&spec.cdroms).zip(FIRST_CDROM.max(taken)..) {
-        let file = json!({"driver": "file", "node-name": id, "filename": image.to_string_lossy(), "read-only": true});
-        line.option("-blockdev", file.to_string());
-        line.option(
-            "-device",
-            format!("ide-cd,id={id}-dev,drive={id},{}{}", on_ide(place), boot_index(&spec.boot, id)),
-        );
+        let mut drive = String::new();
+        if let Some(image) = image {
+            let path = image.to_string_lossy();
+            let file = json!({"driver": "file", "node-name": id, "filename": path, "read-only": true});
+            line.option("-blockdev", file.to_string());
+            drive = format!(",drive={id}");
+        }
+        line.option("-device", format!("ide-cd,id={id}-dev{drive},{}{}", on_ide(place), boot_index(&spec.boot, id)));
     }
 }
 

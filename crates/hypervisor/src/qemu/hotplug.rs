@@ -1,6 +1,7 @@
 //! Devices that come and go while the guest runs.
 
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -55,6 +56,7 @@ impl Run {
                 self.tell("blockdev-add", blockdev(disk, set, is_device)).await?;
                 as_json(&disk_device(disk, bus))
             }
+            Plug::Cdrom(drive, image) => return self.change_cdrom(&format!("cdrom{drive}"), image).await,
             Plug::Cpu(index) => {
                 let mut places = self.list("query-hotpluggable-cpus").await?;
                 places.sort_by_key(|place| ["socket-id", "core-id", "thread-id"].map(|id| place["props"][id].as_u64()));
@@ -69,6 +71,24 @@ impl Run {
             }
         };
         self.tell("device_add", device).await.map(drop)
+    }
+
+    /// Inserts or ejects a CD, also if the guest has locked the tray. If the image can't be opened, the old CD stays.
+    async fn change_cdrom(&self, drive: &str, image: Option<&Path>) -> Result<()> {
+        let id = format!("{drive}-dev");
+        match image.map(Path::to_string_lossy) {
+            Some(path) => {
+                let medium =
+                    json!({"id": id, "filename": path, "format": "raw", "read-only-mode": "read-only", "force": true});
+                self.tell("blockdev-change-medium", medium).await?
+            }
+            None => self.tell("eject", json!({"id": id, "force": true})).await?,
+        };
+        // The image of its start stays open until its block node is deleted.
+        if self.list("query-named-block-nodes").await?.iter().any(|node| node["node-name"] == drive) {
+            self.tell("blockdev-del", json!({"node-name": drive})).await?;
+        }
+        Ok(())
     }
 
     /// See [`unplug`](crate::Hypervisor::unplug).

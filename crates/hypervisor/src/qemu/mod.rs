@@ -9,6 +9,7 @@ mod hotplug;
 mod launch;
 mod life;
 mod migrate;
+mod offer;
 mod qmp;
 mod resize;
 mod run;
@@ -40,6 +41,7 @@ use crate::state::{Adopted, Event, LiveState, NodeInfo, Running, Shutdown};
 use crate::table::{Claim, Table};
 use crate::{Hypervisor, host, logs};
 
+pub use self::offer::Offer;
 pub use self::qmp::QmpError;
 
 /// How long QEMU may take until it answers for the first time.
@@ -86,6 +88,7 @@ struct Inner {
     events: broadcast::Sender<Event>,
     capabilities: OnceCell<Capabilities>,
     accelerator: OnceCell<Accelerator>,
+    offer: tokio::sync::Mutex<offer::Cached>,
     /// What could not be adopted, for `verify`.
     unadopted: Mutex<Vec<String>>,
     tasks: Mutex<JoinSet<()>>,
@@ -107,6 +110,7 @@ impl Qemu {
                 events: broadcast::channel(1024).0,
                 capabilities: OnceCell::new(),
                 accelerator: OnceCell::new(),
+                offer: Default::default(),
                 unadopted: Mutex::default(),
                 tasks: Mutex::default(),
             }),

@@ -77,7 +77,7 @@ pub(super) fn write(spec: &MachineSpec, around: &Surroundings<'_>) -> Result<Str
     let mut disks =
         disks.map(|(index, (disk, path))| disk_line(spec, index, disk, path)).collect::<Result<Vec<_>>>()?;
     // Behind the disks, from the second IDE channel on.
-    for (image, letter) in spec.cdroms.iter().zip(('a'..='z').skip(spec.disks.len().max(2))) {
+    for (image, letter) in spec.cdroms.iter().flatten().zip(('a'..='z').skip(spec.disks.len().max(2))) {
         disks.push(format!("format=raw,vdev=hd{letter},devtype=cdrom,access=ro,target={}", in_text(spec, image)?));
     }
     text.list("disk", &disks)?;

@@ -248,7 +248,7 @@ async fn a_whole_pc_has_a_screen_and_a_cd() {
     let (xen, address) = (Xen::hvm(lab.config()), ([127, 0, 0, 1], 5907).into());
     let spec = MachineSpec {
         boot: Boot::Disk { order: vec!["cdrom0".into()] },
-        cdroms: vec![path("XEN_TEST_INITRD")],
+        cdroms: vec![Some(path("XEN_TEST_INITRD"))],
         vnc: Some(hypervisor::Vnc { address, password: None, tls: None }),
         ..lab.spec("run-5")
     };

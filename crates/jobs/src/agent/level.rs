@@ -2,7 +2,7 @@
 
 use model::Level;
 
-use super::Call;
+use super::{Call, Device};
 
 impl Call {
     /// The level that introduced it: below that a node may not understand it, and the master does not send it. A new field is
@@ -12,6 +12,8 @@ impl Call {
             Call::StoredReplicas { .. } | Call::RemoveOrphan(_) => Level::THIRD,
             Call::ZeroVolume { .. } | Call::RepairDisk { .. } => Level::THIRD,
             Call::Probe { .. } => Level::THIRD,
+            Call::Hotplug { devices, .. } if devices.iter().any(|it| matches!(it, Device::Cdrom(_))) => Level::THIRD,
+            Call::Receive { spec, .. } if !spec.ejected.is_empty() => Level::THIRD,
             Call::Ping
             | Call::Facts { .. }
             | Call::MeasureVolume { .. }

@@ -12,7 +12,7 @@ use opcodes::op::MigrationMode;
 use serde::{Deserialize, Serialize};
 
 pub use self::reply::*;
-pub use self::spec::{Device, DiskRef, Hardware, InstanceSpec, NicRef, PluggedDisk, Slot};
+pub use self::spec::{Device, DiskRef, Hardware, InstanceSpec, NicRef, PluggedDisk, Slot, Survey};
 
 /// A request to a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -35,6 +35,9 @@ pub enum Call {
         /// An answer within half a second is worth more than the newest figures.
         #[serde(default)]
         soon: bool,
+        /// What to look for besides. Sent at every level: an older node ignores it, and answers without [`Facts::inventory`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        survey: Option<Survey>,
     },
     /// Looks for what is wrong. Reply: [`Reply::Problems`].
     Verify(Box<VerifyRequest>),
@@ -529,15 +532,32 @@ impl Call {
         let cluster = state.cluster.as_ref();
         let folder = |template| cluster.map_or_else(String::new, |cluster| cluster.folder(template));
         let (file_storage_dir, volumes) = (folder(DiskTemplate::File), folder(DiskTemplate::Plain));
-        Call::Facts { file_storage_dir, volumes, soon: false }
+        Call::Facts { file_storage_dir, volumes, soon: false, survey: None }
     }
 
     /// The same for who doesn't wait long for a node.
     pub fn facts_soon(state: &State) -> Self {
-        match Self::facts(state) {
-            Call::Facts { file_storage_dir, volumes, .. } => Call::Facts { file_storage_dir, volumes, soon: true },
-            other => other,
+        let mut call = Self::facts(state);
+        if let Call::Facts { soon, .. } = &mut call {
+            *soon = true;
         }
+        call
+    }
+
+    /// [`Call::Facts`] with a [`Survey`].
+    pub fn asking(mut self, needs: Vec<placement::Need>, running: bool) -> Self {
+        if let Call::Facts { survey, .. } = &mut self {
+            *survey = Some(Survey { needs, running });
+        }
+        self
+    }
+
+    /// [`Call::Facts`] that does not ask LVM.
+    pub fn without_volumes(mut self) -> Self {
+        if let Call::Facts { volumes, .. } = &mut self {
+            volumes.clear();
+        }
+        self
     }
 }
 

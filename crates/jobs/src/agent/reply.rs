@@ -94,6 +94,28 @@ pub struct Facts {
     /// Sockets.
     #[serde(default)]
     pub cpu_sockets: u32,
+    /// The answer to a [`super::Survey`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inventory: Option<placement::Inventory>,
+}
+
+impl Facts {
+    /// What [`placement::check`] reads of them.
+    pub fn host(&self) -> placement::Host {
+        let for_guests_mib = self.memory_total_mib.saturating_sub(self.memory_node_mib);
+        let memory = placement::Memory {
+            available_mib: self.memory_free_mib,
+            for_guests_mib: (self.memory_total_mib > 0).then_some(for_guests_mib),
+            runs: self.instances.iter().map(|live| (live.run, live.memory_mib)).collect(),
+            reserved: Default::default(),
+        };
+        placement::Host { memory, inventory: self.inventory.clone() }
+    }
+
+    /// Why QEMU emulates on the node, if it does.
+    pub fn why_emulated(&self) -> Option<&str> {
+        self.accelerator.strip_prefix("tcg (")?.strip_suffix(')')
+    }
 }
 
 /// An operating system on a node.

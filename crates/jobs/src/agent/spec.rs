@@ -1,6 +1,7 @@
 //! An instance as a node has to know it.
 
 use model::{Disk, DiskAccess, DiskId, DiskTemplate, InstanceId, Params};
+use placement::Need;
 use serde::{Deserialize, Serialize};
 
 /// A disk, as the node that holds it has to know it.
@@ -82,6 +83,18 @@ pub struct InstanceSpec {
     /// Those of its `vcpus` that were plugged in after its start.
     #[serde(default)]
     pub added_vcpus: u32,
+    /// See [`Hardware::ejected`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ejected: Vec<String>,
+}
+
+/// What a node is asked to look for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Survey {
+    /// What instances need.
+    pub needs: Vec<Need>,
+    /// Also tell what its guests need as they run.
+    pub running: bool,
 }
 
 /// What a run's machine is made of, whatever was configured since it was started.
@@ -97,7 +110,30 @@ pub struct Hardware {
     pub added_vcpus: u32,
     /// A slot that may or may not have a device: one was being plugged in or out, and that has not ended.
     pub unsure: Option<Slot>,
+    /// The CD drives that are there but empty, by the names of their parameters.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ejected: Vec<String>,
 }
+
+impl Hardware {
+    /// Whether it has the CD drive of that parameter.
+    pub fn has_drive(&self, parameter: &str) -> bool {
+        let image = self.hvparams.get(parameter).and_then(|value| value.as_text());
+        image.is_some_and(|path| !path.is_empty()) || self.ejected.iter().any(|drive| drive == parameter)
+    }
+
+    /// What the destination of a migration needs for a guest of QEMU with this machine type, but for the files that are taken
+    /// from the configuration.
+    pub fn needs(&self, machine: &str) -> Vec<Need> {
+        let mut hvparams = self.hvparams.clone();
+        hvparams.retain(|name, _| !REPLACEABLE.contains(&name.as_str()));
+        hvparams.insert("machine_version".into(), model::ParamValue::Text(machine.into()));
+        placement::needs("kvm", &hvparams, self.nics.iter().map(|nic| &nic.params), [])
+    }
+}
+
+/// Parameters that name files of which the guest does not see which they are.
+const REPLACEABLE: [&str; 4] = ["kernel_path", "initrd_path", "vnc_password_file", "vnc_x509_path"];
 
 /// A disk that a machine has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,14 +172,22 @@ pub enum Device {
     Disk(DiskId),
     /// The number of virtual CPUs.
     Cpus,
+    /// The CD in the drive of that parameter.
+    Cdrom(String),
 }
 
 impl InstanceSpec {
+    /// What a node must have for this machine.
+    pub fn needs(&self) -> Vec<Need> {
+        let (nics, disks) = (self.nics.iter().map(|nic| &nic.params), self.disks.iter().map(|it| &it.disk));
+        placement::needs(&self.hypervisor, &self.hvparams, nics, disks)
+    }
+
     /// The machine that is to take over the memory of one with that hardware, if that is known.
     pub fn with(self, hardware: Option<Hardware>) -> Self {
-        let Some(Hardware { mut hvparams, nics, disks, added_vcpus, .. }) = hardware else { return self };
-        // The guest does not see which files these are, and those of its start may be gone.
-        for name in ["kernel_path", "initrd_path", "vnc_password_file", "vnc_x509_path"] {
+        let Some(Hardware { mut hvparams, nics, disks, added_vcpus, ejected, .. }) = hardware else { return self };
+        // Those of its start may be gone.
+        for name in REPLACEABLE {
             if let (Some(old), Some(new)) = (hvparams.get_mut(name), self.hvparams.get(name))
                 && old.as_text() != Some("")
                 && new.as_text() != Some("")
@@ -156,6 +200,6 @@ impl InstanceSpec {
             (disk.slot, disk.disk.access) = (it.slot, it.access);
             Some(disk)
         };
-        Self { hvparams, nics, disks: disks.iter().filter_map(plugged).collect(), added_vcpus, ..self }
+        Self { hvparams, nics, disks: disks.iter().filter_map(plugged).collect(), added_vcpus, ejected, ..self }
     }
 }

@@ -34,7 +34,12 @@ async fn check(ctx: &Context, op: &ClusterSetParams) -> Result<ClusterChange, Ha
         // Every node that has instances needs one of that name.
         let nodes = state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline);
         for (id, node) in nodes {
-            let call = Call::Facts { file_storage_dir: "/".into(), volumes: format!("/dev/{group}"), soon: false };
+            let call = Call::Facts {
+                file_storage_dir: "/".into(),
+                volumes: format!("/dev/{group}"),
+                soon: false,
+                survey: None,
+            };
             let there = matches!(ctx.call(*id, call).await?, Reply::Facts(facts) if facts.volumes_total_mib > 0);
             if !there {
                 let text = format!("Node '{}' has no volume group '{group}' that can be used", node.name);

@@ -9,9 +9,11 @@ use model::{
 use opcodes::format::{Units, size};
 use opcodes::op::{CreateMode, DiskRequest, InstanceCreate};
 use opcodes::{ErrorCode, Failure};
+use placement::{Demand, Purpose};
 use serde_json::Value;
 
 use super::backup::{self, Exported};
+use super::fit::{self, Role};
 use super::instance::{find_id, start};
 use super::nics::plan_nics;
 use super::place::{self, Need};
@@ -217,7 +219,13 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
     let nics = plan_nics(ctx, &state, &op.nics)?;
     let (primary, secondaries) = match &op.pnode {
         Some(name) => chosen_nodes(&state, name, op, template)?,
-        None => free_nodes(ctx, &state, op, template, &beparams, &nics).await?,
+        None => {
+            // What a network or an operating system adds depends on the choice, and is checked afterwards.
+            let links = nics.iter().filter(|nic| nic.network.is_none());
+            let links: Vec<Params> = links.map(|nic| state.filled_nicparams(&nic.params)).collect();
+            let needs = placement::needs(&hypervisor, &state.filled_hvparams(&hypervisor, &hvparams), &links, []);
+            free_nodes(ctx, &state, op, template, &beparams, &nics, &needs).await?
+        }
     };
     let op = &measured(ctx, &state, op, template, primary).await?;
     let os = match &op.os_type {
@@ -242,7 +250,7 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
             .into());
         }
     }
-    let instance = Instance {
+    let mut instance = Instance {
         id: InstanceId(ctx.new_uuid()),
         name: op.instance_name.clone(),
         provision: Provision::Creating(ctx.job()),
@@ -269,7 +277,8 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
     };
     // Refuses also what the log will not take, such as an address that somebody has.
     after(ctx, &state, Command::AddInstance(Box::new(instance.clone()))).map_err(Failure::from)?;
-    check_space(ctx, &state, &instance, op.start).await?;
+    fit::pin(ctx, &state, &mut instance).await?;
+    check_nodes(ctx, &state, &instance, op.start).await?;
     if !op.ignore_ipolicy {
         policy::check(&state, None, &instance)?;
     }
@@ -358,6 +367,7 @@ async fn free_nodes(
     template: DiskTemplate,
     beparams: &Params,
     nics: &[Nic],
+    needs: &[placement::Need],
 ) -> Result<(NodeId, Vec<NodeId>), Halt> {
     if adopts(op) {
         return Err(wrong_input("A volume becomes a disk on the node that has it; name that with '-n NODE'").into());
@@ -373,8 +383,20 @@ async fn free_nodes(
     };
     let group = op.group_name.as_deref().map(|name| groups::find_group(state, name)).transpose()?;
     let group = group.map(|group| BTreeSet::from([group]));
-    let mut places = place::places(ctx, state).await?;
-    let nodes = place::choose(state, &mut places, &need, group.as_ref())?;
+    let answers = place::survey(ctx, state, needs).await?;
+    let nodes = {
+        let (mut reservations, now) = ctx.reservations();
+        let choose = |all: bool| {
+            let able = answers.iter().filter(|(_, facts)| all || facts.inventory.iter().all(|it| it.unmet.is_empty()));
+            place::choose(state, &mut place::of(&now, able, &reservations), &need, group.as_ref())
+        };
+        // If no node has everything, the check of the one with most room says what is missing.
+        let nodes = choose(false).or_else(|_| choose(true))?;
+        if op.start {
+            reservations.add(ctx.reservation(&op.instance_name, nodes[0], need.size.memory_mib));
+        }
+        nodes
+    };
     let names: Vec<String> = nodes.iter().map(|node| state.node_name(*node)).collect();
     ctx.say(format!(" - INFO: Selected nodes for instance {}: {}", op.instance_name, names.join(", "))).await?;
     Ok((nodes[0], nodes[1..].to_vec()))
@@ -439,41 +461,16 @@ pub fn check_memory_bounds(filled: &Params) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses a start for which the primary node has not enough free memory. An instance that runs already has its own.
-pub async fn check_memory(ctx: &Context, state: &State, instance: &Instance, once: &Params) -> Result<(), Halt> {
-    let facts = mirrors::facts(ctx, state, instance.primary).await?;
-    if facts.instances.iter().any(|live| Some(live.run) == instance.run) {
-        return Ok(());
-    }
-    let mut beparams = instance.beparams.clone();
-    beparams.extend(once.clone());
-    let needed = state.memory_mib(&Instance { beparams, ..instance.clone() });
-    if needed > facts.memory_free_mib {
-        return Err(not_enough_memory(state, instance, "starting", needed, facts.memory_free_mib).into());
-    }
-    Ok(())
-}
-
-fn not_enough_memory(state: &State, instance: &Instance, doing: &str, needed: u64, free: u64) -> Failure {
-    Failure::refused(
-        ErrorCode::InsufficientResources,
-        format!(
-            "Not enough memory on node {} for {doing} instance {}: needed {needed} MiB, available {free} MiB",
-            state.node_name(instance.primary),
-            instance.name
-        ),
-    )
-}
-
-/// Refuses what one of its nodes has not enough space for, or its primary node not enough memory.
-async fn check_space(ctx: &Context, state: &State, instance: &Instance, start: bool) -> Result<(), Halt> {
+/// Refuses a node that has not enough space for the instance, or on which it could not run.
+async fn check_nodes(ctx: &Context, state: &State, instance: &Instance, start: bool) -> Result<(), Halt> {
     let needed_mib = instance.disks.iter().map(|disk| disk.size_mib).sum();
+    let mut demand = Demand { in_sync: false, ..Demand::new(state, instance, Purpose::Start) };
+    let memory_mib = demand.memory_mib;
     for node in mirrors::nodes_of(instance) {
-        let facts = mirrors::facts(ctx, state, node).await?;
-        let memory = state.memory_mib(instance);
-        if start && node == instance.primary && memory > facts.memory_free_mib {
-            return Err(not_enough_memory(state, instance, "creating", memory, facts.memory_free_mib).into());
-        }
+        let facts = fit::survey_own(ctx, state, node, &demand.needs).await?;
+        demand.memory_mib = if start && node == instance.primary { memory_mib } else { 0 };
+        let losses = fit::admit(ctx, &demand, node, &facts, Role::Creation)?;
+        fit::warn_of(ctx, instance, node, &losses).await?;
         mirrors::check_room(state, node, &facts, instance.disk_template, needed_mib)?;
     }
     Ok(())

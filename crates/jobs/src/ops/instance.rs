@@ -11,7 +11,7 @@ use opcodes::op::{InstanceReboot, InstanceRemove, InstanceShutdown, InstanceStar
 use serde_json::Value;
 
 use super::spec::{disks, spec};
-use super::{attachment, mirrors, wrong_input, wrong_state};
+use super::{attachment, cdroms, fit, mirrors, wrong_input, wrong_state};
 use crate::agent::{Call, Reply, Stopped};
 use crate::context::{Context, Halt};
 use crate::world::CallError;
@@ -153,7 +153,7 @@ pub async fn launch(
         })
         .await?;
     let Some(failure) = started else {
-        return Ok(());
+        return cdroms::report(ctx, &spec, node, run).await;
     };
     let text = format!("Could not start instance '{}': {}", spec.name, failure.text);
     if !ctx.is_done("disown") {
@@ -275,7 +275,7 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> 
                 let text = format!("Instance '{}' is marked to be offline, cannot start it", instance.name);
                 return Err(wrong_state(text).into());
             }
-            super::create::check_memory(ctx, &state, instance, &op.beparams).await?;
+            fit::check_start(ctx, &state, instance, (&op.hvparams, &op.beparams), false).await?;
             Ok(instance.id)
         })
         .await?;
@@ -346,7 +346,12 @@ pub async fn reboot(ctx: &Context, op: InstanceReboot) -> Result<Value, Halt> {
                 ))
                 .into());
             }
-            Ok((instance.id, current_run(&state, instance)))
+            let run = current_run(&state, instance);
+            // Before it is stopped.
+            if !matches!((op.reboot_type, run), (RebootType::Soft, Some(_))) {
+                fit::check_start(ctx, &state, instance, (&Params::new(), &Params::new()), true).await?;
+            }
+            Ok((instance.id, run))
         })
         .await?;
     if let (RebootType::Soft, Some(run)) = (op.reboot_type, run) {

@@ -2,6 +2,7 @@
 
 mod attachment;
 mod backup;
+pub mod cdroms;
 mod change_group;
 mod cluster;
 mod compare;
@@ -14,6 +15,7 @@ mod disk_list;
 mod disks;
 mod evacuate;
 mod failover;
+mod fit;
 mod force;
 mod groups;
 mod hotplug;
@@ -51,6 +53,7 @@ mod verify;
 mod volumes;
 
 pub use self::create::planned;
+pub use self::fit::unmet;
 pub use self::instance::{current_run, stop_call, unexpected};
 pub use self::migrate::unsettled;
 pub use self::mirrors::nodes_of;

@@ -214,7 +214,11 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
         super::after(ctx, &state, plan.command()).map_err(Failure::from)?;
     }
     let is_hot = op.hotplug != Some(false) && current_run(&state, instance).is_some();
-    Ok((plan, if is_hot { hotplug::differences(&state, instance, &next) } else { Vec::new() }, told))
+    if !is_hot {
+        return Ok((plan, Vec::new(), told));
+    }
+    let cdroms = super::cdroms::changes(ctx, &state, &next, |name| op.hvparams.contains_key(name)).await?;
+    Ok((plan, [hotplug::differences(&state, instance, &next), cdroms].concat(), told))
 }
 
 /// What is said of changes of parameters.

@@ -8,8 +8,9 @@ use model::{AdminState, AllocPolicy, DiskTemplate, GroupId, NetworkId, NodeId, S
 use opcodes::{ErrorCode, Failure};
 
 use super::policy::refusal;
-use super::target::facts;
+use crate::agent::Facts;
 use crate::context::{Context, Halt};
+use crate::reservations::Locked;
 
 /// A node that can take instances, with what it has free.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,32 +78,50 @@ fn left_to_give(state: &State, node: NodeId, cpus: u32) -> (u64, u64) {
 
 /// All nodes that can take an instance; who does not answer takes none.
 pub async fn places(ctx: &Context, state: &State) -> Result<Vec<Place>, Halt> {
+    let answers = survey(ctx, state, &[]).await?;
+    let (reservations, state) = ctx.reservations();
+    Ok(of(&state, &answers, &reservations))
+}
+
+/// The answers of the nodes that may be given instances.
+pub async fn survey(ctx: &Context, state: &State, needs: &[placement::Need]) -> Result<Vec<(NodeId, Facts)>, Halt> {
     let usable = state.nodes.iter().filter(|(_, it)| it.vm_capable && !it.offline && !it.drained && !it.dead);
     let usable = usable.filter(|(_, it)| it.why_unavailable().is_none());
-    let asked = usable.map(|(id, node)| async move { (*id, node.group, facts(ctx, state, *id).await) });
-    let mut places = Vec::new();
-    for (node, group, answer) in futures::future::join_all(asked).await {
+    let asked = usable.map(|(id, _)| async move { (*id, super::fit::survey(ctx, state, *id, needs).await) });
+    let mut answers = Vec::new();
+    for (node, answer) in futures::future::join_all(asked).await {
         match answer {
-            Ok(facts) => {
-                let (vcpus, spindles) = left_to_give(state, node, facts.cpus);
-                places.push(Place {
-                    node,
-                    group,
-                    memory_mib: facts.memory_free_mib,
-                    disk_mib: facts.disk_free_mib,
-                    mirror_mib: facts.mirror_free_mib,
-                    volumes_mib: facts.volumes_free_mib,
-                    vcpus,
-                    spindles,
-                });
-            }
+            Ok(facts) => answers.push((node, facts)),
             Err(Halt::Failed(failure)) => {
                 tracing::info!(%node, why = failure.text, "a node is left out where an instance is placed");
             }
             Err(halt) => return Err(halt),
         }
     }
-    Ok(places)
+    Ok(answers)
+}
+
+/// What the nodes with these answers have left.
+pub fn of<'a>(
+    state: &State,
+    answers: impl IntoIterator<Item = &'a (NodeId, Facts)>,
+    reservations: &Locked<'_>,
+) -> Vec<Place> {
+    let place = |(node, facts): &(NodeId, Facts)| {
+        let memory = placement::Memory { reserved: reservations.on(*node), ..facts.host().memory };
+        let (vcpus, spindles) = left_to_give(state, *node, facts.cpus);
+        Some(Place {
+            node: *node,
+            group: state.group_of(*node)?,
+            memory_mib: memory.free_mib(state, *node, None),
+            disk_mib: facts.disk_free_mib,
+            mirror_mib: facts.mirror_free_mib,
+            volumes_mib: facts.volumes_free_mib,
+            vcpus,
+            spindles,
+        })
+    };
+    answers.into_iter().filter_map(place).collect()
 }
 
 /// Chooses the nodes of an instance, the primary one first, and takes from them what it needs. `groups` are the ones that may be

@@ -51,6 +51,7 @@ pub fn spec(state: &State, instance: &Instance, hvparams: &Params, beparams: &Pa
         osparams: state.osparams_of(instance),
         disks: disks(state, instance),
         added_vcpus: 0,
+        ejected: Vec::new(),
         network_port: instance.network_port,
         uid_pool: state.cluster.as_ref().map(|cluster| cluster.uid_pool.clone()).unwrap_or_default(),
         nics: instance

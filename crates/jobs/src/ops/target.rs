@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use model::{Instance, NodeId, Params, State};
+use model::{Instance, NodeId, ParamValue, Params, State};
 use opcodes::{ErrorCode, Failure};
+use placement::{Demand, Loss, Need, Purpose};
 
+use super::fit::{self, Role};
 use super::instance::check_online;
 use super::spec::spec;
 use super::{find_node, policy, wrong_input, wrong_state};
-use crate::agent::{Call, Facts, Reply};
+use crate::agent::{Call, Facts, InstanceSpec, LiveRun, Reply};
 use crate::context::{Context, Halt};
 use crate::world::CallError;
 
@@ -122,30 +124,11 @@ fn check_usable(state: &State, instance: &Instance, to: NodeId) -> Result<(), Fa
 
 /// Refuses a target whose replicas don't hold every acknowledged write.
 pub fn check_in_sync(state: &State, instance: &Instance, to: NodeId) -> Result<(), Failure> {
-    let mirrors = instance.disks.iter().enumerate().filter_map(|(index, disk)| Some((index, disk.mirror.as_ref()?)));
-    for (index, mirror) in mirrors {
-        let (name, node) = (&instance.name, state.node_name(to));
-        if mirror.doubtful {
-            return Err(wrong_state(format!(
-                "Disk {index} of instance '{name}' is doubtful after a forced recovery of the cluster: nobody knows which replica holds its newest writes; 'gnt-instance failover --ignore-consistency {name}' goes on with what there is"
-            )));
-        }
-        if let Some(last) = state.may_be_ahead(mirror).filter(|last| *last != to) {
-            return Err(wrong_state(format!(
-                "Node '{}' was restarted under instance '{name}', and may have writes to disk {index} that target node '{node}' lacks; 'gnt-instance startup {name}' lets the two compare",
-                state.node_name(last)
-            )));
-        }
-        if !mirror.is_member_on(to) {
-            return Err(wrong_state(format!(
-                "Disk {index} of instance '{name}' is degraded: its replica on target node '{node}' is not in sync. Wait for its resync, which 'cardume disk status' shows, and try again"
-            )));
-        }
-    }
-    Ok(())
+    placement::check_replicas(state, instance, to).map_err(|(index, why)| fit::stale(state, instance, to, index, why))
 }
 
-/// Refuses a target that lacks a bridge, a kernel, or (where it is to start there) memory for the instance.
+/// Refuses a target on which the instance could not be booted, whatever its replicas are like. `memory_mib` is `None` if it is
+/// not started there now.
 pub async fn check_room(
     ctx: &Context,
     state: &State,
@@ -153,33 +136,48 @@ pub async fn check_room(
     to: NodeId,
     memory_mib: Option<u64>,
 ) -> Result<(), Halt> {
-    let spec = Box::new(spec(state, instance, &Params::new(), &Params::new()));
-    let (facts, fits) = futures::join!(
-        facts(ctx, state, to),
-        ctx.call_briefly(to, Call::CheckInstance { spec, install: false, force_variant: false }, LOOK)
-    );
-    let facts = facts?;
-    match fits {
-        Ok(_) => {}
-        Err(Halt::Failed(failure)) => {
-            let (name, node) = (&instance.name, state.node_name(to));
-            let text = format!("Instance '{name}' can't run on target node '{node}': {}", failure.text);
-            return Err(Failure::refused(ErrorCode::EnvironmentError, text).into());
-        }
-        Err(halt) => return Err(halt),
+    let is_lost = state.nodes.get(&instance.primary).is_none_or(|node| node.dead || node.offline);
+    let purpose = if is_lost { Purpose::Takeover } else { Purpose::Start };
+    let demand =
+        Demand { memory_mib: memory_mib.unwrap_or(0), in_sync: false, ..Demand::new(state, instance, purpose) };
+    let facts = fit::survey(ctx, state, to, &demand.needs).await?;
+    admit(ctx, &demand, spec(state, instance, &Params::new(), &Params::new()), to, &facts).await
+}
+
+/// What the destination of a migration needs for a run, with the machine that this has now.
+pub fn needs_of_run(state: &State, instance: &Instance, live: &LiveRun) -> Vec<Need> {
+    let mut spec = spec(state, instance, &Params::new(), &Params::new()).with(live.hardware.clone());
+    spec.hvparams.insert("machine_version".into(), ParamValue::Text(live.machine.clone()));
+    let shared = placement::needs_of(state, instance).into_iter().filter(|need| matches!(need, Need::Directory(_)));
+    spec.needs().into_iter().chain(shared).collect()
+}
+
+/// Refuses a destination of a migration.
+pub async fn check_destination(ctx: &Context, state: &State, demand: &Demand<'_>, to: NodeId) -> Result<(), Halt> {
+    let facts = fit::survey(ctx, state, to, &demand.needs).await?;
+    if facts.inventory.is_some() {
+        return Ok(fit::admit(ctx, demand, to, &facts, Role::Target).map(drop)?);
     }
-    match memory_mib {
-        Some(needed) if needed > facts.memory_free_mib => Err(Failure::refused(
-            ErrorCode::InsufficientResources,
-            format!(
-                "Not enough memory on target node {} for instance {}: needed {needed} MiB, available {} MiB",
-                state.node_name(to),
-                instance.name,
-                facts.memory_free_mib
-            ),
-        )
-        .into()),
-        _ => Ok(()),
+    // An older node can only be asked about the instance as it is configured.
+    admit(ctx, demand, spec(state, demand.instance, &Params::new(), &Params::new()), to, &facts).await
+}
+
+/// [`fit::admit`], and the node's own validation of the parameters.
+async fn admit(ctx: &Context, demand: &Demand<'_>, spec: InstanceSpec, to: NodeId, facts: &Facts) -> Result<(), Halt> {
+    let losses = fit::admit(ctx, demand, to, facts, Role::Target)?;
+    fit::warn_of(ctx, demand.instance, to, &losses).await?;
+    // The node would refuse it for the CD.
+    if losses.iter().any(|loss| matches!(loss, Loss::Cdrom(_))) {
+        return Ok(());
+    }
+    let check = Call::CheckInstance { spec: Box::new(spec), install: false, force_variant: false };
+    match ctx.call_briefly(to, check, LOOK).await {
+        Err(Halt::Failed(failure)) => {
+            let (name, node) = (&demand.instance.name, ctx.state().node_name(to));
+            let text = format!("Instance '{name}' can't run on target node '{node}': {}", failure.text);
+            Err(Failure::refused(ErrorCode::EnvironmentError, text).into())
+        }
+        answer => answer.map(drop),
     }
 }
 

@@ -50,6 +50,8 @@ pub struct Machine {
     pub guests: BTreeMap<RunId, Guest>,
     /// Runs that have ended.
     pub ended: BTreeSet<RunId>,
+    /// 0: it does not tell, and only what is free counts.
+    pub memory_total_mib: u64,
     pub memory_free_mib: u64,
     pub disk_free_mib: u64,
     pub mirror_free_mib: u64,
@@ -86,6 +88,7 @@ impl Machine {
             busy: false,
             guests: BTreeMap::new(),
             ended: BTreeSet::new(),
+            memory_total_mib: 0,
             memory_free_mib: 4096,
             disk_free_mib: 100_000,
             mirror_free_mib: 100_000,
@@ -127,7 +130,7 @@ impl Machine {
     pub fn carry_out(&mut self, call: &Call, state: &State) -> Result<Reply, Failure> {
         match call {
             Call::Ping | Call::CaughtUp { .. } | Call::Delay { .. } | Call::AddressDown { .. } => {}
-            Call::Facts { .. } => return Ok(Reply::Facts(Box::new(self.facts()))),
+            Call::Facts { .. } => return Ok(Reply::Facts(Box::new(self.facts(state)))),
             Call::Verify(_) => return Ok(Reply::Problems(self.problems.clone())),
             Call::Systems => return Ok(Reply::Systems(Vec::new())),
             Call::CheckInstance { spec, install, .. } => {
@@ -298,13 +301,13 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    fn facts(&self) -> Facts {
+    fn facts(&self, state: &State) -> Facts {
         let live = |(run, guest): (&RunId, &Guest)| LiveInstance {
             checkpoint_age_ms: None,
             balloon_mib: 0,
             instance: guest.name.clone(),
             run: *run,
-            memory_mib: 128,
+            memory_mib: state.instance_by_name(&guest.name).map_or(128, |it| state.memory_mib(it)),
             vcpus: 1,
             state: if guest.paused { "paused".into() } else { "running".into() },
         };
@@ -312,6 +315,7 @@ impl Machine {
             cpus_of_node: 4,
             cpu_nodes: 1,
             cpu_sockets: 1,
+            memory_total_mib: self.memory_total_mib,
             memory_free_mib: self.memory_free_mib,
             disk_free_mib: self.disk_free_mib,
             mirror_free_mib: self.mirror_free_mib,

@@ -19,6 +19,7 @@ mod lab;
 mod losses;
 mod machine;
 mod master;
+mod memory;
 mod migration;
 mod moves;
 mod networks;

@@ -49,7 +49,7 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     say(&format!("Measuring with {nodes} nodes and {} instances of the hypervisor 'fake'.", args.instances));
     let lab = Lab::up(Config { dir: args.dir.clone(), nodes, witness: false, ..Config::default() })?;
     let lease = format!("--lease={}", args.lease.unwrap_or(if nodes > FEW { 30_000 } else { model::LEASE_MS }));
-    let init = [&lease, "--enabled-hypervisors=fake", "--master-netdev=br0"];
+    let init = [&lease, "--enabled-hypervisors=fake", "--master-netdev=br0", "--node-parameters=memory_percent=0"];
     let node = lab.node("node01")?;
     let is_as_measured = nodes == NODES && args.instances as usize <= BATCH;
     let ms = |name, samples, peer: Option<f64>| {

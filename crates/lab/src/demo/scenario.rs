@@ -171,7 +171,8 @@ impl<'a> Scenario<'a> {
 
     fn verify(&mut self) -> anyhow::Result<Figures> {
         let verify = self.on("node01", "gnt-cluster verify")?.succeeded()?;
-        let verify = verify.does_not_say("ERROR")?.does_not_say("WARNING")?;
+        let verify = verify.does_not_say("ERROR")?;
+        anyhow::ensure!(crate::warnings(&verify.text).next().is_none(), "'gnt-cluster verify' warns");
         Ok(Figures::from([("wall_ms", ms(verify.elapsed))]))
     }
 

@@ -147,7 +147,7 @@ pub(super) fn close(lab: &Lab, vigil: Vigil<'_>) -> anyhow::Result<usize> {
     }
     ensure!(files == 4, "{files} replicas were found, not 4");
     let verify = lab.node("witness")?.exec(["gnt-cluster", "verify"])?;
-    let is_well = verify.status.success() && !verify.stdout.contains("WARNING");
+    let is_well = verify.status.success() && crate::warnings(&verify.stdout).next().is_none();
     ensure!(is_well, "'gnt-cluster verify' says: {}{}", verify.stdout, verify.stderr);
     Ok(answers)
 }

@@ -130,16 +130,20 @@ fn instance_policies_are_set_and_enforced() {
     shut_down_and_verify(cluster);
 }
 
-/// Two instances of which the other node has memory for one.
+/// Each node has memory for one of two instances, which have touched none of it.
 #[test]
 fn verify_finds_too_little_memory_for_a_failover() {
     let cluster = &with_instances();
     let free: f64 =
         cluster.ok("node01", "gnt-node list --no-headers --units=m -o mfree node02").trim().parse().unwrap();
-    for name in ["big1", "big2"] {
-        let options = format!("-t drbd -s 16m -n node01:node02 --ignore-ipolicy -B memory={}", (free * 0.7) as u64);
+    for (name, nodes) in [("big1", "node01:node02"), ("big2", "node02:node01")] {
+        let options = format!("-t drbd -s 16m -n {nodes} --ignore-ipolicy -B memory={}", (free * 0.7) as u64);
         cluster.ok("node01", &format!("{ADD_FAKE} {options} {name}"));
     }
+    let left: f64 =
+        cluster.ok("node01", "gnt-node list --no-headers --units=m -o mfree node02").trim().parse().unwrap();
+    assert!(left < free * 0.7, "{left} of {free} MiB are left");
+    cluster.refused("node01", "gnt-instance failover -f big2", 1, &["Not enough memory", "memory_percent"]);
     let said = cluster.run("node01", "gnt-cluster verify --error-codes");
     assert_eq!(said.code(), 1, "{}", said.stdout);
     let words = "ERROR:ENODEN1:node:node02:not enough memory to accomodate instance failovers should node node01 fail";

@@ -18,6 +18,7 @@ mod membership;
 mod migration;
 mod mirrors;
 mod moves;
+mod placement;
 mod power;
 mod quorum;
 mod rapi;

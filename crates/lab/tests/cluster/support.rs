@@ -302,7 +302,7 @@ impl Cluster {
         let verify = self.run(on, "gnt-cluster verify");
         // That stands as long as too few nodes vote.
         let is_standing = |line: &str| line.contains("there is no automatic failover");
-        let warns = verify.stdout.lines().any(|line| line.contains("WARNING") && !is_standing(line));
+        let warns = lab::warnings(&verify.stdout).any(|line| !is_standing(line));
         assert!(verify.status.success() && !warns, "{}{}", verify.stdout, verify.stderr);
     }
 

@@ -78,7 +78,10 @@ fn each_fault_has_its_code() {
     };
 
     for [node, cause, finding, mend] in FAULTS {
-        eventually(&format!("all is well before {finding}"), || !verify("").stdout.contains(":E"));
+        eventually(&format!("all is well before {finding}"), || {
+            let said = verify("").stdout;
+            !said.contains("ERROR") && lab::warnings(&said).next().is_none()
+        });
         cluster.ok(node, &format!("{places}; {cause}"));
         let found = verify("");
         assert!(found.stdout.contains(finding), "{finding} is not in\n{}", found.stdout);

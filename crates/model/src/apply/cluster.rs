@@ -199,6 +199,11 @@ impl State {
         if let Some(job) = self.jobs_in_progress().next() {
             return Err(Rejection::State(format!("Job {} is in progress", job.id)));
         }
+        // Memory counts as promised from level 3 on. Instances that were made before have to start as they did.
+        let has_old_instances = self.level < Level::THIRD && level >= Level::THIRD && !self.instances.is_empty();
+        if let Some(cluster) = self.cluster.as_mut().filter(|_| has_old_instances) {
+            cluster.ndparams.insert("memory_percent".into(), params::ParamValue::Int(0));
+        }
         self.level = level;
         Ok(Applied::Done)
     }

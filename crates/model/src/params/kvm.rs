@@ -15,7 +15,7 @@ pub const KVM: &[ParamDef] = &[
     def("cpu_max", Int, "0", "virtual CPUs up to which more can be plugged in; 0: none can"),
     def("cpu_sockets", Int, "0", "sockets; 0: what vcpus leaves"),
     def("cpu_threads", Int, "0", "threads in a core; 0: what vcpus leaves"),
-    def("cpu_type", Text, "", "CPU model of the guest; empty: the most that every node of the same kind can run"),
+    def("cpu_type", Text, "", "CPU model of the guest, chosen at creation; empty: all that the node has"),
     def("disk_aio", Choice(&["threads", "native", "io_uring"]), "threads", "how files and volumes are asked"),
     def(
         "disk_cache",
@@ -29,7 +29,12 @@ pub const KVM: &[ParamDef] = &[
     def("kernel_path", Text, "", "kernel to boot, a file on the node; empty: boot from the disk"),
     def("keymap", Text, "", "layout of the keyboard behind VNC: de, pt, en-us"),
     def("kvm_extra", Text, "", "further arguments for QEMU, with blanks between them"),
-    def("machine_version", Text, "", "QEMU machine type; empty: the newest versioned 'pc' of the node's QEMU"),
+    def(
+        "machine_version",
+        Text,
+        "",
+        "QEMU machine type, chosen at creation; empty: the newest versioned 'pc' of the node's QEMU",
+    ),
     def("migration_bandwidth", Int, "0", "MiB a second that a migration may take; 0: no limit"),
     def(
         "migration_caps",

@@ -11,6 +11,7 @@ use opcodes::Failure;
 use tokio::sync::OwnedMutexGuard;
 
 use super::disks::Exporting;
+use super::inventory::without_missing_cdroms;
 use super::machine::in_machine;
 use super::{Agent, hypervisor_failed, run_name};
 
@@ -76,7 +77,7 @@ impl Agent {
             }
             None => {
                 self.over.check(spec, run)?;
-                let machine = self.machine(spec, run, Exporting::Serving).await?;
+                let machine = self.machine(&without_missing_cdroms(spec).await, run, Exporting::Serving).await?;
                 match self.revive(spec, &machine).await? {
                     Some(revived) => revived.carrier,
                     None => driver.start(&machine).await.map_err(hypervisor_failed)?.carrier,
@@ -101,7 +102,7 @@ impl Agent {
             return Ok(());
         }
         self.standbys().insert(run, spec.name.clone());
-        let machine = self.machine(spec, run, Exporting::Standby).await?;
+        let machine = self.machine(&without_missing_cdroms(spec).await, run, Exporting::Standby).await?;
         driver.start(&machine).await.map_err(hypervisor_failed)?;
         self.unless_over(spec, run).await
     }
@@ -209,6 +210,7 @@ pub(super) mod tests {
             network_port: None,
             uid_pool: Default::default(),
             added_vcpus: 0,
+            ejected: Vec::new(),
         }
     }
 

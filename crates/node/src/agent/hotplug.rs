@@ -3,11 +3,14 @@
 //! The destination of a migration is made from the note of the run's [`Hardware`], so that must never be wrong: a slot is noted as
 //! unsure before it is touched, and whoever comes next settles it first.
 
+use std::path::Path;
+
 use hypervisor::{DiskBus, Hypervisor, MAX_DISKS, MAX_NICS, Plug};
 use jobs::agent::{Device, DiskRef, Hardware, InstanceSpec, NicRef, Slot};
-use model::{DiskId, RunId};
+use model::{DiskId, ParamValue, RunId};
 use network::{link, tap};
 use opcodes::Failure;
+use placement::CDROMS;
 
 use super::disks::Exporting;
 use super::machine::{disk_id, in_machine, number, qemu_options, text, tuned};
@@ -68,9 +71,21 @@ impl Guest<'_> {
                 Device::Nic(uuid) => self.nic(uuid).await?,
                 Device::Disk(id) => self.disk(*id).await?,
                 Device::Cpus => self.cpus().await?,
+                Device::Cdrom(parameter) => self.cdrom(parameter).await?,
             }
             self.note(None)?;
         }
+        Ok(())
+    }
+
+    async fn cdrom(&mut self, parameter: &str) -> Result<(), Failure> {
+        let drive = CDROMS.iter().filter(|it| self.now.has_drive(it)).position(|it| *it == parameter);
+        let drive = drive.ok_or_else(|| Failure::failed(format!("it was started without a drive for {parameter}")))?;
+        let image = text(&self.wanted.hvparams, parameter);
+        self.plug(Plug::Cdrom(drive, image.as_deref().map(Path::new))).await?;
+        self.now.ejected.retain(|it| it != parameter);
+        self.now.ejected.extend(image.is_none().then(|| parameter.to_owned()));
+        self.now.hvparams.insert(parameter.to_owned(), ParamValue::Text(image.unwrap_or_default()));
         Ok(())
     }
 

@@ -53,6 +53,7 @@ impl Agent {
             version: crate::VERSION.into(),
             accelerator: format!("{} ({})", info.accelerator.kind, info.accelerator.why),
             instances,
+            inventory: None,
         })
     }
 

@@ -9,13 +9,12 @@ use hypervisor::{
 use jobs::agent::{DiskRef, Hardware, InstanceSpec};
 use model::{DiskAccess, DiskTemplate, ParamValue, Params, RunId};
 use opcodes::{ErrorCode, Failure};
+use placement::CDROMS;
 
 use super::disks::Exporting;
 use super::{Agent, nics, run_name};
 use crate::migration::Records;
 
-/// Parameters that name a CD.
-const CDROMS: [&str; 2] = ["cdrom_image_path", "cdrom2_image_path"];
 /// Disks and CDs that a PC's IDE bus takes.
 const IDE_PLACES: usize = 4;
 
@@ -62,7 +61,7 @@ impl Agent {
             Some("exit") => RebootBehavior::Exit,
             _ => RebootBehavior::Reboot,
         };
-        machine.cdroms = cdroms(hv);
+        machine.cdroms = cdroms(spec);
         machine.vnc = vnc(hv, spec.network_port).map_err(|why| self.invalid(&why))?;
         machine.extra_args = text(hv, "kvm_extra").unwrap_or_default().split_whitespace().map(str::to_owned).collect();
         let user = user(spec).map_err(|why| self.invalid(&why))?;
@@ -82,7 +81,14 @@ impl Agent {
         let (disks, nics) = (spec.disks.iter().map(Into::into).collect(), spec.nics.clone());
         self.note_hardware(
             run,
-            &Hardware { hvparams: hv.clone(), nics, disks, added_vcpus: spec.added_vcpus, unsure: None },
+            &Hardware {
+                hvparams: hv.clone(),
+                nics,
+                disks,
+                added_vcpus: spec.added_vcpus,
+                unsure: None,
+                ejected: spec.ejected.clone(),
+            },
         )?;
         Ok(machine)
     }
@@ -94,11 +100,10 @@ pub(super) fn is_xen(hypervisor: &str) -> bool {
 
 fn check(spec: &InstanceSpec) -> Result<(), String> {
     let hv = &spec.hvparams;
-    for name in ["kernel_path", "initrd_path", "uefi_firmware_path"].into_iter().chain(CDROMS) {
-        if let Some(path) = text(hv, name).filter(|path| !Path::new(path).is_file()) {
-            return Err(format!("{name} '{path}' is not a file there"));
-        }
-    }
+    spec.needs()
+        .iter()
+        .filter(|need| **need != placement::Need::KernelDrbd)
+        .try_for_each(super::inventory::check_file)?;
     let QemuOptions { topology, disk_bus, max_vcpus, cpus, .. } = qemu_options(hv);
     if (1..number(&spec.beparams, "vcpus")).contains(&max_vcpus) || max_vcpus > 255 {
         return Err(format!("cpu_max={max_vcpus} has to be between its vcpus and 255"));
@@ -113,14 +118,14 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     if !vcpus.is_multiple_of(given) || !topology.contains(&0) && vcpus != given {
         return Err(format!("cpu_sockets, cpu_cores and cpu_threads don't multiply to its {vcpus} vcpus"));
     }
-    if disk_bus == DiskBus::Ide && spec.disks.len() + cdroms(hv).len() > IDE_PLACES {
+    if disk_bus == DiskBus::Ide && spec.disks.len() + cdroms(spec).len() > IDE_PLACES {
         return Err(format!("disk_type=ide has room for {IDE_PLACES} disks and CDs"));
     }
     if disk_bus == DiskBus::Ide && spec.disks.iter().any(|disk| disk.disk.access == DiskAccess::Ro) {
         return Err("disk_type=ide has no disks that are only read".into());
     }
     if text(hv, "boot_order").as_deref() == Some("cdrom")
-        && (cdroms(hv).is_empty() || text(hv, "kernel_path").is_some())
+        && (cdroms(spec).is_empty() || text(hv, "kernel_path").is_some())
     {
         return Err("boot_order=cdrom needs a cdrom_image_path, and an empty kernel_path".into());
     }
@@ -152,19 +157,26 @@ fn user(spec: &InstanceSpec) -> Result<QemuUser, String> {
     }
 }
 
-fn cdroms(hv: &Params) -> Vec<PathBuf> {
-    CDROMS.iter().filter_map(|name| text(hv, name)).map(PathBuf::from).collect()
+/// The images in its CD drives.
+fn cdroms(spec: &InstanceSpec) -> Vec<Option<PathBuf>> {
+    let drive = |name: &str| match text(&spec.hvparams, name) {
+        Some(path) => Some(Some(path.into())),
+        None => spec.ejected.iter().any(|it| it == name).then_some(None),
+    };
+    CDROMS.into_iter().filter_map(drive).collect()
+}
+
+pub(super) fn vnc_password(path: &str) -> Result<String, String> {
+    let all = std::fs::read_to_string(path).map_err(|error| format!("vnc_password_file '{path}': {error}"))?;
+    let first = all.lines().next().filter(|line| !line.is_empty());
+    first.map(str::to_owned).ok_or(format!("vnc_password_file '{path}' is empty"))
 }
 
 /// What was meant to protect a screen is never passed over.
 fn vnc(hv: &Params, port: Option<u16>) -> Result<Option<Vnc>, String> {
     let Some(address) = text(hv, "vnc_bind_address") else { return Ok(None) };
     let address: std::net::IpAddr = address.parse().map_err(|_| format!("'{address}' is no vnc_bind_address"))?;
-    let password = text(hv, "vnc_password_file").map(|path| {
-        let all = std::fs::read_to_string(&path).map_err(|error| format!("vnc_password_file '{path}': {error}"))?;
-        let first = all.lines().next().filter(|line| !line.is_empty());
-        first.map(str::to_owned).ok_or(format!("vnc_password_file '{path}' is empty"))
-    });
+    let password = text(hv, "vnc_password_file").map(|path| vnc_password(&path));
     let tls = match (flag(hv, "vnc_tls", false), text(hv, "vnc_x509_path"), flag(hv, "vnc_x509_verify", false)) {
         (false, None, false) => None,
         (true, None, false) => Some(VncTls::Anonymous),

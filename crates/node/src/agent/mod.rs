@@ -10,6 +10,7 @@ mod exports;
 pub(crate) mod fencing;
 mod guests;
 mod hotplug;
+mod inventory;
 mod look;
 mod machine;
 mod migration;
@@ -30,7 +31,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hypervisor::{ConsoleStream, Fake, FakeConfig, Hypervisor, LiveState, Qemu, QemuConfig, Xen, XenConfig};
-use jobs::agent::{Call, DiskRef, Reply, StorageUnit};
+use jobs::agent::{Call, DiskRef, Facts, Reply, StorageUnit};
 use mirror::keeper::{Keeper, KeeperError};
 use model::RunId;
 use opcodes::{ErrorCode, Failure};
@@ -55,6 +56,8 @@ pub struct Agent {
     pub(crate) arming: Arc<Arming>,
     pub(crate) exemption: exemption::OwnExemption,
     hypervisors: BTreeMap<&'static str, Arc<dyn Hypervisor>>,
+    /// The driver `kvm` among them.
+    qemu: Arc<Qemu>,
     /// Mirrored disks, while this node is in a cluster.
     keeper: Mutex<Option<Arc<Keeper>>>,
     /// Guests whose memory is being sent to other nodes.
@@ -95,7 +98,8 @@ impl Agent {
             memory_used_by_node_mib: facts.memory_used_by_node_mib,
             cpus: facts.cpus,
         });
-        let mut drivers: Vec<Arc<dyn Hypervisor>> = vec![Arc::new(qemu), Arc::new(fake)];
+        let qemu = Arc::new(qemu);
+        let mut drivers: Vec<Arc<dyn Hypervisor>> = vec![qemu.clone(), Arc::new(fake)];
         if Xen::is_here() {
             let of = |name: &str| XenConfig {
                 xl: "xl".into(),
@@ -136,6 +140,7 @@ impl Agent {
             guard,
             arming,
             hypervisors,
+            qemu,
             keeper: Mutex::default(),
             sends: Sends::default(),
             protections: Default::default(),
@@ -153,9 +158,11 @@ impl Agent {
     pub async fn carry_out(&self, call: Call) -> Result<Reply, Failure> {
         match call {
             Call::Ping => Ok(Reply::Done),
-            Call::Facts { file_storage_dir, volumes, soon } => {
-                let facts = self.facts(Path::new(&file_storage_dir), &volumes, soon).await;
-                facts.map(|facts| Reply::Facts(Box::new(facts)))
+            Call::Facts { file_storage_dir, volumes, soon, survey } => {
+                let inventory = async { Some(self.inventory(survey.as_ref()?, soon).await) };
+                let (facts, inventory) =
+                    tokio::join!(self.facts(Path::new(&file_storage_dir), &volumes, soon), inventory);
+                Ok(Reply::Facts(Box::new(Facts { inventory, ..facts? })))
             }
             Call::Systems => self.systems().await.map(Reply::Systems),
             Call::CheckInstance { spec, install, force_variant } => {

@@ -67,7 +67,8 @@ impl Agent {
             })?;
         }
         self.check_nics(spec).await?;
-        self.check_machine(spec)
+        self.check_machine(spec)?;
+        self.check_needs(spec).await
     }
 
     /// The file that the scripts of an instance hold locked.

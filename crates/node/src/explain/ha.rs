@@ -22,10 +22,11 @@ const START: Duration = Duration::from_millis(500);
 pub fn bounds(state: &State, known: &Known) -> Vec<InstanceBound> {
     let mut instances: Vec<&Instance> = state.instances.values().collect();
     instances.sort_by(|one, other| natural_cmp(&one.name, &other.name));
-    instances.into_iter().map(|instance| bound(state, known, instance)).collect()
+    let choices: Vec<Choice> = state.nodes.keys().flat_map(|node| rehearse(state, *node, &known.rooms)).collect();
+    instances.into_iter().map(|instance| bound(state, known, &choices, instance)).collect()
 }
 
-fn bound(state: &State, known: &Known, instance: &Instance) -> InstanceBound {
+fn bound(state: &State, known: &Known, choices: &[Choice], instance: &Instance) -> InstanceBound {
     let node = instance.owner.map_or(instance.primary, |owner| owner.node);
     let report = |terms: Vec<(&str, u64)>, total_ms, note| InstanceBound {
         instance: instance.name.clone(),
@@ -41,8 +42,7 @@ fn bound(state: &State, known: &Known, instance: &Instance) -> InstanceBound {
     if instance.owner.is_none_or(|owner| state.is_void(owner)) {
         return none(format!("it does not run; see 'cardume why {}'", instance.name));
     }
-    let choices = rehearse(state, node, &known.rooms);
-    match choices.into_iter().find(|choice| choice.instance == instance.id).map(|choice| choice.to) {
+    match choices.iter().find(|choice| choice.instance == instance.id).map(|choice| choice.to.clone()) {
         Some(Ok(_)) => {}
         Some(Err(why)) => return none(why),
         None => return none("a job works on it".into()),

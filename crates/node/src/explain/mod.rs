@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ::ha::Times;
-use ::ha::takeover::Room;
-use jobs::agent::{Call, Facts, Reply};
+use jobs::agent::Facts;
 use model::{NodeId, State};
+use placement::Host;
 
 pub use ha::{bounds, plans, status};
 pub use why::why;
@@ -31,7 +31,7 @@ pub struct Known {
     /// What nodes have and run. One that is not in it did not answer.
     facts: BTreeMap<NodeId, Facts>,
     /// What nodes have room for, as they told last.
-    rooms: BTreeMap<NodeId, Room>,
+    rooms: BTreeMap<NodeId, Host>,
     /// How long ago the newest round began that could have granted a node its lease.
     ages: BTreeMap<NodeId, Duration>,
     /// How much of its grace period a node has left.
@@ -59,17 +59,10 @@ impl Known {
         }
     }
 
-    /// Also what the node says that has the instance of that name. If it does not answer, that costs [`LOOK`].
-    pub async fn asked(office: &Office, state: &State, name: &str) -> Self {
-        let mut known = Self::at_hand(office, state);
-        let owner = state.instance_by_name(name).and_then(|instance| instance.owner);
-        if let Some(owner) = owner.filter(|owner| !state.is_void(*owner))
-            && state.nodes.get(&owner.node).is_some_and(|node| !node.offline)
-            && let Ok(Reply::Facts(facts)) = office.ask(owner.node, Call::facts_soon(state), LOOK).await
-        {
-            known.facts.insert(owner.node, *facts);
-        }
-        known
+    /// Also what the nodes have and run at this moment. If one does not answer, that costs [`LOOK`].
+    pub async fn asked(office: &Office, state: &State) -> Self {
+        let facts = office.failover().refresh_rooms(state, LOOK).await.into_iter().collect();
+        Self { facts, ..Self::at_hand(office, state) }
     }
 
     /// Why a node is not armed: one sentence without a full stop.

@@ -1,7 +1,9 @@
 //! How an instance or a node is now, in sentences.
 
 use ha::takeover::{plan, rehearse};
-use model::{AdminState, Disk, Instance, NodeId, NodeLife, Provision, State};
+use jobs::agent::Facts;
+use model::{AdminState, Disk, Happening, Instance, NodeId, NodeLife, Provision, State};
+use placement::{Demand, Purpose, Target};
 
 use super::sentences::full;
 use super::{Known, listed, named, seconds};
@@ -15,9 +17,15 @@ pub fn instance(state: &State, known: &Known, instance: &Instance) -> Vec<String
         Provision::Removing(job) => vec![format!("{name} is being removed, by job {job}.")],
         Provision::Converting(job) => vec![format!("The disks of {name} are being converted, by job {job}.")],
         Provision::Ready => match owner {
-            None => vec![awaiting(state, instance).unwrap_or_else(|| idle(instance))],
+            None => awaiting(state, instance).map_or_else(|| idle(state, known, instance), |text| vec![text]),
             Some(owner) if state.is_void(owner) => orphaned(state, known, instance, owner),
-            Some(owner) => vec![owned(state, known, instance, owner)],
+            Some(owner) => {
+                let runs = |facts: &Facts| facts.instances.iter().any(|live| Some(live.run) == instance.run);
+                let is_down =
+                    instance.want == AdminState::Up && known.facts.get(&owner.node).is_some_and(|it| !runs(it));
+                let cause = is_down.then(|| obstacle(state, known, instance).or_else(|| last_failure(state, instance)));
+                std::iter::once(owned(state, known, instance, owner)).chain(cause.flatten()).collect()
+            }
         },
     };
     if let Some(migration) = instance.migration {
@@ -41,16 +49,47 @@ fn awaiting(state: &State, instance: &Instance) -> Option<String> {
 }
 
 /// Nobody has it.
-fn idle(instance: &Instance) -> String {
+fn idle(state: &State, known: &Known, instance: &Instance) -> Vec<String> {
     let name = &instance.name;
-    match instance.want {
-        AdminState::Down => format!("{name} is stopped, and is not to run."),
-        AdminState::Offline => format!("{name} is stopped and marked offline."),
-        AdminState::Up => format!(
-            "{name} does not run, although it should: it ended, and no node has the right to run it. 'gnt-instance startup \
-             {name}' starts it."
-        ),
+    let down = format!("{name} does not run, although it should");
+    match (instance.want, obstacle(state, known, instance)) {
+        (AdminState::Down, obstacle) => {
+            std::iter::once(format!("{name} is stopped, and is not to run.")).chain(obstacle).collect()
+        }
+        (AdminState::Offline, _) => vec![format!("{name} is stopped and marked offline.")],
+        (AdminState::Up, Some(obstacle)) => {
+            vec![format!("{down}."), obstacle, format!("When that is mended, 'gnt-instance startup {name}' starts it.")]
+        }
+        (AdminState::Up, None) => {
+            let advice = format!(
+                "{down}: it ended, and no node has the right to run it. 'gnt-instance startup {name}' starts it."
+            );
+            std::iter::once(advice).chain(last_failure(state, instance)).collect()
+        }
     }
+}
+
+/// What keeps it from being started on its node.
+fn obstacle(state: &State, known: &Known, instance: &Instance) -> Option<String> {
+    let node = instance.primary;
+    let target = Target::new(state, node, known.rooms.get(&node), Some(&instance.name));
+    let demand = Demand { in_sync: false, ..Demand::new(state, instance, Purpose::Start) };
+    let obstacle = placement::check(state, &demand, &target).err()?;
+    Some(format!("It can't be started on {}: {}", state.node_name(node), full(&obstacle.to_string())))
+}
+
+/// Why its last start failed, if it did.
+fn last_failure(state: &State, instance: &Instance) -> Option<String> {
+    state.history.iter().rev().find_map(|record| match &record.what {
+        Happening::NotStarted { instance: id, node, run, reason, .. } if *id == instance.id => {
+            let is_last = instance.run.is_none_or(|newest| newest == *run);
+            Some(is_last.then(|| format!("Its last start, on {}, failed: {}", state.node_name(*node), full(reason))))
+        }
+        Happening::Started { instance: id, .. } | Happening::Moved { instance: id, .. } if *id == instance.id => {
+            Some(None)
+        }
+        _ => None,
+    })?
 }
 
 /// A node has it in its current life.

@@ -63,6 +63,10 @@ pub fn sentence(state: &State, record: &Record, before: &[&Record]) -> String {
         Happening::Started { name, node: id, run, .. } => {
             format!("{name} runs on {} (run {run}){}.", node(id), since(record, before))
         }
+        Happening::CdromMissing { name, node: id, run, path, .. } => format!(
+            "{name} was started without the CD image '{path}' (run {run}): it is missing or unreadable on {}.",
+            node(id)
+        ),
         Happening::NotStarted { name, node: id, run, reason, .. } => {
             format!("{name} could not be started on {} (run {run}): {}", node(id), full(reason))
         }

@@ -32,7 +32,7 @@ impl Stage {
             change: Box::new(model::InstanceChange::want(model::AdminState::Up)),
         });
         stage.state.history = Default::default();
-        let rooms = [(1, 700), (2, 300)].map(|(node, mib)| (NodeId(node), Room { memory_mib: Some(mib) }));
+        let rooms = [(1, 700), (2, 300)].map(|(node, mib)| (NodeId(node), Host::with_memory(mib)));
         let live = testing::live(&stage.state).facts.into_iter().filter_map(|(id, asked)| match asked {
             tables::Asked::Answer(facts) => Some((id, facts)),
             _ => None,

@@ -58,6 +58,7 @@ fn about(what: &Happening) -> Option<(InstanceId, &str)> {
         Happening::TakenOver { instance, name, .. }
         | Happening::NotTakenOver { instance, name, .. }
         | Happening::Started { instance, name, .. }
+        | Happening::CdromMissing { instance, name, .. }
         | Happening::NotStarted { instance, name, .. }
         | Happening::Crashed { instance, name, .. }
         | Happening::ShutDown { instance, name, .. }
@@ -102,6 +103,7 @@ fn involved(what: &Happening) -> Vec<NodeId> {
     match what {
         Happening::TakenOver { from, to, .. } | Happening::Moved { from, to, .. } => vec![*from, *to],
         Happening::Started { node, .. }
+        | Happening::CdromMissing { node, .. }
         | Happening::NotStarted { node, .. }
         | Happening::Crashed { node, .. }
         | Happening::ShutDown { node, .. }

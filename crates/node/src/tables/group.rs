@@ -28,7 +28,7 @@ pub fn cell(state: &State, id: GroupId, group: &Group, field: &str) -> Cell {
         "pinst_cnt" => Cell::value(instances().len()),
         "pinst_list" => list(instances()),
         "ndparams" => dictionary(&state.filled_ndparams(None, &group.ndparams)),
-        "ndp/oob_program" | "ndp/spindle_count" => {
+        "ndp/memory_percent" | "ndp/oob_program" | "ndp/spindle_count" => {
             super::parameter(&state.filled_ndparams(None, &group.ndparams), field)
         }
         "custom_ndparams" => dictionary(&group.ndparams),

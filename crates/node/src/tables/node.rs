@@ -67,7 +67,7 @@ fn space(facts: &Facts) -> (u64, u64) {
 
 /// One cell.
 pub fn cell(state: &State, live: &Live, instances: &Instances<'_>, id: NodeId, node: &Node, field: &str) -> Cell {
-    let fact = |value: fn(&Facts) -> Value| match live.facts(state, id) {
+    let fact = |value: &dyn Fn(&Facts) -> Value| match live.facts(state, id) {
         Asked::Offline => Cell::empty(CellState::Offline),
         // What a node without instances has is of no interest to them.
         _ if !node.vm_capable => Cell::empty(CellState::Unavailable),
@@ -83,7 +83,7 @@ pub fn cell(state: &State, live: &Live, instances: &Instances<'_>, id: NodeId, n
         "group" => optional(state.groups.get(&node.group).map(|group| group.name.as_str())),
         "group.uuid" => Cell::value(node.group.to_string()),
         "ndparams" => dictionary(&ndparams()),
-        "ndp/oob_program" | "ndp/spindle_count" => super::parameter(&ndparams(), field),
+        "ndp/memory_percent" | "ndp/oob_program" | "ndp/spindle_count" => super::parameter(&ndparams(), field),
         "custom_ndparams" => dictionary(&node.ndparams),
         "role" => optional(state.role(id).map(|role| role.letter().to_string())),
         "master" => Cell::value(state.role(id) == Some(NodeRole::Master)),
@@ -98,16 +98,16 @@ pub fn cell(state: &State, live: &Live, instances: &Instances<'_>, id: NodeId, n
         "pinst_list" => list(instances.primary(id).iter().copied()),
         "sinst_cnt" => Cell::value(instances.secondary(id).len()),
         "sinst_list" => list(instances.secondary(id).iter().copied()),
-        "bootid" => fact(|facts| facts.boot.as_str().into()),
-        "ctotal" => fact(|facts| facts.cpus.into()),
-        "cnodes" => fact(|facts| facts.cpu_nodes.into()),
-        "csockets" => fact(|facts| facts.cpu_sockets.into()),
-        "cnos" => fact(|facts| facts.cpus_of_node.into()),
-        "dtotal" => fact(|facts| space(facts).0.into()),
-        "dfree" => fact(|facts| space(facts).1.into()),
-        "mtotal" => fact(|facts| facts.memory_total_mib.into()),
-        "mnode" => fact(|facts| facts.memory_node_mib.into()),
-        "mfree" => fact(|facts| facts.memory_free_mib.into()),
+        "bootid" => fact(&|facts| facts.boot.as_str().into()),
+        "ctotal" => fact(&|facts| facts.cpus.into()),
+        "cnodes" => fact(&|facts| facts.cpu_nodes.into()),
+        "csockets" => fact(&|facts| facts.cpu_sockets.into()),
+        "cnos" => fact(&|facts| facts.cpus_of_node.into()),
+        "dtotal" => fact(&|facts| space(facts).0.into()),
+        "dfree" => fact(&|facts| space(facts).1.into()),
+        "mtotal" => fact(&|facts| facts.memory_total_mib.into()),
+        "mnode" => fact(&|facts| facts.memory_node_mib.into()),
+        "mfree" => fact(&|facts| facts.host().memory.free_mib(state, id, None).into()),
         "tags" => list(node.tags.iter().map(String::as_str)),
         "ctime" => Cell::value(timestamp(node.ctime)),
         "mtime" => Cell::value(timestamp(node.mtime)),

@@ -198,6 +198,7 @@ mod tests {
                 "  OS search path: /srv/ganeti/os, /usr/share/cardume/os",
                 "  enabled disk templates: file, diskless",
                 "Default node parameters: ",
+                "  memory_percent: 100",
                 "  oob_program: ",
                 "  spindle_count: 1",
                 "Default instance parameters: ",

@@ -5,13 +5,13 @@ use opcodes::Failure;
 use opcodes::wire::Tree;
 
 use super::{entry, inherited, truth, under};
-use crate::tables::{self, Instances};
+use crate::tables::{self, Asked, Instances, Live};
 
 /// What `gnt-node info` shows of the nodes that are named, in that order; of all without names.
 ///
 /// # Errors
 /// A name that no node has.
-pub fn node_info(state: &State, names: &[String]) -> Result<Tree, Failure> {
+pub fn node_info(state: &State, live: &Live, names: &[String]) -> Result<Tree, Failure> {
     let names = (!names.is_empty()).then_some(names);
     let instances = Instances::new(state);
     let list = |names: &[&str]| Tree::List(names.iter().map(Tree::text).collect());
@@ -28,6 +28,10 @@ pub fn node_info(state: &State, names: &[String]) -> Result<Tree, Failure> {
         ];
         entries.extend(node.maintenance.as_ref().map(|_| entry("maintenance", truth(true))));
         if node.vm_capable {
+            if let Some(Asked::Answer(facts)) = live.facts.get(&id) {
+                let emulated = facts.why_emulated().map(|why| format!("none, guests are emulated ({why})"));
+                entries.push(entry("accelerator", emulated.as_ref().unwrap_or(&facts.accelerator)));
+            }
             entries.push(under("primary for instances", list(instances.primary(id))));
             entries.push(under("secondary for instances", list(instances.secondary(id))));
         }
@@ -47,7 +51,7 @@ mod tests {
 
     fn shown(names: &[&str]) -> Result<String, Failure> {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        node_info(&testing::cluster(), &names).map(|info| tree(&info))
+        node_info(&testing::cluster(), &Live::default(), &names).map(|info| tree(&info))
     }
 
     #[test]
@@ -66,6 +70,7 @@ mod tests {
                 "  master_capable: False",
                 "  vm_capable: False",
                 "  node parameters: ",
+                "    memory_percent: default (100)",
                 "    oob_program: default ()",
                 "    spindle_count: default (1)",
                 "- Node name: node01",
@@ -83,6 +88,7 @@ mod tests {
                 "    - vm10",
                 "  secondary for instances: ",
                 "  node parameters: ",
+                "    memory_percent: default (100)",
                 "    oob_program: default ()",
                 "    spindle_count: default (1)",
                 "",

@@ -10,6 +10,7 @@ use mirror::driver::Progress;
 use mirror::engine::Event;
 use model::{Instance, JobId, NodeId, NodeLife, RunId, Uuid};
 use opcodes::Failure;
+use placement::{Inventory, Need};
 
 use crate::cluster::daemon::Message;
 use crate::cluster::guest::{Guest, Transfer};
@@ -117,7 +118,16 @@ impl World {
         match call {
             Call::Ping | Call::CheckInstance { .. } | Call::TakeFrames { .. } => {}
             Call::RunHooks { .. } => return Ok(Reply::Hooks(Vec::new())),
-            Call::Facts { .. } => return Ok(Reply::Facts(Box::new(self.facts(node)))),
+            Call::Facts { survey, .. } => {
+                let survey = survey.as_ref().filter(|_| !self.plan.has(Flaw::NeedsNotSurveyed));
+                let inventory = survey.map(|survey| {
+                    let lacks =
+                        |need: &&Need| matches!(need, Need::Hypervisor(_)) && self.machines[node].lacks_hypervisor;
+                    let unmet = survey.needs.iter().filter(lacks).map(|need| (need.clone(), "no hypervisor".into()));
+                    Inventory { unmet: unmet.collect(), ..Inventory::default() }
+                });
+                return Ok(Reply::Facts(Box::new(Facts { inventory, ..self.facts(node) })));
+            }
             Call::Probe { node: other } => {
                 let reaches = self.are_linked(node, index(*other)) && self.is_awake(index(*other));
                 demand(reaches && !self.plan.has(Flaw::ProbesFail), "it does not answer")?;
@@ -138,6 +148,7 @@ impl World {
                 self.is_guarded(node, *run)?;
             }
             Call::Start { spec, run, .. } => {
+                demand(!self.machines[node].lacks_hypervisor, "no hypervisor")?;
                 let disk = disk_named(spec.id);
                 self.is_given(node, *run, owner_of(self.instance(node, disk)))?;
                 if !matches!(self.run_state(node, *run), Some(RunState::Migrating | RunState::PostMigrate)) {

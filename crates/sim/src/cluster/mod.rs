@@ -21,6 +21,8 @@ mod mutants;
 pub(crate) mod node;
 mod office;
 mod operator;
+#[cfg(test)]
+mod placement;
 mod plan;
 mod port;
 #[cfg(test)]

@@ -104,6 +104,8 @@ pub struct Machine {
     pub frozen: bool,
     /// Its processes are scheduled late.
     pub starved: bool,
+    /// It can start no guest.
+    pub lacks_hypervisor: bool,
     /// Its disks.
     pub disks: Disks,
     /// How often its daemon has ended soon after its start because it could not write.
@@ -142,6 +144,7 @@ impl Machine {
             up: true,
             frozen: false,
             starved: false,
+            lacks_hypervisor: false,
             disks: Disks::Good,
             failures: 0,
             boot: 0,

@@ -50,6 +50,8 @@ pub enum Flaw {
     SyncsWhileExempt,
     /// 7.6: [`mirror::engine::Mutant::ResumeTrustsView`].
     ResumeTrustsView,
+    /// T4: the master does not learn what a node lacks.
+    NeedsNotSurveyed,
 }
 
 /// The largest cluster, a witness included.

@@ -12,13 +12,14 @@ mod transfer;
 use model::{AdminState, Command, Instance, InstanceId, NodeId, ParamValue, RunId, State, Uuid};
 use opcodes::Failure;
 use opcodes::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceFailover, InstanceMigrate};
+use placement::{Demand, Purpose};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::cleanup::unsettled;
 use super::failover;
 use super::instance::{current_run, find};
-use super::target::{ask_owner, check_in_sync, check_room, target};
+use super::target::{ask_owner, check_destination, check_in_sync, needs_of_run, target};
 use super::wrong_state;
 use crate::agent::{Call, Hardware, Reply, RunState};
 use crate::context::{Context, Halt};
@@ -156,12 +157,7 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
     };
     check_in_sync(&state, instance, to)?;
     let look = Call::LookAtRun { hypervisor: instance.hypervisor.clone(), run };
-    let (owner, facts, room) = futures::join!(
-        ask_owner(ctx, &state, instance, look),
-        super::target::facts(ctx, &state, instance.primary),
-        check_room(ctx, &state, instance, to, Some(state.memory_mib(instance)))
-    );
-    let live = match owner? {
+    let live = match ask_owner(ctx, &state, instance, look).await? {
         Reply::Run(live) => live,
         other => return Err(super::instance::unexpected(&other)),
     };
@@ -177,12 +173,15 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
     if live.hardware.as_ref().is_some_and(|hardware| hardware.unsure.is_some()) {
         return stopped("in the middle of a hotplug that failed".to_owned());
     }
-    room?;
-    let facts = facts?;
+    let needs = needs_of_run(&state, instance, &live);
+    let facts = super::fit::survey(ctx, &state, instance.primary, &needs).await?;
     let (memory_mib, vcpus) = match facts.instances.iter().find(|live| live.run == run) {
         Some(live) => (live.memory_mib, live.vcpus),
         None => return stopped("not running".to_owned()),
     };
+    let source = facts.host();
+    let demand = Demand { instance, purpose: Purpose::Migration(&source), needs, memory_mib, in_sync: true };
+    check_destination(ctx, &state, &demand, to).await?;
     let guest = Guest { machine: live.machine, memory_mib, vcpus, hardware: live.hardware };
     Ok(Some(Plan {
         id: instance.id,

@@ -1,5 +1,6 @@
 //! `OP_CLUSTER_VERIFY`: looks for what is wrong, and says what it looked at. Takes no locks while nodes are asked.
 
+mod fit;
 mod instances;
 mod together;
 
@@ -178,6 +179,7 @@ pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<Value, Halt> {
         online.into_iter().filter(|id| !matches!(facts.get(id), Some(Err(CallError::Unreachable(_))))).collect();
     report.stage(format!("Gathering disk information ({} nodes)", members.len())).await?;
     let problems = gather(&online, |id| look(ctx, &state, &online, id)).await;
+    let hosts = fit::hosts(ctx, &state, &facts).await;
     let replicas = gather(&with_replicas(&state, &online), |id| replicas(ctx, id)).await;
 
     report.stage("Verifying configuration file consistency").await?;
@@ -191,6 +193,8 @@ pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<Value, Halt> {
     }
     report.stage("Verifying node status").await?;
     node_status(&mut report, ctx, &state, &members, &facts, &problems).await?;
+    fit::nodes(&mut report, &state, &facts, &hosts).await?;
+    fit::instances(&mut report, &state, &hosts, &problems).await?;
     together::software(&mut report, &state, &facts).await?;
     report.stage("Verifying instance status").await?;
     instance_status(&mut report, &state, &members, &facts).await?;
@@ -206,7 +210,7 @@ pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<Value, Halt> {
     }
     if !report.options.skip_checks.contains(&OptionalCheck::SpareMemory) {
         report.stage("Verifying N+1 Memory redundancy").await?;
-        spare_memory(&mut report, &state, &facts).await?;
+        spare_memory(&mut report, &state, &hosts).await?;
     }
     report.stage("Other Notes").await?;
     notes(&report, &state, &members).await?;
@@ -234,7 +238,7 @@ where
 }
 
 async fn facts(ctx: &Context, id: NodeId) -> Result<Facts, CallError> {
-    match ctx.call_once(id, Call::facts_soon(&ctx.state()), LOOK).await? {
+    match ctx.call_once(id, Call::facts_soon(&ctx.state()).asking(Vec::new(), true), LOOK).await? {
         Reply::Facts(facts) => Ok(*facts),
         _ => Err(CallError::Unreachable("unable to verify node: no data returned".into())),
     }
@@ -374,10 +378,9 @@ async fn node_status(
 async fn spare_memory(
     report: &mut Report<'_>,
     state: &State,
-    facts: &BTreeMap<NodeId, Result<Facts, CallError>>,
+    hosts: &BTreeMap<NodeId, placement::Host>,
 ) -> Result<(), Halt> {
-    let able = facts.iter().filter(|(id, _)| state.nodes.get(id).is_some_and(|node| node.vm_capable));
-    let free = able.filter_map(|(id, facts)| Some((*id, facts.as_ref().ok()?.memory_free_mib))).collect();
+    let free = hosts.iter().map(|(id, host)| (*id, host.memory.free_mib(state, *id, None))).collect();
     for shortage in spare::shortages(state, &free) {
         let text = format!(
             "not enough memory to accomodate instance failovers should node {} fail ({}MiB needed, {}MiB available)",

@@ -1,0 +1,124 @@
+//! The CPU models and machine types that the installed QEMU offers on this node.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::Arc;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::capabilities::{converse, spawn_error};
+use super::qmp::{Qmp, QmpError};
+use super::{Inner, Qemu, START_PATIENCE};
+use crate::accel::AcceleratorKind;
+use crate::error::Result;
+
+/// What QEMU offers with this node's CPU and accelerator.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Offer {
+    /// It uses KVM.
+    pub kvm: bool,
+    /// All CPU features that it can give to a guest.
+    pub features: BTreeSet<String>,
+    /// Every CPU model that it knows, with the features that it lacks of it.
+    pub missing: BTreeMap<String, BTreeSet<String>>,
+    /// The versioned 64-bit models that lack nothing, the one with most features first.
+    pub models: Vec<String>,
+    /// Every machine type that it knows, aliases included.
+    pub machines: BTreeSet<String>,
+}
+
+/// An offer, with the device, inode and change time of the program that made it.
+pub(super) type Cached = Option<((u64, u64, i64), Arc<Offer>)>;
+
+#[derive(Deserialize)]
+struct Model {
+    name: String,
+    #[serde(default, rename = "unavailable-features")]
+    missing: BTreeSet<String>,
+    #[serde(default)]
+    deprecated: bool,
+}
+
+impl Offer {
+    /// The versions of the machine type `pc`, the newest first.
+    pub fn pc_versions(&self) -> Vec<String> {
+        let version = |name: &str| {
+            let (major, minor) = name.strip_prefix("pc-i440fx-")?.split_once('.')?;
+            Some((major.parse::<u32>().ok()?, minor.parse::<u32>().ok()?))
+        };
+        let mut names: Vec<String> = self.machines.iter().filter(|name| version(name).is_some()).cloned().collect();
+        names.sort_by_key(|name| Reverse(version(name)));
+        names
+    }
+}
+
+impl Qemu {
+    /// What it offers. QEMU is asked once, and again when its program was replaced; that goes on if the future is dropped.
+    ///
+    /// # Errors
+    /// [`crate::Error::MissingBinary`], [`crate::Error::Capabilities`].
+    pub async fn offer(&self) -> Result<Arc<Offer>> {
+        let inner = Arc::clone(&self.inner);
+        self.detached("(none)".into(), async move { inner.offer().await }).await
+    }
+}
+
+impl Inner {
+    async fn offer(&self) -> Result<Arc<Offer>> {
+        let binary = &self.config.binary;
+        let mut cached = self.offer.lock().await;
+        let identity = match std::fs::metadata(binary) {
+            Ok(file) => (file.dev(), file.ino(), file.ctime()),
+            // It is looked for in PATH.
+            Err(_) if binary.is_relative() => (0, 0, 0),
+            Err(error) => return Err(spawn_error(binary, error)),
+        };
+        if let Some((_, offer)) = cached.as_ref().filter(|(of, _)| *of == identity) {
+            return Ok(Arc::clone(offer));
+        }
+        let kvm = self.accelerator().await.kind == AcceleratorKind::Kvm;
+        let offer = Arc::new(converse(binary, if kvm { "kvm" } else { "tcg" }, |qmp| ask(qmp, kvm)).await?);
+        *cached = Some((identity, Arc::clone(&offer)));
+        Ok(offer)
+    }
+}
+
+async fn ask(qmp: Qmp, kvm: bool) -> std::result::Result<Offer, QmpError> {
+    let all = qmp.execute("query-cpu-definitions", Value::Null, START_PATIENCE).await?;
+    let all: Vec<Model> = serde_json::from_value(all).map_err(|error| QmpError::Lost {
+        instance: "(none)".into(),
+        command: "query-cpu-definitions".into(),
+        reason: error.to_string(),
+    })?;
+    let mut usable = Vec::new();
+    for model in all.iter().filter(|it| it.missing.is_empty() && !it.deprecated && is_versioned(&it.name)) {
+        let features = features(&qmp, &model.name).await?;
+        if features.contains("lm") {
+            usable.push((features.len(), model.name.clone()));
+        }
+    }
+    usable.sort();
+    let machines = qmp.execute("query-machines", Value::Null, START_PATIENCE).await?;
+    let names = machines.as_array().into_iter().flatten().flat_map(|it| [&it["name"], &it["alias"]]);
+    Ok(Offer {
+        kvm,
+        features: features(&qmp, "max").await?,
+        models: usable.into_iter().rev().map(|(_, name)| name).collect(),
+        missing: all.into_iter().map(|model| (model.name, model.missing)).collect(),
+        machines: names.filter_map(|name| Some(name.as_str()?.to_owned())).collect(),
+    })
+}
+
+/// `Westmere-v1`. A name without a version is an alias, whose meaning may change with the machine type.
+fn is_versioned(model: &str) -> bool {
+    model.rsplit_once("-v").is_some_and(|(_, version)| version.parse::<u32>().is_ok())
+}
+
+async fn features(qmp: &Qmp, model: &str) -> std::result::Result<BTreeSet<String>, QmpError> {
+    let arguments = json!({"type": "static", "model": {"name": model}});
+    let expanded = qmp.execute("query-cpu-model-expansion", arguments, START_PATIENCE).await?;
+    let properties = expanded["model"]["props"].as_object().into_iter().flatten();
+    Ok(properties.filter(|(_, value)| **value == true).map(|(name, _)| name.clone()).collect())
+}

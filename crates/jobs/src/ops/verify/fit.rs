@@ -1,0 +1,132 @@
+//! Where instances could not be started or migrated to, and nodes that emulate or have promised more memory than they have.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::{AdminState, Instance, NodeId, Provision, State};
+use placement::{Demand, Host, Need, Obstacle, Purpose, Target};
+
+use super::{LOOK, Report, gather};
+use crate::agent::{Call, Facts, Problem, Reply};
+use crate::context::{Context, Halt};
+use crate::ops::nodes_of;
+use crate::world::CallError;
+
+type Hosts = BTreeMap<NodeId, Host>;
+
+/// Asks the nodes for what their instances need: as they are configured, and as they run.
+pub(super) async fn hosts(ctx: &Context, state: &State, facts: &BTreeMap<NodeId, Result<Facts, CallError>>) -> Hosts {
+    let answered = facts.iter().filter(|(id, _)| state.nodes[id].vm_capable);
+    let mut hosts: Hosts = answered.filter_map(|(id, facts)| Some((*id, facts.as_ref().ok()?.host()))).collect();
+    let running = hosts.values().flat_map(|host| &host.inventory).flat_map(|it| it.running.values().flatten().cloned());
+    let configured = state.instances.values().flat_map(|instance| placement::needs_of(state, instance));
+    let needs: Vec<Need> = running.chain(configured).collect::<BTreeSet<_>>().into_iter().collect();
+    let able: Vec<NodeId> = hosts.iter().filter(|(_, host)| host.inventory.is_some()).map(|(id, _)| *id).collect();
+    let call = Call::facts(state).without_volumes().asking(needs, true);
+    for (id, answer) in gather(&able, |id| ctx.call_once(id, call.clone(), LOOK)).await {
+        if let Ok(Reply::Facts(facts)) = answer {
+            hosts.insert(id, facts.host());
+        }
+    }
+    hosts
+}
+
+/// Warns of nodes that emulate, and of nodes that have promised more memory than their setting allows or, without one, than they
+/// have.
+pub(super) async fn nodes(
+    report: &mut Report<'_>,
+    state: &State,
+    facts: &BTreeMap<NodeId, Result<Facts, CallError>>,
+    hosts: &Hosts,
+) -> Result<(), Halt> {
+    let uses_qemu = state.cluster.as_ref().is_some_and(|cluster| cluster.hypervisors.iter().any(|it| it == "kvm"));
+    for (id, host) in hosts {
+        let name = state.node_name(*id);
+        if let Some(why) = facts[id].as_ref().ok().and_then(Facts::why_emulated).filter(|_| uses_qemu) {
+            let text = format!("it has no usable KVM and emulates its guests, which is many times slower: {why}");
+            report.warning("ENODEKVM", "node", &name, text).await?;
+        }
+        let promised = placement::promised_mib(state, *id, &host.memory, None);
+        let percent = placement::memory_percent(state, *id).unwrap_or(100);
+        if let Some(has) = host.memory.for_guests_mib.filter(|has| promised > has.saturating_mul(percent) / 100) {
+            let text = format!(
+                "{promised} MiB of memory are promised to its instances, and it has {has} MiB for them; move or stop one, or \
+                 state the overcommitment with the node parameter memory_percent"
+            );
+            report.warning("ENODEMEMORY", "node", &name, text).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Reports where instances could not be started, and where those that run could not be migrated to. `told` is what the nodes
+/// have found by themselves. Memory and replicas have findings of their own.
+pub(super) async fn instances(
+    report: &mut Report<'_>,
+    state: &State,
+    hosts: &Hosts,
+    told: &BTreeMap<NodeId, Result<Vec<Problem>, CallError>>,
+) -> Result<(), Halt> {
+    for instance in state.instances.values().filter(|it| it.provision == Provision::Ready) {
+        let (name, own) = (&instance.name, nodes_of(instance));
+        let start = Demand { memory_mib: 0, in_sync: false, ..Demand::new(state, instance, Purpose::Start) };
+        // Any node may get such an instance, if it is taken over at all.
+        let is_anywhere = instance.disk_template.is_anywhere()
+            && hosts.contains_key(&instance.primary)
+            && is_protected(state, instance);
+        let targets = hosts.iter().filter(|(id, _)| is_anywhere || own.contains(id));
+        let targets: Vec<Target<'_>> = targets
+            .map(|(id, host)| Target { node: *id, inventory: host.inventory.as_ref(), free_mib: None })
+            .collect();
+        let takeover = Demand { purpose: Purpose::Takeover, ..start.clone() };
+        let mut others = targets.iter().filter(|target| target.node != instance.primary);
+        let is_stranded = is_anywhere && others.all(|it| placement::check(state, &takeover, it).is_err());
+        let migration = as_it_runs(hosts, &start);
+        for target in &targets {
+            let node = state.node_name(target.node);
+            let unstartable = format!("instance {name} could not be started");
+            let (obstacle, what, is_error) = match placement::check(state, &start, target) {
+                Err(obstacle) => (obstacle, unstartable, own.contains(&target.node) || is_stranded),
+                Ok(losses) => {
+                    for loss in losses {
+                        let text = format!("instance {name} would be started without {loss}");
+                        report.warning("ENODEHV", "node", &node, text).await?;
+                    }
+                    let moved = migration.as_ref().filter(|_| target.node != instance.primary);
+                    let Some(obstacle) = moved.and_then(|it| placement::check(state, it, target).err()) else {
+                        continue;
+                    };
+                    // Unequal CPUs and versions of QEMU are no fault of a node, and a takeover would work.
+                    let is_lost = matches!(&obstacle, Obstacle::Unmet(need, _) if !matches!(need, Need::Machine(_) | Need::CpuType(_)));
+                    (
+                        obstacle,
+                        format!("instance {name} could not be migrated here as it runs"),
+                        is_lost && !is_anywhere,
+                    )
+                }
+            };
+            let mut found = told.get(&target.node).into_iter().flatten().flatten();
+            if !found.any(|problem| problem.text.starts_with(&what)) {
+                let code =
+                    if matches!(obstacle, Obstacle::Unmet(Need::Bridge { .. }, _)) { "ENODENET" } else { "ENODEHV" };
+                let text = format!("{what}: {obstacle}");
+                report
+                    .problem(&Problem { code: code.into(), kind: "node".into(), name: node, text, warning: !is_error })
+                    .await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether another node would be given the instance if its own died.
+fn is_protected(state: &State, instance: &Instance) -> bool {
+    let is_fenced = state.nodes.get(&instance.primary).is_some_and(|it| it.fence.is_some() || it.watchdog_s.is_some());
+    instance.want == AdminState::Up && (is_fenced || state.unprotected(instance).is_none())
+}
+
+/// What a migration of the instance demands, if it runs under QEMU.
+fn as_it_runs<'a>(hosts: &'a Hosts, start: &Demand<'a>) -> Option<Demand<'a>> {
+    let from = hosts.get(&start.instance.primary)?;
+    let needs = from.inventory.as_ref()?.running.get(&start.instance.run?)?.clone();
+    Some(Demand { purpose: Purpose::Migration(from), needs, ..start.clone() })
+}

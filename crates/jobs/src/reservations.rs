@@ -1,0 +1,49 @@
+//! Memory that jobs have found free and are about to use. Without this, jobs that run at the same time would all find the same
+//! memory free. A reservation ends with its opcode; by then the replicated state has the instance on that node.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use model::{JobId, NodeId, State};
+
+/// The reservations of one master.
+#[derive(Default)]
+pub struct Reservations(Mutex<Vec<Reservation>>);
+
+/// Memory for one instance.
+pub struct Reservation {
+    pub job: JobId,
+    pub op: usize,
+    pub instance: String,
+    pub node: NodeId,
+    pub memory_mib: u64,
+}
+
+/// The reservations, which nobody else can change meanwhile.
+pub struct Locked<'a>(MutexGuard<'a, Vec<Reservation>>);
+
+impl Reservations {
+    /// Locks them. `state` is called afterwards, so that it shows whatever an ended reservation was for.
+    pub fn lock<S: AsRef<State>>(&self, state: impl FnOnce() -> S) -> (Locked<'_>, S) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = state();
+        all.retain(|it| {
+            let job = state.as_ref().jobs.get(&it.job).filter(|job| !job.status.is_final());
+            job.and_then(|job| job.ops.get(it.op)).is_some_and(|op| !op.status.is_final())
+        });
+        (Locked(all), state)
+    }
+}
+
+impl Locked<'_> {
+    /// What is reserved on a node, MiB by instance.
+    pub fn on(&self, node: NodeId) -> BTreeMap<String, u64> {
+        self.0.iter().filter(|it| it.node == node).map(|it| (it.instance.clone(), it.memory_mib)).collect()
+    }
+
+    /// Adds one, in place of an earlier one for the same instance and node.
+    pub fn add(&mut self, new: Reservation) {
+        self.0.retain(|old| (&old.instance, old.node) != (&new.instance, new.node));
+        self.0.push(new);
+    }
+}

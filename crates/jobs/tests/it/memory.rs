@@ -1,0 +1,69 @@
+//! Memory counts as promised: also between jobs that run at the same time.
+
+use std::sync::Arc;
+
+use model::{Command, Level, ParamValue};
+use opcodes::op::InstanceCreate;
+use opcodes::{ErrorCode, Opcode};
+use serde_json::json;
+
+use crate::disks::mirrored;
+use crate::lab::Lab;
+
+/// Nodes with 4096 MiB, all of which stays available: their guests touch nothing.
+fn lab() -> Arc<Lab> {
+    let lab = Lab::new();
+    let stamped = lab.state().nodes.keys().copied().collect();
+    lab.apply(vec![Command::SetLevel { level: Level::THIRD, stamped }]).unwrap();
+    (1..=4).for_each(|node| lab.change_machine(node, |machine| machine.memory_total_mib = 4096));
+    lab
+}
+
+fn large(name: &str, start: bool) -> InstanceCreate {
+    let mut op = InstanceCreate { start, ..mirrored(name) };
+    op.beparams.insert("memory".into(), ParamValue::Int(1600));
+    op
+}
+
+/// Submits four jobs at once, and returns how many succeeded. The others must have lacked memory.
+fn at_once(lab: &Arc<Lab>, op: impl Fn(&str) -> Opcode) -> usize {
+    let jobs = ["vm1", "vm2", "vm3", "vm4"].map(|name| lab.submit(op(name)));
+    lab.take_office(1).settle();
+    let failures: Vec<_> = jobs.into_iter().filter_map(|job| lab.outcome(job).err()).collect();
+    assert!(failures.iter().all(|it| it.code == Some(ErrorCode::InsufficientResources)), "{failures:?}");
+    4 - failures.len()
+}
+
+fn on(name: &str, id: &str) -> Opcode {
+    serde_json::from_value(json!({"OP_ID": id, "instance_name": name})).unwrap()
+}
+
+#[test]
+fn creations_at_the_same_time_do_not_get_the_same_memory() {
+    assert_eq!(at_once(&lab(), |name| Opcode::InstanceCreate(Box::new(large(name, true)))), 2);
+}
+
+#[test]
+fn creations_at_the_same_time_are_spread_over_the_nodes() {
+    let anywhere = |name: &str| InstanceCreate { pnode: None, snode: None, ..large(name, true) };
+    assert_eq!(at_once(&lab(), |name| Opcode::InstanceCreate(Box::new(anywhere(name)))), 4);
+}
+
+#[test]
+fn starts_and_migrations_stay_within_the_setting() {
+    let lab = lab();
+    assert_eq!(at_once(&lab, |name| Opcode::InstanceCreate(Box::new(large(name, false)))), 4);
+    assert_eq!(at_once(&lab, |name| on(name, "OP_INSTANCE_STARTUP")), 2);
+    let stopped = lab.state().instances.values().find(|it| it.run.is_none()).unwrap().name.clone();
+    let refusal = lab.run(on(&stopped, "OP_INSTANCE_STARTUP")).unwrap_err().text;
+    assert!(
+        refusal.contains("available 896 MiB. 3200 MiB are promised") && refusal.contains("memory_percent"),
+        "{refusal}"
+    );
+
+    let overcommit = json!({"OP_ID": "OP_NODE_SET_PARAMS", "node_name": "node01", "ndparams": {"memory_percent": 200}});
+    lab.run(serde_json::from_value(overcommit).unwrap()).unwrap();
+    assert_eq!(at_once(&lab, |name| on(name, "OP_INSTANCE_STARTUP")), 4);
+    assert_eq!(at_once(&lab, |name| on(name, "OP_INSTANCE_MIGRATE")), 2);
+    lab.check();
+}

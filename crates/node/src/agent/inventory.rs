@@ -1,0 +1,197 @@
+//! Looks for what instances need on this node. What follows from the answer is decided by [`placement::check`].
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use hypervisor::Offer;
+use jobs::agent::{Hardware, InstanceSpec, Survey};
+use network::attachment::Attachment;
+use opcodes::Failure;
+use placement::{Inventory, Need, cpu_model};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::machine::vnc_password;
+use super::{Agent, nics, run_number};
+
+/// How long QEMU or a file system may take to answer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
+/// The same where the answer is wanted soon.
+const QUICK_PROBE_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// Limits the threads that a hung network file system can hold.
+static FILE_THREADS: Semaphore = Semaphore::const_new(8);
+
+impl Agent {
+    /// Which of these needs the node does not meet.
+    pub(super) async fn inventory(&self, survey: &Survey, soon: bool) -> Inventory {
+        let (needs, limit) = (&survey.needs, if soon { QUICK_PROBE_TIMEOUT } else { PROBE_TIMEOUT });
+        let offer = async {
+            let is_wanted = needs.iter().any(|need| matches!(need, Need::CpuType(_)));
+            if is_wanted { timeout(limit, self.qemu.offer()).await.ok() } else { None }
+        };
+        let (offer, files) = tokio::join!(offer, missing_files(needs.clone(), limit));
+        let mut inventory = Inventory::default();
+        for (index, need) in needs.iter().enumerate() {
+            let found = match (need, &offer) {
+                (Need::Hypervisor(name), Some(Err(error @ hypervisor::Error::MissingBinary { .. })))
+                    if name == "kvm" =>
+                {
+                    Some(Err(crate::chain(error)))
+                }
+                (Need::Hypervisor(name), _) => Some(self.hypervisor(name).map(drop).map_err(|failure| failure.text)),
+                (Need::Bridge { name, vlans }, _) => check_bridge(name, *vlans).await,
+                (Need::Machine(_) | Need::CpuType(_), Some(Ok(offer))) => Some(check_offer(need, offer)),
+                (Need::Machine(_) | Need::CpuType(_), _) => None,
+                _ => files.as_ref().map(|files| files[index].clone()),
+            };
+            match found {
+                Some(Ok(())) => {}
+                Some(Err(why)) => inventory.unmet.push((need.clone(), why)),
+                None => inventory.unknown.push(need.clone()),
+            }
+        }
+        inventory.qemu = offer.and_then(Result::ok).map(|offer| summary(&offer, needs));
+        if survey.running {
+            for running in hypervisor::Hypervisor::list(&*self.qemu).await {
+                let Some(run) = run_number(&running.run) else { continue };
+                let Some(hardware) = self.hardware().get::<Hardware>(run) else { continue };
+                inventory.running.insert(run, hardware.needs(&running.machine));
+            }
+        }
+        inventory
+    }
+
+    /// Refuses a machine with a need that the node does not meet.
+    pub(super) async fn check_needs(&self, spec: &InstanceSpec) -> Result<(), Failure> {
+        let inventory = self.inventory(&Survey { needs: spec.needs(), running: false }, false).await;
+        inventory.unmet.first().map_or(Ok(()), |(need, why)| Err(jobs::ops::unmet(&self.config.host_name, need, why)))
+    }
+}
+
+/// The machine without the CDs whose images can't be opened here. Jobs refuse such a start beforehand; a takeover, or a restart
+/// after a crash, is better off without the CD than without the guest.
+pub(super) async fn without_missing_cdroms(spec: &InstanceSpec) -> InstanceSpec {
+    let mut spec = spec.clone();
+    let cdroms: Vec<Need> = spec.needs().into_iter().filter(|need| matches!(need, Need::Cdrom { .. })).collect();
+    if cdroms.is_empty() {
+        return spec;
+    }
+    let found = missing_files(cdroms.clone(), PROBE_TIMEOUT).await.unwrap_or_default();
+    for (need, found) in cdroms.into_iter().zip(found) {
+        if let (Need::Cdrom { parameter, .. }, Err(why)) = (need, found) {
+            tracing::warn!(instance = spec.name, why, "it is started without this CD");
+            spec.hvparams.insert(parameter, model::ParamValue::Text(String::new()));
+        }
+    }
+    spec
+}
+
+/// [`check_file`] for each need; `None` if that takes longer than `limit`.
+async fn missing_files(needs: Vec<Need>, limit: Duration) -> Option<Vec<Result<(), String>>> {
+    let all = async {
+        let permit = FILE_THREADS.acquire().await.ok()?;
+        let look = move || {
+            let _permit = permit;
+            needs.iter().map(check_file).collect()
+        };
+        tokio::task::spawn_blocking(look).await.ok()
+    };
+    timeout(limit, all).await.ok()?
+}
+
+/// Looks for a need that is found in the file system; any other passes. Blocks.
+pub(super) fn check_file(need: &Need) -> Result<(), String> {
+    match need {
+        Need::File { parameter, path, unprivileged } | Need::Cdrom { parameter, path, unprivileged } => {
+            if !Path::new(path).is_file() {
+                Err(format!("{parameter} '{path}' is not a file there"))
+            } else if *unprivileged && is_for_root_only(Path::new(path)) {
+                Err(format!("{parameter} '{path}' can be read only by root there, and QEMU does not run as root"))
+            } else {
+                Ok(())
+            }
+        }
+        Need::VncPassword(path) => vnc_password(path).map(drop),
+        Need::Directory(path) if !Path::new(path).is_dir() => Err(format!("'{path}' is not a directory there")),
+        Need::User(name) if matches!(nix::unistd::User::from_name(name), Ok(None)) => {
+            Err(format!("security_domain: there is no user '{name}'"))
+        }
+        Need::HostCpu(cpu) if !Path::new(&format!("/sys/devices/system/cpu/cpu{cpu}")).exists() => {
+            Err(format!("cpu_mask names CPU {cpu}, which is not there"))
+        }
+        Need::KernelDrbd => mirror::drbd::check().map_err(|error| error.to_string()),
+        _ => Ok(()),
+    }
+}
+
+/// Whether the file, or a directory above it, is certainly closed to every other user. An ACL shows in the group's bits.
+fn is_for_root_only(path: &Path) -> bool {
+    let is_closed = |path: &Path| {
+        path.metadata().is_ok_and(|it| it.uid() == 0 && it.mode() & if it.is_dir() { 0o011 } else { 0o044 } == 0)
+    };
+    path.canonicalize().is_ok_and(|path| path.ancestors().any(is_closed))
+}
+
+/// `None` if the kernel can't be asked.
+async fn check_bridge(name: &str, vlans: bool) -> Option<Result<(), String>> {
+    let port = Attachment::Bridged { bridge: name.to_owned(), untagged: vlans.then_some(1), tagged: Vec::new() };
+    Some(port.check(&nics::netlink().ok()?).await.map_err(|error| match error {
+        network::Error::NoSuchInterface(link) => format!("Missing bridges {link}"),
+        error => crate::chain(&error),
+    }))
+}
+
+fn check_offer(need: &Need, offer: &Offer) -> Result<(), String> {
+    match need {
+        // Options may follow the name.
+        Need::Machine(machine) if !offer.machines.contains(machine.split(',').next().unwrap_or_default()) => {
+            Err(format!("its QEMU has no machine type '{machine}'"))
+        }
+        Need::CpuType(cpu_type) => match cpu_model(cpu_type).filter(|model| !offer.missing.contains_key(*model)) {
+            Some(model) => Err(format!("its QEMU has no CPU model '{model}'")),
+            None => Ok(()),
+        },
+        _ => Ok(()),
+    }
+}
+
+/// The part of the offer that matters for these needs.
+fn summary(offer: &Offer, needs: &[Need]) -> placement::Qemu {
+    let asked = needs.iter().filter_map(|need| match need {
+        Need::CpuType(cpu_type) => offer.missing.get_key_value(cpu_model(cpu_type)?),
+        _ => None,
+    });
+    placement::Qemu {
+        kvm: offer.kvm,
+        features: offer.features.clone(),
+        models: offer.models.clone(),
+        missing: asked.map(|(model, missing)| (model.clone(), missing.clone())).collect(),
+        machines: offer.pc_versions(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_file_that_only_root_can_read_is_of_no_use_to_qemu() {
+        let directory = tempfile::tempdir_in("/var/tmp").unwrap();
+        let file = directory.path().join("cd.iso");
+        fs::write(&file, "").unwrap();
+        let need =
+            |unprivileged| Need::Cdrom { parameter: "cd".into(), path: file.display().to_string(), unprivileged };
+        for (of_directory, of_file, is_readable) in [(0o755, 0o644, true), (0o755, 0o600, false), (0o700, 0o644, false)]
+        {
+            fs::set_permissions(&directory, Permissions::from_mode(of_directory)).unwrap();
+            fs::set_permissions(&file, Permissions::from_mode(of_file)).unwrap();
+            assert_eq!(check_file(&need(true)).is_ok(), is_readable, "{of_directory:o}, {of_file:o}");
+            assert_eq!(check_file(&need(false)), Ok(()));
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Whether an instance can run on a node (protocol, section 9).
+//!
+//! [`check`] is the only place where that is decided: for creation, start, migration, failover, takeover, and for the commands
+//! that predict them. It reads the replicated state and what the node has reported ([`Host`]). What the node has not reported
+//! is no obstacle.
+
+mod cpu;
+mod host;
+mod memory;
+mod needs;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+
+use model::{Instance, NodeId, Params, State};
+
+pub use cpu::{Qemu, baseline, cpu_model};
+pub use host::{Host, Inventory};
+pub use memory::{Memory, memory_percent, promised_mib};
+pub use needs::{CDROMS, Need, needs, needs_of};
+
+/// Why an instance is to run on a node.
+#[derive(Clone, Copy, Debug)]
+pub enum Purpose<'a> {
+    /// An administrator wants it booted there.
+    Start,
+    /// It is booted there because it would be down otherwise: a missing CD image is left out.
+    Takeover,
+    /// It is to continue there with its memory; with what its present node has reported.
+    Migration(&'a Host),
+}
+
+/// What an instance demands of a node.
+#[derive(Clone, Debug)]
+pub struct Demand<'a> {
+    /// The instance.
+    pub instance: &'a Instance,
+    /// The occasion.
+    pub purpose: Purpose<'a>,
+    /// What the node must have.
+    pub needs: Vec<Need>,
+    /// Memory, MiB; 0 if it is not started now.
+    pub memory_mib: u64,
+    /// Whether the node's replicas must be in sync. Not if they are yet to be made, or an operator accepts the loss.
+    pub in_sync: bool,
+}
+
+impl<'a> Demand<'a> {
+    /// Of an instance as it is configured.
+    pub fn new(state: &State, instance: &'a Instance, purpose: Purpose<'a>) -> Self {
+        let (needs, memory_mib) = (needs_of(state, instance), state.memory_mib(instance));
+        Self { instance, purpose, needs, memory_mib, in_sync: true }
+    }
+
+    /// Whether it has something else to boot from than a CD.
+    fn boots_without_cdrom(&self, state: &State) -> bool {
+        let hvparams = || state.hvparams_of(self.instance, &self.instance.hvparams);
+        let boots = |hv: Params| text(&hv, "kernel_path").is_some() || text(&hv, "boot_order") == Some("network");
+        !self.instance.disks.is_empty() || boots(hvparams())
+    }
+}
+
+/// A node that is considered for instances.
+#[derive(Clone, Copy, Debug)]
+pub struct Target<'a> {
+    /// The node.
+    pub node: NodeId,
+    /// What it has, if it has reported that.
+    pub inventory: Option<&'a Inventory>,
+    /// Memory for further guests, MiB, if it has reported any.
+    pub free_mib: Option<u64>,
+}
+
+impl<'a> Target<'a> {
+    /// What is promised to the instance named `except` counts as free: that is the one to be checked.
+    pub fn new(state: &State, node: NodeId, host: Option<&'a Host>, except: Option<&str>) -> Self {
+        Self {
+            node,
+            inventory: host.and_then(|host| host.inventory.as_ref()),
+            free_mib: host.map(|host| host.memory.free_mib(state, node, except)),
+        }
+    }
+}
+
+/// Why an instance can't run on a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The node's replica of the disk with this index can't be used.
+    Replica(usize, Stale),
+    /// The node lacks something; in its words.
+    Unmet(Need, String),
+    /// `cpu_type=host` needs KVM.
+    NoKvm,
+    /// One node of a migration has KVM and the other emulates; whether the destination is the one with KVM.
+    Accelerator(bool),
+    /// CPU features that the guest has or insists on, and the node lacks.
+    CpuFeatures(Vec<String>),
+    /// Too little memory.
+    Memory {
+        /// MiB.
+        needed_mib: u64,
+        /// MiB.
+        free_mib: u64,
+    },
+}
+
+/// Why a replica may lack acknowledged writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stale {
+    /// After a forced recovery nobody knows which replica is the newest.
+    Doubtful,
+    /// This other node may have gone on alone.
+    Behind(NodeId),
+    /// It is not in the in-sync set.
+    Outdated,
+}
+
+/// What an instance would have to do without on a node where it can run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// The CD image with this path.
+    Cdrom(String),
+    /// These features of its CPU model.
+    CpuFeatures(Vec<String>),
+}
+
+/// Whether the instance can run on the node, and what it would lack there.
+///
+/// # Errors
+/// The first obstacle; memory is looked at last.
+pub fn check(state: &State, demand: &Demand<'_>, target: &Target<'_>) -> Result<Vec<Loss>, Obstacle> {
+    if demand.in_sync {
+        check_replicas(state, demand.instance, target.node).map_err(|(index, why)| Obstacle::Replica(index, why))?;
+    }
+    let mut losses = Vec::new();
+    for need in &demand.needs {
+        let Some(inventory) = target.inventory else { break };
+        match (need, inventory.lacks(need), &inventory.qemu) {
+            (Need::Cdrom { path, .. }, Some(_), _)
+                if matches!(demand.purpose, Purpose::Takeover) && demand.boots_without_cdrom(state) =>
+            {
+                losses.push(Loss::Cdrom(path.clone()));
+            }
+            (_, Some(why), _) => return Err(Obstacle::Unmet(need.clone(), why.to_owned())),
+            (Need::CpuType(cpu_type), None, Some(qemu)) => losses.extend(cpu::check(cpu_type, demand.purpose, qemu)?),
+            _ => {}
+        }
+    }
+    match target.free_mib {
+        Some(free_mib) if demand.memory_mib > free_mib => {
+            Err(Obstacle::Memory { needed_mib: demand.memory_mib, free_mib })
+        }
+        _ => Ok(losses),
+    }
+}
+
+/// The part of [`check`] that needs no answer of the node: whether its replicas hold every acknowledged write.
+///
+/// # Errors
+/// The index of the first disk whose replica may not, and why.
+pub fn check_replicas(state: &State, instance: &Instance, node: NodeId) -> Result<(), (usize, Stale)> {
+    for (index, disk) in instance.disks.iter().enumerate() {
+        let Some(mirror) = &disk.mirror else { continue };
+        if mirror.doubtful {
+            return Err((index, Stale::Doubtful));
+        }
+        if let Some(ahead) = state.may_be_ahead(mirror).filter(|ahead| *ahead != node) {
+            return Err((index, Stale::Behind(ahead)));
+        }
+        if !mirror.is_member_on(node) {
+            return Err((index, Stale::Outdated));
+        }
+    }
+    Ok(())
+}
+
+/// A clause that follows the node's name and a colon.
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Replica(index, _) => write!(f, "its replica of disk/{index} is not known to be in sync"),
+            Self::Unmet(_, why) => f.write_str(why),
+            Self::NoKvm => f.write_str("cpu_type=host needs KVM, and the node has none"),
+            Self::Accelerator(true) => f.write_str("it uses KVM, and the guest is emulated now"),
+            Self::Accelerator(false) => f.write_str("it has no KVM, and the guest uses KVM now"),
+            Self::CpuFeatures(features) => write!(f, "its CPU lacks {}", features.join(", ")),
+            Self::Memory { needed_mib, free_mib } => {
+                write!(f, "{needed_mib} MiB of memory are needed, and {free_mib} MiB are free")
+            }
+        }
+    }
+}
+
+/// What follows "without".
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cdrom(path) => write!(f, "the CD image '{path}'"),
+            Self::CpuFeatures(features) => write!(f, "the CPU features {}", features.join(", ")),
+        }
+    }
+}
+
+/// A parameter's text; `None` if it is empty or not set.
+fn text<'a>(params: &'a Params, name: &str) -> Option<&'a str> {
+    params.get(name)?.as_text().filter(|text| !text.is_empty())
+}

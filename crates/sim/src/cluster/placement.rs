@@ -1,0 +1,36 @@
+//! A takeover goes only to a node that can run the instance (protocol, T4).
+
+use model::Happening;
+
+use super::members::instance_id;
+use super::scenarios::{SECOND, plan, start, try_pass, try_until};
+use super::{Flaw, Plan};
+use crate::testing::seed;
+
+/// Node 0 can't start guests when node 1 dies, and can later. Returns how many starts have failed.
+fn failed_starts(flaw: Option<Flaw>) -> usize {
+    let mut world = start(Plan { flaw, ..plan(seed(), 3) });
+    world.machines[0].lacks_hypervisor = true;
+    try_pass(&mut world, 6 * SECOND).unwrap();
+    world.cut_power(1);
+    let is_decided = |what: &Happening| matches!(what, Happening::NotTakenOver { .. } | Happening::NotStarted { .. });
+    try_until(&mut world, |world| world.raft.state.history.iter().any(|record| is_decided(&record.what))).unwrap();
+    world.machines[0].lacks_hypervisor = false;
+    let mended = world.now;
+    try_until(&mut world, |world| world.machines[0].guests.values().any(|guest| guest.disk == 1 && guest.runs()))
+        .unwrap();
+    assert!(flaw.is_some() || world.now < mended + 6 * SECOND, "it waited for more than the next poll");
+    let has_failed =
+        |what: &Happening| matches!(what, Happening::NotStarted { instance, .. } if *instance == instance_id(1));
+    world.raft.state.history.iter().filter(|record| has_failed(&record.what)).count()
+}
+
+#[test]
+fn an_instance_waits_until_a_node_can_run_it() {
+    assert_eq!(failed_starts(None), 0);
+}
+
+#[test]
+fn a_takeover_that_is_planned_by_memory_alone_fails() {
+    assert_ne!(failed_starts(Some(Flaw::NeedsNotSurveyed)), 0);
+}
