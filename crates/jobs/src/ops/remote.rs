@@ -147,8 +147,8 @@ pub async fn transfer(
             Err(Halt::Failed(failure)) if offset > 0 => {
                 // An empty part before the end makes a node delete its unfinished copy, and fail.
                 let part = FilePart { at: offset, data: String::new(), size: u64::MAX, mode: 0, uid: 0, gid: 0 };
-                let abort = Call::WriteFile { path: path.to_owned(), copy, offset, part };
-                join_all(nodes.iter().map(|id| ctx.call_once(*id, abort.clone(), PART))).await;
+                let abort = |copy| Call::WriteFile { path: path.to_owned(), copy, offset, part: part.clone() };
+                join_all(nodes.iter().zip(&copies).map(|(id, copy)| ctx.call_once(*id, abort(*copy), PART))).await;
                 return Err(failure.into());
             }
             Err(halt) => return Err(halt),
