@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use openraft::SnapshotPolicy;
 
+/// How long a member may take to store a vote or entries: the fsync that is under way and its own, of up to a second each.
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_millis(2500);
+
 /// How consensus behaves on one member.
 ///
 /// A follower starts an election when it has not heard of the leader for `lease` plus a random part of
@@ -35,7 +38,7 @@ impl Default for Config {
             heartbeat: Duration::from_millis(100),
             lease: Duration::from_millis(300),
             election_spread: Duration::from_millis(150),
-            propose_timeout: Duration::from_millis(1500),
+            propose_timeout: Duration::from_secs(3),
             snapshot_every: 5000,
             keep_entries: 1000,
             caretaker: false,
@@ -46,14 +49,20 @@ impl Default for Config {
 impl Config {
     /// For a cluster with leases of that length: members wait longer for each other where nodes do.
     pub fn for_lease(lease_ms: u32) -> Self {
+        Self::default().with_lease(lease_ms)
+    }
+
+    /// The same member with the timings for leases of that length.
+    pub(crate) fn with_lease(&self, lease_ms: u32) -> Self {
         let stretched = |usual: Duration| usual.mul_f64(model::stretch(lease_ms));
         let usual = Self::default();
         Self {
             heartbeat: stretched(usual.heartbeat),
             lease: stretched(usual.lease),
             election_spread: stretched(usual.election_spread),
-            propose_timeout: stretched(usual.propose_timeout),
-            ..usual
+            // Half of it is for slow disks, which are no slower where leases are long.
+            propose_timeout: stretched(usual.propose_timeout / 2).max(usual.propose_timeout),
+            ..self.clone()
         }
     }
 
@@ -63,22 +72,20 @@ impl Config {
     }
 
     pub(crate) fn to_openraft(&self) -> Result<openraft::Config, openraft::ConfigError> {
-        let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         openraft::Config {
             cluster_name: "cardume".into(),
-            heartbeat_interval: millis(self.heartbeat),
-            // openraft's lease is its greatest election timeout, and it adds a random one to it.
-            election_timeout_min: millis(self.election_spread),
-            election_timeout_max: millis(self.lease),
+            // The timers are those of `election`. To openraft these three are also the limits of its calls and of a leader's
+            // lease, so they are longer than any of ours.
+            enable_heartbeat: false,
+            enable_elect: false,
+            heartbeat_interval: 5_000,
+            election_timeout_min: 30_000,
+            election_timeout_max: 30_001,
             // The whole state in one message: a few MB.
             install_snapshot_timeout: 10_000,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             replication_lag_threshold: self.snapshot_every.saturating_mul(2),
             max_in_snapshot_log_to_keep: self.keep_entries,
-            enable_pre_vote: Some(true),
-            // A caretaker's elections are timed by us: openraft would make its lease three times as long too, and then
-            // it would refuse its vote to a better candidate for as long.
-            enable_elect: !self.caretaker,
             // A leader that comes back is elected anew: fewer states to reason about.
             enable_leader_restore: Some(false),
             backoff: "50ms 100ms 200ms ...400ms".into(),

@@ -1,15 +1,14 @@
 //! [`Log`] by openraft.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::marker::PhantomData;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use model::{Incarnation, Level, NodeId, Proposal, Rejection, State};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{
-    ChangeMembershipError, ClientWriteError, Fatal, ForwardReason, InitializeError, LinearizableReadError, RaftError,
+    ChangeMembershipError, ClientWriteError, Fatal, ForwardToLeader, InitializeError, LinearizableReadError, RaftError,
 };
 use openraft::raft::ClientWriteResponse;
 use openraft::{AsyncRuntime, ChangeMembers, Instant as _, Raft, RaftMetrics, ReadPolicy, ServerState};
@@ -17,6 +16,7 @@ use tokio::sync::watch;
 
 use crate::checkpoint::{Checkpoint, RepairError, StateFault};
 use crate::config::Config;
+use crate::election::{self, Timers};
 use crate::handler;
 use crate::log::{Committed, Log, MembershipError, NodeInfo, ProposeError, ReadError, Status, TransferError, View};
 use crate::machine::Machine;
@@ -51,15 +51,15 @@ pub(crate) type RaftOf<Rt> = Raft<Types<Rt>, Machine<Rt>>;
 
 /// A member of the group, on runtime `Rt`.
 pub struct Consensus<Rt: AsyncRuntime> {
-    raft: RaftOf<Rt>,
+    /// The timers' tasks hold it weakly, and end with this.
+    raft: Arc<RaftOf<Rt>>,
     store: Store,
-    config: Config,
+    timers: Arc<Timers<Rt>>,
+    network: Arc<Network<Rt>>,
     view: watch::Receiver<View>,
     configuration: watch::Receiver<View>,
     checkpoint: watch::Receiver<Option<View>>,
     status: watch::Receiver<Status>,
-    /// When the leader was last heard of; only a caretaker needs it.
-    heard: Arc<Mutex<Rt::Instant>>,
 }
 
 impl<Rt: AsyncRuntime> Consensus<Rt> {
@@ -74,42 +74,45 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
         let (view, configuration) = (machine.watch(), machine.watch_configuration());
         let checkpoint = machine.watch_checkpoint();
         let (publish, status) = watch::channel(Status::default());
-        let network = Network { store: store.clone(), transport, status: status.clone(), runtime: PhantomData };
-        let log = LogStore::new(store.clone());
-        let raft: RaftOf<Rt> = Raft::new(store.owner().0, Arc::new(settings), network, log, machine)
+        let timers = Timers::new(config);
+        let network = || Network {
+            store: store.clone(),
+            transport: Arc::clone(&transport),
+            status: status.clone(),
+            timers: Arc::clone(&timers),
+        };
+        let log = LogStore::new(store.clone(), Arc::clone(&timers));
+        let raft: RaftOf<Rt> = Raft::new(store.owner().0, Arc::new(settings), network(), log, machine)
             .await
             .map_err(|error| failed(error.to_string()))?;
         publish.send_replace(status_of::<Rt>(&raft.metrics().borrow_watched()));
         drop(Rt::spawn(follow_status::<Rt>(raft.clone(), publish)));
-        let heard = Arc::new(Mutex::new(Rt::Instant::now()));
-        if config.caretaker {
-            drop(Rt::spawn(stand_in::<Rt>(raft.clone(), config.clone(), Arc::clone(&heard))));
-        }
-        Ok(Arc::new(Self { raft, store, config, view, configuration, checkpoint, status, heard }))
+        let raft = Arc::new(raft);
+        drop(Rt::spawn(election::send_heartbeats::<Rt>(Arc::downgrade(&raft), Arc::clone(&timers))));
+        drop(Rt::spawn(election::hold_elections::<Rt>(Arc::downgrade(&raft), network())));
+        let network = Arc::new(network());
+        Ok(Arc::new(Self { raft, store, timers, network, view, configuration, checkpoint, status }))
     }
 
-    /// Appends a proposal and waits until it is applied. A leader that has not heard of a majority yet, because it was
-    /// elected a moment ago, or that missed a heartbeat or two, refuses before it appends: that is tried again.
-    async fn append(&self, request: Request) -> Result<Written<Rt>, WriteError<Rt>> {
-        let lease = self.config.lease;
-        let give_up = Rt::Instant::now() + lease;
-        loop {
-            let error = match self.raft.client_write(request.clone()).await {
-                Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))
-                    if forward.reason == ForwardReason::LeaseExpired && Rt::Instant::now() < give_up =>
-                {
-                    RaftError::APIError(ClientWriteError::ForwardToLeader(forward))
-                }
-                result => return result,
-            };
-            let heard = |metrics: &RaftMetrics<Types<Rt>>| {
-                metrics.state != ServerState::Leader
-                    || metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < lease)
-            };
-            if !self.wait(give_up - Rt::Instant::now().min(give_up), heard).await {
-                return Err(error);
-            }
+    /// Refuses a write on a leader that no majority answers, so that its outcome is known. One that was elected a moment ago,
+    /// or that missed a heartbeat or two, is waited for.
+    async fn check_quorum(&self) -> Result<(), WriteError<Rt>> {
+        let lease = self.timers.config().lease;
+        let heard = |metrics: &RaftMetrics<Types<Rt>>| {
+            metrics.state != ServerState::Leader
+                || metrics.running_state.is_err()
+                || election::quorum_age(metrics).is_some_and(|age| age < lease)
+        };
+        match self.wait(lease, heard).await {
+            true => Ok(()),
+            false => Err(RaftError::APIError(ClientWriteError::ForwardToLeader(ForwardToLeader::empty()))),
         }
+    }
+
+    /// Appends a proposal and waits until it is applied.
+    async fn append(&self, request: Request) -> Result<Written<Rt>, WriteError<Rt>> {
+        self.check_quorum().await?;
+        self.raft.client_write(request).await
     }
 
     async fn change(
@@ -118,6 +121,7 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
         retain: bool,
         within: Duration,
     ) -> Result<(), MembershipError> {
+        self.check_quorum().await.map_err(membership_error)?;
         match Rt::timeout(within, self.raft.change_membership(change, retain)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(membership_error(error)),
@@ -149,35 +153,6 @@ async fn follow_status<Rt: AsyncRuntime>(raft: RaftOf<Rt>, publish: watch::Sende
             }
         }
         if metrics.changed().await.is_err() || publish.is_closed() {
-            return;
-        }
-    }
-}
-
-/// A caretaker's elections: only when everybody else had three times their chance.
-async fn stand_in<Rt: AsyncRuntime>(raft: RaftOf<Rt>, config: Config, heard: Arc<Mutex<Rt::Instant>>) {
-    let silence = 3 * config.election_max();
-    let metrics = raft.metrics();
-    loop {
-        let until = *heard.lock().unwrap_or_else(PoisonError::into_inner) + silence;
-        Rt::sleep_until(until).await;
-        let (voter, leads) = {
-            let metrics = metrics.borrow_watched();
-            if metrics.running_state.is_err() {
-                return;
-            }
-            let voter = metrics.membership_config.membership().voter_ids().any(|id| id == metrics.id);
-            (voter, metrics.state == ServerState::Leader)
-        };
-        let silent = {
-            let mut heard = heard.lock().unwrap_or_else(PoisonError::into_inner);
-            let silent = !leads && *heard + silence <= Rt::Instant::now();
-            if silent || leads {
-                *heard = Rt::Instant::now();
-            }
-            silent
-        };
-        if silent && voter && raft.trigger().elect(true).await.is_err() {
             return;
         }
     }
@@ -248,7 +223,7 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
         proposal.check_level(&self.state())?;
         let request = Request::new(&proposal)
             .map_err(|error| Rejection::Invalid(format!("The change can't be written to the Raft log: {error}")))?;
-        let within = self.config.propose_timeout;
+        let within = self.timers.config().propose_timeout;
         match Rt::timeout(within, self.append(request)).await {
             Ok(Ok(done)) => Ok(Committed {
                 applied: done.data.0.ok_or_else(|| ProposeError::Unknown(self.store.newer().unwrap_or_default()))??,
@@ -304,14 +279,11 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
     }
 
     fn quorum_age(&self) -> Option<Duration> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        if metrics.state == ServerState::Leader && metrics.membership_config.voter_ids().eq([metrics.id]) {
-            // A sole voter is a majority by itself, also while there is nothing to replicate.
-            return Some(Duration::ZERO);
-        }
-        let acked = metrics.last_quorum_acked?;
-        Some(acked.elapsed())
+        election::quorum_age(&self.raft.metrics().borrow_watched())
+    }
+
+    fn set_lease(&self, lease_ms: u32) {
+        self.timers.set_lease(lease_ms);
     }
 
     fn write_time(&self) -> Duration {
@@ -380,7 +352,7 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
             return Err(TransferError::NotVoter(to));
         }
         // Only to one that answers and has the log: from the handover on nobody takes proposals until it leads.
-        let lease = self.config.lease;
+        let lease = self.timers.config().lease;
         let ready = |metrics: &RaftMetrics<Types<Rt>>| {
             let Some((replicated, heard)) = metrics.replication.as_ref().zip(metrics.heartbeat.as_ref()) else {
                 return true;
@@ -401,7 +373,7 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
     }
 
     async fn elect(&self) -> Result<(), TransferError> {
-        self.raft.trigger().elect(true).await.map_err(|fatal| TransferError::Stopped(fatal.to_string()))
+        election::campaign(&self.raft, &self.network).await.map_err(|fatal| TransferError::Stopped(fatal.to_string()))
     }
 
     async fn snapshot(&self) -> Result<(), ReadError> {
@@ -434,10 +406,7 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
     }
 
     async fn handle(&self, from: NodeId, request: RaftRequest) -> RaftReply {
-        let body = handler::answer(&self.raft, &self.store, from, request, || {
-            *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = Rt::Instant::now();
-        })
-        .await;
+        let body = handler::answer(&self.raft, &self.store, from, request, &self.timers).await;
         RaftReply { incarnation: self.store.incarnation(), body, levels: Some(self.store.levels()) }
     }
 

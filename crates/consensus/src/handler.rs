@@ -2,28 +2,29 @@
 
 use model::{Incarnation, NodeId};
 use openraft::AsyncRuntime;
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
 use openraft::storage::Snapshot;
 
 use crate::consensus::RaftOf;
+use crate::election::Timers;
 use crate::format::Own;
 use crate::store::Store;
-use crate::types::Types;
+use crate::types::{Types, Vote};
 use crate::wire::{AppendReply, RaftRequest, Refusal, ReplyBody, RequestBody};
 
-/// `heard` is called when a leader was obeyed.
 pub(crate) async fn answer<Rt: AsyncRuntime>(
     raft: &RaftOf<Rt>,
     store: &Store,
     from: NodeId,
     request: RaftRequest,
-    heard: impl Fn() + Send,
+    timers: &Timers<Rt>,
 ) -> ReplyBody {
     if let Err(refusal) = admit(store, from, &request).await {
         tracing::debug!(%from, kind = request.kind(), "message refused: {refusal}");
         return ReplyBody::Refused(refusal);
     }
-    match deliver(raft, request.body, heard).await {
+    match deliver(raft, store, request.body, timers).await {
         Ok(reply) => reply,
         Err(stopped) => ReplyBody::Refused(Refusal::Stopped(format!("consensus has stopped: {stopped}"))),
     }
@@ -53,41 +54,64 @@ async fn admit(store: &Store, from: NodeId, request: &RaftRequest) -> Result<(),
 
 async fn deliver<Rt: AsyncRuntime>(
     raft: &RaftOf<Rt>,
+    store: &Store,
     body: RequestBody,
-    heard: impl Fn() + Send,
+    timers: &Timers<Rt>,
 ) -> Result<ReplyBody, String> {
+    let hear = |leader: Vote| {
+        if store.vote().is_none_or(|own| own.leader_id.term <= leader.leader_id.term) {
+            timers.heard_leader();
+        }
+    };
+    let has_leader = || timers.has_leader(&raft.metrics().borrow_watched());
+    let own_vote = || store.vote().unwrap_or_else(|| Vote::new(0, store.owner().0));
+    let say = |granted| ReplyBody::Vote { vote: Own(own_vote()), last: Own(store.last()), granted };
     match body {
         RequestBody::Append { vote: Own(vote), prev: Own(prev), entries: Own(entries), commit: Own(commit) } => {
+            hear(vote);
+            let (is_heartbeat, last) = (entries.is_empty(), entries.last().map(|entry| entry.log_id).or(prev));
             let request = AppendEntriesRequest::<Types<Rt>> { vote, prev_log_id: prev, entries, leader_commit: commit };
-            let reply = match raft.append_entries(request).await.map_err(|error| error.to_string())? {
-                AppendEntriesResponse::Success => AppendReply::Success,
+            let mut answer = std::pin::pin!(raft.append_entries(request));
+            let answer = match Rt::timeout(timers.config().heartbeat / 5, &mut answer).await {
+                Ok(answer) => answer,
+                // openraft answers when all entries are flushed. A heartbeat asks only for what is on disk already: that
+                // no later vote was given, and the entries that were acknowledged.
+                Err(_)
+                    if is_heartbeat
+                        && own_vote().leader_id == vote.leader_id
+                        && timers.has_acknowledged(vote, prev) =>
+                {
+                    Ok(AppendEntriesResponse::Success)
+                }
+                Err(_) => answer.await,
+            };
+            Ok(ReplyBody::Append(match answer.map_err(|error| error.to_string())? {
+                AppendEntriesResponse::Success => {
+                    timers.acknowledge(vote, last);
+                    AppendReply::Success
+                }
                 AppendEntriesResponse::PartialSuccess(last) => AppendReply::Partial(Own(last)),
                 AppendEntriesResponse::Conflict => AppendReply::Conflict,
                 AppendEntriesResponse::HigherVote(vote) => AppendReply::HigherVote(Own(vote)),
-            };
-            if !matches!(reply, AppendReply::HigherVote(_)) {
-                heard();
-            }
-            Ok(ReplyBody::Append(reply))
+            }))
         }
-        RequestBody::Vote { vote, last, transfer } => {
+        RequestBody::Vote { transfer: false, .. } if has_leader() => Ok(say(false)),
+        RequestBody::Vote { vote, last, .. } => {
             let mut request = VoteRequest::<Types<Rt>>::new(vote.0, last.0);
-            request.leadership_transfer = transfer;
+            // Makes openraft pass over its own lease of the last leader: ours was checked above.
+            request.leadership_transfer = true;
             let reply = raft.vote(request).await.map_err(|error| error.to_string())?;
-            if reply.vote_granted {
-                heard();
-            }
             Ok(ReplyBody::Vote { vote: Own(reply.vote), last: Own(reply.last_log_id), granted: reply.vote_granted })
         }
-        RequestBody::PreVote { vote, last } => {
-            let request = VoteRequest::<Types<Rt>>::new(vote.0, last.0);
-            let reply = raft.pre_vote(request).await.map_err(|error| error.to_string())?;
-            Ok(ReplyBody::Vote { vote: Own(reply.vote), last: Own(reply.last_log_id), granted: reply.vote_granted })
+        RequestBody::PreVote { vote: Own(vote), last: Own(last) } => {
+            raft.metrics().borrow_watched().running_state.clone().map_err(|error| error.to_string())?;
+            Ok(say(!has_leader() && !timers.is_electing() && last >= store.last() && vote >= own_vote()))
         }
         RequestBody::Snapshot { vote: Own(vote), meta: Own(meta), state } => {
+            hear(vote);
             let snapshot = Snapshot { meta, snapshot: state };
             let reply = raft.install_full_snapshot(vote, snapshot).await.map_err(|error| error.to_string())?;
-            heard();
+            hear(vote);
             Ok(ReplyBody::Snapshot { vote: Own(reply.vote) })
         }
         RequestBody::Transfer { leader, to, last } => {

@@ -15,6 +15,7 @@
 mod checkpoint;
 mod config;
 mod consensus;
+mod election;
 mod format;
 mod handler;
 mod level;

@@ -195,6 +195,9 @@ pub trait Log: Send + Sync {
     /// on others, and before the first.
     fn quorum_age(&self) -> Option<Duration>;
 
+    /// From now on heartbeats, elections and proposals are timed as [`crate::Config::for_lease`] has it.
+    fn set_lease(&self, lease_ms: u32);
+
     /// How long this member's newest write to its log took, or has taken until now.
     fn write_time(&self) -> Duration;
 

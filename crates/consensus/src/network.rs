@@ -1,6 +1,5 @@
 //! openraft's network on top of a [`Transport`]: addresses, incarnations, deadlines.
 
-use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -12,32 +11,34 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
-use openraft::{AsyncRuntime, OptionalSend};
+use openraft::{AsyncRuntime, Instant as _, OptionalSend};
 use tokio::sync::watch;
 
+use crate::config::WRITE_TIMEOUT;
+use crate::election::Timers;
 use crate::format::Own;
 use crate::log::{NodeInfo, Status};
 use crate::store::Store;
 use crate::transport::{Transport, TransportError};
-use crate::types::{Types, Vote};
+use crate::types::{LogId, Types, Vote};
 use crate::wire::{AppendReply, RaftRequest, ReplyBody, RequestBody};
 
-/// How long a follower may take for entries.
-const ENTRIES: Duration = Duration::from_millis(400);
+/// After this long without an answer, entries or a request for a vote are sent again.
+const RESEND_INTERVAL: Duration = Duration::from_millis(400);
 /// How long news of jobs is gathered for a learner, and how many entries at the most.
 const GATHER: Duration = Duration::from_millis(100);
 const GATHERED: usize = 128;
 
 /// Makes [`Peer`]s.
-pub(crate) struct Network<Rt> {
+pub(crate) struct Network<Rt: AsyncRuntime> {
     pub(crate) store: Store,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) status: watch::Receiver<Status>,
-    pub(crate) runtime: PhantomData<fn() -> Rt>,
+    pub(crate) timers: Arc<Timers<Rt>>,
 }
 
 /// One other member.
-pub(crate) struct Peer<Rt> {
+pub(crate) struct Peer<Rt: AsyncRuntime> {
     to: NodeId,
     address: String,
     store: Store,
@@ -47,13 +48,19 @@ pub(crate) struct Peer<Rt> {
     told: u64,
     /// The last refusal that was logged; the same again says nothing new.
     refused: Mutex<Option<String>>,
-    runtime: PhantomData<fn() -> Rt>,
+    timers: Arc<Timers<Rt>>,
 }
 
 impl<Rt: AsyncRuntime> RaftNetworkFactory<Types<Rt>> for Network<Rt> {
     type Network = Peer<Rt>;
 
     async fn new_client(&mut self, to: u64, info: &NodeInfo) -> Peer<Rt> {
+        self.peer(to, info)
+    }
+}
+
+impl<Rt: AsyncRuntime> Network<Rt> {
+    pub(crate) fn peer(&self, to: u64, info: &NodeInfo) -> Peer<Rt> {
         Peer {
             to: NodeId(to),
             address: info.address.clone(),
@@ -62,7 +69,7 @@ impl<Rt: AsyncRuntime> RaftNetworkFactory<Types<Rt>> for Network<Rt> {
             status: self.status.clone(),
             told: 0,
             refused: Mutex::new(None),
-            runtime: PhantomData,
+            timers: Arc::clone(&self.timers),
         }
     }
 }
@@ -114,6 +121,31 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
         }
     }
 
+    /// A call whose answer waits for the peer's fsync. A lost request looks like a slow disk, so it is repeated meanwhile; the
+    /// peer writes nothing twice.
+    async fn call_to_write(&self, body: RequestBody) -> Result<ReplyBody, Failure<Rt>> {
+        let (begun, within) = (Rt::Instant::now(), RESEND_INTERVAL.max(self.timers.config().election_spread));
+        loop {
+            match self.call(body.clone(), within).await {
+                Err(RPCError::Network(_)) if begun.elapsed() < WRITE_TIMEOUT => {}
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Asks whether the peer would grant that vote.
+    pub(crate) async fn ask_pre_vote(
+        &self,
+        vote: Vote,
+        last: Option<LogId>,
+    ) -> Result<VoteResponse<Types<Rt>>, Failure<Rt>> {
+        let body = RequestBody::PreVote { vote: Own(vote), last: Own(last) };
+        match self.call(body, self.timers.config().election_spread).await? {
+            ReplyBody::Vote { vote, last, granted } => Ok(VoteResponse::new(vote.0, last.0, granted)),
+            _ => Err(odd_reply()),
+        }
+    }
+
     /// Lets entries gather for a learner that lacks nothing but news of jobs. Else each line of a job's log would cost the
     /// leader two calls a node. What a node acts on is never held back; nor is anything where a lone voter's learner is
     /// the only other copy.
@@ -145,7 +177,7 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types<Rt>>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types<Rt>>, Failure<Rt>> {
         self.gather(request.entries.len()).await;
         let empty = request.entries.is_empty();
@@ -158,8 +190,11 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
             commit: Own(request.leader_commit),
         };
         // A heartbeat that is late is worth nothing. Entries are: far away, or on a busy disk, they take longer than that.
-        let within = if empty { option.soft_ttl() } else { option.soft_ttl().max(ENTRIES) };
-        match self.call(body, within).await? {
+        let reply = match empty {
+            true => self.call(body, self.timers.config().heartbeat * 3 / 4).await,
+            false => self.call_to_write(body).await,
+        };
+        match reply? {
             ReplyBody::Append(AppendReply::Success) => {
                 self.told = last.min(commit);
                 Ok(AppendEntriesResponse::Success)
@@ -174,26 +209,14 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
     async fn vote(
         &mut self,
         request: VoteRequest<Types<Rt>>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<Types<Rt>>, Failure<Rt>> {
         let body = RequestBody::Vote {
             vote: Own(request.vote),
             last: Own(request.last_log_id),
             transfer: request.leadership_transfer,
         };
-        match self.call(body, option.soft_ttl()).await? {
-            ReplyBody::Vote { vote, last, granted } => Ok(VoteResponse::new(vote.0, last.0, granted)),
-            _ => Err(odd_reply()),
-        }
-    }
-
-    async fn pre_vote(
-        &mut self,
-        request: VoteRequest<Types<Rt>>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<Types<Rt>>, Failure<Rt>> {
-        let body = RequestBody::PreVote { vote: Own(request.vote), last: Own(request.last_log_id) };
-        match self.call(body, option.soft_ttl()).await? {
+        match self.call_to_write(body).await? {
             ReplyBody::Vote { vote, last, granted } => Ok(VoteResponse::new(vote.0, last.0, granted)),
             _ => Err(odd_reply()),
         }
@@ -227,14 +250,14 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types<Rt>>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<TransferLeaderResponse<Types<Rt>>, Failure<Rt>> {
         let body = RequestBody::Transfer {
             leader: Own(*request.from_leader()),
             to: *request.to_node_id(),
             last: Own(request.last_log_id().copied()),
         };
-        match self.call(body, option.soft_ttl()).await? {
+        match self.call_to_write(body).await? {
             ReplyBody::Transfer(Ok(())) => Ok(Ok(())),
             ReplyBody::Transfer(Err(reason)) => Err(unreachable(reason)),
             _ => Err(odd_reply()),

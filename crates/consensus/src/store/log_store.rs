@@ -2,24 +2,25 @@
 
 use std::fmt::Debug;
 use std::io;
-use std::marker::PhantomData;
 use std::ops::RangeBounds;
+use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{AsyncRuntime, OptionalSend};
 
 use super::{Op, Store};
+use crate::election::Timers;
 use crate::types::{Entry, LogId, Types, Vote, configures};
 
 /// [`Store`] on a runtime.
-pub(crate) struct LogStore<Rt> {
+pub(crate) struct LogStore<Rt: AsyncRuntime> {
     store: Store,
-    runtime: PhantomData<fn() -> Rt>,
+    timers: Arc<Timers<Rt>>,
 }
 
-impl<Rt> LogStore<Rt> {
-    pub(crate) fn new(store: Store) -> Self {
-        Self { store, runtime: PhantomData }
+impl<Rt: AsyncRuntime> LogStore<Rt> {
+    pub(crate) fn new(store: Store, timers: Arc<Timers<Rt>>) -> Self {
+        Self { store, timers }
     }
 }
 
@@ -45,12 +46,19 @@ impl<Rt: AsyncRuntime> RaftLogStorage<Types<Rt>> for LogStore<Rt> {
     }
 
     async fn get_log_reader(&mut self) -> Self {
-        Self::new(self.store.clone())
+        Self::new(self.store.clone(), Arc::clone(&self.timers))
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.store.write(Op::Vote(*vote)).await?;
+        if vote.committed && self.store.vote().is_some_and(|stored| stored.leader_id == vote.leader_id) {
+            // The promise is on disk. That its candidate has won gets there with the first entry, or is said again.
+            self.store.submit(Op::Elected(*vote), Box::new(|_| {}));
+        } else {
+            self.timers.saving_vote();
+            self.store.write(Op::Vote(*vote)).await?;
+        }
         self.store.memory().vote = Some(*vote);
+        self.timers.saved_vote(*vote == Vote::new(vote.leader_id.term, self.store.owner().0));
         Ok(())
     }
 

@@ -300,6 +300,11 @@ impl Store {
         self.get(key::SNAPSHOT)
     }
 
+    /// The last entry, on disk or not.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.memory().last
+    }
+
     pub(crate) fn vote(&self) -> Option<Vote> {
         self.memory().vote
     }

@@ -27,6 +27,8 @@ pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 pub(crate) enum Op {
     Append(Vec<Entry>),
     Vote(Vote),
+    /// The vote that is stored has won its election. Needs no fsync of its own.
+    Elected(Vote),
     Committed(Option<LogId>),
     /// Removes the entries from this index on.
     Truncate(u64),
@@ -148,7 +150,7 @@ fn commit(shared: &Arc<Shared>, ops: &[Op]) -> io::Result<()> {
         |error: io::Error| io::Error::new(error.kind(), format!("can't write {}: {error}", shared.path.display()));
     let db = Store { shared: Arc::clone(shared) }.database()?;
     let mut txn = db.begin_write().map_err(io).map_err(named)?;
-    if ops.iter().all(|op| matches!(op, Op::Committed(_) | Op::Close)) {
+    if ops.iter().all(|op| matches!(op, Op::Committed(_) | Op::Elected(_) | Op::Close)) {
         txn.set_durability(Durability::None).map_err(io)?;
     }
     for op in ops {
@@ -188,7 +190,7 @@ impl Op {
     pub(crate) fn write(&self, txn: &WriteTransaction) -> io::Result<()> {
         match self {
             Op::Append(entries) => append(txn, entries),
-            Op::Vote(vote) => put(txn, key::VOTE, &Own(*vote)),
+            Op::Vote(vote) | Op::Elected(vote) => put(txn, key::VOTE, &Own(*vote)),
             Op::Committed(committed) => put(txn, key::COMMITTED, &Own(*committed)),
             Op::Truncate(from) => txn.open_table(LOG).map_err(io)?.retain_in(*from.., |_, _| false).map_err(io),
             Op::Purge(upto) => {

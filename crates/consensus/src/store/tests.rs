@@ -21,7 +21,7 @@ impl StoreBuilder<Types<TokioRuntime>, LogStore<TokioRuntime>, Machine<TokioRunt
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), NodeId(0), None).unwrap();
         let machine = Machine::restore(store.clone()).unwrap();
-        Ok((dir, LogStore::new(store), machine))
+        Ok((dir, LogStore::new(store, crate::election::Timers::new(crate::Config::default())), machine))
     }
 }
 

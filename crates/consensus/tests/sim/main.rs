@@ -11,6 +11,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 mod oracle;
+mod slow;
 mod world;
 
 use std::ops::Range;

@@ -56,13 +56,18 @@ struct Inner {
     cut: BTreeSet<(u64, u64)>,
     /// Once everything is healed messages are only late.
     calm: bool,
+    /// Messages are never lost, and hardly late.
+    lan: bool,
+    witness: Option<u64>,
+    /// What a write takes on the nodes whose disks are slow.
+    fsync: BTreeMap<u64, Duration>,
     oracle: Oracle,
     outcome: Outcome,
     proposals: u64,
 }
 
 #[derive(Clone, Default)]
-struct World(Arc<Mutex<Inner>>);
+pub struct World(Arc<Mutex<Inner>>);
 
 struct Line {
     world: World,
@@ -73,10 +78,15 @@ struct Line {
 impl Line {
     fn passes(&self, from: u64, to: u64) -> bool {
         let inner = self.world.inner();
-        self.alive.load(Ordering::Relaxed) && !inner.cut.contains(&(from, to)) && (inner.calm || !chance(3))
+        self.alive.load(Ordering::Relaxed)
+            && !inner.cut.contains(&(from, to))
+            && (inner.calm || inner.lan || !chance(3))
     }
 
     async fn travel(&self) {
+        if self.world.inner().lan {
+            return Rt::sleep(Duration::from_micros(any(100..=500))).await;
+        }
         let millis = if chance(2) { any(20..=400) } else { any(1..=15) };
         Rt::sleep(Duration::from_millis(millis)).await;
     }
@@ -98,7 +108,7 @@ impl Transport for Line {
             if !self.passes(self.from, to.0) {
                 return std::future::pending().await;
             }
-            if chance(2) {
+            if chance(2) && !self.world.inner().lan {
                 // Delivered twice; the second time later, and nobody waits for the answer.
                 let (again, request, from) = (Arc::clone(&member), request.clone(), NodeId(self.from));
                 drop(Rt::spawn(async move {
@@ -118,6 +128,29 @@ impl Transport for Line {
 }
 
 impl World {
+    pub fn on_lan(witness: u64) -> Self {
+        Self(Arc::new(Mutex::new(Inner { lan: true, witness: Some(witness), ..Inner::default() })))
+    }
+
+    pub fn slow_down(&self, node: u64, fsync: Duration) {
+        self.inner().fsync.insert(node, fsync);
+    }
+
+    /// The node `dead` loses its power. Returns how long it takes until `next` has committed that it is master.
+    pub async fn replace_master(&self, dead: u64, next: u64) -> Duration {
+        let (died, log) = (SimInstant::now(), self.log(next).unwrap());
+        self.crash(dead);
+        while log.state().office.is_none_or(|office| office.node.0 != next) {
+            assert!(died.elapsed() < CONVERGE, "no master is elected");
+            Rt::sleep(Duration::from_millis(5)).await;
+            if log.read_barrier(CONVERGE).await.is_ok() {
+                take_office(&log, next).await;
+            }
+        }
+        self.check();
+        died.elapsed()
+    }
+
     fn inner(&self) -> MutexGuard<'_, Inner> {
         self.0.lock().unwrap()
     }
@@ -126,25 +159,26 @@ impl World {
         self.inner().members.get(&node).map(|member| Arc::clone(&member.log))
     }
 
-    fn logs(&self) -> Vec<(u64, Arc<dyn Log>)> {
+    pub fn logs(&self) -> Vec<(u64, Arc<dyn Log>)> {
         self.inner().members.iter().map(|(node, member)| (*node, Arc::clone(&member.log))).collect()
     }
 
     async fn start(&self, node: u64) {
         let alive = Arc::new(AtomicBool::new(true));
         let disk = self.inner().disks.entry(node).or_default().clone();
-        let powered = Arc::clone(&alive);
+        let (powered, world) = (Arc::clone(&alive), self.clone());
         let writer = Box::new(move |task: Task| {
-            let powered = Arc::clone(&powered);
+            let (powered, fsync) = (Arc::clone(&powered), world.inner().fsync.get(&node).copied());
             drop(Rt::spawn(async move {
-                Rt::sleep(Duration::from_micros(any(100..=4000))).await;
+                Rt::sleep(fsync.unwrap_or_else(|| Duration::from_micros(any(100..=4000)))).await;
                 if powered.load(Ordering::Relaxed) {
                     task();
                 }
             }));
         });
         let store = Store::on_backend(disk.open(), writer, NodeId(node), None).unwrap();
-        let config = Config { snapshot_every: 25, keep_entries: 5, ..Config::default() };
+        let caretaker = self.inner().witness == Some(node);
+        let config = Config { caretaker, snapshot_every: 25, keep_entries: 5, ..Config::default() };
         let line = Line { world: self.clone(), from: node, alive: Arc::clone(&alive) };
         let log: Arc<dyn Log> = Consensus::<Rt>::start(store, config, Arc::new(line)).await.unwrap();
         self.observe(node, &log, &alive);
@@ -314,7 +348,7 @@ impl World {
             let views: Vec<_> = self.logs().into_iter().map(|(_, log)| log.view()).collect();
             if views.iter().all(|view| view.index == views[0].index && view.state == views[0].state) {
                 // What was under way has its answer by now, or its time is up.
-                Rt::sleep(Duration::from_secs(3)).await;
+                Rt::sleep(Config::default().propose_timeout * 2).await;
                 let state = self.logs()[0].1.state();
                 self.inner().oracle.finish(&state);
                 return;
@@ -352,7 +386,7 @@ async fn take_office(log: &Arc<dyn Log>, node: u64) {
 }
 
 /// Founds a cluster of three voters, as an administrator does; nothing goes wrong yet.
-async fn found(world: &World) {
+pub async fn found(world: &World) {
     world.inner().calm = true;
     for node in 1..=NODES {
         world.start(node).await;

@@ -25,7 +25,7 @@ use crate::cluster::raft::Outcome;
 use crate::cluster::world::{Ev, World};
 
 /// How long a proposal is waited for before its outcome counts as unknown, microseconds; as in `consensus::Config`.
-const PROPOSE: u64 = 1_500_000;
+const PROPOSE: u64 = 3_000_000;
 /// How soon a caller finds out that a connection is broken, microseconds.
 const KEEPALIVE: u64 = 700_000;
 

@@ -1,0 +1,243 @@
+//! Heartbeats, election timeouts and pre-votes (protocol, 8.7).
+//!
+//! openraft's timers are fixed when it starts, and it gives a vote no more time than an election timeout. Ours have to
+//! follow the cluster's lease, and a vote has to be waited for as long as the voter's fsync takes. So openraft's timers are
+//! switched off and these take their place. They decide only when an election begins: no safety rests on them.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::VoteRequest;
+use openraft::{AsyncRuntime, Instant as _, RaftMetrics, ServerState};
+use rand::RngExt as _;
+
+use crate::config::Config;
+use crate::consensus::RaftOf;
+use crate::network::Network;
+use crate::types::{LogId, Types, Vote};
+
+/// The longest sleep of a timer: a shorter lease takes effect within this time.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A member's timings, and what its timers count from.
+pub(crate) struct Timers<Rt: AsyncRuntime>(Mutex<Inner<Rt>>);
+
+struct Inner<Rt: AsyncRuntime> {
+    config: Config,
+    /// When a leader's message last arrived.
+    leader: Option<Rt::Instant>,
+    /// The same, or when a vote for another member, or for this one as the winner, was last stored.
+    contact: Option<Rt::Instant>,
+    /// When this member started, or last stood for election.
+    campaign: Rt::Instant,
+    /// A vote is being written to disk.
+    saving: bool,
+    /// The leader that was last told that this member has its log, and up to where.
+    acknowledged: Option<(Vote, Option<LogId>)>,
+}
+
+impl<Rt: AsyncRuntime> Timers<Rt> {
+    pub(crate) fn new(config: Config) -> Arc<Self> {
+        let campaign = Rt::Instant::now();
+        let inner = Inner { config, leader: None, contact: None, campaign, saving: false, acknowledged: None };
+        Arc::new(Self(Mutex::new(inner)))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner<Rt>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn config(&self) -> Config {
+        self.lock().config.clone()
+    }
+
+    pub(crate) fn set_lease(&self, lease_ms: u32) {
+        let config = &mut self.lock().config;
+        *config = config.with_lease(lease_ms);
+    }
+
+    /// A leader's message has arrived. The answer may have to wait for the disk; the election timer must not.
+    pub(crate) fn heard_leader(&self) {
+        let (mut inner, now) = (self.lock(), Some(Rt::Instant::now()));
+        (inner.leader, inner.contact) = (now, now);
+    }
+
+    pub(crate) fn saving_vote(&self) {
+        self.lock().saving = true;
+    }
+
+    /// `is_candidacy`: the vote is this member's for itself, in an election that it has not won yet.
+    pub(crate) fn saved_vote(&self, is_candidacy: bool) {
+        let (mut inner, now) = (self.lock(), Rt::Instant::now());
+        inner.saving = false;
+        match is_candidacy {
+            true => inner.campaign = now,
+            false => inner.contact = Some(now),
+        }
+    }
+
+    /// This member's log is durable up to `last`, and the same as that of the leader with this vote.
+    pub(crate) fn acknowledge(&self, vote: Vote, last: Option<LogId>) {
+        let known = &mut self.lock().acknowledged;
+        match known {
+            Some((same, upto)) if *same == vote => *upto = last.max(*upto),
+            _ => *known = Some((vote, last)),
+        }
+    }
+
+    /// Whether that leader was told so before.
+    pub(crate) fn has_acknowledged(&self, vote: Vote, last: Option<LogId>) -> bool {
+        last.is_none() || self.lock().acknowledged.is_some_and(|(same, upto)| same == vote && last <= upto)
+    }
+
+    /// Whether a leader is known to be alive, this member included. Then it votes for nobody else.
+    pub(crate) fn has_leader(&self, metrics: &RaftMetrics<Types<Rt>>) -> bool {
+        let inner = self.lock();
+        inner.leader.is_some_and(|at| at.elapsed() < inner.config.lease)
+            || quorum_age(metrics).is_some_and(|age| age < inner.config.lease)
+    }
+
+    /// Whether an election that this member takes part in may still succeed. Then it grants no pre-vote: a new term would
+    /// need another fsync, and a slow voter would never catch up.
+    pub(crate) fn is_electing(&self) -> bool {
+        let inner = self.lock();
+        inner.saving || inner.contact.is_some_and(|at| at.elapsed() < inner.config.lease)
+    }
+
+    /// How long it is until this member stands for election. `chance`: from 0 to 1.
+    fn until_election(&self, chance: f64) -> Duration {
+        let inner = self.lock();
+        let config = &inner.config;
+        if inner.saving {
+            return POLL_INTERVAL;
+        }
+        let spread = config.election_spread + config.lease.saturating_sub(config.election_spread).mul_f64(chance);
+        let (after_contact, after_campaign) = match config.caretaker {
+            true => (3 * config.election_max(), 3 * config.election_max()),
+            false => (config.lease + spread, spread),
+        };
+        let contact = inner.contact.map_or(Duration::ZERO, |at| after_contact.saturating_sub(at.elapsed()));
+        contact.max(after_campaign.saturating_sub(inner.campaign.elapsed()))
+    }
+}
+
+/// See [`crate::Log::quorum_age`].
+pub(crate) fn quorum_age<Rt: AsyncRuntime>(metrics: &RaftMetrics<Types<Rt>>) -> Option<Duration> {
+    if metrics.state != ServerState::Leader {
+        return None;
+    }
+    if metrics.membership_config.voter_ids().eq([metrics.id]) {
+        // A sole voter is a majority by itself, also while there is nothing to replicate.
+        return Some(Duration::ZERO);
+    }
+    Some(metrics.last_quorum_acked?.elapsed())
+}
+
+/// Sends heartbeats while this member leads, until it is stopped or dropped.
+pub(crate) async fn send_heartbeats<Rt: AsyncRuntime>(raft: Weak<RaftOf<Rt>>, timers: Arc<Timers<Rt>>) {
+    let mut last = Rt::Instant::now();
+    loop {
+        let left = timers.config().heartbeat.saturating_sub(last.elapsed());
+        if !left.is_zero() {
+            Rt::sleep(left.min(POLL_INTERVAL)).await;
+            continue;
+        }
+        last = Rt::Instant::now();
+        let Some(raft) = raft.upgrade() else { return };
+        let (runs, leads) = {
+            let metrics = raft.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.running_state.is_ok(), metrics.state == ServerState::Leader)
+        };
+        if !runs || leads && raft.trigger().heartbeat().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Stands for election whenever no leader was heard for an election timeout, until this member is stopped or dropped.
+pub(crate) async fn hold_elections<Rt: AsyncRuntime>(raft: Weak<RaftOf<Rt>>, network: Network<Rt>) {
+    let timers = &network.timers;
+    let mut chance = Rt::thread_rng().random_range(0.0..1.0);
+    // A member that has a log knows its voters as soon as openraft has read it.
+    let mut is_first = network.store.last().is_some();
+    if let Some(mut metrics) = raft.upgrade().filter(|_| is_first).map(|raft| raft.metrics()) {
+        let is_read = metrics.wait_until(|metrics| metrics.membership_config.log_id().is_some());
+        drop(Rt::timeout(Duration::from_secs(1), is_read).await);
+    }
+    loop {
+        let Some(raft) = raft.upgrade() else { return };
+        let (votes, is_sole) = {
+            let metrics = raft.metrics();
+            let metrics = metrics.borrow_watched();
+            if metrics.running_state.is_err() {
+                return;
+            }
+            // One whose removal is not committed yet may have the only log that can be.
+            let mut voters =
+                metrics.membership_config.voter_ids().chain(metrics.committed_membership_config.voter_ids());
+            let votes = metrics.state != ServerState::Leader && voters.any(|id| id == metrics.id);
+            (votes, metrics.membership_config.voter_ids().eq([metrics.id]))
+        };
+        // A sole voter that starts has nobody to wait for.
+        let at_once = std::mem::take(&mut is_first) && is_sole;
+        let left = if at_once { Duration::ZERO } else { timers.until_election(chance) };
+        if !votes || !left.is_zero() {
+            drop(raft);
+            Rt::sleep(if votes { left.min(POLL_INTERVAL) } else { POLL_INTERVAL }).await;
+            continue;
+        }
+        chance = Rt::thread_rng().random_range(0.0..1.0);
+        timers.lock().campaign = Rt::Instant::now();
+        if campaign(&raft, &network).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Asks the voters whether they would elect this member (Raft's pre-vote), and begins an election if a majority would.
+pub(crate) async fn campaign<Rt: AsyncRuntime>(
+    raft: &RaftOf<Rt>,
+    network: &Network<Rt>,
+) -> Result<(), openraft::errors::Fatal<Types<Rt>>> {
+    let (store, timers) = (&network.store, &network.timers);
+    let members = Arc::clone(&raft.metrics().borrow_watched().membership_config);
+    let (me, before, last) = (store.owner().0, store.vote(), store.last());
+    let vote = Vote::new(before.map_or(0, |vote| vote.leader_id.term) + 1, me);
+    let voters: BTreeSet<u64> = members.voter_ids().collect();
+    let mut answers: FuturesUnordered<_> = (members.membership().nodes())
+        .filter(|(id, _)| **id != me && voters.contains(*id))
+        .map(|(id, info)| {
+            let (id, peer) = (*id, network.peer(*id, info));
+            async move { (id, peer.ask_pre_vote(vote, last).await) }
+        })
+        .collect();
+    let mut granted = BTreeSet::from([me]);
+    let configurations = members.membership().get_joint_config();
+    while !configurations.iter().all(|voters| voters.intersection(&granted).count() * 2 > voters.len()) {
+        match answers.next().await {
+            None => return Ok(()),
+            Some((_, Err(_))) => {}
+            Some((id, Ok(answer))) if answer.vote_granted => drop(granted.insert(id)),
+            // A term that exists is adopted. Else a member with the longest log and a low term could never be elected.
+            Some((_, Ok(answer))) if answer.vote.leader_id.term >= vote.leader_id.term => {
+                if !timers.is_electing() {
+                    let mut request = VoteRequest::new(Vote { committed: false, ..answer.vote }, last);
+                    request.leadership_transfer = true;
+                    // An error says that this member has stopped, which the next step finds out.
+                    drop(raft.vote(request).await);
+                }
+                return Ok(());
+            }
+            Some((_, Ok(_))) => {}
+        }
+    }
+    if store.vote() != before || timers.is_electing() {
+        return Ok(());
+    }
+    raft.trigger().elect(false).await
+}

@@ -1,0 +1,63 @@
+//! Elections where a voter's fsync is slow, and after a change of the lease.
+
+use std::time::Duration;
+
+use openraft_rt::AsyncRuntime as _;
+use openraft_rt_sim::SimRuntime;
+
+use crate::world::{World, found};
+
+const WITNESS: u64 = 3;
+
+const fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+/// Two servers and a witness. The master, node 1, dies after `prepare`; how long until node 2 has committed that it is master?
+fn failover(seed: u64, prepare: impl AsyncFn(&World) + Send + 'static) -> Duration {
+    SimRuntime::with_seed(seed).block_on(async move {
+        let world = World::on_lan(WITNESS);
+        found(&world).await;
+        SimRuntime::sleep(ms(1000)).await;
+        prepare(&world).await;
+        world.replace_master(1, 2).await
+    })
+}
+
+#[test]
+fn with_fast_disks_a_master_is_replaced_within_the_election_bound() {
+    for seed in 0..10 {
+        let took = failover(seed, async |_| {});
+        assert!(took <= ms(650), "seed {seed}: {took:?}");
+    }
+}
+
+#[test]
+fn slow_disks_cost_an_election_four_writes_at_the_most() {
+    for fsync in [ms(200), ms(1000)] {
+        for slow in [&[WITNESS][..], &[2], &[2, WITNESS]] {
+            for seed in 0..3 {
+                let took =
+                    failover(seed, async move |world| slow.iter().for_each(|node| world.slow_down(*node, fsync)));
+                assert!(took >= fsync && took <= ms(650) + 4 * fsync, "seed {seed}, {slow:?} at {fsync:?}: {took:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn election_timeouts_follow_the_lease_in_both_directions() {
+    async fn set(world: &World, lease_ms: u32) {
+        let term = world.logs()[0].1.status().term;
+        world.logs().iter().for_each(|(_, log)| log.set_lease(lease_ms));
+        SimRuntime::sleep(ms(10_000)).await;
+        assert_eq!(world.logs()[0].1.status().term, term, "the change caused an election");
+    }
+    let took = failover(1, async |world| set(world, 13_000).await);
+    assert!(took > ms(3000) && took <= ms(6500), "{took:?}");
+    let took = failover(1, async |world| {
+        set(world, 13_000).await;
+        set(world, 1300).await;
+    });
+    assert!(took <= ms(650), "{took:?}");
+}
