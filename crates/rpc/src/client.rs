@@ -32,6 +32,7 @@ use crate::MAX_BODY;
 use crate::fault::{CallError, ConnectError, Fault};
 use crate::identity::Identity;
 use crate::listen::tune;
+use crate::routes::Routes;
 use crate::stream::{ByteStream, PROTOCOL};
 use crate::tls::{WrongNode, client_config};
 
@@ -66,6 +67,7 @@ struct Inner {
     idle: Mutex<HashMap<Target, Vec<Connection>>>,
     /// Connections that are being made though nobody waits for them, at most one for each target.
     coming: Mutex<HashMap<Target, AbortHandle>>,
+    routes: Mutex<Routes>,
 }
 
 /// Where a connection goes.
@@ -97,11 +99,26 @@ impl fmt::Debug for Client {
 impl Client {
     /// A client that presents this identity.
     pub fn new(identity: Arc<Identity>) -> Self {
-        Self(Arc::new(Inner { identity, configs: Mutex::default(), idle: Mutex::default(), coming: Mutex::default() }))
+        Self(Arc::new(Inner {
+            identity,
+            configs: Mutex::default(),
+            idle: Mutex::default(),
+            coming: Mutex::default(),
+            routes: Mutex::default(),
+        }))
     }
 
-    /// Calls `path` of a node and returns the body of its answer. `within` bounds everything, connecting included.
-    pub async fn call(
+    /// Says which nodes have two addresses, in place of what was said before.
+    pub fn set_routes(&self, nodes: impl IntoIterator<Item = (u64, [SocketAddr; 2])>) {
+        self.routes().replace(nodes);
+    }
+
+    pub(crate) fn routes(&self) -> std::sync::MutexGuard<'_, Routes> {
+        lock(&self.0.routes)
+    }
+
+    /// [`call`](Self::call) at exactly that address.
+    pub(crate) async fn call_at(
         &self,
         node: u64,
         addr: SocketAddr,
@@ -115,6 +132,7 @@ impl Client {
         let (connection, response) = call.send(deadline).await?;
         let (status, body) = call.receive(response, deadline).await?;
         call.client.keep(call.target, connection);
+        self.routes().answered(node, addr);
         match status {
             StatusCode::OK => Ok(body),
             status => Err(call.refused(status, &body)),
@@ -150,6 +168,7 @@ impl Client {
         body: Bytes,
         within: Duration,
     ) -> Result<ByteStream, CallError> {
+        let (addr, within) = self.choose(node, addr, lane, path, within).await?;
         let call = Call { client: self, target: Target { node, addr, lane }, path, body, within, stream: true };
         let deadline = Instant::now() + within;
         let (connection, response) = call.send(deadline).await?;

@@ -6,5 +6,6 @@ mod calls;
 mod frozen;
 mod joining;
 mod refusals;
+mod routes;
 mod streams;
 mod support;

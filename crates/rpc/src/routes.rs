@@ -1,0 +1,213 @@
+//! Calls to a node that has an address on each of two networks (protocol, N1 and N2).
+//!
+//! A network that fails refuses nothing: it loses what it is sent. So a request that may arrive twice is *hedged*: if no
+//! answer comes soon, it is sent on the other network too. Any other request is sent once, on a network that has just
+//! carried an answer.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::client::{Client, Lane};
+use crate::fault::CallError;
+
+/// A call that does nothing. Any answer shows that the network works, also the refusal of a version that lacks it.
+pub const PING_PATH: &str = "/ping";
+
+/// How long an answer is waited for before the other network is tried too; a third of a short deadline.
+const HEDGE_DELAY: Duration = Duration::from_millis(50);
+/// The same before a long transfer, which should not end up on the wrong network because one answer was late.
+const BULK_HEDGE_DELAY: Duration = Duration::from_millis(500);
+/// How long an answer counts as proof that its network works.
+const PROOF_TIMEOUT: Duration = Duration::from_millis(200);
+/// How often a network that was overtaken is tried first again, and how often that of a long call is checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long such a check waits.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The nodes that have two addresses, and what is known of each address.
+#[derive(Default)]
+pub(crate) struct Routes(HashMap<u64, [Route; 2]>);
+
+#[derive(Clone, Copy)]
+struct Route {
+    addr: SocketAddr,
+    answered: Option<Instant>,
+    /// When the other network last answered first, if this one has not answered since.
+    overtaken: Option<Instant>,
+}
+
+impl Route {
+    fn is_overtaken(&self) -> bool {
+        self.overtaken.is_some_and(|at| at.elapsed() < CHECK_INTERVAL)
+    }
+
+    fn is_proven(&self) -> bool {
+        self.overtaken.is_none() && self.answered.is_some_and(|at| at.elapsed() < PROOF_TIMEOUT)
+    }
+}
+
+impl Routes {
+    pub(crate) fn replace(&mut self, nodes: impl IntoIterator<Item = (u64, [SocketAddr; 2])>) {
+        let mut known = std::mem::take(&mut self.0);
+        for (node, addrs) in nodes.into_iter().filter(|(_, [one, other])| one != other) {
+            let kept = known.remove(&node).filter(|routes| routes.map(|route| route.addr) == addrs);
+            self.0.insert(node, kept.unwrap_or(addrs.map(|addr| Route { addr, answered: None, overtaken: None })));
+        }
+    }
+
+    /// The route to that address, and the node's other one.
+    fn pair(&self, node: u64, addr: SocketAddr) -> Option<[Route; 2]> {
+        let [one, other] = *self.0.get(&node)?;
+        [[one, other], [other, one]].into_iter().find(|[first, _]| first.addr == addr)
+    }
+
+    fn change(&mut self, node: u64, addr: SocketAddr, change: impl FnOnce(&mut Route)) {
+        if let Some(route) = self.0.get_mut(&node).and_then(|routes| routes.iter_mut().find(|it| it.addr == addr)) {
+            change(route);
+        }
+    }
+
+    pub(crate) fn answered(&mut self, node: u64, addr: SocketAddr) {
+        self.change(node, addr, |route| (route.answered, route.overtaken) = (Some(Instant::now()), None));
+    }
+}
+
+type Outcome = Result<Bytes, CallError>;
+
+fn is_answer(outcome: &Outcome) -> bool {
+    matches!(outcome, Ok(_) | Err(CallError::Refused { .. }))
+}
+
+impl Client {
+    /// Calls `path` of a node and returns the body of its answer. `within` bounds everything, connecting included.
+    ///
+    /// Where the node has [another address](Self::set_routes), that is used when `addr` does not answer. Then a request of
+    /// [`Lane::Raft`] or [`Lane::Lease`] may arrive twice; one of the other lanes never does.
+    pub async fn call(
+        &self,
+        node: u64,
+        addr: SocketAddr,
+        lane: Lane,
+        path: &str,
+        body: Bytes,
+        within: Duration,
+    ) -> Result<Bytes, CallError> {
+        let Some(pair) = self.routes().pair(node, addr) else {
+            return self.call_at(node, addr, lane, path, body, within).await;
+        };
+        if matches!(lane, Lane::Raft | Lane::Lease) {
+            return self.hedge(node, pair, lane, path, body, within).await.1;
+        }
+        let (used, left) = self.choose(node, addr, lane, path, within).await?;
+        let other = if used == addr { pair[1].addr } else { addr };
+        // A connection that waits for an answer sends nothing, and would not notice that its network has gone.
+        let network_is_lost = async {
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                if !self.answers_at(node, used, CHECK_TIMEOUT).await
+                    && self.answers_at(node, other, CHECK_TIMEOUT).await
+                {
+                    self.routes().change(node, used, |route| route.overtaken = Some(Instant::now()));
+                    // Not if it was the node that was away, and has just come back.
+                    if !self.answers_at(node, used, CHECK_INTERVAL).await {
+                        return;
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            outcome = self.call_at(node, used, lane, path, body, left) => outcome,
+            () = network_is_lost => {
+                let source = format!("the node answers only at {other}").into();
+                Err(CallError::Lost { node, addr: used, path: path.to_owned(), source })
+            }
+        }
+    }
+
+    /// Whether the node answers at exactly that address.
+    pub async fn answers_at(&self, node: u64, addr: SocketAddr, within: Duration) -> bool {
+        is_answer(&self.call_at(node, addr, Lane::Control, PING_PATH, Bytes::new(), within).await)
+    }
+
+    /// The address for a request that must not arrive twice, and what is left of `within`.
+    pub(crate) async fn choose(
+        &self,
+        node: u64,
+        addr: SocketAddr,
+        lane: Lane,
+        path: &str,
+        within: Duration,
+    ) -> Result<(SocketAddr, Duration), CallError> {
+        let Some(mut pair) = self.routes().pair(node, addr) else { return Ok((addr, within)) };
+        if lane == Lane::Bulk {
+            pair[0].overtaken = None;
+        } else if let Some(proven) = pair.get(usize::from(pair[0].is_overtaken())).filter(|route| route.is_proven()) {
+            return Ok((proven.addr, within));
+        }
+        let begun = Instant::now();
+        match self.hedge(node, pair, lane, PING_PATH, Bytes::new(), within).await {
+            (_, Err(error @ CallError::NotSent { .. })) => Err(error),
+            (_, Err(CallError::Deadline { .. })) => {
+                Err(CallError::Deadline { node, addr, path: path.to_owned(), within, sent: false })
+            }
+            (chosen, _) => Ok((chosen, within.saturating_sub(begun.elapsed()))),
+        }
+    }
+
+    /// The first answer on either network, and the address that gave it.
+    async fn hedge(
+        &self,
+        node: u64,
+        [wanted, other]: [Route; 2],
+        lane: Lane,
+        path: &str,
+        body: Bytes,
+        within: Duration,
+    ) -> (SocketAddr, Outcome) {
+        let [first, second] = if wanted.is_overtaken() { [other.addr, wanted.addr] } else { [wanted.addr, other.addr] };
+        let begun = Instant::now();
+        let (sender, mut outcomes) = mpsc::unbounded_channel();
+        // In tasks of their own: the slower call ends in order too, and its connection is kept.
+        let send = move |addr: SocketAddr| {
+            let (client, path, body, sender) = (self.clone(), path.to_owned(), body.clone(), sender.clone());
+            let left = within.saturating_sub(begun.elapsed());
+            tokio::spawn(async move {
+                // The other one may have been taken.
+                let _ = sender.send((addr, client.call_at(node, addr, lane, &path, body, left).await));
+            });
+        };
+        send(first);
+        let delay = if lane == Lane::Bulk { BULK_HEDGE_DELAY } else { HEDGE_DELAY };
+        let mut failure = match timeout(delay.min(within / 3), outcomes.recv()).await {
+            Ok(Some((addr, outcome))) if is_answer(&outcome) => return (addr, outcome),
+            Ok(failure) => failure,
+            Err(_) => None,
+        };
+        send(second);
+        drop(send);
+        while let Some((addr, outcome)) = outcomes.recv().await {
+            if is_answer(&outcome) {
+                if addr == second {
+                    self.routes().change(node, first, |route| route.overtaken = Some(Instant::now()));
+                }
+                return (addr, outcome);
+            }
+            // A request that may have arrived is not reported as never sent; otherwise the wanted address is the one to name.
+            let rank = |addr: SocketAddr, outcome: &Outcome| {
+                (outcome.as_ref().is_err_and(|error| !error.never_sent()), addr == wanted.addr)
+            };
+            if failure.as_ref().is_none_or(|(before, failed)| rank(addr, &outcome) > rank(*before, failed)) {
+                failure = Some((addr, outcome));
+            }
+        }
+        // Without any outcome the runtime is shutting down.
+        let late = || CallError::Deadline { node, addr: first, path: path.to_owned(), within, sent: true };
+        failure.unwrap_or_else(|| (first, Err(late())))
+    }
+}

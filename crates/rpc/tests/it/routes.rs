@@ -1,0 +1,70 @@
+//! A node with two addresses, of which one loses everything.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rpc::{CallError, Lane};
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+
+use crate::support::*;
+
+/// Passes connections on to a server until it is cut; from then on it holds them open and passes nothing.
+async fn network(server: SocketAddr) -> (SocketAddr, watch::Sender<bool>) {
+    let listener = TcpListener::bind(anywhere()).await.unwrap();
+    let addr = listener.local_addr().unwrap();
+    let (cut, is_cut) = watch::channel(false);
+    tokio::spawn(async move {
+        loop {
+            let (mut near, mut is_cut) = (listener.accept().await.unwrap().0, is_cut.clone());
+            tokio::spawn(async move {
+                let mut far = TcpStream::connect(server).await.unwrap();
+                tokio::select! {
+                    biased;
+                    () = async { drop(is_cut.wait_for(|cut| *cut).await) } => {}
+                    _ = tokio::io::copy_bidirectional(&mut near, &mut far) => return,
+                }
+                std::future::pending::<()>().await;
+            });
+        }
+    });
+    (addr, cut)
+}
+
+#[tokio::test]
+async fn every_lane_and_streams_get_through_when_either_network_is_silent() {
+    let cluster = Cluster::new();
+    let (server, _) = serve(&cluster.node(2)).await;
+    for lost in [0, 1] {
+        let networks = [network(server.local_addr()).await, network(server.local_addr()).await];
+        let (client, addr) = (cluster.client(1), networks[lost].0);
+        client.set_routes([(2, [networks[0].0, networks[1].0])]);
+        networks[lost].1.send_replace(true);
+        for lane in [Lane::Control, Lane::Raft, Lane::Lease, Lane::Bulk] {
+            assert_eq!(client.call(2, addr, lane, "/echo", Bytes::from("x"), AMPLE).await.unwrap(), "x", "{lane:?}");
+        }
+        let mut stream = client.open_stream(2, addr, Lane::Bulk, "/echo", Bytes::from("y"), AMPLE).await.unwrap();
+        assert_eq!(stream.read_u8().await.unwrap(), b'y');
+        assert!(!client.answers_at(2, addr, Duration::from_millis(100)).await);
+    }
+}
+
+#[tokio::test]
+async fn an_order_whose_network_is_lost_is_in_doubt_and_is_not_sent_again() {
+    let cluster = Cluster::new();
+    let (server, probe) = serve(&cluster.node(2)).await;
+    let ((one, cut), (other, _kept)) = (network(server.local_addr()).await, network(server.local_addr()).await);
+    let client = cluster.client(1);
+    client.set_routes([(2, [one, other])]);
+    assert!(client.answers_at(2, one, AMPLE).await);
+    let order = client.call(2, one, Lane::Control, "/wait", Bytes::new(), AMPLE);
+    let (outcome, ()) = tokio::join!(order, async {
+        happens(&probe.entered).await;
+        cut.send_replace(true);
+    });
+    assert!(matches!(outcome, Err(CallError::Lost { .. })), "{outcome:?}");
+    assert!(tokio::time::timeout(Duration::ZERO, probe.entered.notified()).await.is_err(), "it arrived twice");
+    assert_eq!(client.call(2, one, Lane::Control, "/echo", Bytes::from("x"), AMPLE).await.unwrap(), "x");
+}
