@@ -32,6 +32,13 @@ pub enum Event {
     Grace(Duration),
     /// The next [`Self::Fenced`] is from a voter that has confirmed no older master since it started.
     ColdVoter,
+    /// The length of leases was changed in the applied state (L12).
+    Lease {
+        /// The times from now on.
+        times: Times,
+        /// See [`model::OldLease::change`]; `None` if no longer lease is left.
+        change: Option<u64>,
+    },
     /// A guard asks.
     Renew(Renew),
     /// A voter confirmed a round (its answer to [`Effect::Confirm`]).
@@ -148,6 +155,8 @@ struct Heard {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Grants {
     times: Times,
+    /// The shortening of the lease that is not complete, and since when this master knows of it.
+    shortened: Option<(u64, Now)>,
     inc: Incarnation,
     voters: Vec<BTreeSet<NodeId>>,
     /// The nodes, once in office, and since when it is.
@@ -173,6 +182,7 @@ impl Grants {
     pub fn new(times: Times, inc: Incarnation, now: Now) -> Self {
         Self {
             times,
+            shortened: None,
             inc,
             voters: Vec::new(),
             nodes: None,
@@ -210,6 +220,7 @@ impl Grants {
             Event::Grace(length) => self.grace.length = length,
             Event::ColdVoter if self.fenced().is_none() => self.grace.begin(now, Now::ZERO),
             Event::ColdVoter => {}
+            Event::Lease { times, change } => (self.times, self.shortened) = (times, change.map(|it| (it, now))),
             Event::Renew(renew) => self.asked(now, &renew, out),
             Event::Confirmed { voter, round } => {
                 if let Some(current) = self.round.as_mut().filter(|current| current.number == round) {
@@ -262,6 +273,18 @@ impl Grants {
     /// Whether a node has surely no lease of any master at that time (L7), or never had one that counts.
     pub fn has_lapsed(&self, node: NodeId, now: Now) -> bool {
         self.fenced().is_some() && self.last(node).is_some_and(|last| now >= last + self.times.wait())
+    }
+
+    /// The times that it grants and waits by.
+    pub fn times(&self) -> Times {
+        self.times
+    }
+
+    /// The shortening that [`model::Command::EndOldLease`] may be proposed for: all longer leases have ended, this master's
+    /// and those of older ones (L12).
+    pub fn old_leases_ended(&self, now: Now) -> Option<u64> {
+        let (change, since) = self.shortened?;
+        (now >= since.max(self.fenced()?) + self.times.wait()).then_some(change)
     }
 
     /// How long ago the newest round began that could have granted the node a lease, for reports.

@@ -320,6 +320,7 @@ impl Guard {
         if lease != self.times.lease {
             let Times { renew, daemon_silence, daemon_hung, .. } = Times::for_lease(lease);
             self.times = Times { renew, lease, daemon_silence, daemon_hung, ..self.times };
+            self.next_renew = self.next_renew.min(sent + renew);
         }
         let from = if self.broken.is(Mutant::RenewedByAnswering) { self.now } else { sent };
         let until = from + lease;

@@ -17,6 +17,7 @@ pub mod takeover;
 #[cfg(test)]
 mod testing;
 pub mod times;
+pub mod uplink;
 pub mod voter;
 
 /// Time since the boot of this node, sleep included.

@@ -81,6 +81,13 @@ impl Suspicion {
         Self { level, usual, nodes: BTreeMap::new(), pressure: 0, due: None }
     }
 
+    /// Nodes give signs of life at another interval from now on: the gaps that were seen say nothing any more.
+    pub fn set_usual(&mut self, usual: Duration) {
+        if std::mem::replace(&mut self.usual, usual) != usual {
+            self.nodes.values_mut().for_each(|known| known.gaps.clear());
+        }
+    }
+
     /// Takes an event.
     pub fn step(&mut self, now: Now, event: Event, out: &mut Vec<Effect>) {
         self.excuse(now);

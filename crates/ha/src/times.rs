@@ -9,6 +9,8 @@ pub struct Times {
     pub renew: Duration,
     /// `L`: how long a lease lasts, from the moment at which it was asked for.
     pub lease: Duration,
+    /// After a shortening of [`Self::lease`], the longest lease that may still be held (L12); otherwise zero.
+    pub old_lease: Duration,
     /// `g`: what the guard may take to stop its guests after the lease has ended.
     pub slack: Duration,
     /// `rho`: by how much the rate of a clock may err, in parts per million.
@@ -37,6 +39,7 @@ impl Times {
         Self {
             renew: Duration::from_millis(150).mul_f64(stretch),
             lease,
+            old_lease: Duration::ZERO,
             slack: Duration::from_millis(150),
             rho_ppm: 500,
             election: Duration::from_millis(650).mul_f64(stretch),
@@ -50,11 +53,27 @@ impl Times {
         }
     }
 
+    /// The times of a cluster in that state.
+    pub fn of(state: &model::State) -> Self {
+        let ms = |ms: u32| Duration::from_millis(ms.into());
+        Self { old_lease: ms(state.old_lease.map_or(0, |old| old.lease_ms)), ..Self::for_lease(ms(state.lease_ms())) }
+    }
+
+    /// The shortest lease, in steps of 100 ms, that passes [`Self::check`] where a voter is that slow. Before its first grant
+    /// a new master waits for four writes in turn: its vote, the voter's, its first entry and the one that makes it master.
+    pub fn fitting_lease(fsync: Duration, rtt: Duration) -> Duration {
+        let mut lease = Duration::from_millis((*model::LEASE_RANGE.start()).into());
+        while Self::for_lease(lease).check(4 * (fsync + rtt), rtt).is_err() {
+            lease += Duration::from_millis(100);
+        }
+        lease
+    }
+
     /// `W`: after how long since the last confirmed round that could have granted it a lease a node is surely stopped:
     /// `L·(1+rho)/(1−rho) + g`.
     pub fn wait(&self) -> Duration {
         let rho = f64::from(self.rho_ppm) / 1e6;
-        self.lease.mul_f64((1.0 + rho) / (1.0 - rho)) + self.slack
+        self.lease.max(self.old_lease).mul_f64((1.0 + rho) / (1.0 - rho)) + self.slack
     }
 
     /// Whether a lease outlasts the death of a master: `L >= E + commit + 2·h + 2·RTT`. Otherwise it is safe still, but healthy
@@ -120,6 +139,13 @@ mod tests {
     fn a_node_is_surely_stopped_a_little_after_its_lease() {
         // 1300 ms * 1.0005 / 0.9995 + 150 ms
         assert_eq!(Times::default().wait().as_micros(), 1_451_300);
+    }
+
+    #[test]
+    fn a_slower_voter_needs_a_longer_lease() {
+        for (fsync, rtt, lease) in [(1, 0, 1000), (80, 1, 1300), (200, 1, 3000), (1000, 1, 14_900), (5, 100, 2400)] {
+            assert_eq!(Times::fitting_lease(ms(fsync), ms(rtt)), ms(lease), "{fsync} {rtt}");
+        }
     }
 
     /// Each row: the lease, a commit, the way to a majority and back; whether the death of a master goes unnoticed.

@@ -159,6 +159,10 @@ impl World for Threshold {
         self.world.quorum()
     }
 
+    async fn measure_voters(&self, also: Option<NodeId>) -> crate::Latencies {
+        self.world.measure_voters(also).await
+    }
+
     fn conflicts(&self) -> Vec<String> {
         self.world.conflicts()
     }

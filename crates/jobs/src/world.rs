@@ -86,6 +86,11 @@ pub trait World: Send + Sync + 'static {
         Quorum::default()
     }
 
+    /// Measures fsync and round trip of the voters, and of the node `also`.
+    async fn measure_voters(&self, _also: Option<NodeId>) -> crate::Latencies {
+        crate::Latencies::default()
+    }
+
     /// What an operator has to decide about nodes that went apart from this one by forced recovery.
     fn conflicts(&self) -> Vec<String> {
         Vec::new()

@@ -88,7 +88,7 @@ pub struct Cluster {
     /// Whether nodes are armed for automatic failover as soon as they can be; `cardume ha disarm` takes it away.
     #[serde(default = "yes")]
     pub ha: bool,
-    /// Length of a lease, milliseconds. Chosen when the cluster is made, and never changed.
+    /// Length of a lease, milliseconds. See also [`crate::State::old_lease`].
     #[serde(default = "usual_lease")]
     pub lease_ms: u32,
     /// The cluster's certificate authority, PEM. Every node's certificate is signed by it.
@@ -159,6 +159,9 @@ pub struct ClusterChange {
     /// See [`Cluster::max_running_jobs`].
     #[serde(default)]
     pub max_running_jobs: Option<u32>,
+    /// See [`Cluster::lease_ms`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_ms: Option<u32>,
     /// See [`Cluster::uid_pool`].
     #[serde(default)]
     pub uid_pool: Option<UidPool>,

@@ -37,6 +37,11 @@ pub enum Command {
     Destroy,
     /// Changes the cluster's configuration.
     ModifyCluster(ClusterChange),
+    /// All leases that were granted before the lease was shortened have ended.
+    EndOldLease {
+        /// See [`crate::OldLease::change`].
+        change: u64,
+    },
     /// `node` leads from now on, in Raft term `term`: it may run jobs and act on nodes.
     TakeOffice {
         /// The leader.

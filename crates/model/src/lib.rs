@@ -20,6 +20,7 @@ mod ids;
 mod incarnation;
 mod instance;
 mod job;
+mod lease;
 mod level;
 pub mod network;
 mod node;
@@ -52,6 +53,7 @@ pub use instance::{
 pub use job::{
     Job, JobChange, JobEnd, JobStatus, LogEntry, LogKind, MAX_QUEUED_JOBS, NewJob, Op, OpStatus, Step, StepDone,
 };
+pub use lease::{LEASE_RANGE, OldLease, check_lease};
 pub use level::Level;
 pub use node::{Fence, NewNode, Node, NodeChange, NodeRole};
 pub use params::{ParamValue, Params};

@@ -40,6 +40,9 @@ pub struct State {
     pub cluster: Option<Cluster>,
     /// Who leads.
     pub office: Option<Office>,
+    /// Set from a shortening of the lease until all longer ones have ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub old_lease: Option<crate::OldLease>,
     /// Who holds the cluster's address.
     pub address_owner: Option<NodeId>,
     /// Groups.

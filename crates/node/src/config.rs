@@ -56,8 +56,7 @@ pub const QEMU_USER: (u32, u32) = (64_777, 64_777);
 pub(crate) const MASTER_PATIENCE: Duration = Duration::from_secs(5);
 /// How long the cluster's address may stay up without word from a majority: as long as a lease (protocol, 8).
 pub(crate) fn address_lease(state: &model::State) -> Duration {
-    let lease_ms = state.cluster.as_ref().map_or(model::LEASE_MS, |cluster| cluster.lease_ms);
-    Duration::from_millis(u64::from(lease_ms.max(model::LEASE_MS)))
+    Duration::from_millis(u64::from(state.lease_ms().max(model::LEASE_MS)))
 }
 /// How long a new master waits before it takes the address of an old one that does not answer: the old one's
 /// [`address_lease`], and time for it to act.

@@ -53,6 +53,7 @@ pub fn of_cluster(state: &State) -> Value {
     let more = json!({
         "candidate_pool_size": cluster.candidate_pool_size,
         "max_running_jobs": cluster.max_running_jobs,
+        "lease_ms": cluster.lease_ms,
         "mac_prefix": cluster.mac_prefix,
         "uid_pool": cluster.uid_pool,
         "master_netdev": cluster.netdev,

@@ -1,12 +1,15 @@
-//! Carries the log's messages between members, on a lane of their own.
+//! Carries the log's messages between members, on a lane of their own and on either network.
 
-use std::sync::OnceLock;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use consensus::{RaftReply, RaftRequest, Transport, TransportError};
 use model::NodeId;
 use rpc::{CallError, Client, Lane};
+
+use crate::member::Member;
 
 /// Path of the log's messages on the port between nodes.
 pub const RAFT_PATH: &str = "/raft";
@@ -27,7 +30,7 @@ impl Transport for Wire {
         request: RaftRequest,
         within: Duration,
     ) -> Result<RaftReply, TransportError> {
-        let mut address: std::net::SocketAddr = address
+        let mut address: SocketAddr = address
             .parse()
             .map_err(|error| TransportError::Unreachable(format!("'{address}' is no address: {error}")))?;
         if let Some(current) = self.views.get().and_then(|views| Some(views.borrow().state.nodes.get(&to)?.primary_ip))
@@ -41,5 +44,19 @@ impl Transport for Wire {
             CallError::Deadline { .. } => TransportError::Timeout,
             other => TransportError::Unreachable(crate::chain(&other)),
         })
+    }
+}
+
+/// Tells the member's client both addresses of every node, as the state has them. All its calls use them, not only the log's.
+pub async fn follow_routes(member: Arc<Member>) {
+    let mut views = member.log.watch_configuration();
+    loop {
+        let state = Arc::clone(&views.borrow_and_update().state);
+        let port = |address| SocketAddr::from((address, member.config.node_port));
+        member.client.set_routes(state.nodes.iter().map(|(id, it)| (id.0, [it.primary_ip, it.secondary_ip].map(port))));
+        drop(state);
+        if views.changed().await.is_err() {
+            return;
+        }
     }
 }

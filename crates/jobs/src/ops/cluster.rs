@@ -25,6 +25,14 @@ pub async fn set_params(ctx: &Context, op: ClusterSetParams) -> Result<Value, Ha
     let change = Command::ModifyCluster(change);
     policy::warn_of(ctx, &change).await?;
     ctx.commit("change", vec![change]).await?;
+    if op.lease_ms.is_some() {
+        if let Some(old) = ctx.state().old_lease {
+            let ms = old.lease_ms;
+            ctx.say(format!(" - INFO: Takeovers wait for the old lease of {ms} ms until all such leases have ended"))
+                .await?;
+        }
+        crate::latency::report(ctx, None).await?;
+    }
     Ok(Value::Null)
 }
 
@@ -51,7 +59,12 @@ async fn check(ctx: &Context, op: &ClusterSetParams) -> Result<ClusterChange, Ha
 }
 
 fn planned(state: &State, op: &ClusterSetParams) -> Result<ClusterChange, Failure> {
+    if let Some(lease_ms) = op.lease_ms {
+        model::check_lease(lease_ms).map_err(wrong_input)?;
+        state.require(model::Level::THIRD, "Changing the lease")?;
+    }
     let change = ClusterChange {
+        lease_ms: op.lease_ms,
         mac_prefix: op.mac_prefix.as_deref().map(checked_mac_prefix).transpose()?,
         candidate_pool_size: op.candidate_pool_size,
         max_running_jobs: op.max_running_jobs,

@@ -79,6 +79,7 @@ pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Val
         _ => "Node will be a regular node",
     };
     ctx.say(format!(" - INFO: {note}")).await?;
+    crate::latency::report(ctx, Some(node)).await?;
     Ok(Value::Null)
 }
 

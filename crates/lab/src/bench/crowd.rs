@@ -139,7 +139,7 @@ fn grow(lab: &Lab, init: &[&str], nodes: u8, creations: &[Opcode]) -> anyhow::Re
     say(&format!("{nodes} nodes have joined."));
     let voters = Api::of(&master)?.status()?.voters;
     let others: Vec<String> = (1..=nodes).map(name).filter(|node| !voters.contains(node)).collect();
-    let unplug = |some: &[String]| some.iter().try_for_each(|node| lab.cut(node, Cable::Public, Cut::Both));
+    let unplug = |some: &[String]| some.iter().try_for_each(|node| lab.cut(node, Cable::Both, Cut::Both));
     let plug = |some: &[String], instances: usize| {
         let has_all = format!("until [ $(wc -l <{INSTANCE_LIST}) = {instances} ]; do sleep 0.2; done");
         some.iter().try_for_each(|node| lab.heal(node))?;

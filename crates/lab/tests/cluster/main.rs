@@ -33,3 +33,4 @@ mod upgrade;
 mod verify;
 mod vigil;
 mod volumes;
+mod voters;

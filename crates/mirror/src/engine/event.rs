@@ -143,6 +143,8 @@ pub enum Event {
     RepairFrom(model::ReplicaId),
     /// The limits of resync and comparison have changed: [`Config::min_rate`](super::Config::min_rate), `max_rate`.
     Rates(u64, u64),
+    /// `t_peer` from now on, milliseconds: it follows the cluster's lease.
+    PeerTimeout(u64),
     /// The backing has grown to this size in bytes.
     Grown(u64),
     /// A guest's request.

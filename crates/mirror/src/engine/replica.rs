@@ -124,6 +124,7 @@ impl Replica {
                     primary.begin_verify(Some(source));
                 }
             }
+            Event::PeerTimeout(ms) => base.cfg.t_peer_ms = ms,
             Event::Rates(min, max) => {
                 base.cfg.min_rate = min;
                 base.cfg.max_rate = max;

@@ -200,6 +200,7 @@ impl Minder {
         let mut postponed = BTreeSet::new();
         let mut told: Option<View> = None;
         let mut rates = None;
+        let mut peer_timeout = None;
         let mut standby: Option<RunId> = None;
         // As what it was promoted, or is being.
         let mut promoted: Option<(Epoch, Life)> = None;
@@ -216,6 +217,10 @@ impl Minder {
                     // again when it is connected anew.
                     self.shared.exports.withdraw(self.disk);
                 }
+            }
+            let now = (self.shared.config.engine.t_peer_ms as f64 * views::stretch(&state)) as u64;
+            if peer_timeout.replace(now) != Some(now) {
+                driver.event(Event::PeerTimeout(now));
             }
             let now = views::rates(&state, node);
             if rates.replace(now) != Some(now) {

@@ -118,6 +118,12 @@ impl State {
         next.os.retain(|_, settings| *settings != OsSettings::default());
         tags::change(&mut next.tags, &change.add_tags, &change.remove_tags).map_err(Rejection::Invalid)?;
         touch(&mut next.serial_no, &mut next.mtime, at);
+        // Behind all other checks: it changes the state.
+        if let Some(lease_ms) = change.lease_ms {
+            crate::check_lease(lease_ms).map_err(Rejection::Invalid)?;
+            self.keep_old_lease(lease_ms, next.serial_no);
+            next.lease_ms = lease_ms;
+        }
         self.cluster = Some(next);
         self.settle_modes();
         Ok(Applied::Done)

@@ -47,6 +47,7 @@ impl State {
             Command::Init { cluster, incarnation, group, node } => self.init(cluster, *incarnation, *group, node, at),
             Command::Destroy => self.destroy(),
             Command::ModifyCluster(change) => self.modify_cluster(change, at),
+            Command::EndOldLease { change } => self.end_old_lease(*change),
             Command::TakeOffice { node, term } => self.take_office(*node, *term, at),
             Command::SetAddressOwner(owner) => self.set_address_owner(*owner),
             Command::Found { incarnation, fork_point, node, off } => {

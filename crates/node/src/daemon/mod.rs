@@ -220,6 +220,8 @@ impl Daemon {
         duties.spawn(self.essential("leading", crate::office::lead(Arc::clone(&member))));
         duties.spawn(self.essential("reporting this boot", crate::lives::report_boot(Arc::clone(&member))));
         duties.spawn(self.essential("reporting guests that end", crate::lives::report_ends(Arc::clone(&member))));
+        duties.spawn(self.essential("following the lease", crate::leases::follow_length(Arc::clone(&member))));
+        duties.spawn(self.essential("following addresses", crate::transport::follow_routes(Arc::clone(&member))));
         duties.spawn(self.essential("minding its vote", Arc::clone(&member).watch_vote()));
         let check_state = crate::upgrade::compare::check_own_state(Arc::clone(&member));
         duties.spawn(self.essential("comparing its state", check_state));

@@ -50,7 +50,9 @@ fn identity(state: &State, member: &Member) -> Option<ha::guard::Identity> {
 
 fn surroundings(state: &State, port: u16) -> Surroundings {
     let masters = state.nodes.iter().filter(|(_, node)| node.may_be_master());
+    let with_two = masters.clone().filter(|(_, node)| node.secondary_ip != node.primary_ip);
     Surroundings {
+        secondary: with_two.map(|(id, node)| (*id, SocketAddr::from((node.secondary_ip, port)))).collect(),
         nodes: masters.map(|(id, node)| (*id, SocketAddr::from((node.primary_ip, port)))).collect(),
         address: state.cluster.as_ref().map(|cluster| ClusterAddress {
             address: cluster.address,

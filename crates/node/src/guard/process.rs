@@ -345,7 +345,9 @@ impl Process {
                     tracing::warn!(runs = %list(&runs), "guests that are not this node's any more are killed");
                 }
                 Effect::DropAddress => self.drop_address().await,
-                Effect::ReplaceDaemon if self.ending.is_none() => self.daemon.replace(self.config.times.daemon_hung),
+                Effect::ReplaceDaemon if self.ending.is_none() => {
+                    self.daemon.replace(Times::for_lease(self.machine.lease()).daemon_hung)
+                }
                 Effect::ReplaceDaemon => {}
             }
         }

@@ -1,6 +1,5 @@
 //! Asking for the lease.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,8 +66,9 @@ impl Renewals {
         }
     }
 
-    /// Asks the master if it is known, else everybody who may be it. Each in a task of its own: nobody who hangs holds up
-    /// the next request. An answer is waited for as long as a lease: one that comes later would grant what has run out.
+    /// Asks the master if it is known, else everybody who may be it, on both networks. Each in a task of its own: nobody who
+    /// hangs holds up the next request. An answer is waited for as long as a lease: one that comes later would grant
+    /// what has run out.
     pub fn ask(&mut self, renew: &Renew, master: Option<NodeId>, around: &Surroundings, within: Duration) {
         let whose = (renew.inc, renew.node);
         self.prepare(whose);
@@ -76,12 +76,9 @@ impl Renewals {
             self.waiting = Some((renew.clone(), master));
             return;
         };
-        let known = master.and_then(|master| Some((master, *around.nodes.get(&master)?)));
-        let targets: Vec<(NodeId, SocketAddr)> = match known {
-            Some(one) => vec![one],
-            None => around.nodes.iter().map(|(node, address)| (*node, *address)).collect(),
-        };
-        for (node, address) in targets {
+        let known = master.filter(|master| around.nodes.contains_key(master));
+        let all = around.nodes.iter().chain(&around.secondary).map(|(node, address)| (*node, *address));
+        for (node, address) in all.filter(|(node, _)| known.is_none_or(|master| master == *node)) {
             let (client, renew, inbox) = (client.clone(), renew.clone(), self.inbox.clone());
             tokio::spawn(async move {
                 let asked: Result<Answer, CallError> =

@@ -91,7 +91,7 @@ async fn daemon(dir: &Path) {
     let _lock = home::lock(&run_dir).unwrap();
     let orders: Orders = serde_json::from_slice(&std::fs::read(dir.join("orders")).unwrap()).unwrap();
     let link = GuardLink::start(&run_dir, Times::default());
-    link.surround(Surroundings { nodes: BTreeMap::from([(MASTER, orders.master)]), address: None });
+    link.surround(Surroundings { nodes: BTreeMap::from([(MASTER, orders.master)]), ..Surroundings::default() });
     link.identify(Some(ha::guard::Identity { inc: Incarnation::default(), node: NODE, life: LIFE }));
     for (run, process, protected) in orders.runs {
         let protection = if protected { ha::guard::Protection::Mirrored } else { ha::guard::Protection::None };

@@ -134,6 +134,9 @@ impl Watched {
 pub(crate) struct Surroundings {
     /// The nodes that may be master, with their ports for other nodes.
     pub nodes: BTreeMap<NodeId, SocketAddr>,
+    /// The same on the secondary network, for those that have one. Guards before version 0.3.0 ignore it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secondary: BTreeMap<NodeId, SocketAddr>,
     /// The cluster's address, as it would be on this node.
     pub address: Option<ClusterAddress>,
 }
@@ -164,6 +167,7 @@ mod tests {
     fn what_is_said_is_understood() {
         let around = Surroundings {
             nodes: BTreeMap::from([(NodeId(1), ([10, 0, 0, 5], 5081).into())]),
+            secondary: BTreeMap::from([(NodeId(1), ([10, 1, 0, 5], 5081).into())]),
             address: Some(ClusterAddress { address: [10, 0, 0, 1].into(), netmask: 32, netdev: "br0".into() }),
         };
         let watched = Watched::new(RunId(7), None, Protection::Mirrored);

@@ -29,7 +29,6 @@ enum Word {
 
 /// The leases of one term in office.
 pub struct Desk {
-    times: Times,
     incarnation: Incarnation,
     term: u64,
     grants: Mutex<Grants>,
@@ -44,12 +43,17 @@ impl Desk {
     pub fn new(times: Times, incarnation: Incarnation, term: u64) -> (Self, Inbox) {
         let (inbox, words) = mpsc::channel(INBOX);
         let grants = Mutex::new(Grants::new(times, incarnation, boottime()));
-        (Self { times, incarnation, term, grants, inbox }, Inbox(words))
+        (Self { incarnation, term, grants, inbox }, Inbox(words))
     }
 
     /// The times of this cluster's leases.
     pub fn times(&self) -> Times {
-        self.times
+        self.grants().times()
+    }
+
+    /// See [`Grants::old_leases_ended`].
+    pub fn old_leases_ended(&self) -> Option<u64> {
+        self.grants().old_leases_ended(boottime())
     }
 
     /// Answers a guard, after a round that began after it asked; [`Answer::NotYet`] if that takes too long to be of use.
@@ -98,12 +102,12 @@ impl Desk {
 
     /// Whether the node's guard gets leases.
     pub fn is_served(&self, node: NodeId) -> bool {
-        self.age(node).is_some_and(|age| age < self.times.lease)
+        self.age(node).is_some_and(|age| age < self.times().lease)
     }
 
     /// How long an answer is of use to who asked: it asks again meanwhile.
     fn patience(&self) -> Duration {
-        self.times.renew * 4
+        self.times().renew * 4
     }
 
     fn grants(&self) -> MutexGuard<'_, Grants> {
@@ -124,6 +128,7 @@ impl Desk {
         let mut statuses = member.log.watch_status();
         let mut standings = None;
         let mut grace = None;
+        let mut length = None;
         let mut voters = Vec::new();
         let mut waiting = Waiting::default();
         let mut asked = JoinSet::new();
@@ -134,7 +139,13 @@ impl Desk {
                 if grace.replace(grace_s) != Some(grace_s) {
                     self.step(Event::Grace(Duration::from_secs(grace_s.into())), &mut effects);
                 }
-                let now_standing = standings_in(&views.borrow_and_update().state);
+                let state = Arc::clone(&views.borrow_and_update().state);
+                let (times, change) = (Times::of(&state), state.old_lease.map(|old| old.change));
+                if length.replace((times, change)) != Some((times, change)) {
+                    self.step(Event::Lease { times, change }, &mut effects);
+                    doubts.follow(times);
+                }
+                let now_standing = standings_in(&state);
                 if standings.as_ref() != Some(&now_standing) {
                     self.step(Event::Nodes(now_standing.clone()), &mut effects);
                     doubts.know(&now_standing);
@@ -155,9 +166,11 @@ impl Desk {
                     None => return,
                     Some(Word::Event(event)) => Some(event),
                     Some(Word::Renew(renew, answer)) => {
-                        doubts.hear(renew.node);
-                        waiting.add(&renew, answer);
-                        Some(Event::Renew(renew))
+                        // A request comes once on each network.
+                        if waiting.newest.insert(renew.node, renew.q) != Some(renew.q) {
+                            doubts.hear(renew.node);
+                        }
+                        waiting.add(&renew, answer).then_some(Event::Renew(renew))
                     }
                 },
                 changed = views.changed() => match changed {
@@ -201,7 +214,7 @@ impl Desk {
                 Effect::Fence { voters } => self.fence(&voters, member, asked),
                 Effect::Grant { node, life, q } => {
                     let state = member.state();
-                    let lease_ms = u32::try_from(self.times.lease.as_millis()).unwrap_or(u32::MAX);
+                    let lease_ms = u32::try_from(self.times().lease.as_millis()).unwrap_or(u32::MAX);
                     let runs = runs_of(&state, NodeLife { node, life });
                     let (inc, term, master) = (self.incarnation, self.term, member.id);
                     waiting.answer(node, q, Answer::Granted(Grant { inc, term, life, q, lease_ms, master, runs }));
@@ -267,18 +280,25 @@ impl Desk {
 
 /// Guards that wait for their answers.
 #[derive(Default)]
-struct Waiting(BTreeMap<(NodeId, u64), oneshot::Sender<Answer>>);
+struct Waiting {
+    answers: BTreeMap<(NodeId, u64), Vec<oneshot::Sender<Answer>>>,
+    /// The request that each guard has sent last.
+    newest: BTreeMap<NodeId, u64>,
+}
 
 impl Waiting {
-    fn add(&mut self, renew: &Renew, answer: oneshot::Sender<Answer>) {
-        self.0.retain(|_, answer| !answer.is_closed());
-        self.0.insert((renew.node, renew.q), answer);
+    /// Whether no copy of the request is waiting already.
+    fn add(&mut self, renew: &Renew, answer: oneshot::Sender<Answer>) -> bool {
+        self.answers.retain(|_, copies| copies.iter().any(|answer| !answer.is_closed()));
+        let copies = self.answers.entry((renew.node, renew.q)).or_default();
+        copies.push(answer);
+        copies.len() == 1
     }
 
     fn answer(&mut self, node: NodeId, q: u64, answer: Answer) {
-        if let Some(waiting) = self.0.remove(&(node, q)) {
+        for waiting in self.answers.remove(&(node, q)).into_iter().flatten() {
             // One that does not wait any more has asked again.
-            let _ = waiting.send(answer);
+            let _ = waiting.send(answer.clone());
         }
     }
 }

@@ -34,6 +34,11 @@ impl Doubts {
         self.suspicion.next()
     }
 
+    /// The lease was changed. Until the old leases have ended a guard may renew at their interval.
+    pub fn follow(&mut self, times: Times) {
+        self.suspicion.set_usual(Times::for_lease(times.lease.max(times.old_lease)).renew);
+    }
+
     /// Time has passed.
     pub fn look(&mut self) {
         self.take(Event::Tick);

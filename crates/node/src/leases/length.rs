@@ -1,13 +1,30 @@
-//! Whether leases are long enough for this cluster (protocol, section 8).
+//! The length of leases: what fits this cluster, and following a change (protocol, section 8 and L12).
 
+use std::collections::BTreeSet;
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
+use ha::Times;
+use jobs::{Latencies, Latency};
+use model::{Command, NodeId};
+use rpc::Lane;
 use tokio::time::Instant;
 
-use crate::office::Office;
+use crate::member::Member;
+use crate::office::{Office, TICK};
+
+/// Path of the question how long a node's fsync takes; answered in microseconds, or with an error's text.
+pub const FSYNC_PATH: &str = "/fsync";
 
 /// How long a majority may take to confirm the master. If it is longer, there are other worries.
 const BARRIER: Duration = Duration::from_secs(2);
+/// Samples of each measurement. The fastest counts: a slow disk is slow each time, a busy moment is no reason to warn.
+const SAMPLES: usize = 3;
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
+const FSYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Office {
     /// Measures the way to a majority and back, and says so in the log if a lease can end before a new master renews it.
@@ -21,6 +38,99 @@ impl Office {
         tracing::info!(lease = ?times.lease, ?wait, election = ?times.election, ?commit, ?rtt, "leases");
         if let Err(short) = times.check(commit, rtt) {
             tracing::warn!("{short}");
+        }
+    }
+
+    /// After leases were shortened, records when the longer ones have all ended.
+    pub(crate) async fn end_old_leases(&self) {
+        loop {
+            tokio::time::sleep(TICK).await;
+            let Some(change) = self.desk.old_leases_ended() else { continue };
+            match self.submit(vec![Command::EndOldLease { change }]).await {
+                Ok(_) => tracing::info!("all leases of the old length have ended"),
+                Err(failure) => tracing::info!(%failure, "the end of the old leases is not recorded yet"),
+            }
+        }
+    }
+
+    /// See [`jobs::World::measure_voters`].
+    pub(crate) async fn latencies(&self, also: Option<NodeId>) -> Latencies {
+        let state = self.member.state();
+        let voters = self.log().status().voters.into_iter().filter(|id| state.live(*id).is_some());
+        let nodes: BTreeSet<NodeId> = voters.chain(also).collect();
+        let measured = join_all(nodes.into_iter().map(|node| async move { (node, self.latency(node).await) })).await;
+        let known = || measured.iter().filter_map(|(_, latency)| latency.as_ref().ok());
+        let (fsync, round_trip) = (known().map(|it| it.fsync).max(), known().map(|it| it.round_trip).max());
+        let fitting_lease = fsync.zip(round_trip).map(|(fsync, round_trip)| Times::fitting_lease(fsync, round_trip));
+        Latencies { nodes: measured, fitting_lease }
+    }
+
+    async fn latency(&self, node: NodeId) -> Result<Latency, String> {
+        let member = &self.member;
+        if node == member.id {
+            let micros = tokio::time::timeout(FSYNC_TIMEOUT, time_fsync(member)).await;
+            let micros = micros.map_err(|_| format!("its disk did not answer within {FSYNC_TIMEOUT:?}"))??;
+            return Ok(Latency { fsync: Duration::from_micros(micros), round_trip: Duration::ZERO });
+        }
+        let address = member.address_of(node).ok_or("it is not in the cluster")?;
+        let mut round_trip = Duration::MAX;
+        for _ in 0..SAMPLES {
+            let begun = Instant::now();
+            let ping =
+                member.client.call(node.0, address, Lane::Lease, rpc::PING_PATH, Default::default(), PING_TIMEOUT);
+            ping.await.map_err(|error| match error {
+                rpc::CallError::Refused { .. } => "its version can't measure this; upgrade it".to_owned(),
+                error => crate::chain(&error),
+            })?;
+            round_trip = round_trip.min(begun.elapsed());
+        }
+        let micros: Result<u64, String> = (member.client)
+            .call_json(node.0, address, Lane::Control, FSYNC_PATH, &(), FSYNC_TIMEOUT)
+            .await
+            .map_err(|error| crate::chain(&error))?;
+        Ok(Latency { fsync: Duration::from_micros(micros?), round_trip })
+    }
+}
+
+/// How long an fsync takes beside this node's Raft log, microseconds.
+pub async fn time_fsync(member: &Member) -> Result<u64, String> {
+    let path = member.home.log_dir().join("fsync-probe");
+    let measure = move || {
+        let fastest = fastest_fsync(&path);
+        // Another measurement may have removed it.
+        let _ = std::fs::remove_file(&path);
+        fastest.map_err(|error| format!("can't write {}: {error}", path.display()))
+    };
+    let fastest = tokio::task::spawn_blocking(measure).await.map_err(|error| error.to_string())??;
+    Ok(fastest.as_micros() as u64)
+}
+
+fn fastest_fsync(path: &Path) -> io::Result<Duration> {
+    let mut file = std::fs::File::create(path)?;
+    let mut fastest = Duration::MAX;
+    for _ in 0..SAMPLES {
+        let begun = std::time::Instant::now();
+        file.write_all(&[0x5a; 4096])?;
+        file.sync_data()?;
+        fastest = fastest.min(begun.elapsed());
+    }
+    Ok(fastest)
+}
+
+/// Keeps this node's election timeouts, and the length that its next daemon and guard begin with, as the state has them.
+pub async fn follow_length(member: Arc<Member>) {
+    let mut views = member.log.watch_configuration();
+    let mut known = None;
+    loop {
+        let lease_ms = views.borrow_and_update().state.cluster.as_ref().map(|cluster| cluster.lease_ms);
+        if let Some(lease_ms) = lease_ms.filter(|new| known.replace(*new) != Some(*new)) {
+            member.log.set_lease(lease_ms);
+            let home = Arc::clone(&member.home);
+            // It logs its own failure.
+            let _ = tokio::task::spawn_blocking(move || home.note_lease(lease_ms)).await;
+        }
+        if views.changed().await.is_err() {
+            return;
         }
     }
 }

@@ -10,6 +10,7 @@ mod voting;
 
 pub use desk::{Desk, Inbox};
 pub use doubts::Doubts;
+pub use length::{FSYNC_PATH, follow_length, time_fsync};
 pub use voting::Voting;
 
 /// Path of the master's question whether it is deposed: [`ha::message::Confirm`], answered by a bool.

@@ -66,7 +66,7 @@ pub(crate) struct Booted {
 pub struct Member {
     pub id: NodeId,
     pub config: Arc<Config>,
-    home: Arc<Home>,
+    pub(crate) home: Arc<Home>,
     pub identity: Arc<Identity>,
     pub certificates: Certificates,
     pub log: Arc<dyn Log>,

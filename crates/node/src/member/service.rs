@@ -17,7 +17,8 @@ use super::{
 };
 use crate::clock::boottime;
 use crate::guard::LEASE_PATH;
-use crate::leases::{CONFIRM_PATH, FENCE_PATH};
+use crate::leases::{CONFIRM_PATH, FENCE_PATH, FSYNC_PATH, time_fsync};
+use crate::office::uplinks::{self, UPLINK_PATH};
 use crate::recovery::greeting::{self, Greeting};
 use crate::transport::RAFT_PATH;
 use crate::upgrade::{compare, finish, report};
@@ -74,6 +75,9 @@ impl rpc::Service for PeerService {
                 let (own, status) = (member.incarnation(), member.log.status());
                 rpc::server::to_json(&member.voting.fence(own, &status, &asked, boottime()))
             }
+            rpc::PING_PATH => rpc::server::to_json(&()),
+            FSYNC_PATH => rpc::server::to_json(&time_fsync(member).await),
+            UPLINK_PATH => rpc::server::to_json(&uplinks::reached(member, member.open_letter(&body)?).await),
             ENDED_PATH => {
                 let ended: Ended = member.open_letter(&body)?;
                 let office = member.office.borrow().clone();

@@ -87,6 +87,8 @@ impl Office {
             // It is declared dead while it is asked.
             dead = views.wait_for(|view| gone(&view.state)) => dead.is_ok(),
         };
-        dropped || !armed && since.elapsed() >= address_lease(state) + ADDRESS_SLACK
+        // It may not have heard that the lease was shortened.
+        let lease = address_lease(state).max(Duration::from_millis(state.longest_lease_ms().into()));
+        dropped || !armed && since.elapsed() >= lease + ADDRESS_SLACK
     }
 }

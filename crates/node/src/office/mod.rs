@@ -7,6 +7,7 @@
 mod address;
 mod fences;
 mod successor;
+pub(crate) mod uplinks;
 mod world;
 
 use std::collections::BTreeSet;
@@ -176,6 +177,8 @@ async fn serve(member: Arc<Member>, term: u64) {
         office.keep_compared(),
         office.compare_states_periodically(),
         office.check_leases(),
+        office.end_old_leases(),
+        office.watch_uplinks(),
         office.leave_slow_log(),
         office.hand_over_for_maintenance(),
         crate::recovery::welcome::welcome(&member),
@@ -189,7 +192,7 @@ async fn take(member: &Arc<Member>, term: u64) -> Option<(Arc<Office>, Inbox)> {
         return None;
     }
     let state = member.state();
-    let cluster = state.cluster.as_ref()?;
+    state.cluster.as_ref()?;
     if !state.nodes.get(&member.id)?.may_be_master() {
         // The master before is likely to be among them, and dead. Without any this goes on as the caretaker, and tries again.
         if let Err(error) = member.log.transfer_to_any(&candidates(member), TRANSFER).await {
@@ -211,8 +214,7 @@ async fn take(member: &Arc<Member>, term: u64) -> Option<(Arc<Office>, Inbox)> {
         }
     }
     let commit = begun.elapsed();
-    let times = Times::for_lease(Duration::from_millis(u64::from(cluster.lease_ms)));
-    let (desk, inbox) = Desk::new(times, incarnation, term);
+    let (desk, inbox) = Desk::new(Times::of(&member.state()), incarnation, term);
     let office = Office {
         member: Arc::clone(member),
         incarnation,

@@ -110,6 +110,10 @@ impl World for Office {
         jobs::Quorum { voters: self.log().status().voters.iter().copied().collect(), unleased }
     }
 
+    async fn measure_voters(&self, also: Option<NodeId>) -> jobs::Latencies {
+        self.latencies(also).await
+    }
+
     fn conflicts(&self) -> Vec<String> {
         self.member.conflicts()
     }

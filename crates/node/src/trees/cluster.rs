@@ -70,6 +70,7 @@ fn parameters(cluster: &Cluster, os_search_path: &[PathBuf]) -> Tree {
     Tree::Map(vec![
         entry("candidate pool size", cluster.candidate_pool_size),
         entry("maximal number of jobs running simultaneously", cluster.max_running_jobs),
+        entry("lease", format!("{} ms", cluster.lease_ms)),
         entry("mac prefix", &cluster.mac_prefix),
         entry("master netdev", &cluster.netdev),
         entry("master netmask", cluster.netmask),
@@ -187,6 +188,7 @@ mod tests {
                 "Cluster parameters: ",
                 "  candidate pool size: 10",
                 "  maximal number of jobs running simultaneously: 20",
+                "  lease: 1300 ms",
                 "  mac prefix: aa:00:00",
                 "  master netdev: br0",
                 "  master netmask: 32",

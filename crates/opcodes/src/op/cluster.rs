@@ -82,6 +82,10 @@ pub struct ClusterSetParams {
     /// How many jobs run at once.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     pub max_running_jobs: Option<u32>,
+    /// How long a node's lease lasts, in milliseconds (500 to 60000); 'gnt-cluster verify' says what fits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long = "lease", value_name = "MS")]
+    pub lease_ms: Option<u32>,
     /// First three octets of the hardware addresses of new interfaces, as in aa:00:01.
     #[arg(short, long, value_name = "OCTETS")]
     pub mac_prefix: Option<String>,

@@ -13,11 +13,13 @@
 //! * **Raft**: heartbeats, pre-votes and votes as messages, with the timings of the daemon. A heartbeat that is not answered in
 //!   75 ms costs its connection, and six more packets for the next one. The log is an oracle.
 
+mod change;
 mod deaths;
 mod loss;
 mod raft;
 mod world;
 
+pub use change::Mutant;
 pub use ha::suspicion::LEVEL;
 pub use model::LEASE_MS;
 

@@ -219,6 +219,9 @@ impl World {
     }
 
     fn commit(&mut self, node: usize) {
+        if self.change.stalled {
+            return;
+        }
         let Some(leader) = &mut self.members[node].leader else { return };
         let stored = median(leader.answered);
         let (done, rest) = std::mem::take(&mut leader.proposals).into_iter().partition(|(since, _)| *since <= stored);

@@ -13,6 +13,7 @@ use model::{Incarnation, Life, NodeId, RunId, Uuid};
 
 use crate::cluster::clock::Clock;
 use crate::cluster::members::{index, node_id};
+use crate::leases::change::Change;
 use crate::leases::deaths::Doubts;
 use crate::leases::loss::{Scheduled, delay};
 use crate::leases::raft::{Member, Word};
@@ -53,6 +54,9 @@ pub enum Command {
     TakeOffice,
     Dead(usize, Life),
     Join(usize, Life),
+    #[cfg_attr(not(test), expect(dead_code, reason = "only scenarios change the lease"))]
+    SetLease(u32),
+    EndOldLease(u64),
 }
 
 /// What happens.
@@ -115,6 +119,7 @@ pub struct World {
     queue: BTreeMap<(u64, u64), Ev>,
     ties: u64,
     pub times: Times,
+    pub change: Change,
     pub nodes: Vec<Node>,
     /// Their parts in Raft.
     pub members: Vec<Member>,
@@ -166,6 +171,7 @@ impl World {
             queue: BTreeMap::new(),
             ties: 0,
             times,
+            change: Change::new(plan.lease_ms),
             nodes,
             members: (0..3).map(|_| Member::default()).collect(),
             last_run: 3,
@@ -205,6 +211,18 @@ impl World {
             self.take(ev);
         }
         Tally { micros: self.plan.micros, ..self.tally }
+    }
+
+    /// Runs for that long.
+    #[cfg(test)]
+    pub fn run_for(&mut self, micros: u64) {
+        let end = self.now + micros;
+        while let Some(next) = self.queue.first_entry().filter(|next| next.key().0 < end) {
+            let ((at, _), ev) = next.remove_entry();
+            self.now = at;
+            self.take(ev);
+        }
+        self.now = end;
     }
 
     /// A process takes something, or does so when it runs again.
@@ -260,6 +278,7 @@ impl World {
     pub fn send(&mut self, from: usize, to: usize, role: Role, message: Message) {
         let delay = match from == to {
             true => Some(self.rng.range(20, 300)),
+            false if self.change.cut.is_some_and(|cut| cut == from || cut == to) => None,
             false => delay(&mut self.rng, self.plan.loss),
         };
         if let Some(delay) = delay {
@@ -333,8 +352,12 @@ impl World {
     fn daemon_ticks(&mut self, node: usize) {
         self.after(TICK, Ev::Daemon(node));
         self.mind_office(node);
+        let office = self.nodes[node].office.as_ref();
+        if let Some(change) = office.and_then(|office| office.grants.old_leases_ended(self.clock(node))) {
+            self.propose(node, Command::EndOldLease(change));
+        }
         let it = &self.nodes[node];
-        if it.dead {
+        if it.dead && self.change.cut != Some(node) {
             // It ends what it had, and begins another life.
             let life = it.life;
             if let Some(leader) = (0..3).find(|other| self.members[*other].leader.is_some()) {
@@ -400,12 +423,12 @@ impl World {
         self.leases_take(node, grants::Event::Voters(vec![voters]));
     }
 
-    fn leases_take(&mut self, node: usize, event: grants::Event) {
+    pub fn leases_take(&mut self, node: usize, event: grants::Event) {
         let (now, clock, mut out) = (self.now, self.clock(node), Vec::new());
         let it = &mut self.nodes[node];
         let Some(office) = &mut it.office else { return };
         office.grants.step(clock, event, &mut out);
-        let term = office.term;
+        let (term, times) = (office.term, office.grants.times());
         if let Some(next) = office.grants.next() {
             let due = now + it.clock.until(next, now);
             if due < office.tick_at || office.tick_at <= now {
@@ -414,11 +437,11 @@ impl World {
             }
         }
         for effect in out {
-            self.leases_want(node, term, effect);
+            self.leases_want(node, term, times, effect);
         }
     }
 
-    fn leases_want(&mut self, node: usize, term: u64, effect: grants::Effect) {
+    fn leases_want(&mut self, node: usize, term: u64, times: Times, effect: grants::Effect) {
         let inc = incarnation();
         match effect {
             grants::Effect::Confirm { round } => {
@@ -432,7 +455,7 @@ impl World {
                 }
             }
             grants::Effect::Grant { node: to, life, q } => {
-                let lease_ms = self.times.lease.as_millis() as u32;
+                let lease_ms = times.lease.as_millis() as u32;
                 let runs = BTreeSet::from([self.nodes[index(to)].run]);
                 let grant = Grant { inc, term, life, q, lease_ms, master: node_id(node), runs };
                 self.send(node, index(to), Role::Guard, Message::Answer(q, Answer::Granted(grant)));
@@ -450,12 +473,16 @@ impl World {
             Command::TakeOffice => {
                 self.tally.changes += 1;
                 self.mind_office(by);
+                self.tell_lease(by);
             }
+            Command::SetLease(lease_ms) => self.set_lease(by, lease_ms),
+            Command::EndOldLease(change) => self.end_old_lease(by, change),
             Command::Dead(node, life) if self.nodes[node].life == life && !self.nodes[node].dead => {
                 match self.nodes[node].off_until > self.now {
                     true => self.expected(by, node_id(node)),
                     false => self.tally.deaths += 1,
                 }
+                self.change.violations += u64::from(self.nodes[node].guard.holds(self.clock(node)));
                 self.nodes[node].dead = true;
             }
             // What it had is taken over elsewhere, and comes back at once: there is always one guest on each node.

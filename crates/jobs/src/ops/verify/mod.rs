@@ -138,6 +138,7 @@ pub async fn config(ctx: &Context, op: Verify) -> Result<Value, Halt> {
         }
     }
     together::votes(&mut report, &state, &cluster.name).await?;
+    together::lease(&mut report, &state, &cluster.name).await?;
     report.stage("Verifying cluster certificate files").await?;
     for text in ctx.world().check_certificates() {
         report.error("ECLUSTERCERT", "cluster", "", text).await?;

@@ -50,6 +50,22 @@ pub(super) async fn votes(report: &mut Report<'_>, state: &State, cluster: &str)
     Ok(())
 }
 
+/// Whether the lease outlasts an election with these voters' disks and networks.
+pub(super) async fn lease(report: &mut Report<'_>, state: &State, cluster: &str) -> Result<(), Halt> {
+    let latencies = report.ctx.world().measure_voters(None).await;
+    if latencies.nodes.is_empty() {
+        return Ok(());
+    }
+    report.stage("Verifying the voters' fsync and round trip").await?;
+    for line in latencies.lines(state) {
+        report.ctx.say(format!("  - INFO: {line}")).await?;
+    }
+    match latencies.warning(state) {
+        Some(text) => report.warning("ECLUSTERLEASE", "cluster", cluster, text).await,
+        None => Ok(()),
+    }
+}
+
 /// Whether all that answer have the same version, and the same operating systems.
 pub(super) async fn software(
     report: &mut Report<'_>,

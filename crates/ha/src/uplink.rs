@@ -1,0 +1,160 @@
+//! When guests and the master role leave a server that has lost its uplink (protocol, N3).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use model::{AdminState, Instance, InstanceId, NodeId, ParamValue, Provision, State};
+
+use crate::Now;
+
+/// How long one server must have been without its uplink, and another with one, before anything moves.
+pub const MOVE_DELAY: Duration = Duration::from_secs(10);
+/// How often it is tried again for what could not be moved.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// One round of probes: for each node that reported, the nodes that it reached on the primary network.
+pub type Probes = BTreeMap<NodeId, BTreeSet<NodeId>>;
+
+/// What is to move.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Moves {
+    /// Instances to migrate, and where to.
+    pub instances: Vec<(InstanceId, NodeId)>,
+    /// The node that is to become master.
+    pub master: Option<NodeId>,
+}
+
+/// What a master knows of the nodes' uplinks.
+#[derive(Clone, Debug, Default)]
+pub struct Uplinks {
+    /// Whether a node has its uplink, and since when every round has said so.
+    known: BTreeMap<NodeId, (bool, Now)>,
+    /// When something was last moved off a node that is still without one.
+    tried: BTreeMap<NodeId, Now>,
+}
+
+impl Uplinks {
+    /// Takes a round of probes. A node has its uplink if it reached another node or was reached; it has lost it if it
+    /// reported and neither is so.
+    pub fn step(&mut self, now: Now, probes: &Probes, state: &State) -> Moves {
+        let mut round: BTreeMap<NodeId, bool> = probes.iter().map(|(node, seen)| (*node, !seen.is_empty())).collect();
+        round.extend(probes.values().flatten().map(|node| (*node, true)));
+        let since = |node, up| self.known.get(&node).filter(|(was, _)| *was == up).map_or(now, |(_, since)| *since);
+        self.known = round.into_iter().map(|(node, up)| (node, (up, since(node, up)))).collect();
+        let steady = |wanted: bool| -> BTreeSet<NodeId> {
+            let is = |(up, since): &(bool, Now)| *up == wanted && now >= *since + MOVE_DELAY;
+            self.known.iter().filter(|(_, known)| is(known)).map(|(node, _)| *node).collect()
+        };
+        let (lost, connected) = (steady(false), steady(true));
+        self.tried.retain(|node, at| lost.contains(node) && now < *at + RETRY_INTERVAL);
+        let mut moves = Moves::default();
+        if state.cluster.as_ref().is_none_or(|cluster| !cluster.ha) {
+            return moves;
+        }
+        for from in lost {
+            if self.tried.contains_key(&from) {
+                continue;
+            }
+            let before = moves.clone();
+            for instance in state.instances.values().filter(|it| it.primary == from && can_migrate(state, it)) {
+                let to = destination(state, instance, &connected, &moves);
+                moves.instances.extend(to.map(|to| (instance.id, to)));
+            }
+            if state.office.is_some_and(|office| office.node == from) {
+                let able = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.may_be_master() && !node.dead);
+                moves.master = connected.iter().copied().find(able);
+            }
+            if moves != before {
+                self.tried.insert(from, now);
+            }
+        }
+        moves
+    }
+}
+
+/// Whether it runs, and a migration would not reboot it.
+fn can_migrate(state: &State, instance: &Instance) -> bool {
+    let reboots = state.filled_beparams(&instance.beparams).get("always_failover") == Some(&ParamValue::Bool(true));
+    let runs = instance.want == AdminState::Up && instance.provision == Provision::Ready && instance.run.is_some();
+    runs && instance.migration.is_none() && !reboots
+}
+
+/// Of the connected nodes that have its disks, the one that gets the fewest other instances.
+fn destination(state: &State, instance: &Instance, connected: &BTreeSet<NodeId>, moves: &Moves) -> Option<NodeId> {
+    let suits = |id: &NodeId| {
+        let usable = state.nodes.get(id).is_some_and(|it| it.vm_capable && !(it.offline || it.drained || it.dead));
+        let has_disks = match instance.disk_template.is_anywhere() {
+            true => state.group_of(*id) == state.group_of(instance.primary),
+            false => instance.secondaries.contains(id),
+        };
+        usable && has_disks
+    };
+    connected.iter().copied().filter(suits).min_by_key(|id| moves.instances.iter().filter(|(_, to)| to == id).count())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{add, cluster, vm};
+
+    /// Node 1 is master and runs vm1, node 2 runs vm2; 4 is the witness.
+    fn two_servers() -> State {
+        let mut state = cluster();
+        state.office = Some(model::Office { node: NodeId(1), term: 1 });
+        add(&mut state, 1, 128, 0, &[1, 2]);
+        add(&mut state, 2, 128, 0, &[2, 1]);
+        state
+    }
+
+    const ALL_WELL: &[(u64, &[u64])] = &[(1, &[2, 4])];
+    const ONE_LOST: &[(u64, &[u64])] = &[(1, &[]), (2, &[4])];
+    const TWO_LOST: &[(u64, &[u64])] = &[(1, &[4]), (2, &[])];
+    const BOTH_LOST: &[(u64, &[u64])] = &[(1, &[]), (2, &[])];
+    const TWO_SILENT: &[(u64, &[u64])] = &[(1, &[4])];
+
+    /// So many seconds of rounds with these probes.
+    type Phase<'a> = (u64, &'a [(u64, &'a [u64])]);
+
+    /// What moves in which second.
+    fn play(state: &State, phases: &[Phase<'_>]) -> Vec<(u64, Moves)> {
+        let mut uplinks = Uplinks::default();
+        let rounds = phases.iter().flat_map(|(seconds, probes)| (0..*seconds).map(move |_| probes));
+        let moves = (0..).zip(rounds).map(|(second, probes)| {
+            let probes = probes.iter().map(|(node, seen)| (NodeId(*node), seen.iter().copied().map(NodeId).collect()));
+            (second, uplinks.step(Duration::from_secs(second), &probes.collect(), state))
+        });
+        moves.filter(|(_, moves)| *moves != Moves::default()).collect()
+    }
+
+    #[test]
+    fn guests_and_the_master_role_leave_after_the_delay_and_failures_are_retried_slowly() {
+        let all = Moves { instances: vec![(vm(1), NodeId(2))], master: Some(NodeId(2)) };
+        assert_eq!(play(&two_servers(), &[(5, ALL_WELL), (80, ONE_LOST)]), [(15, all.clone()), (75, all)]);
+        let guests = Moves { instances: vec![(vm(2), NodeId(1))], master: None };
+        assert_eq!(play(&two_servers(), &[(11, TWO_LOST)]), [(10, guests)]);
+    }
+
+    #[test]
+    fn nothing_moves_without_a_steady_loss_and_a_steady_destination() {
+        let cases: [(&str, &[Phase<'_>]); 5] = [
+            ("the switch is gone", &[(5, ALL_WELL), (100, BOTH_LOST)]),
+            ("its ports come back one by one", &[(100, BOTH_LOST), (9, ONE_LOST), (20, ALL_WELL)]),
+            ("a link flaps", &[(9, ONE_LOST), (1, ALL_WELL), (9, ONE_LOST), (1, ALL_WELL), (9, ONE_LOST)]),
+            ("the other link flaps", &[(9, ONE_LOST), (1, BOTH_LOST), (9, ONE_LOST)]),
+            ("a node that does not report is left to the leases", &[(100, TWO_SILENT)]),
+        ];
+        for (case, phases) in cases {
+            assert_eq!(play(&two_servers(), phases), [], "{case}");
+        }
+    }
+
+    #[test]
+    fn nothing_moves_while_failover_is_disarmed_nor_to_a_drained_node() {
+        let mut state = two_servers();
+        state.nodes.get_mut(&NodeId(1)).unwrap().drained = true;
+        assert_eq!(play(&state, &[(30, TWO_LOST)]), []);
+        let mut state = two_servers();
+        state.cluster.as_mut().unwrap().ha = false;
+        assert_eq!(play(&state, &[(30, ONE_LOST)]), []);
+    }
+}

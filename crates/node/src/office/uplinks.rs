@@ -1,0 +1,101 @@
+//! Probes the nodes' uplinks, and carries out what [`ha::uplink`] decides.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::join_all;
+use ha::uplink::{Probes, Uplinks};
+use model::{Command, InstanceId, NewJob, NodeId, State};
+use opcodes::op::InstanceMigrate;
+use opcodes::{Failure, Opcode};
+use rpc::Lane;
+
+use super::{Office, hand_over};
+use crate::clock::boottime;
+use crate::member::Member;
+
+/// Path of the question which of some nodes a node reaches on the primary network.
+pub(crate) const UPLINK_PATH: &str = "/uplink";
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node may take to probe and to report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
+/// The user that the jobs are recorded for.
+const USER: &str = "uplink";
+
+/// Those of the nodes that answer at their primary addresses.
+pub(crate) async fn reached(member: &Member, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    let probe = |node: NodeId| async move {
+        member.client.answers_at(node.0, member.address_of(node)?, PROBE_TIMEOUT).await.then_some(node)
+    };
+    join_all(nodes.into_iter().filter(|node| *node != member.id).map(probe)).await.into_iter().flatten().collect()
+}
+
+impl Office {
+    /// Moves guests and the master role off a server that is reached only on the secondary network.
+    pub(super) async fn watch_uplinks(&self) {
+        let mut uplinks = Uplinks::default();
+        loop {
+            // A large cluster has long leases, and is not probed more often than it renews them.
+            tokio::time::sleep(PROBE_INTERVAL.max(self.desk.times().renew)).await;
+            let probes = self.probe_uplinks().await;
+            let state = self.member.state();
+            let moves = uplinks.step(boottime(), &probes, &state);
+            if let Err(failure) = self.migrate_all(&state, &moves.instances).await {
+                tracing::warn!(%failure, "guests stay on a node without an uplink; trying again in a minute");
+            }
+            if let Some(to) = moves.master {
+                tracing::warn!(to = state.node_name(to), "this node has lost its uplink; another one becomes master");
+                // A failure is logged there, and it is tried again.
+                let _ = hand_over(&self.member, to).await;
+            }
+        }
+    }
+
+    async fn probe_uplinks(&self) -> Probes {
+        let (member, state) = (&*self.member, self.member.state());
+        let has_two = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.secondary_ip != node.primary_ip);
+        if !has_two(&member.id) {
+            return Probes::new();
+        }
+        let live: BTreeSet<NodeId> = state.nodes.keys().copied().filter(|id| state.live(*id).is_some()).collect();
+        let own = reached(member, live.clone()).await;
+        let voters = member.letter(self.log().status().voters);
+        let ask = |node: NodeId| {
+            let voters = &voters;
+            async move {
+                let address = member.address_of(node)?;
+                let seen = member.client.call_json(node.0, address, Lane::Control, UPLINK_PATH, voters, REPORT_TIMEOUT);
+                Some((node, seen.await.ok()?))
+            }
+        };
+        let others = live.difference(&own).copied().filter(|id| *id != member.id && has_two(id));
+        let mut probes: Probes = join_all(others.map(ask)).await.into_iter().flatten().collect();
+        probes.insert(member.id, own);
+        probes
+    }
+
+    /// Queues a live migration for each instance, unless this master or an earlier one has done so and it has not ended.
+    async fn migrate_all(&self, state: &State, moves: &[(InstanceId, NodeId)]) -> Result<(), Failure> {
+        let mut jobs = Vec::new();
+        for (instance, to) in moves.iter().filter_map(|(id, to)| Some((state.instances.get(id)?, *to))) {
+            let op = Opcode::InstanceMigrate(InstanceMigrate {
+                instance_name: instance.name.clone(),
+                target_node: Some(state.node_name(to)),
+                ..InstanceMigrate::default()
+            });
+            let summary = op.summary();
+            let pending = state.jobs.values().filter(|job| !job.status.is_final());
+            if pending.flat_map(|job| &job.ops).any(|op| op.summary == summary) {
+                continue;
+            }
+            let (from, to) = (state.node_name(instance.primary), state.node_name(to));
+            tracing::warn!(instance = instance.name, from, to, "its node has lost its uplink; migrating");
+            let input = serde_json::to_value(&op).map_err(|error| Failure::failed(error.to_string()))?;
+            let job = NewJob { ops: vec![(input, summary)], priority: 0, depends: Vec::new(), user: USER.into() };
+            jobs.push(Command::SubmitJob(job));
+        }
+        if jobs.is_empty() { Ok(()) } else { self.submit(jobs).await.map(drop) }
+    }
+}

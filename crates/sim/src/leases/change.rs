@@ -1,0 +1,175 @@
+//! The length of leases is changed while a node is cut off (protocol, L12).
+
+use std::time::Duration;
+
+use ha::{Times, grants};
+use model::{ClusterChange, State, Timestamp};
+
+use crate::leases::world::{Command, World};
+
+/// A part of rule L12 that is left out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mutant {
+    /// A longer lease is granted as soon as it is proposed.
+    GrantsBeforeCommit,
+    /// After a shortening the master that made it waits only the new time.
+    WaitsNewTime,
+    /// Only the master that made the shortening waits the old time.
+    NewMasterForgets,
+    /// The second entry is proposed right behind the first.
+    EndsOldLeaseAtOnce,
+}
+
+/// The lease in the log, and the faults of a scenario.
+pub struct Change {
+    /// Only its lease is used; the shipped `apply` changes it.
+    state: State,
+    /// The master that committed the newest change.
+    by: Option<usize>,
+    mutant: Option<Mutant>,
+    /// This node's messages are lost, in both directions.
+    pub cut: Option<usize>,
+    /// No entry is committed, as when the voters' disks hang; leases are confirmed all the same.
+    pub stalled: bool,
+    /// How often a node was declared dead whose guard still held a lease (I6).
+    pub violations: u64,
+}
+
+impl Change {
+    pub fn new(lease_ms: u32) -> Self {
+        let mut state = State { cluster: Some(crate::records::cluster()), ..State::default() };
+        state.cluster.iter_mut().for_each(|cluster| cluster.lease_ms = lease_ms);
+        state.office = Some(model::Office { node: model::NodeId(1), term: 1 });
+        Self { state, by: None, mutant: None, cut: None, stalled: false, violations: 0 }
+    }
+
+    fn apply(&mut self, command: model::Command) {
+        let (incarnation, commands) = (self.state.incarnation, vec![command]);
+        // A second entry that comes late is rejected, and changes nothing.
+        drop(self.state.apply(&model::Proposal { incarnation, office: Some(1), at: Timestamp(0), commands }));
+    }
+}
+
+impl World {
+    /// The leader `by` has committed another length.
+    pub fn set_lease(&mut self, by: usize, lease_ms: u32) {
+        let change = ClusterChange { lease_ms: Some(lease_ms), ..ClusterChange::default() };
+        self.change.apply(model::Command::ModifyCluster(change));
+        self.change.by = Some(by);
+        self.tell_lease(by);
+        if let (Some(Mutant::EndsOldLeaseAtOnce), Some(old)) = (self.change.mutant, self.change.state.old_lease) {
+            self.propose(by, Command::EndOldLease(old.change));
+        }
+    }
+
+    /// The leader `by` has committed the second entry.
+    pub fn end_old_lease(&mut self, by: usize, change: u64) {
+        let before = self.change.state.old_lease;
+        self.change.apply(model::Command::EndOldLease { change });
+        if self.change.state.old_lease != before {
+            self.tell_lease(by);
+        }
+    }
+
+    /// A master reads the lease in the applied state.
+    pub fn tell_lease(&mut self, master: usize) {
+        let Change { state, by, mutant, .. } = &self.change;
+        let (mut times, change) = (Times::of(state), state.old_lease.map(|old| old.change));
+        let forgets = if *by == Some(master) { Mutant::WaitsNewTime } else { Mutant::NewMasterForgets };
+        if *mutant == Some(forgets) {
+            times.old_lease = Duration::ZERO;
+        }
+        self.leases_take(master, grants::Event::Lease { times, change });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::leases::world::WITNESS;
+    use crate::leases::{Cpu, Plan};
+
+    const SECOND: u64 = 1_000_000;
+    const SHORT: u32 = 1300;
+    const LONG: u32 = 10_000;
+
+    /// A cluster that has a master, and which node that is.
+    fn running(seed: u64, lease_ms: u32, mutant: Option<Mutant>) -> (World, usize) {
+        let mut world = World::new(Plan { seed, micros: 0, loss: 0, cpu: Cpu::Free, lease_ms, deaths: false });
+        world.change.mutant = mutant;
+        world.run_for(15 * SECOND);
+        let master = (0..WITNESS).find(|node| world.nodes[*node].office.is_some()).unwrap();
+        (world, master)
+    }
+
+    fn modify(world: &mut World, master: usize, lease_ms: u32) {
+        world.propose(master, Command::SetLease(lease_ms));
+        if world.change.mutant == Some(Mutant::GrantsBeforeCommit) {
+            let times = Times::for_lease(Duration::from_millis(lease_ms.into()));
+            world.leases_take(master, grants::Event::Lease { times, change: None });
+        }
+    }
+
+    /// Cuts a node off, and says after how many milliseconds it is declared dead.
+    fn cut_until_dead(world: &mut World, node: usize) -> u64 {
+        let since = world.now;
+        world.change.cut = Some(node);
+        while !world.nodes[node].dead {
+            assert!(world.now < since + 30 * SECOND, "it is never declared dead");
+            world.run_for(10_000);
+        }
+        (world.now - since) / 1000
+    }
+
+    /// The lease is shortened, and a node that holds a long one is cut off: the master, or the other server.
+    fn shortened_then_cut(seed: u64, cuts_master: bool, mutant: Option<Mutant>) -> u64 {
+        let (mut world, master) = running(seed, LONG, mutant);
+        modify(&mut world, master, SHORT);
+        world.run_for(SECOND / 5);
+        assert_eq!(world.change.state.lease_ms(), SHORT);
+        cut_until_dead(&mut world, if cuts_master { master } else { 1 - master });
+        world.change.violations
+    }
+
+    /// A longer lease is proposed, and the master is cut off before or after that is committed.
+    fn lengthened_then_cut(seed: u64, is_committed: bool, mutant: Option<Mutant>) -> u64 {
+        let (mut world, master) = running(seed, SHORT, mutant);
+        world.change.stalled = !is_committed;
+        modify(&mut world, master, LONG);
+        world.run_for(SECOND);
+        world.change.cut = Some(master);
+        world.run_for(SECOND / 10);
+        world.change.stalled = false;
+        cut_until_dead(&mut world, master);
+        assert_eq!(world.change.state.lease_ms(), if is_committed { LONG } else { SHORT });
+        world.change.violations
+    }
+
+    #[test]
+    fn no_node_is_declared_dead_with_a_lease_of_either_length() {
+        for (seed, variant) in (0..10).flat_map(|seed| [(seed, false), (seed, true)]) {
+            assert_eq!(shortened_then_cut(seed, variant, None), 0, "seed {seed}, {variant}");
+            assert_eq!(lengthened_then_cut(seed, variant, None), 0, "seed {seed}, {variant}");
+        }
+    }
+
+    #[test]
+    fn each_part_of_the_rule_is_needed() {
+        assert_eq!(lengthened_then_cut(1, false, Some(Mutant::GrantsBeforeCommit)), 1);
+        assert_eq!(shortened_then_cut(1, false, Some(Mutant::WaitsNewTime)), 1);
+        assert_eq!(shortened_then_cut(1, true, Some(Mutant::NewMasterForgets)), 1);
+        assert_eq!(shortened_then_cut(1, false, Some(Mutant::EndsOldLeaseAtOnce)), 1);
+    }
+
+    #[test]
+    fn a_change_pauses_no_guest_and_takeovers_follow_it() {
+        for (from, to) in [(LONG, SHORT), (SHORT, LONG)] {
+            let (mut world, master) = running(1, from, None);
+            modify(&mut world, master, to);
+            world.run_for(12 * SECOND);
+            assert_eq!((world.change.state.old_lease, world.tally.pauses, world.tally.deaths), (None, 0, 0));
+            let took = cut_until_dead(&mut world, 1 - master);
+            assert!((u64::from(to) * 3 / 4..u64::from(to) + 300).contains(&took), "{from} to {to}: {took} ms");
+        }
+    }
+}
