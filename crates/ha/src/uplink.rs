@@ -61,7 +61,8 @@ impl Uplinks {
                 moves.instances.extend(to.map(|to| (instance.id, to)));
             }
             if state.office.is_some_and(|office| office.node == from) {
-                let able = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.may_be_master() && !node.dead);
+                let able =
+                    |id: &NodeId| state.nodes.get(id).is_some_and(|node| is_available(node) && node.may_be_master());
                 moves.master = connected.iter().copied().find(able);
             }
             if moves != before {
@@ -70,6 +71,10 @@ impl Uplinks {
         }
         moves
     }
+}
+
+fn is_available(node: &model::Node) -> bool {
+    !node.dead && !node.offline && node.why_unavailable().is_none()
 }
 
 /// Whether it runs, and a migration would not reboot it.
@@ -82,7 +87,7 @@ fn can_migrate(state: &State, instance: &Instance) -> bool {
 /// Of the connected nodes that have its disks, the one that gets the fewest other instances.
 fn destination(state: &State, instance: &Instance, connected: &BTreeSet<NodeId>, moves: &Moves) -> Option<NodeId> {
     let suits = |id: &NodeId| {
-        let usable = state.nodes.get(id).is_some_and(|it| it.vm_capable && !(it.offline || it.drained || it.dead));
+        let usable = state.nodes.get(id).is_some_and(|it| is_available(it) && it.vm_capable && !it.drained);
         let has_disks = match instance.disk_template.is_anywhere() {
             true => state.group_of(*id) == state.group_of(instance.primary),
             false => instance.secondaries.contains(id),
@@ -149,10 +154,13 @@ mod tests {
     }
 
     #[test]
-    fn nothing_moves_while_failover_is_disarmed_nor_to_a_drained_node() {
+    fn nothing_moves_while_failover_is_disarmed_nor_to_a_node_out_of_service() {
         let mut state = two_servers();
         state.nodes.get_mut(&NodeId(1)).unwrap().drained = true;
         assert_eq!(play(&state, &[(30, TWO_LOST)]), []);
+        let mut state = two_servers();
+        state.nodes.get_mut(&NodeId(2)).unwrap().maintenance = Some(BTreeSet::new());
+        assert_eq!(play(&state, &[(30, ONE_LOST)]), []);
         let mut state = two_servers();
         state.cluster.as_mut().unwrap().ha = false;
         assert_eq!(play(&state, &[(30, ONE_LOST)]), []);
