@@ -34,6 +34,7 @@ pub use carrier::{Carrier, Grip};
 pub use console::ConsoleStream;
 pub use error::{Error, Result};
 pub use fake::{Fake, FakeConfig};
+pub use logs::cap_logs;
 pub use machine::{
     Aio, Boot, DiskBus, DiskSource, DiskSpec, MAX_DISKS, MAX_NICS, MachineSpec, NicModel, NicPort, NicSpec, Plug,
     QemuOptions, QemuUser, RebootBehavior, Vnc, VncTls, XenOptions,

@@ -1,7 +1,7 @@
 //! The drivers' logs: one of the hypervisor's words and one of the console for each instance.
 
 use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 
 /// Lines of the hypervisor's log that an error carries.
 const LOG_LINES: usize = 10;
-/// The length in bytes from which a log is put aside before the next start.
+/// The length in bytes from which a log is rotated.
 const LONG_LOG: u64 = 1024 * 1024;
 
 /// The hypervisor's log since some moment.
@@ -42,6 +42,8 @@ pub(crate) fn tail(path: &Path, from: u64, limit: u64) -> io::Result<Vec<u8>> {
         other => other?,
     };
     let length = file.metadata()?.len();
+    // It was rotated since.
+    let from = if from > length { 0 } else { from };
     file.seek(SeekFrom::Start(from.max(length.saturating_sub(limit))))?;
     let mut bytes = Vec::new();
     file.take(limit).read_to_end(&mut bytes)?;
@@ -61,6 +63,30 @@ pub(crate) fn rotate(path: &Path) -> Result<()> {
         std::fs::rename(path, &old).map_err(Error::io(format!("rename {}", path.display())))?;
     }
     Ok(())
+}
+
+/// Rotates the long logs in a drivers' log directory while they are being written: the last MiB of each replaces its `.1`
+/// file, and the log starts empty. Writers append, so they need not be told. Blocks.
+pub fn cap_logs(dir: &Path) {
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        let path = entry.path();
+        let is_log = path.extension().is_some_and(|it| it == "log" || it == "console");
+        if is_log
+            && entry.metadata().is_ok_and(|metadata| metadata.len() > LONG_LOG)
+            && let Err(error) = copy_and_truncate(&path)
+        {
+            tracing::warn!("can't rotate {}: {error}", path.display());
+        }
+    }
+}
+
+fn copy_and_truncate(path: &Path) -> io::Result<()> {
+    let last = tail(path, 0, LONG_LOG)?;
+    // First, so that there is room on a file system that the log has filled.
+    OpenOptions::new().write(true).open(path)?.set_len(0)?;
+    let mut old = path.as_os_str().to_owned();
+    old.push(".1");
+    OpenOptions::new().write(true).create(true).truncate(true).mode(0o640).open(old)?.write_all(&last)
 }
 
 /// Opens a log to be written on.
@@ -91,6 +117,25 @@ mod tests {
             assert!(!path.exists());
             assert_eq!(std::fs::read(&old).unwrap()[0], byte);
         }
+    }
+
+    #[test]
+    fn a_log_is_capped_while_it_is_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let [path, old, short] = ["vm1.console", "vm1.console.1", "vm1.log"].map(|name| dir.path().join(name));
+        std::fs::write(&short, "short").unwrap();
+        let mut log = append(&path).unwrap();
+        log.write_all(&vec![b'a'; 3 * LONG_LOG as usize]).unwrap();
+        log.write_all(b"end").unwrap();
+        let since = StartLog::from_now(path.clone());
+        cap_logs(dir.path());
+        log.write_all(b"more").unwrap();
+        cap_logs(dir.path());
+        let kept = std::fs::read(old).unwrap();
+        assert!(kept.len() as u64 == LONG_LOG && kept.ends_with(b"end"));
+        assert_eq!(std::fs::read(path).unwrap(), b"more");
+        assert_eq!(since.last_lines(), "more");
+        assert_eq!(std::fs::read(short).unwrap(), b"short");
     }
 
     #[test]

@@ -132,7 +132,8 @@ const INSTANCE: &[FieldDef] = &[
         "Status",
         Text,
         "What is wanted and what is so: running, ADMIN_down or ADMIN_offline where both agree; ERROR_down or ERROR_up where \
-         they don't; ERROR_wrongnode, ERROR_nodedown or ERROR_nodeoffline where its node is the matter",
+         they don't; ERROR_ioerror while it is paused for a disk error; \
+         ERROR_wrongnode, ERROR_nodedown or ERROR_nodeoffline where its node is the matter",
     ),
     def("tags", "Tags", Other, "Its tags"),
     def("uuid", "UUID", Text, "Its identity, never given again"),

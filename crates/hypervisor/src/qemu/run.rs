@@ -170,6 +170,12 @@ impl Run {
             if let Err(error) = self.refresh(Duration::MAX).await {
                 tracing::debug!("can't ask for the state: {error}");
             }
+            // Once its process is gone it is restarted as after any other crash.
+            if self.status.has_internal_error()
+                && let Err(error) = self.kill()
+            {
+                tracing::warn!("a guest that KVM has stopped stays: {error}");
+            }
             let qmp = self.qmp();
             tokio::select! {
                 _ = migrations.changed() => {}
@@ -302,16 +308,19 @@ mod tests {
     /// Answers what `follow` asks after each connection.
     async fn answer(server: &mut Server, status: &str) {
         server.greet().await;
+        tell_state(server, status).await;
+    }
+
+    async fn tell_state(server: &mut Server, status: &str) {
         for answer in [json!({}), json!({"status": status}), json!({})] {
             let question = server.hear().await;
             server.say(json!({"return": answer, "id": question["id"]})).await;
         }
     }
 
-    #[tokio::test]
-    async fn a_lost_monitor_is_connected_again_and_asked_what_was_missed() {
-        let root = tempfile::tempdir().unwrap();
-        let dir = RunDir::of(root.path(), "r1");
+    /// A run of that process, and the socket of its monitor.
+    async fn run_of(root: &std::path::Path, pid: u32) -> (Run, tokio::net::UnixListener) {
+        let dir = RunDir::of(root, "r1");
         dir.create().unwrap();
         let listener = dir.listen(QMP).unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -326,10 +335,39 @@ mod tests {
             since: SystemTime::now(),
             arguments: vec![],
         };
-        let process = ProcessId::of(std::process::id() as i32).unwrap();
+        let process = ProcessId::of(pid as i32).unwrap();
         let pidfd = process.open().unwrap().unwrap();
-        let log = StartLog::from_now(root.path().join("vm1.log"));
+        let log = StartLog::from_now(root.join("vm1.log"));
         let run = Run::connect(record, dir, process, pidfd, b"", log, broadcast::channel(16).0).await.unwrap();
+        (run, listener)
+    }
+
+    #[tokio::test]
+    async fn a_guest_that_kvm_has_stopped_counts_as_crashed() {
+        let root = tempfile::tempdir().unwrap();
+        let qemu = tokio::process::Command::new("sleep").arg("600").kill_on_drop(true).spawn().unwrap();
+        let (run, listener) = run_of(root.path(), qemu.id().unwrap()).await;
+        let talk = async {
+            let mut server = Server::accept(&listener).await;
+            answer(&mut server, "running").await;
+            while run.running().state != LiveState::Running {
+                tokio::task::yield_now().await;
+            }
+            server.say(json!({"event": "STOP"})).await;
+            tell_state(&mut server, "internal-error").await;
+            run.outcome().await.unwrap()
+        };
+        let reason = tokio::select! {
+            never = run.follow() => match never {},
+            reason = tokio::time::timeout(SOON, talk) => reason.unwrap(),
+        };
+        assert!(matches!(&reason, StopReason::Crashed { how } if how.contains("internal error")), "{reason:?}");
+    }
+
+    #[tokio::test]
+    async fn a_lost_monitor_is_connected_again_and_asked_what_was_missed() {
+        let root = tempfile::tempdir().unwrap();
+        let (run, listener) = run_of(root.path(), std::process::id()).await;
         let talk = async {
             let mut first = Server::accept(&listener).await;
             answer(&mut first, "paused").await;

@@ -12,6 +12,9 @@ use tokio::sync::{broadcast, watch};
 use super::qmp::QmpEvent;
 use crate::state::{Event, EventKind, LiveState, StopReason};
 
+/// QEMU's state after an error of KVM, from which a guest can't be resumed.
+const INTERNAL_ERROR: &str = "internal-error";
+
 /// What QEMU has told about a run.
 #[derive(Debug)]
 pub(super) struct Status {
@@ -19,7 +22,7 @@ pub(super) struct Status {
     run: String,
     events: broadcast::Sender<Event>,
     live: Mutex<Live>,
-    /// Counts what QEMU told about migrations.
+    /// Counts what QEMU told about migrations, and stops for which it gave no reason.
     migrations: watch::Sender<u64>,
     /// Counts how often it has stopped the guest for a switch.
     switches: watch::Sender<u64>,
@@ -110,7 +113,12 @@ impl Status {
         self.live().memory_mib = said["actual"].as_u64().map(|bytes| bytes >> 20);
     }
 
-    /// Changes whenever QEMU tells something about a migration.
+    /// Whether the guest has stopped for good although QEMU goes on.
+    pub fn has_internal_error(&self) -> bool {
+        self.live().shutdown.as_deref() == Some(INTERNAL_ERROR)
+    }
+
+    /// Changes whenever QEMU tells something about a migration, or stops the guest without giving a reason.
     pub fn migrations(&self) -> watch::Receiver<u64> {
         self.migrations.subscribe()
     }
@@ -149,6 +157,9 @@ impl Status {
         };
         if !matches!(status, "postmigrate" | "finish-migrate") {
             live.guest = guest_state(status);
+        }
+        if status == INTERNAL_ERROR {
+            live.shutdown = Some(status.into());
         }
         Answer::Settled
     }
@@ -204,7 +215,7 @@ impl Status {
                 _ => None,
             }
         };
-        if event.name == "MIGRATION" {
+        if event.name == "MIGRATION" || told == Some(EventKind::Paused) {
             self.migrations.send_modify(|count| *count += 1);
         }
         if let Some(kind) = told {
@@ -255,6 +266,7 @@ pub(super) fn stop_reason(shutdown: Option<&str>, killed: bool, exit: Option<Wai
         Some("guest-shutdown") => StopReason::GuestShutdown,
         Some("guest-reset") => StopReason::GuestReset,
         Some("guest-panic") => crashed("the guest panicked".into()),
+        Some(INTERNAL_ERROR) => crashed("KVM stopped the guest with an internal error, see QEMU's log".into()),
         Some("host-error") => crashed("QEMU met an error of the node, see its log".into()),
         Some(_) => StopReason::Killed,
         None if killed => StopReason::Killed,

@@ -45,6 +45,11 @@ pub struct LiveInstance {
 }
 
 impl LiveInstance {
+    /// Whether the hypervisor has paused it because a disk returned an error.
+    pub fn has_io_error(&self) -> bool {
+        self.state == "io-error"
+    }
+
     /// Memory that it has now, MiB.
     pub fn memory_now_mib(&self) -> u64 {
         self.memory_mib.saturating_sub(self.balloon_mib)

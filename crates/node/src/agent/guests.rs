@@ -89,6 +89,7 @@ impl Agent {
         self.route(spec, run).await?;
         if !paused {
             driver.resume(&name).await.map_err(hypervisor_failed)?;
+            super::nics::announce(driver, spec.clone(), name);
         }
         Ok(())
     }
@@ -139,7 +140,11 @@ impl Agent {
     /// Ends what was just made of a run that was ordered to end while it was being made. It has not run yet.
     pub(super) async fn unless_over(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
         let Err(over) = self.over.check(spec, run) else { return Ok(()) };
-        self.hypervisor(&spec.hypervisor)?.destroy(&run_name(run)).await.map_err(hypervisor_failed)?;
+        let driver = self.hypervisor(&spec.hypervisor)?;
+        driver.destroy(&run_name(run)).await.map_err(hypervisor_failed)?;
+        if !driver.list().await.iter().any(|other| other.instance == spec.name) {
+            self.remove_taps(&spec.id.to_string()).await?;
+        }
         Err(over)
     }
 

@@ -114,6 +114,13 @@ impl Agent {
         for name in &request.bridges {
             if !bridge::exists(&net, name).await.unwrap_or(false) {
                 missing.push(name.as_str());
+            } else if let Ok(Some(delay)) = bridge::stp_delay(&net, name).await {
+                let text = format!(
+                    "bridge {name} runs STP: a guest has no network for {} s after a start or a takeover, and a migration \
+                     waits as long. If the bridge has a single uplink, switch STP off",
+                    delay.as_secs()
+                );
+                node("ENODENET", text, true);
             }
         }
         if !missing.is_empty() {

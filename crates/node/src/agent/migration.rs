@@ -87,7 +87,7 @@ impl Agent {
         }))
     }
 
-    /// Makes the destination. A second call for the same run finds it made.
+    /// Makes the destination, and waits until its bridges would pass the guest's frames. A second call for the same run finds it made.
     pub(super) async fn receive(
         &self,
         spec: &InstanceSpec,
@@ -97,7 +97,7 @@ impl Agent {
     ) -> Result<(), Failure> {
         let _turn = self.making.take(run).await;
         if self.live_state(&spec.hypervisor, run).await?.is_some() {
-            return Ok(());
+            return nics::wait_until_forwarding(spec).await;
         }
         self.over.check(spec, run)?;
         let mut destination = self.machine(spec, run, Exporting::Standby).await?;
@@ -106,7 +106,8 @@ impl Agent {
         tracing::info!(instance = spec.name, %run, %migration, "waits for the memory of a guest");
         let made = self.hypervisor(&spec.hypervisor)?.start_incoming(&destination).await.map_err(hypervisor_failed)?;
         self.unless_over(spec, run).await?;
-        self.before_it_runs(run, made.carrier).await
+        self.before_it_runs(run, made.carrier).await?;
+        nics::wait_until_forwarding(spec).await
     }
 
     /// How far the sending is, when it has ended or after that time.

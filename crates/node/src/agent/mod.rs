@@ -22,6 +22,7 @@ mod replicas;
 mod resources;
 mod shutdown;
 mod systems;
+pub(crate) mod upkeep;
 mod volumes;
 mod zeroing;
 

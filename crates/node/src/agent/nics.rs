@@ -1,17 +1,18 @@
 //! The node's ends of guests' network interfaces: made, and moved here by a migration.
 
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
-use hypervisor::{NicModel, NicPort, NicSpec};
+use hypervisor::{Hypervisor, LiveState, NicModel, NicPort, NicSpec};
 use jobs::agent::{Hardware, InstanceSpec, NicRef};
 use model::params::Vlans;
 use model::{InstanceId, Params, RunId};
 use network::attachment::{Attachment, MAIN_TABLE};
-use network::{Netlink, steer, tap};
+use network::{Netlink, bridge, steer, tap};
 use opcodes::{ErrorCode, Failure};
 
-use super::Agent;
 use super::machine::{is_xen, number, text};
+use super::{Agent, hypervisor_failed};
 
 /// Where an interface leads.
 pub(super) fn attachment(nic: &NicRef) -> Result<Attachment, Failure> {
@@ -91,6 +92,31 @@ pub(super) async fn hold(spec: &InstanceSpec) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Waits until STP lets all of a guest's taps forward.
+pub(super) async fn wait_until_forwarding(spec: &InstanceSpec) -> Result<(), Failure> {
+    for nic in spec.nics.iter().filter(|_| has_taps(spec)) {
+        bridge::wait_until_forwarding(&netlink()?, &tap_of(spec.id, nic)).await.map_err(network_failed)?;
+    }
+    Ok(())
+}
+
+/// Tells the switches where a guest that was just started is, in the background: they may know it on another node, and it may
+/// send nothing itself for a long time.
+pub(super) fn announce(driver: Arc<dyn Hypervisor>, spec: InstanceSpec, run: String) {
+    tokio::spawn(async move {
+        let announced = async {
+            wait_until_forwarding(&spec).await?;
+            if driver.list().await.iter().any(|it| it.run == run && it.state == LiveState::Running) {
+                driver.announce(&run).await.map_err(hypervisor_failed)?;
+            }
+            Ok::<(), Failure>(())
+        };
+        if let Err(failure) = announced.await {
+            tracing::warn!(instance = spec.name, %failure, "the guest could not be announced");
+        }
+    });
 }
 
 impl Agent {

@@ -101,6 +101,10 @@ fn owned(state: &State, known: &Known, instance: &Instance, owner: NodeLife) -> 
     };
     match facts.instances.iter().find(|live| Some(live.run) == instance.run) {
         Some(live) if live.state == "running" => format!("{name} runs on {node}{run}."),
+        Some(live) if live.has_io_error() => format!(
+            "{name} is paused on {node}{run} after an I/O error: its storage is full or failing. It resumes by itself when that \
+             is repaired."
+        ),
         Some(live) => format!("{name} is on {node}{run}, but its guest does not go on: it is {}.", live.state),
         None if instance.want == AdminState::Up => {
             format!(

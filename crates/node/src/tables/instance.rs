@@ -85,6 +85,7 @@ impl<'a> Sighting<'a> {
             (Sighting::Offline, _) => "ERROR_nodeoffline",
             (Sighting::NoAnswer, _) => "ERROR_nodedown",
             (Sighting::Elsewhere(..), _) => "ERROR_wrongnode",
+            (Sighting::Running(run), AdminState::Up) if run.has_io_error() => "ERROR_ioerror",
             (Sighting::Running(_), AdminState::Up) => "running",
             (Sighting::Running(_), AdminState::Down | AdminState::Offline) => "ERROR_up",
             (Sighting::Gone, AdminState::Up) => "ERROR_down",
@@ -280,6 +281,7 @@ mod tests {
         // another run of the same name on its node is not it
         assert_eq!(status_of(|_, live| runs_of(live, 1)[0].run = RunId(77)).0, "ERROR_down");
         assert_eq!(status_of(|_, live| runs_of(live, 1)[0].state = "paused".into()).0, "running");
+        assert_eq!(status_of(|_, live| runs_of(live, 1)[0].state = "io-error".into()).0, "ERROR_ioerror");
         assert_eq!(status_of(|_, live| runs_of(live, 1)[0].state = "crashed".into()), ("ERROR_down".into(), none));
         let moved = status_of(|_, live| {
             let run = runs_of(live, 1).remove(0);

@@ -54,6 +54,7 @@ fn run_state(state: &State, instance: &Instance, sighting: Option<Sighting<'_>>)
         // As with an offline node in Ganeti: there is nothing but what is configured.
         None | Some(Sighting::Offline) => return configured,
         Some(Sighting::Running(run)) if run.state == "running" => "up".to_owned(),
+        Some(Sighting::Running(run)) if run.has_io_error() => "up (io-error: paused until its disk works)".to_owned(),
         Some(Sighting::Running(run)) => format!("up ({})", run.state),
         Some(Sighting::Elsewhere(node, _)) => format!("up on node {}, not its primary", state.node_name(node)),
         Some(Sighting::Gone) => "down".to_owned(),
@@ -267,6 +268,8 @@ mod tests {
                 "    migration_bandwidth: default (0)",
                 "    migration_caps: default ()",
                 "    migration_downtime: default (20)",
+                "    migration_max_downtime: default (2000)",
+                "    migration_throttle: default (True)",
                 "    nic_type: default (paravirtual)",
                 "    reboot_behavior: default (reboot)",
                 "    root_path: default (/dev/vda1)",

@@ -57,6 +57,13 @@ pub(super) async fn instance_status(
                         "has ft=on, but no other node stores its checkpoints now: a takeover would boot it".into();
                     report.warning("EINSTANCENOCHECKPOINT", "instance", &instance.name, text).await?;
                 }
+                if runs.is_some_and(|live| live.has_io_error()) {
+                    let text = format!(
+                        "is paused after an I/O error: its storage on node {node} is full or failing. It resumes by itself when \
+                         that is repaired"
+                    );
+                    report.error("EINSTANCEFAULTYDISK", "instance", &instance.name, text).await?;
+                }
                 if wanted && runs.is_none() {
                     let text = format!("instance not running on its primary node {node}");
                     report.error("EINSTANCEDOWN", "instance", &instance.name, text).await?;

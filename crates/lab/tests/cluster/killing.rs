@@ -1,0 +1,87 @@
+//! `gnt-job cancel --kill` ends work that would go on for an hour, and a migration of a busy guest ends by itself.
+
+use std::time::Instant;
+
+use lab::Guests;
+use lab::probe::Continuity;
+
+use crate::support::*;
+
+/// Submits a command as a job, waits until `begun` holds for its log, and kills it.
+#[track_caller]
+fn kill(cluster: &Cluster, command: &str, rest: &str, begun: impl Fn(&str) -> bool) {
+    let said = cluster.ok("node01", &format!("{command} --submit {rest}"));
+    let job = said.split_whitespace().last().expect("a job ID");
+    eventually(&format!("'{command}' is at work"), || begun(&cluster.ok("node01", &format!("gnt-job info {job}"))));
+    let killed = Instant::now();
+    cluster.ok("node01", &format!("gnt-job cancel --kill {job}"));
+    cluster.refused("node01", &format!("gnt-job wait {job}"), 1, &["was ended by request"]);
+    println!("'{command}' ended {:?} after it was killed", killed.elapsed());
+}
+
+/// A guest on node02 that rewrites 20 MiB of its memory without a pause.
+fn busy_guest(cluster: &Cluster, hvparams: &str) -> Continuity {
+    cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip=10.0.0.10 -n node02:node01 vm1"));
+    let guest = Continuity::start(&cluster.client().unwrap(), [10, 0, 0, 10].into()).unwrap();
+    guest.wait(1, PATIENCE).unwrap();
+    cluster.in_console("node02", "vm1", "dd if=/dev/urandom of=/dev/null bs=20M &", "20M &");
+    cluster.ok("node01", &format!("gnt-instance modify -H {hvparams} vm1"));
+    guest
+}
+
+#[track_caller]
+fn assert_goes_on(cluster: &Cluster, guest: Continuity, home: &str) {
+    guest.wait(1, PATIENCE).unwrap();
+    assert_eq!(guest.finish().broken(), None);
+    assert_eq!(cluster.homes("vm1"), [home]);
+}
+
+#[test]
+fn a_killed_job_stops_its_script_its_migration_or_its_wait_for_a_shutdown() {
+    let cluster = formed(2, true);
+    let sleeps = || cluster.run("node02", "pgrep -x -f 'sleep 3600'").status.success();
+    let script = "printf '#!/bin/sh\\nsleep 3600; true\\n'";
+
+    let [_, systems] = Guests::find().unwrap().daemon_options();
+    let create = format!("{systems}/busybox/create");
+    cluster.ok("node02", &format!("{script} >/run/slow && chmod +x /run/slow && mount --bind /run/slow {create}"));
+    kill(&cluster, ADD_MIRRORED, "--no-name-check -n node02:node01 vm1", |_| sleeps());
+    assert!(!sleeps());
+    assert_eq!(cluster.status_of("node01", "vm1"), None);
+    cluster.ok("node02", &format!("umount {create}"));
+
+    cluster.ok("node02", "mkdir -p /run/hooks/instance-add-pre.d && cp /run/slow /run/hooks/instance-add-pre.d");
+    kill(&cluster, ADD_FAKE, "-t diskless -n node02 web1", |_| sleeps());
+    eventually("the hook's child is gone", || !sleeps());
+    cluster.ok("node02", "rm -r /run/hooks");
+
+    let guest = busy_guest(&cluster, "migration_bandwidth=1");
+    kill(&cluster, "gnt-instance migrate -f", "vm1", |log| log.contains("MiB remaining") && log.contains("MiB/s"));
+    assert_goes_on(&cluster, guest, "node02");
+
+    // A paused guest does not notice the power button. It must not lose its disks for that.
+    cluster.ok("node01", "gnt-instance shutdown --timeout=0 vm1 && gnt-instance startup --paused vm1");
+    for (command, rest) in [
+        ("gnt-instance shutdown", "--timeout=3600 vm1"),
+        ("gnt-instance failover -f", "--shutdown-timeout=3600 vm1"),
+        ("gnt-instance remove -f", "--ignore-failures --shutdown-timeout=3600 vm1"),
+    ] {
+        kill(&cluster, command, rest, |log| log.contains("Status: running"));
+        assert_eq!(cluster.table("node01", "instance", "name,pnode,status"), [["vm1", "node02", "running"]]);
+    }
+    cluster.assert_whole("node01");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_busy_guest_is_given_up_without_throttling_and_migrates_with_it() {
+        let cluster = formed(2, true);
+        let guest = busy_guest(&cluster, "migration_bandwidth=4,migration_throttle=false,migration_max_downtime=40");
+        cluster.refused("node01", "gnt-instance migrate -f vm1", 1, &["does not converge", "within 40 ms"]);
+        cluster.ok("node01", "gnt-instance modify -H migration_throttle=default,migration_max_downtime=default vm1");
+        println!("{}", cluster.ok("node01", "gnt-instance migrate -f vm1"));
+        assert_goes_on(&cluster, guest, "node01");
+    }
+}

@@ -1,0 +1,65 @@
+//! What guests meet on real servers: a file system that fills up, a bridge with STP, switches that have to learn.
+
+use lab::probe::Continuity;
+
+use crate::support::*;
+
+#[test]
+fn a_guest_that_is_paused_for_a_full_disk_is_shown_so_and_resumes() {
+    let cluster = formed(1, false);
+    let on_node = |line: &str| cluster.ok("node01", line);
+    on_node("mount -t tmpfs -o size=160m none /srv/ganeti/file-storage");
+    let add = ADD.replace("1g", "128m");
+    on_node(&format!("{add} -H kvm:disk_cache=writeback --net 0:ip=10.0.0.10 -n node01 vm1"));
+    let guest = Continuity::start(&cluster.client().unwrap(), [10, 0, 0, 10].into()).unwrap();
+    guest.wait(1, PATIENCE).unwrap();
+
+    let console = "/var/log/cardume/instances/vm1.console";
+    on_node(&format!("head -c 3M /dev/zero >>{console}"));
+    eventually("the console's log is rotated", || cluster.run("node01", &format!("test -s {console}.1")).code() == 0);
+    let fill = "(until ping -c1 -W1 10.0.0.99; do :; done; dd if=/dev/urandom of=/x bs=1M count=8; sync) >/dev/null &";
+    cluster.in_console("node01", "vm1", fill, "null &");
+    let size: u64 = on_node(&format!("stat -c %s {console}")).trim().parse().unwrap();
+    assert!((1..1 << 20).contains(&size), "QEMU goes on at the beginning of the log, not at {size}");
+
+    on_node("cat /dev/zero >/srv/ganeti/file-storage/ballast; ip address add 10.0.0.99/32 dev br0");
+    // Each attempt to resume lets it run for a moment.
+    for (line, words) in [
+        ("gnt-instance list", "ERROR_ioerror"),
+        ("gnt-instance info vm1", "up (io-error"),
+        ("cardume why vm1", "after an I/O error"),
+        ("gnt-cluster verify", "ERROR: instance vm1: is paused after an I/O error"),
+    ] {
+        eventually(&format!("'{line}' says '{words}'"), || cluster.run("node01", line).stdout.contains(words));
+    }
+    on_node("rm /srv/ganeti/file-storage/ballast");
+    guest.wait(10, PATIENCE).unwrap();
+    assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("running"));
+    assert_eq!(guest.finish().broken(), None);
+}
+
+#[test]
+fn under_stp_a_guest_migrates_and_is_announced_after_a_takeover() {
+    let cluster = formed(2, true);
+    let add =
+        "gnt-instance add -t drbd -s 16m -B memory=128 --no-install --no-name-check -H kvm:kernel_path=,initrd_path=";
+    cluster
+        .ok("node01", &format!("{add} --net 0:mac=aa:00:00:12:34:56 -n node01:node02 vm1 && gnt-instance startup vm1"));
+    for node in ["node01", "node02"] {
+        cluster.ok(node, "ip link set br0 type bridge forward_delay 200 stp_state 1");
+    }
+    let verify = cluster.ok("node01", "gnt-cluster verify");
+    assert!(verify.contains("WARNING: node node02: bridge br0 runs STP: a guest has no network for 4 s"), "{verify}");
+    cluster.ok("node01", "gnt-instance migrate -f vm1");
+    assert_eq!(cluster.homes("vm1"), ["node02"]);
+
+    // A guest without an operating system sends no reverse ARP itself.
+    cluster.wait_for_sync("node01");
+    cluster.kill("node02").unwrap();
+    let listen = "import socket; \
+                  s = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(0x8035)); \
+                  print('heard', s.recv(99)[6:12].hex())";
+    let mut client = cluster.client().unwrap().command(["/usr/bin/python3", "-c", listen]).pty().unwrap();
+    client.read_until("heard aa0000123456", PATIENCE).unwrap();
+    assert_eq!(cluster.homes("vm1"), ["node01"]);
+}

@@ -1,0 +1,67 @@
+//! Periodic work for the guests that run here: resuming those that a disk error has paused, and capping their logs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hypervisor::{Hypervisor, LiveState, Running};
+use model::RunId;
+use opcodes::Failure;
+
+use super::{hypervisor_failed, run_number};
+use crate::member::Member;
+
+/// How often a guest that is paused for a disk error is resumed, which repeats the requests that failed.
+const RESUME_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the sizes of the logs are checked.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs while this node is a member.
+pub(crate) async fn run(member: Arc<Member>) {
+    tokio::join!(resume_guests(&member), cap_logs(&member));
+}
+
+async fn cap_logs(member: &Member) {
+    loop {
+        let dir = member.config.log_dir.join("instances");
+        // It reports its own errors.
+        let _ = tokio::task::spawn_blocking(move || hypervisor::cap_logs(&dir)).await;
+        tokio::time::sleep(LOG_INTERVAL).await;
+    }
+}
+
+async fn resume_guests(member: &Member) {
+    let mut reported = BTreeSet::new();
+    loop {
+        tokio::time::sleep(RESUME_INTERVAL).await;
+        let mut paused = BTreeSet::new();
+        for driver in member.agent.hypervisors.values() {
+            for guest in driver.list().await.iter().filter(|guest| guest.state == LiveState::IoError) {
+                let Some(run) = run_number(&guest.run) else { continue };
+                paused.insert(run);
+                if !reported.contains(&run) {
+                    tracing::warn!(instance = guest.instance, %run, "paused after an I/O error; retrying until the disk works");
+                }
+                if let Err(failure) = resume(member, driver.as_ref(), guest, run).await {
+                    tracing::debug!(instance = guest.instance, %failure, "it can't be resumed now");
+                }
+            }
+        }
+        reported = paused;
+    }
+}
+
+async fn resume(member: &Member, driver: &dyn Hypervisor, guest: &Running, run: RunId) -> Result<(), Failure> {
+    member.agent.before_it_runs(run, guest.carrier.clone()).await?;
+    // After the wait for the lease: a migration that has begun meanwhile decides where the guest goes on.
+    let state = member.state();
+    let is_ours = state.instance_by_name(&guest.instance).is_some_and(|instance| {
+        instance.run == Some(run)
+            && instance.migration.is_none()
+            && instance.owner.is_some_and(|it| Some(it) == member.life())
+    });
+    if is_ours {
+        driver.resume(&guest.run).await.map_err(hypervisor_failed)?;
+    }
+    Ok(())
+}
