@@ -72,6 +72,33 @@ fn a_killed_job_stops_its_script_its_migration_or_its_wait_for_a_shutdown() {
     cluster.assert_whole("node01");
 }
 
+#[test]
+fn a_killed_export_stops_copying_and_leaves_nothing() {
+    let cluster = formed(2, true);
+    cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node02 web1"));
+    cluster.ok("node02", "head -c 8M /dev/urandom | dd of=$(find /srv/ganeti/file-storage -type f) conv=notrunc bs=1M");
+    let files = |node| cluster.run(node, "find /srv/ganeti/export -type f").stdout;
+
+    // The node never finishes this copy by itself.
+    let hold = cluster.hold_at("node02", "node.copy_disk.before").unwrap();
+    kill(&cluster, "gnt-backup export", "-n node01 web1", |_| hold.reached(PATIENCE, None));
+    drop(hold);
+
+    // On its way to the other node. The job is held until it has been killed.
+    let hold = cluster.hold_at("node01", "master.write_file.after").unwrap();
+    let mut export = cluster.at("node01").command(["gnt-backup", "export", "-n", "node01", "web1"]).spawn().unwrap();
+    assert!(hold.reached(PATIENCE, Some(&mut export)));
+    assert!(files("node01").contains("/."), "an unfinished copy is a hidden file");
+    cluster.ok("node01", "gnt-job cancel --kill $(gnt-job list --running --no-headers -o id)");
+    drop(hold);
+    let said = export.finish(PATIENCE).unwrap();
+    assert!(said.stderr.contains("was ended by request"), "{}{}", said.stdout, said.stderr);
+
+    assert_eq!([files("node01"), files("node02")], ["", ""]);
+    assert_eq!(cluster.status_of("node01", "web1").as_deref(), Some("running"));
+    cluster.assert_whole("node01");
+}
+
 mod long {
     use super::*;
 
