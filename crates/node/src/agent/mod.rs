@@ -83,6 +83,10 @@ pub struct Agent {
 impl Agent {
     /// The hypervisors of this node, which have not adopted their guests yet.
     pub(crate) async fn drivers(config: &Config) -> Result<Vec<Arc<dyn Hypervisor>>, Failure> {
+        Ok(Self::qemu_and_drivers(config).await?.1)
+    }
+
+    async fn qemu_and_drivers(config: &Config) -> Result<(Arc<Qemu>, Vec<Arc<dyn Hypervisor>>), Failure> {
         let (uid, gid) = config.qemu_user;
         let qemu = Qemu::new(QemuConfig {
             binary: config.qemu.clone(),
@@ -110,7 +114,7 @@ impl Agent {
             drivers
                 .extend([Arc::new(Xen::pvm(of("xen-pvm"))) as Arc<dyn Hypervisor>, Arc::new(Xen::hvm(of("xen-hvm")))]);
         }
-        Ok(drivers)
+        Ok((qemu, drivers))
     }
 
     /// Gets to work: guests that an earlier daemon started are taken over.
@@ -118,7 +122,7 @@ impl Agent {
         // First of all: taking guests over may last, and the guard waits for a sign of life.
         let guard = GuardLink::start(&config.run_dir, ha::Times::default());
         let arming = Arc::new(Arming::new(&config.state_dir));
-        let drivers = Self::drivers(&config).await?;
+        let (qemu, drivers) = Self::qemu_and_drivers(&config).await?;
         let hypervisors: BTreeMap<_, _> = drivers.into_iter().map(|driver| (driver.name(), driver)).collect();
         let mut standbys = BTreeMap::new();
         for (name, driver) in &hypervisors {
