@@ -29,6 +29,7 @@ mod reasons;
 mod recovery;
 mod shutdown;
 mod site;
+mod storage;
 mod support;
 mod takeover;
 mod upgrade;

@@ -15,6 +15,10 @@ fn plain(cluster: &Cluster) {
     cluster.ok("node01", &format!("{add} -s 64m -o busybox+default vm2"));
     let disk = volumes(cluster, "node01");
     assert!(disk.len() == 1 && disk[0].ends_with(".disk"), "{disk:?}");
+    // On node01 udev makes the links, which are relative then. node02 has no udev.
+    let udev = |node| cluster.ok(node, "lvmconfig activation/udev_sync activation/udev_rules").replace('\n', " ");
+    assert_eq!([udev("node01"), udev("node02")], ["udev_sync=1 udev_rules=1 ", "udev_sync=0 udev_rules=0 "]);
+    assert!(cluster.ok("node01", "readlink /dev/xenvg/*").starts_with("../dm-"));
     assert!(cluster.ok("node01", "lvs --noheadings -o lv_tags xenvg").contains("cardume,vm2"));
     cluster.ok("node01", "gnt-instance grow-disk vm2 0 36m");
     assert_eq!(cluster.ok("node01", "lvs --noheadings --units m --nosuffix -o lv_size xenvg").trim(), "100.00");
@@ -46,6 +50,18 @@ fn plain(cluster: &Cluster) {
         cluster.ok("node01", &format!("gnt-instance remove -f {name}"));
     }
     assert_eq!(volumes(cluster, "node01"), Vec::<String>::new());
+}
+
+/// Replicas of the built-in mirror, on volumes that held something else before.
+fn mirrored(cluster: &Cluster) {
+    let dirty =
+        "lvcreate --yes -Wn -Zn -L 64m -n old xenvg && yes | head -c 64M >/dev/xenvg/old && lvremove --yes xenvg/old";
+    cluster.ok("node01", dirty);
+    cluster.ok("witness", "gnt-instance add -t drbd -s 30m -H fake -o none --no-install -n node01:node02 vm2");
+    cluster.ok("witness", "gnt-instance grow-disk vm2 0 30m");
+    cluster.ok("node01", "cmp -n 60M /dev/zero /dev/xenvg/*.replica");
+    cluster.ok("witness", "gnt-instance remove -f vm2");
+    assert_eq!([volumes(cluster, "node01").len(), volumes(cluster, "node02").len()], [0, 0]);
 }
 
 /// Gives a node's group `/dev/loop5`.
@@ -138,6 +154,7 @@ fn somebody_splits_the_brain(cluster: &Cluster) {
 fn volumes_of_the_kernels_drbd_move_outlive_a_node_and_keep_a_second_history_until_it_is_given_up() {
     let cluster = emulated(false);
     plain(&cluster);
+    mirrored(&cluster);
     devices(&cluster);
     vlans(&cluster);
     let write = |node, word| cluster.ok(node, &format!("echo {word} | dd of=/dev/drbd0 bs=4k conv=sync,fsync"));

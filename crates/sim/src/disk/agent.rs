@@ -328,6 +328,7 @@ pub fn told(world: &mut World, node: usize, notice: &Notice) {
                 world.changed();
             }
         }
+        (Notice::MediumRecovered, _) => world.after(1_000, Ev::Reopen(node)),
         (Notice::Quiesced { migration, .. }, Doing::Migration { id, run, from, to, give_up_at, .. })
             if *migration == id && node == from =>
         {

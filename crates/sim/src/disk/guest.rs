@@ -112,6 +112,14 @@ pub fn write(world: &mut World, unit: u64) {
     by_command(world, Asked::Write(range, stamp, begun, false));
 }
 
+/// One write of zeroes to one unit, by command of a scenario.
+#[cfg(test)]
+pub fn zero(world: &mut World, unit: u64) {
+    let range = Range::new(bytes(unit), bytes(1));
+    let begun = world.oracle.begin(units(range), 0);
+    by_command(world, Asked::Write(range, 0, begun, false));
+}
+
 /// One flush, by command of a scenario.
 #[cfg(test)]
 pub fn flush(world: &mut World) {

@@ -42,6 +42,8 @@ pub struct Plan {
     pub mode: MirrorMode,
     /// In manual mode, a primary that has lost its peer and the log goes on alone.
     pub continue_alone: bool,
+    /// Bytes of writes that may be under way at once.
+    pub max_write_bytes: u64,
     /// Whether everything that happens is printed.
     pub trace: bool,
     /// A rule to leave out.
@@ -58,6 +60,7 @@ impl Plan {
             faults_ms: 6_000,
             mode: MirrorMode::Strict,
             continue_alone: true,
+            max_write_bytes: 64 << 20,
             trace: false,
             #[cfg(feature = "mutants")]
             mutant: None,

@@ -41,6 +41,8 @@ pub struct Node {
     pub pending: BTreeMap<IoId, Pending>,
     /// Every I/O of the medium fails.
     pub broken: bool,
+    /// The medium ends no I/O for now.
+    pub stalled: bool,
     /// Bitmaps don't get to the medium yet.
     pub holds_marks: bool,
     /// What the medium does not end yet.
@@ -115,6 +117,7 @@ impl World {
             },
             copy_bytes: 8192,
             max_writes: 8,
+            max_write_bytes: self.plan.max_write_bytes,
             max_span: 32,
             t_reconnect_ms: 30,
             flap_joins: 1_000,
@@ -203,7 +206,7 @@ impl World {
             return;
         }
         let holds_marks = node.holds_marks && matches!(node.pending.get(&id), Some(Pending::Marks(_)));
-        if holds_marks || node.held.contains(&id) {
+        if holds_marks || node.stalled || node.held.contains(&id) {
             return self.after(1_000, Ev::Io(index, start, id));
         }
         let Some(pending) = node.pending.remove(&id) else { return };

@@ -2,6 +2,7 @@
 
 mod alone;
 mod differences;
+mod media;
 mod stuck;
 
 use mirror::engine::{Event, Mutant, PeerStatus, Replica, RoleStatus, Status};

@@ -45,6 +45,8 @@ pub enum Ev {
     Agent,
     Fault,
     Restart(usize),
+    /// A replica is closed and opened again, which for the protocol is a restart of its daemon.
+    Reopen(usize),
     Boot(usize),
     Heal(usize, usize),
     LogBack,
@@ -108,6 +110,7 @@ impl World {
                 boot_record: None,
                 pending: BTreeMap::new(),
                 broken: false,
+                stalled: false,
                 holds_marks: false,
                 held: BTreeSet::new(),
                 relaxed: false,
@@ -284,6 +287,10 @@ impl World {
             Ev::Agent => crate::disk::agent::act(self),
             Ev::Fault => crate::disk::faults::act(self),
             Ev::Restart(node) => self.start_daemon(node),
+            Ev::Reopen(node) => {
+                self.kill_daemon(node);
+                self.start_daemon(node);
+            }
             Ev::Boot(node) => self.boot(node),
             Ev::Heal(from, to) => self.heal_cut(from, to),
             Ev::Strike(node, other) => crate::disk::faults::strike(self, node, other),

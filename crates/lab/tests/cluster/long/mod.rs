@@ -1,6 +1,7 @@
 //! Modules whose tests all belong to `make test-long`.
 
 mod losses;
+mod slow_volumes;
 pub mod systems;
 mod third;
 mod torture;

@@ -67,3 +67,34 @@ fn an_instance_on_a_shared_folder_moves_and_waits_for_proof_that_its_node_is_off
     println!("{}", off.text);
     vigil.is_sound();
 }
+
+/// A file stands for the watchdog, and a process for an NFS server that keeps the dead node's lock.
+#[test]
+fn a_takeover_counts_on_the_watchdog_after_a_restart_and_waits_for_the_lock() {
+    let cluster = up_configured(2, true, |config| config.daemon.push("--watchdog=/run/watchdog".into()));
+    cluster.ok("node02", "touch /run/watchdog");
+    let cluster = form(cluster, &["--lease=10000", "--shared-file-storage-dir=/srv/ganeti/shared-file-storage"]);
+    let ok = |line: &str| cluster.ok("node01", line);
+    let log = |node: &str| std::fs::read_to_string(cluster.at(node).daemon_log()).unwrap();
+    eventually("the watchdog is known", || ok("cardume ha status").contains("watchdog, 10 s"));
+    cluster.wait_for_arming("node01").unwrap();
+    ok("gnt-instance add -t sharedfile -s 16m -o none --no-install --no-nics -B memory=128 -n node02 --no-start vm1");
+    ok("gnt-instance startup vm1");
+
+    let guard = cluster.at("node02").pid_of(&lab::Part::Guard).unwrap().expect("it has a guard");
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(guard), nix::sys::signal::Signal::SIGTERM).unwrap();
+    eventually("the next guard has a lease", || log("node02").matches("this node has a lease").count() >= 2);
+    assert_eq!(log("node01").matches("feeds another watchdog").count(), 1);
+
+    // Byte 101 is QEMU's "I write to this image".
+    let lock = "import fcntl, glob, time; f = open(glob.glob('/srv/ganeti/shared-file-storage/vm1/*')[0]); \
+                fcntl.lockf(f, fcntl.LOCK_SH, 1, 101); print('held', flush=True); time.sleep(600)";
+    let mut server = cluster.at("witness").command(["/usr/bin/python3", "-c", lock]).pty().unwrap();
+    server.read_until("held", PATIENCE).unwrap();
+    cluster.kill("node02").unwrap();
+    eventually("three starts have met the lock", || log("node01").matches("is still locked").count() >= 3);
+    drop(server);
+    eventually("it runs on node01", || cluster.status_of("node01", "vm1").as_deref() == Some("running"));
+    let why = ok("cardume why vm1");
+    assert!(!why.contains("lock") && cluster.homes("vm1") == ["node01"], "{why}");
+}

@@ -1,0 +1,50 @@
+//! Replicas on logical volumes that take longer to zero than a call to a node may. `lvm.sh` stands in for LVM, which needs a
+//! kernel with device-mapper; `volumes.rs` has the real one.
+
+use std::time::Duration;
+
+use lab::{DiskFault, DiskFaults};
+
+use crate::support::*;
+
+#[test]
+fn a_slow_volume_is_created_and_grown_with_progress_and_can_be_cancelled() {
+    let cluster = up_configured(2, true, |config| config.faulty_disks = true);
+    for node in ["node01", "node02"] {
+        let script = include_str!("lvm.sh");
+        let private = "mount -t tmpfs none /dev/shm && mount -t tmpfs none /usr/local/sbin && cd /usr/local/sbin";
+        let links = "for name in vgs lvs lvcreate lvextend lvremove lvchange; do ln -s lvm $name; done";
+        cluster.ok(node, &format!("{private} && cat >lvm <<'END' && chmod +x lvm && {links}\n{script}END"));
+    }
+    let cluster = form(cluster, &["--lease=10000", "--vg-name=shm"]);
+    let ok = |line: &str| cluster.ok("node01", line);
+    // 16 MiB in 300 ms: 2 GiB take 38 s.
+    let write = Some(DiskFault::Slow(Duration::from_millis(300)));
+    cluster.set_disk("node02", DiskFaults { write, only_replicas: true, ..DiskFaults::default() }).unwrap();
+    let add = format!("{ADD_FAKE} -t drbd -n node01:node02 --no-start");
+    let cancel = |line: &str| {
+        let job = ok(&format!("{line} --submit")).trim().replace("JobID: ", "");
+        eventually("progress", || ok(&format!("gnt-job info {job}")).contains("on node02: "));
+        ok(&format!("gnt-job cancel --kill {job}"));
+        cluster.refused("node01", &format!("gnt-job wait {job}"), 1, &["was ended by request"]);
+    };
+
+    cancel(&format!("{add} -s 4g vm1"));
+    for node in ["node01", "node02"] {
+        assert_eq!(cluster.ok(node, "ls -A /dev/shm /run/cardume/zeroing | grep -c . "), "2\n", "something is left");
+    }
+
+    let said = ok(&format!("{add} -s 2g vm1"));
+    assert!(said.matches("% zeroed").count() >= 3, "{said}");
+    cluster.ok("node02", "cmp -n 2G /dev/zero /dev/shm/*.replica");
+
+    cluster.ok("node02", "echo data | dd bs=1M seek=2047 conv=notrunc of=$(echo /dev/shm/*.replica)");
+    // The volume stays extended, and the next growth may be smaller.
+    cancel("gnt-instance grow-disk vm1 0 2g");
+    assert_eq!(cluster.table("node01", "instance", "disk.sizes"), [["2048"]]);
+    ok("gnt-instance grow-disk vm1 0 1g");
+    for node in ["node01", "node02"] {
+        cluster.ok(node, "cmp -n 1G -i 0:2G /dev/zero /dev/shm/*.replica");
+    }
+    assert_eq!(cluster.ok("node02", "dd bs=1M skip=2047 count=1 if=$(echo /dev/shm/*.replica) | head -n 1"), "data\n");
+}

@@ -1,0 +1,170 @@
+//! Media that are slow (S7, W8), can't be opened (O6), or hold wrong data (R3).
+
+use mirror::engine::{Event, Mutant, VerifyStatus};
+use mirror::keeper::can_move;
+use model::{Command, MirrorMode};
+
+use super::{empty_windows, goes_on, plan, quiet, rest, start_on, status};
+use crate::disk::log::{DISK, INSTANCE, node_id, rid};
+use crate::disk::world::World;
+use crate::disk::{Fault, Plan, guest};
+
+fn serving(plan: Plan, mutant: Option<Mutant>) -> (World, usize) {
+    let mut world = World::quiet(Plan { mutant: mutant.map(Fault::Engine), ..plan });
+    world.run_until("service", |world| world.guest.done() > 30);
+    let owner = world.owner().expect("somebody serves");
+    (world, owner)
+}
+
+/// The media of these nodes answer nothing until `t_disk` has failed them.
+fn stall(world: &mut World, nodes: &[usize]) {
+    nodes.iter().for_each(|node| world.nodes[*node].stalled = true);
+    world.run_until("the timeouts", |world| nodes.iter().all(|node| status(world, *node).failed));
+    world.run_for(2_000);
+    nodes.iter().for_each(|node| world.nodes[*node].stalled = false);
+}
+
+fn all_media_are_slow_at_once(mutant: Option<Mutant>) {
+    let (mut world, _) = serving(plan(2), mutant);
+    rest(&mut world);
+    guest::flush(&mut world);
+    let run = world.guest.run;
+    stall(&mut world, &[0, 1]);
+    world.guest.paused = false;
+    goes_on(&mut world);
+    assert_eq!(world.guest.run, run);
+    world.finish();
+}
+
+#[test]
+fn a_guest_goes_on_after_all_media_were_slow() {
+    all_media_are_slow_at_once(None);
+}
+
+#[test]
+#[should_panic(expected = "service did not come to be")]
+fn it_does_not_if_slow_replicas_stay_failed() {
+    all_media_are_slow_at_once(Some(Mutant::SlowFailsForGood));
+}
+
+#[test]
+fn the_last_member_comes_back_after_it_was_slow() {
+    for last_is_primary in [true, false] {
+        let (mut world, owner) = quiet(2, MirrorMode::Strict);
+        let last = if last_is_primary { owner } else { 1 - owner };
+        world.nodes[1 - last].broken = true;
+        goes_on(&mut world);
+        assert_eq!(world.log.mirror().in_sync(), [rid(last)].into());
+        let run = world.guest.run;
+        stall(&mut world, &[last]);
+        goes_on(&mut world);
+        assert_eq!(world.guest.run, run);
+    }
+}
+
+/// Whether a replica is reopened whose slow sync ends with an error.
+fn is_reopened_after_an_error(mutant: Option<Mutant>) -> bool {
+    let (mut world, owner) = serving(plan(2), mutant);
+    let other = 1 - owner;
+    rest(&mut world);
+    guest::flush(&mut world);
+    let start = world.nodes[other].start;
+    stall(&mut world, &[other]);
+    world.nodes[other].broken = true;
+    world.run_for(1_000);
+    world.nodes[other].start > start
+}
+
+#[test]
+fn a_slow_sync_that_fails_is_never_repeated() {
+    assert!(!is_reopened_after_an_error(None));
+    assert!(is_reopened_after_an_error(Some(Mutant::ReopenAfterError)));
+}
+
+#[test]
+fn zeroes_count_against_the_bytes_under_way() {
+    let under_way = |mutant| {
+        let (mut world, owner) = serving(Plan { max_write_bytes: 4096, ..plan(2) }, mutant);
+        rest(&mut world);
+        (0..6).for_each(|unit| guest::zero(&mut world, unit));
+        let writes = status(&world, owner).writes;
+        world.finish();
+        writes
+    };
+    assert_eq!((under_way(None), under_way(Some(Mutant::ZeroesNotCounted))), (2, 6));
+}
+
+/// Two of three replicas have the same wrong block, the primary's among them. Whether all are right after a repair.
+fn is_repaired_from_the_third(mutant: Option<Mutant>) -> bool {
+    let (mut world, owner) = serving(plan(3), mutant);
+    // The one that is the last choice as a source.
+    let good = if owner == 2 { 1 } else { 2 };
+    rest(&mut world);
+    let right = world.nodes[good].medium.cache[5];
+    for node in (0..3).filter(|node| *node != good) {
+        world.nodes[node].medium.cache[5] = 0xbad;
+    }
+    world.forced = true;
+    world.tell(owner, Event::RepairFrom(rid(good)));
+    let found = |world: &World| status(world, owner).verify.unwrap_or_default();
+    world.run_until("the repair", |world| found(world).finished);
+    let VerifyStatus { differing, unchecked_bytes, .. } = found(&world);
+    assert_eq!((differing, unchecked_bytes), (vec![(8192, 4096)], 0));
+    world.nodes.iter().all(|node| node.medium.cache[5] == right && node.medium.durable[5] == right)
+}
+
+#[test]
+fn a_repair_copies_from_the_named_replica_alone() {
+    assert!(is_repaired_from_the_third(None));
+    assert!(!is_repaired_from_the_third(Some(Mutant::RepairFromAnyMember)));
+}
+
+#[test]
+fn a_repair_whose_source_is_lost_overwrites_nothing() {
+    let (mut world, owner) = quiet(3, MirrorMode::Strict);
+    let (third, source) = ((owner + 1) % 3, (owner + 2) % 3);
+    rest(&mut world);
+    let right = std::mem::replace(&mut world.nodes[owner].medium.cache[5], 0xbad);
+    world.forced = true;
+    world.cut_both(owner, source);
+    // It stays a member: towards one that has left, the damage would count as a violation of I5.
+    world.log_down = true;
+    world.tell(owner, Event::RepairFrom(rid(source)));
+    world.run_for(5_000);
+    assert!(status(&world, owner).verify.is_some_and(|verify| verify.unchecked_bytes > 0));
+    assert_eq!(world.nodes[third].medium.cache[5], right);
+}
+
+/// O6: the primary's engine is gone in the middle of writes. Its node outdates the replica and gives the disk back.
+#[test]
+fn a_run_whose_replica_cannot_be_opened_is_booted_on_a_member() {
+    let (mut world, owner) = quiet(2, MirrorMode::Strict);
+    let run = world.guest.run;
+    world.kill_daemon(owner);
+    assert!(can_move(&world.log.state, DISK, node_id(owner)));
+    let mirror = world.log.mirror();
+    let (epoch, ver, by) = (mirror.epoch, mirror.ver, mirror.primary.expect("it has one"));
+    world.log.apply(Command::Outdate { disk: DISK, by, epoch, ver, replicas: vec![rid(owner)] }).expect("one stays");
+    guest::stop(&mut world);
+    world.log.apply(Command::Disown { instance: INSTANCE, run, want: None }).expect("it is that run");
+    start_on(&mut world, 1 - owner);
+    world.changed();
+    goes_on(&mut world);
+    world.finish();
+}
+
+/// What O6 must not do: in manual mode the log may name a member that lacks acknowledged writes.
+#[test]
+fn a_replica_that_may_have_gone_on_alone_is_not_given_up() {
+    let (mut world, owner) = quiet(2, MirrorMode::Manual);
+    rest(&mut world);
+    empty_windows(&mut world);
+    world.cut_both(0, 1);
+    world.log_down = true;
+    guest::write(&mut world, 3);
+    world.run_until("the write", |world| world.guest.is_quiet());
+    world.kill_daemon(owner);
+    assert_ne!(world.nodes[0].medium.cache[3], world.nodes[1].medium.cache[3]);
+    assert_eq!(world.log.mirror().in_sync().len(), 2);
+    assert!(!can_move(&world.log.state, DISK, node_id(owner)));
+}
