@@ -26,7 +26,7 @@ pub(crate) struct VerifyArgs {
     #[arg(long)]
     repair: bool,
     /// With --repair: copy from the replicas on this node instead, also to the primary node
-    #[arg(long, value_name = "NODE", requires = "repair")]
+    #[arg(long, value_name = "NODE")]
     from: Option<String>,
     #[command(flatten)]
     job: JobOptions,
@@ -44,6 +44,9 @@ struct Compared {
 impl VerifyArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [instance_name] = usage::exactly("verify", self.args)?;
+        if self.from.is_some() && !self.repair {
+            return Err(Error::message("--from names the source of a repair; give --repair too"));
+        }
         // Never both: an older master ignores `repair_from`, and would copy in the wrong direction.
         let (repair, repair_from) = (self.repair && self.from.is_none(), self.from);
         let op = InstanceVerifyDisks { instance_name: instance_name.clone(), repair, repair_from };

@@ -22,7 +22,7 @@ fn an_export_to_a_shared_directory_survives_and_so_does_an_older_one() {
         write(word);
         ok(&format!("gnt-backup export -n {node} a"));
         assert_eq!(exported(node), format!("a\n2\n{word}\n"));
-        assert_eq!(exported(if node == "node03" { "node01" } else { "node03" }), "");
+        assert_eq!(cluster.ok(if node == "node03" { "node01" } else { "node03" }, "ls -A /srv/ganeti/export"), "");
     }
 
     // It fails while the disk is copied, and while it is sent.
@@ -61,7 +61,7 @@ fn a_rotten_replica_is_repaired_and_a_guest_leaves_one_that_cannot_be_opened() {
     const REPLICA: &str = "/var/lib/cardume/disks/*/*";
     cluster.ok("node02", &format!("echo rot | dd conv=notrunc,fsync bs=4k seek=5 of=$(echo {REPLICA}.data)"));
     cluster.refused("witness", "cardume disk verify --repair --from witness vm1", 1, &["has no replica"]);
-    cluster.refused("witness", "cardume disk verify --from node01 vm1", 2, &["--repair"]);
+    cluster.refused("witness", "cardume disk verify --from node01 vm1", 1, &["give --repair too"]);
     let said = cluster.run("witness", "cardume disk verify --repair --from node01 vm1").stdout;
     assert!(said.contains("4 KiB of 16 MiB differed") && said.contains("copied from node01"), "{said}");
     for node in ["node01", "node02"] {

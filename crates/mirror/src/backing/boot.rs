@@ -64,6 +64,14 @@ impl BootPlace {
         self.directory.join(format!("{rid}.boot"))
     }
 
+    /// What a replica that is not open has noted in this boot; `None` if that can't be read.
+    pub fn read(&self, disk: DiskId, rid: ReplicaId) -> Option<BootRecord> {
+        let (path, identity) = (self.file(rid), identity(self.boot, disk, rid));
+        let (file, mut found) = (File::open(&path).ok()?, vec![0; identity.len()]);
+        file.read_exact_at(&mut found, 0).ok()?;
+        BootFile { file, path }.record().ok().filter(|_| found == identity)
+    }
+
     /// Removes the file of a replica that is not open; one that is not there is no error.
     pub fn remove(&self, rid: ReplicaId) -> Result<(), BackingError> {
         medium::remove(&self.file(rid))

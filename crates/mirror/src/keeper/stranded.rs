@@ -7,6 +7,7 @@ use model::{Command, DiskId, NodeId, RunId, State};
 
 use super::minder::Slot;
 use super::{Keeper, STATUS_TIME, views};
+use crate::engine::BootRecord;
 
 /// How often a release checks whether the replica has been given up.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -20,11 +21,13 @@ pub enum Stranded {
     Unusable(String),
 }
 
-/// Whether the instance of a disk could be booted on another node without the replica on `node`, and lose nothing.
-pub fn can_move(state: &State, disk: DiskId, node: NodeId) -> bool {
+/// Whether the instance of a disk could be booted on another node without the replica on `node`, and lose nothing. `record` is
+/// what that replica has noted in this boot.
+pub fn can_move(state: &State, disk: DiskId, node: NodeId, record: Option<&BootRecord>) -> bool {
     let Some((instance, mirror)) = views::find(state, disk) else { return false };
-    // It may have gone on alone (7.2, 7.5). Only its superblock would tell, and that can't be read.
-    if state.may_write_alone(mirror) && mirror.is_member_on(node) {
+    // Before it goes on alone (7.2, 7.5), a primary begins a bitmap for each member that it leaves behind.
+    let never_alone = record.is_some_and(|it| it.valid && !it.marks.values().any(|marks| mirror.is_member(marks.rid)));
+    if state.may_write_alone(mirror) && mirror.is_member_on(node) && !never_alone {
         return false;
     }
     let has_all = |other| instance.disks.iter().filter_map(|it| it.mirror.as_ref()).all(|it| it.is_member_on(other));
@@ -52,9 +55,11 @@ impl Keeper {
     /// Takes a replica that can't be opened out of the in-sync set, as its engine would have (O5). Returns the run that
     /// waits for it, if that can be booted elsewhere.
     async fn outdate_own(&self, disk: DiskId, slot: &Slot) -> Option<RunId> {
+        let (place, replica) = (self.shared.boot_place.clone(), slot.replica);
+        let record = tokio::task::spawn_blocking(move || place.read(disk, replica)).await.ok()?;
         let waiting = |state: &Arc<State>| {
             let (by, (_, mirror)) = (self.shared.me(state)?, views::find(state, disk)?);
-            let run = views::run_of(mirror, by).filter(|_| can_move(state, disk, by.node))?;
+            let run = views::run_of(mirror, by).filter(|_| can_move(state, disk, by.node, record.as_ref()))?;
             let (epoch, ver, replicas) = (mirror.epoch, mirror.ver, vec![slot.replica]);
             Some((run, mirror.is_member(slot.replica).then_some(Command::Outdate { disk, by, epoch, ver, replicas })))
         };

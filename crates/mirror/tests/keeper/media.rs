@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mirror::engine::Config;
 use mirror::keeper::Stranded;
-use model::{ClusterChange, Command};
+use model::{ClusterChange, Command, MirrorMode, NodeId};
 use tokio::time::timeout;
 
 use crate::lab::{Lab, PATIENCE, patient};
@@ -106,6 +106,9 @@ async fn a_run_whose_replica_cannot_be_opened_is_stranded_only_if_a_member_can_h
     let (mirrored, alone) = (lab.add_disk(&[1, 2], 16).await, lab.add_disk(&[1], 16).await);
     let ((run, _), (waits, _)) = (lab.own(&mirrored, 1).await, lab.own(&alone, 1).await);
     lab.keeper(1).device(mirrored.disk, run).unwrap().write(0, Bytes::from(vec![5; 512]), false).await.unwrap();
+    // In manual mode too: the boot-scoped record shows that it has not gone on alone.
+    lab.log.run(vec![Command::Disarm { node: NodeId(1) }]);
+    assert_eq!(mirrored.mirror(&lab.log.state()).mode, MirrorMode::Manual);
     lab.kill(1).await;
     std::fs::write(lab.data(1, &mirrored).with_extension("meta"), [0; 8192]).unwrap();
     let (meta, away) = (lab.data(1, &alone).with_extension("meta"), lab.folder(1).join("away"));

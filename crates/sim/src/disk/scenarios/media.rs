@@ -135,13 +135,17 @@ fn a_repair_whose_source_is_lost_overwrites_nothing() {
     assert_eq!(world.nodes[third].medium.cache[5], right);
 }
 
+fn may_be_given_up(world: &World, node: usize) -> bool {
+    can_move(&world.log.state, DISK, node_id(node), world.nodes[node].boot_record.as_ref())
+}
+
 /// O6: the primary's engine is gone in the middle of writes. Its node outdates the replica and gives the disk back.
 #[test]
 fn a_run_whose_replica_cannot_be_opened_is_booted_on_a_member() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
     let run = world.guest.run;
     world.kill_daemon(owner);
-    assert!(can_move(&world.log.state, DISK, node_id(owner)));
+    assert!(may_be_given_up(&world, owner));
     let mirror = world.log.mirror();
     let (epoch, ver, by) = (mirror.epoch, mirror.ver, mirror.primary.expect("it has one"));
     world.log.apply(Command::Outdate { disk: DISK, by, epoch, ver, replicas: vec![rid(owner)] }).expect("one stays");
@@ -159,6 +163,8 @@ fn a_replica_that_may_have_gone_on_alone_is_not_given_up() {
     let (mut world, owner) = quiet(2, MirrorMode::Manual);
     rest(&mut world);
     empty_windows(&mut world);
+    assert!(may_be_given_up(&world, owner), "so far the member has everything");
+    assert!(!can_move(&world.log.state, DISK, node_id(owner), None), "but only the boot-scoped record tells that");
     world.cut_both(0, 1);
     world.log_down = true;
     guest::write(&mut world, 3);
@@ -166,5 +172,5 @@ fn a_replica_that_may_have_gone_on_alone_is_not_given_up() {
     world.kill_daemon(owner);
     assert_ne!(world.nodes[0].medium.cache[3], world.nodes[1].medium.cache[3]);
     assert_eq!(world.log.mirror().in_sync().len(), 2);
-    assert!(!can_move(&world.log.state, DISK, node_id(owner)));
+    assert!(!may_be_given_up(&world, owner));
 }
