@@ -11,6 +11,10 @@ use crate::support::*;
 fn a_slow_volume_is_created_and_grown_with_progress_and_can_be_cancelled() {
     let cluster = up_configured(2, true, |config| config.faulty_disks = true);
     for node in ["node01", "node02"] {
+        // The disk that can be slowed has no symbolic links, and a replica has one to its volume.
+        let elsewhere = format!("/srv/ganeti/shared-file-storage/{node}");
+        let replicas = "/var/lib/cardume/disks";
+        cluster.ok(node, &format!("mkdir -p {elsewhere} {replicas} && mount --bind {elsewhere} {replicas}"));
         let script = include_str!("lvm.sh");
         let private = "mount -t tmpfs none /dev/shm && mount -t tmpfs none /usr/local/sbin && cd /usr/local/sbin";
         let links = "for name in vgs lvs lvcreate lvextend lvremove lvchange; do ln -s lvm $name; done";
