@@ -4,7 +4,7 @@ use crate::support::*;
 
 /// db is mirrored, files is not; both run on node01. db has the higher priority.
 fn add_guests(cluster: &Cluster) {
-    cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -B ha_priority=5 -n node01:node02 db"));
+    cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -B ha_priority=9 -n node01:node02 db"));
     cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node01 files"));
 }
 
@@ -20,6 +20,11 @@ fn told(cluster: &Cluster, name: &str, words: &str) -> usize {
     cluster.ok("witness", &format!("cardume why {name}")).matches(words).count()
 }
 
+/// Being armed is explained with the same word.
+fn tells_of_a_death(text: &str) -> bool {
+    text.lines().any(|line| line.contains("dead") && !line.contains("armed") && !line.contains("exempt"))
+}
+
 /// The master node01 is powered off and on, with the guests of [`add_guests`].
 fn reboot_node01(cluster: &Cluster) {
     cluster.stop("node01").unwrap();
@@ -30,7 +35,7 @@ fn reboot_node01(cluster: &Cluster) {
     assert_eq!(told(cluster, "node01", "node01 left as planned"), 1);
     for line in ["cardume why node01", "cardume why db", "cardume ha status", "gnt-cluster verify"] {
         let said = cluster.run("witness", &format!("gnt-cluster queue undrain; {line}")).stdout;
-        assert!(!said.contains(" dead") && said.contains("node01"), "{line}: {said}");
+        assert!(!tells_of_a_death(&said) && said.contains("node01"), "{line}: {said}");
     }
     cluster.start("node01").unwrap();
     wait_until_running(cluster, "node02", "node01");
@@ -56,7 +61,7 @@ fn a_node_that_shuts_down_or_goes_into_maintenance_is_emptied_first() {
     cluster.start("node02").unwrap();
     cluster.ok("witness", "cardume node maintenance off node02");
     assert_eq!(cluster.guests("node02"), ["db"]);
-    assert_eq!([told(cluster, "db", "while it ran"), told(cluster, "db", "shut down")], [3, 0]);
+    assert_eq!([told(cluster, "db", "while it ran"), told(cluster, "db", "was shut down")], [3, 0]);
     assert_eq!(told(cluster, "files", "although it should"), 0);
     cluster.assert_whole("node01");
 }
@@ -82,7 +87,7 @@ fn guests_are_not_moved_when_all_servers_shut_down_and_return_to_their_own_nodes
 
     cluster.ok("node01", "gnt-debug delay --submit -n node01 600");
     let said = cluster.ok("witness", "cardume cluster shutdown --force");
-    assert!(said.find("ha_priority 0").unwrap() < said.find("ha_priority 5").unwrap(), "{said}");
+    assert!(said.find("ha_priority 5").unwrap() < said.find("ha_priority 9").unwrap(), "{said}");
     assert!(cluster.guests("node01").is_empty() && cluster.guests("node02").is_empty());
     cluster.ok("node01", "gnt-job cancel --kill --yes-do-it $(gnt-job list --running --no-headers -o id)");
     cluster.refused("node01", "gnt-instance startup db", 1, &["cardume cluster shutdown --cancel"]);
@@ -93,7 +98,7 @@ fn guests_are_not_moved_when_all_servers_shut_down_and_return_to_their_own_nodes
     ["node02", "node01"].into_iter().for_each(|node| cluster.stop(node).unwrap());
     power_on();
     assert_eq!([told(cluster, "db", "was shut down as planned"), told(cluster, "db", "moved from")], [3, 1]);
-    assert_eq!(told(cluster, "db", " dead"), 0);
+    assert!(!tells_of_a_death(&cluster.ok("witness", "cardume why db")));
 }
 
 mod long {

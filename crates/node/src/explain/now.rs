@@ -226,7 +226,7 @@ pub fn node(state: &State, known: &Known, id: NodeId) -> Vec<String> {
     if node.drained {
         now.push("It is marked drained: it gets instances only if nobody else can have them.".into());
     }
-    if !node.vm_capable {
+    if !node.vm_capable || node.left {
         now.push("It runs no instances.".into());
         return now;
     }
