@@ -273,6 +273,8 @@ fn strike(dice: &mut Random, place: Place, blow: Blow) -> Strike {
     let lasts = dice.between(LASTS.0, most);
     // Who is killed is started again at once; nobody has to do anything.
     let lasts = if matches!(blow, Blow::Crash(_)) { Duration::ZERO } else { lasts };
+    // After 10 s without an uplink guests migrate by themselves, which the watch for guests that run twice would mistake.
+    let lasts = if matches!(blow, Blow::Cable(Cable::Public, _)) { lasts.min(LASTS.1 * 3 / 4) } else { lasts };
     Strike { place, blow, after: Duration::ZERO, lasts }
 }
 
