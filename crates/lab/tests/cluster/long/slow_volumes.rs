@@ -33,6 +33,13 @@ fn a_slow_volume_is_created_and_grown_with_progress_and_can_be_cancelled() {
         cluster.refused("node01", &format!("gnt-job wait {job}"), 1, &["was ended by request"]);
     };
 
+    // Bytes that are not zero where lvm.sh has put old data, from one MiB to another.
+    let old_bytes = |node: &str, first: u32, last: u32| {
+        let read =
+            format!("for at in $(seq {first} 256 {last}); do dd bs=1M skip=$at count=1 if=$(echo /dev/shm/*); done");
+        cluster.ok(node, &format!("{read} | tr -d '\\0' | wc -c"))
+    };
+
     cancel(&format!("{add} -s 4g vm1"));
     for node in ["node01", "node02"] {
         assert_eq!(cluster.ok(node, "ls -A /dev/shm /run/cardume/zeroing | grep -c . "), "2\n", "something is left");
@@ -40,7 +47,7 @@ fn a_slow_volume_is_created_and_grown_with_progress_and_can_be_cancelled() {
 
     let said = ok(&format!("{add} -s 2g vm1"));
     assert!(said.matches("% zeroed").count() >= 3, "{said}");
-    cluster.ok("node02", "cmp -n 2G /dev/zero /dev/shm/*.replica");
+    assert_eq!(old_bytes("node02", 0, 2047), "0\n");
 
     cluster.ok("node02", "echo data | dd bs=1M seek=2047 conv=notrunc of=$(echo /dev/shm/*.replica)");
     // The volume stays extended, and the next growth may be smaller.
@@ -48,7 +55,8 @@ fn a_slow_volume_is_created_and_grown_with_progress_and_can_be_cancelled() {
     assert_eq!(cluster.table("node01", "instance", "disk.sizes"), [["2048"]]);
     ok("gnt-instance grow-disk vm1 0 1g");
     for node in ["node01", "node02"] {
-        cluster.ok(node, "cmp -n 1G -i 0:2G /dev/zero /dev/shm/*.replica");
+        assert_eq!(old_bytes(node, 2048, 3071), "0\n");
     }
+    assert_eq!(old_bytes("node02", 3840, 3840), "4\n", "the cancelled growth has not come this far");
     assert_eq!(cluster.ok("node02", "dd bs=1M skip=2047 count=1 if=$(echo /dev/shm/*.replica) | head -n 1"), "data\n");
 }
