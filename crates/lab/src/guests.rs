@@ -66,8 +66,9 @@ impl Guests {
 
     /// What `gnt-cluster init` is given with `-H`: guests boot our kernel from their own disk.
     pub fn parameters(&self) -> String {
+        // An emulated CPU of Intel has no Meltdown, and page table isolation would flush its TLB at each system call.
         format!(
-            "kvm:kernel_path={KERNEL}/vmlinuz,initrd_path={KERNEL}/initrd.img,root_path=/dev/vda,kernel_args=ro quiet"
+            "kvm:kernel_path={KERNEL}/vmlinuz,initrd_path={KERNEL}/initrd.img,root_path=/dev/vda,kernel_args=ro quiet nopti"
         )
     }
 }
