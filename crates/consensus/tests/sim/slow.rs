@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
 
-use crate::world::{World, found};
+use crate::world::{World, found, submit};
 
 const WITNESS: u64 = 3;
 
@@ -43,6 +43,31 @@ fn slow_disks_cost_an_election_four_writes_at_the_most() {
             }
         }
     }
+}
+
+/// Also when every commit needs the slow voter, and writes overlap.
+#[test]
+fn a_master_keeps_its_term_and_commits_beside_a_slow_voter() {
+    SimRuntime::with_seed(1).block_on(async {
+        let world = World::on_lan(WITNESS);
+        found(&world).await;
+        world.slow_down(WITNESS, ms(1000));
+        for master in [1, 2] {
+            if master == 2 {
+                world.replace_master(1, 2).await;
+            }
+            let log = world.logs().remove(0).1;
+            let term = log.status().term;
+            let client = async |delay| {
+                for _ in 0..10 {
+                    SimRuntime::sleep(ms(delay)).await;
+                    submit(&log, "client").await.unwrap();
+                }
+            };
+            futures::future::join_all([10, 330, 770].map(client)).await;
+            assert_eq!((log.status().term, log.status().is_leader), (term, true), "master {master}");
+        }
+    });
 }
 
 #[test]

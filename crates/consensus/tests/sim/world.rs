@@ -368,7 +368,7 @@ async fn propose(log: &Arc<dyn Log>, command: Command) -> Result<(u64, Applied),
     Ok((done.index, done.applied.remove(0)))
 }
 
-async fn submit(log: &Arc<dyn Log>, user: &str) -> Result<(u64, model::JobId), ProposeError> {
+pub async fn submit(log: &Arc<dyn Log>, user: &str) -> Result<(u64, model::JobId), ProposeError> {
     match propose(log, job(user)).await? {
         (index, Applied::Job(id)) => Ok((index, id)),
         (_, other) => panic!("{other:?}"),

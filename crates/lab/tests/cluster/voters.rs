@@ -142,15 +142,18 @@ mod long {
         loses_uplink(&cluster, "node01", Cut::In);
     }
 
-    #[test]
-    fn the_default_lease_elects_with_a_slow_witness() {
-        for fsync_ms in [200, 1000] {
-            let cluster = formed_with_faulty_disks(2, true);
-            add_guests(&cluster);
-            cluster.ok("node01", "gnt-cluster modify --lease=1300");
-            slow_down(&cluster, "witness", fsync_ms);
-            eventually("the second entry", || log(&cluster, "node01").contains("old length have ended"));
-            master_dies(&cluster);
+    /// With the default lease a busy machine changes the master by itself.
+    mod alone {
+        use super::*;
+
+        #[test]
+        fn the_default_lease_elects_with_a_slow_witness() {
+            for fsync_ms in [200, 1000] {
+                let cluster = form(up_configured(2, true, |config| config.faulty_disks = true), &[]);
+                add_guests(&cluster);
+                slow_down(&cluster, "witness", fsync_ms);
+                master_dies(&cluster);
+            }
         }
     }
 
