@@ -36,9 +36,7 @@ pub async fn grow(ctx: &Context, op: InstanceGrowDisk) -> Result<Value, Halt> {
     let instance = find_id(&state, id)?;
     let refs = disks(&state, instance);
     let disk = refs.get(op.disk).ok_or_else(|| no_disk(instance, op.disk))?;
-    for node in holders(instance, &disk.disk) {
-        ctx.step(&format!("grow-{node}"), || super::volumes::grow(ctx, node, disk, size_mib)).await?;
-    }
+    super::volumes::grow(ctx, &holders(instance, &disk.disk), disk, size_mib).await?;
     commit_on_newest(ctx, "grow", |state| {
         let instance = find_id(state, id)?;
         let disk = instance.disks.get(op.disk).ok_or_else(|| no_disk(instance, op.disk))?;

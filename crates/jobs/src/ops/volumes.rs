@@ -15,35 +15,44 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// [`Call::CreateDisk`].
 pub async fn create(ctx: &Context, node: NodeId, disk: &DiskRef) -> Result<(), Halt> {
-    with_zeroes(ctx, node, disk, 0, disk.disk.size_mib, Call::CreateDisk(disk.clone())).await
+    let size_mib = disk.disk.size_mib;
+    zero(ctx, node, disk, size_mib, size_mib).await?;
+    finish(ctx, node, disk, size_mib, Call::CreateDisk(disk.clone())).await
 }
 
-/// [`Call::GrowDisk`].
-pub async fn grow(ctx: &Context, node: NodeId, disk: &DiskRef, size_mib: u64) -> Result<(), Halt> {
-    with_zeroes(ctx, node, disk, disk.disk.size_mib, size_mib, Call::GrowDisk { disk: disk.clone(), size_mib }).await
+/// [`Call::GrowDisk`] on each node, a step each.
+pub async fn grow(ctx: &Context, nodes: &[NodeId], disk: &DiskRef, size_mib: u64) -> Result<(), Halt> {
+    let (step, new_mib) = (|node| format!("grow-{node}"), size_mib.saturating_sub(disk.disk.size_mib));
+    // No replica grows before all volumes are ready: a job that is cancelled must not leave them with different sizes.
+    if !nodes.iter().any(|node| ctx.is_done(&step(*node))) {
+        for node in nodes {
+            zero(ctx, *node, disk, size_mib, new_mib).await?;
+        }
+    }
+    for node in nodes {
+        let call = Call::GrowDisk { disk: disk.clone(), size_mib };
+        ctx.step(&step(*node), || finish(ctx, *node, disk, new_mib, call)).await?;
+    }
+    Ok(())
 }
 
-async fn with_zeroes(
-    ctx: &Context,
-    node: NodeId,
-    disk: &DiskRef,
-    old_mib: u64,
-    size_mib: u64,
-    call: Call,
-) -> Result<(), Halt> {
-    if disk.template != DiskTemplate::Drbd || disk.file_storage_dir.is_empty() {
-        return ctx.call(node, call).await.map(drop);
+fn is_on_volumes(disk: &DiskRef) -> bool {
+    disk.template == DiskTemplate::Drbd && !disk.file_storage_dir.is_empty()
+}
+
+/// Below level 3 all of the zeroing is in this call. No device is slower than 1 MiB/s.
+async fn finish(ctx: &Context, node: NodeId, disk: &DiskRef, new_mib: u64, call: Call) -> Result<(), Halt> {
+    match is_on_volumes(disk) {
+        true => ctx.call_within(node, call, LVM_TIMEOUT + Duration::from_secs(new_mib)).await.map(drop),
+        false => ctx.call(node, call).await.map(drop),
     }
-    let new_mib = size_mib.saturating_sub(old_mib).max(1);
-    if ctx.state().level >= Level::THIRD {
-        zero(ctx, node, disk, size_mib, new_mib).await?;
-    }
-    // Below level 3 all of the zeroing is in this call. No device is slower than 1 MiB/s.
-    ctx.call_within(node, call, LVM_TIMEOUT + Duration::from_secs(new_mib)).await.map(drop)
 }
 
 /// Has the volume zeroed piece by piece, so that the job shows progress and can be cancelled in between.
 async fn zero(ctx: &Context, node: NodeId, disk: &DiskRef, size_mib: u64, new_mib: u64) -> Result<(), Halt> {
+    if !is_on_volumes(disk) || ctx.state().level < Level::THIRD {
+        return Ok(());
+    }
     let name = ctx.state().node_name(node);
     // The time and what was left: at the first answer, and at the last line of progress.
     let (mut first, mut told) = (None, None);
@@ -55,7 +64,7 @@ async fn zero(ctx: &Context, node: NodeId, disk: &DiskRef, size_mib: u64, new_mi
             other => return Err(unexpected(&other)),
         };
         let now = Duration::from_micros(ctx.now().0);
-        let percent = |left: u64| new_mib.saturating_sub(left) * 100 / new_mib;
+        let percent = |left: u64| new_mib.saturating_sub(left) * 100 / new_mib.max(1);
         let (began, left_then) = *first.get_or_insert((now, left));
         let (told_at, left_told) = *told.get_or_insert((now, left));
         if now.saturating_sub(told_at) >= PROGRESS_INTERVAL && percent(left) > percent(left_told) {
