@@ -38,6 +38,8 @@ use vigil::Vigil;
 const PATIENCE: Duration = Duration::from_secs(180);
 /// Between two looks at what nothing announces.
 const POLL: Duration = Duration::from_millis(50);
+/// A wait for replicas or leases after which the guests are checked a second time.
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// The guest that is struck, and migrates.
 const FIRST: &str = "vm1";
 /// Longer than usual: a small machine with all nodes on it is busy at times, and that is not to be taken for a death.
@@ -181,8 +183,13 @@ fn one(lab: &Lab, vigil: &mut Vigil<'_>, round: &Round, roles: &Roles, it: &mut 
     }
     let mut by_hand = whole::in_service(lab, vigil, migrated.as_ref().map(|_| FIRST))?;
     it.in_service_s = Some(ended.elapsed().as_secs_f64());
-    by_hand.extend(whole::in_sync(lab, vigil)?);
-    vigil.check()?;
+    let checked = Instant::now();
+    let repairs = whole::in_sync(lab, vigil)?;
+    // Most faults leave nothing to wait for, and the guests have only just been checked.
+    if !repairs.is_empty() || checked.elapsed() > RECHECK_DELAY {
+        vigil.check()?;
+    }
+    by_hand.extend(repairs);
     let booted = vigil.take_booted();
     for (guest, home) in homes.iter().filter(|(guest, _)| booted.contains(guest)) {
         let Some(why) = verdict::reason_for_boot(guest, home, round, roles, &history(lab, guest, begun)?) else {
