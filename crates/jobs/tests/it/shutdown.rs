@@ -40,12 +40,12 @@ fn waits_for_node01(lab: &Arc<Lab>) {
 
 #[test]
 fn an_evacuated_guest_is_migrated() {
-    at_every_point(&evacuate(), |_| (), |lab| assert_runs(lab, 2, 1));
+    at_every_point(&evacuate(), |_| (), |lab| assert_runs(lab, 2, 2));
 }
 
 #[test]
 fn a_guest_whose_migration_fails_is_restarted_on_the_other_node() {
-    at_every_point(&evacuate(), |lab| lab.fault("receive", 1000, Fault::Refused), |lab| assert_runs(lab, 2, 3));
+    at_every_point(&evacuate(), |lab| lab.fault("receive", 1000, Fault::Refused), |lab| assert_runs(lab, 2, 4));
 }
 
 #[test]

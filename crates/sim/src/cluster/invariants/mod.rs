@@ -31,7 +31,8 @@ pub fn check(world: &mut World) {
 /// Something was committed since that state.
 pub fn committed(world: &mut World, before: &State) {
     let now = std::sync::Arc::clone(&world.raft.state);
-    for (id, node) in now.nodes.iter().filter(|(_, node)| node.dead) {
+    // A node that ends its own life does not wait for its lease (P3); I7 checks that its guests are gone.
+    for (id, node) in now.nodes.iter().filter(|(_, node)| node.dead && !(node.left && node.stopping)) {
         if before.nodes.get(id).is_none_or(|was| !was.dead || was.life != node.life) {
             died(world, index(*id), node.life);
         }
