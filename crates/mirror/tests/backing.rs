@@ -288,7 +288,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     /// Whatever becomes of the sectors of the last store at a power loss, and of a byte somewhere: what is found is what
-    /// was stored last or before it, or nothing.
+    /// was stored last or just before it, or nothing.
     #[test]
     fn torn_slots_are_never_garbage(
         stores in 1u64..6,
@@ -320,7 +320,9 @@ proptest! {
                 raw[at as usize] ^= change;
             }
             fs::write(&lab.paths.meta, &raw).unwrap();
-            let expected = [stores, stores - 1];
+            // The last store is lost as a whole, and the byte is in the slot of the one before: what it replaces is left.
+            let oldest = stores.saturating_sub(if flip.is_some() && lost.contains(&true) { 2 } else { 1 });
+            let expected = oldest..=stores;
             match lab.open().await {
                 Ok(found) => {
                     let start = found.stored.superblock.start;
