@@ -76,15 +76,19 @@ struct Found {
 
 /// As [`detect`], but what was measured since this machine was booted is read from `file`, so that a daemon that is restarted
 /// serves its guests sooner. A file that can't be read or written costs only the time of another probe.
-pub fn remembered(file: &Path) -> Accelerator {
-    if let Ok(text) = fs::read(file)
-        && Path::new(kvm::DEVICE).exists()
-        && let Ok(found) = serde_json::from_slice(&text)
+///
+/// A probe that measured nothing is repeated, unless the node `has_guests`: they would wait for their disks meanwhile.
+pub fn remembered(file: &Path, has_guests: bool) -> Accelerator {
+    let provisional = file.with_extension("provisional");
+    let read = |file: &Path| serde_json::from_slice(&fs::read(file).ok()?).ok();
+    if Path::new(kvm::DEVICE).exists()
+        && let Some(found) = read(file).or_else(|| read(&provisional).filter(|_| has_guests))
     {
         return found;
     }
     let Found { accelerator, measured } = found();
-    if *measured && let Err(error) = remember(file, accelerator) {
+    let file = if *measured { file } else { &provisional };
+    if let Err(error) = remember(file, accelerator) {
         tracing::warn!(%error, file = %file.display(), "what runs guests here is not remembered");
     }
     accelerator.clone()
@@ -179,19 +183,29 @@ mod tests {
     }
 
     #[test]
+    fn an_inconclusive_probe_is_not_repeated_while_guests_run() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("accelerator");
+        let earlier = Accelerator { kind: AcceleratorKind::Tcg, why: "the probe timed out".into() };
+        remember(&file.with_extension("provisional"), &earlier).unwrap();
+        assert_eq!(remembered(&file, true) == earlier, Path::new(kvm::DEVICE).exists());
+        assert_eq!(&remembered(&file, false), detect());
+    }
+
+    #[test]
     fn what_was_measured_is_remembered_where_there_is_a_device() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("accelerator");
         let measured = super::found().measured;
-        let found = remembered(&file);
+        let found = remembered(&file, false);
         assert_eq!(&found, detect());
         assert_eq!(file.exists(), measured, "what may be different soon is not kept until the next boot: {found:?}");
         let other = Accelerator { why: "as it was told".into(), ..found.clone() };
         fs::write(&file, serde_json::to_vec(&other).unwrap()).unwrap();
         let expected = if Path::new(kvm::DEVICE).exists() { &other } else { &found };
-        assert_eq!(&remembered(&file), expected);
+        assert_eq!(&remembered(&file, false), expected);
         fs::write(&file, "{").unwrap();
-        assert_eq!(remembered(&file), found);
+        assert_eq!(remembered(&file, false), found);
         if measured {
             assert_eq!(serde_json::from_slice::<Accelerator>(&fs::read(&file).unwrap()).unwrap(), found);
         }

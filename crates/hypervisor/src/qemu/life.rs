@@ -49,7 +49,8 @@ impl Inner {
             let found = tokio::task::spawn_blocking(move || {
                 // Without it only the memory of it is missing.
                 let _ = logs::make_dir(&dir);
-                accel::remembered(&dir.join(ACCELERATOR))
+                let has_guests = crate::rundir::RunDir::all(&dir).is_ok_and(|runs| !runs.is_empty());
+                accel::remembered(&dir.join(ACCELERATOR), has_guests)
             });
             let found = found.await;
             found.unwrap_or_else(|error| Accelerator {
