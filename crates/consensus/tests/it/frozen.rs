@@ -138,6 +138,17 @@ fn the_parameters_defaults_and_limits_of_level_1_are_unchanged() {
     frozen::assert_listing_is_unchanged(1, "parameters.json", &current);
 }
 
+#[test]
+fn the_parameters_of_level_3_are_unchanged() {
+    let tables = params::HYPERVISORS.iter().copied().chain([("backend", params::BACKEND), ("node", params::NODE)]);
+    let new =
+        tables.flat_map(|(table, all)| all.iter().filter(|it| it.since == Level::THIRD).map(move |it| (table, it)));
+    let entry = |(table, it): (&str, &ParamDef)| {
+        (format!("{table}/{}", it.name), json!({"kind": format!("{:?}", it.kind), "default": it.default}))
+    };
+    frozen::assert_listing_is_unchanged(3, "parameters.json", &new.map(entry).collect());
+}
+
 /// In a draft, a string `$/nodes/1/life` stands for that part of the state's JSON at that moment.
 fn filled(draft: &Value, state: &Value) -> Value {
     match draft {
