@@ -180,6 +180,8 @@ impl<'a> Failover<'a> {
             return false;
         }
         let busy = worked_on(&state);
+        let is_any_awaited =
+            state.nodes.iter().any(|(id, it)| it.vm_capable && !it.dead && self.master.is_awaited(*id));
         let mut waits = false;
         let mut choices = Vec::new();
         for choice in self.plan(State::clone(&state)) {
@@ -200,6 +202,8 @@ impl<'a> Failover<'a> {
                     let how = format!("its node '{}' was restarted", state.node_name(instance.primary));
                     self.hear_of_orphan(instance.id, &how).await;
                 }
+                // It may go to a node that has not been heard yet.
+                Err(_) if is_any_awaited => waits = true,
                 _ => choices.push(choice),
             }
         }

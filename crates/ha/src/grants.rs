@@ -292,6 +292,11 @@ impl Grants {
         self.last(node).map(|last| now.saturating_sub(last))
     }
 
+    /// Whether a node is within its grace period, or may turn out to be: the voters have not answered yet (L11).
+    pub fn is_awaited(&self, node: NodeId, now: Now) -> bool {
+        self.last(node).is_none() || !self.grace_left(node, now).is_zero()
+    }
+
     /// How much longer a node is waited for that has not been heard since the majority formed (L11).
     pub fn grace_left(&self, node: NodeId, now: Now) -> Duration {
         self.grace.until(self.heard.get(&node).and_then(|heard| heard.granted)).saturating_sub(now)

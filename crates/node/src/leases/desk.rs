@@ -89,6 +89,11 @@ impl Desk {
         self.grants().has_lapsed(node, boottime())
     }
 
+    /// See [`Grants::is_awaited`].
+    pub fn is_awaited(&self, node: NodeId) -> bool {
+        self.grants().is_awaited(node, boottime())
+    }
+
     /// See [`Grants::grace_left`].
     pub fn grace_left(&self, node: NodeId) -> Duration {
         self.grants().grace_left(node, boottime())

@@ -196,7 +196,7 @@ impl Master for Office {
     }
 
     fn is_awaited(&self, node: NodeId) -> bool {
-        !self.desk.grace_left(node).is_zero()
+        self.desk.is_awaited(node)
     }
 
     fn votes(&self) -> Votes {

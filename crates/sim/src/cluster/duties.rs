@@ -124,7 +124,7 @@ impl World {
             let mut traffic = duties.port.traffic();
             let is_served = |id: &NodeId| office.grants.age(*id, uptime).is_some_and(|age| age < lease);
             traffic.served = state.nodes.keys().copied().filter(is_served).collect();
-            let is_awaited = |id: &NodeId| !office.grants.grace_left(*id, uptime).is_zero();
+            let is_awaited = |id: &NodeId| office.grants.is_awaited(*id, uptime);
             traffic.awaited = state.nodes.keys().copied().filter(is_awaited).collect();
             if !Arc::ptr_eq(&traffic.state, &state) {
                 traffic.watchers.clear();
