@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use openraft::SnapshotPolicy;
 
+use crate::mutant::Mutant;
+
 /// How long a member may take to store a vote or entries: the fsync that is under way and its own, of up to a second each.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_millis(2500);
 
@@ -30,6 +32,9 @@ pub struct Config {
     /// Whether this member is a witness, which stands for election only after three times the usual silence (protocol,
     /// 8.7): it must be electable because it may hold the longest log, but anybody else is better.
     pub caretaker: bool,
+    /// A rule to leave out.
+    #[cfg(feature = "testing")]
+    pub mutant: Option<Mutant>,
 }
 
 impl Default for Config {
@@ -42,6 +47,8 @@ impl Default for Config {
             snapshot_every: 5000,
             keep_entries: 1000,
             caretaker: false,
+            #[cfg(feature = "testing")]
+            mutant: None,
         }
     }
 }
@@ -50,6 +57,17 @@ impl Config {
     /// For a cluster with leases of that length: members wait longer for each other where nodes do.
     pub fn for_lease(lease_ms: u32) -> Self {
         Self::default().with_lease(lease_ms)
+    }
+
+    /// Whether that rule is left out.
+    pub(crate) fn lacks(&self, rule: Mutant) -> bool {
+        #[cfg(feature = "testing")]
+        return self.mutant == Some(rule);
+        #[cfg(not(feature = "testing"))]
+        {
+            let _ = rule;
+            false
+        }
     }
 
     /// The same member with the timings for leases of that length.

@@ -17,6 +17,7 @@ use rand::RngExt as _;
 
 use crate::config::Config;
 use crate::consensus::RaftOf;
+use crate::mutant::Mutant;
 use crate::network::Network;
 use crate::types::{LogId, Types, Vote};
 
@@ -105,7 +106,8 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
     /// need another fsync, and a slow voter would never catch up.
     pub(crate) fn is_electing(&self) -> bool {
         let inner = self.lock();
-        inner.saving || inner.contact.is_some_and(|at| at.elapsed() < inner.config.lease)
+        let is_voting = inner.saving || inner.contact.is_some_and(|at| at.elapsed() < inner.config.lease);
+        is_voting && !inner.config.lacks(Mutant::PreVoteWhileVoting)
     }
 
     /// How long it is until this member stands for election. `chance`: from 0 to 1.

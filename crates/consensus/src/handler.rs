@@ -9,6 +9,7 @@ use openraft::storage::Snapshot;
 use crate::consensus::RaftOf;
 use crate::election::Timers;
 use crate::format::Own;
+use crate::mutant::Mutant;
 use crate::store::Store;
 use crate::types::{Types, Vote};
 use crate::wire::{AppendReply, RaftRequest, Refusal, ReplyBody, RequestBody};
@@ -78,6 +79,7 @@ async fn deliver<Rt: AsyncRuntime>(
                 // no later vote was given, and the entries that were acknowledged.
                 Err(_)
                     if is_heartbeat
+                        && !timers.config().lacks(Mutant::HeartbeatWaitsForFlush)
                         && own_vote().leader_id == vote.leader_id
                         && timers.has_acknowledged(vote, prev) =>
                 {

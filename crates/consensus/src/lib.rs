@@ -21,6 +21,7 @@ mod handler;
 mod level;
 mod log;
 mod machine;
+mod mutant;
 mod network;
 mod recover;
 mod store;
@@ -38,6 +39,8 @@ pub use checkpoint::{Checkpoint, RepairError, StateFault, StateHash, majority};
 pub use config::Config;
 pub use consensus::{Consensus, StartError};
 pub use log::{Committed, Log, MembershipError, NodeInfo, ProposeError, ReadError, Status, TransferError, View};
+#[cfg(feature = "testing")]
+pub use mutant::Mutant;
 pub use recover::{Held, RecoverError, Recovered, Surplus, discard, held, recover};
 pub use store::{Executor, FILE_NAME, Store, StoreError, Task};
 pub use transport::{Transport, TransportError};

@@ -18,6 +18,7 @@ use crate::config::WRITE_TIMEOUT;
 use crate::election::Timers;
 use crate::format::Own;
 use crate::log::{NodeInfo, Status};
+use crate::mutant::Mutant;
 use crate::store::Store;
 use crate::transport::{Transport, TransportError};
 use crate::types::{LogId, Types, Vote};
@@ -125,9 +126,10 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
     /// peer writes nothing twice.
     async fn call_to_write(&self, body: RequestBody) -> Result<ReplyBody, Failure<Rt>> {
         let (begun, within) = (Rt::Instant::now(), RESEND_INTERVAL.max(self.timers.config().election_spread));
+        let waits = !self.timers.config().lacks(Mutant::VoteTimesOut);
         loop {
             match self.call(body.clone(), within).await {
-                Err(RPCError::Network(_)) if begun.elapsed() < WRITE_TIMEOUT => {}
+                Err(RPCError::Network(_)) if waits && begun.elapsed() < WRITE_TIMEOUT => {}
                 outcome => return outcome,
             }
         }

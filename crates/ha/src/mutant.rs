@@ -35,6 +35,8 @@ pub enum Mutant {
     NoGrace,
     /// L11: every new master waits, also after a plain election.
     GraceAfterEveryElection,
+    /// N3: guests leave a server as soon as it is found without its uplink.
+    UplinkMovesAtOnce,
 }
 
 /// Which rule is left out, if one is.

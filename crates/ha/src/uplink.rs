@@ -6,6 +6,7 @@ use std::time::Duration;
 use model::{AdminState, Instance, InstanceId, NodeId, ParamValue, Provision, State};
 
 use crate::Now;
+use crate::mutant::{Broken, Mutant};
 
 /// How long one server must have been without its uplink, and another with one, before anything moves.
 pub const MOVE_DELAY: Duration = Duration::from_secs(10);
@@ -31,9 +32,16 @@ pub struct Uplinks {
     known: BTreeMap<NodeId, (bool, Now)>,
     /// When something was last moved off a node that is still without one.
     tried: BTreeMap<NodeId, Now>,
+    broken: Broken,
 }
 
 impl Uplinks {
+    /// The same with a rule left out.
+    #[cfg(feature = "mutants")]
+    pub fn with(self, mutant: Option<Mutant>) -> Self {
+        Self { broken: mutant.into(), ..self }
+    }
+
     /// Takes a round of probes. A node has its uplink if it reached another node or was reached; it has lost it if it
     /// reported and neither is so.
     pub fn step(&mut self, now: Now, probes: &Probes, state: &State) -> Moves {
@@ -41,8 +49,9 @@ impl Uplinks {
         round.extend(probes.values().flatten().map(|node| (*node, true)));
         let since = |node, up| self.known.get(&node).filter(|(was, _)| *was == up).map_or(now, |(_, since)| *since);
         self.known = round.into_iter().map(|(node, up)| (node, (up, since(node, up)))).collect();
+        let delay = if self.broken.is(Mutant::UplinkMovesAtOnce) { Duration::ZERO } else { MOVE_DELAY };
         let steady = |wanted: bool| -> BTreeSet<NodeId> {
-            let is = |(up, since): &(bool, Now)| *up == wanted && now >= *since + MOVE_DELAY;
+            let is = |(up, since): &(bool, Now)| *up == wanted && now >= *since + delay;
             self.known.iter().filter(|(_, known)| is(known)).map(|(node, _)| *node).collect()
         };
         let (lost, connected) = (steady(false), steady(true));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use consensus::Mutant;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
 
@@ -15,8 +16,12 @@ const fn ms(ms: u64) -> Duration {
 
 /// Two servers and a witness. The master, node 1, dies after `prepare`; how long until node 2 has committed that it is master?
 fn failover(seed: u64, prepare: impl AsyncFn(&World) + Send + 'static) -> Duration {
+    failover_with(None, seed, prepare)
+}
+
+fn failover_with(mutant: Option<Mutant>, seed: u64, prepare: impl AsyncFn(&World) + Send + 'static) -> Duration {
     SimRuntime::with_seed(seed).block_on(async move {
-        let world = World::on_lan(WITNESS);
+        let world = World::on_lan(WITNESS, mutant);
         found(&world).await;
         SimRuntime::sleep(ms(1000)).await;
         prepare(&world).await;
@@ -45,11 +50,33 @@ fn slow_disks_cost_an_election_four_writes_at_the_most() {
     }
 }
 
-/// Also when every commit needs the slow voter, and writes overlap.
+#[test]
+#[should_panic(expected = "no master is elected")]
+fn no_master_is_elected_if_slow_votes_time_out() {
+    failover_with(Some(Mutant::VoteTimesOut), 0, async |world| world.slow_down(WITNESS, ms(1000)));
+}
+
+#[test]
+#[should_panic(expected = "no master is elected")]
+fn no_master_is_elected_if_a_slow_voter_grants_pre_votes_meanwhile() {
+    failover_with(Some(Mutant::PreVoteWhileVoting), 0, async |world| world.slow_down(WITNESS, ms(1000)));
+}
+
 #[test]
 fn a_master_keeps_its_term_and_commits_beside_a_slow_voter() {
-    SimRuntime::with_seed(1).block_on(async {
-        let world = World::on_lan(WITNESS);
+    commit_beside_a_slow_voter(None);
+}
+
+#[test]
+#[should_panic(expected = "NotLeader")]
+fn it_does_not_commit_if_heartbeats_wait_for_the_disk() {
+    commit_beside_a_slow_voter(Some(Mutant::HeartbeatWaitsForFlush));
+}
+
+/// Also when every commit needs the slow voter, and writes overlap.
+fn commit_beside_a_slow_voter(mutant: Option<Mutant>) {
+    SimRuntime::with_seed(1).block_on(async move {
+        let world = World::on_lan(WITNESS, mutant);
         found(&world).await;
         world.slow_down(WITNESS, ms(1000));
         for master in [1, 2] {

@@ -50,6 +50,7 @@ struct Member {
 
 #[derive(Default)]
 struct Inner {
+    mutant: Option<consensus::Mutant>,
     members: BTreeMap<u64, Member>,
     disks: BTreeMap<u64, Disk>,
     /// Messages from the first to the second are lost.
@@ -128,8 +129,8 @@ impl Transport for Line {
 }
 
 impl World {
-    pub fn on_lan(witness: u64) -> Self {
-        Self(Arc::new(Mutex::new(Inner { lan: true, witness: Some(witness), ..Inner::default() })))
+    pub fn on_lan(witness: u64, mutant: Option<consensus::Mutant>) -> Self {
+        Self(Arc::new(Mutex::new(Inner { lan: true, witness: Some(witness), mutant, ..Inner::default() })))
     }
 
     pub fn slow_down(&self, node: u64, fsync: Duration) {
@@ -178,7 +179,8 @@ impl World {
         });
         let store = Store::on_backend(disk.open(), writer, NodeId(node), None).unwrap();
         let caretaker = self.inner().witness == Some(node);
-        let config = Config { caretaker, snapshot_every: 25, keep_entries: 5, ..Config::default() };
+        let mutant = self.inner().mutant;
+        let config = Config { caretaker, mutant, snapshot_every: 25, keep_entries: 5, ..Config::default() };
         let line = Line { world: self.clone(), from: node, alive: Arc::clone(&alive) };
         let log: Arc<dyn Log> = Consensus::<Rt>::start(store, config, Arc::new(line)).await.unwrap();
         self.observe(node, &log, &alive);

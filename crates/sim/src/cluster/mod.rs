@@ -34,6 +34,8 @@ mod scenarios;
 mod seeds;
 #[cfg(test)]
 mod shutdown;
+#[cfg(test)]
+mod uplink;
 pub(crate) mod world;
 
 #[cfg(feature = "mutants")]

@@ -66,7 +66,7 @@ pub fn isolate(world: &mut World, node: usize) {
     world.net.cut.extend(others.flat_map(|other| [(node, other), (other, node)]));
 }
 
-fn submit(world: &mut World, disk: usize, op: Value) {
+pub fn submit(world: &mut World, disk: usize, op: Value) {
     let office = world.raft.state.office.unwrap();
     world.ask_to_commit(index(office.node), vec![operator::job(disk, op)], Some(office.term), Token::Office);
 }

@@ -139,21 +139,26 @@ fn may_be_given_up(world: &World, node: usize) -> bool {
     can_move(&world.log.state, DISK, node_id(node), world.nodes[node].boot_record.as_ref())
 }
 
-/// O6: the primary's engine is gone in the middle of writes. Its node outdates the replica and gives the disk back.
-#[test]
-fn a_run_whose_replica_cannot_be_opened_is_booted_on_a_member() {
-    let (mut world, owner) = quiet(2, MirrorMode::Strict);
+/// The node outdates its replica and gives the disk back, and the guest boots on the other one.
+fn give_up(world: &mut World, owner: usize) {
     let run = world.guest.run;
-    world.kill_daemon(owner);
-    assert!(may_be_given_up(&world, owner));
     let mirror = world.log.mirror();
     let (epoch, ver, by) = (mirror.epoch, mirror.ver, mirror.primary.expect("it has one"));
     world.log.apply(Command::Outdate { disk: DISK, by, epoch, ver, replicas: vec![rid(owner)] }).expect("one stays");
-    guest::stop(&mut world);
+    guest::stop(world);
     world.log.apply(Command::Disown { instance: INSTANCE, run, want: None }).expect("it is that run");
-    start_on(&mut world, 1 - owner);
+    start_on(world, 1 - owner);
     world.changed();
-    goes_on(&mut world);
+    goes_on(world);
+}
+
+/// O6: the primary's engine is gone in the middle of writes.
+#[test]
+fn a_run_whose_replica_cannot_be_opened_is_booted_on_a_member() {
+    let (mut world, owner) = quiet(2, MirrorMode::Strict);
+    world.kill_daemon(owner);
+    assert!(may_be_given_up(&world, owner));
+    give_up(&mut world, owner);
     world.finish();
 }
 
@@ -173,4 +178,16 @@ fn a_replica_that_may_have_gone_on_alone_is_not_given_up() {
     assert_ne!(world.nodes[0].medium.cache[3], world.nodes[1].medium.cache[3]);
     assert_eq!(world.log.mirror().in_sync().len(), 2);
     assert!(!may_be_given_up(&world, owner));
+}
+
+/// The mutant of O6: the replica is given up although [`can_move`] says no.
+#[test]
+#[should_panic(expected = "I2")]
+fn giving_up_a_replica_that_has_gone_on_alone_loses_writes() {
+    let (mut world, owner) = quiet(2, MirrorMode::Manual);
+    world.cut_both(0, 1);
+    world.log_down = true;
+    goes_on(&mut world);
+    world.kill_daemon(owner);
+    give_up(&mut world, owner);
 }

@@ -1,0 +1,89 @@
+//! Two servers with a direct cable, and a witness that is only on the switch (protocol, 8.8).
+//!
+//! The simulated network has one path between two nodes, which is up while either real network is. [`Uplinks`] is the shipped
+//! decision; the probes and the jobs that `node::office::uplinks` has around it are in [`play`].
+
+use std::collections::BTreeSet;
+
+use ha::Mutant;
+use ha::uplink::{Probes, Uplinks};
+use model::HaSettings;
+use serde_json::json;
+
+use super::Plan;
+use super::members::{disk_named, index, node_id};
+use super::scenarios::{SECOND, plan, start, submit, try_pass};
+use super::world::World;
+use crate::testing::seed;
+
+const WITNESS: usize = 2;
+
+/// For so many seconds these nodes have no link to the switch.
+type Phase<'a> = (u64, &'a [usize]);
+
+/// What happened during the phases.
+#[derive(Debug, PartialEq)]
+struct Outcome {
+    migrations: u64,
+    /// The node with the master IP address at the end.
+    master: Option<usize>,
+    /// A guest was booted again, or a server was without a lease.
+    disturbed: bool,
+}
+
+/// `uses_cable`: whether Raft and leases go over the cable too (N1).
+fn play(phases: &[Phase<'_>], uses_cable: bool, mutant: Option<Mutant>) -> Outcome {
+    let world = &mut start(Plan { settings: HaSettings::default(), ..plan(seed(), 3) });
+    let (mut uplinks, mut disturbed) = (Uplinks::default().with(mutant), false);
+    for unplugged in phases.iter().flat_map(|(seconds, unplugged)| (0..*seconds).map(move |_| *unplugged)) {
+        let on_switch =
+            |one: usize, other: usize| one != other && !unplugged.contains(&one) && !unplugged.contains(&other);
+        for (from, to) in [(0, 1), (1, 0), (0, WITNESS), (WITNESS, 0), (1, WITNESS), (WITNESS, 1)] {
+            if !(on_switch(from, to) || uses_cable && from != WITNESS && to != WITNESS) {
+                world.net.cut.insert((from, to));
+            } else if world.net.cut.contains(&(from, to)) {
+                world.heal_cut(from, to);
+            }
+        }
+        try_pass(world, SECOND).unwrap();
+        disturbed |= !world.has_lease(0) || !world.has_lease(1);
+        let reached = |from| (0..3).filter(|to| on_switch(from, *to)).map(node_id).collect::<BTreeSet<_>>();
+        step(world, &mut uplinks, &(0..2).map(|server| (node_id(server), reached(server))).collect());
+    }
+    let master = (0..2).find(|node| world.machines[*node].has_address);
+    Outcome { migrations: world.tally.migrations, master, disturbed: disturbed || world.tally.takeovers > 0 }
+}
+
+fn step(world: &mut World, uplinks: &mut Uplinks, probes: &Probes) {
+    let moves = uplinks.step(std::time::Duration::from_micros(world.now), probes, &world.raft.state);
+    for (instance, _) in moves.instances {
+        submit(world, disk_named(instance), json!({"OP_ID": "OP_INSTANCE_MIGRATE"}));
+    }
+    if let Some(next) = moves.master {
+        // The jobs are committed first.
+        try_pass(world, SECOND / 4).unwrap();
+        world.campaign(index(next), true);
+    }
+}
+
+const UNDISTURBED: Outcome = Outcome { migrations: 0, master: Some(0), disturbed: false };
+
+#[test]
+fn the_switch_goes_away_and_no_guest_is_paused() {
+    let phases = [(40, &[0, 1, WITNESS][..]), (15, &[])];
+    assert_eq!(play(&phases, true, None), UNDISTURBED);
+    assert!(play(&phases, false, None).disturbed, "nothing shows that the cable is not used");
+}
+
+#[test]
+fn the_guest_and_the_master_role_leave_a_server_without_an_uplink() {
+    assert_eq!(play(&[(25, &[0])], true, None), Outcome { migrations: 1, master: Some(1), disturbed: false });
+    assert_eq!(play(&[(25, &[1])], true, None), Outcome { migrations: 1, ..UNDISTURBED });
+}
+
+#[test]
+fn nothing_moves_while_the_ports_of_a_switch_come_back_one_by_one() {
+    let phases = [(15, &[0, 1, WITNESS][..]), (6, &[0]), (15, &[])];
+    assert_eq!(play(&phases, true, None), UNDISTURBED);
+    assert_eq!(play(&phases, true, Some(Mutant::UplinkMovesAtOnce)).migrations, 1);
+}
