@@ -88,6 +88,8 @@ pub struct Memory {
     need_met: tokio::sync::Notify,
     /// Instances whose runs are being started without a job, and the newest of these runs.
     starting: Mutex<BTreeMap<InstanceId, RunId>>,
+    /// Instances that were shut down as planned and whose start has been queued.
+    resumed: Mutex<BTreeSet<InstanceId>>,
     /// Held while it is judged what becomes of a guest that has ended, so that nobody judges it twice.
     judging: tokio::sync::Mutex<()>,
     /// Why nodes are not armed, one sentence each.

@@ -1,23 +1,21 @@
 //! Guests that were shut down for a planned absence of their node: they wait for it, and are started when it is back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ha::Now;
-use model::{Command, Happening, Instance, InstanceId, NodeId, State};
+use model::{Command, Happening, Instance, NodeId, State};
 use opcodes::Opcode;
 use opcodes::op::InstanceRestart;
 
 use crate::watching::job;
-use crate::{Failover, newest_of, should_run};
+use crate::{Failover, lock, newest_of, should_run};
 
 /// What one master remembers for this.
 #[derive(Default)]
 pub(crate) struct Resuming {
     /// When it first saw that a node has left.
     left: BTreeMap<NodeId, Now>,
-    /// The instances for which it has queued a start. If that fails the watcher goes on.
-    queued: BTreeSet<InstanceId>,
 }
 
 impl Resuming {
@@ -46,14 +44,19 @@ fn was_shut_down(state: &State, instance: &Instance) -> bool {
 }
 
 impl Failover<'_> {
+    /// Whether [`Self::resume`] has yet to queue the instance's start. The watcher sees to it only if that start fails.
+    pub(crate) fn is_to_be_resumed(&self, state: &State, instance: &Instance) -> bool {
+        was_shut_down(state, instance) && !lock(&self.memory.resumed).contains(&instance.id)
+    }
+
     /// Queues the starts of the guests whose nodes are back in service, the highest `ha_priority` first.
     pub(crate) async fn resume(&self, memory: &mut Resuming) {
         let (state, now) = (self.master.state(), self.master.uptime());
         let left = state.nodes.iter().filter(|(_, node)| node.left);
         memory.left = left.map(|(id, _)| (*id, memory.left.get(id).copied().unwrap_or(now))).collect();
         let mut due = jobs::ops::by_priority(&state, |it| was_shut_down(&state, it));
-        memory.queued.retain(|id| due.iter().any(|it| it.id == *id));
-        due.retain(|it| !memory.queued.contains(&it.id) && self.is_free(&state, it));
+        lock(&self.memory.resumed).retain(|id| due.iter().any(|it| it.id == *id));
+        due.retain(|it| self.is_to_be_resumed(&state, it) && self.is_free(&state, it));
         for instance in due {
             let (instance_name, target_node) = (instance.name.clone(), state.node_name(instance.primary));
             let Ok(job) = job(&Opcode::InstanceRestart(InstanceRestart { instance_name, run: None, target_node }))
@@ -63,7 +66,7 @@ impl Failover<'_> {
             if self.submit(vec![Command::SubmitJob(job)]).await.is_err() {
                 return;
             }
-            memory.queued.insert(instance.id);
+            lock(&self.memory.resumed).insert(instance.id);
         }
     }
 }
@@ -84,7 +87,7 @@ mod tests {
         assert!(waits_for_its_node(&state, &vm(&state)) && !was_shut_down(&state, &vm(&state)));
 
         run(&mut state, vec![Command::NodeStopping { by }, Command::NodeLeft { by }]).unwrap();
-        let memory = Resuming { left: [(node, Now::ZERO)].into(), ..Resuming::default() };
+        let memory = Resuming { left: [(node, Now::ZERO)].into() };
         let grace = Duration::from_secs(state.ha_settings.grace_s.into());
         assert!(memory.awaits(&state, node, grace / 2) && !memory.awaits(&state, node, grace));
         assert!(!was_shut_down(&state, &vm(&state)));

@@ -100,6 +100,9 @@ impl Failover<'_> {
     /// Judges, and queues what was decided, in one entry. Whether that was committed.
     async fn see_to(&self, state: &State, case: &Case<'_>) -> bool {
         let Case { instance, run, node, how } = *case;
+        if self.is_to_be_resumed(state, instance) {
+            return true;
+        }
         let at = state.node_name(node);
         let (decision, target) = match judge(state, instance.id, self.master.now(), &self.memory.rooms()) {
             Verdict::Restart => (format!("{STARTED}again on {at}"), Some(node)),

@@ -87,7 +87,8 @@ pub(super) fn in_sync(lab: &Lab, vigil: &mut Vigil<'_>) -> anyhow::Result<Vec<St
     }
     eventually("every node armed", PATIENCE, || {
         let leases: Vec<NodeLease> = Api::of(&witness)?.call(&Request::HaStatus)?;
-        let missing = leases.iter().find(|lease| lease.dead || lease.left || !(lease.armed || lease.node == "witness"));
+        let is_strict = |lease: &NodeLease| lease.armed && !lease.exempt || lease.node == "witness";
+        let missing = leases.iter().find(|lease| lease.dead || lease.left || !is_strict(lease));
         missing.map_or(Ok(()), |lease| bail!("{lease:?}"))
     })?;
     Ok(by_hand)

@@ -1,22 +1,9 @@
 //! Losing the majority takes no guest down: exemptions, restarts without the log, long cuts, the grace period.
 
 use lab::{Cable, Cut};
-use serde_json::Value;
 
 use crate::support::*;
 use crate::vigil::{Moment, Vigil};
-
-/// The nodes that are exempt; `None` without a master.
-fn exempt(cluster: &Cluster, on: &str) -> Option<Vec<String>> {
-    let leases: Vec<Value> = serde_json::from_str(&cluster.run(on, "cardume ha status --json").stdout).ok()?;
-    let exempt = leases.iter().filter(|lease| lease["exempt"] == true);
-    Some(exempt.map(|lease| lease["node"].as_str().unwrap().to_owned()).collect())
-}
-
-#[track_caller]
-fn wait_for_exempt(cluster: &Cluster, on: &str, nodes: &[&str]) {
-    eventually(&format!("{nodes:?} are exempt"), || exempt(cluster, on).is_some_and(|exempt| exempt == nodes));
-}
 
 /// Waits until the node's guard has logged the end of its lease once more than `before`.
 fn wait_for_lapse(cluster: &Cluster, node: &str, before: usize) {
@@ -44,7 +31,7 @@ fn a_guest_runs_on_when_the_master_follows_the_witness_and_its_own_daemon_restar
 
     let begun = Moment::now();
     cluster.kill("witness").unwrap();
-    wait_for_exempt(&cluster, "node01", &["node01", "node02"]);
+    cluster.wait_for_exempt("node01", &["node01", "node02"]);
     let verify = cluster.run("node01", "gnt-cluster verify").stdout;
     assert!(verify.contains("node02 is exempt from its lease during the absence of witness"), "{verify}");
     assert!(cluster.ok("node01", "cardume ha plan node02").contains("nothing happens by itself"));
@@ -59,7 +46,7 @@ fn a_guest_runs_on_when_the_master_follows_the_witness_and_its_own_daemon_restar
     for node in ["witness", "node01"] {
         cluster.start(node).unwrap();
     }
-    wait_for_exempt(&cluster, "node02", &[]);
+    cluster.wait_for_exempt("node02", &[]);
     cluster.wait_for_sync("node02");
     assert_never_paused(&vigil, "node02", begun);
     vigil.is_sound();
@@ -74,7 +61,7 @@ fn an_exempt_server_that_died_needs_an_operator_and_a_late_one_is_waited_for() {
     cluster.ok("node01", "cardume ha set --exempt-after 1");
     cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -n node02:node01 vm1"));
     cluster.kill("witness").unwrap();
-    wait_for_exempt(&cluster, "node01", &["node01", "node02"]);
+    cluster.wait_for_exempt("node01", &["node01", "node02"]);
     cluster.kill("node02").unwrap();
     cluster.start("witness").unwrap();
     let why = |name: &str| cluster.run("node01", &format!("cardume why {name}")).stdout;
@@ -83,7 +70,7 @@ fn an_exempt_server_that_died_needs_an_operator_and_a_late_one_is_waited_for() {
     cluster.ok("node01", "gnt-node failover -f --ignore-consistency node02");
     assert_eq!(cluster.guests("node01"), ["vm1"]);
     cluster.start("node02").unwrap();
-    wait_for_exempt(&cluster, "node01", &[]);
+    cluster.wait_for_exempt("node01", &[]);
     cluster.wait_for_sync("node01");
 
     for node in ["node01", "node02", "witness"] {
@@ -93,7 +80,7 @@ fn an_exempt_server_that_died_needs_an_operator_and_a_late_one_is_waited_for() {
         cluster.start(node).unwrap();
     }
     // That takes longer than a lease.
-    wait_for_exempt(&cluster, "node02", &["node02"]);
+    cluster.wait_for_exempt("node02", &["node02"]);
     let said = cluster.ok("node02", "cardume why node01");
     assert!(said.contains("It is waited for") && !said.contains("was declared dead"), "{said}");
     cluster.ok("node02", "cardume ha set --grace 0");
@@ -120,7 +107,7 @@ mod long {
         for node in ["node01", "witness"] {
             cluster.heal(node).unwrap();
         }
-        wait_for_exempt(&cluster, "node01", &["node01"]);
+        cluster.wait_for_exempt("node01", &["node01"]);
         cluster.heal("node02").unwrap();
         vigil.answers();
         assert_eq!((vigil.boots_since(cut), vigil.home().as_deref()), (0, Some("node02")));
@@ -134,7 +121,7 @@ mod long {
         let died = Moment::now();
         cluster.kill("node02").unwrap();
         vigil.moved("node01", died);
-        wait_for_exempt(&cluster, "node01", &["node01"]);
+        cluster.wait_for_exempt("node01", &["node01"]);
         let (begun, before) = (Moment::now(), lapses(&cluster, "node01"));
         cluster.kill("witness").unwrap();
         wait_for_lapse(&cluster, "node01", before);

@@ -282,6 +282,20 @@ impl Cluster {
         });
     }
 
+    /// Waits until these nodes are exempt from their leases, and no others.
+    #[track_caller]
+    pub fn wait_for_exempt(&self, on: &str, nodes: &[&str]) {
+        eventually(&format!("{nodes:?} are exempt"), || self.exempt(on).is_some_and(|exempt| exempt == nodes));
+    }
+
+    /// The nodes that are exempt; `None` without a master.
+    pub fn exempt(&self, on: &str) -> Option<Vec<String>> {
+        let leases: Vec<serde_json::Value> =
+            serde_json::from_str(&self.run(on, "cardume ha status --json").stdout).ok()?;
+        let exempt = leases.iter().filter(|lease| lease["exempt"] == true);
+        Some(exempt.map(|lease| lease["node"].as_str().unwrap().to_owned()).collect())
+    }
+
     /// Nothing is half done: no job is unfinished; each instance has its disk, and no disk is without its instance; each
     /// that is said to run has its one guest, and no guest is without its instance; `verify` finds nothing.
     #[track_caller]
@@ -299,6 +313,7 @@ impl Cluster {
             // On a busy machine a node may have been silent for a moment, and others got ready for its death.
             eventually(&format!("{node} runs {running:?} and nothing else"), || self.guests(node) == running);
         }
+        self.wait_for_exempt(on, &[]);
         let verify = self.run(on, "gnt-cluster verify");
         // That stands as long as too few nodes vote.
         let is_standing = |line: &str| line.contains("there is no automatic failover");
