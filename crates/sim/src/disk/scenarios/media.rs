@@ -180,9 +180,9 @@ fn a_replica_that_may_have_gone_on_alone_is_not_given_up() {
     assert!(!may_be_given_up(&world, owner));
 }
 
-/// The mutant of O6: the replica is given up although [`can_move`] says no.
+/// The mutant of O6: the replica is given up although [`can_move`] says no. The member lacks writes that no bitmap marks.
 #[test]
-#[should_panic(expected = "I2")]
+#[should_panic(expected = "I5")]
 fn giving_up_a_replica_that_has_gone_on_alone_loses_writes() {
     let (mut world, owner) = quiet(2, MirrorMode::Manual);
     world.cut_both(0, 1);
