@@ -107,7 +107,7 @@ impl Arming {
         }
         file.sync_all()?;
         std::fs::rename(&fresh, &self.mark)?;
-        sync_folder(&self.mark)?;
+        sync_directory(&self.mark)?;
         self.set(Some(ready));
         Ok(())
     }
@@ -128,7 +128,7 @@ impl Arming {
     }
 }
 
-pub(super) fn sync_folder(path: &std::path::Path) -> io::Result<()> {
+pub(super) fn sync_directory(path: &std::path::Path) -> io::Result<()> {
     match path.parent() {
         Some(folder) => std::fs::File::open(folder)?.sync_all(),
         None => Ok(()),

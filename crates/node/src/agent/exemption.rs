@@ -87,7 +87,7 @@ fn store(path: &Path, mark: Mark) -> io::Result<()> {
     writeln!(file, "{} {} {}", mark.incarnation, mark.serial, mark.exempt)?;
     file.sync_all()?;
     std::fs::rename(&temporary, path)?;
-    super::arming::sync_folder(path)
+    super::arming::sync_directory(path)
 }
 
 #[cfg(test)]
