@@ -49,6 +49,7 @@ pub enum Flaw {
     /// E5: a returning replica is in sync before the exemption has ended.
     SyncsWhileExempt,
     /// 7.6: [`mirror::engine::Mutant::ResumeTrustsView`].
+    #[cfg(feature = "mutants")]
     ResumeTrustsView,
     /// T4: the master does not learn what a node lacks.
     NeedsNotSurveyed,
