@@ -4,8 +4,10 @@ use crate::support::*;
 
 /// db is mirrored, files is not; both run on node01. db has the higher priority.
 fn add_guests(cluster: &Cluster) {
-    cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -B ha_priority=9 -n node01:node02 db"));
-    cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node01 files"));
+    // Emulated nodes lack the OS definition noop.
+    let add = "gnt-instance add -H fake -o none --no-install --no-nics -s 16m";
+    cluster.ok("node01", &format!("{add} -t drbd -B ha_priority=9 -n node01:node02 db && gnt-instance startup db"));
+    cluster.ok("node01", &format!("{add} -t file -n node01 files && gnt-instance startup files"));
 }
 
 #[track_caller]
