@@ -5,7 +5,7 @@ use crate::support::*;
 /// db is mirrored, files is not; both run on node01. db has the higher priority.
 fn add_guests(cluster: &Cluster) {
     // Emulated nodes lack the OS definition noop.
-    let add = "gnt-instance add -H fake -o none --no-install --no-nics -s 16m";
+    let add = "gnt-instance add -H fake -o none --no-install --no-name-check --no-ip-check --no-nics -s 16m";
     cluster.ok("node01", &format!("{add} -t drbd -B ha_priority=9 -n node01:node02 db && gnt-instance startup db"));
     cluster.ok("node01", &format!("{add} -t file -n node01 files && gnt-instance startup files"));
 }
