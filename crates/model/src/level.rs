@@ -18,7 +18,7 @@ use crate::state::State;
 /// |---|---|
 /// | 1 | the first release |
 /// | 2 | [`State::level`]; members must state their level; store format 2; [`Happening::StateRepaired`] |
-/// | 3 | exemptions and their settings; changing the lease; `migration_max_downtime`, `migration_throttle` |
+/// | 3 | exemptions; planned leaves and maintenance; changes of the lease and of addresses; promised memory; see `docs/upgrade.md` |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Level(pub u32);
