@@ -187,7 +187,7 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
         eventually(&format!("{node} logs '{words}'"), logged);
     };
     replace_program(&cluster, "witness", RELEASED);
-    logs("witness", "has format 2, this version knows formats up to 1");
+    logs("witness", "has format 3, this version knows formats up to 1");
 
     // Not even with a store from before, which nobody should restore.
     cluster.stop("witness").unwrap();
