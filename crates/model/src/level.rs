@@ -19,6 +19,7 @@ use crate::state::State;
 /// | 1 | the first release |
 /// | 2 | [`State::level`]; members must state their level; store format 2; [`Happening::StateRepaired`] |
 /// | 3 | exemptions; planned leaves and maintenance; changes of the lease and of addresses; promised memory; see `docs/upgrade.md` |
+/// | 4 | encrypted secrets; authenticated entries; users and API tokens; a state that is bounded in bytes |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Level(pub u32);
@@ -28,8 +29,10 @@ impl Level {
     pub const FIRST: Self = Self(1);
     /// The level of version 0.3.0.
     pub const THIRD: Self = Self(3);
+    /// The level of version 0.4.0.
+    pub const FOURTH: Self = Self(4);
     /// The highest level that this build supports.
-    pub const MAX: Self = Self::THIRD;
+    pub const MAX: Self = Self::FOURTH;
 
     /// For `skip_serializing_if`: at the first level a state is written exactly as the first release wrote it.
     pub(crate) fn is_first(&self) -> bool {

@@ -48,12 +48,12 @@ fn column(cluster: &Cluster, key: &str) -> Value {
 fn an_upgrade_is_finished_when_all_nodes_answer_and_no_job_is_in_progress() {
     let cluster = formed(2, true);
     let finish = "cardume cluster upgrade finish";
-    assert!(cluster.ok("node02", finish).contains("no upgrade to finish: the cluster is at feature level 3"));
+    assert!(cluster.ok("node02", finish).contains("no upgrade to finish: the cluster is at feature level 4"));
 
     // As if the released program had founded it.
     for node in NODES {
         cluster.stop(node).unwrap();
-        edit_store(&cluster, node, (r#"{"set_level":{"level":3,"stamped":[1]}}"#, r#"{"pause_watcher":null}"#), 1);
+        edit_store(&cluster, node, (r#"{"set_level":{"level":4,"stamped":[1]}}"#, r#"{"pause_watcher":null}"#), 1);
     }
     start(&cluster, &NODES[..2]);
     cluster.refused("node02", finish, 1, &["Nothing was changed", "Node witness does not answer"]);
@@ -71,8 +71,8 @@ fn an_upgrade_is_finished_when_all_nodes_answer_and_no_job_is_in_progress() {
     eventually("nothing is left to do", || status(&cluster, "witness")["blockers"] == json!([]));
     let said = cluster.ok("witness", "gnt-cluster upgrade status");
     assert!(said.starts_with("Feature level: 1\n") && said.contains("'cardume cluster upgrade finish'"), "{said}");
-    assert!(cluster.ok("witness", finish).contains("The upgrade is finished: the cluster is at feature level 3"));
-    assert_eq!(column(&cluster, "stamped"), json!([3, 3, 3]));
+    assert!(cluster.ok("witness", finish).contains("The upgrade is finished: the cluster is at feature level 4"));
+    assert_eq!(column(&cluster, "stamped"), json!([4, 4, 4]));
     assert!(!cluster.ok("node01", "gnt-cluster verify --error-codes").contains("ECLUSTERUPGRADE"));
 }
 

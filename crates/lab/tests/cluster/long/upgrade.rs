@@ -187,16 +187,16 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
         eventually(&format!("{node} logs '{words}'"), logged);
     };
     replace_program(&cluster, "witness", RELEASED);
-    logs("witness", "has format 3, this version knows formats up to 1");
+    logs("witness", "has format 4, this version knows formats up to 1");
 
     // Not even with a store from before, which nobody should restore.
     cluster.stop("witness").unwrap();
     fs::write(&store, unstamped).unwrap();
     cluster.start("witness").unwrap();
-    logs(&cluster.master("node02"), "the cluster is at feature level 3, which the version on node 3 does not support");
+    logs(&cluster.master("node02"), "the cluster is at feature level 4, which the version on node 3 does not support");
 
     vigil.migrated("node01", || drop(cluster.ok("node01", "gnt-instance migrate -f vm1")));
-    assert_eq!(status(&cluster, "node01")["level"], 3);
+    assert_eq!(status(&cluster, "node01")["level"], 4);
     assert_eq!(vigil.boots_since(begun), 0);
     vigil.is_sound();
 }
@@ -212,11 +212,11 @@ fn a_new_cluster_lets_a_machine_of_the_released_version_in_only_after_its_upgrad
     let mut adding = cluster.at("node01").command(add).pty().unwrap();
     adding.read_until("cardume join ", PATIENCE).unwrap();
     let join = format!("cardume join {}", adding.read_until("\n", PATIENCE).unwrap().trim());
-    cluster.refused("witness", &join, 12, &["feature level 3", "The token is still valid"]);
+    cluster.refused("witness", &join, 12, &["feature level 4", "The token is still valid"]);
 
     replace_program(&cluster, "witness", CURRENT);
     eventually("the daemon has the other version", || version_of(&cluster, "witness").as_deref() == Some(CURRENT));
     cluster.ok("witness", &join);
     assert!(adding.finish(PATIENCE).unwrap().0.success());
-    assert_eq!(status(&cluster, "witness")["nodes"][1]["stamped"], 3);
+    assert_eq!(status(&cluster, "witness")["nodes"][1]["stamped"], 4);
 }
