@@ -29,4 +29,4 @@ pub use latency::{Latencies, Latency};
 pub use runner::Runner;
 pub use standing::standing_warning;
 pub use threshold::DRY_RUN;
-pub use world::{CallError, ProposeError, Quorum, World};
+pub use world::{Authority, CallError, ProposeError, Quorum, World};

@@ -179,6 +179,22 @@ impl World for Threshold {
         self.world.certify(node, request)
     }
 
+    fn reveal(&self, secret: &model::Secret) -> Result<String, opcodes::Failure> {
+        self.world.reveal(secret)
+    }
+
+    async fn new_key(&self) -> Result<Uuid, opcodes::Failure> {
+        self.world.new_key().await
+    }
+
+    fn new_authority(&self) -> Result<crate::Authority, opcodes::Failure> {
+        self.world.new_authority()
+    }
+
+    async fn reencrypt(&self) -> Result<(), opcodes::Failure> {
+        self.world.reencrypt().await
+    }
+
     async fn answers(&self, address: Ipv4Addr, port: u16) -> bool {
         self.world.answers(address, port).await
     }

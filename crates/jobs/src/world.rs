@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use model::{Applied, Command, JobId, NodeId, Rejection, State, Timestamp, Uuid};
+use model::{Applied, Command, JobId, NodeId, Rejection, Secret, State, Timestamp, Uuid};
+use opcodes::Failure;
+use serde::{Deserialize, Serialize};
 
 use crate::agent::{Call, Problem, Reply};
 
@@ -22,7 +24,7 @@ pub enum ProposeError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallError {
     /// The node did it, or tried, and reports this failure.
-    Failed(opcodes::Failure),
+    Failed(Failure),
     /// The node can't be reached, or the answer was lost: it is not known whether the call was carried out.
     Unreachable(String),
     /// The node knows of a newer master: this one has been replaced.
@@ -36,6 +38,17 @@ pub struct Quorum {
     pub voters: Vec<NodeId>,
     /// Nodes whose guards have not renewed their leases in time.
     pub unleased: Vec<NodeId>,
+}
+
+/// A cluster CA.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Authority {
+    /// Its certificate, PEM.
+    pub certificate: String,
+    /// Its private key, encrypted.
+    pub key: Secret,
+    /// See [`model::Keys::verifying`].
+    pub public_key: String,
 }
 
 /// The outside.
@@ -109,6 +122,38 @@ pub trait World: Send + Sync + 'static {
     /// # Errors
     /// What is wrong, in a sentence.
     fn certify(&self, node: NodeId, request: &str) -> Result<String, String>;
+
+    /// Decrypts a secret of the state.
+    ///
+    /// # Errors
+    /// This node lacks the key.
+    fn reveal(&self, secret: &Secret) -> Result<String, Failure> {
+        Ok(secret.0.clone())
+    }
+
+    /// Makes a cluster key, and gives it to the nodes that may have it.
+    ///
+    /// # Errors
+    /// A node that is not offline has not stored it.
+    async fn new_key(&self) -> Result<Uuid, Failure> {
+        Ok(self.new_uuid())
+    }
+
+    /// Makes a CA, which nobody trusts yet.
+    ///
+    /// # Errors
+    /// It could not be made, or encrypted.
+    fn new_authority(&self) -> Result<Authority, Failure> {
+        Err(Failure::failed("no CA can be made here"))
+    }
+
+    /// Encrypts every secret of the state with the current key.
+    ///
+    /// # Errors
+    /// One can't be decrypted, or the change was not committed.
+    async fn reencrypt(&self) -> Result<(), Failure> {
+        Ok(())
+    }
 
     /// Whether something answers on that TCP port.
     async fn answers(&self, address: std::net::Ipv4Addr, port: u16) -> bool;

@@ -93,8 +93,7 @@ pub struct Cluster {
     pub lease_ms: u32,
     /// The cluster's certificate authority, PEM. Every node's certificate is signed by it.
     pub ca_certificate: String,
-    /// Its private key, PEM. In the replicated state so that each node that can be master can sign; the store's files are
-    /// readable by root alone.
+    /// The same with its private key, PEM; [encrypted](crate::secret) from feature level 4 on.
     pub ca_key: String,
 }
 

@@ -1,6 +1,6 @@
 //! Commands: the only way in which the state changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +16,7 @@ use crate::job::{JobChange, NewJob};
 use crate::level::Level;
 use crate::network::{Network, NetworkChange};
 use crate::node::{Fence, NewNode, NodeChange};
+use crate::secret::{Keys, Secret};
 
 /// A change of the state that somebody asks for.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -63,6 +64,25 @@ pub enum Command {
         /// The nodes that an operator asserts to be off: their lives end.
         #[serde(default)]
         off: Vec<NodeId>,
+    },
+
+    /// Changes which keys are in use (protocol, section 16).
+    SetKeys(Keys),
+    /// Replaces the cluster CA. Join tokens end.
+    SetAuthority {
+        /// See [`Cluster::ca_certificate`].
+        certificate: String,
+        /// See [`Cluster::ca_key`].
+        key: Secret,
+    },
+    /// Replaces each secret whose [digest](crate::secret::digest) is named.
+    Reencrypt(BTreeMap<u64, Secret>),
+    /// Lets every member make a snapshot that others accept from it.
+    SignSnapshot {
+        /// Log index of the last checkpoint.
+        index: u64,
+        /// The CA's signature of the state at that index, in Base64.
+        signature: String,
     },
 
     /// Permits one machine to join.
@@ -522,6 +542,9 @@ pub enum Rejection {
         /// The proposal's.
         then: u64,
     },
+    /// No master candidate has signed it, or it is a replay.
+    #[error("the log entry is not signed by a master candidate")]
+    Unsigned,
     /// There is no cluster yet.
     #[error("this is not a cluster yet; run 'gnt-cluster init'")]
     NoCluster,

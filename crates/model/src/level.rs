@@ -103,6 +103,10 @@ impl Command {
             Command::SetLevel { .. } => Level::FIRST,
             Command::ModifyCluster(change) if change.lease_ms.is_some() => Level::THIRD,
             Command::EndOldLease { .. } => Level::THIRD,
+            Command::SetKeys(_)
+            | Command::SetAuthority { .. }
+            | Command::Reencrypt(_)
+            | Command::SignSnapshot { .. } => Level::FOURTH,
             Command::Init { .. }
             | Command::Destroy
             | Command::ModifyCluster(_)

@@ -17,6 +17,7 @@ use crate::level::Level;
 use crate::network::Network;
 use crate::node::{Node, NodeRole};
 use crate::params::{self, Params};
+use crate::secret::{Keys, Signed};
 use crate::shared::SharedMap;
 
 /// Who leads. Being Raft's leader is not permission to act: this is.
@@ -84,6 +85,12 @@ pub struct State {
     /// The settings of automatic failover.
     #[serde(default, skip_serializing_if = "HaSettings::is_default")]
     pub ha_settings: HaSettings,
+    /// Which keys are in use; `None` below feature level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<Keys>,
+    /// How far the log is authenticated.
+    #[serde(default, skip_serializing_if = "Signed::is_unused")]
+    pub signed: Signed,
     /// The feature level: what every member is known to understand.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level: Level,

@@ -195,7 +195,7 @@ impl From<model::Rejection> for Failure {
             R::Invalid(_) => Failure::refused(ErrorCode::WrongInput, text),
             R::Queue(_) => Self { kind: FailureKind::Queue, code: None, text },
             R::NoCluster => Failure::not_a_cluster(),
-            R::Incarnation { .. } | R::Office { .. } => Failure::no_master(text),
+            R::Incarnation { .. } | R::Office { .. } | R::Unsigned => Failure::no_master(text),
         }
     }
 }

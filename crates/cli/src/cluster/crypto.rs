@@ -50,7 +50,12 @@ pub(super) async fn renew(session: &mut Session, args: RenewArgs) -> Result<u8, 
             "At least one of --new-node-certificates, --new-rapi-certificate and --rapi-certificate is needed",
         ));
     }
-    let op = Opcode::ClusterRenewCrypto(ClusterRenewCrypto { node_certificates, rapi_certificate });
+    let op = Opcode::ClusterRenewCrypto(ClusterRenewCrypto {
+        node_certificates,
+        rapi_certificate,
+        cluster_certificate: false,
+        cluster_key: false,
+    });
     let done = follow::one(session, op, &args.job).await?;
     if done.is_some() && node_certificates {
         session.say("The nodes have new certificates, of the same authority as before")?;

@@ -445,6 +445,11 @@ pub enum Call {
         /// PEM.
         certificate: String,
     },
+    /// Accepts node certificates of exactly these CAs from now on. Reply: [`Reply::Done`].
+    Trust {
+        /// Their certificates, PEM. One of them has signed the node's own.
+        authorities: String,
+    },
     /// Presents another certificate to users of the remote API. Reply: [`Reply::Done`].
     TakeApiCertificate {
         /// A whole file in PEM, with certificates and key; `None`: the node's own certificate.
@@ -516,6 +521,7 @@ impl Call {
             Call::Fence { .. } => "fence",
             Call::RequestCertificate => "request_certificate",
             Call::TakeCertificate { .. } => "take_certificate",
+            Call::Trust { .. } => "trust",
             Call::TakeApiCertificate { .. } => "take_api_certificate",
             Call::OutOfBand { .. } => "out_of_band",
             Call::PhysicalVolumes { .. } => "physical_volumes",

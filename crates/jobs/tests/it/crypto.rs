@@ -7,7 +7,7 @@ use crate::interruption::{Case, case, success};
 use crate::lab::Lab;
 
 fn renew() -> Opcode {
-    Opcode::ClusterRenewCrypto(ClusterRenewCrypto { node_certificates: true, rapi_certificate: None })
+    Opcode::ClusterRenewCrypto(ClusterRenewCrypto { node_certificates: true, ..Default::default() })
 }
 
 pub fn cases() -> Vec<Case> {
@@ -53,7 +53,7 @@ fn the_remote_api_gets_a_file_of_one_node_everywhere() {
     lab.change_machine(2, |machine| drop(machine.files.insert("/root/api.pem".into(), "cGVt".into())));
     let api = |filename: &str| {
         let file = ApiCertificate::File { source: "node02".into(), filename: filename.into() };
-        Opcode::ClusterRenewCrypto(ClusterRenewCrypto { node_certificates: false, rapi_certificate: Some(file) })
+        Opcode::ClusterRenewCrypto(ClusterRenewCrypto { rapi_certificate: Some(file), ..Default::default() })
     };
     lab.run(api("/root/api.pem")).unwrap();
     for node in 1..=4 {

@@ -9,6 +9,7 @@ mod jobs;
 mod lives;
 mod networks;
 mod nodes;
+mod secrets;
 mod shutdown;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -52,6 +53,14 @@ impl State {
             Command::SetAddressOwner(owner) => self.set_address_owner(*owner),
             Command::Found { incarnation, fork_point, node, off } => {
                 self.found(*incarnation, *fork_point, *node, off, at)
+            }
+
+            Command::SetKeys(keys) => self.set_keys(keys),
+            Command::SetAuthority { certificate, key } => self.set_authority(certificate, key),
+            Command::Reencrypt(replacements) => Ok(self.reencrypt(replacements)),
+            Command::SignSnapshot { index, .. } => {
+                self.signed.snapshot = *index;
+                Ok(Applied::Done)
             }
 
             Command::AddToken { id, secret_sha256, node, expires } => {

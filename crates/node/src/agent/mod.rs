@@ -298,6 +298,7 @@ impl Agent {
             | Call::Probe { .. }
             | Call::RequestCertificate
             | Call::TakeCertificate { .. }
+            | Call::Trust { .. }
             | Call::TakeApiCertificate { .. }
             | Call::Leave => Err(Failure::failed("this is not for the agent")),
         }

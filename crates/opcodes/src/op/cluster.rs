@@ -188,6 +188,12 @@ pub struct ClusterRenewCrypto {
     /// What users of the remote API are presented from now on; absent: what they are (not a parameter of Ganeti).
     #[serde(default)]
     pub rapi_certificate: Option<ApiCertificate>,
+    /// Replace the cluster CA, and with it the nodes' certificates, the cluster key and DRBD's secrets (not a parameter of Ganeti).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cluster_certificate: bool,
+    /// Replace the cluster key, and with it the shared secrets of kernel DRBD (not a parameter of Ganeti).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cluster_key: bool,
 }
 
 /// A certificate for the remote API.

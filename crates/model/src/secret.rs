@@ -1,0 +1,143 @@
+//! Secrets in the replicated state, and the keys that protect it (protocol, section 16).
+//!
+//! Every member has the whole state, a witness too. From feature level 4 on the master therefore encrypts each secret before
+//! it is proposed, with a key that only master candidates have. This crate knows where secrets are and what an encrypted one
+//! looks like; it does no cryptography.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Command, Fence, State, Uuid};
+
+/// What an encrypted secret begins with. Text from users that does is refused.
+const PREFIX: &str = "$encrypted$";
+
+/// A password or a key. In the state it is [encrypted](Ciphertext); it is never logged.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Secret(pub String);
+
+impl Secret {
+    /// Wraps text.
+    pub fn new(text: String) -> Self {
+        Self(text)
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("<redacted>")
+    }
+}
+
+/// An encrypted secret, written `$encrypted$KEY$FLAG$DATA`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ciphertext<'a> {
+    /// The key that decrypts it.
+    pub key: Uuid,
+    /// It was once stored in the clear, so a witness may know it. The flag is `x` then, and `-` otherwise.
+    pub was_exposed: bool,
+    /// Nonce, data and tag, in Base64.
+    pub data: &'a str,
+}
+
+impl<'a> Ciphertext<'a> {
+    /// `None`: the text is not encrypted.
+    pub fn parse(text: &'a str) -> Option<Self> {
+        let (key, rest) = text.strip_prefix(PREFIX)?.split_once('$')?;
+        let (flag, data) = rest.split_once('$')?;
+        Some(Self { key: key.parse().ok()?, was_exposed: flag == "x", data })
+    }
+}
+
+impl fmt::Display for Ciphertext<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{PREFIX}{}${}${}", self.key, if self.was_exposed { 'x' } else { '-' }, self.data)
+    }
+}
+
+/// Whether a secret of the state is stored in the clear, or once was.
+pub fn was_exposed(text: &str) -> bool {
+    Ciphertext::parse(text).is_none_or(|it| it.was_exposed)
+}
+
+/// Names a stored secret in [`Command::Reencrypt`] without repeating it (FNV-1a).
+pub fn digest(text: &str) -> u64 {
+    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+}
+
+/// Which keys are in use. The keys themselves are outside the log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Keys {
+    /// The cluster key with which secrets are encrypted.
+    pub encryption: Uuid,
+    /// The cluster key from which the shared secrets of kernel DRBD are derived. `None`: they stand in the state.
+    pub drbd: Option<Uuid>,
+    /// Public keys in Base64, one of which must have signed each log entry: the CA's, and two while it is replaced.
+    pub verifying: BTreeSet<String>,
+}
+
+/// How far the log is authenticated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Signed {
+    /// Raft term and serial number of the last signed entry. One that does not come after it is a replay.
+    pub last: (u64, u64),
+    /// Log index of the last signed snapshot; 0 if there is none since the keys have changed.
+    pub snapshot: u64,
+}
+
+impl Signed {
+    pub(crate) fn is_unused(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Fence {
+    /// The values that are encrypted: all but those that [`Self::flaw`] has to read.
+    pub fn secrets_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        let is_secret = |name: &str, value: &str| {
+            let name = name.trim().replace('-', "_");
+            !["action", "method", "missing_as_off"].contains(&name.as_str()) && !value.contains('\n')
+        };
+        self.options.iter_mut().filter(move |(name, value)| is_secret(name, value)).map(|(_, value)| value)
+    }
+
+    /// Names of the options that are credentials, and that a witness may know.
+    pub fn exposed_credentials(&self) -> Vec<&str> {
+        let is_credential = |name: &str| {
+            let is_path = name.ends_with("script") || name.ends_with("file");
+            !is_path && ["passw", "secret", "token", "community", "key"].iter().any(|word| name.contains(word))
+        };
+        let exposed = self.options.iter().filter(|(name, value)| is_credential(name) && was_exposed(value));
+        exposed.map(|(name, _)| name.as_str()).collect()
+    }
+}
+
+impl Command {
+    /// Every secret in it, for the master to encrypt.
+    pub fn secrets_mut(&mut self) -> Vec<&mut String> {
+        match self {
+            Command::Init { cluster, .. } => vec![&mut cluster.ca_key],
+            Command::SetAuthority { key, .. } => vec![&mut key.0],
+            Command::SetFence { fence: Some(fence), .. } => fence.secrets_mut().collect(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+impl State {
+    /// Every secret in it, to be encrypted again when the key changes. Those in jobs may be left out: old keys are kept.
+    pub fn secrets_mut(&mut self) -> Vec<&mut String> {
+        let mut secrets = Vec::new();
+        secrets.extend(self.cluster.as_mut().map(|cluster| &mut cluster.ca_key));
+        secrets.extend(self.nodes.values_mut().filter_map(|node| node.fence.as_mut()).flat_map(Fence::secrets_mut));
+        secrets
+    }
+
+    /// Whether log entries must be signed.
+    pub fn is_authenticated(&self) -> bool {
+        self.keys.as_ref().is_some_and(|keys| !keys.verifying.is_empty())
+    }
+}
