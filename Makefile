@@ -9,7 +9,7 @@ help:
 	@echo 'make test-emulated clusters on emulated machines, with Xen, LVM and our package'
 	@echo 'make build         target/release/cardume'
 	@echo 'make deb           the Debian package, target/cardume_VERSION_amd64.deb'
-	@echo 'make check         format and lints only'
+	@echo 'make check         format, dependencies and lints only'
 	@echo 'make guest         kernel, initramfs and OS definition of the guests, in /var/cache/cardume'
 	@echo 'make setup         only install what is missing on this machine'
 	@echo 'make clean         remove what was built here; not what was installed, nor /var/cache/cardume'

@@ -1,5 +1,5 @@
 #!/bin/sh
-# make check: format and lints, of the workspace, the guest program and the shell scripts.
+# make check: format, dependencies and lints, of the workspace, the guest program and the shell scripts.
 set -eu
 . "$(dirname "$0")/lib.sh"
 find_cargo || die "make check needs cargo $(rust_pin) or newer with rustfmt and clippy: run scripts/setup.sh as root"
@@ -7,6 +7,8 @@ cd "$top"
 say 'format'
 cargo fmt --all --check
 (cd guest && cargo fmt --check)
+say 'dependencies'
+scripts/dependencies.sh
 say 'lints'
 command -v shellcheck >/dev/null || die 'make check needs shellcheck: run scripts/setup.sh as root'
 # Those named *.sh, and those without an extension that begin like a script.

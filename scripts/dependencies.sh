@@ -1,0 +1,35 @@
+#!/bin/sh
+# Part of make check: the licences, names and sources of all dependencies against deny.toml, by cargo-deny.
+# It needs no root, and the network only while cargo-deny or a crate is missing.
+set -eu
+. "$(dirname "$0")/lib.sh"
+find_cargo || die "this needs cargo $(rust_pin) or newer: run scripts/setup.sh as root"
+cd "$top"
+
+pin=0.19.0
+prefix=${XDG_CACHE_HOME:-${HOME:-/root}/.cache}/cardume/cargo-deny-$pin
+PATH=$prefix/bin:$PATH
+
+has_cargo_deny() {
+	version=$(cargo-deny --version 2>/dev/null) && at_least "${version#cargo-deny }" "$pin"
+}
+
+if ! has_cargo_deny && command -v micromamba >/dev/null; then
+	say "installing conda-forge's cargo-deny $pin in $prefix"
+	rm -rf "$prefix"
+	micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "cargo-deny=$pin" </dev/null ||
+		say 'warning: that failed' >&2
+	hash -r
+fi
+if ! has_cargo_deny; then
+	say "building cargo-deny $pin and installing it in $prefix; this takes some minutes"
+	cargo install --locked --debug --force --version "$pin" --root "$prefix" cargo-deny ||
+		die "cargo-deny can't be installed: see above, or put version $pin or newer on the PATH"
+	hash -r
+fi
+
+for manifest in Cargo.toml guest/Cargo.toml; do
+	# It reads the crates of all targets, which a build does not download.
+	cargo fetch --quiet --locked --manifest-path "$manifest"
+	cargo-deny --frozen --manifest-path "$manifest" check --config deny.toml licenses bans sources
+done
