@@ -22,6 +22,7 @@ mod instance;
 mod job;
 mod lease;
 mod level;
+pub mod limits;
 pub mod network;
 mod node;
 pub mod params;

@@ -1,0 +1,216 @@
+//! Named limits on input. `docs/input-limits.md` lists them, and a test compares that page with [`ALL`].
+//!
+//! To add one, give it a line in the table below and a row on the page. Call [`Limit::check`] before anything is changed.
+
+use std::fmt;
+use std::io::{self, Read};
+
+use serde::Serialize;
+
+/// What a limit counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unit {
+    /// Bytes.
+    Bytes,
+    /// Things, named in the plural: `jobs`, `requests a second`.
+    Count(&'static str),
+}
+
+/// The largest amount of something that is accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limit {
+    /// Its name in messages and in the manual.
+    pub name: &'static str,
+    /// The amount.
+    pub value: usize,
+    /// Its unit.
+    pub unit: Unit,
+}
+
+/// A refusal that names its limit. The caller puts what was refused before it: `format!("The request {exceeded}")`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("exceeds the limit '{}' of {}", .0.name, .0)]
+pub struct Exceeded(pub Limit);
+
+macro_rules! limits {
+    ($($constant:ident = $name:literal, $value:expr, $unit:expr;)*) => {
+        $(
+            #[doc = concat!("`", $name, "` in `docs/input-limits.md`.")]
+            pub const $constant: Limit = Limit { name: $name, value: $value, unit: $unit };
+        )*
+        /// Every named limit.
+        pub const ALL: &[Limit] = &[$($constant),*];
+    };
+}
+
+use Unit::{Bytes, Count};
+
+limits! {
+    // Requests
+    REQUEST_SIZE = "request-size", 4 << 20, Bytes;
+    READ_REQUEST_SIZE = "read-request-size", 256 << 10, Bytes;
+    URL_LENGTH = "url-length", 32 << 10, Bytes;
+    JSON_DEPTH = "json-depth", 32, Count("levels");
+    JSON_VALUES = "json-values", 100_000, Count("values");
+    REQUEST_RATE = "request-rate", 2000, Count("requests a second");
+    CONCURRENT_REQUESTS = "concurrent-requests", 256, Count("requests");
+    SOCKET_CONNECTIONS = "socket-connections", 256, Count("connections");
+
+    // Queries
+    QUERY_FIELDS = "query-fields", 256, Count("fields");
+    QUERY_FIELD_REPEATS = "query-field-repeats", 4, Count("times");
+    QUERY_WILDCARDS = "query-wildcards", 64, Count("names");
+    NAME_LENGTH = "name-length", 1024, Bytes;
+    FILTER_TERMS = "filter-terms", 10_000, Count("terms");
+    FILTER_PATTERNS = "filter-patterns", 20, Count("patterns");
+    PATTERN_LENGTH = "pattern-length", 16 << 10, Bytes;
+    PATTERN_MEMORY = "pattern-memory", 256 << 10, Bytes;
+    TABLE_SIZE = "table-size", 60 << 20, Bytes;
+
+    // Jobs
+    OPCODE_PARAMETERS = "opcode-parameters", 128, Count("parameters");
+    JOB_OPCODES = "job-opcodes", 1000, Count("opcodes");
+    JOB_SIZE = "job-size", 1 << 20, Bytes;
+    JOB_RECORD_SIZE = "job-record-size", 16 << 20, Bytes;
+    JOB_REASONS = "job-reasons", 16, Count("reasons");
+    REASON_LENGTH = "reason-length", 1024, Bytes;
+    QUEUED_JOBS = "queued-jobs", crate::MAX_QUEUED_JOBS, Count("jobs");
+    QUEUE_SIZE = "queue-size", 64 << 20, Bytes;
+    QUERY_JOB_SIZE = "query-job-size", 4 << 10, Bytes;
+    QUERY_JOBS = "query-jobs", 1000, Count("jobs");
+    JOB_FILTERS = "job-filters", 256, Count("filters");
+    JOB_FILTER_SIZE = "job-filter-size", 16 << 10, Bytes;
+
+    // The replicated state
+    LOG_ENTRY_SIZE = "log-entry-size", 8 << 20, Bytes;
+    LOG_ENTRY_DEPTH = "log-entry-depth", 64, Count("levels");
+    CONFIGURATION_SIZE = "configuration-size", 64 << 20, Bytes;
+    TAGS = "tags", crate::tags::MAX_TAGS, Count("tags");
+    TAG_LENGTH = "tag-length", 128, Count("characters");
+
+    // Peers
+    PEER_MESSAGE_SIZE = "peer-message-size", 64 << 20, Bytes;
+    SNAPSHOT_SIZE = "snapshot-size", 512 << 20, Bytes;
+
+    // Files
+    INPUT_FILE_SIZE = "input-file-size", 16 << 20, Bytes;
+}
+
+impl Limit {
+    /// Refuses an amount above the limit.
+    ///
+    /// # Errors
+    /// [`Exceeded`].
+    pub fn check(self, amount: usize) -> Result<(), Exceeded> {
+        if amount <= self.value { Ok(()) } else { Err(Exceeded(self)) }
+    }
+
+    /// Reads text to its end, but stops behind the limit.
+    ///
+    /// # Errors
+    /// Those of the source, or [`io::ErrorKind::FileTooLarge`].
+    pub fn read_to_string(self, source: impl Read) -> io::Result<String> {
+        let mut bytes = Vec::new();
+        source.take(self.value as u64 + 1).read_to_end(&mut bytes)?;
+        self.check(bytes.len()).map_err(|limit| io::Error::new(io::ErrorKind::FileTooLarge, format!("it {limit}")))?;
+        String::from_utf8(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.utf8_error()))
+    }
+}
+
+/// The amount with its unit: `4 MiB`, `32 levels`.
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.unit, self.value) {
+            (Bytes, value) if value.is_multiple_of(1 << 20) => write!(f, "{} MiB", value >> 20),
+            (Bytes, value) if value.is_multiple_of(1 << 10) => write!(f, "{} KiB", value >> 10),
+            (Bytes, value) => write!(f, "{value} bytes"),
+            (Count(things), value) => write!(f, "{value} {things}"),
+        }
+    }
+}
+
+/// Checks JSON from a client before it is parsed: parsed, a value takes up to a hundred times the memory of its text.
+///
+/// # Errors
+/// [`JSON_DEPTH`] or [`JSON_VALUES`].
+pub fn check_json(text: &[u8]) -> Result<(), Exceeded> {
+    let (depth, values) = json_shape(text);
+    JSON_DEPTH.check(depth)?;
+    JSON_VALUES.check(values)
+}
+
+/// The deepest nesting in a JSON text, and the number of elements and members in it. An empty array or object counts as one.
+pub(crate) fn json_shape(text: &[u8]) -> (usize, usize) {
+    let (mut depth, mut deepest, mut values) = (0_usize, 0, 0);
+    let (mut in_string, mut escaped) = (false, false);
+    for byte in text {
+        match byte {
+            _ if escaped => escaped = false,
+            b'"' => in_string = !in_string,
+            _ if in_string => escaped = *byte == b'\\',
+            b'[' | b'{' => {
+                depth += 1;
+                deepest = deepest.max(depth);
+                values += 1;
+            }
+            b']' | b'}' => depth = depth.saturating_sub(1),
+            b',' => values += 1,
+            _ => {}
+        }
+    }
+    (deepest, values)
+}
+
+/// The length of a value's JSON, without keeping it.
+pub fn json_size(value: &impl Serialize) -> usize {
+    struct Counter(usize);
+    impl io::Write for Counter {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0 += bytes.len();
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+    let mut counter = Counter(0);
+    // What can't be written is refused where it is written.
+    let _ = serde_json::to_writer(&mut counter, value);
+    counter.0
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_manual_lists_exactly_these_limits() {
+        let row = |line: &'static str| {
+            let (name, rest) = line.strip_prefix("| `")?.split_once("` | ")?;
+            Some(format!("{name}: {}", rest.split_once(" |")?.0.replace(',', "")))
+        };
+        let listed: BTreeSet<_> = include_str!("../../../docs/input-limits.md").lines().filter_map(row).collect();
+        let defined: BTreeSet<_> = ALL.iter().map(|limit| format!("{}: {limit}", limit.name)).collect();
+        assert_eq!(listed.symmetric_difference(&defined).collect::<Vec<_>>(), [""; 0]);
+    }
+
+    #[test]
+    fn an_endless_source_is_refused_with_the_name_of_the_limit() {
+        assert_eq!(NAME_LENGTH.read_to_string(io::repeat(b'x').take(1024)).unwrap().len(), 1024);
+        let error = NAME_LENGTH.read_to_string(io::repeat(b'x')).unwrap_err();
+        assert_eq!(error.to_string(), "it exceeds the limit 'name-length' of 1 KiB");
+    }
+
+    #[test]
+    fn json_is_measured_outside_its_strings() {
+        assert_eq!(json_shape(br#"{"a[[": ["\"[,", "\\", [1]], "b": 2}"#), (3, 6));
+        let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
+        assert_eq!(check_json(nested(32).as_bytes()), Ok(()));
+        assert_eq!(check_json(nested(33).as_bytes()), Err(Exceeded(JSON_DEPTH)));
+        assert_eq!(check_json(&serde_json::to_vec(&vec![0; 100_000]).unwrap()), Ok(()));
+        assert_eq!(check_json(&serde_json::to_vec(&vec![0; 100_001]).unwrap()), Err(Exceeded(JSON_VALUES)));
+    }
+}
