@@ -25,6 +25,8 @@ mod error;
 mod filter;
 mod follow;
 mod foreign;
+#[cfg(test)]
+mod fuzz;
 mod group;
 mod ha;
 mod instance;

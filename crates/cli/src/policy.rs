@@ -261,4 +261,12 @@ mod tests {
         SplitArgs::default().add_to(&mut none).unwrap();
         assert_eq!(none, PolicyChange::default());
     }
+
+    fuzzer::tests!(policy_bounds);
+
+    fn policy_bounds(fuzzer: fuzzer::Fuzzer) {
+        let pair = "min:cpu-count=1,memory-size=128/max:cpu-count=4,memory-size=4g";
+        fuzzer.text(&[pair, &format!("{pair}//{pair}")], |text| bounds(text).is_ok());
+        fuzzer.text(&["4.0"], |text| ratio(text).is_ok());
+    }
 }

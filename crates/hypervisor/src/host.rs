@@ -101,4 +101,12 @@ mod tests {
         assert!(host.memory_total_mib > 0 && host.memory_available_mib <= host.memory_total_mib);
         assert!(host.cpus > 0 && resident_mib(std::process::id() as i32) > 0);
     }
+
+    fuzzer::tests!(proc_files);
+
+    fn proc_files(fuzzer: fuzzer::Fuzzer) {
+        fuzzer.text(&["MemTotal:       24683776 kB\nMemFree:  1 kB\n"], |text| field_mib(text, "MemTotal") > 0);
+        fuzzer.text(&["name type data\nc_min 4 1048576\nsize 4 5242880\n"], |text| reclaimable_arc_mib(text) > 0);
+        fuzzer.text(&["processor\t: 0\nphysical id\t: 0\n\nprocessor\t: 1\n"], |text| count_cpus(text).0 > 1);
+    }
 }

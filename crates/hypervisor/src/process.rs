@@ -221,4 +221,13 @@ mod tests {
         assert!(pidfd.reap().is_none());
         pidfd.signal(Signal::SIGKILL).unwrap();
     }
+
+    fuzzer::tests!(process_files);
+
+    fn process_files(fuzzer: fuzzer::Fuzzer) {
+        let stat = "17 (qemu (1) x) S 1 17 17 0 -1 4194560 9 0 0 0 3 1 0 0 20 0 4 0 5512 1000 20";
+        fuzzer.text(&[stat], |text| parse_stat(text).is_some());
+        let pid = frozen::text(&frozen::path(1, "node/run/kvm/run-2/pid"));
+        fuzzer.text(&[pid], |text| text.parse::<ProcessId>().is_ok());
+    }
 }

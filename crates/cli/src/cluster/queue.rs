@@ -111,4 +111,10 @@ mod tests {
             assert!(duration(bad).is_err(), "{bad}");
         }
     }
+
+    fuzzer::tests!(durations);
+
+    fn durations(fuzzer: fuzzer::Fuzzer) {
+        fuzzer.text(&["90", "30m", "1w"], |text| duration(text).is_ok());
+    }
 }

@@ -5,6 +5,8 @@ mod command;
 mod convergence;
 #[cfg(test)]
 mod frozen;
+#[cfg(test)]
+mod fuzz;
 mod hotplug;
 mod launch;
 mod life;

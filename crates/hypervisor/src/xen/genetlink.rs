@@ -142,4 +142,11 @@ mod tests {
         let unknown = Family::open("no-such-family").map(drop).unwrap_err();
         assert_eq!(unknown.kind(), io::ErrorKind::NotFound);
     }
+
+    fuzzer::tests!(netlink_attributes);
+
+    fn netlink_attributes(fuzzer: fuzzer::Fuzzer) {
+        let samples = [Attributes::default().text(FAMILY_NAME, "nbd").u64(3, 9).u32(FAMILY_ID, 7).0];
+        fuzzer.times(3).inputs(|mutator| mutator.bytes(&samples), |answer| u32_of(answer, FAMILY_ID).is_some());
+    }
 }

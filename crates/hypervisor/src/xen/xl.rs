@@ -175,4 +175,12 @@ mod tests {
         let late = ask(shell, &["-c", "sleep 1000"], Duration::from_millis(10)).await.unwrap_err();
         assert!(late.to_string().contains("no answer within"), "{late}");
     }
+
+    fuzzer::tests!(xl_output);
+
+    fn xl_output(fuzzer: fuzzer::Fuzzer) {
+        let info = include_str!("../../tests/fixtures/xen/xl-info.txt");
+        fuzzer.times(5).text(&[info], |text| Machine::parse(text).is_some());
+        fuzzer.times(5).text(&[include_str!("../../tests/fixtures/xen/xl-list.txt")], |text| guests_mib(text) > 0);
+    }
 }

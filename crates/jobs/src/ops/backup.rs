@@ -465,4 +465,11 @@ mod tests {
         let refusal = Exported::parse("vm1", r#"{"version": 1, "machine": {}}"#).unwrap_err();
         assert!(refusal.text.contains("can't be read"), "{refusal}");
     }
+
+    fuzzer::tests!(export_config);
+
+    fn export_config(fuzzer: fuzzer::Fuzzer) {
+        let samples = frozen::paths("export/config.json").iter().map(|path| frozen::json(path)).collect();
+        fuzzer.json(&fuzzer::Corpus::new(samples), |config| Exported::parse("vm1", config).is_ok());
+    }
 }

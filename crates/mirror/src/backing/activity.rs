@@ -68,7 +68,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::fuzz::{Damage, INPUT, watched};
 
     proptest! {
         #[test]
@@ -94,13 +93,14 @@ mod tests {
         page
     }
 
+    fuzzer::tests!(damaged_pages_do_no_harm);
+
     /// A page that is wrong although its checksum is right is refused, or can be stored again.
-    #[test]
-    fn damaged_pages_do_no_harm() {
+    fn damaged_pages_do_no_harm(fuzzer: fuzzer::Fuzzer) {
         let samples = [Some([3, 7, 900].into()), None].map(|active| encode(&Activity { extent: 1 << 20, active }, 5));
-        bolero::check!().with_iterations(10_000).with_max_len(INPUT).for_each(|input| {
-            let page = Damage(input).sealed(&samples, sealed);
-            let held = watched(|| {
+        fuzzer.times(10).cases(|mutator| {
+            let page = mutator.sealed(&samples, sealed);
+            let held = fuzzer::most_held(|| {
                 if let Some((generation, activity)) = decode(&page) {
                     assert_eq!(decode(&encode(&activity, generation)), Some((generation, activity)));
                 }

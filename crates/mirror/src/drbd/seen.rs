@@ -198,4 +198,12 @@ srcversion: F73C670A7EC572DB9CF3E5B
         let error = check("version: 9.2.4 (api:2/proto:86-122)\n").unwrap_err();
         assert_eq!(error.to_string(), "this kernel has DRBD 9.2.4, and only 8.4 is known here");
     }
+
+    fuzzer::tests!(proc_drbd);
+
+    fn proc_drbd(fuzzer: fuzzer::Fuzzer) {
+        fuzzer.times(10).text(&[TEXT], |text| {
+            check(text).is_ok() & [0, 7, 8].map(|minor| find(text, minor)).iter().all(Option::is_some)
+        });
+    }
 }

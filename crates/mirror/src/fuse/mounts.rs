@@ -90,4 +90,12 @@ mod tests {
         assert_eq!(uppermost(table, Path::new("/run")), None);
         assert_eq!(uppermost(table, Path::new("/")).as_deref(), Some("ext4"));
     }
+
+    fuzzer::tests!(mount_table);
+
+    fn mount_table(fuzzer: fuzzer::Fuzzer) {
+        let table =
+            "22 1 0:5 / / rw - ext4 /dev/vda rw\n30 22 0:40 / /run/a\\040b rw shared:3 - fuse.cardume cardume rw\n";
+        fuzzer.text(&[table], |text| uppermost(text.as_bytes(), Path::new("/run/a b")).is_some());
+    }
 }

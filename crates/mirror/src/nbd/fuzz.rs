@@ -1,6 +1,5 @@
 //! Whole conversations with clients that do not keep to the protocol, through everything but the listening socket.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use super::server::connection;
 use super::transmission::IN_FLIGHT;
 use super::{Clients, ExportOptions, ExportTable};
 use crate::device::{Device, Extent, IoRefusal};
-use crate::fuzz::{Damage, INPUT, samples, watched};
+use crate::fuzz::samples;
 
 /// Longer than anything takes that ends by itself.
 const FOREVER: Duration = Duration::from_secs(60);
@@ -88,27 +87,26 @@ async fn left_alone(exports: &ExportTable) {
 }
 
 /// Flags, some options, one that leads to transmission, some requests; some of all that damaged.
-fn conversation(damage: &mut Damage<'_>, samples: &[Vec<Vec<u8>>; 3]) -> Vec<u8> {
+fn conversation(mutator: &mut fuzzer::Mutator, samples: &[Vec<Vec<u8>>; 3]) -> Vec<u8> {
     let [options, entrances, requests] = samples;
-    let (asked, wanted) = (damage.below(4), damage.below(12));
+    let (asked, wanted) = (mutator.below(4), mutator.below(12));
     let mut said = b"\0\0\0\x03".to_vec();
     for (samples, count) in [(options, asked), (entrances, 1), (requests, wanted)] {
-        said.extend(damage.messages(samples, count));
+        said.extend(mutator.messages(samples, count));
     }
     said
 }
 
+fuzzer::tests!(no_conversation_does_harm);
+
 /// Whatever a client says, and whether it listens to the answers: the server panics at nothing, takes no more memory than
 /// a client may have in flight, comes to an end when the client has, and nothing of it stays behind.
-#[test]
-fn no_conversation_does_harm() {
-    let all = AssertUnwindSafe((runtime(), exports()));
+fn no_conversation_does_harm(fuzzer: fuzzer::Fuzzer) {
+    let (runtime, exports) = (runtime(), &exports());
     let samples = ["nbd-options", "nbd-entrances", "nbd-requests"].map(samples);
-    bolero::check!().with_iterations(5_000).with_max_len(INPUT).for_each(|input| {
-        let (runtime, exports) = &*all;
-        let mut damage = Damage(input);
-        let (listens, said) = (damage.once_in(2), conversation(&mut damage, &samples));
-        let held = watched(|| {
+    fuzzer.times(8).cases(|mutator| {
+        let (listens, said) = (mutator.once_in(2), conversation(mutator, &samples));
+        let held = fuzzer::most_held(|| {
             runtime.block_on(async {
                 let (client, server) = UnixStream::pair().unwrap();
                 let (mut answers, mut client) = client.into_split();

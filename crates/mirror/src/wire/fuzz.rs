@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 
 use super::{HEADER_LEN, MAX_BODY, PROTOCOL_VERSION, decode, encode};
-use crate::fuzz::{Damage, INPUT, samples, watched};
+use crate::fuzz::samples;
 
 /// Gives what follows a header one that is right for it: kind and, as far as possible, the length of the data are kept.
 fn with_header(mut frame: Vec<u8>) -> Vec<u8> {
@@ -20,15 +20,15 @@ fn with_header(mut frame: Vec<u8>) -> Vec<u8> {
     out
 }
 
+fuzzer::tests!(damaged_frames_do_no_harm);
+
 /// Nothing that arrives panics, or takes much more memory than it has bytes. What is understood has one encoding.
-#[test]
-fn damaged_frames_do_no_harm() {
+fn damaged_frames_do_no_harm(fuzzer: fuzzer::Fuzzer) {
     let samples = samples("frames");
-    bolero::check!().with_iterations(10_000).with_max_len(INPUT).for_each(|input| {
-        let mut damage = Damage(input);
-        let bytes: Vec<u8> = (0..=damage.below(3)).flat_map(|_| damage.sealed(&samples, with_header)).collect();
+    fuzzer.times(15).cases(|mutator| {
+        let bytes: Vec<u8> = (0..=mutator.below(3)).flat_map(|_| mutator.sealed(&samples, with_header)).collect();
         let mut received = BytesMut::from(&bytes[..]);
-        let held = watched(|| {
+        let held = fuzzer::most_held(|| {
             while let Ok(Some(frame)) = decode(&mut received) {
                 let encoded = encode(&frame);
                 let again = [&encoded.head[..], &encoded.data].concat();

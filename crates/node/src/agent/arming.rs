@@ -349,4 +349,10 @@ mod tests {
         std::fs::write(crate::home::armed_mark(dir.path()), [0xff; 8]).unwrap();
         assert!(Arming::new(dir.path()).is_strict());
     }
+
+    fuzzer::tests!(armed_file);
+
+    fn armed_file(fuzzer: fuzzer::Fuzzer) {
+        fuzzer.text(&["1 0\n"], |text| Ready::parse(text).is_some());
+    }
 }

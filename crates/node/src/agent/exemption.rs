@@ -141,4 +141,10 @@ mod tests {
             assert!(!own.is_active());
         }
     }
+
+    fuzzer::tests!(exemption_file);
+
+    fn exemption_file(fuzzer: fuzzer::Fuzzer) {
+        fuzzer.text(&["1 4 true\n"], |text| parse(text).is_some());
+    }
 }

@@ -215,4 +215,10 @@ mod tests {
             assert_eq!(hardware_address(bad), None, "{bad}");
         }
     }
+
+    fuzzer::tests!(mac_addresses);
+
+    fn mac_addresses(fuzzer: fuzzer::Fuzzer) {
+        fuzzer.text(&["aa:00:00:fa:3a:3f"], |text| hardware_address(text).is_some());
+    }
 }

@@ -8,6 +8,8 @@
 mod attend;
 #[cfg(test)]
 mod frozen;
+#[cfg(test)]
+mod fuzz;
 mod guests;
 mod link;
 mod lookout;

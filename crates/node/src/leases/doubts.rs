@@ -90,4 +90,10 @@ mod tests {
         assert_eq!(pressure(""), None);
         assert_eq!(pressure("some avg10=x"), None);
     }
+
+    fuzzer::tests!(pressure_file);
+
+    fn pressure_file(fuzzer: fuzzer::Fuzzer) {
+        fuzzer.text(&["some avg10=1.53 avg60=0.2\n"], |text| pressure(text).is_some_and(|percent| percent <= 100));
+    }
 }

@@ -2,6 +2,8 @@
 
 #[cfg(test)]
 mod frozen;
+#[cfg(test)]
+mod fuzz;
 mod kill;
 mod orders;
 mod service;

@@ -292,4 +292,11 @@ mod tests {
             assert!(Group::of(Path::new(bad)).is_err(), "{bad}");
         }
     }
+
+    fuzzer::tests!(lvm_output);
+
+    fn lvm_output(fuzzer: fuzzer::Fuzzer) {
+        fuzzer.times(5).text(&["  6a1c.disk|134217728|-wi-a-----|4194304|2|cardume,vm1"], |line| found(line).is_some());
+        fuzzer.text(&["  134217728"], |bytes| mib(bytes).is_some());
+    }
 }

@@ -244,4 +244,25 @@ mod tests {
         let (good, bad) = (sent(&[(0, 1)], b""), record(stream::PAGE_DATA, &[9, 0, 0, 0, 0, 0, 0, 0]));
         assert!(kept(&[&NOD[..], &head(), &good, &NOD, &pages(&[(0, 2)]), &bad, &good].concat()).await.is_none());
     }
+
+    fuzzer::tests!(checkpoint_stream);
+
+    fn checkpoint_stream(fuzzer: fuzzer::Fuzzer) {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let samples = [[head(), sent(&[(0, 0), (1 | NOT_THE_GUESTS, 0), (2 | PAGE_TABLE, 0)], b"one")].concat()];
+        let read = async |mut bytes: &[u8]| -> io::Result<()> {
+            let mut reader = Reader::default();
+            loop {
+                match reader.next(&mut bytes).await? {
+                    (Part::Complete, _) => return Ok(()),
+                    (Part::Pages, record) => {
+                        let (frames, data) = stream::pages(&record)?;
+                        assert_eq!(places(&frames).map(|(_, length)| length).sum::<usize>(), data.len());
+                    }
+                    _ => {}
+                }
+            }
+        };
+        fuzzer.times(5).inputs(|mutator| mutator.bytes(&samples), |bytes| runtime.block_on(read(bytes)).is_ok());
+    }
 }

@@ -1,7 +1,7 @@
 //! Superblocks from a medium that does not hold what was written.
 
 use super::*;
-use crate::fuzz::{Damage, INPUT, samples, watched};
+use crate::fuzz::samples;
 
 fn seal(mut slot: Vec<u8>) -> Vec<u8> {
     if slot.len() >= ENVELOPE {
@@ -13,13 +13,14 @@ fn seal(mut slot: Vec<u8>) -> Vec<u8> {
     slot
 }
 
+fuzzer::tests!(damaged_superblocks_do_no_harm);
+
 /// No slot panics, or takes much more memory than it has bytes. What is valid can be stored again.
-#[test]
-fn damaged_superblocks_do_no_harm() {
+fn damaged_superblocks_do_no_harm(fuzzer: fuzzer::Fuzzer) {
     let samples = samples("superblocks");
-    bolero::check!().with_iterations(10_000).with_max_len(INPUT).for_each(|input| {
-        let slot = Damage(input).sealed(&samples, seal);
-        let held = watched(|| {
+    fuzzer.times(15).cases(|mutator| {
+        let slot = mutator.sealed(&samples, seal);
+        let held = fuzzer::most_held(|| {
             let found = decode(&slot);
             if let Slot::Valid(generation, superblock) = &found {
                 assert_eq!(decode(&encode(superblock, *generation)), found);

@@ -2,7 +2,7 @@
 
 use super::tests::covers;
 use super::*;
-use crate::fuzz::{Damage, INPUT, samples, watched};
+use crate::fuzz::samples;
 
 /// Bytes of the disk, all of which a damaged bitmap stands for.
 const SIZE: u64 = 16 << 20;
@@ -23,13 +23,14 @@ fn seal_all(mut raw: Vec<u8>) -> Vec<u8> {
     raw
 }
 
+fuzzer::tests!(damaged_bitmaps_do_no_harm);
+
 /// No bitmap panics or takes much more memory than it has bytes. What is understood can be stored again.
-#[test]
-fn damaged_bitmaps_do_no_harm() {
+fn damaged_bitmaps_do_no_harm(fuzzer: fuzzer::Fuzzer) {
     let samples = samples("bitmaps");
-    bolero::check!().with_iterations(2_000).with_max_len(INPUT).for_each(|input| {
-        let raw = Damage(input).sealed(&samples, seal_all);
-        let held = watched(|| {
+    fuzzer.times(3).cases(|mutator| {
+        let raw = mutator.sealed(&samples, seal_all);
+        let held = fuzzer::most_held(|| {
             let Some(found) = load(&raw) else { return };
             let records: Vec<_> = found.clone().into_iter().collect();
             // Blocks of another size become ours.

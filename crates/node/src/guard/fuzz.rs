@@ -1,0 +1,15 @@
+//! The lines on the guard's socket, and the file that a guard leaves for the next one.
+
+use fuzzer::{Corpus, Fuzzer};
+
+use super::guests::LeftBehind;
+use super::wire::{ToDaemon, ToGuard};
+
+fuzzer::tests!(guard_messages);
+
+fn guard_messages(fuzzer: Fuzzer) {
+    fuzzer.messages::<ToGuard>("to-guard");
+    fuzzer.messages::<ToDaemon>("to-daemon");
+    let files = frozen::paths(&format!("node/run/{}", super::RUNS));
+    fuzzer.round_trip::<LeftBehind>(&Corpus::new(files.iter().map(|path| frozen::json(path)).collect()));
+}
