@@ -41,7 +41,7 @@ pub struct Config {
     /// Whether there is a witness.
     pub witness: bool,
     /// The program `cardume`. Beside it is `cardume-lab`, unless that is the running program, or this one calls
-    /// [`entry`](crate::entry) itself. Both are copied: a build does not disturb a lab that runs.
+    /// [`entry`](crate::entry) itself. Both are linked or copied: a build does not disturb a lab that runs.
     pub binary: PathBuf,
     /// What a node's init runs: the guard, which starts the daemon.
     pub daemon: Vec<String>,

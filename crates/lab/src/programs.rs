@@ -44,10 +44,14 @@ fn lab(product: &Path) -> PathBuf {
     running.or_else(beside).unwrap_or_else(|| product.to_owned())
 }
 
-/// Copies both programs into a directory, with links for their other names.
+/// Puts both programs into a directory, with links for their other names. They are hard links where the file system allows
+/// it: a build or a package replaces a program and does not write into it, and a copy's writeback slows the nodes' fsync.
 pub(crate) fn install(product: &Path, bin: &Path) -> Result<(), Error> {
     for (from, name) in [(product, PRODUCT), (&lab(product), LAB)] {
-        fs::copy(from, bin.join(name)).map_err(Error::file("copy", from))?;
+        let to = bin.join(name);
+        if from.canonicalize().and_then(|from| fs::hard_link(from, &to)).is_err() {
+            fs::copy(from, to).map_err(Error::file("copy", from))?;
+        }
     }
     link(bin)
 }
