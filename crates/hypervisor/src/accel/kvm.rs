@@ -13,7 +13,7 @@ use kvm_ioctls::{Kvm, VcpuExit, VcpuFd};
 /// The device that everything goes through.
 pub(super) const DEVICE: &str = "/dev/kvm";
 
-/// Times round the loop of two instructions: 0.1 ms on hardware, 0.3 s where they are interpreted.
+/// Times round the loop of two instructions: 0.1 ms on hardware, 0.3 to 0.8 s where they are interpreted.
 const LOOPS: u64 = 200_000;
 /// `loop: dec rcx; jnz loop; hlt`
 const CODE: [u8; 6] = [0x48, 0xff, 0xc9, 0x75, 0xfb, 0xf4];
@@ -43,31 +43,35 @@ pub(super) enum ProbeError {
 }
 
 /// Runs the guest in a thread of its own, so that nothing the kernel does can hold up the caller much longer than
-/// `limit`.
-pub(super) fn instructions_per_second(limit: Duration) -> Result<f64, ProbeError> {
+/// `limit`. A guest that can't reach the speed `wanted` any more is interrupted, and its speed until then returned.
+pub(super) fn instructions_per_second(wanted: f64, limit: Duration) -> Result<f64, ProbeError> {
     let (done, result) = mpsc::channel();
+    let (starts, started) = mpsc::channel();
+    let deadline = Instant::now() + limit;
     let thread = thread::Builder::new()
         .name("kvm-probe".into())
         .spawn(move || {
             // The caller may have given up waiting.
-            let _ = done.send(run());
+            let _ = done.send(run(starts));
         })
         .map_err(|_| ProbeError::NoThread)?;
-    if let Ok(outcome) = result.recv_timeout(limit) {
+    // An error of the setup, or its timeout, shows below.
+    let _ = started.recv_timeout(limit);
+    if let Ok(outcome) = result.recv_timeout(Duration::from_secs_f64((2 * LOOPS) as f64 / wanted)) {
         return outcome;
     }
     // SAFETY: the thread was not joined, so its handle is valid even if it has ended. The signal is blocked there.
     unsafe { libc::pthread_kill(thread.as_pthread_t(), KICK) };
     // What doesn't react to a signal either is left behind: one sleeping thread costs less than a hung daemon.
-    let _ = result.recv_timeout(limit);
-    Err(ProbeError::Stuck(limit))
+    result.recv_timeout(deadline.saturating_duration_since(Instant::now())).unwrap_or(Err(ProbeError::Stuck(limit)))
 }
 
 #[derive(Clone)]
 #[repr(align(4096))]
 struct Page([u8; PAGE]);
 
-fn run() -> Result<f64, ProbeError> {
+/// `starts` is told when the timing has begun.
+fn run(starts: mpsc::Sender<()>) -> Result<f64, ProbeError> {
     let call = |name| move |error| ProbeError::Call(name, error);
     block_signals();
     let kvm = Kvm::new().map_err(call("open"))?;
@@ -97,17 +101,18 @@ fn run() -> Result<f64, ProbeError> {
     enter_long_mode(&vcpu)?;
     let_kick_through(&vcpu).map_err(call("KVM_SET_SIGNAL_MASK"))?;
     let start = Instant::now();
-    let exit = vcpu.run().map(|exit| match exit {
-        VcpuExit::Hlt => None,
-        other => Some(format!("{other:?}")),
-    });
+    let _ = starts.send(());
+    let exit = match vcpu.run() {
+        Ok(VcpuExit::Hlt) => Ok(()),
+        Ok(other) => Err(ProbeError::Exit(format!("{other:?}"))),
+        Err(error) if error.errno() == libc::EINTR => Ok(()),
+        Err(error) => Err(ProbeError::Call("KVM_RUN", error)),
+    };
     let took = start.elapsed();
+    let left = exit.and_then(|()| vcpu.get_regs().map_err(call("KVM_GET_REGS"))).map(|regs| regs.rcx);
     drop(vcpu);
     drop(vm);
-    match exit.map_err(call("KVM_RUN"))? {
-        None => Ok((2 * LOOPS) as f64 / took.as_secs_f64().max(1e-9)),
-        Some(other) => Err(ProbeError::Exit(other)),
-    }
+    Ok((2 * LOOPS.saturating_sub(left?)) as f64 / took.as_secs_f64().max(1e-9))
 }
 
 /// Puts the virtual CPU where a 64-bit kernel would be, in front of the loop.

@@ -114,7 +114,7 @@ fn look() -> Found {
     if fs::metadata(kvm::DEVICE).is_ok_and(|device| device.mode() & 0o066 == 0) {
         return unusable(format!("{} is there but root's alone: 'chmod 660' lets its group use it", kvm::DEVICE));
     }
-    match best_of(|| kvm::instructions_per_second(LIMIT)) {
+    match best_of(|| kvm::instructions_per_second(USABLE, LIMIT)) {
         Ok(speed) => Found { accelerator: judge(speed), measured: true },
         Err(error) => unusable(format!("{} is there but {error}", kvm::DEVICE)),
     }
