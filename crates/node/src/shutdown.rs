@@ -16,7 +16,7 @@ use opcodes::reason::Reason;
 use opcodes::wire::{Request, Submit};
 use tokio::time::{Instant, sleep};
 
-use crate::agent::{Agent, stop_guests};
+use crate::agent::{Agent, needs_daemon, stop_guests};
 use crate::authority::DiskAuthority;
 use crate::config::Config;
 use crate::member::Member;
@@ -95,13 +95,14 @@ pub(crate) async fn prepare(
 /// # Errors
 /// The hypervisors can't be asked, or a guest is still there.
 pub async fn without_daemon(config: &Config, timeout: Duration) -> Result<Vec<String>, Failure> {
-    // Their disks were served by the daemon, or nobody would pause them any more.
+    // Nobody might pause them any more.
     kill_protected(config);
     let drivers = Agent::drivers(config).await?;
     for driver in &drivers {
         driver.adopt().await.map_err(|error| Failure::failed(crate::chain(&error)))?;
     }
-    stop_guests(config, &drivers, timeout).await
+    // A guest can't shut down without its disks. On a node that is exempt or not armed it is not among the protected ones.
+    stop_guests(config, &drivers, |guest| if needs_daemon(config, guest) { Duration::ZERO } else { timeout }).await
 }
 
 /// Kills the guests that must not run without a lease. The last step of every shutdown, whatever came of the others.

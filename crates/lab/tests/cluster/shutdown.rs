@@ -126,10 +126,13 @@ mod long {
         assert_eq!(cluster.guests("node02"), [""; 0]);
         assert_eq!([powered_down("node02", "vm1"), powered_down("node02", "vm2")], [false, true]);
 
+        // Then the guard does not protect vm1.
+        cluster.wait_for_exempt("node01", &["node01"]);
         // As if its service had been stopped: the lab would start guard and daemon again.
         cluster.at("node01").stop_part(&lab::Part::named("guard")).unwrap();
         cluster.at("node01").kill_daemon().unwrap();
-        cluster.ok("node01", "cardume prepare-shutdown");
+        // Much less than the time that vm1 would be given to shut down.
+        cluster.ok("node01", "timeout 120 cardume prepare-shutdown --shutdown-timeout=300");
         assert_eq!(cluster.guests("node01"), [""; 0]);
         assert_eq!([powered_down("node01", "vm1"), powered_down("node01", "vm3")], [false, true]);
     }

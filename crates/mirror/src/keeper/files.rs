@@ -34,6 +34,12 @@ pub struct NewReplica {
     pub device: Option<PathBuf>,
 }
 
+/// Whether the directory of a node's replicas has one of this disk that the daemon serves; the kernel's have no meta file.
+pub fn has_replica(directory: &Path, disk: DiskId) -> bool {
+    let files = fs::read_dir(Folder(directory.to_owned()).disk(disk)).into_iter().flatten().flatten();
+    files.map(|file| file.path()).any(|path| path.extension().is_some_and(|extension| extension == "meta"))
+}
+
 /// The folder of a node's replicas.
 #[derive(Clone, Debug)]
 pub(super) struct Folder(pub PathBuf);

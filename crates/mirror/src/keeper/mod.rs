@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 
 pub use error::KeeperError;
 pub use exports::Export;
-pub use files::NewReplica;
+pub use files::{NewReplica, has_replica};
 pub use status::{Connection, DiskState, PeerStatus, ReplicaStatus, Role};
 pub use stranded::{Stranded, can_move};
 

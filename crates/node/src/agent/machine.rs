@@ -18,10 +18,15 @@ use crate::migration::Records;
 /// Disks and CDs that a PC's IDE bus takes.
 const IDE_PLACES: usize = 4;
 
+/// The [`Hardware`] of each run.
+pub(super) fn hardware(config: &crate::config::Config) -> Records {
+    Records(config.run_dir.join("hardware"))
+}
+
 impl Agent {
-    /// The [`Hardware`] of each run.
+    /// See [`hardware`].
     pub(super) fn hardware(&self) -> Records {
-        Records(self.config.run_dir.join("hardware"))
+        hardware(&self.config)
     }
 
     pub(super) fn note_hardware(&self, run: RunId, hardware: &Hardware) -> Result<(), Failure> {

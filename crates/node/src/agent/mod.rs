@@ -46,7 +46,7 @@ use arming::Arming;
 use disks::Attached;
 use exports::Task;
 use guests::{Over, Turns};
-pub(crate) use shutdown::stop_guests;
+pub(crate) use shutdown::{needs_daemon, stop_guests};
 
 /// What this node can do.
 pub struct Agent {

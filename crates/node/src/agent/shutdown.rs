@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use hypervisor::{Hypervisor, LiveState, Running, Shutdown};
-use model::{NodeId, State};
+use jobs::agent::Hardware;
+use model::{DiskId, NodeId, State};
 use opcodes::Failure;
 
-use super::{Agent, hypervisor_failed};
+use super::{Agent, hypervisor_failed, run_number};
 use crate::config::Config;
 
 /// How often guests that are shutting down are checked for having been paused by the guard.
@@ -25,22 +26,31 @@ impl Agent {
     /// See [`stop_guests`].
     pub(crate) async fn stop_guests(&self, timeout: Duration) -> Result<Vec<String>, Failure> {
         let drivers: Vec<_> = self.hypervisors.values().cloned().collect();
-        stop_guests(&self.config, &drivers, timeout).await
+        stop_guests(&self.config, &drivers, |_| timeout).await
     }
 }
 
-/// Shuts down the guests that run, all at once, and kills those that are paused or late. Returns a line about each.
+/// Whether a guest has a disk that the daemon serves. Needs no daemon.
+pub(crate) fn needs_daemon(config: &Config, guest: &Running) -> bool {
+    let hardware = run_number(&guest.run).and_then(|run| super::machine::hardware(config).get::<Hardware>(run));
+    let is_served = |disk: DiskId| mirror::keeper::has_replica(&config.replicas(), disk);
+    hardware.is_some_and(|hardware| hardware.disks.iter().any(|disk| is_served(disk.id)))
+}
+
+/// Shuts down the guests that run, all at once, and kills those that are paused or exceed their `timeout`. Returns a line about
+/// each.
 ///
 /// # Errors
 /// A guest is still there.
 pub(crate) async fn stop_guests(
     config: &Config,
     drivers: &[Arc<dyn Hypervisor>],
-    timeout: Duration,
+    timeout: impl Fn(&Running) -> Duration,
 ) -> Result<Vec<String>, Failure> {
     let mut stops = Vec::new();
     for driver in drivers {
         for guest in driver.list().await {
+            let timeout = timeout(&guest);
             stops.push(stop(Arc::clone(driver), guest, timeout));
         }
     }
@@ -59,7 +69,7 @@ pub(crate) async fn stop_guests(
 
 async fn stop(driver: Arc<dyn Hypervisor>, guest: Running, timeout: Duration) -> Result<String, Failure> {
     let runs = matches!(guest.state, LiveState::Running | LiveState::Migrating);
-    if !runs || !matches!(driver.shutdown(&guest.run, timeout).await, Ok(Shutdown::Clean)) {
+    if !runs || timeout.is_zero() || !matches!(driver.shutdown(&guest.run, timeout).await, Ok(Shutdown::Clean)) {
         driver.destroy(&guest.run).await.map_err(hypervisor_failed)?;
     }
     Ok(format!("Instance '{}' was not moved away; it was stopped on this node", guest.instance))
