@@ -21,10 +21,13 @@ const POLL: u32 = 20;
 /// Pause between attempts to get back to the daemon.
 const RETRY: Duration = Duration::from_millis(250);
 
+/// How long a daemon that has ended for a cause is waited for. Its guard has started it again by then, in vain.
+const FAILED_DAEMON_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Follows a job to its end; writes the lines of its log as they come, unless `quiet`.
 ///
 /// The job goes on without us: if the daemon goes away (it restarts, or the master's role moves on), this tries to get
-/// back to it for as long as the session's patience lasts.
+/// back to it for as long as the session's patience lasts, or only briefly if it keeps failing.
 ///
 /// # Errors
 /// The daemon can't be asked any more. That the job failed is no error here; see [`result`].
@@ -36,7 +39,7 @@ pub(crate) async fn follow(session: &mut Session, id: JobId, quiet: bool) -> Res
     let mut said_idle = [false; 2];
     let mut lost_since: Option<Instant> = None;
     // The daemon may be back for moments: what tells why it is not is kept.
-    let mut telling: Option<CallError> = None;
+    let mut telling: Option<(CallError, Instant)> = None;
     loop {
         let job = match session.client.job(id, after, known, POLL).await {
             Ok(job) => {
@@ -51,13 +54,16 @@ pub(crate) async fn follow(session: &mut Session, id: JobId, quiet: bool) -> Res
                         *lost_since.insert(Instant::now())
                     }
                 };
-                if since.elapsed() >= session.patience {
+                let has_failed = matches!(&error, CallError::NoDaemon { why: Some(_), .. });
+                let failed_since = telling.as_ref().map_or_else(Instant::now, |(_, since)| *since);
+                if since.elapsed() >= session.patience || has_failed && failed_since.elapsed() >= FAILED_DAEMON_TIMEOUT
+                {
                     session
                         .warn(format_args!("Job {id} goes on without this command; 'gnt-job watch {id}' follows it"));
-                    return Err(telling.unwrap_or(error).into());
+                    return Err(telling.map_or(error, |(error, _)| error).into());
                 }
-                if matches!(&error, CallError::NoDaemon { why: Some(_), .. }) {
-                    telling = Some(error);
+                if has_failed {
+                    telling = Some((error, failed_since));
                 }
                 sleep(RETRY).await;
                 continue;
