@@ -135,7 +135,8 @@ pub trait Hypervisor: Send + Sync {
         Err(Error::io(format!("make checkpoints under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
     }
 
-    /// Ends the run at once, without asking the guest, and returns when it is gone. A run that is not there is gone.
+    /// Ends the run at once, without asking the guest, and returns when it is gone. A run that is not there is gone. A start
+    /// of it that is under way is aborted.
     ///
     /// # Errors
     /// [`Error::NotGone`] if even a killed process does not end (it hangs in the kernel).

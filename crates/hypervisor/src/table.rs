@@ -24,13 +24,15 @@ pub(crate) struct Table<R> {
 enum Slot<R> {
     /// Being started, for this instance.
     Starting(String),
+    /// The same, but it is to be destroyed: the start should give up.
+    Aborted(String),
     Up(Arc<R>),
 }
 
 impl<R: Entry> Slot<R> {
     fn instance(&self) -> &str {
         match self {
-            Slot::Starting(instance) => instance,
+            Slot::Starting(instance) | Slot::Aborted(instance) => instance,
             Slot::Up(run) => run.instance(),
         }
     }
@@ -93,7 +95,29 @@ impl<R: Entry> Table<R> {
             match self.slots().get(run) {
                 None => return None,
                 Some(Slot::Up(run)) => return Some(Arc::clone(run)),
-                Some(Slot::Starting(_)) => {}
+                Some(Slot::Starting(_) | Slot::Aborted(_)) => {}
+            }
+            changed.await;
+        }
+    }
+
+    /// As [`Self::settled`], but a start that is under way is told to give up.
+    pub async fn abort_start(&self, run: &str) -> Option<Arc<R>> {
+        if let Some(slot) = self.slots().get_mut(run)
+            && let Slot::Starting(instance) = slot
+        {
+            *slot = Slot::Aborted(std::mem::take(instance));
+        }
+        self.changed.notify_waiters();
+        self.settled(run).await
+    }
+
+    /// Resolves when the start of this run is to give up.
+    pub async fn aborted(&self, run: &str) {
+        loop {
+            let changed = self.changed.notified();
+            if matches!(self.slots().get(run), Some(Slot::Aborted(_))) {
+                return;
             }
             changed.await;
         }
@@ -104,7 +128,7 @@ impl<R: Entry> Table<R> {
         let slots = self.slots();
         let up = slots.values().filter_map(|slot| match slot {
             Slot::Up(run) => Some(Arc::clone(run)),
-            Slot::Starting(_) => None,
+            Slot::Starting(_) | Slot::Aborted(_) => None,
         });
         up.collect()
     }

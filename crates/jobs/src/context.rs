@@ -26,6 +26,9 @@ const BRIEFLY: Duration = Duration::from_secs(5);
 /// [`Context::unless_killed`] and [`Context::call_to_its_end`].
 const CALL_DEADLINE: Duration = Duration::from_secs(30);
 
+/// How long work may go on after `gnt-job cancel --kill` that is usually quick, and better finished than undone.
+pub const KILL_DELAY: Duration = Duration::from_secs(1);
+
 /// Name of the step that records that an operation was told to end.
 const KILLED: &str = "killed";
 
@@ -341,12 +344,29 @@ impl Context {
     /// # Errors
     /// [`Halt::Failed`] if somebody wants that, or [`Halt::Interrupted`].
     pub async fn unless_killed<T>(&self, work: impl Future<Output = T>) -> Result<T, Halt> {
+        self.race(work, self.wait_for_kill()).await
+    }
+
+    /// As [`Self::unless_killed`], but the work has [`KILL_DELAY`] to finish.
+    ///
+    /// # Errors
+    /// As [`Self::unless_killed`].
+    pub async fn unless_killed_and_slow<T>(&self, work: impl Future<Output = T>) -> Result<T, Halt> {
         let killed = async {
-            let mut state = self.state();
-            while !self.is_to_end(&state) {
-                state = self.world.changed(&state).await;
-            }
+            self.wait_for_kill().await;
+            self.world.sleep(KILL_DELAY).await;
         };
+        self.race(work, killed).await
+    }
+
+    async fn wait_for_kill(&self) {
+        let mut state = self.state();
+        while !self.is_to_end(&state) {
+            state = self.world.changed(&state).await;
+        }
+    }
+
+    async fn race<T>(&self, work: impl Future<Output = T>, killed: impl Future<Output = ()>) -> Result<T, Halt> {
         tokio::select! {
             biased;
             done = work => Ok(done),
@@ -365,6 +385,11 @@ impl Context {
             true => Err(self.end_by_request().await),
             false => Ok(answer),
         }
+    }
+
+    /// Whether a wait of this operation was ended by `gnt-job cancel --kill`. No later one will be.
+    pub fn was_killed(&self) -> bool {
+        self.with_op(|op| op.steps.contains_key(KILLED)).unwrap_or(false)
     }
 
     /// Whether somebody wants this job to end, and it has not begun to.

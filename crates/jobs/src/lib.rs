@@ -22,7 +22,7 @@ mod standing;
 mod threshold;
 mod world;
 
-pub use context::{Context, Halt, killed};
+pub use context::{Context, Halt, KILL_DELAY, killed};
 pub use entry::Entry;
 pub use handle::{Answer, Console, Handle, to_answer};
 pub use latency::{Latencies, Latency};

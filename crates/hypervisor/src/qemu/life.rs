@@ -87,7 +87,7 @@ impl Inner {
         accelerator: Accelerator,
     ) -> Result<Run> {
         let config = self.config.clone();
-        let instance = spec.instance.clone();
+        let (instance, name) = (spec.instance.clone(), spec.run.clone());
         let here = dir.clone();
         let launching =
             tokio::task::spawn_blocking(move || launch(&config, &spec, begin, &here, &capabilities, &accelerator));
@@ -106,9 +106,16 @@ impl Inner {
                     run.refresh(START_PATIENCE).await?;
                     Ok(run)
                 };
-                match first_words.await {
-                    Ok(run) => return Ok(run),
-                    Err(error) => Some::<Error>(error),
+                tokio::select! {
+                    answered = first_words => match answered {
+                        Ok(run) => return Ok(run),
+                        Err(error) => Some::<Error>(error),
+                    },
+                    // Its guest has not run yet.
+                    () = self.table.aborted(&name) => {
+                        pidfd.signal(nix::sys::signal::Signal::SIGKILL).map_err(Error::io(own()))?;
+                        None
+                    }
                 }
             }
         };

@@ -174,7 +174,8 @@ impl Inner {
         let noted = |error| Error::io(format!("note the domain of instance {}", record.instance))(error);
         // Before it is so: who lets go of the domain meanwhile must not take it for running.
         run.domain.note_paused().map_err(noted)?;
-        let made = xl::run(&self.config.xl, arguments, input, output, &run.dir, within).await;
+        let aborted = self.table.aborted(&record.run);
+        let made = xl::run(&self.config.xl, arguments, input, output, &run.dir, within, aborted).await;
         let made = match made {
             Ok(()) => self.find(&record.name).await.map_err(|error| with_causes(&error)),
             Err(reason) => Err(reason),

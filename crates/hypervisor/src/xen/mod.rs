@@ -293,7 +293,7 @@ impl Hypervisor for Xen {
     }
 
     async fn destroy(&self, run: &str) -> Result<()> {
-        let Some(run) = self.inner.table.settled(run).await else {
+        let Some(run) = self.inner.table.abort_start(run).await else {
             return Ok(());
         };
         run.condemn();

@@ -50,7 +50,8 @@ pub(super) async fn ask(program: &Path, arguments: &[&str], patience: Duration) 
 }
 
 /// Runs a command that starts what may outlive it, and so keeps its output open: that goes to a log. It isn't killed when
-/// nobody waits any more; the run's directory names its process until it is done, for who comes later.
+/// nobody waits any more; the run's directory names its process until it is done, for who comes later. It is killed when
+/// `aborted` resolves.
 ///
 /// # Errors
 /// What went wrong in words, without those in the log.
@@ -61,6 +62,7 @@ pub(super) async fn run(
     log: File,
     dir: &RunDir,
     patience: Duration,
+    aborted: impl Future<Output = ()>,
 ) -> Result<(), String> {
     let mut command = command(program, arguments);
     if let Some(input) = input {
@@ -73,16 +75,20 @@ pub(super) async fn run(
         // Without it, only a daemon that dies in the middle is missing something.
         let _ = std::fs::write(&note, process.to_string());
     }
-    let ended = tokio::time::timeout(patience, child.wait()).await;
+    let ended = tokio::select! {
+        ended = child.wait() => Ok(ended),
+        () = tokio::time::sleep(patience) => Err(format!("xl was not done within {patience:?}")),
+        () = aborted => Err("the start was aborted".to_owned()),
+    };
     let _ = std::fs::remove_file(&note);
     match ended {
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(format!("xl ended with {status}")),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => {
+        Err(why) => {
             // Whoever waits no longer must not find a domain later.
             let _ = child.kill().await;
-            Err(format!("xl was not done within {patience:?}"))
+            Err(why)
         }
     }
 }

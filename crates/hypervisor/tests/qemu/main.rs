@@ -22,6 +22,23 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use lab::{Counter, Lab, NEVER, NOBODY, exists, next_event, pid, process, soon, status, stop_reason, tap};
 
 #[tokio::test]
+async fn a_start_that_hangs_is_aborted_by_destroy() {
+    let lab = Lab::new();
+    let driver = Qemu::new(lab.config());
+    let pipe = lab.disk().with_file_name("pipe");
+    nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IROTH).unwrap();
+    let spec = MachineSpec { extra_args: vec!["-readconfig".into(), pipe.display().to_string()], ..lab.spec() };
+    // The start is polled first, and so has claimed the run.
+    let (started, destroyed) = tokio::join!(biased; driver.start(&spec), driver.destroy("run-1"));
+    destroyed.unwrap();
+    let error = started.unwrap_err().to_string();
+    assert!(error.contains("SIGKILL"), "{error}");
+    assert_eq!(driver.list().await, []);
+    soon("another start", driver.start(&lab.spec())).await.unwrap();
+    driver.destroy("run-1").await.unwrap();
+}
+
+#[tokio::test]
 async fn a_guest_starts_paused_runs_pauses_and_is_destroyed() {
     let lab = Lab::new();
     let driver = Qemu::new(lab.config());

@@ -106,6 +106,8 @@ pub async fn export(ctx: &Context, op: BackupExport) -> Result<Value, Halt> {
     }
     let failure = match failure {
         Some(failure) => Some(failure),
+        // While its guest was being started.
+        None if ctx.was_killed() => Some(crate::killed(ctx.job())),
         None => match deliver(ctx, &plan).await {
             Err(Halt::Failed(failure)) => Some(failure),
             outcome => outcome.map(|()| None)?,

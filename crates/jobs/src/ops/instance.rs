@@ -145,7 +145,8 @@ pub async fn launch(
                 return Ok(Some(Failure::failed(format!("node '{name}' was restarted in the meantime"))));
             }
             let call = Call::Start { spec: spec.clone(), run, paused };
-            match ctx.call_within(node, call, START).await {
+            // The order to stop, below, aborts the start on the node.
+            match ctx.unless_killed_and_slow(ctx.call_within(node, call, START)).await.flatten() {
                 Ok(_) => Ok(None),
                 Err(Halt::Failed(failure)) => Ok(Some(failure)),
                 Err(halt) => Err(halt),

@@ -132,6 +132,10 @@ async fn one(ctx: &Context, id: NodeId, node: &Node, op: &OobCommand) -> Result<
         Ok(cell) if cell.state() != CellState::Normal => return Ok(cell),
         Ok(cell) => cell,
         Err(None) => return Err(Halt::Interrupted),
+        Err(Some(failure)) if failure == crate::killed(ctx.job()) => {
+            warn_of_kill(ctx, &node.name, action).await?;
+            return Err(failure.into());
+        }
         Err(Some(failure)) => {
             ctx.warn(format!("Node '{}': {}", node.name, failure.text)).await?;
             return Ok(Cell::empty(CellState::NoData));
@@ -147,6 +151,16 @@ async fn one(ctx: &Context, id: NodeId, node: &Node, op: &OobCommand) -> Result<
         ctx.propose(vec![Command::ModifyNode { node: id, change }]).await?;
     }
     Ok(cell)
+}
+
+/// Says what a killed job has left of switching a node.
+async fn warn_of_kill(ctx: &Context, name: &str, action: FenceAction) -> Result<(), Halt> {
+    let state = match action {
+        FenceAction::Status => return Ok(()),
+        FenceAction::PowerCycle => "is still being switched off and on",
+        _ => "may have been switched already",
+    };
+    ctx.warn(format!("Node '{name}' {state}; 'gnt-node power status {name}' shows whether it is on")).await
 }
 
 pub async fn powercycle(ctx: &Context, op: NodePowercycle) -> Result<Value, Halt> {
@@ -175,7 +189,11 @@ pub async fn powercycle(ctx: &Context, op: NodePowercycle) -> Result<Value, Halt
         ))
         .into());
     }
-    ctx.step("cycle", || async { ask(ctx, &fence, FenceAction::PowerCycle).await.map(drop) }).await?;
+    let cycled = ctx.step("cycle", || async { ask(ctx, &fence, FenceAction::PowerCycle).await.map(drop) }).await;
+    if ctx.was_killed() {
+        warn_of_kill(ctx, &op.node_name, FenceAction::PowerCycle).await?;
+    }
+    cycled?;
     tracing::info!(node = %id, "was switched off and on");
     Ok(format!("Node {} was switched off and on", op.node_name).into())
 }

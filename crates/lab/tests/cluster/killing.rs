@@ -37,7 +37,7 @@ fn assert_goes_on(cluster: &Cluster, guest: Continuity, home: &str) {
 }
 
 #[test]
-fn a_killed_job_stops_its_script_its_migration_or_its_wait_for_a_shutdown() {
+fn a_killed_job_stops_its_script_its_migration_or_its_wait_for_a_guest() {
     let cluster = formed(2, true);
     let sleeps = || cluster.run("node02", "pgrep -x -f 'sleep 3600'").status.success();
     let script = "printf '#!/bin/sh\\nsleep 3600; true\\n'";
@@ -69,7 +69,44 @@ fn a_killed_job_stops_its_script_its_migration_or_its_wait_for_a_shutdown() {
         kill(&cluster, command, rest, |log| log.contains("Status: running"));
         assert_eq!(cluster.table("node01", "instance", "name,pnode,status"), [["vm1", "node02", "running"]]);
     }
+    // Nor does it release a device.
+    let has_no_nic = |_: &str| cluster.table("node01", "instance", "nic.count") == [["0"]];
+    kill(&cluster, "gnt-instance modify", "--net 0:remove vm1", has_no_nic);
+    assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("running"));
+
+    // QEMU waits for a writer of the pipe before it answers.
+    cluster.ok("node01", "gnt-instance shutdown --timeout=0 vm1");
+    cluster.ok("node02", "mkfifo -m 666 /run/pipe");
+    let hanging = "--no-remember -H 'kvm_extra=-readconfig /run/pipe' vm1";
+    kill(&cluster, "gnt-instance startup", hanging, |_| cluster.guests("node02") == ["vm1"]);
+    assert_eq!(cluster.guests("node02"), [""; 0]);
+    assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("ADMIN_down"));
+    cluster.ok("node01", "gnt-instance startup --paused vm1");
     cluster.assert_whole("node01");
+}
+
+#[test]
+fn a_killed_job_stops_its_fence_agent_unless_that_is_in_a_power_cycle() {
+    let cluster = formed(2, false);
+    let agent = "printf '#!/bin/sh\\ncat /run/pipe; touch /run/done\\n' >/run/agent && chmod +x /run/agent";
+    cluster.ok("node01", &format!("{agent} && mkfifo /run/pipe && cardume ha fence node02 /run/agent"));
+    let waits = || cluster.run("node01", "pgrep -x -f 'cat /run/pipe'").status.success();
+    let kill = |line: &str, warning: &str| {
+        let command = cluster.at("node01").command(line.split(' ')).spawn().unwrap();
+        eventually("the agent runs", waits);
+        cluster.ok("node01", "gnt-job cancel --kill $(gnt-job list --running --no-headers -o id)");
+        let said = command.finish(PATIENCE).unwrap();
+        let is_told = said.stderr.contains("was ended by request") && said.stdout.contains(warning);
+        assert!(said.code() == 1 && is_told, "{}{}", said.stdout, said.stderr);
+    };
+    kill("gnt-node power off -f --ignore-status node02", "may have been switched already");
+    eventually("the agent's child is gone", || !waits());
+    cluster.ok("node01", "test ! -e /run/done");
+
+    kill("gnt-node powercycle --yes node02", "is still being switched off and on");
+    assert!(waits());
+    cluster.ok("node01", "echo >/run/pipe");
+    eventually("the cycle has ended", || cluster.run("node01", "test -e /run/done").status.success());
 }
 
 #[test]

@@ -31,13 +31,13 @@ pub async fn run(fence: &Fence, action: FenceAction) -> Result<bool, Failure> {
     };
     input += &format!("action={usual}\n");
     let mut command = Command::new(agent);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0).kill_on_drop(true);
     let mut child = command.spawn().map_err(|error| failed(format!("can't be run on this node: {error}")))?;
     if let Some(mut stdin) = child.stdin.take() {
         // One that does not read says itself what it lacks.
         let _ = stdin.write_all(input.as_bytes()).await;
     }
-    let output = tokio::time::timeout(FENCE_PATIENCE, child.wait_with_output()).await;
+    let output = tokio::time::timeout(FENCE_PATIENCE, super::remote::wait_with_output(child)).await;
     let output = output.map_err(|_| failed(format!("has not ended within {} s", FENCE_PATIENCE.as_secs())))?;
     let output = output.map_err(|error| failed(error.to_string()))?;
     let says_off = String::from_utf8_lossy(&output.stdout).lines().any(|line| line.trim() == "Status: OFF");

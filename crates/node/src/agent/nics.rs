@@ -143,7 +143,7 @@ impl Agent {
     }
 
     /// Leads packets to the routed interfaces of a guest that runs here from now on.
-    pub(super) async fn route(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
+    pub(crate) async fn route(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
         for nic in self.nics_of(run) {
             if let to @ Attachment::Routed { .. } = attachment(&nic)?
                 && has_taps(spec)

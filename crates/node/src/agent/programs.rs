@@ -120,7 +120,9 @@ pub async fn out_of_band(path: &Path, arguments: [&str; 2], seconds: u16) -> Res
     let failed = |why: String| Failure::failed(format!("{}: {why}", path.display()));
     let mut command = Command::new(path);
     command.args(arguments).env_clear().env("PATH", PATH).stdin(Stdio::null()).kill_on_drop(true);
-    let ended = tokio::time::timeout(Duration::from_secs(seconds.into()), command.output()).await;
+    command.stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+    let output = async { remote::wait_with_output(command.spawn()?).await };
+    let ended = tokio::time::timeout(Duration::from_secs(seconds.into()), output).await;
     match ended.map_err(|_| failed(format!("has not ended within {seconds} s")))? {
         Ok(output) if output.status.success() => {
             Ok(Reply::Output { code: Some(0), text: String::from_utf8_lossy(&output.stdout).into_owned() })

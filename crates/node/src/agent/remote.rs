@@ -4,7 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,8 +14,8 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, Whence, lseek};
 use opcodes::Failure;
-use tokio::io::AsyncReadExt as _;
-use tokio::process::Command;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::process::{Child, Command};
 
 /// So many bytes of a command's output are kept: it goes into the job's record.
 const OUTPUT: usize = 64 << 10;
@@ -39,7 +39,7 @@ pub async fn output(command: &mut Command) -> io::Result<(Option<i32>, String)> 
     command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
     let mut child = command.process_group(0).spawn()?;
     // Dropped before the child is reaped, so the number is still the group's.
-    let mut group = KillOnDrop(child.id().map(|pid| Pid::from_raw(pid.cast_signed())));
+    let mut group = KillOnDrop::of(&child);
     let mut text = Vec::new();
     if let Some(mut stdout) = child.stdout.take() {
         let mut part = vec![0; 8 << 10];
@@ -62,8 +62,30 @@ pub async fn output(command: &mut Command) -> io::Result<(Option<i32>, String)> 
     Ok((status.code(), text))
 }
 
+/// Waits for a child that leads a process group, and collects its output. The group is killed if this future is dropped.
+pub async fn wait_with_output(mut child: Child) -> io::Result<Output> {
+    async fn read_all(stream: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
+        let mut all = Vec::new();
+        if let Some(mut stream) = stream {
+            stream.read_to_end(&mut all).await?;
+        }
+        Ok(all)
+    }
+    let mut group = KillOnDrop::of(&child);
+    let (stdout, stderr) = tokio::try_join!(read_all(child.stdout.take()), read_all(child.stderr.take()))?;
+    let status = child.wait().await;
+    group.0 = None;
+    Ok(Output { status: status?, stdout, stderr })
+}
+
 /// A process group.
 struct KillOnDrop(Option<Pid>);
+
+impl KillOnDrop {
+    fn of(leader: &Child) -> Self {
+        Self(leader.id().map(|pid| Pid::from_raw(pid.cast_signed())))
+    }
+}
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {

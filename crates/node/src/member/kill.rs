@@ -1,7 +1,9 @@
 //! `gnt-job cancel --kill` on a node: long work for a job is aborted as soon as the replicated state says that the job is to end.
 //! The master sends no call for that, so none can be lost or overtaken.
 
-use jobs::agent::{Call, HookPhase, Reply};
+use std::sync::Arc;
+
+use jobs::agent::{Call, FenceAction, HookPhase, Reply};
 use model::JobId;
 use opcodes::Failure;
 
@@ -18,9 +20,20 @@ fn is_abortable(call: &Call) -> bool {
             | Call::RunCommand { .. }
             | Call::RunRestricted { .. }
             | Call::OutOfBand { .. }
+            | Call::Fence { .. }
+            | Call::Hotplug { .. }
             | Call::Delay { .. }
             | Call::Stop { timeout: 1.., .. }
     )
+}
+
+/// A program that is killed between off and on would leave the machine off.
+fn is_power_cycle(call: &Call) -> bool {
+    match call {
+        Call::Fence { action, .. } => *action == FenceAction::PowerCycle,
+        Call::OutOfBand { command, .. } => command == "power-cycle",
+        _ => false,
+    }
 }
 
 impl Member {
@@ -29,10 +42,25 @@ impl Member {
         let Some(job) = job.map(JobId).filter(|_| is_abortable(&call)) else {
             return self.carry_out(call).await;
         };
-        let mut work = Box::pin(self.carry_out(call.clone()));
+        let mut work = Box::pin(async {
+            if !is_power_cycle(&call) {
+                return self.carry_out(call.clone()).await;
+            }
+            // Only the wait for it is aborted.
+            let (agent, call) = (Arc::clone(&self.agent), call.clone());
+            let cycle = tokio::spawn(async move { agent.carry_out(call).await });
+            cycle.await.unwrap_or_else(|error| Err(Failure::failed(error.to_string())))
+        });
+        let killed = async {
+            self.killed(job).await;
+            // The change is committed, and a guest that cooperates should get it.
+            if matches!(call, Call::Hotplug { .. }) {
+                tokio::time::sleep(jobs::KILL_DELAY).await;
+            }
+        };
         tokio::select! {
             biased;
-            () = self.killed(job) => {}
+            () = killed => {}
             outcome = &mut work => return outcome,
         }
         // Only the wait for the guest is aborted. Once that is gone, its disks have to be released.
@@ -51,6 +79,12 @@ impl Member {
                 error = crate::chain(&error),
                 "an OS script that was killed has not ended"
             );
+        }
+        // The slot that it was at stays noted as unsure, as after a timeout. An interface before that one needs its route.
+        if let Call::Hotplug { spec, run, .. } = &call
+            && let Err(failure) = self.agent.route(spec, *run).await
+        {
+            tracing::warn!(instance = spec.name, %failure, "its routes could not be set");
         }
         Err(jobs::killed(job))
     }
