@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ha::takeover::{Choice, plan};
+use ha::takeover::{Choice, plan_without};
 use jobs::ProposeError;
 use model::{Applied, Command, Evidence, Happening, InstanceId, Life, NodeId, Proposal, Rejection, RunId, State};
 use tokio::sync::mpsc;
@@ -87,7 +87,7 @@ impl<'a> Failover<'a> {
             if !lives || refused.is_some() {
                 break;
             }
-            let choices = self.plan(next);
+            let choices = self.plan(&next);
             tracing::warn!(node = name, %life, ?evidence, "declared dead");
             let mut commands = vec![death.clone()];
             commands.extend(takeovers(&state, &choices));
@@ -116,15 +116,14 @@ impl<'a> Failover<'a> {
 
     /// Plans takeovers without the nodes that are silent and yet not about to be declared dead. An instance that is given to
     /// one of them would wait for it.
-    fn plan(&self, mut state: State) -> Vec<Choice> {
+    fn plan(&self, state: &State) -> Vec<Choice> {
         // One that owns instances in an ended life has only just joined; its guard asks in a moment.
         let owners = state.instances.values().filter_map(|instance| instance.owner);
         let joined: BTreeSet<NodeId> = owners.filter(|owner| state.is_void(*owner)).map(|owner| owner.node).collect();
-        for (id, node) in state.nodes.iter_mut().filter(|(id, _)| !joined.contains(id)) {
-            node.offline |=
-                self.master.is_awaited(*id) || state.exemptions.contains(*id) && !self.master.is_served(*id);
-        }
-        plan(&state, &self.memory.rooms())
+        let is_silent =
+            |id: &NodeId| self.master.is_awaited(*id) || state.exemptions.contains(*id) && !self.master.is_served(*id);
+        let silent = state.nodes.keys().copied().filter(|id| !joined.contains(id)).filter(is_silent).collect();
+        plan_without(state, &self.memory.rooms(), &silent)
     }
 
     /// Looks which choices took effect.
@@ -184,7 +183,7 @@ impl<'a> Failover<'a> {
             state.nodes.iter().any(|(id, it)| it.vm_capable && !it.dead && self.master.is_awaited(*id));
         let mut waits = false;
         let mut choices = Vec::new();
-        for choice in self.plan(State::clone(&state)) {
+        for choice in self.plan(&state) {
             let Some(instance) = state.instances.get(&choice.instance) else { continue };
             if !orphans.contains(&instance.id) {
                 continue;

@@ -1,7 +1,7 @@
 //! Who takes over what, in which order (T4, 8.5).
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::{AdminState, Instance, InstanceId, NodeId, Provision, State};
 use placement::{Demand, Host, Loss, Obstacle, Purpose, Target};
@@ -19,12 +19,17 @@ pub struct Choice {
 /// `ha_priority`, then the name). `state` is as it will be: with the dead node's death applied. Nodes that are dead, offline or
 /// not `vm_capable` get nothing; drained ones only if there is nobody else.
 pub fn plan(state: &State, rooms: &BTreeMap<NodeId, Host>) -> Vec<Choice> {
+    plan_without(state, rooms, &BTreeSet::new())
+}
+
+/// As [`plan`], but the nodes that the master does not hear get nothing either.
+pub fn plan_without(state: &State, rooms: &BTreeMap<NodeId, Host>, silent: &BTreeSet<NodeId>) -> Vec<Choice> {
     let mut orphans: Vec<&Instance> = state.instances.values().filter(|instance| is_orphan(state, instance)).collect();
     orphans.sort_by_key(|instance| (Reverse(priority(state, instance)), &instance.name));
     let target = |node: &NodeId| (*node, Target::new(state, *node, rooms.get(node), None));
     let mut targets: BTreeMap<NodeId, Target<'_>> = state.nodes.keys().map(target).collect();
     let place = |instance: &Instance| {
-        let to = place(state, instance, &targets);
+        let to = place(state, instance, &targets, silent);
         if let Ok((node, _)) = &to
             && let Some(memory) = targets.get_mut(node).and_then(|target| target.free_mib.as_mut())
         {
@@ -37,11 +42,21 @@ pub fn plan(state: &State, rooms: &BTreeMap<NodeId, Host>) -> Vec<Choice> {
 
 /// What [`plan`] would do if `node` died now; for a node that is dead already, or owns nothing, empty.
 pub fn rehearse(state: &State, node: NodeId, rooms: &BTreeMap<NodeId, Host>) -> Vec<Choice> {
+    rehearse_without(state, node, rooms, &BTreeSet::new())
+}
+
+/// As [`rehearse`], for [`plan_without`].
+pub fn rehearse_without(
+    state: &State,
+    node: NodeId,
+    rooms: &BTreeMap<NodeId, Host>,
+    silent: &BTreeSet<NodeId>,
+) -> Vec<Choice> {
     let owned = |choice: &Choice| {
         let owner = state.instances.get(&choice.instance).and_then(|instance| instance.owner);
         owner.is_some_and(|owner| owner.node == node && !state.is_void(owner))
     };
-    let mut choices = plan(&state.after_death(node), rooms);
+    let mut choices = plan_without(&state.after_death(node), rooms, silent);
     choices.retain(owned);
     choices
 }
@@ -92,6 +107,7 @@ fn place(
     state: &State,
     instance: &Instance,
     targets: &BTreeMap<NodeId, Target<'_>>,
+    silent: &BTreeSet<NodeId>,
 ) -> Result<(NodeId, String), String> {
     if let Some(why) = state.unprotected(instance) {
         return Err(why);
@@ -99,7 +115,7 @@ fn place(
     let demand = Demand::new(state, instance, Purpose::Takeover);
     let has = |candidate: &Candidate| targets[&candidate.node].free_mib;
     let (mut able, mut unable): (Vec<(Candidate, Vec<Loss>)>, _) = (Vec::new(), Vec::new());
-    for candidate in candidates(state, instance) {
+    for candidate in candidates(state, instance).into_iter().filter(|it| !silent.contains(&it.node)) {
         match placement::check(state, &demand, &targets[&candidate.node]) {
             Ok(losses) => able.push((candidate, losses)),
             Err(obstacle) => unable.push((candidate.node, obstacle)),
@@ -118,7 +134,7 @@ fn place(
         (candidate.drained, candidate.shaken, away, boots, lacks, Reverse(memory), candidate.node)
     });
     let Some((best, losses)) = best else {
-        return Err(why_nowhere(state, instance, &unable));
+        return Err(why_nowhere(state, instance, &unable, silent));
     };
     let has_it = if instance.disk_template.is_anywhere() { "can run it" } else { "has all data of it in sync" };
     let mut reason = format!("{} {has_it}", state.node_name(best.node));
@@ -141,7 +157,7 @@ fn place(
 }
 
 /// `unable`: the nodes that have its data.
-fn why_nowhere(state: &State, instance: &Instance, unable: &[(NodeId, Obstacle)]) -> String {
+fn why_nowhere(state: &State, instance: &Instance, unable: &[(NodeId, Obstacle)], silent: &BTreeSet<NodeId>) -> String {
     if !unable.is_empty() {
         let clause = |(node, obstacle): &(NodeId, Obstacle)| match obstacle {
             Obstacle::Memory { free_mib, .. } => format!("{} has {free_mib} MiB free", state.node_name(*node)),
@@ -155,11 +171,14 @@ fn why_nowhere(state: &State, instance: &Instance, unable: &[(NodeId, Obstacle)]
         return format!("no node that has its data can run it: {}", each.join("; "));
     }
     if instance.disk_template.is_anywhere() {
-        return "no other node lives that may run instances".into();
+        return match candidates(state, instance).is_empty() {
+            true => "no other node lives that may run instances".into(),
+            false => "the master hears no other node that may run instances".into(),
+        };
     }
     let owner = instance.owner.map(|owner| owner.node);
     let others: Vec<String> =
-        other_nodes(instance, owner).into_iter().map(|node| lacks(state, instance, node)).collect();
+        other_nodes(instance, owner).into_iter().map(|node| lacks(state, instance, node, silent)).collect();
     match &others[..] {
         [] => "no other node has a replica of its disks".into(),
         others => format!("no other node can run it with its data: {}", others.join("; ")),
@@ -178,7 +197,7 @@ fn other_nodes(instance: &Instance, owner: Option<NodeId>) -> Vec<NodeId> {
 }
 
 /// Why a node with a replica can't run an instance: one clause.
-fn lacks(state: &State, instance: &Instance, id: NodeId) -> String {
+fn lacks(state: &State, instance: &Instance, id: NodeId, silent: &BTreeSet<NodeId>) -> String {
     let name = state.node_name(id);
     let Some(node) = state.nodes.get(&id) else { return format!("{name} is gone") };
     let missing = instance.disks.iter().enumerate().find_map(|(index, disk)| {
@@ -198,6 +217,7 @@ fn lacks(state: &State, instance: &Instance, id: NodeId) -> String {
         Some(missing) => missing,
         None if node.offline => format!("{name} is marked offline"),
         None if !node.vm_capable => format!("{name} is not vm_capable"),
+        None if silent.contains(&id) && state.live(id).is_some() => format!("the master does not hear {name}"),
         None => format!("{name} has not joined"),
     }
 }

@@ -213,6 +213,18 @@ fn instances_go_where_their_data_and_memory_are() {
             &["vm1 stays: it is diskless, and node01 has to be switched off first; fence_x has not confirmed that"],
         ),
         (
+            "an agent counts for nothing with an option that an older version took",
+            |state| {
+                add_diskless(state, 1, false);
+                let fence =
+                    Some(Fence { agent: "fence_x".into(), options: [("method".into(), "cycle".into())].into() });
+                run(state, Command::SetFence { node: NodeId(1), fence });
+                die(state, 1);
+            },
+            &[],
+            &["vm1 stays: it is diskless, and the options of the fence agent of node01 prove nothing"],
+        ),
+        (
             "then on any node, or at once if that was asked for",
             |state| {
                 run(state, Command::SetWatchdog { node: NodeId(1), seconds: Some(10) });
@@ -321,5 +333,20 @@ fn a_node_that_lacks_something_is_passed_over() {
     assert_eq!(
         lines(&state, plan(&state, &rooms)),
         ["vm1 -> node02: node02 has all data of it in sync and 200 MiB free"]
+    );
+}
+
+#[test]
+fn a_silent_node_gets_nothing_and_is_not_called_offline() {
+    let mut state = cluster();
+    add(&mut state, 1, 128, 5, &[1, 2]);
+    add(&mut state, 2, 128, 5, &[1, 2, 3]);
+    let choices = rehearse_without(&state, NodeId(1), &rooms(&[(2, 900), (3, 500)]), &[NodeId(2)].into());
+    assert_eq!(
+        lines(&state, choices),
+        [
+            "vm1 stays: no other node can run it with its data: the master does not hear node02",
+            "vm2 -> node03: node03 has all data of it in sync and 500 MiB free",
+        ]
     );
 }

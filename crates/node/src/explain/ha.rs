@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use failover::STRICT_VOTERS;
 use ha::bound::Bound;
-use ha::takeover::{Choice, rehearse};
+use ha::takeover::Choice;
 use model::{AdminState, Happening, Instance, NodeId, Record, State};
 use opcodes::Failure;
 use opcodes::format::natural_cmp;
@@ -22,7 +22,7 @@ const START: Duration = Duration::from_millis(500);
 pub fn bounds(state: &State, known: &Known) -> Vec<InstanceBound> {
     let mut instances: Vec<&Instance> = state.instances.values().collect();
     instances.sort_by(|one, other| natural_cmp(&one.name, &other.name));
-    let choices: Vec<Choice> = state.nodes.keys().flat_map(|node| rehearse(state, *node, &known.rooms)).collect();
+    let choices: Vec<Choice> = state.nodes.keys().flat_map(|node| known.rehearse(state, *node)).collect();
     instances.into_iter().map(|instance| bound(state, known, &choices, instance)).collect()
 }
 
@@ -112,7 +112,7 @@ fn plan_of(state: &State, known: &Known, id: NodeId) -> NodePlan {
         };
         Some(PlannedMove { instance: instance.name.clone(), to, memory_mib: state.memory_mib(instance), reason })
     };
-    let instances = rehearse(state, id, &known.rooms).into_iter().filter_map(planned).collect();
+    let instances = known.rehearse(state, id).into_iter().filter_map(planned).collect();
     NodePlan { node: state.node_name(id), automatic: note.is_none(), note, instances }
 }
 

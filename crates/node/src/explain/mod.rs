@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ::ha::Times;
+use ::ha::takeover::{Choice, rehearse_without};
 use jobs::agent::Facts;
 use model::{NodeId, State};
 use placement::Host;
@@ -71,6 +72,15 @@ impl Known {
             return "automatic failover is switched off: 'cardume ha arm' switches it on".into();
         }
         self.unarmed.get(&node).cloned().unwrap_or_else(|| "the master has not asked it to be yet".into())
+    }
+
+    /// What would become of a node's instances if it died now.
+    fn rehearse(&self, state: &State, node: NodeId) -> Vec<Choice> {
+        rehearse_without(state, node, &self.rooms, &self.silent(state))
+    }
+
+    fn silent(&self, state: &State) -> BTreeSet<NodeId> {
+        state.nodes.keys().copied().filter(|node| !self.is_served(*node)).collect()
     }
 
     /// Whether a node's guard gets leases: it is there, and heard.

@@ -1,6 +1,6 @@
 //! How an instance or a node is now, in sentences.
 
-use ha::takeover::{plan, rehearse};
+use ha::takeover::plan_without;
 use jobs::agent::Facts;
 use model::{AdminState, Disk, Happening, Instance, NodeId, NodeLife, Provision, State};
 use placement::{Demand, Purpose, Target};
@@ -129,7 +129,9 @@ fn orphaned(state: &State, known: &Known, instance: &Instance, owner: NodeLife) 
         now.push(format!("It is not to run either: it is configured to be {}.", instance.want.word()));
         return now;
     }
-    let choice = plan(state, &known.rooms).into_iter().find(|choice| choice.instance == instance.id);
+    let choice = plan_without(state, &known.rooms, &known.silent(state))
+        .into_iter()
+        .find(|choice| choice.instance == instance.id);
     match choice.map(|choice| choice.to) {
         Some(Ok((to, why))) => now.push(format!("It is about to be given to {}: {}", state.node_name(to), full(&why))),
         Some(Err(why)) => {
@@ -192,7 +194,7 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk) -> String
 
 /// What happens to a running instance if its node dies.
 fn prospect(state: &State, known: &Known, instance: &Instance, owner: NodeLife) -> Option<String> {
-    let choices = rehearse(state, owner.node, &known.rooms);
+    let choices = known.rehearse(state, owner.node);
     let choice = choices.into_iter().find(|choice| choice.instance == instance.id)?;
     let node = state.node_name(owner.node);
     Some(match choice.to {
@@ -259,7 +261,7 @@ pub fn node(state: &State, known: &Known, id: NodeId) -> Vec<String> {
         true => now.push("It has no instances to run.".into()),
         false => now.push(format!("It has the right to run {}.", listed(&has))),
     }
-    for choice in rehearse(state, id, &known.rooms) {
+    for choice in known.rehearse(state, id) {
         let instance = state.instances.get(&choice.instance).map_or_else(String::new, |it| it.name.clone());
         now.push(match choice.to {
             Ok((to, why)) => format!("If it dies, {} takes {instance} over: {}", named(state, [to]), full(&why)),
