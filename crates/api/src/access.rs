@@ -56,6 +56,7 @@ pub(crate) fn changes(request: &Request) -> bool {
         | Request::HaBound
         | Request::HaPlan { .. }
         | Request::HaStatus
+        | Request::Users
         | Request::UpgradeStatus => false,
         Request::HaSet { grace_s, exempt_after } => grace_s.is_some() || exempt_after.is_some(),
         Request::Init(_)
@@ -67,6 +68,9 @@ pub(crate) fn changes(request: &Request) -> bool {
         | Request::HaSwitch { .. }
         | Request::HaFence { .. }
         | Request::HaFenceTest { .. }
+        | Request::ChangeUser { .. }
+        // It changes nothing, but its reply has a password's hash.
+        | Request::Credential { .. }
         | Request::UpgradeFinish
         | Request::Submit(_)
         | Request::Try(_)
@@ -114,6 +118,10 @@ pub(crate) fn describe(request: &Request) -> String {
             format!("ha fence {node} {}", fence.as_ref().map_or("--none", |fence| fence.agent.as_str()))
         }
         Request::HaSet { .. } => "ha set".into(),
+        Request::Users => "user list".into(),
+        Request::ChangeUser { user, change } if change.check(user).is_ok() => format!("user {user}: {change}"),
+        Request::ChangeUser { .. } => "user: a malformed change".into(),
+        Request::Credential { .. } => "credential".into(),
         Request::HaFenceTest { .. } => "ha fence-test".into(),
         Request::HaSwitch { on } => format!("ha {}", if *on { "arm" } else { "disarm" }),
     }
@@ -164,6 +172,9 @@ mod tests {
             (Request::NodeInfo { names: Vec::new() }, false),
             (Request::InstanceInfo { names: Vec::new(), is_static: true }, false),
             (Request::Join(join), true),
+            (Request::Users, false),
+            (Request::ChangeUser { user: "alice".into(), change: model::user::UserChange::Remove }, true),
+            (Request::Credential { claim: opcodes::users::Claim::User("alice".into()) }, true),
             (Request::Destroy, true),
             (Request::MasterFailover, true),
             (submit(Vec::new()), true),

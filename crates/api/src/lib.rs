@@ -9,7 +9,7 @@
 //! | `POST` [`CONSOLE_PATH`](opcodes::wire::CONSOLE_PATH)`/{instance}` | a console: after status 101 the connection carries the guest's bytes, until either side ends it |
 //! | `GET` [`STATUS_PATH`] | what this node is, for probes and for people with `curl` |
 //!
-//! [`rapi`] is Ganeti's remote API, for port 5080: there a user and a password say who the caller is.
+//! [`rapi`] is Ganeti's remote API, for port 5080: there a password or an API token says who the caller is.
 
 mod access;
 pub mod rapi;

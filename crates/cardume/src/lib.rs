@@ -55,7 +55,21 @@ enum Command {
     Bench,
     /// Look for faults: thousands of simulated runs of the decisions that ship. One seed is one run.
     Sim,
-    /// Make, change or remove a user of this node's remote API (port 5080).
+    /// Users of the remote API (port 5080): add, list, modify, remove, history. See 'cardume user --help'.
+    #[command(disable_help_flag = true)]
+    User {
+        /// See 'cardume user --help'.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
+        args: Vec<OsString>,
+    },
+    /// API tokens: create, list, revoke. See 'cardume token --help'.
+    #[command(disable_help_flag = true)]
+    Token {
+        /// See 'cardume token --help'.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
+        args: Vec<OsString>,
+    },
+    /// Make, change or remove a user in this node's users file. 'cardume user' does that for the whole cluster.
     RapiUser(rapi_user::RapiUserArgs),
     /// The kernel's DRBD asks whether the other node of a disk is outdated.
     #[command(hide = true)]
@@ -131,6 +145,8 @@ pub fn main() -> ExitCode {
         Command::RapiUser(args) => report(rapi_user::run(args)),
         Command::DrbdFence { socket, disk } => ExitCode::from(mirror::drbd::ask(&socket, &disk)),
         Command::Disk { args } => cli::run("disk", args),
+        Command::User { args } => cli::run("user", args),
+        Command::Token { args } => cli::run("token", args),
         Command::Why { args } => cli::run("why", args),
         Command::Ha { args } => cli::run("ha", args),
         Command::Join { args } => cli::join(args),

@@ -1,8 +1,7 @@
 //! `cardume rapi-user`: who may use the remote API of this node.
 
 use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{self, IsTerminal as _, Write as _};
-use std::os::fd::AsFd;
+use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -10,7 +9,6 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail};
 use api::rapi::{Role, parse, users_file, with_user};
 use clap::{Args, ValueEnum};
-use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
 
 /// Options of `cardume rapi-user`.
 #[derive(Args)]
@@ -56,7 +54,7 @@ pub fn run(args: RapiUserArgs) -> anyhow::Result<ExitCode> {
         }
         let text = with_user(&before, name, None).map_err(anyhow::Error::msg)?;
         write(&file, &text).with_context(|| format!("can't write {}", file.display()))?;
-        println!("'{name}' can't log in on this node any more");
+        println!("'{name}' is not in this node's users file any more");
         return Ok(ExitCode::SUCCESS);
     }
     let role = match args.role {
@@ -65,12 +63,13 @@ pub fn run(args: RapiUserArgs) -> anyhow::Result<ExitCode> {
         Some(Allowed::Operate) => Role::Operate,
         Some(Allowed::Admin) => Role::Admin,
     };
-    let password = password(name)?;
+    let password = cli::read_password(&mut cli::Session::standard(), name)?;
     let text = with_user(&read()?, name, Some((&password, role))).map_err(anyhow::Error::msg)?;
     write(&file, &text).with_context(|| format!("can't write {}", file.display()))?;
     println!("'{name}' can log in on port 5080 of this node, with the role '{}'", role.word());
-    let folder = file.parent().unwrap_or(&file);
-    println!("Other nodes have users of their own: copy {} there (scp -r)", folder.display());
+    println!(
+        "Other nodes have files of their own. 'cardume user add' makes a user for all nodes, who takes precedence"
+    );
     Ok(ExitCode::SUCCESS)
 }
 
@@ -85,49 +84,4 @@ fn write(file: &Path, text: &str) -> io::Result<()> {
     written.sync_all()?;
     std::fs::rename(&new, file)?;
     File::open(folder)?.sync_all()
-}
-
-/// Asks for a password, twice; or reads a line where there is no terminal.
-fn password(name: &str) -> anyhow::Result<String> {
-    let line = || -> anyhow::Result<String> {
-        let mut line = String::new();
-        io::stdin().read_line(&mut line).context("can't read the password")?;
-        Ok(line.trim_end_matches(['\n', '\r']).to_owned())
-    };
-    if !io::stdin().is_terminal() {
-        return line();
-    }
-    let hidden = Hidden::begin().context("can't hide what is typed")?;
-    let ask = |text: &str| {
-        eprint!("{text}: ");
-        let answer = line();
-        eprintln!();
-        answer
-    };
-    let first = ask(&format!("Password of '{name}'"))?;
-    if first.contains('\u{3}') || first != ask("Once more")? {
-        bail!("nothing was changed: these were two different passwords");
-    }
-    drop(hidden);
-    Ok(first)
-}
-
-/// A terminal that does not show what is typed, and can't be left in that state by Ctrl-C.
-struct Hidden(Termios);
-
-impl Hidden {
-    fn begin() -> nix::Result<Self> {
-        let before = tcgetattr(io::stdin().as_fd())?;
-        let mut hidden = before.clone();
-        hidden.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
-        tcsetattr(io::stdin().as_fd(), SetArg::TCSAFLUSH, &hidden)?;
-        Ok(Self(before))
-    }
-}
-
-impl Drop for Hidden {
-    fn drop(&mut self) {
-        // If the terminal is gone there is nobody left to tell.
-        let _ = tcsetattr(io::stdin().as_fd(), SetArg::TCSANOW, &self.0);
-    }
 }

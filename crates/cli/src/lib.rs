@@ -38,16 +38,20 @@ mod node;
 mod options;
 mod os;
 mod parameters;
+mod password;
 mod policy;
 mod recovery;
 mod session;
 mod tags;
 mod terminal;
+mod token;
 mod usage;
+mod user;
 mod why;
 
 pub use confirm::{Answers, Terminal};
 pub use error::Error;
+pub use password::read_password;
 pub use session::Session;
 
 /// A tool: a group of commands under one name.
@@ -79,6 +83,8 @@ const TOOLS: &[Tool] = &[
     entry("debug", "gnt-debug", "Look into jobs and locks, and try the job queue"),
     entry("disk", "disk", "Look at mirrored disks, compare and change their replicas"),
     entry("ha", "ha", "Automatic failover: its bound, its plan, its state"),
+    entry("user", "user", "Add, list, change and remove users of the remote API"),
+    entry("token", "token", "Create, list and revoke API tokens"),
     entry("why", "why", "Tell what happened to an instance or a node, and why"),
     entry("join", "join", "Make this machine a node of a cluster"),
 ];
@@ -110,6 +116,8 @@ pub fn definition(name: &str) -> Option<clap::Command> {
         "gnt-debug" => usage::definition::<debug::Tool>(name),
         "disk" => usage::definition::<disk::Tool>("cardume disk"),
         "ha" => usage::definition::<ha::Tool>("cardume ha"),
+        "user" => usage::definition::<user::Tool>("cardume user"),
+        "token" => usage::definition::<token::Tool>("cardume token"),
         "why" => usage::definition::<why::Tool>("cardume why"),
         "join" => usage::definition::<join::Tool>("cardume join"),
         _ => return None,
@@ -164,6 +172,8 @@ async fn dispatch(session: &mut Session, tool: &str, args: Vec<OsString>) -> Res
         "gnt-debug" => Box::pin(usage::parse::<debug::Tool>(tool, args)?.command.run(session)).await,
         "disk" => Box::pin(usage::parse::<disk::Tool>("cardume disk", args)?.command.run(session)).await,
         "ha" => Box::pin(usage::parse::<ha::Tool>("cardume ha", args)?.command.run(session)).await,
+        "user" => Box::pin(usage::parse::<user::Tool>("cardume user", args)?.command.run(session)).await,
+        "token" => Box::pin(usage::parse::<token::Tool>("cardume token", args)?.command.run(session)).await,
         "why" => Box::pin(usage::parse::<why::Tool>("cardume why", args)?.run(session)).await,
         "join" => Box::pin(usage::parse::<join::Tool>("cardume join", args)?.run(session)).await,
         other => Err(Error::message(format!("There is no tool '{other}'"))),

@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use opcodes::Failure;
+use opcodes::users::{Claim, Credential};
 use opcodes::wire::Request;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -38,6 +39,15 @@ pub trait Handle: Send + Sync + 'static {
     /// Neither this node nor the master can.
     async fn reveal(&self, secret: &model::Secret) -> Result<String, Failure> {
         Ok(secret.0.clone())
+    }
+
+    /// Finds a cluster user or a valid API token in the master's state, so that every committed change counts. By default
+    /// there are none.
+    ///
+    /// # Errors
+    /// There is no master.
+    async fn credential(&self, _claim: Claim) -> Result<Option<Credential>, Failure> {
+        Ok(None)
     }
 
     /// Opens an instance's serial console, wherever it runs.

@@ -471,6 +471,15 @@ pub enum Command {
         /// Its identity.
         id: Uuid,
     },
+    /// Adds, modifies or removes a user of the remote API, or one of the user's tokens, and records that in the history.
+    ChangeUser {
+        /// The user's name.
+        user: String,
+        /// What is done.
+        change: crate::user::UserChange,
+        /// Who asked for it.
+        by: String,
+    },
     /// Until then instances that ended although they should run are left alone; `None`: they are seen to again.
     PauseWatcher(Option<Timestamp>),
     /// Raises the feature level (protocol, section 15). No job may be in progress.

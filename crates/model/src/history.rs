@@ -246,6 +246,15 @@ pub enum Happening {
         /// The replica's node.
         node: NodeId,
     },
+    /// A user of the remote API, or one of the user's tokens, was changed.
+    UserChanged {
+        /// The user's name.
+        user: String,
+        /// What was done, for people.
+        change: String,
+        /// Who asked for it.
+        by: String,
+    },
     /// Forced recovery: a node goes on alone, in a new incarnation of the cluster.
     Founded {
         /// The node.

@@ -107,6 +107,7 @@ impl Command {
             | Command::SetAuthority { .. }
             | Command::Reencrypt(_)
             | Command::SignSnapshot { .. } => Level::FOURTH,
+            Command::ChangeUser { .. } => Level::FOURTH,
             Command::Init { .. }
             | Command::Destroy
             | Command::ModifyCluster(_)
@@ -168,6 +169,7 @@ impl Happening {
     pub fn since(&self) -> Level {
         match self {
             Happening::CdromMissing { .. } => Level::THIRD,
+            Happening::UserChanged { .. } => Level::FOURTH,
             Happening::StateRepaired { .. } => Level(2),
             Happening::NodeLeft { .. }
             | Happening::Maintenance { .. }

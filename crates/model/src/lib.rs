@@ -33,6 +33,7 @@ mod state;
 pub mod tags;
 mod tolerance;
 mod uid_pool;
+pub mod user;
 mod voters;
 
 #[cfg(feature = "testing")]

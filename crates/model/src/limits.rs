@@ -88,6 +88,13 @@ limits! {
     TAGS = "tags", crate::tags::MAX_TAGS, Count("tags");
     TAG_LENGTH = "tag-length", 128, Count("characters");
 
+    // Users
+    USERS = "users", 1000, Count("users");
+    API_TOKENS = "api-tokens", 2000, Count("tokens");
+    USER_NAME_LENGTH = "user-name-length", 64, Bytes;
+    PASSWORD_LENGTH = "password-length", 1024, Bytes;
+    TOKEN_LIFETIME = "token-lifetime", 3650, Count("days");
+
     // Peers
     PEER_MESSAGE_SIZE = "peer-message-size", 64 << 20, Bytes;
     SNAPSHOT_SIZE = "snapshot-size", 512 << 20, Bytes;

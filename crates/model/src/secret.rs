@@ -120,6 +120,9 @@ impl Command {
     pub fn secrets_mut(&mut self) -> Vec<&mut String> {
         match self {
             Command::Init { cluster, .. } => vec![&mut cluster.ca_key],
+            Command::ChangeUser { change, .. } => {
+                change.password_hash_mut().map(|hash| &mut hash.0).into_iter().collect()
+            }
             Command::SetAuthority { key, .. } => vec![&mut key.0],
             Command::SetFence { fence: Some(fence), .. } => fence.secrets_mut().collect(),
             _ => Vec::new(),
@@ -132,6 +135,8 @@ impl State {
     pub fn secrets_mut(&mut self) -> Vec<&mut String> {
         let mut secrets = Vec::new();
         secrets.extend(self.cluster.as_mut().map(|cluster| &mut cluster.ca_key));
+        let users = std::sync::Arc::make_mut(&mut self.accounts).users.values_mut();
+        secrets.extend(users.filter_map(|user| user.password_hash.as_mut()).map(|hash| &mut hash.0));
         secrets.extend(self.nodes.values_mut().filter_map(|node| node.fence.as_mut()).flat_map(Fence::secrets_mut));
         secrets
     }

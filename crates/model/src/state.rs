@@ -1,6 +1,7 @@
 //! The replicated state.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,7 @@ use crate::node::{Node, NodeRole};
 use crate::params::{self, Params};
 use crate::secret::{Keys, Signed};
 use crate::shared::SharedMap;
+use crate::user::Accounts;
 
 /// Who leads. Being Raft's leader is not permission to act: this is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +72,9 @@ pub struct State {
     pub last_life: u64,
     /// Highest number of a run given so far.
     pub last_run: u64,
+    /// Users of the remote API and their tokens.
+    #[serde(default, skip_serializing_if = "Accounts::is_empty")]
+    pub accounts: Arc<Accounts>,
     /// Rules for the job queue.
     #[serde(default)]
     pub filters: BTreeMap<Uuid, JobFilter>,

@@ -38,6 +38,7 @@ mod tolerance;
 mod transport;
 mod trees;
 mod upgrade;
+mod users;
 
 pub use config::{Config, OS_SEARCH_PATH, QEMU_USER, boot_id};
 pub use daemon::{Daemon, StartError, start};

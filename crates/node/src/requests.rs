@@ -41,6 +41,12 @@ pub async fn answer(member: &Arc<Member>, request: Request, user: &str) -> Resul
             let reports = upgrade::report::collect(member, 0).await;
             to_answer(&upgrade::status::status(&member.state(), &member.log.status().configurations, &reports))
         }
+        // Below that level there are no cluster users, and the master may not understand these requests.
+        Request::Credential { .. } if member.state().level < model::Level::FOURTH => Ok(Answer::default()),
+        Request::Users | Request::ChangeUser { .. } => {
+            member.state().require(model::Level::FOURTH, "Keeping users in the cluster")?;
+            ask_master(member, &request, user).await
+        }
         request => ask_master(member, &request, user).await,
     }
 }
@@ -289,6 +295,17 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
             to_answer(&explain::status(&state, &Known::at_hand(&office, &state)))
         }
         Request::HaFence { node, fence } => office.set_fence(&node, fence).await.map(|_| Answer::default()),
+        Request::Users => {
+            let (state, now) = (confirmed(member).await?, jobs::World::now(&*office));
+            rpc::aside(move || to_answer(&crate::users::report(&state, now))).await
+        }
+        Request::ChangeUser { user: name, change } => {
+            office.submit(vec![crate::users::command(name, change, user)?]).await.map(|_| Answer::default())
+        }
+        Request::Credential { claim } => {
+            let state = confirmed(member).await?;
+            to_answer(&crate::users::credential(&state, &claim, jobs::World::now(&*office)))
+        }
         Request::HaFenceTest { names } => to_answer(&office.test_fences(&names).await?),
         Request::HaSet { grace_s, exempt_after } => {
             confirmed(member).await?;

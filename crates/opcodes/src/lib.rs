@@ -12,6 +12,7 @@ pub mod op;
 pub mod reason;
 mod submission;
 pub mod upgrade;
+pub mod users;
 pub mod wire;
 
 pub use failure::{ErrorCode, Failure, FailureKind};

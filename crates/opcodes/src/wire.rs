@@ -98,6 +98,20 @@ pub enum Request {
         /// See [`model::HaSettings::exempt_after_s`].
         exempt_after: Option<ExemptAfter>,
     },
+    /// The cluster's users, their tokens, and who changed them. Reply: [`UserReport`](crate::users::UserReport).
+    Users,
+    /// Changes a user of the remote API or one of the user's tokens. Only for root. Reply: null.
+    ChangeUser {
+        /// The user's name.
+        user: String,
+        /// What is done.
+        change: model::user::UserChange,
+    },
+    /// For a login to the remote API. Reply: [`Credential`](crate::users::Credential), or null.
+    Credential {
+        /// Whom the client claims to be.
+        claim: crate::users::Claim,
+    },
     /// Queues a job. Reply: its [`JobId`].
     Submit(Submit),
     /// Queues a job that only checks whether it could be done, and changes nothing. Reply: its [`JobId`].

@@ -1,4 +1,7 @@
-//! Who asks: HTTP basic authentication against the file of users, which is read again when it changes.
+//! Who asks: an API token, or HTTP basic authentication against the cluster's users and then the node's users file.
+//!
+//! The master is asked for the user or token on every request, and the file is read again when it changes. Only the result of
+//! hashing a password is cached, together with the stored hash, so every change applies to the next request.
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -12,6 +15,11 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use jobs::Handle;
+use model::limits::USER_NAME_LENGTH;
+use opcodes::Failure;
+use opcodes::users::{Claim, Credential, TOKEN_PREFIX, hex};
+use ring::digest::{SHA256, digest};
 use ring::hmac;
 use ring::rand::SystemRandom;
 use subtle::ConstantTimeEq;
@@ -30,14 +38,39 @@ const MOST_ADDRESSES: usize = 4096;
 /// Somebody who has said who they are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Login {
-    /// Their name in the file of users.
+    /// The user's name.
     pub name: String,
     /// What they may do.
     pub role: Role,
+    /// The name of the API token that they sent.
+    pub token: Option<String>,
+}
+
+/// A user who has a password.
+enum Account {
+    Cluster { role: Role, password_hash: model::Secret },
+    File(User),
+}
+
+impl Account {
+    fn role(&self) -> Role {
+        match self {
+            Account::Cluster { role, .. } | Account::File(User { role, .. }) => *role,
+        }
+    }
+
+    /// Changes whenever the password does.
+    fn mark(&self) -> Vec<u8> {
+        match self {
+            Account::Cluster { password_hash, .. } => password_hash.0.clone().into_bytes(),
+            Account::File(user) => user.mark(),
+        }
+    }
 }
 
 /// The gate of the remote API.
 pub struct Gate {
+    daemon: Arc<dyn Handle>,
     file: PathBuf,
     known: Mutex<Known>,
     /// Logins that were right, so that a hashed password costs its 20 ms only once: a keyed digest of name and password.
@@ -69,9 +102,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Gate {
-    /// A gate for the users in this file, which need not be there yet.
-    pub fn new(file: PathBuf) -> Self {
+    /// A gate for the cluster's users and those in this file, which need not be there yet.
+    pub fn new(daemon: Arc<dyn Handle>, file: PathBuf) -> Self {
         Self {
+            daemon,
             file,
             known: Mutex::default(),
             proven: Mutex::default(),
@@ -84,51 +118,89 @@ impl Gate {
     /// Who sends a request with these headers from that address; `None`: they don't say.
     ///
     /// # Errors
-    /// 401 for a wrong name or password, 429 after too many of them.
+    /// 401 for a wrong name, password or token, 429 after too many of them, 503 without a master.
     pub async fn login(&self, headers: &HeaderMap, from: Option<IpAddr>) -> Result<Option<Login>, Problem> {
         let Some(header) = headers.get(AUTHORIZATION) else { return Ok(None) };
         self.wrong(from)?;
-        let refused = || {
-            let text = "The user's name or password is wrong; users are made with 'cardume rapi-user' on this node";
-            Problem::new(StatusCode::UNAUTHORIZED, text)
+        let header = header.to_str().unwrap_or_default();
+        if let Some(token) = bearer(header) {
+            return self.by_token(token, from).await.map(Some);
+        }
+        let Some((name, password)) = credentials(header) else {
+            let text = "Log in by HTTP basic authentication, or send 'Authorization: Bearer TOKEN'";
+            return Err(Problem::new(StatusCode::UNAUTHORIZED, text));
         };
-        let Some((name, password)) = header.to_str().ok().and_then(credentials) else {
-            return Err(Problem::new(StatusCode::UNAUTHORIZED, "Log in by HTTP basic authentication"));
+        self.by_password(name, password, from).await.map(Some)
+    }
+
+    async fn by_token(&self, token: &str, from: Option<IpAddr>) -> Result<Login, Problem> {
+        let claim = Claim::Token(hex(digest(&SHA256, token.as_bytes()).as_ref()));
+        let found = match token.starts_with(TOKEN_PREFIX) {
+            true => self.daemon.credential(claim).await.map_err(unavailable)?,
+            false => None,
         };
-        let user = self.users().get(&name).cloned();
-        let digest = |user: &User| {
-            let key = self.key.as_ref()?;
-            Some(hmac::sign(key, &[user.mark().as_slice(), b"\0", password.as_bytes()].concat()))
-        };
-        let login = |user: &User| Some(Login { name: name.clone(), role: user.role });
-        if let Some(user) = &user
-            && let (Some(given), Some(proven)) = (digest(user), lock(&self.proven).get(&name))
+        let text = "The API token is wrong, expired or revoked; 'cardume token list' shows the cluster's tokens";
+        let Credential { user, role, token, .. } = found.ok_or_else(|| self.refuse(None, from, text))?;
+        Ok(Login { name: user, role: role.into(), token })
+    }
+
+    async fn by_password(&self, name: String, password: String, from: Option<IpAddr>) -> Result<Login, Problem> {
+        let account = self.account(&name).await?;
+        let login = account.as_ref().map(|account| Login { name: name.clone(), role: account.role(), token: None });
+        let given = account
+            .as_ref()
+            .zip(self.key.as_ref())
+            .map(|(account, key)| hmac::sign(key, &[account.mark().as_slice(), b"\0", password.as_bytes()].concat()));
+        if let (Some(login), Some(given), Some(proven)) = (&login, given, lock(&self.proven).get(&name))
             && given.as_ref().ct_eq(proven.as_ref()).into()
         {
-            return Ok(login(user));
+            return Ok(login.clone());
         }
 
+        let user = match account {
+            Some(Account::Cluster { role, password_hash }) => {
+                Some(User::with_hash(role, self.daemon.reveal(&password_hash).await.map_err(unavailable)?))
+            }
+            Some(Account::File(user)) => Some(user),
+            None => None,
+        };
         let _turn = self.turn.acquire().await;
         // Others from there may have been wrong meanwhile.
         self.wrong(from)?;
-        let (who, what, known) = (name.clone(), password.clone(), user.clone());
-        let right = tokio::task::spawn_blocking(move || User::is_right(known.as_ref(), &who, &what));
-        match (right.await, user) {
-            (Ok(true), Some(user)) => {
-                if let Some(digest) = digest(&user) {
-                    lock(&self.proven).insert(name.clone(), digest);
-                }
-                Ok(login(&user))
+        let who = name.clone();
+        let right = tokio::task::spawn_blocking(move || User::is_right(user.as_ref(), &who, &password));
+        match (right.await, login) {
+            (Ok(true), Some(login)) => {
+                lock(&self.proven).extend(given.map(|given| (name, given)));
+                Ok(login)
             }
-            _ => {
-                let address = from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());
-                tracing::warn!(target: "audit", user = ?name, address, "a login to the remote API was refused");
-                if let Some(from) = from {
-                    lock(&self.wrong).note(from, Instant::now());
-                }
-                Err(refused())
+            (_, login) => {
+                let text = "The user's name or password is wrong; users are made with 'cardume user add'";
+                // An unknown name is not logged: it may be a password or a token in the wrong place.
+                Err(self.refuse(login.map(|login| login.name), from, text))
             }
         }
+    }
+
+    /// The cluster's user of that name hides the file's, also one without a password.
+    async fn account(&self, name: &str) -> Result<Option<Account>, Problem> {
+        if name.len() <= USER_NAME_LENGTH.value
+            && let Some(found) = self.daemon.credential(Claim::User(name.to_owned())).await.map_err(unavailable)?
+        {
+            let role = found.role.into();
+            return Ok(found.password_hash.map(|password_hash| Account::Cluster { role, password_hash }));
+        }
+        Ok(self.users().get(name).cloned().map(Account::File))
+    }
+
+    /// Logs and counts a wrong login.
+    fn refuse(&self, user: Option<String>, from: Option<IpAddr>, text: &str) -> Problem {
+        let address = from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());
+        tracing::warn!(target: "audit", user, address, "a login to the remote API was refused");
+        if let Some(from) = from {
+            lock(&self.wrong).note(from, Instant::now());
+        }
+        Problem::new(StatusCode::UNAUTHORIZED, text)
     }
 
     /// Refuses who was wrong too often.
@@ -170,6 +242,19 @@ impl Gate {
     }
 }
 
+/// The daemon's own words are for users who have logged in.
+fn unavailable(failure: Failure) -> Problem {
+    tracing::debug!(failure = failure.text, "a login to the remote API can't be checked");
+    let text = "The login can't be checked, because no master answers. Nothing was done; try again later";
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, text)
+}
+
+/// The token of a header `Bearer …`.
+fn bearer(header: &str) -> Option<&str> {
+    let (scheme, token) = header.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
+
 /// Name and password of a header `Basic …`.
 fn credentials(header: &str) -> Option<(String, String)> {
     let (scheme, rest) = header.split_once(' ')?;
@@ -206,6 +291,45 @@ impl Wrong {
 mod tests {
     use super::*;
     use axum::http::HeaderValue;
+    use model::user::UserRole;
+
+    /// A daemon whose master knows one claim.
+    #[derive(Default)]
+    struct Cluster {
+        known: Mutex<Option<(Claim, Credential)>>,
+        has_no_master: Mutex<bool>,
+    }
+
+    #[async_trait::async_trait]
+    impl Handle for Cluster {
+        async fn call(&self, _: opcodes::wire::Request, _: &str) -> Result<jobs::Answer, Failure> {
+            unreachable!()
+        }
+
+        async fn credential(&self, claim: Claim) -> Result<Option<Credential>, Failure> {
+            if *lock(&self.has_no_master) {
+                return Err(Failure::in_doubt("node01 did not answer"));
+            }
+            Ok(lock(&self.known).clone().filter(|(known, _)| *known == claim).map(|(_, credential)| credential))
+        }
+
+        async fn reveal(&self, secret: &model::Secret) -> Result<String, Failure> {
+            Ok(secret.0.clone())
+        }
+
+        async fn console(&self, _: &str, _: &str) -> Result<Box<dyn jobs::Console>, Failure> {
+            unreachable!()
+        }
+    }
+
+    fn alice(role: UserRole, password: Option<&str>) -> Option<(Claim, Credential)> {
+        let hash = |password| {
+            let line = users::with_user("", "alice", Some((password, Role::Read))).unwrap();
+            model::Secret::new(line.split([' ', '}']).nth(2).unwrap().to_owned())
+        };
+        let credential = Credential { user: "alice".into(), role, password_hash: password.map(hash), token: None };
+        Some((Claim::User("alice".into()), credential))
+    }
 
     fn basic(name: &str, password: &str) -> HeaderMap {
         let value = format!("Basic {}", STANDARD.encode(format!("{name}:{password}")));
@@ -220,11 +344,11 @@ mod tests {
     async fn the_file_is_read_again_when_it_changes() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("users");
-        let gate = Gate::new(file.clone());
+        let gate = Gate::new(Arc::new(Cluster::default()), file.clone());
         assert_eq!(gate.login(&HeaderMap::new(), None).await, Ok(None));
         assert_eq!(status(gate.login(&basic("alice", "pw"), None).await), 401);
         std::fs::write(&file, "alice pw write\n").unwrap();
-        let alice = Login { name: "alice".into(), role: Role::Admin };
+        let alice = Login { name: "alice".into(), role: Role::Admin, token: None };
         for _ in 0..2 {
             assert_eq!(gate.login(&basic("alice", "pw"), None).await, Ok(Some(alice.clone())));
         }
@@ -240,7 +364,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("users");
         std::fs::write(&file, "alice pw write\n").unwrap();
-        let gate = Gate::new(file);
+        let gate = Gate::new(Arc::new(Cluster::default()), file);
         let [guesser, honest] = [1, 2].map(|last| Some(IpAddr::from([10, 0, 0, last])));
         for _ in 0..TRIES {
             assert_eq!(status(gate.login(&basic("alice", "guess"), guesser).await), 401);
@@ -251,6 +375,42 @@ mod tests {
         let (now, wrong) = (Instant::now(), lock(&gate.wrong));
         assert!(wrong.penance(guesser.unwrap(), now).is_some());
         assert_eq!(wrong.penance(guesser.unwrap(), now + PENANCE), None);
+    }
+
+    #[tokio::test]
+    async fn a_cluster_user_hides_the_files_and_no_cached_login_outlasts_a_change() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("users");
+        std::fs::write(&file, "alice file write\n").unwrap();
+        let cluster = Arc::new(Cluster::default());
+        let gate = Gate::new(Arc::clone(&cluster) as Arc<dyn Handle>, file);
+        let role = async |password| gate.login(&basic("alice", password), None).await.ok().map(|it| it.unwrap().role);
+        assert_eq!(role("file").await, Some(Role::Admin));
+        *lock(&cluster.known) = alice(UserRole::Operate, Some("one"));
+        assert_eq!([role("file").await, role("one").await], [None, Some(Role::Operate)]);
+        lock(&cluster.known).as_mut().unwrap().1.role = UserRole::Read;
+        assert_eq!(role("one").await, Some(Role::Read));
+        *lock(&cluster.known) = alice(UserRole::Read, Some("two"));
+        assert_eq!([role("one").await, role("two").await], [None, Some(Role::Read)]);
+        *lock(&cluster.known) = alice(UserRole::Read, None);
+        assert_eq!([role("two").await, role("").await, role("file").await], [None; 3]);
+        *lock(&cluster.known) = None;
+        assert_eq!([role("two").await, role("file").await], [None, Some(Role::Admin)]);
+
+        // The cluster may have a user of that name by now.
+        *lock(&cluster.has_no_master) = true;
+        let problem = gate.login(&basic("alice", "file"), None).await.unwrap_err();
+        assert!(problem.status == 503 && !problem.explain.contains("node01"), "{problem:?}");
+    }
+
+    #[tokio::test]
+    async fn wrong_tokens_count_as_wrong_logins() {
+        let gate = Gate::new(Arc::new(Cluster::default()), "/nonexistent".into());
+        let headers = HeaderMap::from_iter([(AUTHORIZATION, HeaderValue::from_static("bearer cardume_api_00"))]);
+        for attempt in 0..=TRIES {
+            let outcome = gate.login(&headers, Some(IpAddr::from([10, 0, 0, 1]))).await;
+            assert_eq!(status(outcome), if attempt < TRIES { 401 } else { 429 });
+        }
     }
 
     #[test]

@@ -78,7 +78,8 @@ struct Rapi {
 
 /// The routes of the remote API. A request has the [`PeerAddr`] of who sent it among its extensions.
 pub fn router(handle: Arc<dyn Handle>, settings: Settings) -> Router {
-    let rapi = Arc::new(Rapi { handle, gate: Gate::new(settings.users), open_reads: settings.open_reads });
+    let gate = Gate::new(Arc::clone(&handle), settings.users);
+    let rapi = Arc::new(Rapi { handle, gate, open_reads: settings.open_reads });
     let mut router = Router::new();
     for endpoint in table::all() {
         let filter = match endpoint.method {
@@ -132,7 +133,13 @@ async fn admit(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Asker,
     }
     let from = parts.extensions.get::<PeerAddr>().map(|PeerAddr(address)| address.ip());
     match rapi.gate.login(&parts.headers, from).await? {
-        Some(login) if login.role >= endpoint.role => Ok(asker(format!("rapi:{}", login.name), login.role)),
+        Some(login) if login.role >= endpoint.role => {
+            let user = format!("rapi:{}", login.name);
+            if let Some(token) = login.token.filter(|_| endpoint.role > Role::Read) {
+                tracing::info!(target: "audit", user, token, request = endpoint.path, "an API token was used");
+            }
+            Ok(asker(user, login.role))
+        }
         Some(login) => {
             let (method, path) = (endpoint.method.word(), parts.uri.path());
             tracing::info!(target: "audit", user = login.name, method, path, "refused: the role does not allow it");

@@ -30,9 +30,12 @@ fn make() -> Value {
                             becomes of it.",
         },
         "paths": paths,
-        "security": [{ "login": [] }],
+        "security": [{ "login": [] }, { "token": [] }],
         "components": {
-            "securitySchemes": { "login": { "type": "http", "scheme": "basic" } },
+            "securitySchemes": {
+                "login": { "type": "http", "scheme": "basic" },
+                "token": { "type": "http", "scheme": "bearer", "description": "Made by 'cardume token create'" },
+            },
             "schemas": {
                 "Problem": {
                     "type": "object",

@@ -8,6 +8,7 @@ use argon2::Argon2;
 use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use md5::{Digest, Md5};
+use model::user::UserRole;
 use ring::digest::{SHA256, digest};
 use subtle::ConstantTimeEq;
 
@@ -51,6 +52,16 @@ impl Role {
     }
 }
 
+impl From<UserRole> for Role {
+    fn from(role: UserRole) -> Self {
+        match role {
+            UserRole::Read => Role::Read,
+            UserRole::Operate => Role::Operate,
+            UserRole::Admin => Role::Admin,
+        }
+    }
+}
+
 /// How a password is kept.
 #[derive(Clone, PartialEq, Eq)]
 enum Secret {
@@ -77,6 +88,11 @@ impl fmt::Debug for User {
 }
 
 impl User {
+    /// A user whose password has this Argon2 hash.
+    pub fn with_hash(role: Role, hash: String) -> Self {
+        Self { role, secret: Secret::Argon2(hash) }
+    }
+
     /// Whether that is their password. Takes as long whatever the password is; some 20 ms of a processor for a hashed one.
     pub fn has_password(&self, name: &str, password: &str) -> bool {
         match &self.secret {

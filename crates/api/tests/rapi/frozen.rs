@@ -23,6 +23,8 @@ fn replies_are_read_and_keep_their_keys() {
     frozen::assert_replies::<wire::NodePlan>("api-ha-plan", &[]);
     frozen::assert_replies::<wire::NodeLease>("api-ha-status", &[]);
     frozen::assert_replies::<wire::FenceTest>("api-ha-fence-test", &[]);
+    frozen::assert_replies::<opcodes::users::UserReport>("api-users", &[]);
+    frozen::assert_messages::<opcodes::users::Credential>("api-credential", &["role"]);
     frozen::assert_replies::<wire::JobReply>("api-job", &[]);
     frozen::assert_replies::<wire::Table>("api-query", &[]);
     frozen::assert_replies::<wire::Tree>("api-info", &[]);

@@ -33,6 +33,7 @@ mod storage;
 mod support;
 mod takeover;
 mod upgrade;
+mod users;
 mod verify;
 mod vigil;
 mod volumes;

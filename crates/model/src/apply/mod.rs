@@ -15,6 +15,7 @@ mod shutdown;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod users;
 
 use self::disks::Primary;
 use crate::command::{Applied, Command, Proposal, Rejection};
@@ -86,6 +87,8 @@ impl State {
             Command::EndExemption { by, serial } => self.end_exemption(*by, *serial, at),
             Command::SetHa(settings) => self.set_ha(*settings),
             Command::Note(what) => Ok(self.note(what, at)),
+
+            Command::ChangeUser { user, change, by } => self.change_user(user, change, by, at),
 
             Command::AddGroup { id, group } => self.add_group(*id, group, at),
             Command::ModifyGroup { group, change } => self.modify_group(*group, change, at),

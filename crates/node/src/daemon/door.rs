@@ -5,6 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use jobs::{Answer, Handle, to_answer};
 use opcodes::Failure;
+use opcodes::users::{Claim, Credential};
 use opcodes::wire::{NodeStatus, Request};
 
 use super::Daemon;
@@ -56,6 +57,14 @@ impl Handle for Door {
                 to_answer(&outside)
             }
             (_, None) => Err(Failure::not_a_cluster()),
+        }
+    }
+
+    async fn credential(&self, claim: Claim) -> Result<Option<Credential>, Failure> {
+        match self.call(Request::Credential { claim }, "rapi").await {
+            Ok(reply) => serde_json::from_str(reply.get()).map_err(|error| Failure::failed(error.to_string())),
+            Err(failure) if failure.kind == opcodes::FailureKind::NotACluster => Ok(None),
+            Err(failure) => Err(failure),
         }
     }
 

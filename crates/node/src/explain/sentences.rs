@@ -21,6 +21,7 @@ pub fn sentence(state: &State, record: &Record, before: &[&Record]) -> String {
         Happening::Maintenance { node: id, on } => {
             format!("The maintenance of {} {}.", node(id), if *on { "began" } else { "ended" })
         }
+        Happening::UserChanged { user, change, by } => format!("User '{user}': {change}, by {by}."),
         Happening::Halted { on: true } => "An operator shut the cluster down.".into(),
         Happening::Halted { on: false } => "An operator cancelled the shutdown of the cluster.".into(),
         Happening::ShutDown { name, node: id, .. } => {

@@ -36,6 +36,7 @@ pub fn why(state: &State, known: &Known, name: &str) -> Result<Why, Failure> {
     let since = instance.map_or(Timestamp(0), |instance| instance.ctime);
     let events = events(state, |record| match about(&record.what) {
         Some((instance, _)) => instance == id,
+        None if matches!(record.what, Happening::UserChanged { .. }) => false,
         None => record.at >= since && of_nodes(&record.what).is_none_or(|node| nodes.contains(&node)),
     });
     Ok(Why { kind: "instance".into(), name: name.to_owned(), now, events })
@@ -76,6 +77,7 @@ fn about(what: &Happening) -> Option<(InstanceId, &str)> {
         | Happening::Armed { .. }
         | Happening::Exempted { .. }
         | Happening::ExemptionEnded { .. }
+        | Happening::UserChanged { .. }
         | Happening::StateRepaired { .. }
         | Happening::Founded { .. } => None,
     }

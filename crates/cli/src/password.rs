@@ -1,0 +1,76 @@
+//! Reading a new password: from the terminal without echo, or from standard input.
+
+use std::fmt::Display;
+use std::io::{self, BufRead, BufReader, Read, Write};
+
+use model::limits::PASSWORD_LENGTH;
+use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
+
+use crate::error::Error;
+use crate::session::Session;
+
+const CTRL_C: u8 = 3;
+
+/// Asks twice for the password of `user`; reads one line where standard input is no terminal.
+///
+/// # Errors
+/// It can't be read, is empty or too long, or the two entries differ.
+pub fn read_password(session: &mut Session, user: &str) -> Result<String, Error> {
+    let mut input = BufReader::new(session.input.take().unwrap_or_else(|| Box::new(io::empty())));
+    if !session.interactive {
+        return line(&mut input);
+    }
+    let _no_echo = NoEcho::enter().map_err(|error| Error::message(format!("Can't turn off the echo: {error}")))?;
+    let mut ask = |prompt: &str| {
+        // Without its prompt a password can still be typed.
+        let _ = write!(session.err, "{prompt}: ").and_then(|()| session.err.flush());
+        let answer = line(&mut input);
+        session.warn("");
+        answer
+    };
+    let first = ask(&format!("Password of '{user}'"))?;
+    if first != ask("Once more")? {
+        return Err(Error::message("The two passwords differ. Nothing was changed"));
+    }
+    Ok(first)
+}
+
+fn line(input: &mut impl BufRead) -> Result<String, Error> {
+    let mut line = Vec::new();
+    for byte in input.bytes().take(PASSWORD_LENGTH.value + 2) {
+        match byte.map_err(|error| Error::message(format!("Can't read the password: {error}")))? {
+            b'\n' => break,
+            CTRL_C => return Err(Error::Signal(nix::libc::SIGINT)),
+            byte => line.push(byte),
+        }
+    }
+    line.pop_if(|byte| *byte == b'\r');
+    let refusal = |flaw: &dyn Display| Error::message(format!("The password {flaw}. Nothing was changed"));
+    if line.is_empty() {
+        return Err(refusal(&"is empty"));
+    }
+    PASSWORD_LENGTH.check(line.len()).map_err(|limit| refusal(&limit))?;
+    String::from_utf8(line).map_err(|_| refusal(&"is not UTF-8"))
+}
+
+/// A terminal that does not show what is typed, and can't be left in that state by Ctrl-C.
+struct NoEcho(Termios);
+
+impl NoEcho {
+    fn enter() -> nix::Result<Self> {
+        let before = tcgetattr(io::stdin())?;
+        let mut hidden = before.clone();
+        hidden.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
+        // Ctrl-C ends the line instead, so that the command ends at once and restores the terminal.
+        hidden.control_chars[nix::libc::VEOL] = CTRL_C;
+        tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &hidden)?;
+        Ok(Self(before))
+    }
+}
+
+impl Drop for NoEcho {
+    fn drop(&mut self) {
+        // If the terminal is gone there is nobody left to tell.
+        let _ = tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &self.0);
+    }
+}

@@ -1,0 +1,117 @@
+//! `cardume token`: API tokens for the remote API.
+
+use clap::{Args, Parser, Subcommand};
+use model::user::UserChange;
+use opcodes::users::{TOKEN_PREFIX, hex};
+use opcodes::wire::{Cell, CellState, FieldKind, timestamp};
+use ring::digest::{SHA256, digest};
+use ring::rand::{SecureRandom, SystemRandom};
+use serde_json::json;
+
+use crate::error::Error;
+use crate::session::Session;
+use crate::user::{self, ListArgs, Role};
+use crate::{cluster, usage};
+
+const CREATE_HELP: &str = "\
+The token is printed once; the cluster stores only its hash. A client sends it to the remote API of any node in the header
+'Authorization: Bearer TOKEN', and acts as USER. NAME says what the token is for, and is needed to revoke it.
+
+EXAMPLES
+  cardume token create alice laptop
+  cardume token create alice dashboard --role read --expires-in 90d";
+
+#[derive(Parser)]
+pub(crate) struct Tool {
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    /// Creates an API token for a user, and prints it
+    #[command(after_help = CREATE_HELP)]
+    Create(CreateArgs),
+    /// Lists the API tokens
+    List(ListArgs),
+    /// Revokes an API token, on all nodes at once
+    Revoke(Target),
+}
+
+#[derive(Args)]
+pub(crate) struct Target {
+    /// The user, and the name of the token
+    #[arg(value_name = "USER NAME")]
+    args: Vec<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct CreateArgs {
+    #[command(flatten)]
+    target: Target,
+    /// The highest role that the token gives; it never gives more than its user has
+    #[arg(long, value_enum)]
+    role: Option<Role>,
+    /// Its lifetime: seconds, or 30m, 12h, 90d. Without this it does not expire
+    #[arg(long, value_name = "DURATION")]
+    expires_in: Option<String>,
+}
+
+impl Command {
+    pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+        match self {
+            Command::Create(args) => create(session, args).await,
+            Command::List(args) => list(session, &args).await,
+            Command::Revoke(Target { args, json }) => {
+                let [user, name] = usage::exactly("revoke", args)?;
+                user::change_and_tell(session, &user, UserChange::RevokeToken { name }, json).await
+            }
+        }
+    }
+}
+
+async fn create(session: &mut Session, args: CreateArgs) -> Result<u8, Error> {
+    let [user, name] = usage::exactly("create", args.target.args)?;
+    let lifetime_s = args.expires_in.as_deref().map(cluster::duration).transpose()?;
+    // Made here, so that the daemon sees only its hash.
+    let mut random = [0; 32];
+    SystemRandom::new().fill(&mut random).map_err(|_| Error::message("The system gives no random numbers"))?;
+    let token = format!("{TOKEN_PREFIX}{}", hex(&random));
+    let sha256 = hex(digest(&SHA256, token.as_bytes()).as_ref());
+    let change =
+        UserChange::CreateToken { name: name.clone(), sha256, max_role: args.role.map(Into::into), lifetime_s };
+    user::change(session, &user, change).await?;
+    if args.target.json {
+        session.json(&json!({ "user": user, "name": name, "token": token }))?;
+    } else {
+        session.say(token)?;
+        session.warn("Store this token now: it can't be shown again.");
+    }
+    Ok(0)
+}
+
+async fn list(session: &mut Session, args: &ListArgs) -> Result<u8, Error> {
+    let columns = [
+        ("user", "User", FieldKind::Text),
+        ("name", "Token", FieldKind::Text),
+        ("role", "Role", FieldKind::Text),
+        ("ctime", "Created", FieldKind::Timestamp),
+        ("expires", "Expires", FieldKind::Timestamp),
+        ("expired", "Expired", FieldKind::Bool),
+    ];
+    let tokens = args.report(session).await?.tokens.into_iter().filter(|token| args.includes(&token.user));
+    let rows = tokens.map(|token| {
+        [
+            Cell::value(token.user),
+            Cell::value(token.name),
+            Cell::value(token.role.to_string()),
+            Cell::value(timestamp(token.ctime)),
+            token.expires.map_or(Cell::empty(CellState::Unavailable), |at| Cell::value(timestamp(at))),
+            Cell::value(token.expired),
+        ]
+    });
+    args.show(session, columns, rows)
+}

@@ -1,0 +1,265 @@
+//! `cardume user`: the cluster's users of the remote API.
+
+use argon2::Argon2;
+use argon2::password_hash::PasswordHasher;
+use argon2::password_hash::phc::PasswordHash;
+use clap::{Args, Parser, Subcommand, ValueEnum};
+use model::user::{UserChange, UserRole};
+use model::{Rejection, Secret};
+use opcodes::Failure;
+use opcodes::users::UserReport;
+use opcodes::wire::{Cell, Field, FieldKind, Request, Table, timestamp};
+use serde_json::json;
+
+use crate::error::Error;
+use crate::options::{ListOptions, TableArgs};
+use crate::password::read_password;
+use crate::session::Session;
+use crate::{listing, usage};
+
+const ADD_HELP: &str = "\
+The password is asked for on the terminal, or read from the first line of standard input. The user can log in to the remote
+API (port 5080) of every node at once, and takes precedence over a user of the same name in a node's users file.
+
+EXAMPLES
+  cardume user add alice --role admin
+  cardume user add bob < /root/password
+  cardume user add monitor --no-password      then: cardume token create monitor prometheus";
+
+const MODIFY_HELP: &str = "\
+The change applies to the next request on every node. The user's API tokens stay valid, and give no more than the new role.
+
+EXAMPLES
+  cardume user modify alice --role operate
+  cardume user modify alice --password";
+
+#[derive(Parser)]
+pub(crate) struct Tool {
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    /// Adds a user of the remote API
+    #[command(after_help = ADD_HELP)]
+    Add(AddArgs),
+    /// Lists the users
+    List(ListArgs),
+    /// Changes a user's role or password
+    #[command(after_help = MODIFY_HELP)]
+    Modify(ModifyArgs),
+    /// Removes a user and revokes the user's API tokens
+    Remove(Target),
+    /// Shows who changed which user or API token, and when
+    History(ListArgs),
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+pub(crate) enum Role {
+    /// Query
+    Read,
+    /// Also start, stop and move instances
+    Operate,
+    /// Every method of the remote API
+    Admin,
+}
+
+impl From<Role> for UserRole {
+    fn from(role: Role) -> Self {
+        match role {
+            Role::Read => UserRole::Read,
+            Role::Operate => UserRole::Operate,
+            Role::Admin => UserRole::Admin,
+        }
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct Target {
+    /// Name of the user
+    #[arg(value_name = "USER")]
+    args: Vec<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct AddArgs {
+    #[command(flatten)]
+    target: Target,
+    /// What the user may do
+    #[arg(long, value_enum, default_value = "read")]
+    role: Role,
+    /// The user logs in with API tokens only
+    #[arg(long)]
+    no_password: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct ModifyArgs {
+    #[command(flatten)]
+    target: Target,
+    /// What the user may do
+    #[arg(long, value_enum)]
+    role: Option<Role>,
+    /// Read a new password from the terminal or standard input
+    #[arg(long, conflicts_with = "no_password")]
+    password: bool,
+    /// Remove the password: the user logs in with API tokens only
+    #[arg(long)]
+    no_password: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct ListArgs {
+    /// Only these users
+    #[arg(value_name = "USER")]
+    names: Vec<String>,
+    #[command(flatten)]
+    table: TableArgs,
+}
+
+impl ListArgs {
+    pub(crate) fn includes(&self, user: &str) -> bool {
+        self.names.is_empty() || self.names.iter().any(|name| name == user)
+    }
+
+    /// Asks for the report; each user that is named has to exist.
+    pub(crate) async fn report(&self, session: &Session) -> Result<UserReport, Error> {
+        let report = report(session).await?;
+        match self.names.iter().find(|name| !has_user(&report, name)) {
+            Some(name) => Err(Failure::unknown("User", name).into()),
+            None => Ok(report),
+        }
+    }
+
+    /// Writes a table whose columns are given as JSON key, title and kind.
+    pub(crate) fn show<const N: usize>(
+        &self,
+        session: &mut Session,
+        columns: [(&str, &str, FieldKind); N],
+        rows: impl Iterator<Item = [Cell; N]>,
+    ) -> Result<u8, Error> {
+        let fields = columns.map(|(name, title, kind)| Field {
+            name: name.into(),
+            title: title.into(),
+            kind,
+            doc: String::new(),
+        });
+        let table = Table { fields: fields.into(), data: rows.map(Vec::from).collect() };
+        listing::show(session, &table, &ListOptions { table: self.table.clone(), ..ListOptions::default() })
+    }
+}
+
+impl Command {
+    pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+        match self {
+            Command::Add(args) => add(session, args).await,
+            Command::List(args) => list(session, &args).await,
+            Command::Modify(args) => modify(session, args).await,
+            Command::Remove(Target { args, json }) => {
+                let [user] = usage::exactly("remove", args)?;
+                change_and_tell(session, &user, UserChange::Remove, json).await?;
+                session.warn(format_args!(
+                    "Note: if a node's users file also has '{user}', that entry applies again; 'cardume rapi-user \
+                     --remove {user}' on that node deletes it."
+                ));
+                Ok(0)
+            }
+            Command::History(args) => history(session, &args).await,
+        }
+    }
+}
+
+async fn add(session: &mut Session, args: AddArgs) -> Result<u8, Error> {
+    let [user] = usage::exactly("add", args.target.args)?;
+    let role = args.role.into();
+    // What can be refused is refused before a password is typed.
+    UserChange::Add { role, password_hash: None }.check(&user).map_err(Failure::from)?;
+    if has_user(&report(session).await?, &user) {
+        return Err(Failure::from(Rejection::Exists { kind: "User".into(), name: user }).into());
+    }
+    let password_hash = (!args.no_password).then(|| new_password(session, &user)).transpose()?;
+    change_and_tell(session, &user, UserChange::Add { role, password_hash }, args.target.json).await
+}
+
+async fn modify(session: &mut Session, args: ModifyArgs) -> Result<u8, Error> {
+    let [user] = usage::exactly("modify", args.target.args)?;
+    if args.password && !has_user(&report(session).await?, &user) {
+        return Err(Failure::unknown("User", user).into());
+    }
+    let password_hash = args.password.then(|| new_password(session, &user)).transpose()?;
+    let change =
+        UserChange::Modify { role: args.role.map(Into::into), password_hash, remove_password: args.no_password };
+    change_and_tell(session, &user, change, args.target.json).await
+}
+
+async fn list(session: &mut Session, args: &ListArgs) -> Result<u8, Error> {
+    let UserReport { users, tokens, .. } = args.report(session).await?;
+    let columns = [
+        ("name", "User", FieldKind::Text),
+        ("role", "Role", FieldKind::Text),
+        ("password", "Password", FieldKind::Bool),
+        ("tokens", "Tokens", FieldKind::Number),
+        ("ctime", "Created", FieldKind::Timestamp),
+        ("mtime", "Modified", FieldKind::Timestamp),
+    ];
+    let rows = users.iter().filter(|user| args.includes(&user.name)).map(|user| {
+        let tokens = tokens.iter().filter(|token| token.user == user.name).count();
+        let (ctime, mtime) = (timestamp(user.ctime), timestamp(user.mtime));
+        [json!(user.name), json!(user.role), json!(user.password), json!(tokens), ctime, mtime].map(Cell::value)
+    });
+    args.show(session, columns, rows)
+}
+
+async fn history(session: &mut Session, args: &ListArgs) -> Result<u8, Error> {
+    let columns = [
+        ("time", "Time", FieldKind::Timestamp),
+        ("by", "By", FieldKind::Text),
+        ("user", "User", FieldKind::Text),
+        ("change", "Change", FieldKind::Text),
+    ];
+    let events = report(session).await?.history.into_iter().filter(|event| args.includes(&event.user));
+    let rows = events.map(|it| [timestamp(it.at), it.by.into(), it.user.into(), it.change.into()].map(Cell::value));
+    args.show(session, columns, rows)
+}
+
+async fn report(session: &Session) -> Result<UserReport, Error> {
+    Ok(session.client.call(&Request::Users).await?)
+}
+
+fn has_user(report: &UserReport, name: &str) -> bool {
+    report.users.iter().any(|user| user.name == name)
+}
+
+/// Reads a password and hashes it here, so that it never leaves this process.
+fn new_password(session: &mut Session, user: &str) -> Result<Secret, Error> {
+    let hash: PasswordHash = Argon2::default()
+        .hash_password(read_password(session, user)?.as_bytes())
+        .map_err(|error| Error::message(format!("The password can't be hashed: {error}")))?;
+    Ok(Secret::new(hash.to_string()))
+}
+
+/// Has the master commit a change.
+pub(crate) async fn change(session: &Session, user: &str, change: UserChange) -> Result<(), Error> {
+    change.check(user).map_err(Failure::from)?;
+    Ok(session.client.call(&Request::ChangeUser { user: user.to_owned(), change }).await?)
+}
+
+/// As [`change`], and says what was done.
+pub(crate) async fn change_and_tell(
+    session: &mut Session,
+    user: &str,
+    what: UserChange,
+    json: bool,
+) -> Result<u8, Error> {
+    let done = what.to_string();
+    change(session, user, what).await?;
+    match json {
+        true => session.json(&json!({ "user": user, "change": done }))?,
+        false => session.say(format_args!("User '{user}': {done}."))?,
+    }
+    Ok(0)
+}

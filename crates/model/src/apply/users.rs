@@ -1,0 +1,182 @@
+//! Changes of users and API tokens.
+
+use std::sync::Arc;
+
+use super::{exists, unknown};
+use crate::command::{Applied, Rejection};
+use crate::history::Happening;
+use crate::ids::Timestamp;
+use crate::limits::{API_TOKENS, USERS};
+use crate::state::State;
+use crate::user::{ApiToken, User, UserChange};
+
+impl State {
+    pub(super) fn change_user(
+        &mut self,
+        user: &str,
+        change: &UserChange,
+        by: &str,
+        at: Timestamp,
+    ) -> Result<Applied, Rejection> {
+        change.check(user)?;
+        let accounts = Arc::make_mut(&mut self.accounts);
+        let is_named = |token: &ApiToken, name: &str| token.user == user && token.name == name;
+        let room = USERS.check(accounts.users.len() + 1);
+        match (change, accounts.users.get_mut(user)) {
+            (UserChange::Add { .. }, Some(_)) => return Err(exists("User", user)),
+            (UserChange::Add { role, password_hash }, None) => {
+                room.map_err(|limit| Rejection::State(format!("Another user {limit}; remove one first")))?;
+                let new = User { role: *role, password_hash: password_hash.clone(), ctime: at, mtime: at };
+                accounts.users.insert(user.to_owned(), new);
+            }
+            (_, None) => return Err(unknown("User", user)),
+            (UserChange::Modify { role, password_hash, remove_password }, Some(found)) => {
+                found.role = role.unwrap_or(found.role);
+                if password_hash.is_some() || *remove_password {
+                    found.password_hash = password_hash.clone();
+                }
+                found.mtime = at;
+            }
+            (UserChange::Remove, Some(_)) => {
+                accounts.users.remove(user);
+                accounts.tokens.retain(|_, token| token.user != user);
+            }
+            (UserChange::CreateToken { name, sha256, max_role, lifetime_s }, Some(_)) => {
+                if accounts.tokens.iter().any(|(hash, token)| hash == sha256 || is_named(token, name)) {
+                    return Err(Rejection::State(format!(
+                        "User '{user}' already has the token '{name}'; revoke it first, or choose another name"
+                    )));
+                }
+                let room = API_TOKENS.check(accounts.tokens.len() + 1);
+                room.map_err(|limit| Rejection::State(format!("Another token {limit}; revoke one first")))?;
+                let expires = lifetime_s.map(|seconds| Timestamp(at.0.saturating_add(seconds * 1_000_000)));
+                let token = ApiToken { user: user.into(), name: name.clone(), max_role: *max_role, ctime: at, expires };
+                accounts.tokens.insert(sha256.clone(), token);
+            }
+            (UserChange::RevokeToken { name }, Some(_)) => {
+                if !accounts.tokens.values().any(|token| is_named(token, name)) {
+                    return Err(unknown("Token", format_args!("{user}/{name}")));
+                }
+                accounts.tokens.retain(|_, token| !is_named(token, name));
+            }
+        }
+        self.record(at, Happening::UserChanged { user: user.into(), change: change.to_string(), by: by.into() });
+        Ok(Applied::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::apply::testing::{cluster_of, run};
+    use crate::user::UserRole;
+    use crate::{Command, Secret};
+
+    fn change(state: &mut State, user: &str, change: UserChange) -> Result<(), String> {
+        let command = Command::ChangeUser { user: user.into(), change, by: "root".into() };
+        run(state, vec![command]).map(drop).map_err(|rejection| rejection.to_string())
+    }
+
+    fn add(role: UserRole) -> UserChange {
+        UserChange::Add { role, password_hash: Some(Secret::new("hash".into())) }
+    }
+
+    fn modify(role: Option<UserRole>, hash: Option<&str>, remove_password: bool) -> UserChange {
+        UserChange::Modify { role, password_hash: hash.map(|hash| Secret::new(hash.into())), remove_password }
+    }
+
+    fn token(name: &str, number: usize, max_role: Option<UserRole>, lifetime_s: Option<u64>) -> UserChange {
+        UserChange::CreateToken { name: name.into(), sha256: format!("{number:064x}"), max_role, lifetime_s }
+    }
+
+    #[test]
+    fn a_token_never_gives_more_than_its_user_has_and_goes_with_the_user() {
+        let mut state = cluster_of("c");
+        let roles = |state: &State| -> Vec<UserRole> {
+            state.accounts.tokens.values().map(|token| state.accounts.role_of(token).unwrap()).collect()
+        };
+        change(&mut state, "alice", add(UserRole::Admin)).unwrap();
+        change(&mut state, "bob", add(UserRole::Operate)).unwrap();
+        change(&mut state, "alice", token("ci", 1, None, None)).unwrap();
+        change(&mut state, "alice", token("ops", 2, Some(UserRole::Operate), None)).unwrap();
+        change(&mut state, "bob", token("ci", 3, Some(UserRole::Admin), None)).unwrap();
+        assert_eq!(roles(&state), [UserRole::Admin, UserRole::Operate, UserRole::Operate]);
+        change(&mut state, "alice", modify(Some(UserRole::Read), None, false)).unwrap();
+        assert_eq!(roles(&state), [UserRole::Read, UserRole::Read, UserRole::Operate]);
+        assert!(state.accounts.users["alice"].password_hash.is_some());
+
+        change(&mut state, "alice", UserChange::RevokeToken { name: "ci".into() }).unwrap();
+        assert_eq!(roles(&state), [UserRole::Read, UserRole::Operate]);
+        change(&mut state, "alice", UserChange::Remove).unwrap();
+        change(&mut state, "alice", add(UserRole::Admin)).unwrap();
+        assert_eq!(roles(&state), [UserRole::Operate]);
+    }
+
+    #[test]
+    fn password_hashes_are_among_the_secrets() {
+        let mut state = cluster_of("c");
+        for what in [add(UserRole::Read), modify(None, Some("hash"), false)] {
+            let mut command = Command::ChangeUser { user: "alice".into(), change: what, by: "root".into() };
+            assert_eq!(command.secrets_mut(), ["hash"]);
+            run(&mut state, vec![command]).unwrap();
+            assert!(state.secrets_mut().iter().any(|secret| *secret == "hash"));
+        }
+    }
+
+    #[test]
+    fn a_token_expires_after_its_lifetime() {
+        let mut state = cluster_of("c");
+        change(&mut state, "alice", add(UserRole::Read)).unwrap();
+        change(&mut state, "alice", token("ci", 1, None, Some(60))).unwrap();
+        let token = state.accounts.tokens.values().next().unwrap();
+        let expired = [59_999_999, 60_000_000].map(|micros| token.is_expired(Timestamp(token.ctime.0 + micros)));
+        assert_eq!(expired, [false, true]);
+    }
+
+    #[test]
+    fn a_bad_change_is_rejected_and_leaves_no_trace() {
+        let mut state = cluster_of("c");
+        change(&mut state, "alice", add(UserRole::Read)).unwrap();
+        change(&mut state, "alice", token("ci", 1, None, None)).unwrap();
+        let before = state.clone();
+        let short_hash =
+            UserChange::CreateToken { name: "x".into(), sha256: "00".into(), max_role: None, lifetime_s: None };
+        for (user, bad, words) in [
+            ("alice", add(UserRole::Admin), "already"),
+            ("root", add(UserRole::Read), "reserved"),
+            ("Watcher", add(UserRole::Read), "reserved"),
+            ("schedule", add(UserRole::Read), "reserved"),
+            ("uid:0", add(UserRole::Read), "letters"),
+            ("", add(UserRole::Read), "letters"),
+            (&"x".repeat(65), add(UserRole::Read), "user-name-length"),
+            ("bob", UserChange::Remove, "not known"),
+            ("bob", token("ci", 2, None, None), "not known"),
+            ("alice", modify(None, None, false), "Nothing to change"),
+            ("alice", modify(None, Some("new"), true), "at once"),
+            ("alice", token("ci", 2, None, None), "already"),
+            ("alice", token("other", 1, None, None), "already"),
+            ("alice", token("a b", 2, None, None), "letters"),
+            ("alice", token("x", 2, None, Some(0)), "lifetime"),
+            ("alice", token("x", 2, None, Some(3650 * 86_400 + 1)), "token-lifetime"),
+            ("alice", short_hash, "hexadecimal"),
+            ("alice", UserChange::RevokeToken { name: "x".into() }, "not known"),
+        ] {
+            let refusal = change(&mut state, user, bad).unwrap_err();
+            assert!(refusal.contains(words), "{user}: {refusal}");
+            assert_eq!(state, before);
+        }
+    }
+
+    #[test]
+    fn users_and_tokens_are_limited() {
+        let mut state = cluster_of("c");
+        for number in 0..USERS.value {
+            change(&mut state, &format!("u{number}"), add(UserRole::Read)).unwrap();
+        }
+        assert!(change(&mut state, "more", add(UserRole::Read)).unwrap_err().contains("limit"));
+        for number in 0..API_TOKENS.value {
+            change(&mut state, "u0", token(&format!("t{number}"), number, None, None)).unwrap();
+        }
+        assert!(change(&mut state, "u1", token("more", API_TOKENS.value, None, None)).unwrap_err().contains("limit"));
+    }
+}

@@ -1,0 +1,214 @@
+//! The cluster's users of the remote API, and their API tokens.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::command::Rejection;
+use crate::ids::Timestamp;
+use crate::limits::{TOKEN_LIFETIME, USER_NAME_LENGTH};
+use crate::secret::Secret;
+
+/// Characters of names besides letters and digits: the same as in a node's users file. There is no colon, so `rapi:NAME`,
+/// the owner of a user's jobs, is never the name of another kind of caller.
+const NAME_PUNCTUATION: &str = "._-@+";
+/// Owners of jobs that are not users of the remote API.
+const RESERVED_NAMES: [&str; 4] = ["root", "watcher", "schedule", "uplink"];
+
+/// What a user may do. Each role includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UserRole {
+    /// Query.
+    Read,
+    /// Start, stop and move existing instances.
+    Operate,
+    /// Every method of the remote API.
+    Admin,
+}
+
+impl fmt::Display for UserRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            UserRole::Read => "read",
+            UserRole::Operate => "operate",
+            UserRole::Admin => "admin",
+        })
+    }
+}
+
+/// All users and API tokens.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Accounts {
+    /// By name.
+    pub users: BTreeMap<String, User>,
+    /// By the SHA-256 of the token, in hexadecimal. A token has 256 random bits, so its hash is no secret.
+    pub tokens: BTreeMap<String, ApiToken>,
+}
+
+/// A user of the remote API.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct User {
+    /// What the user may do.
+    pub role: UserRole,
+    /// The password's Argon2 hash; `None`: the user logs in with tokens only.
+    pub password_hash: Option<Secret>,
+    /// When the user was added.
+    pub ctime: Timestamp,
+    /// When the user was last modified.
+    pub mtime: Timestamp,
+}
+
+/// An API token.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ApiToken {
+    /// Whose it is.
+    pub user: String,
+    /// Unique among that user's tokens.
+    pub name: String,
+    /// The highest role that it gives; `None`: the user's, whatever that is.
+    pub max_role: Option<UserRole>,
+    /// When it was created.
+    pub ctime: Timestamp,
+    /// From when on it is refused.
+    pub expires: Option<Timestamp>,
+}
+
+impl ApiToken {
+    /// Whether it has expired.
+    pub fn is_expired(&self, now: Timestamp) -> bool {
+        self.expires.is_some_and(|expires| expires <= now)
+    }
+}
+
+impl Accounts {
+    /// For `skip_serializing_if`.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.users.is_empty()
+    }
+
+    /// The role that a token gives: never more than its user has now.
+    pub fn role_of(&self, token: &ApiToken) -> Option<UserRole> {
+        let role = self.users.get(&token.user)?.role;
+        Some(token.max_role.map_or(role, |max| max.min(role)))
+    }
+}
+
+/// A change of a user.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UserChange {
+    /// Adds the user.
+    Add {
+        /// See [`User::role`].
+        role: UserRole,
+        /// See [`User::password_hash`].
+        password_hash: Option<Secret>,
+    },
+    /// Changes what is given.
+    Modify {
+        /// A new role.
+        role: Option<UserRole>,
+        /// The hash of a new password.
+        password_hash: Option<Secret>,
+        /// The user logs in with tokens only from now on.
+        remove_password: bool,
+    },
+    /// Removes the user, and revokes the user's tokens.
+    Remove,
+    /// Adds an API token.
+    CreateToken {
+        /// See [`ApiToken::name`].
+        name: String,
+        /// See [`Accounts::tokens`].
+        sha256: String,
+        /// See [`ApiToken::max_role`].
+        max_role: Option<UserRole>,
+        /// Seconds until it expires; `None`: it does not.
+        lifetime_s: Option<u64>,
+    },
+    /// Deletes an API token.
+    RevokeToken {
+        /// Its name.
+        name: String,
+    },
+}
+
+impl UserChange {
+    /// The password hash that it sets.
+    pub fn password_hash_mut(&mut self) -> Option<&mut Secret> {
+        match self {
+            UserChange::Add { password_hash, .. } | UserChange::Modify { password_hash, .. } => password_hash.as_mut(),
+            UserChange::Remove | UserChange::CreateToken { .. } | UserChange::RevokeToken { .. } => None,
+        }
+    }
+
+    /// Checks what does not depend on the state. `user` is the name of the user.
+    ///
+    /// # Errors
+    /// [`Rejection::Invalid`].
+    pub fn check(&self, user: &str) -> Result<(), Rejection> {
+        check_name("user", user)?;
+        let invalid = |text: String| Err(Rejection::Invalid(text));
+        match self {
+            UserChange::Add { .. } if RESERVED_NAMES.iter().any(|name| name.eq_ignore_ascii_case(user)) => {
+                invalid(format!("The name '{user}' is reserved for an owner of jobs in the cluster; choose another"))
+            }
+            UserChange::Modify { role: None, password_hash: None, remove_password: false } => {
+                invalid("Nothing to change: give --role, --password or --no-password".into())
+            }
+            UserChange::Modify { password_hash: Some(_), remove_password: true, .. } => {
+                invalid("A password can't be set and removed at once".into())
+            }
+            UserChange::CreateToken { name, sha256, lifetime_s, .. } => {
+                if sha256.len() != 64 || !sha256.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')) {
+                    return invalid("The hash of an API token has 64 lower-case hexadecimal digits".into());
+                }
+                if *lifetime_s == Some(0) {
+                    return invalid("The lifetime of an API token is at least one second".into());
+                }
+                let days = usize::try_from(lifetime_s.unwrap_or(0).div_ceil(86_400)).unwrap_or(usize::MAX);
+                TOKEN_LIFETIME
+                    .check(days)
+                    .map_err(|limit| Rejection::Invalid(format!("The token's lifetime {limit}")))?;
+                check_name("token", name)
+            }
+            UserChange::RevokeToken { name } => check_name("token", name),
+            UserChange::Add { .. } | UserChange::Modify { .. } | UserChange::Remove => Ok(()),
+        }
+    }
+}
+
+/// What was done, without a secret: for the history and the audit log.
+impl fmt::Display for UserChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            UserChange::Add { role, password_hash: Some(_) } => write!(f, "added with role {role}"),
+            UserChange::Add { role, password_hash: None } => write!(f, "added with role {role} and no password"),
+            UserChange::Modify { role, password_hash, remove_password } => {
+                let parts = [
+                    role.map(|role| format!("role set to {role}")),
+                    password_hash.is_some().then(|| "password changed".into()),
+                    remove_password.then(|| "password removed".into()),
+                ];
+                f.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
+            }
+            UserChange::Remove => f.write_str("removed"),
+            UserChange::CreateToken { name, .. } => write!(f, "token '{name}' created"),
+            UserChange::RevokeToken { name } => write!(f, "token '{name}' revoked"),
+        }
+    }
+}
+
+/// The rejection does not repeat the name, which may be a secret that was typed in the wrong place.
+fn check_name(kind: &str, name: &str) -> Result<(), Rejection> {
+    USER_NAME_LENGTH.check(name.len()).map_err(|limit| Rejection::Invalid(format!("The {kind}'s name {limit}")))?;
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || NAME_PUNCTUATION.contains(c);
+    if !name.is_empty() && !name.starts_with('-') && name.chars().all(is_allowed) {
+        return Ok(());
+    }
+    Err(Rejection::Invalid(format!(
+        "The name of a {kind} has letters, digits and characters of '{NAME_PUNCTUATION}', and does not begin with '-'"
+    )))
+}

@@ -1,0 +1,103 @@
+//! The master's answers about users and API tokens.
+
+use model::user::UserChange;
+use model::{Command, Happening, State, Timestamp};
+use opcodes::users::{Claim, Credential, PASSWORD_HASH_PREFIX, TokenInfo, UserEvent, UserInfo, UserReport};
+use opcodes::{ErrorCode, Failure};
+
+/// Most bytes of a password's hash.
+const MAX_HASH_BYTES: usize = 256;
+
+/// The command for a change that `by` asks for.
+///
+/// # Errors
+/// `by` is not root on a node, or the change is malformed.
+pub fn command(user: String, mut change: UserChange, by: &str) -> Result<Command, Failure> {
+    // An admin of the remote API who could add users or tokens would outlast their own removal.
+    if by != "root" {
+        let text = "Only root on a node may change users and API tokens. Nothing was changed";
+        return Err(Failure::refused(ErrorCode::WrongState, text));
+    }
+    change.check(&user)?;
+    // Not in `apply`, which sees the hash encrypted.
+    if let Some(hash) = change.password_hash_mut().map(|hash| &hash.0)
+        && (!hash.starts_with(PASSWORD_HASH_PREFIX) || hash.len() > MAX_HASH_BYTES)
+    {
+        let text =
+            format!("A password's hash begins with {PASSWORD_HASH_PREFIX} and has at most {MAX_HASH_BYTES} bytes");
+        return Err(Failure::refused(ErrorCode::WrongInput, text));
+    }
+    Ok(Command::ChangeUser { user, change, by: by.to_owned() })
+}
+
+/// `None`: there is no such user, or no such token that is valid.
+pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Credential> {
+    let accounts = &state.accounts;
+    match claim {
+        Claim::User(name) => {
+            let user = accounts.users.get(name)?;
+            let password_hash = user.password_hash.clone();
+            Some(Credential { user: name.clone(), role: user.role, password_hash, token: None })
+        }
+        Claim::Token(sha256) => {
+            let token = accounts.tokens.get(sha256).filter(|token| !token.is_expired(now))?;
+            let role = accounts.role_of(token)?;
+            Some(Credential { user: token.user.clone(), role, password_hash: None, token: Some(token.name.clone()) })
+        }
+    }
+}
+
+/// All users, tokens and recorded changes.
+pub fn report(state: &State, now: Timestamp) -> UserReport {
+    let accounts = &state.accounts;
+    let users = accounts.users.iter().map(|(name, user)| UserInfo {
+        name: name.clone(),
+        role: user.role,
+        password: user.password_hash.is_some(),
+        ctime: user.ctime,
+        mtime: user.mtime,
+    });
+    let tokens = accounts.tokens.values().filter_map(|token| {
+        Some(TokenInfo {
+            user: token.user.clone(),
+            name: token.name.clone(),
+            role: accounts.role_of(token)?,
+            ctime: token.ctime,
+            expires: token.expires,
+            expired: token.is_expired(now),
+        })
+    });
+    let mut tokens: Vec<TokenInfo> = tokens.collect();
+    tokens.sort_by(|a, b| (&a.user, &a.name).cmp(&(&b.user, &b.name)));
+    let history = state.history.iter().filter_map(|record| match &record.what {
+        Happening::UserChanged { user, change, by } => {
+            Some(UserEvent { at: record.at, by: by.clone(), user: user.clone(), change: change.clone() })
+        }
+        _ => None,
+    });
+    UserReport { users: users.collect(), tokens, history: history.collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::Secret;
+    use model::user::UserRole;
+
+    use super::*;
+
+    #[test]
+    fn only_root_changes_users_and_only_with_a_hash_of_the_usual_cost() {
+        let add = |hash: &str, by| {
+            let change = UserChange::Add { role: UserRole::Admin, password_hash: Some(Secret::new(hash.into())) };
+            command("alice".into(), change, by).is_ok()
+        };
+        let good = format!("{PASSWORD_HASH_PREFIX}salt$hash");
+        assert!(add(&good, "root"));
+        for by in ["rapi:root", "rapi:alice", "rapi", "uid:1000", "watcher"] {
+            assert!(!add(&good, by), "{by}");
+        }
+        for bad in ["plain", "$argon2id$v=19$m=4000000000,t=2,p=1$salt$hash", &good.repeat(10)] {
+            assert!(!add(bad, "root"), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Users and API tokens in the daemon's API.
+
+use model::user::UserRole;
+use model::{Secret, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// How the hash of a cluster user's password begins. No other cost is accepted: every login has to pay it.
+pub const PASSWORD_HASH_PREFIX: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
+/// How an API token begins; 64 hexadecimal digits follow. It is thus longer than any name of a user or token.
+pub const TOKEN_PREFIX: &str = "cardume_api_";
+
+/// Bytes in lower-case hexadecimal.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Reply to [`Request::Users`](crate::wire::Request::Users). Has no secrets.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct UserReport {
+    /// Sorted by name.
+    pub users: Vec<UserInfo>,
+    /// Sorted by user and name.
+    pub tokens: Vec<TokenInfo>,
+    /// The changes that the cluster's history still has, oldest first.
+    pub history: Vec<UserEvent>,
+}
+
+/// A user.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct UserInfo {
+    /// The user's name.
+    pub name: String,
+    /// What the user may do.
+    pub role: UserRole,
+    /// Whether the user has a password.
+    pub password: bool,
+    /// When the user was added.
+    pub ctime: Timestamp,
+    /// When the user was last modified.
+    pub mtime: Timestamp,
+}
+
+/// An API token.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TokenInfo {
+    /// Whose it is.
+    pub user: String,
+    /// Its name.
+    pub name: String,
+    /// The role that it gives now.
+    pub role: UserRole,
+    /// When it was created.
+    pub ctime: Timestamp,
+    /// When it expires.
+    pub expires: Option<Timestamp>,
+    /// Whether it has expired, by the master's clock.
+    pub expired: bool,
+}
+
+/// A change of a user or a token.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct UserEvent {
+    /// When.
+    pub at: Timestamp,
+    /// Who made it.
+    pub by: String,
+    /// Which user was changed.
+    pub user: String,
+    /// What was done.
+    pub change: String,
+}
+
+/// Whom a client of the remote API claims to be.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Claim {
+    /// The user of this name.
+    User(String),
+    /// The holder of the token with this SHA-256.
+    Token(String),
+}
+
+/// What the cluster knows about a [`Claim`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Credential {
+    /// The user's name.
+    pub user: String,
+    /// The role of the user, or of the token.
+    pub role: UserRole,
+    /// For [`Claim::User`]: the hash of the password as it is stored, if there is one.
+    pub password_hash: Option<Secret>,
+    /// For [`Claim::Token`]: the token's name.
+    pub token: Option<String>,
+}
