@@ -41,7 +41,7 @@ pub use machine::{
 };
 pub use migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 pub use process::{Pidfd, ProcessId};
-pub use qemu::{Offer, Qemu, QemuConfig, QmpError};
+pub use qemu::{Offer, Qemu, QemuConfig, QmpError, run_of_process};
 pub use state::{Adopted, Event, EventKind, Gone, LiveState, NodeInfo, Running, Shutdown, StopReason};
 pub use xen::{Backup, Checkpoint, Domain, Xen, XenConfig};
 

@@ -56,6 +56,16 @@ limits! {
     CONCURRENT_REQUESTS = "concurrent-requests", 256, Count("requests");
     SOCKET_CONNECTIONS = "socket-connections", 256, Count("connections");
 
+    // Connections
+    API_CONNECTIONS = "api-connections", 512, Count("connections");
+    API_CONNECTIONS_PER_ADDRESS = "api-connections-per-address", 64, Count("connections");
+    NODE_CONNECTIONS = "node-connections", 16_384, Count("connections");
+    NODE_CONNECTIONS_PER_ADDRESS = "node-connections-per-address", 2048, Count("connections");
+    TLS_HANDSHAKES = "tls-handshakes", 1024, Count("connections");
+    TLS_HANDSHAKES_PER_ADDRESS = "tls-handshakes-per-address", 256, Count("connections");
+    REPLICATION_HANDSHAKES = "replication-handshakes", 128, Count("connections");
+    REPLICATION_HANDSHAKES_PER_ADDRESS = "replication-handshakes-per-address", 16, Count("connections");
+
     // Queries
     QUERY_FIELDS = "query-fields", 256, Count("fields");
     QUERY_FIELD_REPEATS = "query-field-repeats", 4, Count("times");
@@ -85,6 +95,7 @@ limits! {
     LOG_ENTRY_SIZE = "log-entry-size", 8 << 20, Bytes;
     LOG_ENTRY_DEPTH = "log-entry-depth", 64, Count("levels");
     CONFIGURATION_SIZE = "configuration-size", 64 << 20, Bytes;
+    ALLOWED_PATHS = "allowed-paths", 100, Count("directories");
     TAGS = "tags", crate::tags::MAX_TAGS, Count("tags");
     TAG_LENGTH = "tag-length", 128, Count("characters");
 

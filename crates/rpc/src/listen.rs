@@ -6,22 +6,20 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use model::limits::{TLS_HANDSHAKES, TLS_HANDSHAKES_PER_ADDRESS};
 use rustls::ServerConfig;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use crate::quota::Quota;
 use crate::tls::{Socket, socket};
 
 /// How long a caller may take for TCP and TLS together.
 pub(crate) const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
-/// Handshakes at once. More come only from someone who means harm; without a bound they would use up the process' file
-/// descriptors, and with them its ability to write its own log.
-const HANDSHAKES: usize = 256;
 /// Pause after accepting failed for want of file descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -83,14 +81,14 @@ impl Accept for TcpListener {
     }
 }
 
-/// Accepts connections for ever, at most `most` at a time, each in a task of its own that ends with this future; calls
+/// Accepts connections for ever, as many at a time as `quota` allows, each in a task of its own that ends with this future; calls
 /// `serve` with those that got through the TLS handshake.
-pub(crate) async fn accept_loop<S, F>(mut listener: impl Accept, tls: Arc<ServerConfig>, most: usize, serve: S)
+pub(crate) async fn accept_loop<S, F>(mut listener: impl Accept, tls: Arc<ServerConfig>, quota: Quota, serve: S)
 where
     S: Fn(TlsStream<Socket>, SocketAddr) -> F + Clone + Send + 'static,
     F: Future<Output = ()> + Send,
 {
-    let handshakes = Arc::new(Semaphore::new(HANDSHAKES));
+    let handshakes = Quota::new(TLS_HANDSHAKES, TLS_HANDSHAKES_PER_ADDRESS);
     let acceptor = TlsAcceptor::from(tls);
     let mut connections = JoinSet::new();
     loop {
@@ -111,14 +109,8 @@ where
                 continue;
             }
         };
-        if connections.len() >= most {
-            tracing::warn!(%from, "connection dropped: there are {most} already");
-            continue;
-        }
-        let Ok(permit) = handshakes.clone().try_acquire_owned() else {
-            tracing::warn!(%from, "connection dropped: {HANDSHAKES} others have not finished their TLS handshake");
-            continue;
-        };
+        let Some(open) = quota.admit(from.ip()) else { continue };
+        let Some(permit) = handshakes.admit(from.ip()) else { continue };
         let (acceptor, serve) = (acceptor.clone(), serve.clone());
         connections.spawn(async move {
             let shaken = tokio::time::timeout(HANDSHAKE_TIME, handshake(acceptor, stream)).await;
@@ -128,6 +120,7 @@ where
                 Ok(Err(error)) => tracing::debug!(%from, %error, "TLS handshake failed"),
                 Err(_) => tracing::debug!(%from, "TLS handshake took too long"),
             }
+            drop(open);
         });
     }
 }
@@ -151,6 +144,11 @@ async fn handshake(acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<TlsSt
 mod tests {
     use super::*;
     use tokio::sync::oneshot;
+
+    fn one() -> Quota {
+        let one = model::limits::Limit { value: 1, ..TLS_HANDSHAKES };
+        Quota::new(one, one)
+    }
 
     /// Fails as a listener does when the process has no file descriptor left, and then gives connections again.
     struct Starved {
@@ -180,7 +178,7 @@ mod tests {
         let served = Arc::new(std::sync::Mutex::new(Some(served)));
         let starved = Starved { failures: 3, then: listener };
         let server =
-            tokio::spawn(accept_loop(starved, crate::tls::server_config(&identity).unwrap(), 1, move |_, _| {
+            tokio::spawn(accept_loop(starved, crate::tls::server_config(&identity).unwrap(), one(), move |_, _| {
                 let served = served.lock().unwrap().take();
                 async move { served.map(|s| s.send(())).unwrap().unwrap() }
             }));
@@ -207,7 +205,8 @@ mod tests {
         let listener = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let addr = listener.local_addr().unwrap();
         let tls = crate::tls::server_config(&identity).unwrap();
-        let server = tokio::spawn(accept_loop(listener, tls, 1, |_, _| async { panic!("served without a handshake") }));
+        let server =
+            tokio::spawn(accept_loop(listener, tls, one(), |_, _| async { panic!("served without a handshake") }));
         let mut silent = TcpStream::connect(addr).await.unwrap();
         assert_eq!(silent.read(&mut [0; 1]).await.unwrap(), 0);
         server.abort();
@@ -219,7 +218,7 @@ mod tests {
         let listener = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let addr = listener.local_addr().unwrap();
         let tls = crate::tls::server_config(&identity).unwrap();
-        let server = tokio::spawn(accept_loop(listener, tls, 1, |mut stream, _| async move {
+        let server = tokio::spawn(accept_loop(listener, tls, one(), |mut stream, _| async move {
             while stream.read(&mut [0; 1]).await.is_ok_and(|n| n > 0) {}
         }));
         let connect = async || {

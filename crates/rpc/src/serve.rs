@@ -11,17 +11,16 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use model::limits::{API_CONNECTIONS, API_CONNECTIONS_PER_ADDRESS};
 use rustls::ServerConfig;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 use crate::listen::{ListenError, accept_loop};
+use crate::quota::Quota;
 
 /// How long a client may be idle between requests, or take to send the head of one.
 const HEAD_TIME: Duration = Duration::from_secs(60);
-
-/// Connections at once. Anybody may connect here, and must not be able to use up what the rest of the daemon needs.
-const MOST_CONNECTIONS: usize = 512;
 
 /// Where a request came from; found among the request's extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,5 +90,6 @@ where
             }
         }
     };
-    Ok(TlsServer { addr, task: tokio::spawn(accept_loop(listener, tls, MOST_CONNECTIONS, serve)) })
+    let quota = Quota::new(API_CONNECTIONS, API_CONNECTIONS_PER_ADDRESS);
+    Ok(TlsServer { addr, task: tokio::spawn(accept_loop(listener, tls, quota, serve)) })
 }

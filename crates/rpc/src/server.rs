@@ -15,6 +15,7 @@ use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use model::limits::{NODE_CONNECTIONS, NODE_CONNECTIONS_PER_ADDRESS};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{oneshot, watch};
@@ -25,14 +26,12 @@ use crate::MAX_BODY;
 use crate::fault::{Fault, FaultKind};
 use crate::identity::{Identity, PeerIdentity};
 use crate::listen::{ListenError, accept_loop, listen};
+use crate::quota::Quota;
 use crate::stream::{ByteStream, PROTOCOL};
 use crate::tls::{TlsError, server_config};
 
 /// How long a caller may take to send a body.
 const BODY_TIME: Duration = Duration::from_secs(60);
-
-/// Connections at once. All are of members, a few from each.
-const MOST_CONNECTIONS: usize = 16_384;
 
 /// Whether a peer is still a member of the cluster: asked for every request, because a certificate can't be taken back.
 pub type Admit = Arc<dyn Fn(&PeerIdentity) -> bool + Send + Sync>;
@@ -136,7 +135,8 @@ impl Server {
         let (recheck, rechecks) = watch::channel(());
         let shared = Arc::new(Shared { cluster: identity.cluster_id(), admit, service, recheck: rechecks });
         let serve = move |stream, from| serve_connection(shared.clone(), stream, from);
-        Ok(Self { addr, task: tokio::spawn(accept_loop(listener, tls, MOST_CONNECTIONS, serve)), recheck })
+        let quota = Quota::new(NODE_CONNECTIONS, NODE_CONNECTIONS_PER_ADDRESS);
+        Ok(Self { addr, task: tokio::spawn(accept_loop(listener, tls, quota, serve)), recheck })
     }
 
     /// The address listened on; its port is the real one where 0 was asked for.

@@ -17,6 +17,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use super::QemuConfig;
 use super::capabilities::{Capabilities, spawn_error};
 use super::command::{Backing, Begin, Surroundings, arguments};
+use super::owner::LAUNCHING;
 use super::rundir::{QMP, QMP2, Record, RunDir, SERIAL};
 use super::spawn::{Identity, spawn};
 use crate::accel::{Accelerator, AcceleratorKind};
@@ -104,6 +105,7 @@ pub(super) fn launch(
     let choosing =
         matches!(spec.qemu.user, QemuUser::Pool(_)).then(|| CHOOSING.lock().unwrap_or_else(PoisonError::into_inner));
     let identity = identity(config, spec, accelerator.kind)?;
+    let launching = LAUNCHING.read().unwrap_or_else(PoisonError::into_inner);
     let pid = spawn(&config.binary, &record.arguments, output, inherit, identity)
         .map_err(|source| spawn_error(&config.binary, source))?;
     drop(choosing);
@@ -111,6 +113,7 @@ pub(super) fn launch(
     if let Some(process) = &process {
         dir.write_process(process)?;
     }
+    drop(launching);
     Ok(Launched { pid, process, record, log })
 }
 

@@ -12,6 +12,7 @@ mod launch;
 mod life;
 mod migrate;
 mod offer;
+mod owner;
 mod qmp;
 mod resize;
 mod run;
@@ -44,6 +45,7 @@ use crate::table::{Claim, Table};
 use crate::{Hypervisor, host, logs};
 
 pub use self::offer::Offer;
+pub use self::owner::run_of_process;
 pub use self::qmp::QmpError;
 
 /// How long QEMU may take until it answers for the first time.

@@ -61,11 +61,13 @@ impl RunDir {
 
     /// What was started here, and as which process; `None` where the start was cut off before that was written.
     pub(super) fn read(&self) -> Result<(Option<Record>, Option<ProcessId>)> {
-        let parsed = self.read_back(RECORD)?;
+        Ok((self.read_back(RECORD)?, self.read_process()?))
+    }
+
+    pub(super) fn read_process(&self) -> Result<Option<ProcessId>> {
         let pid = self.path().join(PID);
-        let process = optional(&pid)
+        optional(&pid)
             .and_then(|text| text.map(|text| text.parse()).transpose())
-            .map_err(Error::io(format!("read {}", pid.display())))?;
-        Ok((parsed, process))
+            .map_err(Error::io(format!("read {}", pid.display())))
     }
 }

@@ -29,6 +29,8 @@ fn a_peer_that_goes_away_is_never_noticed_and_gets_what_it_missed() {
     cluster.in_console("node01", "vm1", "cardume-guest work &", "work &");
     let mut writes = still_works(&cluster, VM1.into(), 0);
 
+    only_its_own_qemu_gets_the_disk(&cluster);
+
     // The peer ends in good order, loses its cable: each time it gets what it missed, and not more. Not oftener: a third
     // absence within ten minutes makes it wait.
     let all = cluster
@@ -139,4 +141,19 @@ fn what_can_not_be_moved_is_refused_with_the_reason() {
     cluster.ok("node01", "gnt-instance startup vm1");
     cluster.wait_for_sync("node01");
     cluster.assert_whole("node01");
+}
+
+/// Root lists the disk of vm1. Another guest's QEMU, which has the same user, is refused.
+fn only_its_own_qemu_gets_the_disk(cluster: &Cluster) {
+    const SOCKET: &str = "/run/cardume/mirror/disks.nbd";
+    let listed = cluster.ok("node01", &format!("qemu-nbd -L -k {SOCKET}"));
+    let export = listed.split('\'').nth(1).unwrap();
+    let drive = format!("driver=nbd\\,node-name=other\\,server.type=unix\\,server.path={SOCKET}\\,export={export}");
+    cluster.ok(
+        "node01",
+        "gnt-instance add -t diskless --no-install --no-name-check --no-ip-check --no-nics -n node01 other",
+    );
+    let start = format!("gnt-instance startup -H 'kvm_extra=-blockdev {drive}' other");
+    cluster.refused("node01", &start, 1, &["export not available"]);
+    cluster.ok("node01", "gnt-instance remove -f other");
 }

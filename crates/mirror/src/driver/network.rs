@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use model::NodeId;
-use rpc::{Identity, PeerIdentity};
+use model::{Node, NodeId, State, limits};
+use rpc::{Identity, PeerIdentity, Quota};
 use rustls::{ClientConfig, ServerConfig};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
@@ -23,8 +23,6 @@ use crate::wire::{self, Frame, Hello};
 const CONNECT_TIME: Duration = Duration::from_millis(1500);
 /// How long a caller may take until its Hello is there.
 const HELLO_TIME: Duration = Duration::from_secs(5);
-/// Callers at once that have not said Hello yet.
-const NEWCOMERS: usize = 128;
 /// Pause after accepting failed for want of file descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -79,11 +77,18 @@ pub(crate) struct Incoming {
 
 /// Accepts connections for ever, and hands those of peers that said Hello to `route`. What it does not want it drops: a
 /// primary tries again.
-pub(crate) async fn accept<R>(listener: TcpListener, identity: Arc<Identity>, tls: Arc<ServerConfig>, route: R)
-where
+pub(crate) async fn accept<R>(
+    listener: TcpListener,
+    identity: Arc<Identity>,
+    tls: Arc<ServerConfig>,
+    states: watch::Receiver<Arc<State>>,
+    route: R,
+) where
     R: Fn(NodeId, Incoming) + Clone + Send + Sync + 'static,
 {
-    let places = Arc::new(Semaphore::new(NEWCOMERS));
+    // Both count until the Hello. Other addresses are not refused outright: routing may give a node another source address.
+    let of_nodes = Quota::new(limits::TLS_HANDSHAKES, limits::TLS_HANDSHAKES_PER_ADDRESS);
+    let of_others = Quota::new(limits::REPLICATION_HANDSHAKES, limits::REPLICATION_HANDSHAKES_PER_ADDRESS);
     let acceptor = TlsAcceptor::from(tls);
     let mut newcomers = JoinSet::new();
     loop {
@@ -99,10 +104,9 @@ where
                 continue;
             }
         };
-        let Ok(place) = places.clone().try_acquire_owned() else {
-            tracing::warn!(%from, "replication connection dropped: {NEWCOMERS} others have not said what they want");
-            continue;
-        };
+        let has_address = |node: &Node| node.secondary_ip == from.ip() || node.primary_ip == from.ip();
+        let quota = if states.borrow().nodes.values().any(has_address) { &of_nodes } else { &of_others };
+        let Some(place) = quota.admit(from.ip()) else { continue };
         let (acceptor, identity, route) = (acceptor.clone(), identity.clone(), route.clone());
         newcomers.spawn(async move {
             let met = tokio::time::timeout(HELLO_TIME, meet(acceptor, &identity, stream)).await;

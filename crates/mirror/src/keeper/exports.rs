@@ -8,7 +8,7 @@ use model::{DiskId, RunId};
 
 use super::KeeperError;
 use crate::device::Device;
-use crate::nbd::{ExportError, ExportOptions, ExportTable};
+use crate::nbd::{ExportError, ExportOptions, ExportTable, RunOfProcess};
 
 /// What a hypervisor needs to use a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,8 +29,8 @@ pub(super) struct Exports {
 }
 
 impl Exports {
-    pub fn new(socket: PathBuf) -> Self {
-        Self { table: ExportTable::new(), socket, ended: Mutex::default() }
+    pub fn new(socket: PathBuf, runs: RunOfProcess) -> Self {
+        Self { table: ExportTable::for_guests(runs), socket, ended: Mutex::default() }
     }
 
     pub fn export(&self, disk: DiskId, run: RunId) -> Export {
@@ -43,7 +43,7 @@ impl Exports {
         if ended.get(&disk).is_some_and(|last| run <= *last) {
             return Ok(());
         }
-        match self.table.insert(name(disk, run), device, ExportOptions::default()) {
+        match self.table.insert(name(disk, run), device, ExportOptions { read_only: false, run: Some(run) }) {
             Ok(()) | Err(ExportError::Exists { .. }) => Ok(()),
             Err(source) => Err(KeeperError::Export { disk, source }),
         }

@@ -37,7 +37,7 @@ use crate::device::Device;
 use crate::drbd::{self, Drbd, Part};
 use crate::driver::{Authority, Connector, Driver, Incoming, Lease, Progress, RunDevice, accept};
 use crate::engine::{Config, Event, Notice};
-use crate::nbd::{Server, SocketOptions};
+use crate::nbd::{RunOfProcess, Server, SocketOptions};
 use exports::Exports;
 use files::Folder;
 use minder::Slot;
@@ -72,6 +72,8 @@ pub struct KeeperConfig {
     pub port: u16,
     /// User and group that may connect to the socket for guests besides root. `None`: those of this process.
     pub user: Option<(u32, u32)>,
+    /// Which run a process on that socket belongs to: it gets only the disks of that run.
+    pub runs: RunOfProcess,
     /// Times and limits of the protocol.
     pub engine: Config,
     /// The node's lease: without it strict disks are not read.
@@ -143,7 +145,7 @@ impl Keeper {
         let listen = |source| KeeperError::Listen { address: config.listen, source };
         let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
         let tls = rpc::tls::server_config(&identity)?;
-        let exports = Exports::new(config.run_dir.join(SOCKET));
+        let exports = Exports::new(config.run_dir.join(SOCKET), config.runs.clone());
         let socket = SocketOptions { directory: config.run_dir.clone(), name: SOCKET.to_owned(), owner: config.user };
         let server = Server::bind(&socket, exports.table.clone())?;
 
@@ -179,7 +181,9 @@ impl Keeper {
         let drbd = Drbd::start(place)?;
         let mut tasks = JoinSet::new();
         let router = shared.clone();
-        tasks.spawn(accept(listener, identity, tls, move |node, incoming| router.route(node, incoming)));
+        tasks.spawn(accept(listener, identity, tls, shared.authority.watch(), move |node, incoming| {
+            router.route(node, incoming)
+        }));
         tasks.spawn(follow(shared.clone()));
         Ok(Arc::new(Self { shared, drbd, server: Mutex::new(Some(server)), tasks: tasks.into() }))
     }

@@ -5,8 +5,10 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use model::RunId;
 use tokio::sync::watch;
 
+use super::peer::RunOfProcess;
 use super::wire::MAX_NAME;
 use super::wire::options::transmission_flag as flag;
 use crate::device::Device;
@@ -16,6 +18,8 @@ use crate::device::Device;
 pub struct ExportOptions {
     /// Clients may only read.
     pub read_only: bool,
+    /// The run whose hypervisor may use it, besides root.
+    pub run: Option<RunId>,
 }
 
 /// Why an export can't be made.
@@ -61,6 +65,7 @@ pub struct Clients {
 #[derive(Clone, Default)]
 pub struct ExportTable {
     exports: Arc<Mutex<BTreeMap<String, Arc<Export>>>>,
+    pub(super) runs: RunOfProcess,
 }
 
 impl fmt::Debug for ExportTable {
@@ -70,7 +75,12 @@ impl fmt::Debug for ExportTable {
 }
 
 impl ExportTable {
-    /// A table without exports.
+    /// A table without exports, for root and for the hypervisors that `runs` knows.
+    pub fn for_guests(runs: RunOfProcess) -> Self {
+        Self { exports: Arc::default(), runs }
+    }
+
+    /// A table without exports, for root alone.
     pub fn new() -> Self {
         Self::default()
     }

@@ -4,11 +4,13 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BufMut;
+use rpc::LogThrottle;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout_at};
 
 use super::export::{Admission, Export, ExportTable};
+use super::peer::Peer;
 use super::wire::options::{
     ALLOCATION, ALLOCATION_ID, ClientOption, INFO_BLOCK_SIZE, INFO_EXPORT, OptionHead, client_flags, greeting,
     option_reply, reply,
@@ -46,6 +48,7 @@ pub(super) async fn negotiate(
     patience: Duration,
 ) -> Result<Option<Negotiated>, ConnectionError> {
     let mut handshake = Handshake {
+        peer: Peer::of(stream, &exports.runs).await,
         stream,
         patience,
         deadline: Instant::now() + patience,
@@ -76,6 +79,7 @@ enum Next {
 }
 
 struct Handshake<'a> {
+    peer: Peer,
     stream: &'a mut UnixStream,
     patience: Duration,
     deadline: Instant,
@@ -101,6 +105,9 @@ impl Handshake<'_> {
                 let _ = self.send(&out).await;
                 return Ok(Next::Leave);
             }
+            ClientOption::List if self.peer != Peer::Root => {
+                option_reply(&mut out, head.code, reply::ERR_POLICY, b"only root may list the exports");
+            }
             ClientOption::List => {
                 for name in exports.names() {
                     let mut entry = Vec::with_capacity(4 + name.len());
@@ -111,7 +118,7 @@ impl Handshake<'_> {
                 option_reply(&mut out, head.code, reply::ACK, &[]);
             }
             ClientOption::Info { name, block_size, go } => {
-                let Some(export) = exports.find(&name) else {
+                let Some(export) = self.find(exports, &name) else {
                     option_reply(&mut out, head.code, reply::ERR_UNKNOWN, NO_EXPORT);
                     self.send(&out).await?;
                     return Ok(Next::Option);
@@ -137,7 +144,7 @@ impl Handshake<'_> {
                 }
                 if !self.structured() {
                     option_reply(&mut out, head.code, reply::ERR_INVALID, b"structured replies have to come first");
-                } else if exports.find(&name).is_none() {
+                } else if self.find(exports, &name).is_none() {
                     option_reply(&mut out, head.code, reply::ERR_UNKNOWN, NO_EXPORT);
                 } else {
                     if allocation {
@@ -157,8 +164,22 @@ impl Handshake<'_> {
         Ok(Next::Option)
     }
 
+    /// To the client, an export that it may not use does not exist.
+    fn find(&self, exports: &ExportTable, name: &str) -> Option<std::sync::Arc<Export>> {
+        static LOG: LogThrottle = LogThrottle::new();
+        let export = exports.find(name)?;
+        if self.peer.may_use(export.options.run) {
+            return Some(export);
+        }
+        if let Some(suppressed) = LOG.pass() {
+            let pid = self.stream.peer_cred().ok().and_then(|peer| peer.pid());
+            tracing::warn!(pid, peer = ?self.peer, export = name, suppressed, "refused an NBD client a disk that is not its own");
+        }
+        None
+    }
+
     async fn export_name(&mut self, exports: &ExportTable, name: &str) -> Result<Next, ConnectionError> {
-        let export = exports.find(name).ok_or(Misbehaviour::NoExport)?;
+        let export = self.find(exports, name).ok_or(Misbehaviour::NoExport)?;
         let admission = self.admit(export).await?.ok_or(Misbehaviour::NoExport)?;
         let mut out = Vec::with_capacity(10 + 124);
         out.put_u64(admission.export().device.size());

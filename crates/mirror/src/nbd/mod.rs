@@ -5,6 +5,8 @@
 //! has no TLS and no extended headers. A guest outlives a restart of the daemon: QEMU, started with `reconnect-delay`,
 //! connects again and repeats what was not answered.
 //!
+//! Root may list and open all exports. Any other process opens only those of the run whose hypervisor it is.
+//!
 //! What a client may do to the daemon is bounded: connections, bytes in flight, the size of a request, the time of its
 //! handshake and of a pause within a request. One that breaks the rules loses its connection and nothing else.
 //!
@@ -17,10 +19,12 @@ mod export;
 #[cfg(test)]
 mod fuzz;
 mod handshake;
+mod peer;
 mod server;
 mod transmission;
 mod wire;
 
 pub use export::{Clients, ExportError, ExportOptions, ExportTable, Removed};
+pub use peer::RunOfProcess;
 pub use server::{BindError, Server, SocketOptions};
 pub use wire::{MAX_NAME, MAX_PAYLOAD};

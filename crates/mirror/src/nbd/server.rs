@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::socket::{AddressFamily, Backlog, SockFlag, SockType, UnixAddr, bind, listen, socket};
+use rpc::LogThrottle;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -26,6 +27,9 @@ const MAX_CLIENTS: usize = 512;
 const MAX_OF_PROCESS: usize = 64;
 /// How long a client may take for its handshake, and how long it may stop in the middle of a request.
 const PATIENCE: Duration = Duration::from_secs(30);
+
+/// For the warnings that a client can cause.
+static LOG: LogThrottle = LogThrottle::new();
 
 /// Where a server listens and who may connect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -195,7 +199,9 @@ async fn accept(listener: UnixListener, exports: ExportTable) {
                 processes.retain(|_, free| free.available_permits() < MAX_OF_PROCESS);
                 let free = processes.entry(process).or_insert_with(|| Arc::new(Semaphore::new(MAX_OF_PROCESS)));
                 let Ok(place_of_process) = free.clone().try_acquire_owned() else {
-                    tracing::warn!(process, "an NBD client has too many connections: refused another");
+                    if let Some(suppressed) = LOG.pass() {
+                        tracing::warn!(process, suppressed, "an NBD client has too many connections: refused another");
+                    }
                     continue;
                 };
                 let exports = exports.clone();
@@ -222,7 +228,11 @@ pub(super) async fn connection(mut stream: UnixStream, exports: ExportTable, pat
     };
     match result {
         Ok(()) => {}
-        Err(ConnectionError::Misbehaviour(what)) => tracing::warn!(%what, "an NBD client was disconnected"),
+        Err(ConnectionError::Misbehaviour(what)) => {
+            if let Some(suppressed) = LOG.pass() {
+                tracing::warn!(%what, suppressed, "an NBD client was disconnected");
+            }
+        }
         Err(ConnectionError::Io(error)) => tracing::debug!(%error, "an NBD client is gone"),
     }
 }

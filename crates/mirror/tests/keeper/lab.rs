@@ -164,7 +164,7 @@ impl Network {
 }
 
 /// The port of every node.
-const PORT: u16 = 25_082;
+pub const PORT: u16 = 25_082;
 
 /// Times for a machine that does other things as well: what is alive is not taken for dead.
 pub fn patient() -> Config {
@@ -261,6 +261,7 @@ impl Lab {
             listen: SocketAddr::new(IpAddr::V4(self.network.address(it.number)), PORT),
             port: PORT,
             user: None,
+            runs: Default::default(),
             engine: self.engine.clone(),
             lease: Lease::new(it.until.subscribe(), || Duration::ZERO),
             strict: it.strict.subscribe(),

@@ -12,6 +12,7 @@
 mod guest;
 mod lab;
 mod media;
+mod strangers;
 
 use std::process::Stdio;
 use std::sync::Arc;

@@ -24,7 +24,7 @@ impl Lab {
         let disk = MemoryDisk::new(size);
         let exports = ExportTable::new();
         exports.insert("disk0", disk.clone(), ExportOptions::default()).unwrap();
-        exports.insert("looked-at", disk.clone(), ExportOptions { read_only: true }).unwrap();
+        exports.insert("looked-at", disk.clone(), ExportOptions { read_only: true, run: None }).unwrap();
         let server = Server::bind(&options(&directory), exports).unwrap();
         Self { directory, server, disk }
     }

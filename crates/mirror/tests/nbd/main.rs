@@ -10,6 +10,7 @@
 mod common;
 mod exports;
 mod lab;
+mod peers;
 mod programs;
 mod protocol;
 mod rude;

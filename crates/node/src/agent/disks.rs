@@ -9,6 +9,7 @@ use hypervisor::DiskSource;
 use jobs::agent::{DIGEST_CHUNK, DiskRef};
 use mirror::fuse::{self, Mount};
 use mirror::keeper::{Keeper, NewReplica};
+use mirror::nbd::RunOfProcess;
 use model::{DiskId, DiskTemplate, Mirror, ReplicaId, RunId};
 use opcodes::Failure;
 
@@ -99,6 +100,12 @@ impl Agent {
         }
         let (spec, template) = self.disk(disk)?;
         template.grow(&spec, size_mib).await.map_err(storage_failed)
+    }
+
+    /// Tells the NBD server which run a QEMU belongs to. Xen's disks are opened by the daemon itself.
+    pub(crate) fn run_of_process(&self) -> RunOfProcess {
+        let run_dir = self.config.run_dir.join("kvm");
+        RunOfProcess::new(move |pid| super::run_number(&hypervisor::run_of_process(&run_dir, pid)?))
     }
 
     /// What a hypervisor opens to have the disk.

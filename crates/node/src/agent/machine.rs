@@ -1,5 +1,8 @@
 //! The machine of a run: what an instance's parameters mean to its hypervisor, with disks and interfaces of this node.
 
+use std::fs::File;
+use std::io::Read as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use hypervisor::{
@@ -8,6 +11,7 @@ use hypervisor::{
 };
 use jobs::agent::{DiskRef, Hardware, InstanceSpec};
 use model::{DiskAccess, DiskTemplate, ParamValue, Params, RunId};
+use nix::fcntl::OFlag;
 use opcodes::{ErrorCode, Failure};
 use placement::CDROMS;
 
@@ -17,6 +21,8 @@ use crate::migration::Records;
 
 /// Disks and CDs that a PC's IDE bus takes.
 const IDE_PLACES: usize = 4;
+/// How much of a `vnc_password_file` is read.
+const VNC_PASSWORD_BYTES: u64 = 4096;
 
 /// The [`Hardware`] of each run.
 pub(super) fn hardware(config: &crate::config::Config) -> Records {
@@ -172,7 +178,15 @@ fn cdroms(spec: &InstanceSpec) -> Vec<Option<PathBuf>> {
 }
 
 pub(super) fn vnc_password(path: &str) -> Result<String, String> {
-    let all = std::fs::read_to_string(path).map_err(|error| format!("vnc_password_file '{path}': {error}"))?;
+    let failed = |error: std::io::Error| format!("vnc_password_file '{path}': {error}");
+    // Opening a device can have effects, and opening a FIFO would wait for a writer.
+    if !std::fs::metadata(path).map_err(failed)?.is_file() {
+        return Err(format!("vnc_password_file '{path}' is not a regular file"));
+    }
+    let file = File::options().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path).map_err(failed)?;
+    let mut bytes = Vec::new();
+    file.take(VNC_PASSWORD_BYTES).read_to_end(&mut bytes).map_err(failed)?;
+    let all = String::from_utf8_lossy(&bytes);
     let first = all.lines().next().filter(|line| !line.is_empty());
     first.map(str::to_owned).ok_or(format!("vnc_password_file '{path}' is empty"))
 }
@@ -349,12 +363,26 @@ mod tests {
             ("cpu_sockets=1,cpu_cores=2,cpu_threads=1", "4 vcpus"),
             ("cdrom2_image_path=/", "not a file"),
             ("boot_order=cdrom", "needs a cdrom_image_path"),
-            ("vnc_bind_address=0.0.0.0,vnc_password_file=/dev/null", "is empty"),
+            ("vnc_bind_address=0.0.0.0,vnc_password_file=/dev/zero", "not a regular file"),
             ("vnc_bind_address=0.0.0.0,vnc_x509_path=/", "need vnc_tls"),
             ("vnc_bind_address=0.0.0.0,vnc_tls=true,vnc_x509_verify=true", "vnc_x509_path"),
         ] {
             assert!(check(&kvm(typed)).is_err_and(|said| said.contains(why)), "{typed}");
         }
+    }
+
+    #[test]
+    fn only_the_beginning_of_a_regular_file_is_read_for_a_vnc_password() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name| dir.path().join(name).to_str().unwrap().to_owned();
+        nix::unistd::mkfifo(path("fifo").as_str(), nix::sys::stat::Mode::S_IRWXU).unwrap();
+        assert!(vnc_password(&path("fifo")).unwrap_err().contains("not a regular file"));
+        let file = File::create(path("file")).unwrap();
+        assert!(vnc_password(&path("file")).unwrap_err().contains("is empty"));
+        file.set_len(1 << 20).unwrap();
+        assert_eq!(vnc_password(&path("file")).unwrap().len(), 4096);
+        std::fs::write(path("file"), "secret\nmore\n").unwrap();
+        assert_eq!(vnc_password(&path("file")).unwrap(), "secret");
     }
 
     #[test]

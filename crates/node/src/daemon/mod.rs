@@ -244,6 +244,7 @@ impl Daemon {
             listen: SocketAddr::from((self.config.listen, self.config.mirror_port)),
             port: self.config.mirror_port,
             user: Some(self.config.qemu_user),
+            runs: self.agent.run_of_process(),
             engine: mirror::engine::Config::default(),
             lease: mirror::driver::Lease::new(self.agent.guard.lease(), crate::clock::boottime),
             strict: self.agent.arming.strict(),

@@ -5,6 +5,7 @@
 mod calls;
 mod frozen;
 mod joining;
+mod quotas;
 mod refusals;
 mod routes;
 mod streams;

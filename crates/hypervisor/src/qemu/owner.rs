@@ -1,0 +1,67 @@
+//! Which run a process belongs to. Read from the run directories, so it holds for guests that another daemon started.
+
+use std::path::Path;
+use std::sync::{PoisonError, RwLock};
+
+use super::rundir::RunDir;
+use crate::process::ProcessId;
+
+/// Held for reading from the start of a QEMU until its pid is on file.
+pub(super) static LAUNCHING: RwLock<()> = RwLock::new(());
+
+/// The name of the run in `run_dir` whose QEMU has this pid now. A later process with the pid of a QEMU that has ended belongs
+/// to none. Blocks.
+pub fn run_of_process(run_dir: &Path, pid: i32) -> Option<String> {
+    let process = ProcessId::of(pid).ok()?;
+    let find = || {
+        let is_its = |dir: &RunDir| dir.read_process().is_ok_and(|found| found.as_ref() == Some(&process));
+        let dir = RunDir::all(run_dir).ok()?.into_iter().find(is_its)?;
+        Some(dir.path().file_name()?.to_str()?.to_owned())
+    };
+    find().or_else(|| {
+        // QEMU may connect to its disks before its pid is written.
+        drop(LAUNCHING.write().unwrap_or_else(PoisonError::into_inner));
+        find()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn me() -> ProcessId {
+        ProcessId::of(std::process::id() as i32).unwrap()
+    }
+
+    fn note(run_dir: &Path, run: &str, process: &ProcessId) {
+        let dir = RunDir::of(run_dir, run);
+        dir.create().unwrap();
+        dir.write_process(process).unwrap();
+    }
+
+    #[test]
+    fn a_reused_pid_does_not_inherit_a_run() {
+        let runs = tempfile::tempdir().unwrap();
+        note(runs.path(), "run-1", &ProcessId { start_time: me().start_time - 1, ..me() });
+        RunDir::of(runs.path(), "run-2").create().unwrap();
+        assert_eq!(run_of_process(runs.path(), me().pid), None);
+        note(runs.path(), "run-3", &me());
+        assert_eq!(run_of_process(runs.path(), me().pid).as_deref(), Some("run-3"));
+    }
+
+    #[test]
+    fn a_process_whose_pid_is_being_written_is_waited_for() {
+        let runs = tempfile::tempdir().unwrap();
+        std::thread::scope(|scope| {
+            let launching = LAUNCHING.read().unwrap();
+            let asking = scope.spawn(|| run_of_process(runs.path(), me().pid));
+            // A writer that waits keeps further readers out.
+            while !asking.is_finished() && LAUNCHING.try_read().is_ok() {
+                std::thread::yield_now();
+            }
+            note(runs.path(), "run-1", &me());
+            drop(launching);
+            assert_eq!(asking.join().unwrap().as_deref(), Some("run-1"));
+        });
+    }
+}

@@ -1,0 +1,65 @@
+//! Who a client is, by the credentials that the kernel has recorded for its connection.
+
+use std::fmt;
+use std::sync::Arc;
+
+use model::RunId;
+use tokio::net::UnixStream;
+
+/// Finds the run whose hypervisor is the process with a given pid. It may block.
+#[derive(Clone)]
+pub struct RunOfProcess(Arc<dyn Fn(i32) -> Option<RunId> + Send + Sync>);
+
+impl RunOfProcess {
+    /// Wraps the function that does it.
+    pub fn new(find: impl Fn(i32) -> Option<RunId> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(find))
+    }
+}
+
+/// No process belongs to a run.
+impl Default for RunOfProcess {
+    fn default() -> Self {
+        Self::new(|_| None)
+    }
+}
+
+impl fmt::Debug for RunOfProcess {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("RunOfProcess")
+    }
+}
+
+/// A client. Its user does not tell guests apart: by default all QEMUs have the same one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Peer {
+    /// Root, or the user of this process: lists and opens all exports.
+    Root,
+    /// The hypervisor of a run: opens that run's exports.
+    Guest(RunId),
+    /// Gets nothing.
+    Other,
+}
+
+impl Peer {
+    /// To be asked as soon as a connection is accepted: its pid may belong to another process later.
+    pub async fn of(stream: &UnixStream, runs: &RunOfProcess) -> Self {
+        let Ok(credentials) = stream.peer_cred() else { return Self::Other };
+        if [0, nix::unistd::geteuid().as_raw()].contains(&credentials.uid()) {
+            return Self::Root;
+        }
+        // The kernel reports 0 for a process outside of our PID namespace.
+        let Some(pid) = credentials.pid().filter(|pid| *pid > 0) else { return Self::Other };
+        let find = Arc::clone(&runs.0);
+        tokio::task::spawn_blocking(move || find(pid)).await.ok().flatten().map_or(Self::Other, Self::Guest)
+    }
+
+    /// Whether it may use an export that is for that run.
+    pub fn may_use(self, run: Option<RunId>) -> bool {
+        match self {
+            Self::Root => true,
+            Self::Guest(own) => run == Some(own),
+            Self::Other => false,
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Limits on the connections of a port: in all, and from each address.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use model::limits::Limit;
+
+/// Shortest time between two log lines of one kind that a client can cause.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Limits the rate of a log line.
+#[derive(Debug, Default)]
+pub struct LogThrottle(Mutex<(Option<Instant>, u64)>);
+
+impl LogThrottle {
+    /// One that lets the first line pass.
+    pub const fn new() -> Self {
+        Self(Mutex::new((None, 0)))
+    }
+
+    /// `Some` if the line is to be written now, with the number of those that were suppressed since the last one.
+    pub fn pass(&self) -> Option<u64> {
+        self.pass_at(Instant::now())
+    }
+
+    fn pass_at(&self, now: Instant) -> Option<u64> {
+        let (last, suppressed) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.is_some_and(|last| now < last + LOG_INTERVAL) {
+            *suppressed += 1;
+            return None;
+        }
+        *last = Some(now);
+        Some(std::mem::take(suppressed))
+    }
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    total: usize,
+    by_address: BTreeMap<IpAddr, usize>,
+}
+
+/// Counts connections of one kind, and refuses those that are too many.
+#[derive(Debug)]
+pub struct Quota {
+    total: Limit,
+    per_address: Limit,
+    counts: Arc<Mutex<Counts>>,
+    log: LogThrottle,
+}
+
+/// Counts in a [`Quota`] until it is dropped.
+#[derive(Debug)]
+pub struct Permit {
+    address: IpAddr,
+    counts: Arc<Mutex<Counts>>,
+}
+
+impl Quota {
+    /// One without connections.
+    pub fn new(total: Limit, per_address: Limit) -> Self {
+        Self { total, per_address, counts: Arc::default(), log: LogThrottle::new() }
+    }
+
+    /// `None` if the connection has to be closed; that is logged.
+    pub fn admit(&self, address: IpAddr) -> Option<Permit> {
+        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let of_address = counts.by_address.get(&address).map_or(1, |open| open + 1);
+        let Err(exceeded) = self.per_address.check(of_address).and(self.total.check(counts.total + 1)) else {
+            counts.total += 1;
+            counts.by_address.insert(address, of_address);
+            return Some(Permit { address, counts: Arc::clone(&self.counts) });
+        };
+        drop(counts);
+        if let Some(suppressed) = self.log.pass() {
+            tracing::warn!(from = %address, suppressed, "closed a connection that {exceeded}");
+        }
+        None
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        counts.total -= 1;
+        match counts.by_address.get_mut(&self.address) {
+            Some(open) if *open > 1 => *open -= 1,
+            _ => drop(counts.by_address.remove(&self.address)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::limits::API_CONNECTIONS;
+
+    use super::*;
+
+    #[test]
+    fn one_address_leaves_room_for_others_and_nothing_is_kept_of_closed_connections() {
+        let quota = Quota::new(Limit { value: 3, ..API_CONNECTIONS }, Limit { value: 2, ..API_CONNECTIONS });
+        let admit = |last: u8| quota.admit([10, 0, 0, last].into());
+        let mut open = vec![admit(1).unwrap(), admit(1).unwrap()];
+        assert!(admit(1).is_none());
+        open.push(admit(2).unwrap());
+        assert!(admit(3).is_none());
+        open.remove(0);
+        assert!(admit(1).is_some());
+        drop(open);
+        let counts = quota.counts.lock().unwrap();
+        assert_eq!((counts.total, counts.by_address.len()), (0, 0));
+    }
+
+    #[test]
+    fn suppressed_lines_are_counted_in_the_next_one() {
+        let (log, start) = (LogThrottle::new(), Instant::now());
+        let passed = [0, 1, 9, 10, 11].map(|seconds| log.pass_at(start + Duration::from_secs(seconds)));
+        assert_eq!(passed, [Some(0), None, None, Some(2), None]);
+    }
+}
