@@ -128,7 +128,8 @@ pub(crate) fn describe(request: &Request) -> String {
 }
 
 /// Takes out of a reply what only those may see who may change things: the steps and lines of a job that adds a node have the
-/// token in them, with which a machine could be joined.
+/// token in them, with which a machine could be joined. From version 0.4.0 on the master has done that, and more
+/// ([`jobs::visibility`]); this is for an older one.
 pub(crate) fn conceal(request: &Request, reply: Answer) -> Result<Answer, Failure> {
     if !matches!(request, Request::Job { .. }) {
         return Ok(reply);

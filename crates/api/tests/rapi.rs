@@ -26,6 +26,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tower_service::Service as _;
 
+/// A job of the watcher.
+const RESTART: JobId = JobId(18);
+
 /// A daemon with one instance, one node and one job. Keeps what it was asked to change.
 #[derive(Default)]
 struct Script {
@@ -92,6 +95,7 @@ impl Handle for Script {
     async fn call(&self, request: Request, user: &str) -> Result<Answer, Failure> {
         let reply = match &request {
             Request::Query(query) => return to_answer(&table(query)?),
+            Request::Job { id: RESTART, .. } => return to_answer(&Job { user: model::WATCHER.into(), ..job(RESTART) }),
             Request::Job { id, .. } => return to_answer(&job(*id)),
             Request::ClusterSettings => return to_answer(&json!({"name": "cluster01", "tags": ["blue"]})),
             Request::Submit(_) | Request::Try(_) => json!(17),
@@ -189,6 +193,8 @@ async fn a_body_gives_nobody_more_than_the_role() {
     let server = serve(false);
     for (path, body) in [
         ("/2/instances/vm1/failover", json!({"ignore_consistency": true})),
+        ("/2/instances/vm1/failover", json!({"ignore_ipolicy": true})),
+        ("/2/instances/vm1/migrate", json!({"ignore_ipolicy": true})),
         ("/2/instances/vm1/startup", json!({"hvparams": {"kernel_path": "/boot/mine"}})),
         ("/2/instances/vm1/startup", json!({"beparams": {"vcpus": 64}})),
     ] {
@@ -196,6 +202,15 @@ async fn a_body_gives_nobody_more_than_the_role() {
         assert_eq!(server.submitted().len(), 0, "{body}");
         assert_eq!(server.ask("admin", "PUT", path, body.clone()).await.0, 200, "{body}");
         assert_eq!(server.submitted().len(), 1, "{body}");
+    }
+}
+
+#[tokio::test]
+async fn only_an_admin_cancels_the_clusters_own_restart() {
+    let server = serve(false);
+    for (user, job, status) in [("operator", 17, 200), ("operator", RESTART.0, 403), ("admin", RESTART.0, 200)] {
+        assert_eq!(server.ask(user, "DELETE", &format!("/2/jobs/{job}"), Value::Null).await.0, status);
+        assert_eq!(server.script.asked.lock().unwrap().drain(..).count(), usize::from(status == 200));
     }
 }
 

@@ -100,6 +100,13 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
         args: Vec<OsString>,
     },
+    /// Directories in which the remote API may name files: add, remove, list. See 'cardume allowed-path --help'.
+    #[command(disable_help_flag = true)]
+    AllowedPath {
+        /// See 'cardume allowed-path --help'.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
+        args: Vec<OsString>,
+    },
     /// Make this machine a node of a cluster, with the token that 'gnt-node add' printed on the master.
     #[command(disable_help_flag = true)]
     Join {
@@ -149,6 +156,7 @@ pub fn main() -> ExitCode {
         Command::Token { args } => cli::run("token", args),
         Command::Why { args } => cli::run("why", args),
         Command::Ha { args } => cli::run("ha", args),
+        Command::AllowedPath { args } => cli::run("allowed-path", args),
         Command::Join { args } => cli::join(args),
         Command::Tool(words) => {
             let tool = words.first().and_then(|word| word.to_str()).and_then(cli::tool);

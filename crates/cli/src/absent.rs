@@ -24,7 +24,11 @@ pub(crate) const ABSENT: &[(&str, &str, &str)] = &[
         "There are no allocator programs: the cluster itself chooses nodes where 'gnt-instance add' names none",
     ),
     ("gnt-debug", "metad", "There is no metadata daemon"),
-    ("gnt-debug", "test-osparams", "There are no secret parameters of operating systems"),
+    (
+        "gnt-debug",
+        "test-osparams",
+        "It would show secret parameters; 'gnt-instance add --dry-run' has the OS check them",
+    ),
     ("gnt-debug", "wconfd", "There is no configuration daemon; 'gnt-debug locks' shows the locks"),
     ("gnt-storage", "diagnose", "There are no external storage providers (disk template 'ext')"),
     ("gnt-storage", "info", "There are no external storage providers (disk template 'ext')"),

@@ -11,6 +11,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 mod absent;
+mod allowed_paths;
 mod backup;
 pub mod client;
 mod cluster;
@@ -85,6 +86,7 @@ const TOOLS: &[Tool] = &[
     entry("ha", "ha", "Automatic failover: its bound, its plan, its state"),
     entry("user", "user", "Add, list, change and remove users of the remote API"),
     entry("token", "token", "Create, list and revoke API tokens"),
+    entry("allowed-path", "allowed-path", "Directories in which the remote API may name files and programs"),
     entry("why", "why", "Tell what happened to an instance or a node, and why"),
     entry("join", "join", "Make this machine a node of a cluster"),
 ];
@@ -118,6 +120,7 @@ pub fn definition(name: &str) -> Option<clap::Command> {
         "ha" => usage::definition::<ha::Tool>("cardume ha"),
         "user" => usage::definition::<user::Tool>("cardume user"),
         "token" => usage::definition::<token::Tool>("cardume token"),
+        "allowed-path" => usage::definition::<allowed_paths::Tool>("cardume allowed-path"),
         "why" => usage::definition::<why::Tool>("cardume why"),
         "join" => usage::definition::<join::Tool>("cardume join"),
         _ => return None,
@@ -174,6 +177,9 @@ async fn dispatch(session: &mut Session, tool: &str, args: Vec<OsString>) -> Res
         "ha" => Box::pin(usage::parse::<ha::Tool>("cardume ha", args)?.command.run(session)).await,
         "user" => Box::pin(usage::parse::<user::Tool>("cardume user", args)?.command.run(session)).await,
         "token" => Box::pin(usage::parse::<token::Tool>("cardume token", args)?.command.run(session)).await,
+        "allowed-path" => {
+            Box::pin(usage::parse::<allowed_paths::Tool>("cardume allowed-path", args)?.command.run(session)).await
+        }
         "why" => Box::pin(usage::parse::<why::Tool>("cardume why", args)?.run(session)).await,
         "join" => Box::pin(usage::parse::<join::Tool>("cardume join", args)?.run(session)).await,
         other => Err(Error::message(format!("There is no tool '{other}'"))),

@@ -80,6 +80,9 @@ pub(crate) struct ModifyArgs {
     /// Parameters for its scripts. Example: -O filesystem=ext4
     #[arg(short = 'O', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     os_parameters: Vec<Settings>,
+    /// As -O, but stored encrypted and shown to nobody. Example: --os-parameters-private root_password=word
+    #[arg(long, value_name = "PARAMETERS", value_parser = parameters::settings, allow_hyphen_values = true)]
+    os_parameters_private: Vec<Settings>,
     #[command(flatten)]
     job: JobOptions,
 }
@@ -200,6 +203,7 @@ async fn modify(session: &mut Session, args: ModifyArgs) -> Result<u8, Error> {
     let flag =
         |on: Option<bool>| on.map(|on| vec![(if on { ListAction::Add } else { ListAction::Remove }, name.clone())]);
     let osparams = parameters::all_changes(None, &args.os_parameters)?;
+    let private = parameters::private_changes(&args.os_parameters_private)?;
     let mut hvparams: BTreeMap<String, BTreeMap<_, _>> = BTreeMap::new();
     for Named { name, settings } in &args.hypervisor_parameters {
         hvparams.entry(name.clone()).or_default().extend(parameters::changes(hypervisor(name), settings)?);
@@ -209,6 +213,11 @@ async fn modify(session: &mut Session, args: ModifyArgs) -> Result<u8, Error> {
         hidden_os: flag(args.hidden),
         blacklisted_os: flag(args.blacklisted),
         osparams: if osparams.is_empty() { Default::default() } else { [(name.clone(), osparams)].into() },
+        osparams_private_cluster: if private.is_empty() {
+            Default::default()
+        } else {
+            [(name.clone(), private)].into()
+        },
         ..ClusterSetParams::default()
     };
     if op == ClusterSetParams::default() {

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use model::params::{self, ParamDef, ParamError};
+use model::private_params::{PrivateChanges, PrivateParams};
+use model::secret::Secret;
 use model::{ParamValue, Params};
 
 /// What is typed for a parameter.
@@ -129,6 +131,32 @@ pub(crate) fn all_changes(
         all.extend(changes(defs, settings)?);
     }
     Ok(all)
+}
+
+/// Changes of private OS parameters, whose values are text.
+pub(crate) fn private_changes(given: &[Settings]) -> Result<PrivateChanges, ParamError> {
+    let changes = all_changes(None, given)?.into_iter();
+    Ok(changes.map(|(name, value)| (name, value.map(|value| Secret::new(value.to_string())))).collect())
+}
+
+/// The private and secret OS parameters of an installation.
+#[derive(clap::Args)]
+pub(crate) struct HiddenParameters {
+    /// As -O, but stored encrypted and shown to nobody. Example: --os-parameters-private root_password=word
+    #[arg(long, value_name = "PARAMETERS", value_parser = settings)]
+    os_parameters_private: Vec<Settings>,
+    /// Likewise, but for this installation alone: they are erased when its job ends
+    #[arg(long, value_name = "PARAMETERS", value_parser = settings)]
+    os_parameters_secret: Vec<Settings>,
+}
+
+impl HiddenParameters {
+    /// The private ones, and the secret ones.
+    pub(crate) fn values(&self) -> Result<(PrivateParams, PrivateParams), ParamError> {
+        let set =
+            |changes: PrivateChanges| changes.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
+        Ok((set(private_changes(&self.os_parameters_private)?), set(private_changes(&self.os_parameters_secret)?)))
+    }
 }
 
 /// Changes of parameters: `None` gives one back to the cluster's value.

@@ -207,5 +207,5 @@ impl Failover<'_> {
 /// A job of the watcher's.
 pub(crate) fn job(op: &Opcode) -> serde_json::Result<NewJob> {
     let ops = vec![(serde_json::to_value(op)?, op.summary())];
-    Ok(NewJob { ops, priority: PRIORITY, depends: Vec::new(), user: "watcher".into() })
+    Ok(NewJob { ops, priority: PRIORITY, depends: Vec::new(), user: model::WATCHER.into() })
 }

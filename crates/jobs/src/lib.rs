@@ -20,6 +20,7 @@ mod reservations;
 mod runner;
 mod standing;
 mod threshold;
+pub mod visibility;
 mod world;
 
 pub use context::{Context, Halt, KILL_DELAY, killed};

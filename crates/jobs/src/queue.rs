@@ -22,7 +22,10 @@ pub enum Decision {
 /// back before anybody else can ask for them. Its record tells how far it had come.
 pub fn decide(state: &State, running: &BTreeSet<JobId>) -> Vec<Decision> {
     let limit = state.cluster.as_ref().map_or(0, |cluster| cluster.max_running_jobs as usize);
-    let mut room = limit.saturating_sub(running.len());
+    // The cluster's own restarts have as many places again, so that they don't wait for long jobs of users.
+    let is_restart = |job: &Job| job.user == model::WATCHER;
+    let restarts = running.iter().filter_map(|id| state.jobs.get(id)).filter(|job| is_restart(job)).count();
+    let mut rooms = [running.len() - restarts, restarts].map(|taken| limit.saturating_sub(taken));
     let mut candidates: Vec<&Job> =
         state.jobs.values().filter(|job| !job.status.is_final() && !running.contains(&job.id)).collect();
     candidates.sort_by_key(|job| (job.status != JobStatus::Running, job.priority, job.id));
@@ -33,6 +36,7 @@ pub fn decide(state: &State, running: &BTreeSet<JobId>) -> Vec<Decision> {
         // What an earlier master has begun goes on, and what is about the queue itself waits for nothing there.
         let free = job.status == JobStatus::Running || job.is_about_queue();
         let verdict = if free { Verdict::Begin } else { rules.judge(state, job, &running) };
+        let room = &mut rooms[usize::from(is_restart(job))];
         match dependency(state, job) {
             Dependency::Met if job.is_about_queue() => decisions.push(Decision::Start(job.id)),
             Dependency::Met | Dependency::Pending if verdict != Verdict::Begin => {
@@ -40,8 +44,8 @@ pub fn decide(state: &State, running: &BTreeSet<JobId>) -> Vec<Decision> {
                     decisions.push(Decision::Refuse(job.id, why));
                 }
             }
-            Dependency::Met if room > 0 => {
-                room -= 1;
+            Dependency::Met if *room > 0 => {
+                *room -= 1;
                 running.insert(job.id);
                 decisions.push(Decision::Start(job.id));
             }

@@ -101,6 +101,7 @@ fn is_look(call: &Call) -> bool {
         Call::Ping
             | Call::Facts { .. }
             | Call::MeasureVolume { .. }
+            | Call::ResolvePaths { .. }
             | Call::PhysicalVolumes { .. }
             | Call::Systems
             | Call::Verify(_)

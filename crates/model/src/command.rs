@@ -38,6 +38,13 @@ pub enum Command {
     Destroy,
     /// Changes the cluster's configuration.
     ModifyCluster(ClusterChange),
+    /// Changes [`State::allowed_paths`](crate::State::allowed_paths).
+    SetAllowedPaths {
+        /// Directories to list.
+        add: Vec<String>,
+        /// Directories to take off the list first.
+        remove: Vec<String>,
+    },
     /// All leases that were granted before the lease was shortened have ended.
     EndOldLease {
         /// See [`crate::OldLease::change`].
@@ -264,6 +271,13 @@ pub enum Command {
         instance: InstanceId,
         /// What changes.
         change: Box<InstanceChange>,
+    },
+    /// Changes the private OS parameters of an instance or an operating system.
+    SetPrivateOsParams {
+        /// Whose.
+        scope: crate::private_params::OsScope,
+        /// What changes.
+        changes: crate::private_params::PrivateChanges,
     },
     /// Takes an instance away. It must not be owned.
     RemoveInstance {

@@ -13,6 +13,9 @@ use crate::ids::{JobId, Timestamp};
 /// How many unfinished jobs the queue takes. A constant of the state machine, because all nodes must agree on it.
 pub const MAX_QUEUED_JOBS: usize = 5000;
 
+/// The user of the jobs with which the cluster restarts instances.
+pub const WATCHER: &str = "watcher";
+
 /// State of a job, derived from its opcodes' (Ganeti's words).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

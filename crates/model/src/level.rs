@@ -90,6 +90,7 @@ impl Command {
     fn since(&self) -> Level {
         match self {
             Command::Note(what) => what.since(),
+            Command::SetAllowedPaths { .. } | Command::SetPrivateOsParams { .. } => Level::FOURTH,
             Command::NodeStopping { .. }
             | Command::NodeLeft { .. }
             | Command::SetMaintenance { .. }

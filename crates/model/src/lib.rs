@@ -8,6 +8,7 @@
 //!
 //! The rules about incarnations, lives, owners and offices are those of the protocol (sections 2, 3 and 7 to 9).
 
+mod allowed_paths;
 mod apply;
 mod cluster;
 mod command;
@@ -27,6 +28,7 @@ pub mod network;
 mod node;
 pub mod params;
 pub mod policy;
+pub mod private_params;
 pub mod secret;
 pub mod shared;
 mod state;
@@ -36,6 +38,7 @@ mod uid_pool;
 pub mod user;
 mod voters;
 
+pub use allowed_paths::AllowedPaths;
 #[cfg(feature = "testing")]
 pub use apply::testing;
 pub use cluster::{Cluster, ClusterChange, JoinToken, LEASE_MS, OsSettings, stretch};
@@ -55,6 +58,7 @@ pub use instance::{
 };
 pub use job::{
     Job, JobChange, JobEnd, JobStatus, LogEntry, LogKind, MAX_QUEUED_JOBS, NewJob, Op, OpStatus, Step, StepDone,
+    WATCHER,
 };
 pub use lease::{LEASE_RANGE, OldLease, check_lease};
 pub use level::Level;

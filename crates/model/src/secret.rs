@@ -9,6 +9,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::private_params::{PrivateOsParams, private_values};
 use crate::{Command, Fence, State, Uuid};
 
 /// What an encrypted secret begins with. Text from users that does is refused.
@@ -125,6 +126,8 @@ impl Command {
             }
             Command::SetAuthority { key, .. } => vec![&mut key.0],
             Command::SetFence { fence: Some(fence), .. } => fence.secrets_mut().collect(),
+            Command::SetPrivateOsParams { changes, .. } => changes.values_mut().flatten().map(|it| &mut it.0).collect(),
+            Command::SubmitJob(job) => job.ops.iter_mut().flat_map(|(input, _)| private_values(input)).collect(),
             _ => Vec::new(),
         }
     }
@@ -138,6 +141,9 @@ impl State {
         let users = std::sync::Arc::make_mut(&mut self.accounts).users.values_mut();
         secrets.extend(users.filter_map(|user| user.password_hash.as_mut()).map(|hash| &mut hash.0));
         secrets.extend(self.nodes.values_mut().filter_map(|node| node.fence.as_mut()).flat_map(Fence::secrets_mut));
+        let PrivateOsParams { instances, systems } = &mut self.private_osparams;
+        let private = instances.values_mut().chain(systems.values_mut());
+        secrets.extend(private.flat_map(|params| params.values_mut()).map(|value| &mut value.0));
         secrets
     }
 

@@ -62,6 +62,12 @@ pub struct State {
     pub networks: BTreeMap<NetworkId, Network>,
     /// Instances.
     pub instances: SharedMap<InstanceId, Instance>,
+    /// Private parameters of instances and operating systems.
+    #[serde(default, skip_serializing_if = "crate::private_params::PrivateOsParams::is_empty")]
+    pub private_osparams: crate::private_params::PrivateOsParams,
+    /// Where the remote API may name files and programs.
+    #[serde(default, skip_serializing_if = "crate::AllowedPaths::is_default")]
+    pub allowed_paths: crate::AllowedPaths,
     /// Jobs that are not archived.
     pub jobs: SharedMap<JobId, Job>,
     /// Highest number of a node given so far.

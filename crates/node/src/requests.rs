@@ -34,6 +34,9 @@ const FAILOVER: Duration = Duration::from_secs(15);
 
 /// Answers a request that came to this member.
 pub async fn answer(member: &Arc<Member>, request: Request, user: &str) -> Result<Answer, Failure> {
+    if let Request::Submit(submit) | Request::Try(submit) = &request {
+        jobs::ops::check_submitted(&member.state(), &submit.ops)?;
+    }
     match request {
         Request::Status => to_answer(&status(member)),
         Request::MasterFailover => master_failover(member).await.map(|()| Answer::default()),
@@ -237,7 +240,9 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
         Request::Submit(submit) => to_answer(&queue(&office, submit, user, false).await?),
         Request::Try(submit) => to_answer(&queue(&office, submit, user, true).await?),
         Request::Job { id, after, status, wait } => {
-            to_answer(&follow(member, id, after, status, patience(wait)).await?)
+            let mut job = follow(member, id, after, status, patience(wait)).await?;
+            jobs::visibility::conceal(&mut job, user);
+            to_answer(&job)
         }
         Request::CancelJob { id } => {
             office.submit(vec![Command::CancelJob { job: id }]).await.map(|_| Answer::default())
@@ -250,7 +255,12 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
         Request::Query(query) => {
             let state = confirmed(member).await?;
             let live = look(&office, &state, &query).await;
-            rpc::aside(move || to_answer(&tables::table(&state, &live, &query)?)).await
+            let user = user.to_owned();
+            rpc::aside(move || {
+                let seen = (query.what == Resource::Job).then(|| jobs::visibility::for_job_table(&state, &user));
+                to_answer(&tables::table(seen.as_ref().unwrap_or(&state), &live, &query)?)
+            })
+            .await
         }
         Request::ClusterInfo => {
             let state = confirmed(member).await?;

@@ -9,6 +9,7 @@ use opcodes::{Failure, Opcode};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
+use super::Role;
 use super::asker::Asker;
 use super::problem::Problem;
 use super::table::Parameters;
@@ -77,6 +78,10 @@ pub async fn show(asker: &Asker, id: &str) -> Result<Value, Problem> {
 /// Cancels a job: whether that was possible, and a sentence.
 pub async fn cancel(asker: &Asker, id: &str) -> Result<Value, Problem> {
     let id = number(id)?;
+    if asker.role < Role::Admin && job(asker, id, u64::MAX, None, Duration::ZERO).await?.user == model::WATCHER {
+        let text = format!("Job {id} is the cluster's own restart of an instance; to cancel it needs the role 'admin'");
+        return Err(Problem::new(StatusCode::FORBIDDEN, text));
+    }
     match asker.ask::<Value>(Request::CancelJob { id }).await {
         Ok(_) => Ok(json!([true, format!("Job {id} was cancelled")])),
         // It has begun or ended.

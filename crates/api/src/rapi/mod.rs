@@ -239,6 +239,9 @@ fn for_admins(op: &Opcode) -> Option<&'static str> {
     match op {
         // It says that a silent node is off, which can cost data.
         Opcode::InstanceFailover(op) if op.ignore_consistency => Some("ignore_consistency"),
+        Opcode::InstanceFailover(op) if op.ignore_ipolicy => Some("ignore_ipolicy"),
+        Opcode::InstanceMigrate(op) if op.ignore_ipolicy => Some("ignore_ipolicy"),
+        Opcode::NodeMigrate(op) if op.ignore_ipolicy => Some("ignore_ipolicy"),
         Opcode::InstanceStartup(op) if !op.hvparams.is_empty() => Some("hvparams"),
         Opcode::InstanceStartup(op) if !op.beparams.is_empty() => Some("beparams"),
         _ => None,

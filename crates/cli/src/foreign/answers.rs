@@ -89,10 +89,6 @@ pub(crate) const ANSWERS: &[Answer] = &[
     ),
     refused("compress transport-compression compression-tools", "disks are copied as they are"),
     refused(
-        "os-parameters-private os-parameters-secret",
-        "whoever may read sees all parameters; have the scripts read secrets from a file on the nodes",
-    ),
-    refused(
         "forthcoming commit",
         "room is not reserved in advance; --no-install --no-start makes an instance with empty disks",
     ),

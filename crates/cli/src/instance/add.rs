@@ -46,6 +46,8 @@ pub(crate) struct AddArgs {
     /// Parameters for the operating system's scripts. Example: -O filesystem=ext4
     #[arg(short = 'O', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     os_parameters: Vec<Settings>,
+    #[command(flatten)]
+    hidden: parameters::HiddenParameters,
     /// Node to put it on, and after a colon the node for the second replica of its disks; the cluster chooses unless given.
     /// Example: -n node01:node02
     #[arg(short, long, value_name = "NODE[:NODE]")]
@@ -126,6 +128,7 @@ impl AddArgs {
             None => (None, Params::new()),
             Some(Named { name, settings }) => (Some(name.clone()), parameters::params(hypervisor(name), settings)?),
         };
+        let (osparams_private, osparams_secret) = self.hidden.values()?;
         Ok(InstanceCreate {
             instance_name,
             pnode,
@@ -134,6 +137,8 @@ impl AddArgs {
             disks,
             nics: if self.no_nics { Vec::new() } else { devices::nics(&self.net)? },
             osparams: parameters::all(None, &self.os_parameters)?,
+            osparams_private,
+            osparams_secret,
             hypervisor: hypervisor_name,
             hvparams,
             beparams: parameters::all(Some(BACKEND), &self.backend_parameters)?,

@@ -27,6 +27,9 @@ pub(crate) struct ModifyArgs {
     /// Parameters for its operating system's scripts, likewise. Example: -O filesystem=ext4
     #[arg(short = 'O', long, value_name = "PARAMETERS", value_parser = parameters::settings, allow_hyphen_values = true)]
     os_parameters: Vec<Settings>,
+    /// As -O, but stored encrypted and shown to nobody. Example: --os-parameters-private root_password=word
+    #[arg(long, value_name = "PARAMETERS", value_parser = parameters::settings, allow_hyphen_values = true)]
+    os_parameters_private: Vec<Settings>,
     /// A change of its network interfaces: add, remove or modify, and which (-1: the last); may be given several times.
     /// Examples: --net add:ip=10.0.0.13, --net 0:link=br1, --net 0:remove
     #[arg(long, value_name = "INDEX:CHANGE", value_parser = parameters::named, allow_hyphen_values = true)]
@@ -92,6 +95,7 @@ impl ModifyArgs {
             hvparams: parameters::all_changes(None, &self.hypervisor_parameters)?,
             beparams: parameters::all_changes(Some(BACKEND), &self.backend_parameters)?,
             osparams: parameters::all_changes(None, &self.os_parameters)?,
+            osparams_private: parameters::private_changes(&self.os_parameters_private)?,
             nics: devices::nic_changes(&self.net)?,
             disks: devices::disk_changes(&self.disk)?,
             hotplug: if self.no_hotplug { Some(false) } else { self.hotplug.then_some(true) },

@@ -46,6 +46,8 @@ pub(crate) struct ReinstallArgs {
     #[arg(short = 'O', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     os_parameters: Vec<Settings>,
     #[command(flatten)]
+    hidden: parameters::HiddenParameters,
+    #[command(flatten)]
     op: InstanceReinstall,
     #[command(flatten)]
     job: JobOptions,
@@ -57,9 +59,12 @@ impl ReinstallArgs {
             "The operating system will be put on the disks anew, and all data on them may be lost. Continue?";
         confirm::confirm(session, self.force, question, "--force")?;
         let osparams = parameters::all(None, &self.os_parameters)?;
+        let (private, secret) = self.hidden.values()?;
         let op = |instance_name| {
             Opcode::InstanceReinstall(InstanceReinstall {
                 osparams: osparams.clone(),
+                osparams_private: private.clone(),
+                osparams_secret: secret.clone(),
                 instance_name,
                 ..self.op.clone()
             })

@@ -12,6 +12,7 @@ impl Call {
             Call::StoredReplicas { .. } | Call::RemoveOrphan(_) => Level::THIRD,
             Call::ZeroVolume { .. } | Call::RepairDisk { .. } => Level::THIRD,
             Call::Trust { .. } => Level::FOURTH,
+            Call::ResolvePaths { .. } => Level::FOURTH,
             Call::Probe { .. } => Level::THIRD,
             Call::Hotplug { devices, .. } if devices.iter().any(|it| matches!(it, Device::Cdrom(_))) => Level::THIRD,
             Call::Receive { spec, .. } if !spec.ejected.is_empty() => Level::THIRD,

@@ -25,6 +25,12 @@ pub enum Call {
         /// The other one.
         node: NodeId,
     },
+    /// Follows the symbolic links in absolute paths, as far as they exist. Reply: [`Reply::Paths`], in the same order; empty
+    /// for one that leads nowhere.
+    ResolvePaths {
+        /// The paths.
+        paths: Vec<String>,
+    },
     /// What the node has and runs. Reply: [`Reply::Facts`].
     Facts {
         /// Folder for disks, whose space is asked for.
@@ -470,6 +476,7 @@ impl Call {
         match self {
             Call::Ping => "ping",
             Call::Probe { .. } => "probe",
+            Call::ResolvePaths { .. } => "resolve_paths",
             Call::Facts { .. } => "facts",
             Call::MeasureVolume { .. } => "measure_volume",
             Call::Verify(_) => "verify",

@@ -1,6 +1,7 @@
 //! Exported instances: their disks and configuration, in a folder of a node. The disks lie there as those of the template `file`
 //! do elsewhere.
 
+use model::private_params::PrivateParams;
 use model::{
     AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NodeId, RunId, State,
 };
@@ -40,7 +41,14 @@ pub struct Exported {
     pub instance: Instance,
     /// Its disks, as they are in the export.
     disks: Vec<DiskRef>,
+    /// Whether the file also has the key [`PRIVATE`]. Its value is not part of this, which is recorded in steps.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_osparams_private: bool,
 }
+
+/// The key in `config.json` of the instance's private OS parameters. They are in the clear, so that another cluster can
+/// import them.
+const PRIVATE: &str = "osparams_private";
 
 impl Exported {
     /// Reads the `config.json` of the export `name`. Its version is read first: a newer one may have any other fields.
@@ -156,7 +164,8 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
         .into());
     }
     let copies = disks(&state, instance).iter().map(|disk| copy_of(ctx, disk)).collect();
-    let exported = Exported { version: FORMAT, instance: instance.clone(), disks: copies };
+    let has_osparams_private = state.private_osparams.instances.contains_key(&instance.id);
+    let exported = Exported { version: FORMAT, instance: instance.clone(), disks: copies, has_osparams_private };
     Ok(Plan { id: instance.id, runs, from: instance.primary, to, exported })
 }
 
@@ -232,7 +241,7 @@ async fn deliver(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     }
     // An NFS client may not see yet what another one has written.
     let writer = if is_there { plan.from } else { plan.to };
-    let config = serde_json::to_string(&plan.exported).map_err(|error| Failure::failed(error.to_string()))?;
+    let config = config(ctx, &plan.exported)?;
     let keep = copies.iter().map(|disk| disk.disk.id).collect();
     let finish = Call::FinishExport { name: name.clone(), config, keep };
     ctx.step(FINISH, || async { ctx.call(writer, finish).await.map(drop) }).await?;
@@ -252,6 +261,37 @@ async fn deliver(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         }
     }
     Ok(())
+}
+
+/// The text of `config.json`.
+fn config(ctx: &Context, exported: &Exported) -> Result<String, Failure> {
+    let state = ctx.state();
+    let Some(private) = state.private_osparams.instances.get(&exported.instance.id) else {
+        return serde_json::to_string(exported).map_err(|error| Failure::failed(error.to_string()));
+    };
+    let mut config = json!(exported);
+    for (name, value) in private {
+        config[PRIVATE][name] = ctx.world().reveal(value)?.into();
+    }
+    Ok(config.to_string())
+}
+
+/// The private OS parameters in an export.
+pub async fn private_params(ctx: &Context, node: NodeId, exported: &Exported) -> Result<PrivateParams, Halt> {
+    if !exported.has_osparams_private {
+        return Ok(PrivateParams::new());
+    }
+    let name = &exported.instance.name;
+    let read = match ctx.call(node, Call::ReadExport { name: name.clone() }).await? {
+        Reply::Export(config) => config.and_then(|config| serde_json::from_str::<Value>(&config).ok()),
+        other => return Err(instance::unexpected(&other)),
+    };
+    // Without serde's message, which would quote the value.
+    let params = read.and_then(|config| PrivateParams::deserialize(&config[PRIVATE]).ok());
+    let params =
+        params.ok_or_else(|| Failure::failed(format!("'{PRIVATE}' in the export of '{name}' can't be read")))?;
+    params.values().try_for_each(|value| super::private::check_plain(&value.0))?;
+    Ok(params)
 }
 
 /// Whether the copies of an export that failed may be the only backup by now: the answer to [`FINISH`] can get lost.
@@ -407,7 +447,8 @@ pub fn filled(state: &State, op: &InstanceCreate, exported: &Exported) -> Result
         }
     };
     under(&mut op.beparams, &old.beparams);
-    under(&mut op.osparams, &old.osparams);
+    let public = old.osparams.clone().into_iter().filter(|(name, _)| !op.osparams_private.contains_key(name)).collect();
+    under(&mut op.osparams, &public);
     if op.hypervisor.as_deref() == Some(old.hypervisor.as_str()) {
         under(&mut op.hvparams, &old.hvparams);
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use model::private_params::OsScope;
 use model::{ClusterChange, Command, OsSettings, State, UidPool, params};
 use opcodes::op::{ClusterRename, ClusterSetParams, ListAction};
 use opcodes::{ErrorCode, Failure};
@@ -11,7 +12,7 @@ use serde_json::Value;
 use super::create::check_memory_bounds;
 use super::modify::{checked, overlay};
 use super::networks::checked_mac_prefix;
-use super::{policy, wrong_input};
+use super::{policy, private, wrong_input};
 use crate::agent::{Call, Reply};
 use crate::context::{Context, Halt};
 use crate::world::CallError;
@@ -24,7 +25,9 @@ pub async fn set_params(ctx: &Context, op: ClusterSetParams) -> Result<Value, Ha
     let change = ctx.step("check", || check(ctx, &op)).await?;
     let change = Command::ModifyCluster(change);
     policy::warn_of(ctx, &change).await?;
-    ctx.commit("change", vec![change]).await?;
+    let private = op.osparams_private_cluster.into_iter();
+    let private = private.filter_map(|(name, changes)| private::command(OsScope::System(name), changes));
+    ctx.commit("change", std::iter::once(change).chain(private).collect()).await?;
     if op.lease_ms.is_some() {
         if let Some(old) = ctx.state().old_lease {
             let ms = old.lease_ms;
@@ -83,10 +86,15 @@ fn planned(state: &State, op: &ClusterSetParams) -> Result<ClusterChange, Failur
         os: systems(state, op)?,
         ..ClusterChange::default()
     };
-    if change == ClusterChange::default() {
+    if change == ClusterChange::default() && op.osparams_private_cluster.is_empty() {
         return Err(wrong_input("Please pass at least one modification"));
     }
     if let Some(cluster) = &state.cluster {
+        for name in op.osparams.keys().chain(op.osparams_private_cluster.keys()) {
+            let Some(settings) = change.os.get(name).or(cluster.os.get(name)) else { continue };
+            let changes = op.osparams_private_cluster.get(name).cloned().unwrap_or_default();
+            private::check(state, &OsScope::System(name.clone()), &settings.osparams, &changes)?;
+        }
         let mut next = cluster.beparams.clone();
         overlay(&mut next, &change.beparams);
         check_memory_bounds(&params::fill(params::BACKEND, &[&next]))?;

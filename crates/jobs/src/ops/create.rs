@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use model::private_params::OsScope;
 use model::{
     AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, Nic, NodeId, ParamValue,
     Params, Provision, State, Timestamp, params,
@@ -18,7 +19,7 @@ use super::instance::{find_id, start};
 use super::nics::plan_nics;
 use super::place::{self, Need};
 use super::spec::{disks, spec};
-use super::{after, attachment, find_node, groups, mirrors, policy, scripts, wrong_input, wrong_state};
+use super::{after, attachment, find_node, groups, mirrors, paths, policy, private, scripts, wrong_input, wrong_state};
 use crate::agent::{Call, DiskRef, Reply, SystemScript};
 use crate::context::{Context, Halt};
 
@@ -128,7 +129,15 @@ async fn build(
         }
     }
     ctx.say(format!("adding instance {} to cluster config", instance.name)).await?;
-    ctx.commit("add", vec![Command::AddInstance(Box::new(instance.clone()))]).await?;
+    let mut private = match source {
+        Some((node, exported)) if !ctx.is_done("add") => backup::private_params(ctx, *node, exported).await?,
+        _ => Default::default(),
+    };
+    private.retain(|name, _| !instance.osparams.contains_key(name));
+    private.extend(op.osparams_private.clone());
+    let private = private::command(OsScope::Instance(instance.id), private::setting(&private));
+    let add = Command::AddInstance(Box::new(instance.clone()));
+    ctx.commit("add", std::iter::once(add).chain(private).collect()).await?;
     // With the addresses that it was given from networks' pools.
     let made = find_id(&ctx.state(), instance.id)?.clone();
     let instance = &made;
@@ -210,6 +219,7 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
         ))
         .into());
     }
+    paths::check_creation(ctx, op, &hypervisor).await?;
     let template = op.disk_template.or(cluster.disk_templates.first().copied()).unwrap_or(DiskTemplate::File);
     check_template(&state, template)?;
     let refused = |error: params::ParamError| Halt::from(wrong_input(error.to_string()));
@@ -282,12 +292,17 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
     if !op.ignore_ipolicy {
         policy::check(&state, None, &instance)?;
     }
+    let private = private::setting(&op.osparams_private);
+    private::check(&state, &OsScope::Instance(instance.id), &instance.osparams, &private)?;
     let spec = Box::new(spec(&state, &instance, &Params::new(), &Params::new()));
     for node in mirrors::nodes_of(&instance) {
         // The scripts run on the primary node alone.
-        let install = node == primary && !op.no_install && !adopts(op) && template != DiskTemplate::Diskless;
-        let call = Call::CheckInstance { spec: spec.clone(), install, force_variant: op.force_variant };
-        ctx.call(node, call).await?;
+        if node == primary && !op.no_install && !adopts(op) && template != DiskTemplate::Diskless {
+            private::check_system(ctx, &instance, &private, op.force_variant).await?;
+        } else {
+            let call = Call::CheckInstance { spec: spec.clone(), install: false, force_variant: op.force_variant };
+            ctx.call(node, call).await?;
+        }
     }
     Ok(instance)
 }

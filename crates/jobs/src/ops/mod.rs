@@ -28,9 +28,11 @@ mod networks;
 mod nics;
 mod nodes;
 mod orphans;
+mod paths;
 mod place;
 mod policy;
 mod power;
+mod private;
 mod queue;
 mod readd;
 mod recreate;
@@ -57,6 +59,7 @@ pub use self::fit::unmet;
 pub use self::instance::{current_run, stop_call, unexpected};
 pub use self::migrate::unsettled;
 pub use self::mirrors::nodes_of;
+pub use self::private::check_submitted;
 pub use self::replicas::spelled_out;
 pub use self::shutdown::{by_priority, evacuations};
 pub use self::spec::spec;
@@ -87,6 +90,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         | Opcode::ClusterVerifyConfig(_)
         | Opcode::ClusterVerifyGroup(_)
         | Opcode::ClusterSetParams(_)
+        | Opcode::ClusterSetAllowedPaths(_)
         | Opcode::ClusterRedistConf(_)
         | Opcode::ClusterRenewCrypto(_)
         | Opcode::InstanceMultiAlloc(_)
@@ -246,11 +250,13 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
 /// # Errors
 /// See [`Halt`].
 pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
+    paths::check(ctx, &opcode).await?;
     match opcode {
         Opcode::ClusterVerify(op) => verify::submit(ctx, op).await,
         Opcode::ClusterVerifyConfig(op) => verify::config(ctx, op).await,
         Opcode::ClusterVerifyGroup(op) => verify::group(ctx, op).await,
         Opcode::ClusterSetParams(op) => cluster::set_params(ctx, *op).await,
+        Opcode::ClusterSetAllowedPaths(op) => paths::set(ctx, op).await,
         Opcode::ClusterRedistConf(_) => cluster::redistribute(ctx).await,
         Opcode::NodeAdd(op) => nodes::add(ctx, op).await,
         Opcode::NodeSetParams(op) => nodes::set_params(ctx, op).await,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use model::params::{self, ParamDef};
+use model::private_params::{OsScope, REDACTED};
 use model::{
     AdminState, Command, Disk, Instance, InstanceChange, InstanceId, Nic, ParamValue, Params, Provision, State,
 };
@@ -17,7 +18,7 @@ use super::instance::{current_run, find};
 use super::nics::{checked_ip, checked_mac, nic_network, nic_params, plan_nics};
 use super::spec::spec;
 use super::swap::{self, swap};
-use super::{disk_list, hotplug, policy, wrong_input, wrong_state};
+use super::{disk_list, hotplug, policy, private, wrong_input, wrong_state};
 use crate::agent::{Call, Device};
 use crate::context::{Context, Halt};
 use crate::world::CallError;
@@ -42,6 +43,7 @@ pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, H
         }
         Plan::Disks(plan) => swap(ctx, &plan).await.map(|()| plan.id)?,
     };
+    private::commit(ctx, OsScope::Instance(instance), op.osparams_private).await?;
     if !plugged.is_empty() {
         let done = ctx.step("hotplug", || hotplug::follow(ctx, instance, plugged)).await?;
         told.push(("hotplug".into(), if done { "done" } else { "failed" }.into()));
@@ -143,11 +145,14 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     let mut change = InstanceChange { hvparams, beparams, osparams: op.osparams.clone(), ..InstanceChange::default() };
     next.os = op.os_name.clone().unwrap_or(next.os);
     overlay(&mut next.osparams, &op.osparams);
+    private::check(&state, &OsScope::Instance(next.id), &next.osparams, &op.osparams_private)?;
+    for (name, value) in &op.osparams_private {
+        told.push((format!("os_private/{name}"), if value.is_some() { REDACTED } else { "default" }.into()));
+    }
     // What is only given back can't be wrong.
-    if op.os_name.is_some() || !next.os.is_empty() && op.osparams.values().any(Option::is_some) {
-        let spec = Box::new(spec(&state, &next, &Params::new(), &Params::new()));
-        let force_variant = op.force_variant || op.os_name.is_none();
-        ctx.call(instance.primary, Call::CheckInstance { spec, install: true, force_variant }).await?;
+    let sets = op.osparams.values().any(Option::is_some) || op.osparams_private.values().any(Option::is_some);
+    if op.os_name.is_some() || !next.os.is_empty() && sets {
+        private::check_system(ctx, &next, &op.osparams_private, op.force_variant || op.os_name.is_none()).await?;
     }
     if let Some(os) = &op.os_name {
         change.os = Some(os.clone());

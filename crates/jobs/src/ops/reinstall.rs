@@ -1,14 +1,14 @@
 //! `OP_INSTANCE_REINSTALL`.
 
-use model::{AdminState, Command, Instance, InstanceChange, Params, State};
+use model::private_params::OsScope;
+use model::{AdminState, Command, Instance, InstanceChange, State};
 use opcodes::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceReinstall, InstanceShutdown};
 use serde_json::Value;
 
 use super::attachment::check_not_running;
 use super::instance::{check_online, find, shutdown};
-use super::spec::spec;
-use super::{scripts, wrong_input, wrong_state};
-use crate::agent::{Call, SystemScript};
+use super::{private, scripts, wrong_input, wrong_state};
+use crate::agent::SystemScript;
 use crate::context::{Context, Halt};
 
 pub async fn reinstall(ctx: &Context, op: InstanceReinstall) -> Result<Value, Halt> {
@@ -35,6 +35,7 @@ pub async fn reinstall(ctx: &Context, op: InstanceReinstall) -> Result<Value, Ha
         let change = Box::new(InstanceChange { os: op.os_type, osparams, ..InstanceChange::default() });
         ctx.commit("system", vec![Command::ModifyInstance { instance: id, change }]).await?;
     }
+    private::commit(ctx, OsScope::Instance(id), private::setting(&op.osparams_private)).await?;
     scripts::run_or_let_go(ctx, id, SystemScript::Reinstall).await?;
     Ok(Value::Null)
 }
@@ -68,8 +69,9 @@ async fn check_system(ctx: &Context, state: &State, instance: &Instance, op: &In
         return Err(wrong_input(format!("Instance '{name}' has no operating system; name one with -o")).into());
     }
     next.osparams.extend(op.osparams.clone());
-    let spec = Box::new(spec(state, &next, &Params::new(), &Params::new()));
+    let private = private::setting(&op.osparams_private);
+    private::check(state, &OsScope::Instance(next.id), &next.osparams, &private)?;
     // The variant that it has was allowed when it got it.
     let force_variant = op.force_variant || op.os_type.is_none();
-    ctx.call(instance.primary, Call::CheckInstance { spec, install: true, force_variant }).await.map(drop)
+    private::check_system(ctx, &next, &private, force_variant).await
 }

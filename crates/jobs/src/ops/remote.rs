@@ -20,9 +20,9 @@ const LONGEST: Duration = Duration::from_secs(3600);
 /// How long a part of a file may take.
 const PART: Duration = Duration::from_secs(60);
 
-fn check_root(ctx: &Context, what: &str) -> Result<(), Failure> {
+pub fn check_root(ctx: &Context, what: &str) -> Result<(), Failure> {
     match ctx.user().as_str() {
-        "root" => Ok(()),
+        crate::visibility::ROOT => Ok(()),
         user => {
             let text = format!("User '{user}' may not {what}: only root on a node can");
             Err(Failure::refused(ErrorCode::WrongState, text))

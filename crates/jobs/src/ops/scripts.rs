@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use model::{Command, DiskTemplate, Instance, InstanceId, Params};
+use model::{Command, DiskTemplate, Instance, InstanceId};
 use opcodes::Failure;
 
-use super::attachment;
 use super::instance::find_id;
-use super::spec::spec;
+use super::{attachment, private};
 use crate::agent::{Call, SystemScript};
 use crate::context::{Context, Halt};
 
@@ -28,12 +27,11 @@ pub async fn run(ctx: &Context, instance: &Instance, script: SystemScript) -> Re
         SystemScript::Rename { .. } => "* running the instance OS rename script...",
     };
     ctx.say(title).await?;
-    let spec = Box::new(spec(&ctx.state(), instance, &Params::new(), &Params::new()));
     ctx.step("install", || async {
         attachment::check_still(ctx, instance.id, own_run)?;
-        ctx.call_to_its_end(instance.primary, Call::InstallSystem { script, spec, run: own_run }, LONGEST)
-            .await
-            .map(drop)
+        let (spec, revealed) = private::for_scripts(ctx, instance, &Default::default())?;
+        let done = ctx.call_to_its_end(instance.primary, Call::InstallSystem { script, spec, run: own_run }, LONGEST);
+        done.await.map(drop).map_err(|halt| revealed.redact(halt))
     })
     .await?;
     if let Some(run) = own_run {

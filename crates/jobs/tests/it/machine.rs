@@ -65,6 +65,10 @@ pub struct Machine {
     pub left: bool,
     /// Files by path, in base64.
     pub files: BTreeMap<String, String>,
+    /// Symbolic links, with their targets.
+    pub links: BTreeMap<String, String>,
+    /// What the last OS script was given.
+    pub osparams: model::Params,
     /// Configuration of exported instances.
     pub exports: BTreeMap<String, String>,
     /// What it had fence agents do.
@@ -97,6 +101,8 @@ impl Machine {
             term: 0,
             left: false,
             files: BTreeMap::new(),
+            links: BTreeMap::new(),
+            osparams: Default::default(),
             exports: BTreeMap::new(),
             fenced: Vec::new(),
             certificate: String::new(),
@@ -132,6 +138,11 @@ impl Machine {
             Call::Ping | Call::CaughtUp { .. } | Call::Delay { .. } | Call::AddressDown { .. } => {}
             Call::Facts { .. } => return Ok(Reply::Facts(Box::new(self.facts(state)))),
             Call::Verify(_) => return Ok(Reply::Problems(self.problems.clone())),
+            Call::ResolvePaths { paths } => {
+                let resolved =
+                    |path: &String| self.links.iter().fold(path.clone(), |path, (link, to)| path.replace(link, to));
+                return Ok(Reply::Paths(paths.iter().map(resolved).collect()));
+            }
             Call::Systems => return Ok(Reply::Systems(Vec::new())),
             Call::CheckInstance { spec, install, .. } => {
                 if *install && !spec.os.is_empty() && !spec.os.starts_with("busybox") {
@@ -179,6 +190,7 @@ impl Machine {
             Call::DigestDisk(disk) => return self.digests(disk),
             Call::InstallSystem { script, spec, run } => {
                 assert!(!self.runs(&spec.name), "a system is installed under a running guest");
+                self.osparams.clone_from(&spec.osparams);
                 self.attach(&spec.disks, *run, state)?;
                 if let Some(disk) = spec.disks.first() {
                     let content = self.content(disk)?;

@@ -3,6 +3,7 @@
 //! docs/testing.md says which of them run in which tier.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod access;
 mod commands;
 mod demo;
 mod faults;

@@ -193,6 +193,7 @@ impl State {
             )));
         }
         self.instances.remove(&id);
+        self.private_osparams.instances.remove(&id);
         Ok(Applied::Done)
     }
 

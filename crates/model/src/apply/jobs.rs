@@ -12,11 +12,13 @@ impl State {
         let drained = self.cluster.as_ref().is_some_and(|cluster| cluster.drained);
         // A machine that shuts down does not wait for the queue to be opened.
         let evacuates = matches!(&new.ops[..], [(input, _)] if input["OP_ID"] == "OP_INSTANCE_EVACUATE");
-        if drained && !evacuates && !is_about_queue(new.ops.iter().map(|(input, _)| input)) {
+        // Nor do the cluster's own restarts, of which an instance has one at a time.
+        let restarts = self.level >= crate::Level::FOURTH && new.user == crate::WATCHER;
+        if drained && !restarts && !evacuates && !is_about_queue(new.ops.iter().map(|(input, _)| input)) {
             return Err(Rejection::Queue("Job queue is drained, refusing job".into()));
         }
         let unfinished = self.jobs.values().filter(|job| !job.status.is_final()).count();
-        if unfinished >= MAX_QUEUED_JOBS {
+        if unfinished >= MAX_QUEUED_JOBS && !restarts {
             return Err(Rejection::Queue(format!(
                 "Job queue is full ({unfinished} unfinished jobs), wait for some to end"
             )));
@@ -279,6 +281,7 @@ impl Job {
         };
         if self.status.is_final() {
             self.end.get_or_insert(at);
+            self.redact_private_params();
         }
     }
 }

@@ -49,6 +49,7 @@ impl State {
             Command::Init { cluster, incarnation, group, node } => self.init(cluster, *incarnation, *group, node, at),
             Command::Destroy => self.destroy(),
             Command::ModifyCluster(change) => self.modify_cluster(change, at),
+            Command::SetAllowedPaths { add, remove } => self.allowed_paths.change(add, remove),
             Command::EndOldLease { change } => self.end_old_lease(*change),
             Command::TakeOffice { node, term } => self.take_office(*node, *term, at),
             Command::SetAddressOwner(owner) => self.set_address_owner(*owner),
@@ -99,6 +100,7 @@ impl State {
 
             Command::AddInstance(instance) => self.add_instance(instance, at),
             Command::ModifyInstance { instance, change } => self.modify_instance(*instance, change, at),
+            Command::SetPrivateOsParams { scope, changes } => self.set_private_os_params(scope, changes),
             Command::RemoveInstance { instance } => self.remove_instance(*instance),
             Command::Own { instance, node } => self.own(*instance, *node, at),
             Command::Disown { instance, run, want } => self.disown(*instance, *run, *want, at),

@@ -1,7 +1,8 @@
 //! Exported instances on this node: a folder each, with `config.json` beside the disks.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use jobs::agent::EXPORTS;
@@ -32,8 +33,11 @@ fn finish(root: &Path, name: &str, config: &str, keep: &[DiskId]) -> io::Result<
         return Err(io::Error::other(format!("disk {gone} of the export is gone")));
     }
     let new = folder.join(format!("{CONFIG}.new"));
-    fs::write(&new, config)?;
-    fs::File::open(&new)?.sync_all()?;
+    let mut file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+    // It may have private OS parameters, and an older version may have left the file.
+    file.set_permissions(fs::Permissions::from_mode(0o600))?;
+    file.write_all(config.as_bytes())?;
+    file.sync_all()?;
     fs::rename(&new, folder.join(CONFIG))?;
     fs::File::open(&folder)?.sync_all()?;
     for entry in fs::read_dir(&folder)? {

@@ -16,6 +16,7 @@ mod machine;
 mod migration;
 mod nics;
 mod orphans;
+mod paths;
 mod programs;
 mod remote;
 mod replicas;
@@ -169,6 +170,7 @@ impl Agent {
                     tokio::join!(self.facts(Path::new(&file_storage_dir), &volumes, soon), inventory);
                 Ok(Reply::Facts(Box::new(Facts { inventory, ..facts? })))
             }
+            Call::ResolvePaths { paths } => paths::resolve(paths).await.map(Reply::Paths),
             Call::Systems => self.systems().await.map(Reply::Systems),
             Call::CheckInstance { spec, install, force_variant } => {
                 self.check_instance(&spec, install, force_variant).await.map(|()| Reply::Done)

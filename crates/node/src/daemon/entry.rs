@@ -43,6 +43,9 @@ impl Daemon {
         let commands = vec![Command::SetLevel { level: Level::MAX, stamped: [NodeId(identity.node_id())].into() }];
         let raise = Proposal { incarnation: log.state().incarnation, office: Some(0), at, commands };
         log.propose(raise).await.map_err(|error| unfounded(&error))?;
+        let commands = vec![Command::SetAllowedPaths { add: Vec::new(), remove: vec!["/".into()] }];
+        let restrict = Proposal { incarnation: log.state().incarnation, office: Some(0), at, commands };
+        log.propose(restrict).await.map_err(|error| unfounded(&error))?;
         // Only now: with an identity the node is in the cluster for good.
         self.home.settle(&identity)?;
         self.enter(identity, (log, client)).await?;

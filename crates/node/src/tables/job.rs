@@ -31,14 +31,8 @@ pub fn cell(job: &Job, field: &str) -> Cell {
         "opexec" => ops(|op| json!(op.exec.map(timestamp))),
         "opend" => ops(|op| json!(op.end.map(timestamp))),
         "oppriority" => list(job.ops.iter().map(|_| job.priority)),
-        // Where a node is added there is the token in it with which a machine could join.
         "oplog" => ops(|op| {
-            let tells = op.input["OP_ID"] != "OP_NODE_ADD";
-            op.log
-                .iter()
-                .filter(|_| tells)
-                .map(|line| json!([line.serial, timestamp(line.at), line.kind, line.message]))
-                .collect()
+            op.log.iter().map(|line| json!([line.serial, timestamp(line.at), line.kind, line.message])).collect()
         }),
         "opresult" => ops(|op| op.result.clone()),
         _ => Cell::empty(CellState::Unknown),
@@ -65,21 +59,6 @@ mod tests {
         let last = Cell::value(json!(["TEST_DELAY(0)", "TEST_DELAY(1)"]));
         assert_eq!(rows[11], [Cell::value(12), Cell::value("queued"), last, Cell::empty(CellState::Unavailable)]);
         assert_eq!(rows[1][0], Cell::value(2));
-    }
-
-    /// Whoever may only look can ask for this column, and could join a machine.
-    #[test]
-    fn the_log_of_a_nodes_addition_is_not_in_the_table() {
-        let mut state = testing::cluster();
-        let job = state.jobs.values_mut().next().unwrap();
-        let message = "cardume join --token".into();
-        let line = model::LogEntry { serial: 1, at: Timestamp(1), kind: model::LogKind::Message, message };
-        job.ops[0].log = vec![line];
-        let query = Query { what: Resource::Job, fields: vec!["oplog".into()], names: Some(vec![job.id.to_string()]) };
-        let seen = |state: &State| format!("{:?}", table(state, &Live::default(), &query).unwrap().data);
-        assert!(seen(&state).contains("--token"));
-        state.jobs.values_mut().next().unwrap().ops[0].input["OP_ID"] = "OP_NODE_ADD".into();
-        assert!(!seen(&state).contains("--token"));
     }
 
     #[test]

@@ -23,7 +23,12 @@ pub fn cluster_info(state: &State, voters: &BTreeSet<NodeId>, os_search_path: &[
         Tree::map(settings.hvparams.iter().map(|(name, params)| (name.as_str(), values(params))))
     };
     let os_hvp = cluster.os.iter().filter(|(_, settings)| !settings.hvparams.is_empty());
-    let osparams = cluster.os.iter().filter(|(_, settings)| !settings.osparams.is_empty());
+    let mut osparams: std::collections::BTreeMap<_, _> =
+        cluster.os.iter().map(|(name, settings)| (name, settings.osparams.clone())).collect();
+    for (name, private) in state.private_osparams.systems.iter() {
+        osparams.entry(name).or_default().extend(super::redacted(private));
+    }
+    let osparams = osparams.iter().filter(|(_, params)| !params.is_empty());
     Tree::Map(vec![
         entry("Cluster name", &cluster.name),
         entry("Cluster UUID", cluster.uuid),
@@ -39,7 +44,7 @@ pub fn cluster_info(state: &State, voters: &BTreeSet<NodeId>, os_search_path: &[
             "OS-specific hypervisor parameters",
             Tree::map(os_hvp.map(|(name, settings)| (name.as_str(), of_hypervisors(settings)))),
         ),
-        under("OS parameters", Tree::map(osparams.map(|(name, settings)| (name.as_str(), values(&settings.osparams))))),
+        under("OS parameters", Tree::map(osparams.map(|(name, params)| (name.as_str(), values(params))))),
         entry("Hidden OSes", os_names(|settings| settings.hidden)),
         entry("Blacklisted OSes", os_names(|settings| settings.blacklisted)),
         under("Cluster parameters", parameters(cluster, os_search_path)),

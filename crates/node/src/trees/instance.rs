@@ -96,7 +96,11 @@ fn nodes(state: &State, instance: &Instance) -> Tree {
 }
 
 fn osparams(state: &State, instance: &Instance) -> Tree {
-    inherited(&instance.osparams, &state.osparams_of(instance))
+    let (mut own, mut filled) = (instance.osparams.clone(), state.osparams_of(instance));
+    own.extend(state.private_osparams.instances.get(&instance.id).into_iter().flat_map(super::redacted));
+    filled.extend(super::redacted(&state.private_osparams.inherited(instance)));
+    filled.extend(own.clone());
+    inherited(&own, &filled)
 }
 
 /// Ganeti shows `memory`, the older name of `maxmem`, among them.

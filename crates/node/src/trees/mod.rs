@@ -61,6 +61,12 @@ fn inherited(own: &Params, filled: &Params) -> Tree {
     }))
 }
 
+/// Private OS parameters as they are shown: by name only.
+fn redacted(private: &model::private_params::PrivateParams) -> Params {
+    let hidden = model::ParamValue::Text(model::private_params::REDACTED.into());
+    private.keys().map(|name| (name.clone(), hidden.clone())).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

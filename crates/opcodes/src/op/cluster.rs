@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use model::policy::PolicyChange;
+use model::private_params::PrivateChanges;
 use model::{DiskTemplate, ParamValue, UidPool};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -120,6 +121,11 @@ pub struct ClusterSetParams {
     #[serde(default)]
     #[arg(skip)]
     pub osparams: BTreeMap<String, BTreeMap<String, Option<ParamValue>>>,
+    /// Their private parameters likewise, which are stored encrypted and shown to nobody.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(with = "BTreeMap<String, BTreeMap<String, Option<String>>>")]
+    #[arg(skip)]
+    pub osparams_private_cluster: BTreeMap<String, PrivateChanges>,
     /// Parameters of hypervisors for the instances of operating systems, by the names of both; `null` takes one away.
     #[serde(default)]
     #[arg(skip)]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
+use model::private_params::{PrivateChanges, PrivateParams};
 use model::{DiskAccess, DiskTemplate, ParamValue, Params};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -85,6 +86,16 @@ pub struct InstanceCreate {
     #[serde(default)]
     #[arg(skip)]
     pub osparams: Params,
+    /// More of them, which are stored encrypted and shown to nobody.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(with = "BTreeMap<String, String>")]
+    #[arg(skip)]
+    pub osparams_private: PrivateParams,
+    /// More of them, for this job alone: they are erased when it ends.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(with = "BTreeMap<String, String>")]
+    #[arg(skip)]
+    pub osparams_secret: PrivateParams,
     /// Hypervisor; the cluster's default if absent.
     #[arg(skip)]
     pub hypervisor: Option<String>,
@@ -316,6 +327,11 @@ pub struct InstanceSetParams {
     #[serde(default)]
     #[arg(skip)]
     pub osparams: BTreeMap<String, Option<ParamValue>>,
+    /// Its private parameters likewise, which are stored encrypted and shown to nobody.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(with = "BTreeMap<String, Option<String>>")]
+    #[arg(skip)]
+    pub osparams_private: PrivateChanges,
     /// Changes of network interfaces.
     #[serde(default)]
     #[arg(skip)]
@@ -397,6 +413,16 @@ pub struct InstanceReinstall {
     #[serde(default)]
     #[arg(skip)]
     pub osparams: Params,
+    /// More of them, which are stored encrypted and shown to nobody.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(with = "BTreeMap<String, String>")]
+    #[arg(skip)]
+    pub osparams_private: PrivateParams,
+    /// More of them, for this job alone: they are erased when it ends.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(with = "BTreeMap<String, String>")]
+    #[arg(skip)]
+    pub osparams_secret: PrivateParams,
     /// Also a variant that the operating system does not list.
     #[serde(default)]
     #[arg(long)]

@@ -40,6 +40,7 @@ const ONLY_EMPTY: &[&str] = &[
     "ignore_remove_failures",
     "instance_communication",
     "osparams_private",
+    "osparams_private_cluster",
     "osparams_secret",
     "tags",
 ];

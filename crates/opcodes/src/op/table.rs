@@ -63,6 +63,8 @@ opcodes! {
     "OP_CLUSTER_VERIFY_GROUP" ClusterVerifyGroup(VerifyGroup), on group_name => "cluster-verify";
     /// Changes what holds for the whole cluster.
     "OP_CLUSTER_SET_PARAMS" ClusterSetParams(Box<ClusterSetParams>) => "cluster-modify";
+    /// Changes the directories in which the remote API may name files and programs (not an opcode of Ganeti).
+    [since 4] "OP_CLUSTER_SET_ALLOWED_PATHS" ClusterSetAllowedPaths(ClusterSetAllowedPaths);
     /// Makes sure that every node has the newest configuration.
     "OP_CLUSTER_REDIST_CONF" ClusterRedistConf(Nothing);
     /// Adds a node: prints what has to be typed there, and waits for it.
@@ -233,5 +235,5 @@ pub const ABSENT: &[(&str, &str)] = &[
     ),
     ("OP_TEST_DUMMY", "OP_TEST_DELAY is the one that does nothing"),
     ("OP_TEST_JQUEUE", "'gnt-debug test-jobqueue' tries the queue with OP_TEST_DELAY"),
-    ("OP_TEST_OS_PARAMS", "there are no secret parameters of operating systems"),
+    ("OP_TEST_OS_PARAMS", "it would show secret parameters; 'gnt-instance add --dry-run' has the OS check them"),
 ];

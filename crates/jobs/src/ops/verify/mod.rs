@@ -137,6 +137,9 @@ pub async fn config(ctx: &Context, op: Verify) -> Result<Value, Halt> {
             report.error("ECLUSTERHA", "node", &node.name, text).await?;
         }
     }
+    if state.level >= model::Level::FOURTH && state.allowed_paths.is_unrestricted() {
+        report.warning("ECLUSTERCFG", "cluster", &cluster.name, super::paths::UNRESTRICTED.into()).await?;
+    }
     together::votes(&mut report, &state, &cluster.name).await?;
     together::lease(&mut report, &state, &cluster.name).await?;
     report.stage("Verifying cluster certificate files").await?;

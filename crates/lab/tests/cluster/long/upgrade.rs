@@ -180,6 +180,8 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
     install(&cluster, &vigil, "witness", CURRENT);
     cluster.wait_for_jobs("node02");
     assert!(cluster.ok("node02", finish).contains("is finished"));
+    assert!(cluster.ok("node02", "gnt-cluster verify").contains("cardume allowed-path remove /"));
+    cluster.ok("node02", "cardume allowed-path remove /");
     cluster.assert_whole("node02");
 
     let logs = |node: &str, words: &str| {

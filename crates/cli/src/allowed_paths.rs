@@ -1,0 +1,76 @@
+//! `cardume allowed-path`: the directories in which users of the remote API may name files and programs.
+
+use clap::{Args, Parser, Subcommand};
+use opcodes::Opcode;
+use opcodes::op::ClusterSetAllowedPaths;
+use opcodes::wire::Request;
+use serde_json::Value;
+
+use crate::error::Error;
+use crate::follow;
+use crate::options::JobOptions;
+use crate::session::Session;
+
+const HELP: &str = "\
+Through the remote API, parameters such as kernel_path, cdrom_image_path and oob_program may only name what lies in these
+directories. While / is listed, as it is after an upgrade, there is no restriction. Root on a node may name any path.
+
+EXAMPLES
+  cardume allowed-path add /srv/iso /boot
+  cardume allowed-path remove /
+  cardume allowed-path list";
+
+#[derive(Parser)]
+#[command(after_help = HELP)]
+pub(crate) struct Tool {
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    /// Allow directories, with everything below them
+    #[command(after_help = HELP)]
+    Add(ChangeArgs),
+    /// Take directories off the list; parameters that are set stay as they are
+    #[command(after_help = HELP)]
+    Remove(ChangeArgs),
+    /// Show the directories, one a line
+    #[command(after_help = HELP)]
+    List {
+        /// Write JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct ChangeArgs {
+    /// Absolute paths, the same on all nodes
+    #[arg(value_name = "DIRECTORY", required = true)]
+    directories: Vec<String>,
+    #[command(flatten)]
+    job: JobOptions,
+}
+
+impl Command {
+    pub(crate) async fn run(self, session: &mut Session) -> Result<u8, Error> {
+        let (add, remove, job) = match self {
+            Command::Add(args) => (args.directories, Vec::new(), args.job),
+            Command::Remove(args) => (Vec::new(), args.directories, args.job),
+            Command::List { json } => return list(session, json).await.map(|()| 0),
+        };
+        follow::one(session, Opcode::ClusterSetAllowedPaths(ClusterSetAllowedPaths { add, remove }), &job).await?;
+        Ok(0)
+    }
+}
+
+async fn list(session: &mut Session, json: bool) -> Result<(), Error> {
+    let settings: Value = session.client.call(&Request::ClusterSettings).await?;
+    // A master before version 0.4.0 restricts nothing.
+    let paths = settings.get("allowed_paths").cloned().unwrap_or_else(|| ["/"].into());
+    if json {
+        return session.json(&paths);
+    }
+    paths.as_array().into_iter().flatten().filter_map(Value::as_str).try_for_each(|path| session.say(path))
+}

@@ -1,0 +1,134 @@
+//! Private OS parameters: passed to the scripts of an operating system, and shown to nobody.
+//!
+//! They are kept apart from [`Instance`] and [`OsSettings`](crate::OsSettings), which are copied into the steps of jobs and
+//! into replies.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::command::{Applied, Rejection};
+use crate::ids::InstanceId;
+use crate::instance::Instance;
+use crate::job::Job;
+use crate::secret::Secret;
+use crate::shared::SharedMap;
+use crate::state::State;
+
+/// What is shown in place of a value (Ganeti's text).
+pub const REDACTED: &str = "<redacted>";
+
+/// The parameters of opcodes that hold such values.
+const IN_OPCODES: [&str; 3] = ["osparams_private", "osparams_secret", "osparams_private_cluster"];
+
+/// Values by name.
+pub type PrivateParams = BTreeMap<String, Secret>;
+
+/// Values to set (`Some`) or to remove (`None`).
+pub type PrivateChanges = BTreeMap<String, Option<Secret>>;
+
+/// What private parameters are set for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OsScope {
+    /// One instance.
+    Instance(InstanceId),
+    /// All instances of an operating system, `os` or `os+variant`.
+    System(String),
+}
+
+/// All private parameters of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct PrivateOsParams {
+    /// Those of instances.
+    pub instances: SharedMap<InstanceId, PrivateParams>,
+    /// Those of operating systems.
+    pub systems: SharedMap<String, PrivateParams>,
+}
+
+impl PrivateOsParams {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.instances.is_empty() && self.systems.is_empty()
+    }
+
+    /// Those of one scope, after these changes.
+    pub fn of(&self, scope: &OsScope, changes: &PrivateChanges) -> PrivateParams {
+        let stored = match scope {
+            OsScope::Instance(id) => self.instances.get(id),
+            OsScope::System(name) => self.systems.get(name),
+        };
+        let mut params = stored.cloned().unwrap_or_default();
+        for (name, value) in changes {
+            match value {
+                Some(value) => params.insert(name.clone(), value.clone()),
+                None => params.remove(name),
+            };
+        }
+        params
+    }
+
+    /// Those that an instance gets from its operating system: not where it has a public one of the same name.
+    pub fn inherited(&self, instance: &Instance) -> PrivateParams {
+        let names = [instance.os.split('+').next().unwrap_or_default(), &instance.os];
+        let all = names.into_iter().filter_map(|name| self.systems.get(&name.to_owned())).flatten();
+        all.filter(|(name, _)| !instance.osparams.contains_key(*name))
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect()
+    }
+}
+
+impl State {
+    pub(crate) fn set_private_os_params(
+        &mut self,
+        scope: &OsScope,
+        changes: &PrivateChanges,
+    ) -> Result<Applied, Rejection> {
+        let next = self.private_osparams.of(scope, changes);
+        let PrivateOsParams { instances, systems } = &mut self.private_osparams;
+        match scope {
+            OsScope::Instance(id) if !self.instances.contains_key(id) => {
+                return Err(Rejection::Unknown { kind: "Instance".into(), name: id.to_string() });
+            }
+            OsScope::Instance(id) if next.is_empty() => instances.remove(id),
+            OsScope::Instance(id) => instances.insert(*id, next),
+            OsScope::System(name) if next.is_empty() => systems.remove(name),
+            OsScope::System(name) => systems.insert(name.clone(), next),
+        }
+        Ok(Applied::Done)
+    }
+}
+
+/// Whether an opcode's JSON has private parameters.
+pub fn has_private_params(input: &Value) -> bool {
+    // `OP_INSTANCE_MULTI_ALLOC` has several creations.
+    let mut parts = input["instances"].as_array().into_iter().flatten().chain([input]);
+    parts.any(|part| IN_OPCODES.iter().any(|name| part.get(name).is_some()))
+}
+
+/// The values of the private parameters in an opcode's JSON.
+pub fn private_values(input: &mut Value) -> Vec<&mut String> {
+    fn texts(value: &mut Value) -> Vec<&mut String> {
+        match value {
+            Value::String(text) => vec![text],
+            Value::Object(members) => members.values_mut().flat_map(texts).collect(),
+            _ => Vec::new(),
+        }
+    }
+    let members = input.as_object_mut().into_iter().flatten();
+    let values = members.flat_map(|(name, value)| match name.as_str() {
+        "instances" => value.as_array_mut().into_iter().flatten().flat_map(private_values).collect(),
+        name if IN_OPCODES.contains(&name) => texts(value),
+        _ => Vec::new(),
+    });
+    values.collect()
+}
+
+impl Job {
+    /// Replaces the values of private parameters in its opcodes. `apply` does that when the job ends.
+    pub fn redact_private_params(&mut self) {
+        for value in self.ops.iter_mut().flat_map(|op| private_values(&mut op.input)) {
+            *value = REDACTED.to_owned();
+        }
+    }
+}
