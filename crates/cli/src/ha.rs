@@ -254,7 +254,8 @@ fn named(option: &str) -> Result<(String, String), Error> {
     };
     let value = match value.strip_prefix('@') {
         None => value.to_owned(),
-        Some(path) => std::fs::read_to_string(path)
+        Some(path) => std::fs::File::open(path)
+            .and_then(|file| model::limits::INPUT_FILE_SIZE.read_to_string(file))
             .map(|text| text.trim_end_matches('\n').to_owned())
             .map_err(|error| Error::message(format!("The value of {name} can't be read from '{path}': {error}")))?,
     };

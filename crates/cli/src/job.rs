@@ -44,7 +44,8 @@ pub(crate) enum Command {
     /// Takes finished jobs out of the queue
     Archive(IdArgs),
     /// Takes all jobs out of the queue that ended some time ago
-    #[command(after_help = "Jobs that ended are also taken out by themselves, after some days.\n\nEXAMPLES\n  \
+    #[command(after_help = "Jobs that ended are also archived automatically, after six hours at the latest. \
+        'gnt-job info' still shows them.\n\nEXAMPLES\n  \
         gnt-job autoarchive 6h\n  gnt-job autoarchive all")]
     Autoarchive(AgeArgs),
     /// Gives jobs that have not ended another priority

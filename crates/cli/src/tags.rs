@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 
 use clap::Args;
+use model::limits::INPUT_FILE_SIZE;
 use opcodes::Opcode;
 use opcodes::op::{TagKind, Tags, TagsSearch};
 use opcodes::wire::Resource;
@@ -76,13 +77,10 @@ pub(crate) async fn change(session: &mut Session, kind: TagKind, what: Change, a
 /// A file's text; `-`: the standard input.
 pub(crate) fn read(session: &mut Session, file: &str) -> Result<String, Error> {
     let text = match (file, session.input.take()) {
-        ("-", Some(mut input)) => {
-            let mut text = String::new();
-            input.read_to_string(&mut text).map(|_| text)
-        }
+        ("-", Some(input)) => INPUT_FILE_SIZE.read_to_string(input),
         (file, input) => {
             session.input = input;
-            std::fs::read_to_string(file)
+            std::fs::File::open(file).and_then(|file| INPUT_FILE_SIZE.read_to_string(file))
         }
     };
     text.map_err(|error| Error::message(format!("'{file}' can't be read: {error}")))

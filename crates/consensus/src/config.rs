@@ -27,6 +27,8 @@ pub struct Config {
     pub propose_timeout: Duration,
     /// Entries between snapshots.
     pub snapshot_every: u64,
+    /// Bytes of entries after which a snapshot is made, however few they are. The log keeps about twice as much.
+    pub snapshot_bytes: usize,
     /// Entries kept behind a snapshot, so that a follower that was away for a moment needs none.
     pub keep_entries: u64,
     /// Whether this member is a witness, which stands for election only after three times the usual silence (protocol,
@@ -45,6 +47,7 @@ impl Default for Config {
             election_spread: Duration::from_millis(150),
             propose_timeout: Duration::from_secs(3),
             snapshot_every: 5000,
+            snapshot_bytes: 64 << 20,
             keep_entries: 1000,
             caretaker: false,
             #[cfg(feature = "testing")]
@@ -99,7 +102,7 @@ impl Config {
             heartbeat_interval: 5_000,
             election_timeout_min: 30_000,
             election_timeout_max: 30_001,
-            // The whole state in one message: a few MB.
+            // For a piece of a snapshot, and below feature level 4 for the whole.
             install_snapshot_timeout: 10_000,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             replication_lag_threshold: self.snapshot_every.saturating_mul(2),

@@ -21,6 +21,8 @@ use crate::handler;
 use crate::log::{Committed, Log, MembershipError, NodeInfo, ProposeError, ReadError, Status, TransferError, View};
 use crate::machine::Machine;
 use crate::network::Network;
+use crate::pending::Pending;
+use crate::pieces::Incoming;
 use crate::store::{LogStore, Store};
 use crate::transport::Transport;
 use crate::types::{Request, Types};
@@ -60,6 +62,8 @@ pub struct Consensus<Rt: AsyncRuntime> {
     configuration: watch::Receiver<View>,
     checkpoint: watch::Receiver<Option<View>>,
     status: watch::Receiver<Status>,
+    incoming: Incoming,
+    pending: Pending,
 }
 
 impl<Rt: AsyncRuntime> Consensus<Rt> {
@@ -91,7 +95,8 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
         drop(Rt::spawn(election::send_heartbeats::<Rt>(Arc::downgrade(&raft), Arc::clone(&timers))));
         drop(Rt::spawn(election::hold_elections::<Rt>(Arc::downgrade(&raft), network())));
         let network = Arc::new(network());
-        Ok(Arc::new(Self { raft, store, timers, network, view, configuration, checkpoint, status }))
+        let (incoming, pending) = Default::default();
+        Ok(Arc::new(Self { raft, store, timers, network, view, configuration, checkpoint, status, incoming, pending }))
     }
 
     /// Refuses a write on a leader that no majority answers, so that its outcome is known. One that was elected a moment ago,
@@ -113,6 +118,16 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
     async fn append(&self, request: Request) -> Result<Written<Rt>, WriteError<Rt>> {
         self.check_quorum().await?;
         self.raft.client_write(request).await
+    }
+
+    /// Bounds the log in bytes, which openraft bounds by count only. After each [`Config::snapshot_bytes`] it makes a snapshot,
+    /// and purges what the one before covered.
+    async fn compact(&self) {
+        if let Some(covered) = self.store.take_compaction(self.timers.config().snapshot_bytes) {
+            // These only queue a command, and fail only when consensus has stopped.
+            let _ = self.raft.trigger().purge_log(covered).await;
+            let _ = self.raft.trigger().snapshot().await;
+        }
     }
 
     async fn change(
@@ -223,6 +238,9 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
         proposal.check_level(&self.state())?;
         let request = Request::new(&proposal)
             .map_err(|error| Rejection::Invalid(format!("The change can't be written to the Raft log: {error}")))?;
+        let reservation = self.pending.reserve(request.json().len());
+        proposal.check_limits(request.json(), &self.state(), reservation.others)?;
+        self.compact().await;
         let within = self.timers.config().propose_timeout;
         match Rt::timeout(within, self.append(request)).await {
             Ok(Ok(done)) => Ok(Committed {
@@ -406,7 +424,9 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
     }
 
     async fn handle(&self, from: NodeId, request: RaftRequest) -> RaftReply {
-        let body = handler::answer(&self.raft, &self.store, from, request, &self.timers).await;
+        let (incoming, transport) = (&self.incoming, &*self.network.transport);
+        let body = handler::answer(&self.raft, &self.store, from, request, &self.timers, incoming, transport).await;
+        self.compact().await;
         RaftReply { incarnation: self.store.incarnation(), body, levels: Some(self.store.levels()) }
     }
 

@@ -10,7 +10,9 @@ use crate::consensus::RaftOf;
 use crate::election::Timers;
 use crate::format::Own;
 use crate::mutant::Mutant;
+use crate::pieces::Incoming;
 use crate::store::Store;
+use crate::transport::Transport;
 use crate::types::{Types, Vote};
 use crate::wire::{AppendReply, RaftRequest, Refusal, ReplyBody, RequestBody};
 
@@ -20,12 +22,24 @@ pub(crate) async fn answer<Rt: AsyncRuntime>(
     from: NodeId,
     request: RaftRequest,
     timers: &Timers<Rt>,
+    incoming: &Incoming,
+    transport: &dyn Transport,
 ) -> ReplyBody {
     if let Err(refusal) = admit(store, from, &request).await {
         tracing::debug!(%from, kind = request.kind(), "message refused: {refusal}");
         return ReplyBody::Refused(refusal);
     }
-    match deliver(raft, store, request.body, timers).await {
+    if matches!(&request.body, RequestBody::Append { entries, .. } if !entries.0.is_empty()) {
+        incoming.discard();
+    }
+    let body = match request.body {
+        RequestBody::SnapshotPiece(piece) => match incoming.receive(piece, store.vote(), transport).await {
+            Ok(snapshot) => snapshot,
+            Err(reply) => return reply,
+        },
+        body => body,
+    };
+    match deliver(raft, store, body, timers).await {
         Ok(reply) => reply,
         Err(stopped) => ReplyBody::Refused(Refusal::Stopped(format!("consensus has stopped: {stopped}"))),
     }
@@ -116,6 +130,7 @@ async fn deliver<Rt: AsyncRuntime>(
             hear(vote);
             Ok(ReplyBody::Snapshot { vote: Own(reply.vote) })
         }
+        RequestBody::SnapshotPiece(_) => Err("a piece of a snapshot can't be installed".into()),
         RequestBody::Transfer { leader, to, last } => {
             let request = TransferLeaderRequest::<Types<Rt>>::new(leader.0, to, last.0);
             let reply = raft.handle_transfer_leader(request).await.map_err(|error| error.to_string())?;

@@ -23,6 +23,8 @@ mod log;
 mod machine;
 mod mutant;
 mod network;
+mod pending;
+mod pieces;
 mod recover;
 mod store;
 #[cfg(feature = "testing")]

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use model::{NodeId, State};
+use model::{Level, NodeId, State};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
@@ -19,9 +19,10 @@ use crate::election::Timers;
 use crate::format::Own;
 use crate::log::{NodeInfo, Status};
 use crate::mutant::Mutant;
+use crate::pieces::Outgoing;
 use crate::store::Store;
-use crate::transport::{Transport, TransportError};
-use crate::types::{LogId, Types, Vote};
+use crate::transport::{Transport, TransportError, offload};
+use crate::types::{LogId, Types, Vote, size};
 use crate::wire::{AppendReply, RaftRequest, ReplyBody, RequestBody};
 
 /// After this long without an answer, entries or a request for a vote are sent again.
@@ -29,6 +30,11 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(400);
 /// How long news of jobs is gathered for a learner, and how many entries at the most.
 const GATHER: Duration = Duration::from_millis(100);
 const GATHERED: usize = 128;
+
+/// How much longer a message of so many bytes may take than a small one: enough for a link of 1 Mbit/s.
+fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_millis(125 * (bytes as u64 >> 14))
+}
 
 /// Makes [`Peer`]s.
 pub(crate) struct Network<Rt: AsyncRuntime> {
@@ -126,11 +132,35 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
     /// peer writes nothing twice.
     async fn call_to_write(&self, body: RequestBody) -> Result<ReplyBody, Failure<Rt>> {
         let (begun, within) = (Rt::Instant::now(), RESEND_INTERVAL.max(self.timers.config().election_spread));
+        let bytes = match &body {
+            RequestBody::Append { entries, .. } => entries.0.iter().map(size).sum(),
+            _ => 0,
+        };
+        let within = within + transfer_time(bytes);
         let waits = !self.timers.config().lacks(Mutant::VoteTimesOut);
         loop {
             match self.call(body.clone(), within).await {
                 Err(RPCError::Network(_)) if waits && begun.elapsed() < WRITE_TIMEOUT => {}
                 outcome => return outcome,
+            }
+        }
+    }
+
+    /// Sends a snapshot message, and returns the reply to it. Below feature level 4 the peer may not know pieces.
+    async fn send_snapshot(&self, vote: Vote, body: RequestBody, within: Duration) -> Result<ReplyBody, Failure<Rt>> {
+        if self.store.levels().cluster < Level::FOURTH {
+            return self.call(body, within).await;
+        }
+        let whole = offload(&*self.transport, move || Outgoing::new(&body)).await.map_err(|why| self.refused(why))?;
+        let mut offset = 0;
+        loop {
+            let piece = whole.piece(vote, offset).ok_or_else(odd_reply)?;
+            // The reply to the last piece comes when the whole is parsed and on disk.
+            let is_last = offset + piece.size() == whole.size();
+            let within = if is_last { within + transfer_time(whole.size()) / 16 } else { within };
+            match self.call(RequestBody::SnapshotPiece(piece), within).await? {
+                ReplyBody::SnapshotPiece { received } if received != offset => offset = received,
+                reply => return Ok(reply),
             }
         }
     }
@@ -238,7 +268,7 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
             let probe =
                 RequestBody::Append { vote: Own(vote), prev: Own(None), entries: Own(Vec::new()), commit: Own(None) };
             self.call(probe, option.soft_ttl()).await?;
-            self.call(body, option.soft_ttl()).await
+            self.send_snapshot(vote, body, option.soft_ttl()).await
         };
         match Rt::select2(cancel, sent).await {
             openraft_rt::Select2::First(closed) => Err(closed.into()),

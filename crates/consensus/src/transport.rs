@@ -5,6 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use model::NodeId;
 
+use crate::store::Task;
 use crate::wire::{RaftReply, RaftRequest};
 
 /// Why a message was not answered. It may have been received all the same.
@@ -38,4 +39,20 @@ pub trait Transport: Send + Sync + 'static {
         request: RaftRequest,
         within: Duration,
     ) -> Result<RaftReply, TransportError>;
+
+    /// Runs work that grows with the state, such as encoding a snapshot, where no heartbeat waits for it. By default it
+    /// runs at once, as a simulation needs.
+    fn offload(&self, work: Task) {
+        work();
+    }
+}
+
+/// [`Transport::offload`] with a result.
+pub(crate) async fn offload<T: Send + 'static>(
+    transport: &dyn Transport,
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    transport.offload(Box::new(move || drop(sender.send(work()))));
+    receiver.await.unwrap_or_else(|_| Err("the work was not finished".into()))
 }

@@ -42,6 +42,11 @@ impl Request {
         Self(Arc::new((json, proposal)))
     }
 
+    /// The proposal as it is stored and sent.
+    pub(crate) fn json(&self) -> &str {
+        self.0.0.get()
+    }
+
     /// The proposal, or why this build can't parse it.
     pub(crate) fn proposal(&self) -> Result<&Proposal, &str> {
         self.0.1.as_ref().map_err(String::as_str)
@@ -135,4 +140,12 @@ impl<Rt> Ord for Types<Rt> {
 /// Whether an entry may change the configuration or the members, and not only jobs.
 pub(crate) fn configures(entry: &Entry) -> bool {
     !matches!(&entry.payload, Payload::Normal(request) if request.proposal().is_ok_and(Proposal::is_only_about_jobs))
+}
+
+/// About how many bytes an entry has in the store and in a message.
+pub(crate) fn size(entry: &Entry) -> usize {
+    match &entry.payload {
+        Payload::Normal(request) => request.json().len(),
+        Payload::Blank | Payload::Membership(_) => 0,
+    }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::format::Own;
 use crate::level::Levels;
+use crate::pieces::Piece;
 use crate::types::{Entry, LogId, SnapshotMeta, Vote};
 
 /// A message to another member. What is in it is between the two; the caller only carries it.
@@ -25,7 +26,7 @@ impl RaftRequest {
     /// Whether it may be large (a snapshot of the whole state), so that a transport can use another connection for it
     /// and heartbeats don't wait behind it.
     pub fn is_bulk(&self) -> bool {
-        matches!(self.body, RequestBody::Snapshot { .. })
+        matches!(self.body, RequestBody::Snapshot { .. } | RequestBody::SnapshotPiece(_))
     }
 
     /// Kind of message, for logs and fault injection.
@@ -35,7 +36,7 @@ impl RaftRequest {
             RequestBody::Append { .. } => "append",
             RequestBody::Vote { .. } => "vote",
             RequestBody::PreVote { .. } => "pre-vote",
-            RequestBody::Snapshot { .. } => "snapshot",
+            RequestBody::Snapshot { .. } | RequestBody::SnapshotPiece(_) => "snapshot",
             RequestBody::Transfer { .. } => "transfer",
         }
     }
@@ -48,6 +49,7 @@ pub(crate) enum RequestBody {
     Vote { vote: Own<Vote>, last: Own<Option<LogId>>, transfer: bool },
     PreVote { vote: Own<Vote>, last: Own<Option<LogId>> },
     Snapshot { vote: Own<Vote>, meta: Own<SnapshotMeta>, state: Arc<State> },
+    SnapshotPiece(Piece),
     Transfer { leader: Own<Vote>, to: u64, last: Own<Option<LogId>> },
 }
 
@@ -72,6 +74,10 @@ pub(crate) enum ReplyBody {
     },
     Snapshot {
         vote: Own<Vote>,
+    },
+    /// The snapshot is not complete: the offset of the piece that is needed next.
+    SnapshotPiece {
+        received: usize,
     },
     /// `Err`: why it can't take over.
     Transfer(Result<(), String>),

@@ -264,6 +264,8 @@ impl Context {
         let command = Command::RecordJob { job: self.job, changes };
         match self.propose(vec![command]).await {
             Ok(_) => Ok(()),
+            // It exceeds a limit, and would again in a repetition.
+            Err(Halt::Failed(failure)) if failure.code == Some(ErrorCode::WrongInput) => Err(Halt::Failed(failure)),
             // The job has ended or is gone: whoever did that decided it; this run has nothing more to say.
             Err(Halt::Failed(failure)) => {
                 tracing::warn!(job = %self.job, %failure, "the record of a job was refused");

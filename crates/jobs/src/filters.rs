@@ -1,8 +1,8 @@
 //! Rules for the job queue (`gnt-filter`): which jobs wait, and which are refused. No I/O.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use model::{FilterAction, Job, JobFilter, JobId, State};
+use model::{FilterAction, Job, JobFilter, JobId, State, Uuid};
 use opcodes::filter::Filter;
 use opcodes::reason::Reason;
 use serde_json::{Value, json};
@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 /// # Errors
 /// What is wrong.
 pub fn check(predicates: &[Value]) -> Result<(), String> {
+    Filter::check_size(predicates).map_err(|why| format!("The filter can't be used: {why}"))?;
     predicates.iter().try_for_each(|predicate| read(predicate, JobId(0)).map(drop))
 }
 
@@ -58,27 +59,36 @@ pub enum Verdict {
 }
 
 /// The rules of a cluster, read.
-pub struct Rules<'a>(Vec<(String, &'a JobFilter, Vec<Predicate>)>);
+#[derive(Default)]
+pub struct Rules {
+    source: BTreeMap<Uuid, JobFilter>,
+    /// In the order in which they are asked.
+    read: Vec<(Uuid, FilterAction, Vec<Predicate>)>,
+}
 
-impl<'a> Rules<'a> {
-    /// From the state. A rule that this version does not understand counts for nothing.
-    pub fn new(state: &'a State) -> Self {
+impl Rules {
+    /// Reads the state's rules if they have changed: that compiles their patterns. A rule that this version does not understand
+    /// counts for nothing.
+    pub fn update(&mut self, state: &State) {
+        if self.source == state.filters {
+            return;
+        }
         let mut rules: Vec<_> = state.filters.iter().collect();
         rules.sort_by_key(|(id, rule)| (rule.priority, rule.watermark, **id));
         let rules = rules.into_iter().filter_map(|(id, rule)| {
             let predicates = rule.predicates.iter().map(|predicate| read(predicate, rule.watermark));
-            Some((id.to_string(), rule, predicates.collect::<Result<_, _>>().ok()?))
+            Some((*id, rule.action, predicates.collect::<Result<_, _>>().ok()?))
         });
-        Self(rules.collect())
+        *self = Self { source: state.filters.clone(), read: rules.collect() };
     }
 
     /// What is to be done with a job, while those in `running` run.
     pub fn judge(&self, state: &State, job: &Job, running: &BTreeSet<JobId>) -> Verdict {
-        for (id, rule, predicates) in &self.0 {
+        for (id, action, predicates) in &self.read {
             if !applies(predicates, job) {
                 continue;
             }
-            match rule.action {
+            match *action {
                 FilterAction::Accept => break,
                 FilterAction::Pause => return Verdict::Wait,
                 FilterAction::Reject => return Verdict::Refuse(format!("Rejected by job filter {id}")),
@@ -108,10 +118,10 @@ fn reasons(job: &Job) -> impl Iterator<Item = Reason> {
 fn applies(predicates: &[Predicate], job: &Job) -> bool {
     predicates.iter().all(|predicate| match predicate {
         Predicate::Job(filter) => filter.holds(&|field| (field == "id").then(|| json!(job.id))),
-        Predicate::Opcode(filter) => job.ops.iter().any(|op| filter.holds(&|field| op.input.get(field).cloned())),
+        Predicate::Opcode(filter) => job.ops.iter().any(|op| filter.holds(&|field| op.input.get(field))),
         Predicate::Reason(filter) => reasons(job).any(|Reason(source, reason, timestamp)| {
             let entry = json!({"source": source, "reason": reason, "timestamp": timestamp});
-            filter.holds(&|field| entry.get(field).cloned())
+            filter.holds(&|field| entry.get(field))
         }),
     })
 }

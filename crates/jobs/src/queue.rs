@@ -20,7 +20,7 @@ pub enum Decision {
 ///
 /// A job that an earlier master ran is started too, before all others: it may have left half-done work, and gets its locks
 /// back before anybody else can ask for them. Its record tells how far it had come.
-pub fn decide(state: &State, running: &BTreeSet<JobId>) -> Vec<Decision> {
+pub fn decide(state: &State, rules: &Rules, running: &BTreeSet<JobId>) -> Vec<Decision> {
     let limit = state.cluster.as_ref().map_or(0, |cluster| cluster.max_running_jobs as usize);
     // The cluster's own restarts have as many places again, so that they don't wait for long jobs of users.
     let is_restart = |job: &Job| job.user == model::WATCHER;
@@ -29,7 +29,6 @@ pub fn decide(state: &State, running: &BTreeSet<JobId>) -> Vec<Decision> {
     let mut candidates: Vec<&Job> =
         state.jobs.values().filter(|job| !job.status.is_final() && !running.contains(&job.id)).collect();
     candidates.sort_by_key(|job| (job.status != JobStatus::Running, job.priority, job.id));
-    let rules = Rules::new(state);
     let mut running = running.clone();
     let mut decisions = Vec::new();
     for job in candidates {

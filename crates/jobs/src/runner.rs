@@ -13,6 +13,7 @@ use opcodes::{Failure, Opcode};
 use tokio::sync::oneshot;
 
 use crate::context::{Context, Halt};
+use crate::filters::Rules;
 use crate::locks::{LockRow, LockTable, Wants};
 use crate::ops;
 use crate::queue::{self, Decision};
@@ -85,10 +86,12 @@ impl Runner {
         // Not tasks of a runtime: the simulator runs this, too.
         let mut tasks = FuturesUnordered::new();
         let mut running = BTreeSet::new();
+        let mut rules = Rules::default();
         loop {
             let state = self.world.state();
             self.reorder(&state);
-            for decision in queue::decide(&state, &running) {
+            rules.update(&state);
+            for decision in queue::decide(&state, &rules, &running) {
                 let (id, refusal) = match decision {
                     Decision::Start(id) => (id, None),
                     Decision::Refuse(id, why) => (id, Some(Failure::failed(why))),
@@ -199,7 +202,9 @@ impl Runner {
         if !self.wait_for_locks(&context, turn).await? {
             return Ok(());
         }
-        context.record(vec![JobChange::Running { op }]).await?;
+        if let Err(halt) = context.record(vec![JobChange::Running { op }]).await {
+            return record_refusal(&context, halt).await;
+        }
         let threshold = Threshold::new(&context, &opcode, self.is_dry(turn));
         let outcome = ops::execute(&context.in_world(threshold.clone()), opcode).await;
         let end = match threshold.leave(outcome).await {
@@ -207,7 +212,10 @@ impl Runner {
             Err(Halt::Failed(failure)) => JobEnd::Error(failure.to_result()),
             Err(Halt::Interrupted) => return Err(Halt::Interrupted),
         };
-        context.record(vec![JobChange::Ended { op, end }]).await
+        match context.record(vec![JobChange::Ended { op, end }]).await {
+            Ok(()) => Ok(()),
+            Err(halt) => record_refusal(&context, halt).await,
+        }
     }
 
     /// Whether an opcode is only to be tried.
@@ -235,4 +243,11 @@ impl Runner {
         }
         Ok(true)
     }
+}
+
+/// Ends an opcode whose record exceeds a limit, with that refusal as its result.
+async fn record_refusal(context: &Context, halt: Halt) -> Result<(), Halt> {
+    let Halt::Failed(failure) = halt else { return Err(halt) };
+    let end = JobEnd::Error(Failure::failed(format!("The opcode can't be recorded: {}", failure.text)).to_result());
+    context.record(vec![JobChange::Ended { op: context.op(), end }]).await
 }

@@ -8,6 +8,7 @@
 //!
 //! The rules about incarnations, lives, owners and offices are those of the protocol (sections 2, 3 and 7 to 9).
 
+mod admission;
 mod allowed_paths;
 mod apply;
 mod cluster;

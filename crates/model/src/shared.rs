@@ -4,14 +4,35 @@
 //! entries of the log, with thousands of jobs and instances of which an entry changes one.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A page with more values is split.
 const PAGE: usize = 64;
 
-type Page<K, V> = Arc<BTreeMap<K, Arc<V>>>;
+type Page<K, V> = Arc<BTreeMap<K, Arc<Slot<V>>>>;
+
+/// A value, and the size of its JSON once somebody has asked for it.
+#[derive(Clone)]
+struct Slot<V> {
+    value: V,
+    size: OnceLock<usize>,
+}
+
+impl<V: Clone> Slot<V> {
+    fn make_mut(this: &mut Arc<Self>) -> &mut V {
+        let slot = Arc::make_mut(this);
+        slot.size.take();
+        &mut slot.value
+    }
+}
+
+impl<V: std::fmt::Debug> std::fmt::Debug for Slot<V> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.value.fmt(f)
+    }
+}
 
 /// As a [`BTreeMap`], also when it is written. A copy costs nothing; the first change to it a pointer for each page, and one
 /// for each value of the page that it changes.
@@ -36,11 +57,11 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     }
 
     pub fn get(&self, key: &K) -> Option<&V> {
-        self.pages.get(self.page_of(key))?.get(key).map(Arc::as_ref)
+        self.pages.get(self.page_of(key))?.get(key).map(|slot| &slot.value)
     }
 
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + Clone {
-        self.pages.iter().flat_map(|page| page.iter()).map(|(key, value)| (key, value.as_ref()))
+        self.pages.iter().flat_map(|page| page.iter()).map(|(key, slot)| (key, &slot.value))
     }
 
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
@@ -53,12 +74,12 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
 
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let at = self.page_of(key);
-        Arc::make_mut(Arc::make_mut(&mut self.pages).get_mut(at)?).get_mut(key).map(Arc::make_mut)
+        Arc::make_mut(Arc::make_mut(&mut self.pages).get_mut(at)?).get_mut(key).map(Slot::make_mut)
     }
 
     /// Copies each value that it comes past.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
-        Arc::make_mut(&mut self.pages).iter_mut().flat_map(|page| Arc::make_mut(page).values_mut()).map(Arc::make_mut)
+        Arc::make_mut(&mut self.pages).iter_mut().flat_map(|page| Arc::make_mut(page).values_mut()).map(Slot::make_mut)
     }
 
     pub fn insert(&mut self, key: K, value: V) {
@@ -68,7 +89,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
             pages.push(Page::default());
         }
         let page = Arc::make_mut(&mut pages[at]);
-        page.insert(key, Arc::new(value));
+        page.insert(key, Arc::new(Slot { value, size: OnceLock::new() }));
         if page.len() > PAGE
             && let Some(middle) = page.keys().nth(PAGE / 2).cloned()
         {
@@ -93,6 +114,19 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     }
 }
 
+impl<K, V: Serialize> SharedMap<K, V> {
+    /// Each value with the size of its JSON. A value is measured once after each change.
+    pub fn sizes(&self) -> impl Iterator<Item = (&V, usize)> {
+        let slots = self.pages.iter().flat_map(|page| page.values());
+        slots.map(|slot| (&slot.value, *slot.size.get_or_init(|| crate::limits::json_size(&slot.value))))
+    }
+
+    /// The sum of [`Self::sizes`].
+    pub fn size(&self) -> usize {
+        self.sizes().map(|(_, size)| size).sum()
+    }
+}
+
 impl<K, V> Default for SharedMap<K, V> {
     fn default() -> Self {
         Self { pages: Arc::default() }
@@ -110,7 +144,7 @@ impl<K: Ord + Clone, V: Clone> std::ops::Index<&K> for SharedMap<K, V> {
     type Output = V;
 
     fn index(&self, key: &K) -> &V {
-        &self.pages[self.page_of(key)][key]
+        &self.pages[self.page_of(key)][key].value
     }
 }
 
@@ -136,9 +170,11 @@ mod tests {
     fn a_copy_shares_only_what_was_not_changed() {
         let before: SharedMap<u8, String> = serde_json::from_str(r#"{"1":"a","2":"b"}"#).unwrap();
         let mut after = before.clone();
+        assert_eq!(after.size(), 6);
         after.get_mut(&2).unwrap().push('c');
         assert!(std::ptr::eq(&before[&1], &after[&1]));
         assert_eq!(before[&2], "b");
+        assert_eq!((before.size(), after.size()), (6, 7));
         assert_eq!(serde_json::to_string(&after).unwrap(), r#"{"1":"a","2":"bc"}"#);
     }
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-/// Longest tag, in characters (Ganeti's limit).
-const MAX_LENGTH: usize = 128;
+use crate::limits::{TAG_LENGTH, TAGS};
+
 /// Most tags of one object (Ganeti's limit).
 pub const MAX_TAGS: usize = 4096;
 
@@ -15,9 +15,7 @@ pub fn check(tag: &str) -> Result<(), String> {
     if tag.is_empty() {
         return Err("Tags cannot be empty".into());
     }
-    if tag.chars().count() > MAX_LENGTH {
-        return Err(format!("Tag '{tag}' is too long, {MAX_LENGTH} characters are allowed"));
-    }
+    TAG_LENGTH.check(tag.chars().count()).map_err(|limit| format!("Tag '{tag:.128}' is too long: it {limit}"))?;
     let allowed = |char: char| char.is_alphanumeric() || "_.+*/:@-".contains(char);
     match tag.chars().find(|char| !allowed(*char)) {
         Some(char) => Err(format!(
@@ -42,8 +40,8 @@ pub(crate) fn change(
     let mut next = tags.clone();
     next.extend(add.iter().cloned());
     next.retain(|tag| !remove.contains(tag));
-    if next.len() > MAX_TAGS && next.len() > tags.len() {
-        return Err(format!("An object can have {MAX_TAGS} tags at the most, it would have {}", next.len()));
+    if next.len() > tags.len() {
+        TAGS.check(next.len()).map_err(|limit| format!("The object would have {} tags, which {limit}", next.len()))?;
     }
     *tags = next;
     Ok(())

@@ -192,7 +192,7 @@ const NODE: &[FieldDef] = &[
 ];
 
 const JOB: &[FieldDef] = &[
-    def("archived", "Archived", Bool, "Whether it was taken out of the queue; such jobs are not kept"),
+    def("archived", "Archived", Bool, "Whether it was taken out of the queue; such jobs are not listed"),
     def("end_ts", "End", Timestamp, "When it ended"),
     def("id", "ID", Number, "Its number"),
     def("opend", "OpCode_end", Other, "When each opcode ended"),

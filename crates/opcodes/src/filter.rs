@@ -3,18 +3,15 @@
 
 mod text;
 
+use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
+use model::limits::{Exceeded, FILTER_PATTERNS, FILTER_TERMS, PATTERN_LENGTH, PATTERN_MEMORY};
 use regex::{Regex, RegexBuilder};
 use serde_json::Value;
 
 pub use text::parse;
-
-/// Regular expressions of a filter.
-const MOST_PATTERNS: usize = 20;
-/// Bytes that a regular expression may need, compiled.
-const PATTERN_LIMIT: usize = 256 << 10;
 
 /// How a field is compared with a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,16 +53,24 @@ impl Filter {
     /// Reads a condition as it is sent.
     ///
     /// # Errors
-    /// What is wrong with it. More than [`MOST_PATTERNS`] are refused, too: they take memory each.
+    /// What is wrong with it, or the limit that it exceeds.
     pub fn from_wire(value: &Value) -> Result<Self, String> {
-        fn patterns(value: &Value) -> usize {
-            let parts = value.as_array().map_or(&[][..], Vec::as_slice);
-            usize::from(parts.first().is_some_and(|first| first == "=~")) + parts.iter().map(patterns).sum::<usize>()
-        }
-        if patterns(value) > MOST_PATTERNS {
-            return Err(format!("it has more than {MOST_PATTERNS} patterns ('=~')"));
-        }
+        Self::check_size(std::slice::from_ref(value))?;
         Self::read(value)
+    }
+
+    /// Checks the number of terms and patterns in conditions that are used together.
+    ///
+    /// # Errors
+    /// The limit that they exceed.
+    pub fn check_size(conditions: &[Value]) -> Result<(), String> {
+        fn count(values: &[Value], counts: fn(&[Value]) -> bool) -> usize {
+            let terms = values.iter().filter_map(Value::as_array);
+            terms.map(|parts| usize::from(counts(parts)) + count(parts, counts)).sum()
+        }
+        let patterns = count(conditions, |parts| parts.first().is_some_and(|first| first == "=~"));
+        let within = FILTER_TERMS.check(count(conditions, |_| true)).and(FILTER_PATTERNS.check(patterns));
+        within.map_err(|limit| format!("it {limit}"))
     }
 
     fn read(value: &Value) -> Result<Self, String> {
@@ -109,35 +114,38 @@ impl Filter {
     }
 
     /// Whether it holds for an object, of which `field` gives the fields. What has no value fulfils nothing.
-    pub fn holds(&self, field: &dyn Fn(&str) -> Option<Value>) -> bool {
+    pub fn holds<V: Borrow<Value>>(&self, field: &impl Fn(&str) -> Option<V>) -> bool {
         match self {
             Filter::All(parts) => parts.iter().all(|part| part.holds(field)),
             Filter::Any(parts) => parts.iter().any(|part| part.holds(field)),
             Filter::Not(part) => !part.holds(field),
-            Filter::Is(name) => field(name).is_some_and(|value| match value {
+            Filter::Is(name) => field(name).is_some_and(|value| match value.borrow() {
                 Value::Null => false,
-                Value::Bool(value) => value,
+                Value::Bool(value) => *value,
                 Value::Number(number) => number.as_f64() != Some(0.0),
                 Value::String(text) => !text.is_empty(),
                 Value::Array(list) => !list.is_empty(),
                 Value::Object(entries) => !entries.is_empty(),
             }),
-            Filter::Compared(how, name, wanted) => field(name).is_some_and(|value| compare(*how, &value, wanted)),
+            Filter::Compared(how, name, wanted) => {
+                field(name).is_some_and(|value| compare(*how, value.borrow(), wanted))
+            }
             Filter::Matches(name, expression) => {
-                field(name).is_some_and(|value| value.as_str().is_some_and(|text| expression.is_match(text)))
+                field(name).is_some_and(|value| value.borrow().as_str().is_some_and(|text| expression.is_match(text)))
             }
             Filter::Has(name, wanted) => {
-                field(name).is_some_and(|value| value.as_array().is_some_and(|list| list.contains(wanted)))
+                field(name).is_some_and(|value| value.borrow().as_array().is_some_and(|list| list.contains(wanted)))
             }
         }
     }
 }
 
 fn expression(pattern: &str) -> Result<Regex, String> {
-    RegexBuilder::new(pattern)
-        .size_limit(PATTERN_LIMIT)
-        .build()
-        .map_err(|error| format!("'{pattern}' is no regular expression: {error}"))
+    PATTERN_LENGTH.check(pattern.len()).map_err(|limit| format!("a pattern {limit}"))?;
+    RegexBuilder::new(pattern).size_limit(PATTERN_MEMORY.value).build().map_err(|error| match error {
+        regex::Error::CompiledTooBig(_) => format!("'{pattern}' {}", Exceeded(PATTERN_MEMORY)),
+        error => format!("'{pattern}' is no regular expression: {error}"),
+    })
 }
 
 fn compare(how: Comparison, value: &Value, wanted: &Value) -> bool {
@@ -200,14 +208,24 @@ mod tests {
         {
             assert!(Filter::from_wire(&bad).is_err(), "{bad}");
         }
-        assert!(Filter::from_wire(&json!(["=~", "a", "(a{1000}){1000}"])).is_err());
-        let patterns = |number| {
+    }
+
+    #[test]
+    fn a_condition_above_a_limit_is_refused_with_its_name() {
+        let any = |number: usize, term: Value| {
             let mut filter = vec![json!("|")];
-            filter.resize(number + 1, json!(["=~", "a", "b"]));
+            filter.resize(number + 1, term);
             Filter::from_wire(&Value::Array(filter))
         };
-        assert!(patterns(MOST_PATTERNS).is_ok());
-        assert!(patterns(MOST_PATTERNS + 1).is_err());
+        assert!(any(20, json!(["=~", "a", "b"])).is_ok() && any(9999, json!(["?", "a"])).is_ok());
+        for (number, term, limit) in [
+            (21, json!(["=~", "a", "b"]), "'filter-patterns'"),
+            (10_000, json!(["?", "a"]), "'filter-terms'"),
+            (1, json!(["=~", "a", "(a{1000}){1000}"]), "'pattern-memory'"),
+            (1, json!(["=~", "a", "a".repeat(20_000)]), "'pattern-length'"),
+        ] {
+            assert!(any(number, term).unwrap_err().contains(limit), "{limit}");
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub mod failure;
 pub mod fields;
 pub mod filter;
 pub mod format;
+mod limits;
 pub mod op;
 pub mod reason;
 mod submission;
@@ -16,4 +17,5 @@ pub mod users;
 pub mod wire;
 
 pub use failure::{ErrorCode, Failure, FailureKind};
+pub use limits::check_fields;
 pub use op::Opcode;

@@ -1,6 +1,7 @@
 //! The reason trail: who wanted an opcode, and why. Jobs that a job submits inherit it.
 
 use model::Timestamp;
+use model::limits::{JOB_REASONS, REASON_LENGTH};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -8,9 +9,6 @@ use crate::{ErrorCode, Failure};
 
 /// The parameter of every opcode that has its trail.
 pub const TRAIL: &str = "reason";
-
-/// Entries that a client may give, and bytes of each: all nodes keep them.
-const MOST: (usize, usize) = (16, 1024);
 
 /// Who says so (`gnt:user`), what, and when in nanoseconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,18 +25,15 @@ impl Reason {
     /// # Errors
     /// It is too long, or speaks in the name of a job.
     pub fn check(trail: &[Self]) -> Result<(), Failure> {
-        let (entries, bytes) = MOST;
-        if trail.len() <= entries
-            && trail
-                .iter()
-                .all(|Self(source, text, _)| source.len() + text.len() <= bytes && !source.starts_with("gnt:opcode"))
-        {
-            return Ok(());
+        let refused = |text| Failure::refused(ErrorCode::WrongInput, text);
+        JOB_REASONS.check(trail.len()).map_err(|limit| refused(format!("The reason trail {limit}")))?;
+        for Self(source, text, _) in trail {
+            REASON_LENGTH.check(source.len() + text.len()).map_err(|limit| refused(format!("A reason {limit}")))?;
+            if source.starts_with("gnt:opcode") {
+                return Err(refused("Only jobs are the source 'gnt:opcode' of a reason".into()));
+            }
         }
-        let text = format!(
-            "A job has {entries} reasons of {bytes} bytes at the most, and only jobs are the source 'gnt:opcode'"
-        );
-        Err(Failure::refused(ErrorCode::WrongInput, text))
+        Ok(())
     }
 
     /// With that time, unless it has one.

@@ -18,6 +18,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue, UPGRADE};
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use model::limits::{Exceeded, PEER_MESSAGE_SIZE};
 use rustls::{AlertDescription, CertificateError, ClientConfig, OtherError};
 use rustls_pki_types::ServerName;
 use serde::Serialize;
@@ -362,7 +363,7 @@ impl Call<'_> {
             source,
         };
         if self.body.len() > MAX_BODY {
-            return Err(unusable(format!("its body is longer than {} MiB", MAX_BODY >> 20).into()));
+            return Err(unusable(format!("its body {}", Exceeded(PEER_MESSAGE_SIZE)).into()));
         }
         let mut request = Request::post(self.path)
             .header(HOST, self.target.addr.to_string())

@@ -9,6 +9,7 @@
 //! | [`envelope`] | incarnation, term and job around every order to a node, and the gate that refuses the ones of a deposed master |
 //! | [`mod@join`] | how a machine that has no certificate yet gets one, by a one-time token (port 5080) |
 //! | [`serve`] | an HTTP service behind TLS for any client, as port 5080 is |
+//! | [`pool`] | threads for requests and large messages, apart from those that carry heartbeats |
 //! | [`mod@aside`] | large answers are made where no heartbeat waits for them |
 //!
 //! An answer that does not come is not a refusal. [`CallError`] therefore always tells a request that was never sent from
@@ -23,6 +24,7 @@ pub mod fault;
 pub mod identity;
 pub mod join;
 mod listen;
+pub mod pool;
 mod quota;
 mod routes;
 pub mod serve;
@@ -44,4 +46,4 @@ pub use server::{Admit, Server, Service, Upgrade};
 pub use stream::ByteStream;
 
 /// The longest body of a request or an answer, in bytes. Whoever sends more is cut off.
-pub const MAX_BODY: usize = 64 << 20;
+pub const MAX_BODY: usize = model::limits::PEER_MESSAGE_SIZE.value;

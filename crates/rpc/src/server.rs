@@ -15,6 +15,7 @@ use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use model::limits::{Exceeded, PEER_MESSAGE_SIZE};
 use model::limits::{NODE_CONNECTIONS, NODE_CONNECTIONS_PER_ADDRESS};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -26,6 +27,7 @@ use crate::MAX_BODY;
 use crate::fault::{Fault, FaultKind};
 use crate::identity::{Identity, PeerIdentity};
 use crate::listen::{ListenError, accept_loop, listen};
+use crate::pool;
 use crate::quota::Quota;
 use crate::stream::{ByteStream, PROTOCOL};
 use crate::tls::{TlsError, server_config};
@@ -212,7 +214,7 @@ async fn answer(shared: Arc<Shared>, peer: PeerIdentity, request: Request<Incomi
         return refusal(&Fault::new(FaultKind::BadRequest, "calls are made with POST"));
     }
     let too_large = || {
-        let message = format!("the body is longer than {} MiB", MAX_BODY >> 20);
+        let message = format!("the body {}", Exceeded(PEER_MESSAGE_SIZE));
         closing(refusal(&Fault::new(FaultKind::TooLarge, message)))
     };
     if request.body().size_hint().lower() > MAX_BODY as u64 {
@@ -238,7 +240,9 @@ async fn answer(shared: Arc<Shared>, peer: PeerIdentity, request: Request<Incomi
 
 async fn call(shared: Arc<Shared>, peer: PeerIdentity, path: String, body: Bytes) -> Response<Full<Bytes>> {
     // A task of its own, so that it goes on when the connection, and with it this future, is gone.
-    let task = tokio::spawn(async move { shared.service.call(peer, &path, body).await });
+    let is_large = body.len() >= pool::LARGE;
+    let work = async move { shared.service.call(peer, &path, body).await };
+    let task = if is_large { pool::MESSAGES.spawn(work) } else { tokio::spawn(work) };
     match task.await {
         Ok(Ok(answer)) => response(StatusCode::OK, answer),
         Ok(Err(fault)) => refusal(&fault),

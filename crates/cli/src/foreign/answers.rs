@@ -67,7 +67,7 @@ pub(crate) const ANSWERS: &[Answer] = &[
     refused("hypervisor-state disk-state", "nodes are asked what they have; it can't be overridden"),
     refused("reserved-lvs", "volumes without the tag 'cardume' are always left alone"),
     refused("max-tracked-jobs", "the master knows of every job's progress"),
-    refused("archived", "jobs that are archived are not kept"),
+    refused("archived", "archived jobs are not listed; 'gnt-job info' shows them"),
     refused("enabled-data-collectors data-collector-interval", "there is no monitoring daemon"),
     refused("use-external-mip-script", "the daemon itself takes the cluster's address, so that it can drop it in time"),
     refused("master-netdev master-netmask", "only 'gnt-cluster init' chooses where the cluster's address is"),

@@ -10,7 +10,8 @@ use openraft::{AsyncRuntime, OptionalSend};
 
 use super::{Op, Store};
 use crate::election::Timers;
-use crate::types::{Entry, LogId, Types, Vote, configures};
+use crate::pieces::PIECE_SIZE;
+use crate::types::{Entry, LogId, Types, Vote, configures, size};
 
 /// [`Store`] on a runtime.
 pub(crate) struct LogStore<Rt: AsyncRuntime> {
@@ -30,6 +31,10 @@ impl<Rt: AsyncRuntime> RaftLogReader<Types<Rt>> for LogStore<Rt> {
         range: RB,
     ) -> io::Result<Vec<Entry>> {
         self.store.entries(range)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        self.store.entries(start..self.store.batch_end(start, end, PIECE_SIZE)?)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -89,6 +94,7 @@ impl<Rt: AsyncRuntime> RaftLogStorage<Types<Rt>> for LogStore<Rt> {
             let mut memory = self.store.memory();
             for entry in &entries {
                 memory.last = Some(entry.log_id);
+                memory.appended += size(entry);
                 memory.pending.insert(entry.log_id.index, entry.clone());
             }
         }

@@ -31,7 +31,7 @@ use self::queue::Queue;
 pub use self::queue::Task;
 use crate::checkpoint::StateFault;
 use crate::format::{self, Own};
-use crate::types::{Entry, LogId, StoredMembership, Vote};
+use crate::types::{Entry, LogId, StoredMembership, Vote, size};
 
 /// Name of the file in the state directory.
 pub const FILE_NAME: &str = "raft.redb";
@@ -85,6 +85,9 @@ struct Memory {
     recent: BTreeMap<u64, Entry>,
     /// Whether `committed` is still to be written.
     committed_is_new: bool,
+    /// Bytes appended since [`Store::take_compaction`] last asked for one, and the last index at that time.
+    appended: usize,
+    compacted: u64,
 }
 
 struct Shared {
@@ -335,6 +338,43 @@ impl Store {
         }
         found.extend(pending);
         Ok(found.into_values().collect())
+    }
+
+    /// Where a batch of entries ends that begins at `start` and has at most `bytes`, but at least one entry.
+    pub(crate) fn batch_end(&self, start: u64, end: u64, bytes: usize) -> io::Result<u64> {
+        let mut total = 0;
+        let mut table = None;
+        for index in start..end {
+            let known = {
+                let memory = self.memory();
+                memory.pending.get(&index).or(memory.recent.get(&index)).map(size)
+            };
+            total += match (known, &mut table) {
+                (Some(known), _) => known,
+                (None, table) => {
+                    let table = match table {
+                        Some(table) => table,
+                        None => table.insert(self.begin_read()?.open_table(LOG).map_err(queue::io)?),
+                    };
+                    table.get(index).map_err(queue::io)?.map_or(0, |stored| stored.value().len())
+                }
+            };
+            if total > bytes {
+                return Ok(index.max(start + 1));
+            }
+        }
+        Ok(end)
+    }
+
+    /// Once after each `bytes` that were appended: the index that was the last one the time before.
+    pub(crate) fn take_compaction(&self, bytes: usize) -> Option<u64> {
+        let mut memory = self.memory();
+        if memory.appended < bytes {
+            return None;
+        }
+        memory.appended = 0;
+        let last = memory.last.map_or(0, |id| id.index);
+        Some(std::mem::replace(&mut memory.compacted, last))
     }
 
     /// Follows the index of the newest entry that was appended since the start and is not only about jobs.

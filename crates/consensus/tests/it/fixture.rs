@@ -29,6 +29,8 @@ pub struct Net {
     cut: Mutex<BTreeSet<NodeId>>,
     /// Edits the JSON of each message, with the number of its sender: stands in for builds of other versions.
     pub edit: Mutex<Option<Edit>>,
+    /// Larger requests are lost.
+    pub largest: Mutex<Option<usize>>,
 }
 
 impl Net {
@@ -72,6 +74,9 @@ impl Transport for Line {
         };
         if cut(&self.net) {
             return Err(TransportError::Unreachable(format!("{address} is cut off")));
+        }
+        if self.net.largest.lock().unwrap().is_some_and(|largest| model::limits::json_size(&request) > largest) {
+            return Err(TransportError::Unreachable("the request is too large".into()));
         }
         let member = self.net.members.lock().unwrap().get(&to).cloned();
         let member = member.ok_or_else(|| TransportError::Unreachable(format!("{address} is off")))?;

@@ -7,6 +7,7 @@ mod cluster;
 mod common;
 mod fixture;
 mod frozen;
+mod limits;
 mod recovery;
 mod rules;
 mod upgrade;

@@ -20,7 +20,7 @@ impl State {
         let unfinished = self.jobs.values().filter(|job| !job.status.is_final()).count();
         if unfinished >= MAX_QUEUED_JOBS && !restarts {
             return Err(Rejection::Queue(format!(
-                "Job queue is full ({unfinished} unfinished jobs), wait for some to end"
+                "Job queue is full ({unfinished} unfinished jobs, limit 'queued-jobs'), wait for some to end"
             )));
         }
         if new.ops.is_empty() {

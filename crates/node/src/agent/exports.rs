@@ -55,7 +55,8 @@ fn finish(root: &Path, name: &str, config: &str, keep: &[DiskId]) -> io::Result<
 }
 
 fn read(root: &Path, name: &str) -> io::Result<Option<String>> {
-    match fs::read_to_string(folder(root, name)?.join(CONFIG)) {
+    let file = fs::File::open(folder(root, name)?.join(CONFIG));
+    match file.and_then(|file| model::limits::INPUT_FILE_SIZE.read_to_string(file)) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),

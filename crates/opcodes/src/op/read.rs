@@ -1,5 +1,6 @@
 //! Opcodes from JSON that a user wrote: every parameter has to be known, and nothing is ignored that would change something.
 
+use model::limits::OPCODE_PARAMETERS;
 use serde_json::{Map, Value};
 
 use super::{ABSENT, Definition, Opcode};
@@ -69,6 +70,7 @@ impl Opcode {
             });
         }
         parameters.retain(|_, value| !value.is_null());
+        OPCODE_PARAMETERS.check(parameters.len()).map_err(|limit| format!("{id} {limit}"))?;
         if parameters.contains_key("OP_ID") {
             return Err(format!("This is {id}, so 'OP_ID' can't be among its parameters"));
         }
@@ -137,19 +139,26 @@ fn surplus(given: &Value, understood: &Value) -> Option<String> {
     }
 }
 
-/// Says which parameter is wrong. serde does not, so each is left out in turn: without the wrong one, the error is another.
+/// Says which parameter is wrong, which serde does not. Each is read alone, so the time is linear in their size: the wrong one
+/// gives the same error then.
 fn blame(opcode: &str, parameters: &Parameters, error: &str) -> String {
-    let is_at_fault = |name: &&String| {
-        let mut others = parameters.clone();
-        others.remove(*name);
-        read(opcode, &others).err().as_deref() != Some(error)
+    let missing = error.strip_prefix("missing field ").and_then(|_| quoted(error).next());
+    let is_needed = |name: &&str| {
+        // Not a field that is missing inside a parameter: then a value for it would leave the error as it is.
+        let mut filled = parameters.clone();
+        filled.insert((*name).to_owned(), Value::Null).is_none()
+            && read(opcode, &filled).err().as_deref() != Some(error)
     };
-    match parameters.keys().find(is_at_fault) {
-        Some(name) => format!("Parameter '{name}' of {opcode} is not right: {}", error.replace('`', "'")),
-        None => match error.strip_prefix("missing field ").and_then(|_| quoted(error).next()) {
-            Some(name) => format!("{opcode} needs the parameter '{name}'"),
-            None => format!("The parameters of {opcode} are not right: {}", error.replace('`', "'")),
-        },
+    if let Some(name) = missing.filter(is_needed) {
+        return format!("{opcode} needs the parameter '{name}'");
+    }
+    let is_at_fault = |(name, value): &(&String, &Value)| {
+        let alone = Parameters::from_iter([((*name).clone(), (*value).clone())]);
+        read(opcode, &alone).err().as_deref() == Some(error)
+    };
+    match parameters.iter().find(is_at_fault) {
+        Some((name, _)) => format!("Parameter '{name}' of {opcode} is not right: {}", error.replace('`', "'")),
+        None => format!("The parameters of {opcode} are not right: {}", error.replace('`', "'")),
     }
 }
 
@@ -179,6 +188,13 @@ mod tests {
         assert!(shutdown(json!({"instance_name": "vm1", "OP_ID": "OP_NODE_REMOVE"})).contains("'OP_ID'"));
         assert_eq!(explain("OP_NO_SUCH", json!({})), "There is no opcode 'OP_NO_SUCH'");
         assert!(explain("OP_QUERY", json!({})).contains("/2/query"));
+    }
+
+    #[test]
+    fn too_many_parameters_are_refused_before_any_is_read() {
+        let storage = |count| explain("OP_NODE_QUERY_STORAGE", (0..count).map(|key| (format!("k{key}"), 0)).collect());
+        assert_eq!(storage(128), "OP_NODE_QUERY_STORAGE needs the parameter 'output_fields'");
+        assert_eq!(storage(18_000), "OP_NODE_QUERY_STORAGE exceeds the limit 'opcode-parameters' of 128 parameters");
     }
 
     #[test]

@@ -61,7 +61,7 @@ fn a_drained_or_full_queue_takes_no_jobs() {
     run(&mut state, vec![submit(1); MAX_QUEUED_JOBS - 3]).unwrap();
     assert_eq!(
         run(&mut state, vec![submit(1)]).unwrap_err().to_string(),
-        "Job queue is full (5000 unfinished jobs), wait for some to end"
+        "Job queue is full (5000 unfinished jobs, limit 'queued-jobs'), wait for some to end"
     );
     // who ends makes room
     run(&mut state, vec![Command::CancelJob { job: JobId(1) }, submit(1)]).unwrap();

@@ -1,0 +1,145 @@
+//! Snapshots in pieces, from feature level 4 on.
+//!
+//! The sender cuts the JSON of the whole snapshot message into pieces. The receiver puts them together in memory, and handles
+//! the result as if it had come in one message. Each reply says how much has arrived, so a transfer continues after a lost
+//! or repeated piece, and starts again after a restart of the receiver.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use model::limits::SNAPSHOT_SIZE;
+use serde::{Deserialize, Serialize};
+
+use crate::format::Own;
+use crate::transport::{Transport, offload};
+use crate::types::Vote;
+use crate::wire::{Refusal, ReplyBody, RequestBody};
+
+/// Bytes of a piece of a snapshot, and of a batch of entries.
+pub(crate) const PIECE_SIZE: usize = 256 << 10;
+
+/// A part of an [`Outgoing`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Piece {
+    vote: Own<Vote>,
+    /// SHA-256 of the whole text, hexadecimal. It tells transfers apart.
+    digest: String,
+    total: usize,
+    offset: usize,
+    text: String,
+}
+
+impl Piece {
+    pub(crate) fn size(&self) -> usize {
+        self.text.len()
+    }
+}
+
+/// A snapshot message that is being sent.
+pub(crate) struct Outgoing {
+    digest: String,
+    text: String,
+}
+
+impl Outgoing {
+    /// Takes time in proportion to the size of the state.
+    pub(crate) fn new(snapshot: &RequestBody) -> Result<Self, String> {
+        let text = serde_json::to_string(snapshot).map_err(|error| error.to_string())?;
+        let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
+        Ok(Self { digest: digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect(), text })
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.text.len()
+    }
+
+    /// The piece that begins at `offset`, if one can.
+    pub(crate) fn piece(&self, vote: Vote, offset: usize) -> Option<Piece> {
+        let rest = self.text.get(offset..).filter(|rest| !rest.is_empty())?;
+        let text = rest[..rest.floor_char_boundary(PIECE_SIZE)].to_owned();
+        Some(Piece { vote: Own(vote), digest: self.digest.clone(), total: self.text.len(), offset, text })
+    }
+}
+
+/// The digest of the snapshot that is being received, and its text so far. A member keeps one at a time.
+#[derive(Default)]
+pub(crate) struct Incoming(Mutex<(String, String)>);
+
+impl Incoming {
+    fn lock(&self) -> MutexGuard<'_, (String, String)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Frees what an unfinished transfer has left.
+    pub(crate) fn discard(&self) {
+        *self.lock() = Default::default();
+    }
+
+    /// Takes a piece. After the last one the result is the whole message, before that the reply to the sender.
+    pub(crate) async fn receive(
+        &self,
+        piece: Piece,
+        own: Option<Vote>,
+        transport: &dyn Transport,
+    ) -> Result<RequestBody, ReplyBody> {
+        if let Some(own) = own.filter(|own| own.leader_id.term > piece.vote.0.leader_id.term) {
+            return Err(ReplyBody::Snapshot { vote: Own(own) });
+        }
+        let text = self.add(piece)?;
+        let whole = offload(transport, move || match serde_json::from_str(&text) {
+            Ok(snapshot @ RequestBody::Snapshot { .. }) => Ok(snapshot),
+            Ok(_) => Err("the pieces are not those of a snapshot".into()),
+            Err(error) => Err(format!("the snapshot can't be read: {error}")),
+        });
+        whole.await.map_err(refused)
+    }
+
+    fn add(&self, piece: Piece) -> Result<String, ReplyBody> {
+        let size = piece.total.max(piece.offset.saturating_add(piece.text.len()));
+        SNAPSHOT_SIZE.check(size).map_err(|limit| refused(format!("the snapshot {limit}")))?;
+        let mut incoming = self.lock();
+        if incoming.0 != piece.digest {
+            if piece.offset > 0 {
+                return Err(ReplyBody::SnapshotPiece { received: 0 });
+            }
+            *incoming = (piece.digest, String::new());
+        }
+        if piece.offset == incoming.1.len() {
+            incoming.1.push_str(&piece.text);
+        }
+        match incoming.1.len() {
+            received if received < piece.total => Err(ReplyBody::SnapshotPiece { received }),
+            _ => Ok(std::mem::take(&mut *incoming).1),
+        }
+    }
+}
+
+fn refused(reason: String) -> ReplyBody {
+    ReplyBody::Refused(Refusal::Stopped(reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pieces_may_be_repeated_or_late_and_a_transfer_is_bounded() {
+        let outgoing = |digest: &str| Outgoing { digest: digest.into(), text: "€".repeat(200_000) };
+        let (snapshot, other) = (outgoing("a"), outgoing("b"));
+        let piece = |of: &Outgoing, offset| of.piece(Vote::new(1, 1), offset).unwrap();
+        let incoming = Incoming::default();
+        let needed = |piece| match incoming.add(piece) {
+            Err(ReplyBody::SnapshotPiece { received }) => received,
+            other => panic!("{other:?}"),
+        };
+        let second = needed(piece(&snapshot, 0));
+        assert_eq!(needed(piece(&snapshot, 0)), second);
+        assert_eq!(needed(piece(&other, second)), 0);
+        let third = needed(piece(&snapshot, second));
+        assert_eq!(incoming.add(piece(&snapshot, third)).unwrap(), snapshot.text);
+        assert_eq!(needed(piece(&snapshot, third)), 0);
+        assert!(snapshot.piece(Vote::new(1, 1), 1).is_none());
+
+        let huge = Piece { total: usize::MAX, ..piece(&snapshot, 0) };
+        assert!(format!("{:?}", incoming.add(huge)).contains("snapshot-size"));
+    }
+}

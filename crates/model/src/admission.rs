@@ -1,0 +1,258 @@
+//! What may enter the log (`docs/input-limits.md`).
+//!
+//! The leader checks a proposal before it appends it. In `apply` the check would come too late: the entry would be stored and
+//! sent already. It also means that members need not agree on these limits, and that a state above them still opens.
+
+use serde_json::Value;
+
+use crate::command::{Command, Proposal, Rejection};
+use crate::ids::JobId;
+use crate::job::{Job, JobChange, JobStatus, NewJob};
+use crate::limits::{self, Exceeded, json_size};
+use crate::state::State;
+
+/// Bytes of a job that a full queue still takes, if the job removes something or is about the queue.
+const SMALL_JOB: usize = 4 << 10;
+/// Bytes that a full configuration may still grow by in one change, as when an instance is stopped, and in all.
+const SMALL_CHANGE: usize = 256;
+const RESERVE: usize = 8 << 20;
+
+impl Proposal {
+    /// Checks that every member can read this proposal back, and that the state stays within its limits. `json` is the
+    /// proposal as it is stored; `pending` is the size of the proposals that were accepted and are not in `state` yet.
+    ///
+    /// # Errors
+    /// A rejection that names the limit.
+    pub fn check_limits(&self, json: &str, state: &State, pending: usize) -> Result<(), Rejection> {
+        limits::LOG_ENTRY_SIZE.check(json.len()).map_err(invalid("The change"))?;
+        limits::LOG_ENTRY_DEPTH.check(limits::json_shape(json.as_bytes()).0).map_err(invalid("The change"))?;
+        let mut queued = None;
+        for command in &self.commands {
+            match command {
+                Command::SubmitJob(job) if job.is_of_client() => {
+                    check_job(job, state, queued.get_or_insert_with(|| state.jobs.size() + pending))?;
+                }
+                Command::RecordJob { job, changes } => check_record(*job, changes, state)?,
+                Command::SetFilter { id, filter } => {
+                    limits::JOB_FILTER_SIZE.check(json_size(filter)).map_err(invalid("The filter"))?;
+                    if !state.filters.contains_key(id) {
+                        limits::JOB_FILTERS.check(state.filters.len() + 1).map_err(invalid("One more filter"))?;
+                    }
+                }
+                _ => {}
+            }
+        }
+        if self.commands.iter().any(Command::adds_configuration) {
+            self.check_configuration(state, json.len() + pending)?;
+        }
+        Ok(())
+    }
+
+    fn check_configuration(&self, state: &State, growth_bound: usize) -> Result<(), Rejection> {
+        let before = state.configuration_size();
+        let Err(limit) = limits::CONFIGURATION_SIZE.check(before + growth_bound) else { return Ok(()) };
+        let mut next = state.clone();
+        next.apply(self)?;
+        let after = next.configuration_size();
+        let is_small = after <= before + SMALL_CHANGE && after <= limit.0.value + RESERVE;
+        if after <= before.max(limit.0.value) || is_small {
+            return Ok(());
+        }
+        Err(Rejection::State(format!(
+            "With this change the cluster's configuration {limit}. Nothing was changed; remove instances, tags or \
+             parameters first"
+        )))
+    }
+}
+
+fn invalid(what: &'static str) -> impl Fn(Exceeded) -> Rejection {
+    move |limit| Rejection::Invalid(format!("{what} {limit}"))
+}
+
+/// `queued`: the size of the jobs before this one, to which it is added.
+fn check_job(job: &NewJob, state: &State, queued: &mut usize) -> Result<(), Rejection> {
+    let full =
+        |limit| Rejection::Queue(format!("With this job the queue {limit}; wait for jobs to end, or cancel some"));
+    let inputs = || job.ops.iter().map(|(input, _)| input);
+    let size = json_size(job);
+    limits::JOB_OPCODES.check(job.ops.len()).map_err(invalid("The job"))?;
+    limits::JOB_SIZE.check(size).map_err(invalid("The job"))?;
+    if is_query(&job.user, inputs()) {
+        limits::QUERY_JOB_SIZE.check(size).map_err(invalid("The job"))?;
+        let unfinished = state.jobs.values().filter(|job| !job.status.is_final() && job.is_query());
+        limits::QUERY_JOBS.check(unfinished.count() + 1).map_err(full)?;
+    }
+    *queued += size;
+    let makes_room = |input: &Value| {
+        let id = input["OP_ID"].as_str().unwrap_or_default();
+        id.starts_with("OP_QUEUE_")
+            || id.ends_with("_REMOVE")
+            || id.ends_with("_EVACUATE")
+            || id == "OP_CLUSTER_SHUTDOWN"
+    };
+    if size <= SMALL_JOB && inputs().all(makes_room) {
+        return Ok(());
+    }
+    limits::QUEUE_SIZE.check(*queued).map_err(full)
+}
+
+/// An opcode that has begun may record all that it does, or it could not undo it. So the next one is refused.
+fn check_record(id: JobId, changes: &[JobChange], state: &State) -> Result<(), Rejection> {
+    let Some(job) = state.jobs.get(&id) else { return Ok(()) };
+    let begins = |change: &JobChange| match change {
+        JobChange::Running { op } => *op > 0 && job.ops.get(*op).is_some_and(|op| op.status != JobStatus::Running),
+        _ => false,
+    };
+    if !changes.iter().any(begins) {
+        return Ok(());
+    }
+    limits::JOB_RECORD_SIZE.check(json_size(job)).map_err(invalid("The record of the job"))
+}
+
+fn is_query<'a>(user: &str, mut inputs: impl Iterator<Item = &'a Value>) -> bool {
+    let asks = |input: &Value| input["OP_ID"] == "OP_INSTANCE_QUERY_DATA" || input["OP_ID"] == "OP_NODE_QUERY_STORAGE";
+    user.starts_with("rapi:") && inputs.all(asks)
+}
+
+impl Job {
+    /// Whether it came from one of the two reading routes of the remote API that answer with a job.
+    pub fn is_query(&self) -> bool {
+        is_query(&self.user, self.ops.iter().map(|op| &op.input))
+    }
+}
+
+impl NewJob {
+    /// Clients are `root`, `uid:N` and `rapi:NAME`. Other names are the cluster's own.
+    fn is_of_client(&self) -> bool {
+        self.user == "root" || self.user.contains(':')
+    }
+}
+
+impl Command {
+    /// Whether it stores data of a client's choice. Takeovers, leases and mirrors use none of these.
+    fn adds_configuration(&self) -> bool {
+        matches!(
+            self,
+            Command::ModifyCluster(_)
+                | Command::AddToken { .. }
+                | Command::ModifyNode { .. }
+                | Command::SetFence { .. }
+                | Command::AddGroup { .. }
+                | Command::ModifyGroup { .. }
+                | Command::AddNetwork { .. }
+                | Command::ModifyNetwork { .. }
+                | Command::AddInstance(_)
+                | Command::ModifyInstance { .. }
+                | Command::SetFilter { .. }
+        )
+    }
+}
+
+impl State {
+    /// Bytes of the state without jobs and history. Only the instances that changed since the last call are measured again.
+    pub fn configuration_size(&self) -> usize {
+        let (instances, jobs, history) = Default::default();
+        self.instances.size() + json_size(&State { instances, jobs, history, ..self.clone() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::apply::testing::{INSTANCE, cluster_of, mirrored, run};
+    use crate::{AdminState, FilterAction, InstanceChange, JobEnd, JobFilter, NodeId, Timestamp, Uuid};
+
+    fn check(state: &State, command: Command, pending: usize) -> Result<(), String> {
+        let office = Some(state.office.map_or(0, |office| office.term));
+        let proposal = Proposal { incarnation: state.incarnation, office, at: Timestamp(0), commands: vec![command] };
+        let json = serde_json::to_string(&proposal).unwrap();
+        proposal.check_limits(&json, state, pending).map_err(|rejection| rejection.to_string())
+    }
+
+    #[track_caller]
+    fn assert_refused(state: &State, command: Command, limit: &str) {
+        let refusal = check(state, command, 0).unwrap_err();
+        assert!(refusal.contains(&format!("limit '{limit}'")), "{refusal}");
+    }
+
+    fn job(user: &str, id: &str, ops: usize, bytes: usize) -> Command {
+        let ops = vec![(json!({"OP_ID": id, "name": "x".repeat(bytes)}), String::new()); ops];
+        Command::SubmitJob(NewJob { ops, priority: 0, depends: Vec::new(), user: user.into() })
+    }
+
+    #[test]
+    fn a_job_is_bounded_and_a_query_job_is_small() {
+        let mut state = cluster_of("c");
+        assert_eq!(check(&state, job("root", "OP_TEST_DELAY", 1000, 900), 0), Ok(()));
+        assert_refused(&state, job("root", "OP_TEST_DELAY", 1001, 0), "job-opcodes");
+        assert_refused(&state, job("root", "OP_TEST_DELAY", 1, 1 << 20), "job-size");
+        assert_refused(&state, job("watcher", "OP_TEST_DELAY", 1, 8 << 20), "log-entry-size");
+        assert_refused(&state, job("rapi:bob", "OP_NODE_QUERY_STORAGE", 1, 250_000), "query-job-size");
+
+        let query = |user| job(user, "OP_INSTANCE_QUERY_DATA", 1, 10);
+        run(&mut state, vec![query("rapi:bob"); 999]).unwrap();
+        assert_eq!(check(&state, query("rapi:bob"), 0), Ok(()));
+        run(&mut state, vec![query("rapi:bob")]).unwrap();
+        assert_refused(&state, query("rapi:eve"), "query-jobs");
+        assert_eq!(check(&state, job("rapi:alice", "OP_INSTANCE_STARTUP", 1, 10), 0), Ok(()));
+    }
+
+    #[test]
+    fn a_full_queue_takes_removals_and_the_clusters_own_jobs() {
+        let mut state = cluster_of("c");
+        let start = |user| job(user, "OP_INSTANCE_STARTUP", 1, 10);
+        assert!(check(&state, start("root"), 64 << 20).unwrap_err().contains("'queue-size'"));
+        run(&mut state, vec![job("root", "OP_TEST_DELAY", 2, 32 << 20)]).unwrap();
+        assert_refused(&state, start("root"), "queue-size");
+        assert_refused(&state, job("root", "OP_INSTANCE_REMOVE", 1, 5000), "queue-size");
+        assert_eq!(check(&state, start("watcher"), 0), Ok(()));
+        for id in ["OP_INSTANCE_REMOVE", "OP_QUEUE_DELETE_FILTER", "OP_INSTANCE_EVACUATE"] {
+            assert_eq!(check(&state, job("root", id, 1, 10), 0), Ok(()), "{id}");
+        }
+
+        // The opcode that runs ends, and the next one is not begun.
+        let record = |change| Command::RecordJob { job: JobId(1), changes: vec![change] };
+        let end = record(JobChange::Ended { op: 0, end: JobEnd::Success(Value::Null) });
+        assert_eq!(check(&state, end, 0), Ok(()));
+        assert_refused(&state, record(JobChange::Running { op: 1 }), "job-record-size");
+    }
+
+    #[test]
+    fn a_full_configuration_can_shrink_and_its_instances_can_be_managed() {
+        let mut state = mirrored("ccw", 2);
+        let modify = |change| Command::ModifyInstance { instance: INSTANCE, change: Box::new(change) };
+        let tags: std::collections::BTreeSet<_> = (0..10).map(|number| format!("{number:0100}")).collect();
+        let add = modify(InstanceChange { add_tags: tags.clone(), ..InstanceChange::default() });
+        assert_eq!(check(&state, add.clone(), 0), Ok(()));
+
+        state.instances.get_mut(&INSTANCE).unwrap().tags.insert("x".repeat(64 << 20));
+        assert_refused(&state, add.clone(), "configuration-size");
+        run(&mut state, vec![add]).unwrap();
+        for command in [
+            modify(InstanceChange { remove_tags: tags, ..InstanceChange::default() }),
+            modify(InstanceChange { admin_state: Some(AdminState::Down), ..InstanceChange::default() }),
+            Command::RemoveInstance { instance: INSTANCE },
+            Command::Takeover { instance: INSTANCE, to: NodeId(2), reason: "x".repeat(1000) },
+            job("root", "OP_INSTANCE_REMOVE", 1, 10),
+        ] {
+            assert_eq!(check(&state, command, 0), Ok(()));
+        }
+    }
+
+    #[test]
+    fn job_filters_are_bounded() {
+        let mut state = cluster_of("c");
+        let set = |id, reason: Value| {
+            let (action, reason_trail) = (FilterAction::Continue, vec![reason]);
+            let filter = JobFilter { priority: 0, predicates: Vec::new(), action, watermark: JobId(0), reason_trail };
+            Command::SetFilter { id: Uuid::from_u128(id), filter: Box::new(filter) }
+        };
+        assert_refused(&state, set(0, "x".repeat(16 << 10).into()), "job-filter-size");
+        assert_refused(&state, set(0, (0..64).fold(Value::Null, |inner, _| json!([inner]))), "log-entry-depth");
+        run(&mut state, (0..256).map(|id| set(id, Value::Null)).collect()).unwrap();
+        assert_eq!(check(&state, set(0, Value::Null), 0), Ok(()));
+        assert_refused(&state, set(256, Value::Null), "job-filters");
+    }
+}

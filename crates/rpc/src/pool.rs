@@ -1,0 +1,110 @@
+//! Threads for futures whose work grows with a request or with the cluster, so that no heartbeat waits for them.
+//!
+//! Only the polling moves. Sockets, timers and the tasks that such a future spawns belong to the runtime of its caller, so a
+//! connection that it opens never depends on these threads.
+
+use std::pin::pin;
+use std::sync::OnceLock;
+
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::{JoinHandle, JoinSet};
+
+/// Requests of clients, also those that other nodes pass on.
+pub static REQUESTS: Pool = Pool::new("requests", 2, || {});
+/// Large messages between nodes.
+pub static MESSAGES: Pool = Pool::new("messages", 2, || {});
+
+/// From this many bytes on, a message is large.
+pub const LARGE: usize = 64 << 10;
+
+/// Threads that are started at their first use.
+#[derive(Debug)]
+pub struct Pool {
+    name: &'static str,
+    threads: usize,
+    on_start: fn(),
+    runtime: OnceLock<Runtime>,
+}
+
+impl Pool {
+    /// A pool whose threads have this name, and call `on_start` first.
+    pub const fn new(name: &'static str, threads: usize, on_start: fn()) -> Self {
+        Self { name, threads, on_start, runtime: OnceLock::new() }
+    }
+
+    fn handle(&self) -> Handle {
+        let runtime = self.runtime.get().or_else(|| {
+            let mut builder = Builder::new_multi_thread();
+            builder.worker_threads(self.threads).thread_name(self.name).on_thread_start(self.on_start);
+            let built = builder.build().inspect_err(|error| tracing::warn!(%error, pool = self.name, "no threads"));
+            if let Err(surplus) = self.runtime.set(built.ok()?) {
+                surplus.shutdown_background();
+            }
+            self.runtime.get()
+        });
+        runtime.map_or_else(Handle::current, |runtime| runtime.handle().clone())
+    }
+
+    /// Runs a future to its end, also if the handle is dropped.
+    pub fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+        self.handle().spawn(within(Handle::current(), future))
+    }
+
+    /// Runs a future, and cancels it if the caller is dropped.
+    ///
+    /// # Panics
+    /// If the future does.
+    pub async fn run<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> T {
+        let mut task = JoinSet::new();
+        task.spawn_on(within(Handle::current(), future), &self.handle());
+        match task.join_next().await.map(|ended| ended.map_err(tokio::task::JoinError::try_into_panic)) {
+            Some(Ok(result)) => result,
+            Some(Err(Ok(panic))) => std::panic::resume_unwind(panic),
+            // The runtime ends, and the caller with it.
+            _ => std::future::pending().await,
+        }
+    }
+}
+
+async fn within<T>(home: Handle, future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    std::future::poll_fn(|context| {
+        let _entered = home.enter();
+        future.as_mut().poll(context)
+    })
+    .await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    /// The runtime of this test has one thread.
+    #[tokio::test]
+    async fn a_future_that_blocks_leaves_its_callers_thread_free_for_what_it_spawns() {
+        let spawned_on = REQUESTS.run(async {
+            let (sender, receiver) = mpsc::channel();
+            tokio::spawn(async move { sender.send(std::thread::current().id()) });
+            receiver.recv().unwrap()
+        });
+        assert_eq!(spawned_on.await, std::thread::current().id());
+    }
+
+    #[tokio::test]
+    async fn a_future_ends_with_its_caller() {
+        let (begin, begun) = oneshot::channel();
+        let (held, dropped) = oneshot::channel::<()>();
+        let caller = tokio::spawn(REQUESTS.run(async move {
+            let _held = held;
+            begin.send(()).unwrap();
+            std::future::pending::<()>().await;
+        }));
+        begun.await.unwrap();
+        caller.abort();
+        dropped.await.unwrap_err();
+    }
+}
