@@ -16,6 +16,7 @@ pub mod rapi;
 mod refusal;
 mod routes;
 mod socket;
+mod throttle;
 
 pub use access::Caller;
 pub use routes::{BODY_LIMIT, STATUS_PATH, router};

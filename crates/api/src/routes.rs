@@ -1,28 +1,35 @@
 //! The routes.
 
 use std::sync::Arc;
+use std::time::Instant;
 
-use axum::extract::rejection::{BytesRejection, PathRejection};
-use axum::extract::{DefaultBodyLimit, Path, Request as HttpRequest, State};
+use axum::Router;
+use axum::body::{Body, Bytes, to_bytes};
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Extension, Path, Request as HttpRequest, State};
 use axum::http::header::{CONNECTION, UPGRADE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Json, Router};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use jobs::{Answer, Console, Handle};
+use model::limits::{self, Exceeded, Limit, READ_REQUEST_SIZE, REQUEST_SIZE};
 use opcodes::Failure;
 use opcodes::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, Request};
 
 use crate::access::{Caller, changes, conceal, describe};
 use crate::refusal::Refusal;
+use crate::throttle::{Pass, Throttle, respond, too_many};
 
 /// Where the node's own status is.
 pub const STATUS_PATH: &str = "/cardume/1/status";
 
 /// Bytes that the body of a request has at the most.
-pub const BODY_LIMIT: usize = 4 << 20;
+pub const BODY_LIMIT: usize = REQUEST_SIZE.value;
+
+/// Characters of a request or a refusal that go into the log.
+pub(crate) const LOGGED: usize = 2000;
 
 /// The API's routes. Each request needs a [`Caller`] in its extensions, and is refused without.
 pub fn router(handle: Arc<dyn Handle>) -> Router {
@@ -32,43 +39,67 @@ pub fn router(handle: Arc<dyn Handle>) -> Router {
         .route(&format!("{CONSOLE_PATH}/{{instance}}"), post(console))
         .fallback(no_such_path)
         .method_not_allowed_fallback(wrong_method)
-        .layer(DefaultBodyLimit::max(BODY_LIMIT))
+        .layer(Extension(Arc::new(Throttle::default())))
         .with_state(handle)
 }
 
 async fn call(
     State(handle): State<Arc<dyn Handle>>,
+    Extension(throttle): Extension<Arc<Throttle>>,
     caller: Caller,
-    body: Result<axum::body::Bytes, BytesRejection>,
-) -> Result<Json<Answer>, Refusal> {
-    let body = body.map_err(|error| match error.status() {
-        StatusCode::PAYLOAD_TOO_LARGE => Refusal::not_understood(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            format!("The request is larger than {} MiB", BODY_LIMIT >> 20),
-        ),
-        status => Refusal::not_understood(status, format!("The request can't be read: {}", error.body_text())),
-    })?;
-    let request: Request = serde_json::from_slice(&body).map_err(|error| {
-        Refusal::not_understood(StatusCode::BAD_REQUEST, format!("The request is not understood: {error}"))
-    })?;
-    answer(handle, caller, request).await.map(Json)
+    body: Body,
+) -> Result<Response, Refusal> {
+    let mut pass = admit(&throttle, &caller)?;
+    let work = async move {
+        let body = read_body(body, if caller.may_change { REQUEST_SIZE } else { READ_REQUEST_SIZE }).await?;
+        let request: Request = serde_json::from_slice(&body).map_err(|error| {
+            Refusal::not_understood(StatusCode::BAD_REQUEST, format!("The request is not understood: {error}"))
+        })?;
+        if let Some(pass) = pass.as_mut().filter(|_| !matches!(request, Request::Job { .. } | Request::Status)) {
+            pass.begin_listing().await;
+        }
+        Ok(respond(answer(handle, caller, request).await?, pass))
+    };
+    rpc::pool::REQUESTS.run(work).await
 }
 
-async fn status(State(handle): State<Arc<dyn Handle>>, caller: Caller) -> Result<Json<Answer>, Refusal> {
-    answer(handle, caller, Request::Status).await.map(Json)
+async fn status(
+    State(handle): State<Arc<dyn Handle>>,
+    Extension(throttle): Extension<Arc<Throttle>>,
+    caller: Caller,
+) -> Result<Response, Refusal> {
+    let pass = admit(&throttle, &caller)?;
+    Ok(respond(answer(handle, caller, Request::Status).await?, pass))
+}
+
+/// Counts a request, unless it is root's.
+fn admit(throttle: &Throttle, caller: &Caller) -> Result<Option<Pass>, Refusal> {
+    let pass = (!caller.may_change).then(|| throttle.admit(&caller.name, Instant::now())).transpose();
+    pass.map_err(|limit| Refusal::not_understood(StatusCode::TOO_MANY_REQUESTS, too_many(&caller.name, limit)))
+}
+
+/// Reads a body, and checks the limits on its JSON.
+pub(crate) async fn read_body(body: Body, limit: Limit) -> Result<Bytes, Refusal> {
+    let bytes = to_bytes(body, limit.value).await.map_err(|_| {
+        let text = format!("The request is incomplete, or {}", Exceeded(limit));
+        Refusal::not_understood(StatusCode::PAYLOAD_TOO_LARGE, text)
+    })?;
+    limits::check_json(&bytes)
+        .map_err(|limit| Refusal::not_understood(StatusCode::BAD_REQUEST, format!("The request {limit}")))?;
+    Ok(bytes)
 }
 
 /// Answers a request, if the caller may ask it, and keeps a record.
 pub(crate) async fn answer(handle: Arc<dyn Handle>, caller: Caller, request: Request) -> Result<Answer, Refusal> {
-    let what = describe(&request);
+    let what = format!("{:.LOGGED$}", describe(&request));
     let changing = changes(&request);
     record(&caller, &what, changing);
-    let result = match caller.permit(&what, changing) {
+    let result = match caller.permit(&what, changing).and_then(|()| Ok(request.check_limits()?)) {
         Err(refusal) => Err(refusal),
         Ok(()) if changing => {
             // In a task of its own: a caller who goes away must not leave a change half done.
             let name = caller.name.clone();
-            match tokio::spawn(async move { handle.call(request, &name).await }).await {
+            match rpc::pool::REQUESTS.spawn(async move { handle.call(request, &name).await }).await {
                 Ok(result) => result.map_err(Refusal::from),
                 Err(error) => {
                     tracing::error!(%error, request = what, "ended in a bug");
@@ -83,7 +114,8 @@ pub(crate) async fn answer(handle: Arc<dyn Handle>, caller: Caller, request: Req
         },
     };
     if let Err(refusal) = &result {
-        tracing::info!(target: "audit", user = caller.name, request = what, failure = refusal.failure().text, "refused");
+        let failure = format!("{:.LOGGED$}", refusal.failure().text);
+        tracing::info!(target: "audit", user = caller.name, request = what, failure, "refused");
     }
     result
 }

@@ -2,7 +2,7 @@
 
 use std::fs::{DirBuilder, File, Permissions};
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,12 +12,15 @@ use axum::extract::connect_info::{ConnectInfo, Connected};
 use axum::middleware::map_request;
 use axum::serve::IncomingStream;
 use jobs::Handle;
+use model::limits::{Exceeded, SOCKET_CONNECTIONS};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
+use nix::sys::socket::{Shutdown, shutdown};
 use nix::sys::stat::{Mode, fchmod};
 use nix::unistd::{Group, chown, geteuid};
+use opcodes::{ErrorCode, Failure};
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 use crate::access::Caller;
 use crate::routes::router;
@@ -101,7 +104,7 @@ pub async fn serve_socket(handle: Arc<dyn Handle>, path: &Path) -> Result<Server
     open_to_group(path)?;
 
     let routes = router(handle).layer(map_request(identify));
-    let service = routes.into_make_service_with_connect_info::<Caller>();
+    let service = routes.into_make_service_with_connect_info::<Connection>();
     tokio::spawn(async move {
         let end = async { drop(ended.await) };
         if let Err(error) = axum::serve(listener, service).with_graceful_shutdown(end).await {
@@ -161,15 +164,42 @@ fn open_to_group(path: &Path) -> Result<(), ApiError> {
     std::fs::set_permissions(path, Permissions::from_mode(0o660)).map_err(cannot("set the mode of", path))
 }
 
-impl Connected<IncomingStream<'_, UnixListener>> for Caller {
+/// Connections of those who may only read.
+static READERS: Semaphore = Semaphore::const_new(SOCKET_CONNECTIONS.value);
+
+/// Lives as long as its connection.
+#[derive(Clone)]
+struct Connection {
+    caller: Caller,
+    _counted: Option<Arc<SemaphorePermit<'static>>>,
+}
+
+impl Connection {
+    /// Counts the connection of a reader. One too many is refused and closed.
+    fn new(stream: &UnixStream, caller: Caller) -> Self {
+        let counted = (!caller.may_change).then(|| READERS.try_acquire());
+        if let Some(Err(_)) = counted {
+            let text = format!("The group '{GROUP}' {}; try again later", Exceeded(SOCKET_CONNECTIONS));
+            let body = serde_json::json!(Failure::refused(ErrorCode::TempInsufficientResources, text)).to_string();
+            let response = format!("HTTP/1.1 429 Too Many Requests\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+            // A client that has gone needs neither.
+            let _ = nix::unistd::write(stream, response.as_bytes());
+            let _ = shutdown(stream.as_raw_fd(), Shutdown::Both);
+        }
+        Self { caller, _counted: counted.and_then(Result::ok).map(Arc::new) }
+    }
+}
+
+impl Connected<IncomingStream<'_, UnixListener>> for Connection {
     fn connect_info(stream: IncomingStream<'_, UnixListener>) -> Self {
-        match stream.io().peer_cred() {
+        let caller = match stream.io().peer_cred() {
             Ok(peer) => local_caller(peer.uid(), geteuid().as_raw()),
             Err(error) => {
                 tracing::warn!(%error, "the kernel does not say who is connected");
                 Caller { name: "unknown".into(), may_change: false }
             }
-        }
+        };
+        Self::new(stream.io(), caller)
     }
 }
 
@@ -179,14 +209,28 @@ fn local_caller(uid: u32, daemon: u32) -> Caller {
     Caller { name, may_change: uid == 0 || uid == daemon }
 }
 
-async fn identify(ConnectInfo(caller): ConnectInfo<Caller>, mut request: Request) -> Request {
-    request.extensions_mut().insert(caller);
+async fn identify(ConnectInfo(connection): ConnectInfo<Connection>, mut request: Request) -> Request {
+    request.extensions_mut().insert(connection.caller);
     request
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn one_reader_too_many_is_refused_and_root_is_not() {
+        use tokio::io::AsyncReadExt as _;
+
+        let (server, mut client) = UnixStream::pair().unwrap();
+        let _readers: Vec<_> = (0..256).map(|_| Connection::new(&server, local_caller(1000, 0))).collect();
+        let _root = Connection::new(&server, local_caller(0, 0));
+        nix::unistd::write(&server, b"still open\n").unwrap();
+        let _refused = Connection::new(&server, local_caller(1001, 0));
+        let mut received = String::new();
+        client.read_to_string(&mut received).await.unwrap();
+        assert!(received.starts_with("still open\nHTTP/1.1 429 ") && received.contains("'socket-connections'"));
+    }
 
     #[test]
     fn root_and_the_daemons_own_user_may_change_things() {

@@ -3,6 +3,8 @@
 
 #[path = "rapi/frozen.rs"]
 mod frozen;
+#[path = "rapi/limits.rs"]
+mod limits;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

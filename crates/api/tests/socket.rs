@@ -187,7 +187,7 @@ async fn a_body_that_is_too_large_is_refused() {
         assert_ne!(length, 0, "closed after {answer:?}");
         answer.push_str(std::str::from_utf8(&piece[..length]).unwrap());
     }
-    assert!(answer.starts_with("HTTP/1.1 413 ") && answer.contains("larger than 4 MiB"), "{answer}");
+    assert!(answer.starts_with("HTTP/1.1 413 ") && answer.contains("'request-size' of 4 MiB"), "{answer}");
     drop(from);
     let _ = writer.await.unwrap();
     assert_eq!(call(&daemon.folder, &Request::Status).await.0, 200);

@@ -1,7 +1,6 @@
 //! `add-tags`, `remove-tags` and `list-tags`, which most tools have.
 
 use std::collections::BTreeSet;
-use std::io::Read;
 
 use clap::Args;
 use model::limits::INPUT_FILE_SIZE;

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::format::Own;
 use crate::level::Levels;
-use crate::pieces::Piece;
-use crate::types::{Entry, LogId, SnapshotMeta, Vote};
+use crate::pieces::{PIECE_SIZE, Piece};
+use crate::types::{Entry, LogId, SnapshotMeta, Vote, size};
 
 /// A message to another member. What is in it is between the two; the caller only carries it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,6 +27,14 @@ impl RaftRequest {
     /// and heartbeats don't wait behind it.
     pub fn is_bulk(&self) -> bool {
         matches!(self.body, RequestBody::Snapshot { .. } | RequestBody::SnapshotPiece(_))
+    }
+
+    /// Whether it takes long enough to encode that a transport should do that where no heartbeat waits.
+    pub fn is_large(&self) -> bool {
+        match &self.body {
+            RequestBody::Append { entries, .. } => entries.0.iter().map(size).sum::<usize>() > PIECE_SIZE,
+            _ => self.is_bulk(),
+        }
     }
 
     /// Kind of message, for logs and fault injection.

@@ -232,7 +232,7 @@ mod tests {
         run(&mut state, vec![add]).unwrap();
         for command in [
             modify(InstanceChange { remove_tags: tags, ..InstanceChange::default() }),
-            modify(InstanceChange { admin_state: Some(AdminState::Down), ..InstanceChange::default() }),
+            modify(InstanceChange { want: Some(AdminState::Down), ..InstanceChange::default() }),
             Command::RemoveInstance { instance: INSTANCE },
             Command::Takeover { instance: INSTANCE, to: NodeId(2), reason: "x".repeat(1000) },
             job("root", "OP_INSTANCE_REMOVE", 1, 10),

@@ -1,5 +1,7 @@
 //! Whose disks are compared next. No clock, no I/O: asked with the state and the time.
 
+use std::collections::BTreeSet;
+
 use model::{DiskTemplate, Instance, Mirror, NewJob, Provision, State, Timestamp};
 use opcodes::Opcode;
 use opcodes::op::InstanceVerifyDisks;
@@ -18,17 +20,15 @@ pub fn due(state: &State, now: Timestamp) -> Option<&Instance> {
         let days = params.get("verify-interval")?.as_int()?;
         Some(u64::try_from(days).ok().filter(|days| *days > 0)?.saturating_mul(DAY))
     };
-    let comparisons = || {
-        let ops = state.jobs.values().flat_map(|job| job.ops.iter().map(move |op| (job, op)));
-        ops.filter_map(|(job, op)| match serde_json::from_value(op.input.clone()) {
-            Ok(Opcode::InstanceVerifyDisks(op)) => Some((job, op.instance_name)),
-            _ => None,
-        })
-    };
-    if comparisons().any(|(job, _)| !job.status.is_final()) {
-        return None;
+    let mut tried = BTreeSet::new();
+    for job in state.jobs.values() {
+        for op in job.ops.iter().filter(|op| op.input["OP_ID"] == "OP_INSTANCE_VERIFY_DISKS") {
+            if !job.status.is_final() {
+                return None;
+            }
+            tried.extend(op.input["instance_name"].as_str());
+        }
     }
-    let tried = |instance: &Instance| comparisons().any(|(_, name)| name == instance.name);
     let oldest = |instance: &Instance| {
         let compared = |disk: &model::Disk| {
             let mirror = disk.mirror.as_ref()?;
@@ -40,7 +40,8 @@ pub fn due(state: &State, now: Timestamp) -> Option<&Instance> {
     let candidates = candidates.filter_map(|instance| Some((oldest(instance)?, instance)));
     let late = candidates
         .filter(|(at, instance)| interval(instance).is_some_and(|interval| now.0.saturating_sub(at.0) > interval));
-    late.filter(|(_, instance)| !tried(instance)).min_by_key(|(at, instance)| (*at, instance.id)).map(|(_, it)| it)
+    let untried = late.filter(|(_, instance)| !tried.contains(instance.name.as_str()));
+    untried.min_by_key(|(at, instance)| (*at, instance.id)).map(|(_, it)| it)
 }
 
 /// Whether an instance's disks are served, and each has another replica in sync.
@@ -113,6 +114,21 @@ mod tests {
         vm5(&mut state).disks[0].mirror.as_mut().unwrap().replicas.get_mut(&testing::replica(2)).unwrap().member = None;
         assert_eq!(name(&state, days(100)), None);
         assert_eq!(name(&testing::cluster(), days(100)), None);
+    }
+
+    /// With a pass over the jobs for each instance this is 25 million steps, and does not end within the runner's timeout.
+    #[test]
+    fn one_instance_is_found_among_thousands_that_were_tried() {
+        let mut state = cluster();
+        let (mut instance, mut tried) = (vm5(&mut state).clone(), state.jobs[&JobId(1)].clone());
+        tried.status = JobStatus::Error;
+        for number in 1000..6000 {
+            (instance.id, instance.name) = (model::InstanceId(model::Uuid::from_u128(number)), format!("vm{number}"));
+            (tried.id, tried.ops[0].input) = (JobId(number as u64), job(&instance).unwrap().ops.remove(0).0);
+            state.instances.insert(instance.id, instance.clone());
+            state.jobs.insert(tried.id, tried.clone());
+        }
+        assert_eq!(name(&state, days(100)), Some("vm5"));
     }
 
     #[test]

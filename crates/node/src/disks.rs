@@ -22,7 +22,8 @@ pub async fn reports(office: &Office, state: &State, names: &[String]) -> Result
     let mut instances: Vec<&Instance> = if names.is_empty() {
         state.instances.values().collect()
     } else {
-        let find = |name: &String| state.instance_by_name(name).ok_or_else(|| Failure::unknown("Instance", name));
+        let by_name: BTreeMap<_, _> = state.instances.values().map(|instance| (&instance.name, instance)).collect();
+        let find = |name| by_name.get(name).copied().ok_or_else(|| Failure::unknown("Instance", name));
         names.iter().map(find).collect::<Result<_, _>>()?
     };
     instances.sort_by(|one, other| one.name.cmp(&other.name));

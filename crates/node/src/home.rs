@@ -40,6 +40,11 @@ impl Home {
         self.dir.join("raft")
     }
 
+    /// Where finished jobs are kept.
+    pub fn job_archive_dir(&self) -> PathBuf {
+        self.dir.join("job-archive")
+    }
+
     /// A file that says that this node is a witness. The log has to know before it can read its state.
     fn witness_mark(&self) -> PathBuf {
         self.dir.join("witness")
@@ -166,6 +171,7 @@ impl Home {
         self.renounce()?;
         remove(&self.given_up_dir())?;
         remove(&self.log_dir())?;
+        remove(&self.job_archive_dir())?;
         for mark in [armed_mark(&self.dir), exemption_mark(&self.dir)] {
             match std::fs::remove_file(&mark) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("remove", &mark)(error)),

@@ -7,6 +7,7 @@ use consensus::{ReadError, StateFault};
 use failover::STRICT_VOTERS;
 use jobs::agent::{Call, Reply};
 use jobs::{Answer, to_answer};
+use model::limits::JOB_OPCODES;
 use model::{Applied, Command, Job, JobId, JobStatus, NewJob, NodeId, State};
 use opcodes::wire::{NodeStatus, Query, Request, Resource, Submit};
 use opcodes::{ErrorCode, Failure};
@@ -236,6 +237,8 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
     let Some(office) = member.office.borrow().clone() else {
         return Err(Failure::no_master(format!("'{}' is not the master any more; try again", member.name())));
     };
+    // Again, for the node that passed it on may be of an older version.
+    request.check_limits()?;
     match request {
         Request::Submit(submit) => to_answer(&queue(&office, submit, user, false).await?),
         Request::Try(submit) => to_answer(&queue(&office, submit, user, true).await?),
@@ -248,9 +251,7 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
             office.submit(vec![Command::CancelJob { job: id }]).await.map(|_| Answer::default())
         }
         Request::KillJob { id } => office.submit(vec![Command::KillJob { job: id }]).await.map(|_| Answer::default()),
-        Request::ArchiveJob { id } => {
-            office.submit(vec![Command::ArchiveJob { job: id }]).await.map(|_| Answer::default())
-        }
+        Request::ArchiveJob { id } => office.archive(id).await.map(|()| Answer::default()),
         Request::Destroy => office.destroy().await.map(|()| Answer::default()),
         Request::Query(query) => {
             let state = confirmed(member).await?;
@@ -294,11 +295,13 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
         }
         Request::HaBound => {
             let state = confirmed(member).await?;
-            to_answer(&explain::bounds(&state, &Known::asked(&office, &state).await))
+            let known = Known::asked(&office, &state).await;
+            rpc::aside(move || to_answer(&explain::bounds(&state, &known))).await
         }
         Request::HaPlan { names } => {
             let state = confirmed(member).await?;
-            to_answer(&explain::plans(&state, &Known::asked(&office, &state).await, &names)?)
+            let known = Known::asked(&office, &state).await;
+            rpc::aside(move || to_answer(&explain::plans(&state, &known, &names)?)).await
         }
         Request::HaStatus => {
             let state = confirmed(member).await?;
@@ -372,6 +375,10 @@ async fn confirmed(member: &Arc<Member>) -> Result<Arc<State>, Failure> {
 /// Queues a job; a dry one only checks.
 async fn queue(office: &Office, submit: Submit, user: &str, is_dry: bool) -> Result<JobId, Failure> {
     opcodes::reason::Reason::check(&submit.reason)?;
+    // Before each opcode gets a copy of the trail.
+    JOB_OPCODES
+        .check(submit.ops.len())
+        .map_err(|limit| Failure::refused(ErrorCode::WrongInput, format!("The job {limit}")))?;
     let trail: Vec<_> = submit.reason.into_iter().map(|reason| reason.dated(jobs::World::now(office))).collect();
     let mut ops = Vec::new();
     let state = jobs::World::state(office);
@@ -406,16 +413,18 @@ async fn follow(
 ) -> Result<Job, Failure> {
     let mut views = member.log.watch();
     let deadline = Instant::now() + wait;
+    let cut = |mut job: Job| {
+        job.ops.iter_mut().for_each(|op| op.log.retain(|line| line.serial > after));
+        job
+    };
     loop {
         let state = Arc::clone(&views.borrow_and_update().state);
-        let job = state.jobs.get(&id).ok_or_else(|| Failure::unknown("Job", id))?;
+        let Some(job) = state.jobs.get(&id) else {
+            return crate::archive::find(member, id).await.map(cut).ok_or_else(|| Failure::unknown("Job", id));
+        };
         let news = job.log_serial > after || known != Some(job.status) || job.status.is_final();
         if news || tokio::time::timeout_at(deadline, views.changed()).await.is_err() {
-            let mut job = job.clone();
-            for op in &mut job.ops {
-                op.log.retain(|line| line.serial > after);
-            }
-            return Ok(job);
+            return Ok(cut(job.clone()));
         }
     }
 }

@@ -39,11 +39,18 @@ impl Transport for Wire {
         }
         // Heartbeats don't wait behind a snapshot of the whole state.
         let lane = if request.is_bulk() { Lane::Bulk } else { Lane::Raft };
-        self.client.call_json(to.0, address, lane, RAFT_PATH, &request, within).await.map_err(|error| match error {
+        let (client, is_large) = (self.client.clone(), request.is_large());
+        let call = async move { client.call_json(to.0, address, lane, RAFT_PATH, &request, within).await };
+        let reply = if is_large { rpc::pool::MESSAGES.run(call).await } else { call.await };
+        reply.map_err(|error| match error {
             CallError::Refused { fault, .. } => TransportError::Refused(fault.message),
             CallError::Deadline { .. } => TransportError::Timeout,
             other => TransportError::Unreachable(crate::chain(&other)),
         })
+    }
+
+    fn offload(&self, work: consensus::Task) {
+        drop(tokio::task::spawn_blocking(work));
     }
 }
 

@@ -99,6 +99,7 @@ pub async fn news(asker: &Asker, id: &str, body: Value) -> Result<Value, Problem
         Some(fields) => serde_json::from_value::<Vec<String>>(fields)
             .map_err(|_| Problem::bad("'fields' has to be a list of names"))?,
     };
+    opcodes::check_fields(&fields)?;
     if let Some(unknown) = fields.iter().find(|name| !FIELDS.contains(&name.as_str())) {
         return Err(Problem::bad(format!("A job has no '{unknown}'; it has {}", FIELDS.join(", "))));
     }

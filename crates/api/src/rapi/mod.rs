@@ -26,17 +26,18 @@ mod users;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ::jobs::{Answer, Handle, to_answer};
-use axum::body::{Body, to_bytes};
+use axum::Router;
+use axum::body::Body;
 use axum::extract::{FromRequestParts, RawPathParams, Request};
 use axum::http::header::{CONTENT_TYPE, HOST, ORIGIN};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::IntoResponse;
+use axum::response::Response;
 use axum::routing::{MethodFilter, on};
-use axum::{Json, Router};
+use model::limits::{Limit, READ_REQUEST_SIZE, REQUEST_SIZE, URL_LENGTH};
 use opcodes::Opcode;
 use rpc::PeerAddr;
 use serde_json::{Value, json};
@@ -44,14 +45,13 @@ use serde_json::{Value, json};
 pub use page::page;
 pub use users::{Role, parse, with_user};
 
-use crate::routes::BODY_LIMIT;
+use crate::routes::{LOGGED, read_body};
+use crate::throttle::{Throttle, respond, too_many};
 use asker::Asker;
 use login::Gate;
 use problem::Problem;
 use table::{Action, Endpoint, Method, Parameters};
 
-/// Bytes that the body of a request has at the most that changes nothing.
-const READ_LIMIT: usize = 256 << 10;
 /// How long a client may take to send a body. Nobody shall keep a connection by sending slowly.
 const BODY_TIME: Duration = Duration::from_secs(30);
 
@@ -74,12 +74,13 @@ struct Rapi {
     handle: Arc<dyn Handle>,
     gate: Gate,
     open_reads: bool,
+    throttle: Throttle,
 }
 
 /// The routes of the remote API. A request has the [`PeerAddr`] of who sent it among its extensions.
 pub fn router(handle: Arc<dyn Handle>, settings: Settings) -> Router {
     let gate = Gate::new(Arc::clone(&handle), settings.users);
-    let rapi = Arc::new(Rapi { handle, gate, open_reads: settings.open_reads });
+    let rapi = Arc::new(Rapi { handle, gate, open_reads: settings.open_reads, throttle: Throttle::default() });
     let mut router = Router::new();
     for endpoint in table::all() {
         let filter = match endpoint.method {
@@ -89,21 +90,31 @@ pub fn router(handle: Arc<dyn Handle>, settings: Settings) -> Router {
             Method::Delete => MethodFilter::DELETE,
         };
         let rapi = Arc::clone(&rapi);
-        let serve = move |request: Request| async move {
-            match serve(&rapi, endpoint, request).await {
-                Ok(answer) => Json(answer).into_response(),
-                Err(problem) => problem.into_response(),
-            }
-        };
+        let serve =
+            move |request: Request| rpc::pool::REQUESTS.run(async move { serve(&rapi, endpoint, request).await });
         router = router.route(endpoint.path, on(filter, serve));
     }
     router.fallback(no_such_path).method_not_allowed_fallback(wrong_method)
 }
 
-async fn serve(rapi: &Rapi, endpoint: &'static Endpoint, request: Request) -> Result<Answer, Problem> {
+async fn serve(rapi: &Rapi, endpoint: &'static Endpoint, request: Request) -> Result<Response, Problem> {
     let (mut parts, body) = request.into_parts();
+    URL_LENGTH
+        .check(parts.uri.path_and_query().map_or(0, |url| url.as_str().len()))
+        .map_err(|limit| Problem::new(StatusCode::URI_TOO_LONG, format!("The URL {limit}")))?;
     // Nothing is read of who may not ask.
     let asker = admit(rapi, endpoint, &parts).await?;
+    let user = match parts.extensions.get::<PeerAddr>() {
+        Some(PeerAddr(from)) if !asker.name.starts_with("rapi:") => format!("anonymous at {}", from.ip()),
+        _ => asker.name.clone(),
+    };
+    let mut pass = rapi.throttle.admit(&user, Instant::now()).map_err(|limit| Problem {
+        wait: Some(Duration::from_secs(1)),
+        ..Problem::new(StatusCode::TOO_MANY_REQUESTS, too_many(&user, limit))
+    })?;
+    if matches!(endpoint.action, Action::List(_) | Action::Query | Action::Job) {
+        pass.begin_listing().await;
+    }
     let path =
         RawPathParams::from_request_parts(&mut parts, &()).await.map_err(|_| Problem::bad("The path is not UTF-8"))?;
     let path: Vec<String> = path.iter().map(|(_, value)| value.to_owned()).collect();
@@ -111,14 +122,14 @@ async fn serve(rapi: &Rapi, endpoint: &'static Endpoint, request: Request) -> Re
     // A stranger has nothing to say, and who only looks little.
     let body = match endpoint.role {
         Role::Anyone => Value::Null,
-        Role::Read => read(&parts.headers, body, READ_LIMIT).await?,
-        _ => read(&parts.headers, body, BODY_LIMIT).await?,
+        Role::Read => read(&parts.headers, body, READ_REQUEST_SIZE).await?,
+        _ => read(&parts.headers, body, REQUEST_SIZE).await?,
     };
     if let Some(reason) = arguments.get("reason").filter(|_| endpoint.role != Role::Anyone) {
-        let what = endpoint.path;
+        let (what, reason) = (endpoint.path, format!("{:.LOGGED$}", reason.to_string()));
         tracing::info!(target: "audit", user = asker.name, path = ?path, request = what, %reason, "a reason was given");
     }
-    act(&asker, endpoint, &path, arguments, body).await
+    Ok(respond(act(&asker, endpoint, &path, arguments, body).await?, Some(pass)))
 }
 
 /// Finds out who asks, and refuses who may not.
@@ -166,13 +177,9 @@ fn is_of_this_site(headers: &HeaderMap) -> bool {
 }
 
 /// The body as JSON; `null` if there is none.
-async fn read(headers: &HeaderMap, body: Body, limit: usize) -> Result<Value, Problem> {
-    let bytes = match tokio::time::timeout(BODY_TIME, to_bytes(body, limit)).await {
-        Ok(Ok(bytes)) => bytes,
-        Ok(Err(_)) => {
-            let text = format!("The body can't be read, or has more than {} KiB", limit >> 10);
-            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, text));
-        }
+async fn read(headers: &HeaderMap, body: Body, limit: Limit) -> Result<Value, Problem> {
+    let bytes = match tokio::time::timeout(BODY_TIME, read_body(body, limit)).await {
+        Ok(read) => read?,
         Err(_) => return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "The body did not come in time")),
     };
     if bytes.is_empty() {

@@ -1,6 +1,6 @@
 //! Instances, nodes, and whatever else can be listed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ::jobs::{Answer, to_answer};
 use axum::http::StatusCode;
@@ -16,9 +16,6 @@ use super::jobs;
 use super::problem::Problem;
 use super::table::{Collection, Parameters};
 use crate::access::read;
-
-/// Columns of a query; there are fewer, so more are a mistake, or worse.
-const MOST_COLUMNS: usize = 256;
 
 /// All objects of a kind: names and paths, or everything.
 pub async fn list(asker: &Asker, of: &'static Collection, arguments: &Parameters) -> Result<Answer, Problem> {
@@ -117,9 +114,7 @@ pub async fn query(asker: &Asker, name: &str, mut arguments: Parameters, body: V
     let columns = columns.ok_or_else(|| Problem::bad("Say which columns: 'fields' in the body or in the URL"))?;
     let columns: Vec<String> =
         serde_json::from_value(columns).map_err(|_| Problem::bad("'fields' has to be a list of names of columns"))?;
-    if columns.len() > MOST_COLUMNS {
-        return Err(Problem::bad(format!("A query can have {MOST_COLUMNS} columns at the most")));
-    }
+    opcodes::check_fields(&columns)?;
     // The older name comes with the newer one.
     let older = body.remove("filter");
     let filter = body.remove("qfilter").or(older).filter(|filter| !filter.is_null());
@@ -144,12 +139,13 @@ pub async fn query(asker: &Asker, name: &str, mut arguments: Parameters, body: V
 /// Of a table with the columns `asked`, the rows that pass a filter and the first so many columns.
 fn sift(mut table: Table, asked: &[String], filter: Option<&Filter>, columns: usize) -> Table {
     if let Some(filter) = filter {
+        let places: BTreeMap<&str, usize> = asked.iter().map(String::as_str).zip(0..).collect();
         table.data.retain(|row| {
             let value = |name: &str| {
-                let cell = asked.iter().position(|column| column == name).and_then(|index| row.get(index));
+                let cell = places.get(name).and_then(|index| row.get(*index));
                 let known = cell.filter(|cell: &&Cell| cell.state() == CellState::Normal);
                 // What has no value differs from every value.
-                Some(known.map_or(Value::Null, |cell| cell.1.clone()))
+                Some(known.map_or(&Value::Null, |cell| &cell.1))
             };
             filter.holds(&value)
         });

@@ -305,6 +305,7 @@ impl Lab {
             at: Timestamp(inner.clock),
             commands,
         };
+        proposal.check_limits(&serde_json::to_string(&proposal).unwrap(), &inner.state, 0)?;
         let mut next = State::clone(&inner.state);
         let applied = next.apply(&proposal)?;
         for command in &proposal.commands {

@@ -35,6 +35,22 @@ fn limit(lab: &Lab, max_running_jobs: u32) {
 }
 
 #[test]
+fn a_job_whose_record_is_too_large_fails_before_its_next_opcode() {
+    use model::{JobChange, JobEnd};
+
+    let lab = Lab::new();
+    let job = lab.submit_job(&[free(), delay(0.001)], |_| {});
+    let record = |change| lab.apply(vec![Command::RecordJob { job, changes: vec![change] }]).unwrap();
+    for _ in 0..4 {
+        record(JobChange::Log { op: 0, message: "x".repeat(4 << 20) });
+    }
+    record(JobChange::Ended { op: 0, end: JobEnd::Success(serde_json::Value::Null) });
+    lab.take_office(1).settle();
+    assert!(lab.job(job).ops[1].result.to_string().contains("'job-record-size'"));
+    assert_eq!((lab.status(job), millis(lab.take_journal())), (JobStatus::Error, Vec::new()));
+}
+
+#[test]
 fn jobs_run_by_priority_then_by_number() {
     let lab = Lab::new();
     limit(&lab, 1);

@@ -420,10 +420,17 @@ fn listings_aliases_and_job_commands_work() {
     mentions(cluster, &format!("gnt-job info {waiting}"), &["Status: canceled"]);
     mentions(cluster, &format!("gnt-job show {running}"), &["Status: success"]);
     cluster.ok("node01", &format!("gnt-job archive {running}"));
-    assert_eq!(cluster.run("node01", &format!("gnt-job info {running}")).code(), 1);
+    assert_eq!(cluster.run("node01", &format!("gnt-job list {running}")).code(), 1);
+    mentions(cluster, &format!("gnt-job info {running}"), &["Status: success", "OP_TEST_DELAY"]);
+    assert_eq!(cluster.run("node01", "gnt-job info 99999").code(), 1);
+    cluster.refused("node01", "gnt-debug submit-job /dev/zero", 1, &["'input-file-size'"]);
 
     cluster.ok("node02", "gnt-cluster masterfailover");
     assert_eq!(cluster.master("node03"), "node02");
+    // The new master has the archived job. Without its files it asks the other nodes.
+    let archive = "/var/lib/cardume/job-archive/current.jsonl";
+    cluster.ok("node02", &format!("grep -q '^{{\"id\":{running},.*\"user\":\"root\"' {archive} && rm {archive}"));
+    mentions(cluster, &format!("gnt-job info {running}"), &["Status: success"]);
     cluster.ok("node01", "gnt-cluster master-failover");
     shut_down_and_verify(cluster);
 }

@@ -217,6 +217,7 @@ impl Daemon {
         duties.spawn(self.essential("informing the guard", crate::guard::attend(Arc::clone(&member))));
         duties.spawn(self.essential("sending checkpoints", crate::tolerance::protect(Arc::clone(&member))));
         duties.spawn(self.essential("resuming guests", crate::agent::upkeep::run(Arc::clone(&member))));
+        duties.spawn(self.essential("archiving jobs", crate::archive::write_finished_jobs(Arc::clone(&member))));
         duties.spawn(crate::ssconf::keep(Arc::clone(&member)));
         duties.spawn(self.essential("leading", crate::office::lead(Arc::clone(&member))));
         duties.spawn(self.essential("reporting this boot", crate::lives::report_boot(Arc::clone(&member))));

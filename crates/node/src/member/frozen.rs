@@ -54,6 +54,8 @@ fn the_paths_of_calls_are_kept() {
         "report": upgrade::report::PATH,
         "stamp": upgrade::finish::STAMP_PATH,
         "state": upgrade::compare::STATE_PATH,
+        "state piece": upgrade::compare::STATE_PIECE_PATH,
+        "archived job": crate::archive::PATH,
         "join": rpc::join::JOIN_PATH,
     });
     frozen::assert_listing_is_kept("messages/peer-paths.json", &current);

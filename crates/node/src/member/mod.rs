@@ -79,6 +79,7 @@ pub struct Member {
     /// This process as a voter about leases.
     pub(crate) voting: Voting,
     pub(crate) reporter: Reporter,
+    pub(crate) archive: Arc<crate::archive::Archive>,
     /// How far the shutdown of this machine is.
     pub(crate) shutdown: crate::shutdown::Progress,
     gate: Mutex<Gate>,
@@ -103,6 +104,7 @@ impl Member {
             id: NodeId(identity.node_id()),
             config,
             certificates: Certificates::new(Arc::clone(&home), Arc::clone(&identity)),
+            archive: crate::archive::Archive::new(&home.job_archive_dir()),
             home,
             identity,
             log,

@@ -22,7 +22,7 @@ use crate::office::uplinks::{self, UPLINK_PATH};
 use crate::recovery::greeting::{self, Greeting};
 use crate::transport::RAFT_PATH;
 use crate::upgrade::{compare, finish, report};
-use crate::{authority, migration};
+use crate::{archive, authority, migration};
 
 /// The other nodes' side of this node.
 pub struct PeerService(pub Arc<Member>);
@@ -43,7 +43,10 @@ impl rpc::Service for PeerService {
             }
             REQUEST_PATH => {
                 let Forwarded { request, user } = member.open_letter(&body)?;
-                rpc::server::to_json(&crate::requests::as_master(member, request, &user).await)
+                let member = Arc::clone(member);
+                let work =
+                    async move { rpc::server::to_json(&crate::requests::as_master(&member, request, &user).await) };
+                rpc::pool::REQUESTS.run(work).await
             }
             LIFE_PATH => {
                 let booted = member.open_letter(&body)?;
@@ -93,6 +96,8 @@ impl rpc::Service for PeerService {
             }
             report::PATH => rpc::server::to_json(&report::own(member, member.open_letter(&body)?).await),
             compare::STATE_PATH => compare::supply(member, member.open_letter(&body)?).await,
+            compare::STATE_PIECE_PATH => compare::supply_piece(member, member.open_letter(&body)?).await,
+            archive::PATH => rpc::server::to_json(&member.archive.find(member.open_letter(&body)?).await),
             finish::STAMP_PATH => rpc::server::to_json(&finish::stamp(member, member.open_letter(&body)?).await?),
             other => Err(Fault::new(FaultKind::NotFound, format!("there is no call {other}"))),
         }

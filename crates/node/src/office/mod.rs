@@ -24,18 +24,17 @@ use model::{Applied, ClusterChange, Command, HaSettings, Incarnation, JobId, Nod
 use opcodes::wire::ExemptAfter;
 use opcodes::{ErrorCode, Failure};
 use rpc::Envelope;
+use rpc::pool::Pool;
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::comparing;
 use crate::leases::{Desk, Doubts, Inbox};
 use crate::member::{Member, names, now};
-use crate::{archive, comparing};
 
 /// How often the master looks after what no event announces.
 pub(crate) const TICK: Duration = Duration::from_millis(250);
-/// How often it is looked for jobs to be archived.
-const ARCHIVE: Duration = Duration::from_secs(60);
 /// How often it is looked for disks that are to be compared.
 const COMPARE: Duration = Duration::from_secs(60);
 /// How long a change of members may take.
@@ -46,6 +45,9 @@ const TRANSFER: Duration = Duration::from_secs(5);
 const SLOW_LOG: Duration = Duration::from_secs(1);
 /// How long an office is kept at the least, however slow the log is; also after it could not be handed over.
 const AT_LEAST: Duration = Duration::from_secs(20);
+
+/// A thread for jobs and one for failover: the work of both grows with the cluster.
+static MASTER: Pool = Pool::new("master", 2, crate::priority::daemon_thread);
 
 /// One term in office.
 pub struct Office {
@@ -159,8 +161,8 @@ async fn serve(member: Arc<Member>, term: u64) {
     let doubts = Doubts::new(office.desk.times(), silences);
     tasks.spawn(Arc::clone(&office.desk).run(Arc::clone(&member), inbox, doubts, sentences));
     let own = Arc::clone(&office);
-    tasks.spawn(async move { own.failover().run(condemned, doubted).await });
-    tasks.spawn(runner.run());
+    tasks.spawn(MASTER.run(async move { own.failover().run(condemned, doubted).await }));
+    tasks.spawn(MASTER.run(runner.run()));
     let bugs = async {
         while let Some(ended) = tasks.join_next().await {
             if let Err(error) = ended
@@ -173,7 +175,7 @@ async fn serve(member: Arc<Member>, term: u64) {
     tokio::join!(
         office.keep_address(),
         office.keep_members(),
-        office.keep_queue(),
+        office.archive_periodically(),
         office.keep_compared(),
         office.compare_states_periodically(),
         office.check_leases(),
@@ -436,28 +438,12 @@ impl Office {
         }
     }
 
-    /// Takes old jobs out of the queue, which would grow for ever.
-    async fn keep_queue(&self) {
-        loop {
-            let old = archive::due(&self.member.state(), now());
-            if !old.is_empty() {
-                tracing::info!(jobs = old.len(), "archiving");
-                let commands = old.into_iter().map(|job| Command::ArchiveJob { job }).collect();
-                if let Err(failure) = self.submit(commands).await {
-                    // Somebody else has archived one of them, or the office ends. The next look knows.
-                    tracing::info!(failure = failure.text, "not archived");
-                }
-            }
-            tokio::time::sleep(ARCHIVE).await;
-        }
-    }
-
     /// Has mirrored disks compared when it is time, one instance after the other.
     async fn keep_compared(&self) {
         loop {
             let state = self.member.state();
-            if let Some(instance) = comparing::due(&state, now()) {
-                match comparing::job(instance) {
+            if let Some(instance) = rpc::aside(move || comparing::due(&state, now()).cloned()).await {
+                match comparing::job(&instance) {
                     Ok(job) => {
                         tracing::info!(instance = instance.name, "its replicas are to be compared");
                         if let Err(failure) = self.submit(vec![Command::SubmitJob(job)]).await {

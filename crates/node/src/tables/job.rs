@@ -62,6 +62,14 @@ mod tests {
     }
 
     #[test]
+    fn a_table_that_is_too_large_is_refused() {
+        let mut state = testing::cluster();
+        state.jobs.values_mut().take(4).for_each(|job| job.user = "x".repeat(4 << 20));
+        let query = Query { what: Resource::Job, fields: vec!["user".into(); 4], names: None };
+        assert!(table(&state, &Live::default(), &query).map(drop).unwrap_err().text.contains("'table-size'"));
+    }
+
+    #[test]
     fn a_job_is_named_by_its_number() {
         let ids = |names| Ok::<_, Failure>(list_of(&["id"], Some(names))?.into_iter().flatten().collect::<Vec<_>>());
         assert_eq!(ids(&["11", "2"]), Ok(vec![Cell::value(11), Cell::value(2)]));

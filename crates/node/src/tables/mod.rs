@@ -20,9 +20,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jobs::agent::{Facts, SystemInfo};
 use jobs::locks::LockRow;
+use model::limits::{TABLE_SIZE, json_size};
 use model::{NodeId, State};
 use opcodes::wire::{Cell, CellState, Field, Query, Resource, Table};
-use opcodes::{Failure, fields};
+use opcodes::{ErrorCode, Failure, fields};
 
 pub use instance::{Runs, Sighting, all as instances};
 pub use node::{Instances, all as nodes};
@@ -120,7 +121,7 @@ pub fn nodes_to_ask(state: &State, query: &Query) -> BTreeSet<NodeId> {
 /// Makes a table. Names keep the order in which they are asked for; without names, rows are in natural order.
 ///
 /// # Errors
-/// A name that nothing has.
+/// A name that nothing has, or a table that is too large.
 pub fn table(state: &State, live: &Live, query: &Query) -> Result<Table, Failure> {
     let names = query.names.as_deref();
     let data = match query.what {
@@ -150,19 +151,27 @@ pub fn table(state: &State, live: &Live, query: &Query) -> Result<Table, Failure
             rows(query, select("Cluster", names, cluster::all(state))?, |it, field| cluster::cell(state, it, field))
         }
         Resource::Os => rows(query, select("OS", names, os::all(state, live, query))?, os::cell),
-    };
+    }?;
     let fields = query.fields.iter().map(|name| fields::column(query.what, name)).collect();
     Ok(Table { fields, data })
 }
 
-fn rows<T>(query: &Query, chosen: Vec<T>, cell: impl Fn(&T, &str) -> Cell) -> Vec<Vec<Cell>> {
+fn rows<T>(query: &Query, chosen: Vec<T>, cell: impl Fn(&T, &str) -> Cell) -> Result<Vec<Vec<Cell>>, Failure> {
     let columns: Vec<_> = query.fields.iter().map(|name| fields::definition(query.what, name)).collect();
     let cell = |object, column: &Option<Field>| match column {
         None => Cell::empty(CellState::Unknown),
         Some(field) if field.doc == fields::NO_VALUE => Cell::empty(CellState::Unavailable),
         Some(field) => cell(object, &field.name),
     };
-    chosen.iter().map(|object| columns.iter().map(|column| cell(object, column)).collect()).collect()
+    let mut size = 0;
+    let row = |object| {
+        let row: Vec<Cell> = columns.iter().map(|column| cell(object, column)).collect();
+        size += json_size(&row);
+        TABLE_SIZE.check(size).map(|()| row).map_err(|limit| {
+            Failure::refused(ErrorCode::WrongInput, format!("The result {limit}; ask for fewer fields or objects"))
+        })
+    };
+    chosen.iter().map(row).collect()
 }
 
 /// A cell whose value may be missing because it makes no sense for the object.

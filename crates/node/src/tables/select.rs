@@ -1,6 +1,6 @@
 //! Which objects a command is about.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use opcodes::Failure;
 use opcodes::format::natural_cmp;
@@ -16,6 +16,8 @@ pub fn select<T>(kind: &str, names: Option<&[String]>, objects: Vec<(String, T)>
     let Some(names) = names else {
         return Ok(objects.into_iter().map(|(_, object)| object).collect());
     };
+    let places: BTreeMap<&str, usize> =
+        objects.iter().enumerate().rev().map(|(index, (name, _))| (name.as_str(), index)).collect();
     let mut order = Vec::new();
     let mut taken = BTreeSet::new();
     for name in names {
@@ -23,8 +25,7 @@ pub fn select<T>(kind: &str, names: Option<&[String]>, objects: Vec<(String, T)>
             let matching = objects.iter().enumerate().filter(|(_, (known, _))| matches(name, known));
             order.extend(matching.map(|(index, _)| index).filter(|index| taken.insert(*index)));
         } else {
-            let index = objects.iter().position(|(known, _)| known == name);
-            let index = index.ok_or_else(|| Failure::unknown(kind, name))?;
+            let index = *places.get(name.as_str()).ok_or_else(|| Failure::unknown(kind, name))?;
             order.extend(taken.insert(index).then_some(index));
         }
     }

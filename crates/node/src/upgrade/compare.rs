@@ -12,7 +12,8 @@ use bytes::Bytes;
 use consensus::{Checkpoint, StateFault, StateHash};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use model::{Command, Happening, NodeId, State};
+use model::limits::SNAPSHOT_SIZE;
+use model::{Command, Happening, Level, NodeId, State};
 use opcodes::Failure;
 use rpc::{Fault, FaultKind, Lane};
 
@@ -22,6 +23,9 @@ use crate::office::Office;
 
 /// Path on the port between nodes. The request has the index of a checkpoint, the answer the state there.
 pub const STATE_PATH: &str = "/state";
+/// The same in pieces, from feature level 4 on. The request has the index and an offset; a short answer is the last.
+pub const STATE_PIECE_PATH: &str = "/state-piece";
+const PIECE_SIZE: usize = rpc::MAX_BODY / 2;
 
 /// How often the master appends a checkpoint while the log grows.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
@@ -105,16 +109,40 @@ async fn repair(member: &Member, majority: &Checkpoint) -> Result<(), String> {
 
 /// Gets the state at a checkpoint from a member, and accepts it only if it has the majority's hash.
 async fn fetch(member: &Member, node: NodeId, majority: &Checkpoint) -> Result<State, String> {
-    let address = member.address_of(node).ok_or("it is not in the cluster")?;
-    let request = rpc::server::to_json(&member.letter(majority.index)).map_err(|fault| fault.message)?;
-    let answer = member.client.call(node.0, address, Lane::Bulk, STATE_PATH, request, STATE_TIMEOUT).await;
-    let json = answer.map_err(|error| crate::chain(&error))?;
+    let json = download(member, node, majority.index).await?;
     let parsed = rpc::aside(move || {
         let state: State = serde_json::from_slice(&json)?;
         StateHash::of(&state).map(|hash| (state, hash))
     });
     let (state, hash) = parsed.await.map_err(|error| error.to_string())?;
     if hash == majority.hash { Ok(state) } else { Err("its state is not the majority's".into()) }
+}
+
+async fn download(member: &Member, node: NodeId, index: u64) -> Result<Vec<u8>, String> {
+    let address = member.address_of(node).ok_or("it is not in the cluster")?;
+    let call = |path, request: Result<Bytes, Fault>| async move {
+        let request = request.map_err(|fault| fault.message)?;
+        let answer = member.client.call(node.0, address, Lane::Bulk, path, request, STATE_TIMEOUT).await;
+        answer.map_err(|error| crate::chain(&error))
+    };
+    if member.state().level < Level::FOURTH {
+        return Ok(call(STATE_PATH, rpc::server::to_json(&member.letter(index))).await?.into());
+    }
+    let mut json = Vec::new();
+    loop {
+        let piece = call(STATE_PIECE_PATH, rpc::server::to_json(&member.letter((index, json.len())))).await?;
+        json.extend_from_slice(&piece);
+        SNAPSHOT_SIZE.check(json.len()).map_err(|limit| format!("its state {limit}"))?;
+        if piece.len() < PIECE_SIZE {
+            return Ok(json);
+        }
+    }
+}
+
+/// Answers [`STATE_PIECE_PATH`].
+pub async fn supply_piece(member: &Member, (index, offset): (u64, usize)) -> Result<Bytes, Fault> {
+    let json = supply(member, index).await?;
+    Ok(json.slice(offset.min(json.len())..offset.saturating_add(PIECE_SIZE).min(json.len())))
 }
 
 /// Answers [`STATE_PATH`].

@@ -5,24 +5,34 @@ use std::collections::BTreeSet;
 
 use model::{JobId, State, Timestamp};
 
-/// How long the end of a job can be looked up: as with Ganeti's watcher, six hours.
+/// How long a finished job stays in the queue, microseconds: as with Ganeti's watcher, six hours.
 const KEPT: u64 = 6 * 3600 * 1_000_000;
-/// How many finished jobs are kept at the most. One that made an instance takes some 10 kB of the state, which goes over
-/// the network whole to a node that joins.
+/// How long it stays at least, so that every node has written it to its archive.
+const KEPT_AT_LEAST: u64 = 3 * 1_000_000;
+/// How many finished jobs are kept at the most, and how many bytes. One that made an instance takes some 10 kB.
 const MOST: usize = 2000;
+const MOST_BYTES: usize = 16 << 20;
 /// How many are archived in one entry of the log.
-const BATCH: usize = 500;
+pub const BATCH: usize = 500;
 
-/// Jobs to archive now: those that ended more than [`KEPT`] ago, and the oldest beyond [`MOST`]. Not those whose end another
-/// job still waits to know.
+/// Jobs to archive now: those that ended more than [`KEPT`] ago, and the oldest beyond [`MOST`] or [`MOST_BYTES`]. Not those
+/// whose end another job still waits to know. Query jobs are counted apart, so that a reader can't push other jobs out.
 pub fn due(state: &State, now: Timestamp) -> Vec<JobId> {
     let unfinished = state.jobs.values().filter(|job| !job.status.is_final());
     let awaited: BTreeSet<JobId> = unfinished.flat_map(|job| job.depends.iter().map(|(id, _)| *id)).collect();
-    let finished = state.jobs.values().filter(|job| job.status.is_final() && !awaited.contains(&job.id));
-    let mut ended: Vec<(Timestamp, JobId)> = finished.map(|job| (job.end.unwrap_or(job.received), job.id)).collect();
+    let finished = state.jobs.sizes().filter(|(job, _)| job.status.is_final() && !awaited.contains(&job.id));
+    let mut ended: Vec<_> =
+        finished.map(|(job, size)| (job.end.unwrap_or(job.received), job.id, size, job.is_query())).collect();
     ended.sort_by_key(|entry| Reverse(*entry));
-    let old = ended.iter().enumerate().filter(|(place, (end, _))| *place >= MOST || now.0.saturating_sub(end.0) > KEPT);
-    let mut due: Vec<JobId> = old.map(|(_, (_, id))| *id).collect();
+    let mut newer = [(0, 0); 2];
+    let old = ended.into_iter().filter(|(end, _, size, is_query)| {
+        let (count, bytes) = &mut newer[usize::from(*is_query)];
+        (*count, *bytes) = (*count + 1, *bytes + size);
+        let is_surplus = *count > MOST || *bytes > MOST_BYTES;
+        // A clock that was set back must not keep the surplus.
+        now.0.saturating_sub(end.0) > KEPT || (is_surplus && now.0.abs_diff(end.0) >= KEPT_AT_LEAST)
+    });
+    let mut due: Vec<JobId> = old.map(|(_, id, ..)| id).collect();
     // The oldest first.
     due.reverse();
     due.truncate(BATCH);
@@ -89,12 +99,27 @@ mod tests {
     fn no_more_than_so_many_are_kept_and_the_oldest_go_first() {
         let surplus = 3;
         let most = u64::try_from(MOST).unwrap();
-        let mut state = queue((1..=most + surplus).map(|id| (id, JobStatus::Success, 0)));
+        let mut state = queue((1..=most + surplus).map(|id| (id, JobStatus::Success, 1)));
         assert_eq!(due(&state, NOW), ids([1, 2, 3]));
         for id in due(&state, NOW) {
             state.jobs.remove(&id);
         }
         assert_eq!(due(&state, NOW), ids([]));
+    }
+
+    #[test]
+    fn large_jobs_go_by_their_bytes_but_not_in_the_moment_of_their_end() {
+        let mut state = queue((1..=5).map(|id| (id, JobStatus::Success, 0)));
+        state.jobs.values_mut().for_each(|job| job.user = "x".repeat(5 << 20));
+        assert_eq!(due(&state, NOW), ids([]));
+        assert_eq!(due(&state, Timestamp(NOW.0 + KEPT_AT_LEAST)), ids([1, 2]));
+    }
+
+    #[test]
+    fn query_jobs_push_out_only_each_other() {
+        let mut state = queue((1..=MOST as u64 + 2).map(|id| (id, JobStatus::Success, 1)));
+        state.jobs.values_mut().skip(1).for_each(|job| job.user = "rapi:bob".into());
+        assert_eq!(due(&state, NOW), ids([2]));
     }
 
     #[test]

@@ -1,0 +1,190 @@
+//! The archive of finished jobs.
+//!
+//! Every node but a witness writes each job to its own files as soon as the job has finished, so the record survives a
+//! change of master. Later the master takes the job out of the replicated state. A node that was away for that long lacks the
+//! job, and asks the others for it.
+
+mod due;
+mod files;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use model::{Command, Job, JobId, Level, State};
+use opcodes::Failure;
+use rpc::Lane;
+
+use self::files::{Key, Series, Writer};
+use crate::member::{Member, now};
+use crate::office::Office;
+
+/// Path on the port between nodes, from feature level 4 on. The request has a job's id, the answer the job or `null`.
+pub const PATH: &str = "/archived-job";
+
+/// How often a node writes the jobs that have finished.
+const WRITE_INTERVAL: Duration = Duration::from_millis(250);
+/// How often the master looks for jobs to take out of the state.
+const ARCHIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long another node may take to search its archive.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+const FILE_SIZE: u64 = 4 << 20;
+
+/// This node's files.
+pub struct Archive {
+    /// Query jobs have the second series, so that a reader can't push the record of changes out.
+    series: [Series; 2],
+    open: Mutex<Open>,
+}
+
+#[derive(Default)]
+struct Open {
+    writers: [Option<Writer>; 2],
+    /// The finished jobs of the state that was written last.
+    written: BTreeSet<Key>,
+    /// The last error was logged, and nothing has succeeded since.
+    failing: bool,
+}
+
+impl Archive {
+    pub fn new(dir: &Path) -> Arc<Self> {
+        let series = |dir, files| Series { dir, file_size: FILE_SIZE, files };
+        Arc::new(Self { series: [series(dir.to_owned(), 64), series(dir.join("queries"), 4)], open: Mutex::default() })
+    }
+
+    /// Writes the finished jobs of a state. A failure is only logged: the queue must stay bounded with a full disk too.
+    fn write(&self, state: &State, sync: bool) {
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let outcome = self.try_write(&mut open, state, sync);
+        if let Some(error) = outcome.as_ref().err().filter(|_| !open.failing) {
+            tracing::warn!(%error, dir = %self.series[0].dir.display(), "can't write finished jobs to the archive");
+        }
+        open.failing = outcome.is_err();
+    }
+
+    fn try_write(&self, open: &mut Open, state: &State, sync: bool) -> io::Result<()> {
+        let finished = || state.jobs.values().filter(|job| job.status.is_final());
+        for ((series, slot), is_query) in self.series.iter().zip(&mut open.writers).zip([false, true]) {
+            let new = finished().filter(|job| !open.written.contains(&Key::of(job)) && job.is_query() == is_query);
+            let new: Vec<&Job> = new.collect();
+            let mut writer = match slot.take() {
+                Some(writer) => writer,
+                None if new.is_empty() => continue,
+                None => series.open()?,
+            };
+            writer.append(&new)?;
+            if sync && !is_query {
+                writer.sync()?;
+            }
+            *slot = Some(writer);
+        }
+        open.written = finished().map(Key::of).collect();
+        Ok(())
+    }
+
+    /// Searches this node's files.
+    pub async fn find(&self, id: JobId) -> Option<Job> {
+        let all = self.series.clone();
+        let search = move |series: Series| {
+            series.find(id).inspect_err(|error| tracing::warn!(%error, "can't read the archive of jobs")).ok()?
+        };
+        rpc::aside(move || all.into_iter().filter_map(search).max_by_key(|job| job.received)).await
+    }
+}
+
+/// Runs `work` on a thread of its own. It does not wait for a turn among the listings, which readers can keep busy.
+async fn with_archive<T: Default + Send + 'static>(
+    member: &Member,
+    work: impl FnOnce(&Archive, &State) -> T + Send + 'static,
+) -> T {
+    let (archive, state) = (Arc::clone(&member.archive), member.state());
+    tokio::task::spawn_blocking(move || work(&archive, &state)).await.unwrap_or_default()
+}
+
+/// Every member's task.
+pub async fn write_finished_jobs(member: Arc<Member>) {
+    let mut views = member.log.watch();
+    loop {
+        views.mark_unchanged();
+        if keeps_archive(&member.state(), member.id) && !member.is_leaving() {
+            with_archive(&member, |archive, state| archive.write(state, false)).await;
+        }
+        tokio::time::sleep(WRITE_INTERVAL).await;
+        if views.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn keeps_archive(state: &State, node: model::NodeId) -> bool {
+    state.nodes.get(&node).is_some_and(|node| node.master_capable || node.vm_capable)
+}
+
+/// A job that has left the state: from this node's archive, or else from that of a master candidate.
+pub async fn find(member: &Member, id: JobId) -> Option<Job> {
+    let state = member.state();
+    if id.0 > state.last_job {
+        return None;
+    }
+    let own = member.archive.find(id).await;
+    if own.is_some() || state.level < Level::FOURTH {
+        return own;
+    }
+    let others = state.nodes.iter().filter(|(other, node)| **other != member.id && node.may_be_master() && !node.dead);
+    let ask = |node: model::NodeId| async move {
+        let (address, letter) = (member.address_of(node)?, member.letter(id));
+        member
+            .client
+            .call_json::<_, Option<Job>>(node.0, address, Lane::Bulk, PATH, &letter, SEARCH_TIMEOUT)
+            .await
+            .ok()?
+    };
+    let mut answers: FuturesUnordered<_> = others.map(|(node, _)| *node).map(ask).collect();
+    while let Some(answer) = answers.next().await {
+        if answer.is_some() {
+            return answer;
+        }
+    }
+    None
+}
+
+impl Office {
+    /// Takes old jobs out of the state, which would grow for ever.
+    pub(crate) async fn archive_periodically(&self) {
+        loop {
+            let due = with_archive(&self.member, |archive, state| {
+                let due = due::due(state, now());
+                if !due.is_empty() {
+                    archive.write(state, true);
+                }
+                due
+            });
+            let commands: Vec<_> = due.await.into_iter().map(|job| Command::ArchiveJob { job }).collect();
+            let count = commands.len();
+            if count > 0 {
+                match self.submit(commands).await {
+                    Ok(_) if count == due::BATCH => continue,
+                    Ok(_) => {}
+                    // Somebody else has archived one of them, or the term ends.
+                    Err(failure) => tracing::info!(failure = failure.text, "jobs were not archived"),
+                }
+            }
+            tokio::time::sleep(ARCHIVE_INTERVAL).await;
+        }
+    }
+
+    /// Takes a finished job out of the state by request.
+    pub(crate) async fn archive(&self, job: JobId) -> Result<(), Failure> {
+        if let Some(end) = self.member.state().jobs.get(&job).and_then(|job| job.end) {
+            // The other nodes have to see it finished first.
+            let age = Duration::from_micros(now().0.abs_diff(end.0));
+            tokio::time::sleep((3 * WRITE_INTERVAL).saturating_sub(age)).await;
+            with_archive(&self.member, |archive, state| archive.write(state, true)).await;
+        }
+        self.submit(vec![Command::ArchiveJob { job }]).await.map(drop)
+    }
+}
