@@ -144,6 +144,7 @@ impl Command {
                 | Command::AddInstance(_)
                 | Command::ModifyInstance { .. }
                 | Command::SetFilter { .. }
+                | Command::SetPrivateOsParams { .. }
         )
     }
 }
