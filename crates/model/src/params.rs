@@ -298,15 +298,15 @@ pub fn parse_mib(text: &str) -> Option<u64> {
     (mib <= 1 << 50).then_some(mib as u64)
 }
 
-/// Reads a list of CPUs, `0-3,5`, each below 1024. `all` is the empty one.
+/// Reads a list of CPUs, `0-3,5`, each below 1024. The result has each once, in order; `all` is the empty one.
 pub fn parse_cpus(text: &str) -> Option<Vec<usize>> {
-    let mut cpus = Vec::new();
+    let mut listed = [false; 1024];
     for part in text.split(',').filter(|_| text != "all") {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let range = first.parse().ok()?..=last.parse::<usize>().ok().filter(|last| *last < 1024)?;
-        cpus.extend((!range.is_empty()).then_some(range)?);
+        let range = first.parse().ok()?..=last.parse::<usize>().ok()?;
+        listed.get_mut(range).filter(|cpus| !cpus.is_empty())?.fill(true);
     }
-    Some(cpus)
+    Some((0..listed.len()).filter(|cpu| listed[*cpu]).collect())
 }
 
 /// Sets parameters, or gives them back to what holds without them (`None`).
@@ -400,7 +400,7 @@ mod tests {
         let given = |name: &str, value: &str| Params::from([(name.to_owned(), ParamValue::Text(value.into()))]);
         assert_eq!(check(BACKEND, &given("nosuchparam", "1")), Err(ParamError::Unknown("nosuchparam".into())));
         assert!(check(KVM, &given("spice_bind", "::")).unwrap_err().to_string().contains("shown by VNC"));
-        let cpus = ["all", "0-2,5", "3-1", "", "1024"].map(parse_cpus);
+        let cpus = ["all", "5,0-2,1", "3-1", "", "1024"].map(parse_cpus);
         assert_eq!(cpus, [Some(vec![]), Some(vec![0, 1, 2, 5]), None, None, None]);
         assert!(check(BACKEND, &given("vcpus", "-1")).is_err());
         assert!(check(KVM, &given("vnc_bind_address", "10.0.0.5")).is_err());

@@ -20,21 +20,32 @@ impl UidPool {
     /// With those of `added` and without those of `removed`, in as few ranges as possible.
     #[must_use]
     pub fn changed(&self, added: &Self, removed: &Self) -> Self {
-        let mut all = [&self.0[..], &added.0].concat();
-        all.sort_unstable();
-        all.dedup_by(|next, kept| {
-            let touches = next.0 <= kept.1 + 1;
-            if touches {
-                kept.1 = kept.1.max(next.1);
+        let mut cuts = merged(removed.0.clone()).into_iter().peekable();
+        let mut left = Vec::new();
+        for (mut first, last) in merged([&self.0[..], &added.0].concat()) {
+            while let Some((from, to)) = cuts.next_if(|(_, to)| *to < last) {
+                left.push((first, from - 1));
+                first = first.max(to + 1);
             }
-            touches
-        });
-        for &(from, to) in &removed.0 {
-            let around = |(first, last): (u32, u32)| [(first, last.min(from - 1)), (first.max(to + 1), last)];
-            all = all.into_iter().flat_map(around).filter(|(first, last)| first <= last).collect();
+            // This one may reach into the next range too.
+            left.push((first, cuts.peek().map_or(last, |(from, _)| last.min(from - 1))));
         }
-        Self(all)
+        left.retain(|(first, last)| first <= last);
+        Self(left)
     }
+}
+
+/// In order, with those joined that overlap or touch.
+fn merged(mut ranges: Vec<(u32, u32)>) -> Vec<(u32, u32)> {
+    ranges.sort_unstable();
+    ranges.dedup_by(|next, kept| {
+        let touches = next.0 <= kept.1 + 1;
+        if touches {
+            kept.1 = kept.1.max(next.1);
+        }
+        touches
+    });
+    ranges
 }
 
 impl TryFrom<Vec<(u32, u32)>> for UidPool {
@@ -83,6 +94,7 @@ mod tests {
             ("", "", "", ""),
             ("7,1-3", "4,2", "", "1-4, 7"),
             ("1-9", "", "1,4-5,9-20", "2-3, 6-8"),
+            ("3-4,6-7,9-12,20", "", "30,11,4-9,1", "3, 10, 12, 20"),
             ("5-6,10-12", "4294967294", "2-10", "11-12, 4294967294"),
         ] {
             assert_eq!(pool(before).changed(&pool(added), &pool(removed)).to_string(), after);
