@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -148,7 +149,8 @@ fn watchdog() -> mpsc::Sender<usize> {
                 Ok(number) => current = number,
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {
-                    eprintln!("with CARDUME_TEST_SEED={}, case {current} did not end within {CASE_TIMEOUT:?}", seed());
+                    // Not `eprintln!`, whose output the test harness holds back.
+                    let _ = writeln!(std::io::stderr(), "case {current} did not end within {CASE_TIMEOUT:?}");
                     std::process::abort();
                 }
             }

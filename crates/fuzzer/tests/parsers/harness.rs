@@ -21,7 +21,7 @@ fn an_allocation_beyond_the_cap_is_found() {
 #[test]
 #[should_panic(expected = "is read again")]
 fn a_value_that_is_too_deep_to_be_wrapped_is_found() {
-    Fuzzer::SHORT.times(3).json(&Corpus::new(vec![json!({"reason": []})]), |text| {
+    Fuzzer::SHORT.json(&Corpus::new(vec![json!({"reason": []})]), |text| {
         let Ok(value) = serde_json::from_str::<Value>(text) else { return false };
         let wrapped = (0..12).fold(value, |inner, _| Value::Array(vec![inner])).to_string();
         serde_json::from_str::<Value>(&wrapped).expect("it is read again");

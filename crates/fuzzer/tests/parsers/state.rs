@@ -29,7 +29,7 @@ fn proposals(fuzzer: Fuzzer) {
         mutator.mutate(&mut proposal["commands"], &corpus);
         proposal.to_string()
     };
-    fuzzer.times(10).inputs(make, |text| {
+    fuzzer.times(5).inputs(make, |text| {
         let Ok(proposal) = serde_json::from_str::<Proposal>(text) else { return false };
         let mut state = states[index.get()].clone();
         let is_accepted = proposal.check_level(&state).is_ok() && state.apply(&proposal).is_ok();

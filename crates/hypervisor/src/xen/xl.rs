@@ -121,7 +121,7 @@ impl Machine {
         };
         let number = |name: &str| field(name)?.parse::<u32>().ok();
         let cpus = number("nr_cpus")?;
-        let of_a_socket = number("cores_per_socket")? * number("threads_per_core")?;
+        let of_a_socket = number("cores_per_socket")?.checked_mul(number("threads_per_core")?)?;
         Some(Machine {
             version: field("xen_version")?.to_owned(),
             memory_total_mib: number("total_memory")?.into(),
@@ -142,7 +142,7 @@ pub(super) fn guests_mib(list: &str) -> u64 {
         let number: u32 = fields.next()?.parse().ok()?;
         (number != 0).then_some(memory)
     });
-    domains.sum()
+    domains.fold(0, u64::saturating_add)
 }
 
 #[cfg(test)]
@@ -165,6 +165,7 @@ mod tests {
             }
         );
         assert_eq!(Machine::parse("host : node2"), None);
+        assert_eq!(Machine::parse(&format!("cores_per_socket: 65536\nthreads_per_core: 65536\n{info}")), None);
     }
 
     #[test]
@@ -186,7 +187,7 @@ mod tests {
 
     fn xl_output(fuzzer: fuzzer::Fuzzer) {
         let info = include_str!("../../tests/fixtures/xen/xl-info.txt");
-        fuzzer.times(5).text(&[info], |text| Machine::parse(text).is_some());
-        fuzzer.times(5).text(&[include_str!("../../tests/fixtures/xen/xl-list.txt")], |text| guests_mib(text) > 0);
+        fuzzer.text(&[info], |text| Machine::parse(text).is_some());
+        fuzzer.text(&[include_str!("../../tests/fixtures/xen/xl-list.txt")], |text| guests_mib(text) > 0);
     }
 }

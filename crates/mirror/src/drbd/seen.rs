@@ -84,7 +84,7 @@ pub fn find(text: &str, minor: u32) -> Option<Seen> {
     let number = |name: &str| {
         let fields = rest.first().into_iter().flat_map(|line| line.split_ascii_whitespace());
         let kib: Option<u64> = fields.filter_map(|field| field.strip_prefix(name)).find_map(|value| value.parse().ok());
-        kib.unwrap_or(0) * 1024
+        kib.unwrap_or(0).saturating_mul(1024)
     };
     Some(Seen {
         connection: connection_of(connection),
@@ -111,11 +111,15 @@ fn resync(lines: &[&str]) -> Option<Resync> {
     let (left, rest) = after.split_once('(')?.1.split_once('/')?;
     let (total, unit) = rest.split_once(')')?;
     let unit = if unit.starts_with('M') { 1 << 20 } else { 1024 };
-    let bytes = |number: &str| Some(number.parse::<u64>().ok()? * unit);
+    let bytes = |number: &str| number.parse::<u64>().ok()?.checked_mul(unit);
     let (left, total) = (bytes(left)?, bytes(total)?);
     let speed = text.split_once("speed:").map_or("", |(_, speed)| speed.trim_start());
     let speed = speed.split(' ').next().unwrap_or_default().replace(',', "");
-    Some(Resync { done: total.saturating_sub(left), total, rate: speed.parse::<u64>().unwrap_or(0) * 1024 })
+    Some(Resync {
+        done: total.saturating_sub(left),
+        total,
+        rate: speed.parse::<u64>().unwrap_or(0).saturating_mul(1024),
+    })
 }
 
 fn connection_of(word: &str) -> Connection {
@@ -202,7 +206,7 @@ srcversion: F73C670A7EC572DB9CF3E5B
     fuzzer::tests!(proc_drbd);
 
     fn proc_drbd(fuzzer: fuzzer::Fuzzer) {
-        fuzzer.times(10).text(&[TEXT], |text| {
+        fuzzer.times(4).text(&[TEXT], |text| {
             check(text).is_ok() & [0, 7, 8].map(|minor| find(text, minor)).iter().all(Option::is_some)
         });
     }

@@ -203,7 +203,9 @@ impl Template for Lvm {
             Ok(match volume.look()? {
                 None => Health::Missing { path },
                 // Volumes end with whole extents.
-                Some(found) if (wanted_mib * MIB..wanted_mib * MIB + found.extent).contains(&found.bytes) => {
+                Some(found)
+                    if (wanted_mib * MIB..found.extent.saturating_add(wanted_mib * MIB)).contains(&found.bytes) =>
+                {
                     Health::Good
                 }
                 Some(found) => Health::WrongSize { path, bytes: found.bytes, wanted_mib },

@@ -123,7 +123,7 @@ fn found(line: &str) -> Option<Found> {
         bytes: bytes.parse().ok()?,
         ours: tags.split(',').any(|tag| tag == TAG),
         ordinary: attributes.starts_with('-'),
-        extent: extent * stripes.max(1),
+        extent: extent.checked_mul(stripes.max(1))?,
     })
 }
 
@@ -205,7 +205,7 @@ impl Volume {
         let path = self.path();
         let found = self.look()?.ok_or_else(|| Error::Missing { path: path.clone() })?;
         let wanted = size_mib.saturating_mul(MIB);
-        if found.bytes >= wanted + found.extent {
+        if found.bytes >= wanted.saturating_add(found.extent) {
             return Err(Error::Shrink { path, bytes: found.bytes, wanted_mib: size_mib });
         }
         if found.bytes < wanted {

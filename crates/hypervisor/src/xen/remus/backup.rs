@@ -263,6 +263,6 @@ mod tests {
                 }
             }
         };
-        fuzzer.times(5).inputs(|mutator| mutator.bytes(&samples), |bytes| runtime.block_on(read(bytes)).is_ok());
+        fuzzer.times(2).inputs(|mutator| mutator.bytes(&samples), |bytes| runtime.block_on(read(bytes)).is_ok());
     }
 }

@@ -28,6 +28,8 @@ pub const INNER_HEADERS: usize = 16 + 8 + 24 + 16;
 pub const LIBXC_MARKER: std::ops::Range<usize> = 24..32;
 /// No body is longer: libxc's `REC_LENGTH_MAX`.
 const LONGEST: usize = 128 << 20;
+/// Bytes that are set aside for a record before they have arrived: enough for one of 1,024 pages.
+const RESERVED: usize = 5 << 20;
 
 /// Types of libxc's records.
 pub const PAGE_DATA: u32 = 0x01;
@@ -74,9 +76,10 @@ async fn extend(bytes: &mut Vec<u8>, from: &mut (impl AsyncRead + Unpin), more: 
     if more > LONGEST {
         return Err(malformed("a record is too long"));
     }
-    let before = bytes.len();
-    bytes.resize(before + more, 0);
-    from.read_exact(&mut bytes[before..]).await.map(drop)
+    let end = bytes.len() + more;
+    bytes.reserve(more.min(RESERVED));
+    from.take(more as u64).read_to_end(bytes).await?;
+    if bytes.len() == end { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }
 
 impl Reader {
