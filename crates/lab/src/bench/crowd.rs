@@ -168,7 +168,7 @@ fn grow(lab: &Lab, init: &[&str], nodes: u8, creations: &[Opcode]) -> anyhow::Re
     Ok(lab.wait_for_arming("node01")?)
 }
 
-fn creation(number: u32, nodes: u8) -> serde_json::Result<Opcode> {
+pub(super) fn creation(number: u32, nodes: u8) -> serde_json::Result<Opcode> {
     let node = name((number - 1) % u32::from(nodes) + 1);
     serde_json::from_value(json!({
         "OP_ID": "OP_INSTANCE_CREATE", "instance_name": format!("guest{number}"), "pnode": node,
@@ -178,7 +178,7 @@ fn creation(number: u32, nodes: u8) -> serde_json::Result<Opcode> {
 }
 
 /// Queues a job for each and waits for all; milliseconds a job.
-fn each_of(node: &Node, ops: &[Opcode]) -> anyhow::Result<f64> {
+pub(super) fn each_of(node: &Node, ops: &[Opcode]) -> anyhow::Result<f64> {
     let client = |ops: &[Opcode]| {
         let api = Api::of(node)?;
         let jobs = ops.iter().map(|op| submit(&api, op.clone())).collect::<anyhow::Result<Vec<_>>>()?;
@@ -197,7 +197,7 @@ fn each_of(node: &Node, ops: &[Opcode]) -> anyhow::Result<f64> {
 
 /// Milliseconds from the death of a node's daemon until the next one knows the cluster, and until a job that is typed there has
 /// ended. An election lies between the two, which takes as much longer as leases do.
-fn restart(node: &Node) -> anyhow::Result<(f64, f64)> {
+pub(super) fn restart(node: &Node) -> anyhow::Result<(f64, f64)> {
     let begun = Instant::now();
     let until = |works: &dyn Fn() -> anyhow::Result<()>| {
         while let Err(error) = works() {

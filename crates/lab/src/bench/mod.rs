@@ -6,6 +6,7 @@ mod control;
 mod crowd;
 mod disk;
 mod failover;
+mod input;
 mod migrate;
 mod spread;
 mod table;
@@ -32,6 +33,8 @@ enum BenchCommand {
     Disk(DiskArgs),
     /// What nobody plans: nodes that die or are cut off, a guest that crashes, a daemon that is killed
     Failover(FailoverArgs),
+    /// CPU time and peak memory of the daemon for requests of the usual size, and of ten times that
+    Input(InputArgs),
 }
 
 #[derive(Debug, Args)]
@@ -107,6 +110,16 @@ struct FailoverArgs {
     dir: PathBuf,
 }
 
+#[derive(Debug, Args)]
+struct InputArgs {
+    /// Also write the results to a file, as JSON
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+    /// The lab's directory
+    #[arg(long, value_name = "DIR", default_value = "/var/tmp/cardume-bench")]
+    dir: PathBuf,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Hypervisor {
     /// Real guests in QEMU
@@ -122,5 +135,6 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         BenchCommand::Migrate(args) => migrate::run(&args),
         BenchCommand::Disk(args) => disk::run(&args),
         BenchCommand::Failover(args) => failover::run(&args),
+        BenchCommand::Input(args) => input::run(&args),
     }
 }
