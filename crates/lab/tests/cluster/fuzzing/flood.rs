@@ -1,0 +1,98 @@
+//! A guest writes while a reader sends the largest requests as fast as it may.
+
+use std::thread;
+
+use model::limits::*;
+use serde_json::{Map, Value, json};
+
+use super::{ALWAYS_ANSWERED, Daemons, assert_commits_and_agrees};
+use crate::http::{Request, User};
+use crate::support::*;
+use crate::vigil::Vigil;
+
+const VM1: [u8; 4] = [10, 0, 0, 10];
+
+/// Connections at a time to each server: more than its daemon has threads.
+const CONNECTIONS: usize = 3;
+
+/// What the role `read` may send, each as large as some limit allows, with whether it is valid.
+fn largest_requests() -> Vec<(Request, bool)> {
+    let most = READ_REQUEST_SIZE.value - 1024;
+    let storage = |body: Value| Request::new("GET", "/2/nodes/node01/storage", body);
+    let named = |length: usize| storage(json!({"output_fields": ["name"], "name": "x".repeat(length)}));
+    // No parameter is known, and the one that is needed is missing.
+    let unknown = |count: usize, value: Value| {
+        storage((0..count).map(|index| (format!("k{index}"), value.clone())).collect::<Map<_, _>>().into())
+    };
+    let parameters = OPCODE_PARAMETERS.value - 2;
+    let any = |count: usize, term: Value| [vec![json!("|")], vec![term; count]].concat();
+    let repeated = ["ops", "opresult", "oplog"].repeat(QUERY_FIELD_REPEATS.value).into_iter().map(str::to_owned);
+    let fields: Vec<String> =
+        repeated.chain((0..).map(|index| format!("f{index}"))).take(QUERY_FIELDS.value - 1).collect();
+    let terms = any(FILTER_TERMS.value - 1, json!(["!=", "id", 0]));
+    let patterns = any(FILTER_PATTERNS.value, json!(["=~", "name", "(v|m)?[a-z0-9]{1,500}$"]));
+    let reason = "x".repeat(REASON_LENGTH.value - 16);
+    vec![
+        (unknown(most / 12, json!(0)), false),
+        (unknown(parameters, json!(vec![0; JSON_VALUES.value / parameters - 2])), false),
+        (named(most), false),
+        (named(NAME_LENGTH.value), true),
+        (Request::new("GET", format!("/2/instances/vm1/info?reason={reason}"), ""), true),
+        (Request::new("PUT", "/2/query/job", json!({"fields": fields, "qfilter": terms})), true),
+        (Request::new("PUT", "/2/query/instance", json!({"fields": ["name"], "qfilter": patterns})), true),
+        (Request::new("GET", "/2/jobs?bulk=1", ""), true),
+    ]
+}
+
+fn flood(rounds: usize) {
+    let cluster = formed(2, true);
+    let reader = User::with_role(&cluster, "read");
+    let mut vigil = Vigil::over_new_guest(&cluster, "node01");
+    cluster.in_console("node01", "vm1", "cardume-guest work &", "work &");
+    let mut writes = still_works(&cluster, VM1.into(), 0);
+    let (daemons, requests) = (Daemons::watch(&cluster), largest_requests());
+
+    let send = |node: &str| {
+        let node = cluster.at(node);
+        for _ in 0..rounds {
+            for (request, is_valid) in &requests {
+                match (reader.send(&node, request), is_valid) {
+                    (Ok((200, _)), true) | (Ok((400 | 413, _)), false) => {}
+                    // It was faster than it may be.
+                    (Ok((429 | 503, said)), _) if said.contains("limit") => {}
+                    (Err(_), false) if request.size() > ALWAYS_ANSWERED => daemons.assert_undisturbed(),
+                    (answer, _) => {
+                        daemons.assert_undisturbed();
+                        panic!("{}\n{answer:?}", request.summary());
+                    }
+                }
+            }
+        }
+    };
+    thread::scope(|scope| {
+        let nodes = ["node01", "node02"].repeat(CONNECTIONS);
+        let senders: Vec<_> = nodes.into_iter().map(|node| scope.spawn(move || send(node))).collect();
+        while !senders.iter().all(|sender| sender.is_finished()) {
+            writes = still_works(&cluster, VM1.into(), writes);
+            thread::sleep(std::time::Duration::from_millis(200));
+        }
+    });
+
+    daemons.assert_undisturbed();
+    let changes = vigil.runs.so_far().changes;
+    assert!(changes.iter().all(|change| change.running), "the guest was paused: {changes:#?}");
+    assert_commits_and_agrees(&cluster);
+    vigil.is_sound();
+}
+
+#[test]
+fn a_guest_keeps_writing_while_a_reader_sends_the_largest_requests() {
+    flood(2);
+}
+
+mod long {
+    #[test]
+    fn a_guest_keeps_writing_while_a_reader_goes_on_for_long() {
+        super::flood(40);
+    }
+}

@@ -1,0 +1,141 @@
+//! No request takes the cluster down: neither mutated ones, nor the largest that are allowed.
+
+mod flood;
+mod requests;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::process::Command;
+
+use fuzzer::Mutator;
+use lab::{Api, Node};
+use opcodes::upgrade::{StateCheck, UpgradeStatus};
+use opcodes::wire::Request;
+
+use crate::http::User;
+use crate::support::*;
+use requests::Generator;
+
+const NODES: [&str; 3] = ["node01", "node02", "witness"];
+
+/// Bytes of data that a daemon may have. Beyond them an allocation fails, and the daemon aborts.
+const MEMORY_CAP: usize = 1 << 30;
+
+/// The connection of a larger request may be closed while it is sent, which can lose the refusal.
+const ALWAYS_ANSWERED: usize = 16 << 10;
+
+/// The daemons of a lab from some moment on, under [`MEMORY_CAP`].
+struct Daemons(Vec<(Node, i32, usize)>);
+
+impl Daemons {
+    fn watch(cluster: &Cluster) -> Self {
+        let watch = |node: Node| {
+            let pid = node.daemon_pid().unwrap().expect("a daemon");
+            let capped =
+                Command::new("prlimit").args([format!("--pid={pid}"), format!("--data={MEMORY_CAP}")]).status();
+            assert!(capped.unwrap().success());
+            let logged = fs::read(node.daemon_log()).unwrap().len();
+            (node, pid, logged)
+        };
+        Self(NODES.map(|name| watch(cluster.at(name))).into())
+    }
+
+    /// None was replaced, none has panicked, and no lease has lapsed.
+    #[track_caller]
+    fn assert_undisturbed(&self) {
+        for (node, pid, logged) in &self.0 {
+            let log = fs::read(node.daemon_log()).unwrap();
+            let log = String::from_utf8_lossy(&log[*logged..]);
+            let lines: Vec<&str> = log.lines().collect();
+            let signs = ["panicked at", "memory allocation of", "no sign of life", "has no lease any more"];
+            let is_bad = |at: &usize| signs.iter().any(|sign| lines[*at].contains(sign));
+            let with_next = |at: usize| format!("{:.300}\n{:.300}\n", lines[at], lines.get(at + 1).unwrap_or(&""));
+            let bad: String = (0..lines.len()).filter(is_bad).take(20).map(with_next).collect();
+            assert!(bad.is_empty(), "in the log of {}:\n{bad}", node.name);
+            assert_eq!(node.daemon_pid().unwrap(), Some(*pid), "the daemon of {} was replaced", node.name);
+        }
+    }
+}
+
+/// The cluster commits, and every node has the same state after that entry.
+#[track_caller]
+fn assert_commits_and_agrees(cluster: &Cluster) {
+    eventually("a job is committed and done", || cluster.run("node01", "gnt-debug delay 0").status.success());
+    eventually("all nodes have compared their states", || {
+        let status = Api::of(&cluster.at("node01")).unwrap().call::<UpgradeStatus>(&Request::UpgradeStatus);
+        let Ok(UpgradeStatus { nodes, .. }) = status else { return false };
+        assert!(nodes.iter().all(|node| matches!(node.state, StateCheck::Same | StateCheck::Unknown)), "{nodes:#?}");
+        nodes.iter().filter(|node| node.state == StateCheck::Same).count() == NODES.len()
+    });
+    for node in NODES {
+        let log = fs::read(cluster.at(node).daemon_log()).unwrap();
+        assert!(!String::from_utf8_lossy(&log).contains("state was replaced"), "the state of {node} was repaired");
+    }
+}
+
+/// What the requests are about. An earlier batch may have removed or renamed it, or may keep it from being made.
+fn objects() -> [String; 4] {
+    [
+        format!("{ADD_FAKE} --ignore-ipolicy -t drbd -s 16m -n node01:node02 vm1"),
+        format!("{ADD_FAKE} --ignore-ipolicy -t file -s 16m --no-start -n node02 vm2"),
+        "gnt-network add --network=10.0.0.0/24 lan".into(),
+        "gnt-group add spare".into(),
+    ]
+}
+
+fn send_batches(batches: usize, requests: usize) {
+    let cluster = up(2, true);
+    cluster.form(&["--master-netdev=br0", "--enabled-hypervisors=fake", "--lease=5000"]).unwrap();
+    let (admin, servers) = (User::with_role(&cluster, "admin"), [cluster.at("node01"), cluster.at("node02")]);
+    let document = cluster.ok("node01", "curl -fsSk https://127.0.0.1:5080/2/openapi.json");
+    let (generator, mut mutator) = (Generator::new(&serde_json::from_str(&document).unwrap()), Mutator::new(seed()));
+    // Beyond what a reader may send.
+    mutator.growth = 512 << 10;
+    let mut statuses: BTreeMap<u16, usize> = BTreeMap::new();
+
+    for batch in 0..batches {
+        for line in objects() {
+            assert!(cluster.run("node01", &line).status.success() || batch > 0, "{line}");
+        }
+        let daemons = Daemons::watch(&cluster);
+        for number in 0..requests {
+            let (node, is_local) = (mutator.pick(&servers), mutator.once_in(2));
+            let request = if is_local { generator.local(&mut mutator) } else { generator.remote(&mut mutator) };
+            match if is_local { request.send_locally(node) } else { admin.send(node, &request) } {
+                // 501 is the status of what Ganeti has and Cardume has not.
+                Ok((status @ (200 | 400..=499 | 501), _)) => *statuses.entry(status).or_default() += 1,
+                Err(error) if request.size() > ALWAYS_ANSWERED && error.kind() != std::io::ErrorKind::WouldBlock => {}
+                answer => {
+                    daemons.assert_undisturbed();
+                    panic!("batch {batch}, request {number}: {}\n{answer:?}", request.summary());
+                }
+            }
+        }
+        daemons.assert_undisturbed();
+        cluster.wait_for_jobs("node01");
+        assert_commits_and_agrees(&cluster);
+        daemons.assert_undisturbed();
+
+        // Each of them reads its store again.
+        NODES.iter().for_each(|node| cluster.at(node).kill_daemon().unwrap());
+        assert_commits_and_agrees(&cluster);
+    }
+
+    // Mutations that were all refused at the first check would prove little.
+    let jobs = cluster.table("node01", "job", "status");
+    let done = jobs.iter().filter(|job| job[0] == "success").count();
+    println!("statuses: {statuses:?}; {done} of {} jobs succeeded", jobs.len());
+    assert!(statuses[&200] > requests / 5 && statuses[&400] > requests / 5 && done > requests / 20);
+}
+
+#[test]
+fn the_cluster_commits_restarts_and_agrees_after_mutated_requests() {
+    send_batches(1, 400);
+}
+
+mod long {
+    #[test]
+    fn the_cluster_commits_restarts_and_agrees_after_each_of_many_batches() {
+        super::send_batches(8, 800);
+    }
+}

@@ -1,0 +1,96 @@
+//! An HTTP client that sends requests as they are given, valid or not, to the two APIs of a lab's node.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use lab::Node;
+use opcodes::wire::API_PORT;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+
+use crate::support::*;
+
+#[derive(Clone)]
+pub struct Request {
+    pub method: String,
+    pub url: String,
+    pub body: String,
+}
+
+impl Request {
+    pub fn new(method: &str, url: impl ToString, body: impl ToString) -> Self {
+        Self { method: method.to_uppercase(), url: url.to_string(), body: body.to_string() }
+    }
+
+    pub fn size(&self) -> usize {
+        self.url.len() + self.body.len()
+    }
+
+    /// Its beginning, for a message.
+    pub fn summary(&self) -> String {
+        format!("{} {:.200} {:.600} ({} bytes)", self.method, self.url, self.body, self.size())
+    }
+
+    /// Sends it to a node's local socket. Returns the status, and the beginning of the answer.
+    pub fn send_locally(&self, node: &Node) -> io::Result<(u16, String)> {
+        let socket = UnixStream::connect(node.api_socket().unwrap())?;
+        socket.set_read_timeout(Some(PATIENCE))?;
+        self.exchange(socket, "")
+    }
+
+    fn exchange(&self, mut stream: impl Read + Write, headers: &str) -> io::Result<(u16, String)> {
+        let Self { method, url, body } = self;
+        let request = format!(
+            "{method} {url} HTTP/1.1\r\nHost: lab\r\nConnection: close\r\nContent-Type: application/json\r\n\
+             Content-Length: {}\r\n{headers}\r\n{body}",
+            body.len()
+        );
+        // The server may refuse and hang up before it has read everything.
+        let sent = stream.write_all(request.as_bytes()).and_then(|()| stream.flush());
+        let mut answer = Vec::new();
+        let received = stream.read_to_end(&mut answer);
+        let answer = String::from_utf8_lossy(&answer[..answer.len().min(1000)]);
+        match (answer.split(' ').nth(1).and_then(|status| status.parse().ok()), answer.split_once("\r\n\r\n")) {
+            (Some(status), Some((_, body))) => Ok((status, body.to_owned())),
+            _ => Err(sent.and(received).err().unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into())),
+        }
+    }
+}
+
+/// A user of the remote API on the lab's client machine.
+pub struct User {
+    machine: Node,
+    tls: Arc<ClientConfig>,
+    login: String,
+}
+
+impl User {
+    /// Makes it the only one in both servers' files. Its password is not hashed, so that logins don't slow it down.
+    pub fn with_role(cluster: &Cluster, role: &str) -> Self {
+        for node in ["node01", "node02"] {
+            let line = format!(
+                "umask 077; mkdir -p /var/lib/cardume/rapi; echo 'tester pw {role}' >/var/lib/cardume/rapi/users"
+            );
+            cluster.ok(node, &line);
+        }
+        let mut roots = RootCertStore::empty();
+        let ca = cluster.at("node01").state_dir().join("identity/ca.crt");
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&std::fs::read(ca).unwrap()).flatten());
+        let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let login = format!("Authorization: Basic {}\r\n", base64::prelude::BASE64_STANDARD.encode("tester:pw"));
+        Self { machine: cluster.client().unwrap(), tls: tls.into(), login }
+    }
+
+    /// Returns the status, and the beginning of the answer.
+    pub fn send(&self, node: &Node, request: &Request) -> io::Result<(u16, String)> {
+        let socket = self.machine.network().unwrap().run(|| TcpStream::connect((node.address, API_PORT))).unwrap()?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(PATIENCE))?;
+        let tls = ClientConnection::new(self.tls.clone(), ServerName::try_from(node.name.clone()).unwrap()).unwrap();
+        request.exchange(StreamOwned::new(tls, socket), &self.login)
+    }
+}
