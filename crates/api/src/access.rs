@@ -41,45 +41,6 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
     }
 }
 
-/// Whether a request changes anything. What is not known to be harmless counts as a change.
-pub(crate) fn changes(request: &Request) -> bool {
-    match request {
-        Request::Status
-        | Request::Job { .. }
-        | Request::Query(_)
-        | Request::ClusterInfo
-        | Request::ClusterSettings
-        | Request::NodeInfo { .. }
-        | Request::InstanceInfo { .. }
-        | Request::Disks { .. }
-        | Request::Why { .. }
-        | Request::HaBound
-        | Request::HaPlan { .. }
-        | Request::HaStatus
-        | Request::Users
-        | Request::UpgradeStatus => false,
-        Request::HaSet { grace_s, exempt_after } => grace_s.is_some() || exempt_after.is_some(),
-        Request::Init(_)
-        | Request::Join(_)
-        | Request::Destroy
-        | Request::MasterFailover
-        | Request::PrepareShutdown { .. }
-        | Request::Recover { .. }
-        | Request::HaSwitch { .. }
-        | Request::HaFence { .. }
-        | Request::HaFenceTest { .. }
-        | Request::ChangeUser { .. }
-        // It changes nothing, but its reply has a password's hash.
-        | Request::Credential { .. }
-        | Request::UpgradeFinish
-        | Request::Submit(_)
-        | Request::Try(_)
-        | Request::CancelJob { .. }
-        | Request::KillJob { .. }
-        | Request::ArchiveJob { .. } => true,
-    }
-}
-
 /// A request in a few words, for the log. Has nothing of what must stay secret, such as a join token.
 pub(crate) fn describe(request: &Request) -> String {
     match request {
@@ -183,11 +144,11 @@ mod tests {
             (Request::KillJob { id }, true),
             (Request::ArchiveJob { id }, true),
         ] {
-            assert_eq!(changes(&request), changing, "{request:?}");
+            assert_eq!(request.changes(), changing, "{request:?}");
             let reader = Caller { name: "uid:1000".into(), may_change: false };
-            assert_eq!(reader.permit("it", changes(&request)).is_ok(), !changing, "{request:?}");
+            assert_eq!(reader.permit("it", request.changes()).is_ok(), !changing, "{request:?}");
             let root = Caller { name: "root".into(), may_change: true };
-            assert!(root.permit("it", changes(&request)).is_ok());
+            assert!(root.permit("it", request.changes()).is_ok());
         }
     }
 

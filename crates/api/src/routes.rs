@@ -18,7 +18,7 @@ use model::limits::{self, Exceeded, Limit, READ_REQUEST_SIZE, REQUEST_SIZE};
 use opcodes::Failure;
 use opcodes::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, Request};
 
-use crate::access::{Caller, changes, conceal, describe};
+use crate::access::{Caller, conceal, describe};
 use crate::refusal::Refusal;
 use crate::throttle::{Pass, Throttle, respond, too_many};
 
@@ -92,7 +92,7 @@ pub(crate) async fn read_body(body: Body, limit: Limit) -> Result<Bytes, Refusal
 /// Answers a request, if the caller may ask it, and keeps a record.
 pub(crate) async fn answer(handle: Arc<dyn Handle>, caller: Caller, request: Request) -> Result<Answer, Refusal> {
     let what = format!("{:.LOGGED$}", describe(&request));
-    let changing = changes(&request);
+    let changing = request.changes();
     record(&caller, &what, changing);
     let result = match caller.permit(&what, changing).and_then(|()| Ok(request.check_limits()?)) {
         Err(refusal) => Err(refusal),

@@ -1,7 +1,7 @@
 //! [`Log`] by openraft.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -10,9 +10,10 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{
     ChangeMembershipError, ClientWriteError, Fatal, ForwardToLeader, InitializeError, LinearizableReadError, RaftError,
 };
+use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResponse;
 use openraft::{AsyncRuntime, ChangeMembers, Instant as _, Raft, RaftMetrics, ReadPolicy, ServerState};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use crate::checkpoint::{Checkpoint, RepairError, StateFault};
 use crate::config::Config;
@@ -23,7 +24,7 @@ use crate::machine::Machine;
 use crate::network::Network;
 use crate::pending::Pending;
 use crate::pieces::Incoming;
-use crate::store::{LogStore, Store};
+use crate::store::{LogStore, SavedSnapshot, Store};
 use crate::transport::Transport;
 use crate::types::{Request, Types};
 use crate::wire::{RaftReply, RaftRequest};
@@ -47,6 +48,9 @@ pub enum StartError {
 /// How long [`Log::bootstrap`] waits until the first voter leads itself.
 const BOOTSTRAP: Duration = Duration::from_secs(5);
 
+/// Delay before a signed snapshot is asked for again.
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
 type Written<Rt> = ClientWriteResponse<Types<Rt>>;
 type WriteError<Rt> = RaftError<Types<Rt>, ClientWriteError<Types<Rt>>>;
 pub(crate) type RaftOf<Rt> = Raft<Types<Rt>, Machine<Rt>>;
@@ -64,6 +68,8 @@ pub struct Consensus<Rt: AsyncRuntime> {
     status: watch::Receiver<Status>,
     incoming: Incoming,
     pending: Pending,
+    /// Serial number of the last proposal. Locked until that is queued, so that the log has them in this order.
+    serial: Mutex<u64>,
 }
 
 impl<Rt: AsyncRuntime> Consensus<Rt> {
@@ -76,7 +82,7 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
         let failed = |reason: String| StartError::Store { path: store.path().display().to_string(), reason };
         let machine = Machine::restore(store.clone()).map_err(|error| failed(error.to_string()))?;
         let (view, configuration) = (machine.watch(), machine.watch_configuration());
-        let checkpoint = machine.watch_checkpoint();
+        let (checkpoint, signed) = (machine.watch_checkpoint(), machine.watch_signed());
         let (publish, status) = watch::channel(Status::default());
         let timers = Timers::new(config);
         let network = || Network {
@@ -94,9 +100,22 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
         let raft = Arc::new(raft);
         drop(Rt::spawn(election::send_heartbeats::<Rt>(Arc::downgrade(&raft), Arc::clone(&timers))));
         drop(Rt::spawn(election::hold_elections::<Rt>(Arc::downgrade(&raft), network())));
+        drop(Rt::spawn(write_signed_snapshots::<Rt>(Arc::downgrade(&raft), signed)));
         let network = Arc::new(network());
-        let (incoming, pending) = Default::default();
-        Ok(Arc::new(Self { raft, store, timers, network, view, configuration, checkpoint, status, incoming, pending }))
+        let (incoming, pending, serial) = Default::default();
+        Ok(Arc::new(Self {
+            raft,
+            store,
+            timers,
+            network,
+            view,
+            configuration,
+            checkpoint,
+            status,
+            incoming,
+            pending,
+            serial,
+        }))
     }
 
     /// Refuses a write on a leader that no majority answers, so that its outcome is known. One that was elected a moment ago,
@@ -117,7 +136,22 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
     /// Appends a proposal and waits until it is applied.
     async fn append(&self, request: Request) -> Result<Written<Rt>, WriteError<Rt>> {
         self.check_quorum().await?;
-        self.raft.client_write(request).await
+        let mut serial = self.serial.lock().await;
+        let state = self.state();
+        *serial = state.signed.last.1.max(*serial) + 1;
+        let position = (self.raft.metrics().borrow_watched().current_term, *serial);
+        // A witness: it only relays what others have signed.
+        let not_leader = || RaftError::APIError(ClientWriteError::ForwardToLeader(ForwardToLeader::empty()));
+        let request = request.signed(self.store.signer().map(Arc::as_ref), &state, position).ok_or_else(not_leader)?;
+        drop(state);
+        let (responder, written) = ProgressResponder::complete_only();
+        self.raft.client_write_ff(request, Some(responder)).await?;
+        drop(serial);
+        match written.await.map_err(|_| Fatal::Stopped)?.map_err(RaftError::APIError)? {
+            // This member's state was too old to tell how to sign. Nothing has changed.
+            done if done.data.0 == Some(Err(Rejection::Unsigned)) => Err(not_leader()),
+            done => Ok(done),
+        }
     }
 
     /// Bounds the log in bytes, which openraft bounds by count only. After each [`Config::snapshot_bytes`] it makes a snapshot,
@@ -148,6 +182,22 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
     async fn wait(&self, within: Duration, so: impl Fn(&RaftMetrics<Types<Rt>>) -> bool + Send + Sync) -> bool {
         let mut metrics = self.raft.metrics();
         matches!(Rt::timeout(within, metrics.wait_until(so)).await, Ok(Ok(_)))
+    }
+}
+
+/// Has each signed snapshot written, until the member is stopped.
+async fn write_signed_snapshots<Rt: AsyncRuntime>(
+    raft: Weak<RaftOf<Rt>>,
+    mut signed: watch::Receiver<Option<SavedSnapshot>>,
+) {
+    while signed.wait_for(Option::is_some).await.is_ok() {
+        let Some(raft) = raft.upgrade() else { return };
+        if raft.trigger().snapshot().await.is_err() {
+            return;
+        }
+        drop(raft);
+        // The request is ignored while an earlier snapshot is being written.
+        Rt::sleep(SNAPSHOT_RETRY_DELAY).await;
     }
 }
 
@@ -398,6 +448,13 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
         self.raft.trigger().snapshot().await.map_err(|fatal| ReadError::Stopped(fatal.to_string()))
     }
 
+    fn needs_signed_snapshot(&self) -> bool {
+        let (View { index, state, .. }, config) = (self.view(), self.timers.config());
+        let has_grown = index.saturating_sub(state.signed.snapshot) >= config.snapshot_every
+            || self.store.bytes_since_snapshot() >= config.snapshot_bytes;
+        state.is_authenticated() && (state.signed.snapshot == 0 || has_grown)
+    }
+
     fn stamped(&self) -> Level {
         self.store.stamped()
     }
@@ -424,8 +481,11 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
     }
 
     async fn handle(&self, from: NodeId, request: RaftRequest) -> RaftReply {
+        let is_candidate = self.state().nodes.get(&from).is_some_and(|node| node.master_candidate);
         let (incoming, transport) = (&self.incoming, &*self.network.transport);
-        let body = handler::answer(&self.raft, &self.store, from, request, &self.timers, incoming, transport).await;
+        let body =
+            handler::answer(&self.raft, &self.store, (from, is_candidate), request, &self.timers, incoming, transport)
+                .await;
         self.compact().await;
         RaftReply { incarnation: self.store.incarnation(), body, levels: Some(self.store.levels()) }
     }

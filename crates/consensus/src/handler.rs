@@ -1,6 +1,8 @@
 //! Answers the messages of other members.
 
-use model::{Incarnation, NodeId};
+use std::sync::Arc;
+
+use model::{Incarnation, Level, NodeId};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
@@ -12,14 +14,15 @@ use crate::format::Own;
 use crate::mutant::Mutant;
 use crate::pieces::Incoming;
 use crate::store::Store;
-use crate::transport::Transport;
+use crate::transport::{Transport, offload};
 use crate::types::{Types, Vote};
 use crate::wire::{AppendReply, RaftRequest, Refusal, ReplyBody, RequestBody};
+use crate::{machine, signing};
 
 pub(crate) async fn answer<Rt: AsyncRuntime>(
     raft: &RaftOf<Rt>,
     store: &Store,
-    from: NodeId,
+    (from, is_candidate): (NodeId, bool),
     request: RaftRequest,
     timers: &Timers<Rt>,
     incoming: &Incoming,
@@ -39,6 +42,19 @@ pub(crate) async fn answer<Rt: AsyncRuntime>(
         },
         body => body,
     };
+    // TLS has authenticated what comes from a master candidate.
+    if let RequestBody::Snapshot { meta, state, .. } = &body
+        && let Some(signer) = store.signer().filter(|_| !is_candidate && store.stamped() >= Level::FOURTH).cloned()
+    {
+        let snapshot = machine::view(meta.0.last_log_id, Arc::clone(state));
+        let check = move || match signing::is_signed(&*signer, &snapshot) {
+            true => Ok(()),
+            false => Err("the snapshot is not signed by a master candidate".to_owned()),
+        };
+        if let Err(reason) = offload(transport, check).await {
+            return ReplyBody::Refused(Refusal::Stopped(reason));
+        }
+    }
     match deliver(raft, store, body, timers).await {
         Ok(reply) => reply,
         Err(stopped) => ReplyBody::Refused(Refusal::Stopped(format!("consensus has stopped: {stopped}"))),

@@ -26,6 +26,7 @@ mod network;
 mod pending;
 mod pieces;
 mod recover;
+mod signing;
 mod store;
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -44,6 +45,7 @@ pub use log::{Committed, Log, MembershipError, NodeInfo, ProposeError, ReadError
 #[cfg(feature = "testing")]
 pub use mutant::Mutant;
 pub use recover::{Held, RecoverError, Recovered, Surplus, discard, held, recover};
+pub use signing::{Signer, sign_snapshot, verifying_key};
 pub use store::{Executor, FILE_NAME, Store, StoreError, Task};
 pub use transport::{Transport, TransportError};
 pub use wire::{RaftReply, RaftRequest};

@@ -235,6 +235,9 @@ pub trait Log: Send + Sync {
     /// Asks for a snapshot now; it is made in the background.
     async fn snapshot(&self) -> Result<(), ReadError>;
 
+    /// Whether the master should sign a snapshot now ([`crate::sign_snapshot`]). While entries are signed, members make no other.
+    fn needs_signed_snapshot(&self) -> bool;
+
     /// The feature level that this member's store is stamped with: builds that support less can't open it.
     fn stamped(&self) -> Level;
 

@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::{Stream, TryStreamExt as _};
-use model::{Applied, Command, Level, Rejection, State};
+use model::{Applied, Command, Level, Proposal, Rejection, State};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{AsyncRuntime, EntryPayload, OptionalSend};
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use crate::checkpoint::{RepairError, StateFault};
 use crate::log::View;
 use crate::recover::replay;
-use crate::store::{Op, SavedSnapshot, Store};
+use crate::store::{SavedSnapshot, Store};
 use crate::types::{LogId, Request, Response, SnapshotMeta, StoredMembership, Types, configures};
 
 /// The state and where in the log it stands. Only the last snapshot of it is on disk: at start the log is applied again.
@@ -27,6 +27,10 @@ pub(crate) struct Machine<Rt> {
     configuration: watch::Sender<View>,
     /// The view at the newest checkpoint.
     checkpoint: watch::Sender<Option<View>>,
+    /// Where in the log that checkpoint is, and the members there.
+    at_checkpoint: (Option<LogId>, StoredMembership),
+    /// A snapshot that was signed and is not written yet. While entries are signed no other snapshot is made.
+    signed: watch::Sender<Option<SavedSnapshot>>,
     /// Set by an entry that this build can't apply. It and all later ones are skipped, so `last` stays before it.
     halted: bool,
     last: Option<LogId>,
@@ -53,7 +57,7 @@ impl Kept {
                 return Ok(());
             }
             *kept = Some(snapshot.clone());
-            store.write(Op::Snapshot(Box::new(snapshot.clone())))
+            store.write_snapshot(snapshot.clone())
         };
         written.await
     }
@@ -76,6 +80,8 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
             view: watch::Sender::new(View::default()),
             configuration: watch::Sender::new(View::default()),
             checkpoint: watch::Sender::new(None),
+            at_checkpoint: Default::default(),
+            signed: watch::Sender::new(None),
             halted: false,
             last: None,
             membership: StoredMembership::default(),
@@ -91,7 +97,10 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
     }
 
     fn replace(&mut self, saved: SavedSnapshot) {
-        let SavedSnapshot { last, membership, state } = saved;
+        let SavedSnapshot { last, membership, mut state } = saved;
+        if state.signed.signature.is_some() {
+            Arc::make_mut(&mut state).signed.signature = None;
+        }
         self.last = last;
         self.membership = membership;
         self.store.saw_level(state.level);
@@ -113,6 +122,11 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
     /// Follows the state at checkpoints.
     pub(crate) fn watch_checkpoint(&self) -> watch::Receiver<Option<View>> {
         self.checkpoint.subscribe()
+    }
+
+    /// Follows the signed snapshot that waits to be written.
+    pub(crate) fn watch_signed(&self) -> watch::Receiver<Option<SavedSnapshot>> {
+        self.signed.subscribe()
     }
 
     /// See [`crate::Log::repair`].
@@ -166,6 +180,10 @@ pub(crate) fn apply_request(
     index: u64,
     request: &Request,
 ) -> Result<Result<Vec<Applied>, Rejection>, StateFault> {
+    // First, or a forged entry that can't be parsed would stop this member.
+    if let Err(rejection) = crate::signing::admit(state, request.json()) {
+        return Ok(Err(rejection));
+    }
     let proposal = request.proposal();
     let proposal = proposal.map_err(|error| StateFault::Newer(format!("can't parse log entry {index}: {error}")))?;
     for command in &proposal.commands {
@@ -178,7 +196,19 @@ pub(crate) fn apply_request(
     Ok(state.apply(proposal))
 }
 
-fn view(last: Option<LogId>, state: Arc<State>) -> View {
+/// The snapshot of the state at the last checkpoint, if this proposal has its signature.
+fn signed_snapshot(
+    proposal: &Proposal,
+    checkpoint: Option<&View>,
+    (last, membership): &(Option<LogId>, StoredMembership),
+) -> Option<SavedSnapshot> {
+    let [Command::SignSnapshot { index, signature }] = proposal.commands.as_slice() else { return None };
+    let mut state = Arc::clone(&checkpoint.filter(|view| view.index == *index)?.state);
+    Arc::make_mut(&mut state).signed.signature = Some(signature.clone());
+    Some(SavedSnapshot { last: *last, membership: membership.clone(), state })
+}
+
+pub(crate) fn view(last: Option<LogId>, state: Arc<State>) -> View {
     View { index: last.map_or(0, |id| id.index), term: last.map_or(0, |id| id.committed_leader_id().term), state }
 }
 
@@ -204,8 +234,15 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for Machine<Rt> {
                     _ if self.halted => None,
                     EntryPayload::Blank => Some(Ok(Vec::new())),
                     EntryPayload::Normal(request) => {
-                        is_checkpoint = request.proposal().is_ok_and(|proposal| proposal.commands.is_empty());
                         let applied = apply_request(Arc::make_mut(&mut view.state), entry.log_id.index, &request);
+                        if let (Ok(Ok(_)), Ok(proposal)) = (&applied, request.proposal()) {
+                            is_checkpoint = proposal.commands.is_empty();
+                            if let Some(snapshot) =
+                                signed_snapshot(proposal, self.checkpoint.borrow().as_ref(), &self.at_checkpoint)
+                            {
+                                self.signed.send_replace(Some(snapshot));
+                            }
+                        }
                         applied.map_err(|fault| self.store.raise_fault(fault)).ok()
                     }
                     EntryPayload::Membership(membership) => {
@@ -220,6 +257,7 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for Machine<Rt> {
                     view.term = entry.log_id.committed_leader_id().term;
                 }
                 if is_checkpoint {
+                    self.at_checkpoint = (self.last, self.membership.clone());
                     self.checkpoint.send_replace(Some(view.clone()));
                 }
                 answers.extend(responder.map(|responder| (responder, Response(outcome))));
@@ -241,6 +279,10 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for Machine<Rt> {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<Rt>> {
+        if self.view.borrow().state.is_authenticated() && !force {
+            let snapshot = self.signed.send_replace(None)?;
+            return Some(Builder { snapshot, ..self.get_snapshot_builder().await });
+        }
         // The entries that were skipped must stay in the log, for the newer version to apply.
         if self.halted && !force { None } else { Some(self.get_snapshot_builder().await) }
     }

@@ -15,6 +15,7 @@ use serde::Serialize;
 use crate::checkpoint::StateFault;
 use crate::log::NodeInfo;
 use crate::machine::apply_request;
+use crate::signing::Signer;
 use crate::store::{Op, Store, StoreError};
 use crate::types::{Entry, LeaderId, LogId, Membership, Request, StoredMembership, Vote};
 
@@ -66,6 +67,9 @@ pub enum RecoverError {
     /// There is nothing to go on with.
     #[error("this node holds no copy of a cluster; there is nothing to recover")]
     Empty,
+    /// It could not sign.
+    #[error("this node has not received the cluster key, so it can't be master; recover on another master candidate")]
+    NoKey,
     /// The log has an entry that this build can't apply.
     #[error("{0}")]
     Newer(StateFault),
@@ -94,8 +98,12 @@ pub async fn recover(
     id: Uuid,
     off: Vec<NodeId>,
     at: Timestamp,
+    signer: Option<Arc<dyn Signer>>,
 ) -> Result<Recovered, RecoverError> {
     let store = Store::open(dir, me, None)?;
+    if let Some(signer) = signer {
+        store.set_signer(signer);
+    }
     let result = recover_store(&store, id, off, at).await;
     store.close().await;
     result
@@ -214,6 +222,7 @@ fn plan(store: &Store, id: Uuid, off: Vec<NodeId>, at: Timestamp) -> Result<(Rec
     let alone = Membership::new(vec![BTreeSet::from([me.0])], BTreeMap::from([(me.0, info)]));
     let alone = alone.map_err(|error| failed(io::Error::other(error)))?;
     let request = Request::new(&proposal).map_err(|error| failed(io::Error::other(error)))?;
+    let request = request.signed(store.signer().map(Arc::as_ref), &state, (term, 0)).ok_or(RecoverError::NoKey)?;
     let entries = vec![Entry::new_membership(next(1), alone), Entry::new(next(2), EntryPayload::Normal(request))];
     let op =
         Op::Recover { entries, vote: Vote { leader_id: leader, committed: true }, incarnation: recovered.incarnation };

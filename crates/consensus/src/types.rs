@@ -5,13 +5,14 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use model::{Applied, Proposal, Rejection};
+use model::{Applied, Level, Proposal, Rejection, State};
 use openraft::vote::RaftLeaderId;
 use openraft::{AsyncRuntime, OptionalSend, RaftTypeConfig};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use crate::log::NodeInfo;
+use crate::signing::{Envelope, Signer};
 
 /// Textbook leader ids: at most one leader in a term (protocol, section 2).
 pub(crate) type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
@@ -38,13 +39,25 @@ impl Request {
     }
 
     fn parse(json: Box<RawValue>) -> Self {
-        let proposal = serde_json::from_slice(json.get().as_bytes()).map_err(|error| error.to_string());
+        let proposal = Envelope::parse(json.get()).map_or(&*json, |signed| signed.proposal);
+        let proposal = serde_json::from_slice(proposal.get().as_bytes()).map_err(|error| error.to_string());
         Self(Arc::new((json, proposal)))
     }
 
     /// The proposal as it is stored and sent.
     pub(crate) fn json(&self) -> &str {
         self.0.0.get()
+    }
+
+    /// Signs it, at a position after all earlier entries. Below feature level 4 it stays as it is. `None`: it would be rejected,
+    /// because this member lacks the key.
+    pub(crate) fn signed(self, signer: Option<&dyn Signer>, state: &State, position: (u64, u64)) -> Option<Self> {
+        // Also before signatures are demanded, which may begin while this entry is under way.
+        let signer = signer.filter(|_| state.level >= Level::FOURTH);
+        match signer.and_then(|signer| Envelope::sign(signer, state, position, &self.0.0)) {
+            Some(signed) => Some(Self(Arc::new((serde_json::value::to_raw_value(&signed).ok()?, self.0.1.clone())))),
+            None => (!state.is_authenticated()).then_some(self),
+        }
     }
 
     /// The proposal, or why this build can't parse it.

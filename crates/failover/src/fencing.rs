@@ -88,6 +88,7 @@ impl<'a> Failover<'a> {
         let state = self.master.state();
         let own = state.office.map(|office| office.node);
         let others = state.nodes.keys().copied().filter(|by| Some(*by) != own && state.live(*by).is_some());
+        let others = others.filter(|by| state.trusts(*by));
         for by in own.into_iter().chain(others) {
             let now = self.master.state();
             if now.nodes.get(&id).is_none_or(|node| node.life != life || !node.dead || node.off) {

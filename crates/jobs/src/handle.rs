@@ -33,14 +33,6 @@ pub trait Handle: Send + Sync + 'static {
     /// A [`Failure`] for the user.
     async fn call(&self, request: Request, user: &str) -> Result<Answer, Failure>;
 
-    /// Decrypts a user's password hash; on a node that is no master candidate, through the master.
-    ///
-    /// # Errors
-    /// Neither this node nor the master can.
-    async fn reveal(&self, secret: &model::Secret) -> Result<String, Failure> {
-        Ok(secret.0.clone())
-    }
-
     /// Finds a cluster user or a valid API token in the master's state, so that every committed change counts. By default
     /// there are none.
     ///

@@ -185,7 +185,10 @@ impl World for Threshold {
     }
 
     async fn new_key(&self) -> Result<Uuid, opcodes::Failure> {
-        self.world.new_key().await
+        match self.is_free().await {
+            Ok(true) => self.world.new_key().await,
+            _ => Err(opcodes::Failure::failed("the job has ended")),
+        }
     }
 
     fn new_authority(&self) -> Result<crate::Authority, opcodes::Failure> {

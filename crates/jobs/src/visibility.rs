@@ -15,6 +15,9 @@ const FOR_ROOT: [&str; 4] =
 /// Its messages have the token with which a machine can join.
 const NODE_ADD: &str = "OP_NODE_ADD";
 
+/// What stands before the token in that message.
+pub(crate) const JOIN_LINE: &str = "  cardume join --token ";
+
 fn id(op: &Op) -> &str {
     op.input["OP_ID"].as_str().unwrap_or_default()
 }
@@ -41,12 +44,26 @@ pub fn conceal(job: &mut Job, user: &str) {
     }
 }
 
+/// Decrypts the token in the messages of a job that adds a node. A witness that could read it could join as that node.
+pub fn decrypt_join_token(job: &mut Job, decrypt: &dyn Fn(&str) -> Option<String>) {
+    for line in job.ops.iter_mut().filter(|op| id(op) == NODE_ADD).flat_map(|op| &mut op.log) {
+        let Some(rest) = line.message.strip_prefix(JOIN_LINE) else { continue };
+        let (token, address) = rest.split_once(' ').unwrap_or((rest, ""));
+        if let Some(token) = decrypt(token) {
+            line.message = format!("{JOIN_LINE}{token} {address}");
+        }
+    }
+}
+
 /// The state from which `user`'s table of jobs is made. A table has no steps, so most jobs need no copy.
-pub fn for_job_table(state: &State, user: &str) -> State {
+pub fn for_job_table(state: &State, user: &str, decrypt: &dyn Fn(&str) -> Option<String>) -> State {
     let hides = |op: &Op| has_private_params(&op.input) || id(op) == NODE_ADD || FOR_ROOT.contains(&id(op));
     let mut seen = state.clone();
     for job in state.jobs.values().filter(|job| job.ops.iter().any(hides)) {
-        seen.jobs.get_mut(&job.id).into_iter().for_each(|job| conceal(job, user));
+        if let Some(job) = seen.jobs.get_mut(&job.id) {
+            conceal(job, user);
+            decrypt_join_token(job, decrypt);
+        }
     }
     seen
 }

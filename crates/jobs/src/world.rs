@@ -163,7 +163,7 @@ pub trait World: Send + Sync + 'static {
         false
     }
 
-    /// Makes a one-time token for joining; returns the word to type and the SHA-256 of its secret.
+    /// Makes a one-time token for joining; returns the word to type, encrypted, and the SHA-256 of its secret.
     ///
     /// # Errors
     /// When the system has no randomness to give.

@@ -158,6 +158,9 @@ pub struct ClusterChange {
     /// See [`Cluster::max_running_jobs`].
     #[serde(default)]
     pub max_running_jobs: Option<u32>,
+    /// See [`crate::State::witness_commands`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub witness_commands: Option<bool>,
     /// See [`Cluster::lease_ms`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_ms: Option<u32>,

@@ -102,6 +102,7 @@ impl Command {
             | Command::SetHa(_) => Level::THIRD,
             // Its proposer has had every member stamp its store with the new level, which an older build can't do.
             Command::SetLevel { .. } => Level::FIRST,
+            Command::ModifyCluster(change) if change.witness_commands.is_some() => Level::FOURTH,
             Command::ModifyCluster(change) if change.lease_ms.is_some() => Level::THIRD,
             Command::EndOldLease { .. } => Level::THIRD,
             Command::SetKeys(_)

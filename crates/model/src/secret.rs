@@ -10,7 +10,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::private_params::{PrivateOsParams, private_values};
-use crate::{Command, Fence, State, Uuid};
+use crate::{Command, Fence, NodeId, State, Uuid};
 
 /// What an encrypted secret begins with. Text from users that does is refused.
 const PREFIX: &str = "$encrypted$";
@@ -81,12 +81,15 @@ pub struct Keys {
 }
 
 /// How far the log is authenticated.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signed {
     /// Raft term and serial number of the last signed entry. One that does not come after it is a replay.
     pub last: (u64, u64),
     /// Log index of the last signed snapshot; 0 if there is none since the keys have changed.
     pub snapshot: u64,
+    /// Only in a snapshot: its signature, which covers the state without this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signature: Option<String>,
 }
 
 impl Signed {
@@ -145,6 +148,12 @@ impl State {
         let private = instances.values_mut().chain(systems.values_mut());
         secrets.extend(private.flat_map(|params| params.values_mut()).map(|value| &mut value.0));
         secrets
+    }
+
+    /// Whether a node may be sent a secret that it needs, and its word may be acted on: a server, or any node while the state
+    /// has its secrets in the clear.
+    pub fn trusts(&self, node: NodeId) -> bool {
+        self.keys.is_none() || self.nodes.get(&node).is_some_and(|node| !node.is_witness())
     }
 
     /// Whether log entries must be signed.

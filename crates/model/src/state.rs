@@ -99,6 +99,9 @@ pub struct State {
     /// Which keys are in use; `None` below feature level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<Keys>,
+    /// Whether commands that are typed on a witness may change the cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub witness_commands: bool,
     /// How far the log is authenticated.
     #[serde(default, skip_serializing_if = "Signed::is_unused")]
     pub signed: Signed,
@@ -121,6 +124,11 @@ impl State {
     /// Name of a node; its number if it is gone.
     pub fn node_name(&self, id: NodeId) -> String {
         self.nodes.get(&id).map_or_else(|| format!("#{id}"), |node| node.name.clone())
+    }
+
+    /// The master candidates.
+    pub fn candidates(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().filter(|(_, node)| node.master_candidate).map(|(id, _)| *id)
     }
 
     /// The jobs that have started and not ended.

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use consensus::{Committed, ProposeError};
 use mirror::driver::{Authority, outcome_of};
 use mirror::engine::Outcome;
-use model::{Command, Incarnation, NodeId, Proposal, Rejection, State};
+use model::{Command, Incarnation, KernelDrbd, NodeId, Proposal, Rejection, State, Uuid};
 use rpc::{Fault, FaultKind};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -109,6 +109,10 @@ impl Authority for DiskAuthority {
     fn watch(&self) -> watch::Receiver<Arc<State>> {
         self.states.clone()
     }
+
+    fn drbd_secret(&self, state: &State, kernel: &KernelDrbd) -> Option<Uuid> {
+        self.member.upgrade()?.home.keyring.keys().drbd_secret(state, kernel)
+    }
 }
 
 /// Who leads, as soon as that is known.
@@ -162,7 +166,7 @@ pub(crate) async fn read_index(member: &Member, within: Duration) -> Option<u64>
 
 #[cfg(test)]
 mod tests {
-    use model::{DiskId, Epoch, Life, NodeLife, Uuid, Version};
+    use model::{DiskId, Epoch, Life, NodeLife, Version};
 
     use super::*;
 

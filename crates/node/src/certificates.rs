@@ -7,9 +7,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jobs::agent::{FilePart, Problem};
-use model::{Cluster, Timestamp};
+use model::{Cluster, Timestamp, Uuid};
 use opcodes::Failure;
 use rpc::{Identity, IdentityError, NodeKey, Papers};
+use tokio::sync::watch;
 
 use crate::home::Home;
 
@@ -21,6 +22,8 @@ pub struct Certificates {
     key: Mutex<Option<NodeKey>>,
     /// What users of the remote API are shown, where that is not the node's own certificate.
     pub api: Papers,
+    /// Gets a new value whenever the identity on disk has changed, for the guard to read it again.
+    pub changed: watch::Sender<Option<Uuid>>,
 }
 
 fn failed(error: &dyn std::error::Error) -> Failure {
@@ -42,7 +45,7 @@ impl Certificates {
                 Papers::default()
             }
         };
-        Self { home, identity, key: Mutex::default(), api }
+        Self { home, identity, key: Mutex::default(), api, changed: watch::Sender::default() }
     }
 
     /// Which of them end soon: as in Ganeti a warning 30 days before, an error 7 days before.
@@ -81,9 +84,26 @@ impl Certificates {
             return Err(Failure::failed("the daemon was restarted since it asked for a certificate"));
         };
         let fresh = key.identity(certificate, &self.identity.ca_pem()).map_err(|error| failed(&error))?;
-        self.home.renew(&fresh).map_err(|error| failed(&error))?;
-        self.identity.renew(&fresh);
+        self.install(&fresh)?;
         tracing::info!(target: "audit", "this node has a new certificate");
+        Ok(())
+    }
+
+    /// Accepts certificates of this CA from now on; `only`: and of no other.
+    pub fn trust(&self, authority: &str, only: bool) -> Result<(), Failure> {
+        // Also keeps `take` from changing the files meanwhile.
+        let _key = self.key.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.home.identity().map_err(|error| failed(&error))?.ok_or_else(Failure::not_a_cluster)?;
+        let kept = if only { String::new() } else { current.ca_pem() };
+        self.install(&current.trusting(&(kept + authority)).map_err(|error| failed(&error))?)?;
+        tracing::info!(target: "audit", only, "this node trusts a new CA");
+        Ok(())
+    }
+
+    fn install(&self, fresh: &Identity) -> Result<(), Failure> {
+        self.home.renew(fresh).map_err(|error| failed(&error))?;
+        self.identity.renew(fresh);
+        self.changed.send_replace(Some(Uuid::new_v4()));
         Ok(())
     }
 

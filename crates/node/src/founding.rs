@@ -12,6 +12,7 @@ use rpc::{ClusterCa, Identity, NodeKey};
 
 use crate::config::Config;
 use crate::member::now;
+use crate::secrets::KeySet;
 
 /// Defaults of `gnt-cluster init`; Ganeti's where it has one.
 const NETDEV: &str = "br0";
@@ -41,6 +42,8 @@ pub struct Founding {
     pub proposal: Proposal,
     pub address: Ipv4Addr,
     pub lease_ms: u32,
+    /// The cluster key, and what puts it to use.
+    pub keys: (KeySet, model::Keys),
 }
 
 /// Checks what is asked for and prepares it. Nothing is changed.
@@ -147,6 +150,13 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Founding, Failure> 
     let certificate = ca.sign_csr_for(&request, uuid, 1, &hosts).map_err(crypto)?;
     let identity = key.into_identity(&certificate, &ca.cert_pem()).map_err(crypto)?;
 
+    let (encryption, key_set) = KeySet::generate()?;
+    let keys = model::Keys {
+        encryption,
+        drbd: Some(encryption),
+        verifying: [consensus::verifying_key(ca.public_key())].into(),
+    };
+
     let cluster = Cluster {
         name: init.cluster_name.clone(),
         uuid,
@@ -177,7 +187,7 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Founding, Failure> 
         ha: true,
         lease_ms,
         ca_certificate: ca.cert_pem(),
-        ca_key: ca.to_pem(),
+        ca_key: key_set.encrypt(encryption, &ca.to_pem(), false)?,
     };
     let node = NewNode {
         name: config.host_name.clone(),
@@ -192,7 +202,7 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Founding, Failure> 
         Command::Init { cluster: Box::new(cluster), incarnation: Uuid::new_v4(), group: Uuid::new_v4(), node };
     let proposal =
         Proposal { incarnation: model::Incarnation::default(), office: None, at: now(), commands: vec![command] };
-    Ok(Founding { identity, proposal, address: own, lease_ms })
+    Ok(Founding { identity, proposal, address: own, lease_ms, keys: (key_set, keys) })
 }
 
 fn check_mac_prefix(prefix: &str) -> Result<(), Failure> {

@@ -3,19 +3,29 @@
 //! The identity is written last and given up first. With it the node is in a cluster; without it the rest counts for
 //! nothing. So a crash at any moment leaves a node that is either in or out.
 
+use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
+use model::NodeId;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use rpc::Identity;
 
 use crate::daemon::StartError;
+use crate::secrets::Keyring;
+
+/// The file with [`Home::bootstrap_peers`], one number a line.
+const BOOTSTRAP_PEERS: &str = "bootstrap-peers";
 
 /// The state directory of a node, locked for as long as this lives.
 pub struct Home {
     dir: PathBuf,
+    pub(crate) keyring: Arc<Keyring>,
+    /// See [`Self::bootstrap_peers`].
+    bootstrap_peers: Mutex<Option<BTreeSet<NodeId>>>,
     _lock: File,
 }
 
@@ -23,7 +33,15 @@ impl Home {
     /// Makes the directory where there is none, for root's eyes only, and locks it.
     pub fn open(dir: &Path) -> Result<Self, StartError> {
         make_private(dir)?;
-        Ok(Self { dir: dir.to_owned(), _lock: lock(dir)? })
+        let _lock = lock(dir)?;
+        let keyring = Arc::new(Keyring::open(dir).map_err(failed("read", &Keyring::path(dir)))?);
+        let path = dir.join(BOOTSTRAP_PEERS);
+        let peers = match std::fs::read_to_string(&path) {
+            Ok(text) => Some(text.lines().filter_map(|line| line.parse().ok()).map(NodeId).collect()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(failed("read", &path)(error)),
+        };
+        Ok(Self { dir: dir.to_owned(), keyring, bootstrap_peers: Mutex::new(peers), _lock })
     }
 
     fn identity_dir(&self) -> PathBuf {
@@ -122,6 +140,28 @@ impl Home {
         self.dir.join(format!("log.{incarnation}.beyond"))
     }
 
+    /// The nodes from which this one takes its first log entries, while it has none with which to check signatures.
+    pub fn bootstrap_peers(&self) -> Option<BTreeSet<NodeId>> {
+        self.bootstrap_peers.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Sets these; `None`: any member will do.
+    pub fn set_bootstrap_peers(&self, peers: Option<BTreeSet<NodeId>>) -> Result<(), StartError> {
+        let path = self.dir.join(BOOTSTRAP_PEERS);
+        let write = |peers: &BTreeSet<NodeId>| {
+            let mut file = File::create(&path)?;
+            file.write_all(peers.iter().map(|id| format!("{}\n", id.0)).collect::<String>().as_bytes())?;
+            file.sync_all()
+        };
+        match peers.as_ref().map_or_else(|| std::fs::remove_file(&path), write) {
+            Err(error) if peers.is_some() || error.kind() != io::ErrorKind::NotFound => {
+                return Err(failed("write", &path)(error));
+            }
+            _ => *self.bootstrap_peers.lock().unwrap_or_else(PoisonError::into_inner) = peers,
+        }
+        Ok(())
+    }
+
     /// Whether this node is a witness, as far as it knows.
     pub fn is_witness(&self) -> bool {
         self.witness_mark().exists()
@@ -179,6 +219,8 @@ impl Home {
             }
         }
         self.keep_api_certificate(None)?;
+        self.keyring.clear().map_err(failed("remove", &Keyring::path(&self.dir)))?;
+        self.set_bootstrap_peers(None)?;
         self.mark_witness(false);
         self.note_lease(model::LEASE_MS);
         Ok(())

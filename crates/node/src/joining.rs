@@ -1,5 +1,6 @@
 //! Joining a cluster by a one-time token, both sides; and what else there is on port 5080.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use axum::{Extension, Json, Router};
 use model::{Applied, Command, Level, NewNode, NodeId, State, Uuid};
 use opcodes::wire::{API_PORT, Join};
 use opcodes::{ErrorCode, Failure};
-use rpc::{ClusterCa, Fault, FaultKind, Identity, JoinReply, JoinRequest, JoinToken, NodeKey, PeerAddr, SecretDigest};
+use rpc::{Fault, FaultKind, Identity, JoinReply, JoinRequest, JoinToken, NodeKey, PeerAddr, SecretDigest};
 use serde::{Deserialize, Serialize};
 use tower_service::Service as _;
 
@@ -41,6 +42,9 @@ struct Extra {
     /// Length of the cluster's leases, milliseconds.
     #[serde(default)]
     lease_ms: Option<u32>,
+    /// The master candidates, if log entries are signed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    candidates: Option<BTreeSet<NodeId>>,
 }
 
 /// What a machine knows of the cluster that lets it in.
@@ -48,6 +52,8 @@ pub struct LetIn {
     pub identity: Identity,
     pub is_witness: bool,
     pub lease_ms: u32,
+    /// See [`crate::home::Home::bootstrap_peers`].
+    pub candidates: Option<BTreeSet<NodeId>>,
 }
 
 /// The machine's side: shows the token and gets an identity.
@@ -66,7 +72,8 @@ pub async fn join(config: &Config, join: &Join) -> Result<LetIn, Failure> {
     let reply = rpc::join(address, &token, &request).await.map_err(|error| failed(&error))?;
     let extra: Extra = serde_json::from_value(reply.extra).unwrap_or_default();
     let identity = key.into_identity(&reply.cert_pem, &reply.ca_pem).map_err(|error| failed(&error))?;
-    Ok(LetIn { identity, is_witness: extra.is_witness, lease_ms: extra.lease_ms.unwrap_or(model::LEASE_MS) })
+    let Extra { is_witness, lease_ms, candidates } = extra;
+    Ok(LetIn { identity, is_witness, lease_ms: lease_ms.unwrap_or(model::LEASE_MS), candidates })
 }
 
 async fn address(text: &str) -> Result<SocketAddr, Failure> {
@@ -191,7 +198,7 @@ async fn admit(member: &Arc<Member>, request: JoinRequest) -> Result<JoinReply, 
     }
     let internal = |text: String| Fault::new(FaultKind::Internal, text);
     let Some(cluster) = &state.cluster else { return Err(internal("there is no cluster here".into())) };
-    let ca = ClusterCa::from_pem(&cluster.ca_key).map_err(|error| internal(crate::chain(&error)))?;
+    let ca = member.signer.authority(&state).map_err(|failure| internal(failure.text))?;
     // Signed for a number that is not given yet only to refuse a request that can't be signed before anything changes.
     let hosts = hosts(&new.name, new.primary_ip, cluster);
     ca.sign_csr_for(&request.csr_pem, cluster.uuid, 0, &hosts)
@@ -206,9 +213,12 @@ async fn admit(member: &Arc<Member>, request: JoinRequest) -> Result<JoinReply, 
     let cert_pem = ca
         .sign_csr_for(&request.csr_pem, cluster.uuid, *number, &hosts)
         .map_err(|error| internal(crate::chain(&error)))?;
-    let extra = Extra { is_witness: !new.master_capable && !new.vm_capable, lease_ms: Some(cluster.lease_ms) };
+    let candidates = state.is_authenticated().then(|| state.candidates().collect());
+    let is_witness = !new.master_capable && !new.vm_capable;
+    let extra = Extra { is_witness, lease_ms: Some(cluster.lease_ms), candidates };
     let extra = serde_json::to_value(extra).map_err(|error| internal(error.to_string()))?;
-    Ok(JoinReply { cert_pem, ca_pem: ca.cert_pem(), extra })
+    // With the old CA too, while that is being replaced.
+    Ok(JoinReply { cert_pem, ca_pem: member.identity.ca_pem(), extra })
 }
 
 fn find_token<'a>(state: &'a State, request: &JoinRequest) -> Option<(Uuid, &'a NewNode)> {

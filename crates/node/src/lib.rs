@@ -30,6 +30,7 @@ mod office;
 pub mod priority;
 mod recovery;
 mod requests;
+mod secrets;
 mod settings;
 pub mod shutdown;
 mod ssconf;

@@ -245,6 +245,7 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
         Request::Job { id, after, status, wait } => {
             let mut job = follow(member, id, after, status, patience(wait)).await?;
             jobs::visibility::conceal(&mut job, user);
+            jobs::visibility::decrypt_join_token(&mut job, &|text| member.decrypt(text).ok());
             to_answer(&job)
         }
         Request::CancelJob { id } => {
@@ -256,9 +257,10 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
         Request::Query(query) => {
             let state = confirmed(member).await?;
             let live = look(&office, &state, &query).await;
-            let user = user.to_owned();
+            let (user, keys) = (user.to_owned(), member.home.keyring.keys());
             rpc::aside(move || {
-                let seen = (query.what == Resource::Job).then(|| jobs::visibility::for_job_table(&state, &user));
+                let seen = (query.what == Resource::Job)
+                    .then(|| jobs::visibility::for_job_table(&state, &user, &|text| keys.decrypt(text).ok()));
                 to_answer(&tables::table(seen.as_ref().unwrap_or(&state), &live, &query)?)
             })
             .await
@@ -317,7 +319,11 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
         }
         Request::Credential { claim } => {
             let state = confirmed(member).await?;
-            to_answer(&crate::users::credential(&state, &claim, jobs::World::now(&*office)))
+            let mut credential = crate::users::credential(&state, &claim, jobs::World::now(&*office));
+            if let Some(hash) = credential.as_mut().and_then(|it| it.password_hash.as_mut()) {
+                hash.0 = member.decrypt(&hash.0)?;
+            }
+            to_answer(&credential)
         }
         Request::HaFenceTest { names } => to_answer(&office.test_fences(&names).await?),
         Request::HaSet { grace_s, exempt_after } => {
@@ -397,7 +403,9 @@ async fn queue(office: &Office, submit: Submit, user: &str, is_dry: bool) -> Res
         ops.push((input, if is_dry { format!("{summary} (dry run)") } else { summary }));
     }
     let job = NewJob { ops, priority: submit.priority, depends: submit.depends, user: user.to_owned() };
-    match office.submit(vec![Command::SubmitJob(job)]).await?.as_slice() {
+    let mut command = Command::SubmitJob(job);
+    crate::secrets::refuse_ciphertext(&mut command)?;
+    match office.submit(vec![command]).await?.as_slice() {
         [Applied::Job(id)] => Ok(*id),
         _ => Err(Failure::failed("the job was queued, but got no number; see 'gnt-job list'")),
     }

@@ -174,6 +174,47 @@ pub enum Request {
     UpgradeFinish,
 }
 
+impl Request {
+    /// Whether it changes anything. What is not known to be harmless counts as a change.
+    pub fn changes(&self) -> bool {
+        match self {
+            Request::Status
+            | Request::Job { .. }
+            | Request::Query(_)
+            | Request::ClusterInfo
+            | Request::ClusterSettings
+            | Request::NodeInfo { .. }
+            | Request::InstanceInfo { .. }
+            | Request::Disks { .. }
+            | Request::Why { .. }
+            | Request::HaBound
+            | Request::HaPlan { .. }
+            | Request::HaStatus
+            | Request::Users
+            | Request::UpgradeStatus => false,
+            Request::HaSet { grace_s, exempt_after } => grace_s.is_some() || exempt_after.is_some(),
+            Request::Init(_)
+            | Request::Join(_)
+            | Request::Destroy
+            | Request::MasterFailover
+            | Request::PrepareShutdown { .. }
+            | Request::Recover { .. }
+            | Request::HaSwitch { .. }
+            | Request::HaFence { .. }
+            | Request::HaFenceTest { .. }
+            | Request::ChangeUser { .. }
+            // It changes nothing, but its reply has a password's hash.
+            | Request::Credential { .. }
+            | Request::UpgradeFinish
+            | Request::Submit(_)
+            | Request::Try(_)
+            | Request::CancelJob { .. }
+            | Request::KillJob { .. }
+            | Request::ArchiveJob { .. } => true,
+        }
+    }
+}
+
 /// Reply to [`Request::Recover`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Recovery {

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
-use rustls::server::{NoServerSessionStorage, ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate};
 use rustls::version::TLS13;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, RootCertStore, ServerConfig,
@@ -16,7 +16,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
 
-use crate::identity::{Identity, PeerIdentity};
+use crate::identity::{Identity, PeerIdentity, Trust};
 
 /// Why a TLS configuration can't be made of an identity.
 #[derive(Debug, thiserror::Error)]
@@ -25,9 +25,6 @@ pub enum TlsError {
     /// The library refuses the certificates or the key.
     #[error("cannot set up TLS with this node's certificate")]
     Config(#[from] Error),
-    /// The library refuses the CA's certificate.
-    #[error("cannot set up TLS with the cluster CA")]
-    Verifier(#[from] VerifierBuilderError),
 }
 
 /// Another node than the one that was called has answered.
@@ -57,21 +54,16 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 /// Checks that a certificate was signed by this CA, holds at this time, and may be used by a server.
 pub(crate) fn check_chain(leaf: &CertificateDer<'_>, ca: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
     let algorithms = provider().signature_verification_algorithms.all;
-    verify_server_cert_signed_by_trust_anchor(&ParsedCertificate::try_from(leaf)?, &*roots(ca)?, &[], now, algorithms)
-}
-
-fn roots(ca: &CertificateDer<'_>) -> Result<Arc<RootCertStore>, Error> {
     let mut roots = RootCertStore::empty();
     roots.add(ca.clone().into_owned())?;
-    Ok(Arc::new(roots))
+    verify_server_cert_signed_by_trust_anchor(&ParsedCertificate::try_from(leaf)?, &roots, &[], now, algorithms)
 }
 
 /// For the side that is called: TLS 1.3, and a client certificate of our CA is demanded.
 pub fn server_config(identity: &Identity) -> Result<Arc<ServerConfig>, TlsError> {
-    let clients = WebPkiClientVerifier::builder_with_provider(roots(identity.ca())?, provider()).build()?;
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(clients)
+        .with_client_cert_verifier(Arc::new(identity.trust().clone()))
         .with_cert_resolver(Arc::new(identity.papers().clone()));
     // A resumed session skips the check of the certificate. Connections live long here: there is nothing to gain.
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -83,7 +75,7 @@ pub fn server_config(identity: &Identity) -> Result<Arc<ServerConfig>, TlsError>
 /// whatever its address.
 pub fn client_config(identity: &Identity, expect: u64) -> Result<Arc<ClientConfig>, TlsError> {
     let verifier = NodeVerifier {
-        roots: roots(identity.ca())?,
+        trust: identity.trust().clone(),
         expect: PeerIdentity { cluster: identity.cluster_id(), node: expect },
         provider: provider(),
     };
@@ -99,7 +91,7 @@ pub fn client_config(identity: &Identity, expect: u64) -> Result<Arc<ClientConfi
 /// Accepts one node of one cluster.
 #[derive(Debug)]
 struct NodeVerifier {
-    roots: Arc<RootCertStore>,
+    trust: Trust,
     expect: PeerIdentity,
     provider: Arc<CryptoProvider>,
 }
@@ -115,7 +107,7 @@ impl ServerCertVerifier for NodeVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let cert = ParsedCertificate::try_from(end_entity)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&cert, &self.roots, intermediates, now, algorithms)?;
+        verify_server_cert_signed_by_trust_anchor(&cert, &self.trust.current().roots, intermediates, now, algorithms)?;
         let found = PeerIdentity::of(end_entity).map_err(bad_certificate)?;
         if found != self.expect {
             return Err(bad_certificate(WrongNode { expected: self.expect, found }));

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::problem::Problem;
 use super::users::Role;
-use crate::access::{Caller, changes, read};
+use crate::access::{Caller, read};
 use crate::routes::answer;
 
 /// Names of objects that Ganeti has tables of.
@@ -38,7 +38,7 @@ impl Asker {
     }
 
     async fn reply(&self, request: Request) -> Result<Answer, Problem> {
-        let may_change = self.role == Role::Admin || changes(&request);
+        let may_change = self.role == Role::Admin || request.changes();
         let caller = Caller { name: self.name.clone(), may_change };
         Ok(answer(Arc::clone(&self.handle), caller, request).await?)
     }

@@ -158,9 +158,7 @@ impl Gate {
         }
 
         let user = match account {
-            Some(Account::Cluster { role, password_hash }) => {
-                Some(User::with_hash(role, self.daemon.reveal(&password_hash).await.map_err(unavailable)?))
-            }
+            Some(Account::Cluster { role, password_hash }) => Some(User::with_hash(role, password_hash.0)),
             Some(Account::File(user)) => Some(user),
             None => None,
         };
@@ -311,10 +309,6 @@ mod tests {
                 return Err(Failure::in_doubt("node01 did not answer"));
             }
             Ok(lock(&self.known).clone().filter(|(known, _)| *known == claim).map(|(_, credential)| credential))
-        }
-
-        async fn reveal(&self, secret: &model::Secret) -> Result<String, Failure> {
-            Ok(secret.0.clone())
         }
 
         async fn console(&self, _: &str, _: &str) -> Result<Box<dyn jobs::Console>, Failure> {

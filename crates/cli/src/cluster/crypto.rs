@@ -14,10 +14,16 @@ use crate::{follow, usage};
 
 #[derive(Args)]
 pub(crate) struct RenewArgs {
+    /// Replace the cluster CA, every node's certificate and the cluster key. Clients of the remote API need the new CA
+    #[arg(long)]
+    new_cluster_certificate: bool,
+    /// Replace the key that encrypts secrets in the cluster's state, and the shared secrets of kernel DRBD
+    #[arg(long)]
+    new_cluster_key: bool,
     /// Give every node a new key and certificate
     #[arg(long)]
     new_node_certificates: bool,
-    /// The same; the remote API presents these certificates from now on, also where it had one of its own
+    /// As --new-node-certificates; the remote API presents these certificates from now on, also where it had one of its own
     #[arg(long)]
     new_rapi_certificate: bool,
     /// Have the remote API of all nodes present the certificate in this file, which has it and its key in PEM
@@ -45,19 +51,26 @@ pub(super) async fn renew(session: &mut Session, args: RenewArgs) -> Result<u8, 
         }
     };
     let node_certificates = args.new_node_certificates || args.new_rapi_certificate;
-    if !node_certificates && rapi_certificate.is_none() {
+    let (cluster_certificate, cluster_key) = (args.new_cluster_certificate, args.new_cluster_key);
+    let op = ClusterRenewCrypto { node_certificates, rapi_certificate, cluster_certificate, cluster_key };
+    if op == ClusterRenewCrypto::default() {
         return Err(Error::message(
-            "At least one of --new-node-certificates, --new-rapi-certificate and --rapi-certificate is needed",
+            "At least one of --new-node-certificates, --new-rapi-certificate, --rapi-certificate, \
+             --new-cluster-certificate and --new-cluster-key is needed",
         ));
     }
-    let op = Opcode::ClusterRenewCrypto(ClusterRenewCrypto {
-        node_certificates,
-        rapi_certificate,
-        cluster_certificate: false,
-        cluster_key: false,
-    });
-    let done = follow::one(session, op, &args.job).await?;
-    if done.is_some() && node_certificates {
+    if follow::one(session, Opcode::ClusterRenewCrypto(op), &args.job).await?.is_none() {
+        return Ok(0);
+    }
+    if cluster_certificate || cluster_key {
+        session.say("The cluster key and the shared secrets of kernel DRBD were replaced")?;
+    }
+    if cluster_certificate {
+        session.say(
+            "The cluster has a new CA, and the old one is no longer trusted. Give clients of the remote API the new \
+             /var/lib/cardume/identity/ca.crt",
+        )?;
+    } else if node_certificates {
         session.say("The nodes have new certificates, of the same authority as before")?;
     }
     Ok(0)

@@ -47,10 +47,6 @@ pub(crate) const ANSWERS: &[Answer] = &[
         "neither /etc/hosts nor SSH is ever touched",
     ),
     refused(
-        "new-cluster-certificate",
-        "nodes share no certificate; --new-node-certificates renews their own, and the authority stays",
-    ),
-    refused(
         "new-confd-hmac-key new-cluster-domain-secret cluster-domain-secret",
         "there is no such secret: nodes know each other by their certificates",
     ),

@@ -95,6 +95,7 @@ impl<Rt: AsyncRuntime> RaftLogStorage<Types<Rt>> for LogStore<Rt> {
             for entry in &entries {
                 memory.last = Some(entry.log_id);
                 memory.appended += size(entry);
+                memory.since_snapshot += size(entry);
                 memory.pending.insert(entry.log_id.index, entry.clone());
             }
         }

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use model::{Incarnation, Level, NodeId, State};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
@@ -31,6 +31,7 @@ use self::queue::Queue;
 pub use self::queue::Task;
 use crate::checkpoint::StateFault;
 use crate::format::{self, Own};
+use crate::signing::Signer;
 use crate::types::{Entry, LogId, StoredMembership, Vote, size};
 
 /// Name of the file in the state directory.
@@ -88,6 +89,8 @@ struct Memory {
     /// Bytes appended since [`Store::take_compaction`] last asked for one, and the last index at that time.
     appended: usize,
     compacted: u64,
+    /// Bytes appended since the last snapshot, or since the start.
+    since_snapshot: usize,
 }
 
 struct Shared {
@@ -101,6 +104,7 @@ struct Shared {
     fault: watch::Sender<Option<StateFault>>,
     queue: Queue,
     execute: Executor,
+    signer: OnceLock<Arc<dyn Signer>>,
 }
 
 /// A member's store, open and locked: no other process can open it meanwhile.
@@ -164,11 +168,21 @@ impl Store {
                 fault: watch::Sender::new(None),
                 queue: Queue::default(),
                 execute,
+                signer: OnceLock::new(),
             }),
         };
         store.claim(incarnation)?;
         store.load()?;
         Ok(store)
+    }
+
+    /// Lets this member sign its proposals, and check the signatures of snapshots. Only the first call counts.
+    pub fn set_signer(&self, signer: Arc<dyn Signer>) {
+        self.shared.signer.get_or_init(|| signer);
+    }
+
+    pub(crate) fn signer(&self) -> Option<&Arc<dyn Signer>> {
+        self.shared.signer.get()
     }
 
     /// Makes the tables and writes the identity into a new file; checks it in one that is there.
@@ -375,6 +389,19 @@ impl Store {
         memory.appended = 0;
         let last = memory.last.map_or(0, |id| id.index);
         Some(std::mem::replace(&mut memory.compacted, last))
+    }
+
+    pub(crate) fn bytes_since_snapshot(&self) -> usize {
+        self.memory().since_snapshot
+    }
+
+    /// Puts a snapshot at the end of the queue.
+    pub(crate) fn write_snapshot(
+        &self,
+        snapshot: SavedSnapshot,
+    ) -> impl Future<Output = io::Result<()>> + Send + use<> {
+        self.memory().since_snapshot = 0;
+        self.write(Op::Snapshot(Box::new(snapshot)))
     }
 
     /// Follows the index of the newest entry that was appended since the start and is not only about jobs.

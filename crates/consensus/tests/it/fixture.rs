@@ -27,6 +27,8 @@ pub type Edit = fn(u64, &mut serde_json::Value);
 pub struct Net {
     members: Mutex<BTreeMap<NodeId, Arc<dyn Log>>>,
     cut: Mutex<BTreeSet<NodeId>>,
+    /// How many messages of each kind were delivered.
+    sent: Mutex<BTreeMap<&'static str, usize>>,
     /// Edits the JSON of each message, with the number of its sender: stands in for builds of other versions.
     pub edit: Mutex<Option<Edit>>,
     /// Larger requests are lost.
@@ -47,6 +49,10 @@ impl Net {
             json = value.to_string();
         }
         serde_json::from_str(&json).unwrap()
+    }
+
+    pub fn sent(&self, kind: &str) -> usize {
+        self.sent.lock().unwrap().get(kind).copied().unwrap_or(0)
     }
 
     pub fn heal(&self) {
@@ -80,6 +86,7 @@ impl Transport for Line {
         }
         let member = self.net.members.lock().unwrap().get(&to).cloned();
         let member = member.ok_or_else(|| TransportError::Unreachable(format!("{address} is off")))?;
+        *self.net.sent.lock().unwrap().entry(request.kind()).or_default() += 1;
         let reply = tokio::time::timeout(within, member.handle(self.from, self.net.carry(self.from, &request)))
             .await
             .map_err(|_| TransportError::Timeout)?;
@@ -93,6 +100,7 @@ impl Transport for Line {
 /// Some machines, each with a state directory and, while it is up, a member.
 pub struct Lab {
     pub net: Arc<Net>,
+    pub signers: BTreeMap<u64, Arc<dyn consensus::Signer>>,
     dir: tempfile::TempDir,
     config: Config,
 }
@@ -105,7 +113,7 @@ impl Lab {
     }
 
     pub fn with(config: Config) -> Self {
-        Self { net: Arc::default(), dir: tempfile::tempdir().unwrap(), config }
+        Self { net: Arc::default(), signers: BTreeMap::new(), dir: tempfile::tempdir().unwrap(), config }
     }
 
     pub fn dir(&self, node: u64) -> PathBuf {
@@ -120,6 +128,9 @@ impl Lab {
 
     pub async fn start_with(&self, node: u64, config: Config) -> Arc<dyn Log> {
         let store = Store::open(&self.dir(node), NodeId(node), None).unwrap();
+        if let Some(signer) = self.signers.get(&node) {
+            store.set_signer(Arc::clone(signer));
+        }
         let line = Arc::new(Line { from: NodeId(node), net: Arc::clone(&self.net) });
         let log = consensus::start(store, config, line).await.unwrap();
         self.net.members.lock().unwrap().insert(NodeId(node), Arc::clone(&log));

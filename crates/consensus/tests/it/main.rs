@@ -10,4 +10,5 @@ mod frozen;
 mod limits;
 mod recovery;
 mod rules;
+mod signing;
 mod upgrade;

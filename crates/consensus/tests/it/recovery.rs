@@ -21,7 +21,7 @@ async fn the_last_member_goes_on_alone_and_the_old_ones_stay_out() {
     drop(logs);
 
     let id = Uuid::from_u128(0x22);
-    let recovered = recover(&lab.dir(3), NodeId(3), id, Vec::new(), Timestamp(5)).await.unwrap();
+    let recovered = recover(&lab.dir(3), NodeId(3), id, Vec::new(), Timestamp(5), None).await.unwrap();
     assert_eq!((recovered.incarnation.n, recovered.incarnation.id), (2, id));
     assert_eq!(recovered.previous, before.incarnation);
     assert!(recovered.fork_point.index >= done.index);
@@ -67,7 +67,7 @@ async fn recovery_outbids_every_incarnation_that_was_seen() {
         lab.stop(node).await;
     }
     drop(logs);
-    let first = recover(&lab.dir(3), NodeId(3), Uuid::from_u128(3), Vec::new(), Timestamp(5)).await.unwrap();
+    let first = recover(&lab.dir(3), NodeId(3), Uuid::from_u128(3), Vec::new(), Timestamp(5), None).await.unwrap();
     let three = lab.start(3).await;
     until(&three, |status| status.is_leader).await;
     // Node 1 hears of it by being refused.
@@ -75,7 +75,7 @@ async fn recovery_outbids_every_incarnation_that_was_seen() {
     three.add_learner(NodeId(1), info(1), Duration::from_millis(500)).await.unwrap_err();
     lab.stop(1).await;
     drop(one);
-    let second = recover(&lab.dir(1), NodeId(1), Uuid::from_u128(1), Vec::new(), Timestamp(6)).await.unwrap();
+    let second = recover(&lab.dir(1), NodeId(1), Uuid::from_u128(1), Vec::new(), Timestamp(6), None).await.unwrap();
     assert!(second.incarnation.n > first.incarnation.n);
 }
 
@@ -83,10 +83,10 @@ async fn recovery_outbids_every_incarnation_that_was_seen() {
 async fn recovery_refuses_a_running_daemon_and_an_empty_store() {
     let lab = Lab::new();
     let one = lab.found().await;
-    let error = recover(&lab.dir(1), NodeId(1), Uuid::from_u128(1), Vec::new(), Timestamp(5)).await.unwrap_err();
+    let error = recover(&lab.dir(1), NodeId(1), Uuid::from_u128(1), Vec::new(), Timestamp(5), None).await.unwrap_err();
     assert!(matches!(error, RecoverError::Store(StoreError::InUse { .. })), "{error}");
     submit(&one, "unharmed").await.unwrap();
-    let error = recover(&lab.dir(2), NodeId(2), Uuid::from_u128(1), Vec::new(), Timestamp(5)).await.unwrap_err();
+    let error = recover(&lab.dir(2), NodeId(2), Uuid::from_u128(1), Vec::new(), Timestamp(5), None).await.unwrap_err();
     assert!(matches!(error, RecoverError::Empty), "{error}");
 }
 
@@ -106,7 +106,8 @@ async fn a_learner_goes_on_alone_and_the_old_voter_comes_back_without_its_own_en
     lab.stop(1).await;
     drop(one);
 
-    let recovered = recover(&lab.dir(2), NodeId(2), Uuid::from_u128(2), vec![NodeId(1)], Timestamp(5)).await.unwrap();
+    let recovered =
+        recover(&lab.dir(2), NodeId(2), Uuid::from_u128(2), vec![NodeId(1)], Timestamp(5), None).await.unwrap();
     let two = lab.start(2).await;
     until(&two, |status| status.is_leader).await;
     two.read_barrier(LONG).await.unwrap();

@@ -124,7 +124,7 @@ async fn an_entry_that_can_not_be_parsed_is_kept_and_acknowledged_but_ends_apply
     logs[1].snapshot().await.unwrap();
     lab.stop(2).await;
     let recovered =
-        consensus::recover(&lab.dir(2), NodeId(2), model::Uuid::nil(), Vec::new(), Default::default()).await;
+        consensus::recover(&lab.dir(2), NodeId(2), model::Uuid::nil(), Vec::new(), Default::default(), None).await;
     assert!(recovered.unwrap_err().to_string().contains("teleport"));
     let again = lab.start(2).await;
     assert!(fault_of(&again).await.to_string().contains("teleport"));

@@ -451,10 +451,12 @@ pub enum Call {
         /// PEM.
         certificate: String,
     },
-    /// Accepts node certificates of exactly these CAs from now on. Reply: [`Reply::Done`].
+    /// Accepts node certificates of this CA from now on. Reply: [`Reply::Done`].
     Trust {
-        /// Their certificates, PEM. One of them has signed the node's own.
-        authorities: String,
+        /// Its certificate, PEM.
+        authority: String,
+        /// And of no other CA. It must have signed the node's own certificate then.
+        only: bool,
     },
     /// Presents another certificate to users of the remote API. Reply: [`Reply::Done`].
     TakeApiCertificate {

@@ -40,6 +40,9 @@ pub async fn set_params(ctx: &Context, op: ClusterSetParams) -> Result<Value, Ha
 }
 
 async fn check(ctx: &Context, op: &ClusterSetParams) -> Result<ClusterChange, Halt> {
+    if op.witness_commands.is_some() {
+        super::remote::check_root(ctx, "say whether a witness may change the cluster")?;
+    }
     let state = ctx.state();
     if let Some(group) = op.vg_name.as_deref().filter(|group| !group.is_empty()) {
         // Every node that has instances needs one of that name.
@@ -66,7 +69,11 @@ fn planned(state: &State, op: &ClusterSetParams) -> Result<ClusterChange, Failur
         model::check_lease(lease_ms).map_err(wrong_input)?;
         state.require(model::Level::THIRD, "Changing the lease")?;
     }
+    if op.witness_commands.is_some() {
+        state.require(model::Level::FOURTH, "The setting 'witness_commands'")?;
+    }
     let change = ClusterChange {
+        witness_commands: op.witness_commands,
         lease_ms: op.lease_ms,
         mac_prefix: op.mac_prefix.as_deref().map(checked_mac_prefix).transpose()?,
         candidate_pool_size: op.candidate_pool_size,

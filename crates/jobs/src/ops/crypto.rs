@@ -1,5 +1,5 @@
-//! `OP_CLUSTER_RENEW_CRYPTO`: new keys and certificates for the nodes, and another certificate for the remote API. The cluster's
-//! authority stays, so what was signed before still holds, and nothing has to be stopped.
+//! `OP_CLUSTER_RENEW_CRYPTO`: new keys and certificates for the nodes, and another certificate for the remote API. What the CA has
+//! signed before still holds, unless the CA is replaced too ([`super::rekey`]).
 
 use std::time::Duration;
 
@@ -7,21 +7,27 @@ use model::NodeId;
 use opcodes::op::{ApiCertificate, ClusterRenewCrypto};
 use serde_json::Value;
 
-use super::{find_node, wrong_input};
+use super::{find_node, rekey, wrong_input};
 use crate::agent::{Call, FilePart, Reply};
 use crate::context::{Context, Halt};
 use crate::world::CallError;
 
 /// How long a node may take to write its certificate.
-const WRITE: Duration = Duration::from_secs(20);
+pub const WRITE: Duration = Duration::from_secs(20);
 
 pub async fn renew(ctx: &Context, op: ClusterRenewCrypto) -> Result<Value, Halt> {
+    let replaces_key = op.cluster_key || op.cluster_certificate;
+    if replaces_key {
+        rekey::check(ctx).await?;
+    }
     if let Some(certificate) = &op.rapi_certificate {
         let file = match certificate {
             ApiCertificate::OfNode => None,
             ApiCertificate::File { source, filename } => Some(read(ctx, source, filename).await?),
         };
-        for (node, name) in present(ctx) {
+        // A witness has no remote API, and must not get its key.
+        let gets_it = |node: &NodeId| file.is_none() || ctx.state().nodes.get(node).is_some_and(|it| !it.is_witness());
+        for (node, name) in present(ctx).into_iter().filter(|(node, _)| gets_it(node)) {
             let call = Call::TakeApiCertificate { file: file.clone() };
             match ctx.ask_briefly(node, call, WRITE).await {
                 Ok(_) => {}
@@ -32,7 +38,12 @@ pub async fn renew(ctx: &Context, op: ClusterRenewCrypto) -> Result<Value, Halt>
             }
         }
     }
-    if op.node_certificates {
+    if replaces_key {
+        rekey::cluster_key(ctx).await?;
+    }
+    if op.cluster_certificate {
+        rekey::authority(ctx).await?;
+    } else if op.node_certificates {
         nodes(ctx).await?;
     }
     Ok(Value::Null)

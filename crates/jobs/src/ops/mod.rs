@@ -37,6 +37,7 @@ mod queue;
 mod readd;
 mod recreate;
 mod reinstall;
+mod rekey;
 mod relocate;
 mod remote;
 mod rename;
@@ -84,6 +85,10 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
     match opcode {
         // No disk is to be on its way into the old folder.
         Opcode::ClusterSetParams(op) if op.file_storage_dir.is_some() || op.shared_file_storage_dir.is_some() => {
+            wants.insert(Lock::Cluster, Mode::Exclusive);
+        }
+        // No node is to join or return with a certificate of the old CA meanwhile.
+        Opcode::ClusterRenewCrypto(op) if op.cluster_certificate || op.cluster_key => {
             wants.insert(Lock::Cluster, Mode::Exclusive);
         }
         Opcode::ClusterVerify(_)

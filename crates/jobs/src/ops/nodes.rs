@@ -48,7 +48,7 @@ pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Val
     };
     ctx.commit("token", vec![add]).await?;
     ctx.say(format!("On {}, as root, type within {} minutes:", op.node_name, TOKEN_LIFE.as_secs() / 60)).await?;
-    ctx.say(format!("  cardume join --token {} {}", plan.word, plan.master)).await?;
+    ctx.say(format!("{}{} {}", crate::visibility::JOIN_LINE, plan.word, plan.master)).await?;
 
     let Some(node) = ctx.step("joined", || joined(ctx, &plan)).await? else {
         return Err(Failure::failed(format!(

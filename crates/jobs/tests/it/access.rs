@@ -223,7 +223,7 @@ fn only_root_sees_commands_their_output_join_tokens_and_steps() {
     let seen = |user: &str| {
         let mut jobs: Vec<_> = lab.state().jobs.values().cloned().collect();
         jobs.iter_mut().for_each(|job| conceal(job, user));
-        [json!(jobs), json!(for_job_table(&lab.state(), user).jobs)].map(|jobs| jobs.to_string())
+        [json!(jobs), json!(for_job_table(&lab.state(), user, &|_| None).jobs)].map(|jobs| jobs.to_string())
     };
     for word in ["hush", "--token"] {
         assert!(seen("root").iter().all(|jobs| jobs.contains(word)), "{word}");

@@ -220,7 +220,10 @@ impl Machine {
             }
             Call::RequestCertificate => return Ok(Reply::Request("key".into())),
             Call::TakeCertificate { certificate } => self.certificate.clone_from(certificate),
-            Call::Trust { authorities } => drop(self.files.insert("/ca".into(), authorities.clone())),
+            Call::Trust { authority, only } => {
+                let trusted = self.files.entry("/ca".into()).or_default();
+                *trusted = if *only { authority.clone() } else { format!("{trusted}+{authority}") };
+            }
             Call::TakeApiCertificate { file } => self.files.extend(file.clone().map(|file| ("/api".into(), file.data))),
             Call::RunRestricted { command } => return Ok(Reply::Output { code: Some(0), text: command.clone() }),
             Call::RunCommand { command } => return Ok(Reply::Output { code: Some(0), text: command.clone() }),

@@ -124,6 +124,8 @@ impl Torture {
     fn on(&self, lab: &Lab, guests: &Guests, report: &mut Report, say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
         let lease = format!("--lease={}", LEASE.as_millis());
         lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", &lease, "-H", &guests.parameters()])?;
+        // Commands are typed there, since either server may be down.
+        typed(lab, "node01", "gnt-cluster modify --witness-commands=yes")?;
         let has_fault_points = lab.has_fault_points("node01")?;
         if !has_fault_points {
             say(

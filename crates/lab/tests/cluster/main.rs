@@ -30,6 +30,7 @@ mod readd;
 mod real_servers;
 mod reasons;
 mod recovery;
+mod secrets;
 mod shutdown;
 mod site;
 mod storage;

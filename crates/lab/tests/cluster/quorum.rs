@@ -10,7 +10,7 @@ fn wait_for_lapse(cluster: &Cluster, node: &str, before: usize) {
     eventually("the lease has ended", || lapses(cluster, node) > before);
 }
 
-fn lapses(cluster: &Cluster, node: &str) -> usize {
+pub fn lapses(cluster: &Cluster, node: &str) -> usize {
     std::fs::read_to_string(cluster.at(node).daemon_log()).unwrap().matches("this node has no lease any more").count()
 }
 

@@ -98,6 +98,11 @@ pub fn formed(nodes: u8, witness: bool) -> Cluster {
     form(up(nodes, witness), &["--lease=5000"])
 }
 
+/// Two nodes and a witness that may not change the cluster.
+pub fn formed_with_defaults() -> Cluster {
+    form_with_defaults(up(2, true), &["--lease=5000"])
+}
+
 /// The same with disks that can have faults, and lose what was not synced when a node is killed.
 pub fn formed_with_faulty_disks(nodes: u8, witness: bool) -> Cluster {
     form(up_with(nodes, witness, true), &["--lease=5000"])
@@ -150,7 +155,16 @@ pub fn emulated(xen: bool) -> Cluster {
     cluster
 }
 
+/// Most tests type on the witness, since either server may be down.
 pub fn form(cluster: Cluster, options: &[&str]) -> Cluster {
+    let cluster = form_with_defaults(cluster, options);
+    if cluster.node("witness").is_ok() {
+        cluster.ok("node01", "gnt-cluster modify --witness-commands=yes");
+    }
+    cluster
+}
+
+pub fn form_with_defaults(cluster: Cluster, options: &[&str]) -> Cluster {
     let parameters = Guests::find().unwrap().parameters();
     let usual = ["--enabled-hypervisors=kvm,fake", "--master-netdev=br0", "-H", &parameters];
     cluster.form(&[&usual, options].concat()).expect("a cluster");

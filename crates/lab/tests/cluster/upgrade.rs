@@ -1,9 +1,10 @@
 //! Feature levels and the comparison of states, with this build alone: the stores of stopped nodes are edited. The tests with
 //! the released program are in `long::upgrade`.
 
+use std::cell::Cell;
 use std::fs;
 
-use redb::{Database, ReadableTable as _, TableDefinition};
+use redb::{Database, ReadableTable as _, Table, TableDefinition};
 use serde_json::{Value, json};
 
 use crate::support::*;
@@ -12,22 +13,47 @@ const NODES: [&str; 3] = ["node01", "node02", "witness"];
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 
-/// Replaces a text in the Raft log of a stopped node, and stamps its store with a level.
-fn edit_store(cluster: &Cluster, node: &str, (from, to): (&str, &str), stamp: u32) {
+/// Edits the Raft log and the table `meta` of a stopped node.
+fn edit_store(
+    cluster: &Cluster,
+    node: &str,
+    entry: impl Fn(&str) -> String,
+    meta: impl FnOnce(&mut Table<'_, &str, &[u8]>),
+) {
     let db = Database::open(cluster.at(node).state_dir().join("raft/raft.redb")).unwrap();
     let txn = db.begin_write().unwrap();
     {
         let mut log = txn.open_table(LOG).unwrap();
         let rows = log.iter().unwrap().map(Result::unwrap);
-        let rows = rows.map(|(index, json)| (index.value(), String::from_utf8(json.value().to_vec()).unwrap()));
-        let found: Vec<_> = rows.filter(|(_, json)| json.contains(from)).collect();
-        assert!(!found.is_empty(), "no entry on {node} has {from}");
-        for (index, json) in found {
-            log.insert(index, json.replace(from, to).as_bytes()).unwrap();
+        let rows = rows.map(|(index, json)| (index.value(), entry(std::str::from_utf8(json.value()).unwrap())));
+        for (index, json) in rows.collect::<Vec<_>>() {
+            log.insert(index, json.as_bytes()).unwrap();
         }
-        txn.open_table(META).unwrap().insert("format", stamp.to_string().as_bytes()).unwrap();
+        meta(&mut txn.open_table(META).unwrap());
     }
     txn.commit().unwrap();
+}
+
+/// Replaces a text in the Raft log of a stopped node, and stamps its store with a level. Signatures would show that, so the log
+/// becomes one that has none.
+fn replace_in_log(cluster: &Cluster, node: &str, (from, to): (&str, &str), stamp: u32) {
+    let is_found = Cell::new(false);
+    let unsigned = |json: &str| {
+        let mut entry: Value = serde_json::from_str(json).unwrap();
+        if let Some(proposal) = entry["payload"].get_mut("Normal") {
+            *proposal = proposal.get("proposal").unwrap_or(proposal).clone();
+            let is_about_keys = |it: &Value| it.get("set_keys").is_some() || it.get("sign_snapshot").is_some();
+            proposal["commands"].as_array_mut().unwrap().retain(|it| !is_about_keys(it));
+        }
+        let json = entry.to_string();
+        is_found.set(is_found.get() || json.contains(from));
+        json.replace(from, to)
+    };
+    edit_store(cluster, node, unsigned, |meta| {
+        meta.remove("snapshot").unwrap();
+        meta.insert("format", stamp.to_string().as_bytes()).unwrap();
+    });
+    assert!(is_found.get(), "no entry on {node} has {from}");
 }
 
 fn start(cluster: &Cluster, nodes: &[&str]) {
@@ -46,14 +72,14 @@ fn column(cluster: &Cluster, key: &str) -> Value {
 
 #[test]
 fn an_upgrade_is_finished_when_all_nodes_answer_and_no_job_is_in_progress() {
-    let cluster = formed(2, true);
+    let cluster = formed_with_defaults();
     let finish = "cardume cluster upgrade finish";
     assert!(cluster.ok("node02", finish).contains("no upgrade to finish: the cluster is at feature level 4"));
 
     // As if the released program had founded it.
     for node in NODES {
         cluster.stop(node).unwrap();
-        edit_store(&cluster, node, (r#"{"set_level":{"level":4,"stamped":[1]}}"#, r#"{"pause_watcher":null}"#), 1);
+        replace_in_log(&cluster, node, (r#"{"set_level":{"level":4,"stamped":[1]}}"#, r#"{"pause_watcher":null}"#), 1);
     }
     start(&cluster, &NODES[..2]);
     cluster.refused("node02", finish, 1, &["Nothing was changed", "Node witness does not answer"]);
@@ -68,12 +94,24 @@ fn an_upgrade_is_finished_when_all_nodes_answer_and_no_job_is_in_progress() {
     cluster.wait_for_jobs("node01");
     assert_eq!(column(&cluster, "stamped"), json!([1, 1, 1]));
 
+    let fence = "cardume ha fence node02 fence_lab port=node02 password=hunter2";
+    cluster.ok("witness", fence);
     eventually("nothing is left to do", || status(&cluster, "witness")["blockers"] == json!([]));
     let said = cluster.ok("witness", "gnt-cluster upgrade status");
     assert!(said.starts_with("Feature level: 1\n") && said.contains("'cardume cluster upgrade finish'"), "{said}");
     assert!(cluster.ok("witness", finish).contains("The upgrade is finished: the cluster is at feature level 4"));
     assert_eq!(column(&cluster, "stamped"), json!([4, 4, 4]));
     assert!(!cluster.ok("node01", "gnt-cluster verify --error-codes").contains("ECLUSTERUPGRADE"));
+
+    // The witness has seen that password, so it is named until it is another.
+    cluster.refused("witness", fence, 1, &["A witness may query the cluster, but not change it"]);
+    let is_named =
+        || cluster.ok("node01", "gnt-cluster verify --error-codes").contains("WARNING:ENODESECRET:node:node02");
+    cluster.ok("node02", "gnt-cluster renew-crypto --new-cluster-key");
+    cluster.ok("node02", fence);
+    assert!(is_named());
+    cluster.ok("node02", &fence.replace("hunter2", "hunter3"));
+    assert!(!is_named());
 }
 
 #[test]
@@ -82,11 +120,15 @@ fn a_master_whose_state_differs_steps_down_and_gets_the_majoritys() {
     cluster.ok("node01", "gnt-cluster add-tags right");
     cluster.ok("node01", "gnt-cluster redist-conf");
     cluster.stop("node02").unwrap();
-    edit_store(&cluster, "node02", (r#""add_tags":["right"]"#, r#""add_tags":["wrong"]"#), 2);
+    edit_store(&cluster, "node02", str::to_owned, |meta| {
+        let mut snapshot: Value = serde_json::from_slice(meta.get("snapshot").unwrap().unwrap().value()).unwrap();
+        snapshot["state"]["cluster"]["tags"] = json!(["wrong"]);
+        meta.insert("snapshot", snapshot.to_string().as_bytes()).unwrap();
+    });
     start(&cluster, &["node02"]);
     // No checkpoint has shown it yet; the first comes a minute after a master's election.
     cluster.ok("node02", "gnt-cluster master-failover");
-    assert_eq!(cluster.ok("node01", "gnt-cluster list-tags"), "wrong\n");
+    assert_eq!(cluster.ok("node01", "gnt-cluster list-tags"), "right\nwrong\n");
 
     // Whatever it says of the moment in which the master changes, its checkpoint does the rest.
     cluster.run("node01", "gnt-cluster verify");
@@ -110,7 +152,7 @@ fn a_node_that_meets_something_newer_says_so() {
     cluster.ok("node01", "gnt-cluster watcher pause 1h");
     cluster.ok("node01", "gnt-cluster redist-conf");
     cluster.stop("node02").unwrap();
-    edit_store(&cluster, "node02", (r#"{"pause_watcher":"#, r#"{"teleport":"#), 2);
+    replace_in_log(&cluster, "node02", (r#"{"pause_watcher":"#, r#"{"teleport":"#), 2);
     cluster.start("node02").unwrap();
     eventually("it says why it follows no more", || {
         let said = cluster.run("node02", "gnt-node list").stderr;
@@ -121,7 +163,7 @@ fn a_node_that_meets_something_newer_says_so() {
     assert!(verify.contains("ERROR:ENODESTATE:node:node02:the cluster runs a newer version"), "{verify}");
 
     cluster.stop("node02").unwrap();
-    edit_store(&cluster, "node02", (r#"{"teleport":"#, r#"{"pause_watcher":"#), 99);
+    replace_in_log(&cluster, "node02", (r#"{"teleport":"#, r#"{"pause_watcher":"#), 99);
     cluster.start("node02").unwrap();
     let log = || fs::read_to_string(cluster.at("node02").daemon_log()).unwrap();
     eventually("it says why it does not start", || {

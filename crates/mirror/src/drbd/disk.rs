@@ -101,7 +101,7 @@ impl View {
             grown: device_size(kernel.minor) < size_mib << 20,
         };
         let config = Config {
-            kernel,
+            kernel: KernelDrbd { secret: place.authority.drbd_secret(state, &kernel)?, ..kernel },
             device: device_of(place, disk, own)?,
             size_mib,
             nodes: [state.nodes.get(&place.node)?.secondary_ip, peer_node.secondary_ip],
@@ -235,6 +235,7 @@ impl Disk {
             progress: progress.clone(),
             over: over.subscribe(),
             two: None,
+            secret: None,
             last: None,
             stopped,
             is_own: false,
@@ -383,6 +384,8 @@ struct Minder {
     over: watch::Receiver<Option<RunId>>,
     /// Whether both nodes may be primary, as far as the kernel was told.
     two: Option<bool>,
+    /// The shared secret when that was told.
+    secret: Option<model::Uuid>,
     /// The last step that was done.
     last: Option<Step>,
     stopped: watch::Receiver<bool>,
@@ -401,7 +404,7 @@ impl Minder {
             let view = View::of(&state, &self.place, self.id, over);
             let outcome = match &view {
                 Some(view) => self.go_on(view).await,
-                // Its replica is not noted yet.
+                // Its replica is not noted yet, or the key of its secret has not come.
                 None => Ok(false),
             };
             let pause = match outcome {
@@ -454,6 +457,10 @@ impl Minder {
         {
             write(&split, &generations).map_err(|error| format!("{}: {error}", split.display()))?;
         }
+        if self.secret.replace(view.config.kernel.secret) != Some(view.config.kernel.secret) {
+            // The step that follows from this gives the kernel all network options. An open connection stays.
+            self.two = None;
+        }
         let step = rules::next(view.known, &seen, self.two);
         if step.is_none() || std::mem::replace(&mut self.last, step) == step {
             // The kernel needs a moment for what it was told; what had no effect then is tried again.
@@ -496,7 +503,7 @@ impl Minder {
             write(&mark, MADE).map_err(|error| format!("{}: {error}", mark.display()))?;
         }
         self.resource.run(&["up"]).await?;
-        self.two = Some(view.config.two);
+        (self.two, self.secret) = (Some(view.config.two), Some(view.config.kernel.secret));
         Ok(())
     }
 

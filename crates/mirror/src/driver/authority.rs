@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use model::{Applied, Command, DiskId, Epoch, Incarnation, NodeLife, Rejection, State, Version};
+use model::{Applied, Command, DiskId, Epoch, Incarnation, KernelDrbd, NodeLife, Rejection, State, Uuid, Version};
 use tokio::sync::watch;
 
 use crate::engine::{DiskCommand, Outcome};
@@ -22,6 +22,11 @@ pub trait Authority: Send + Sync + 'static {
 
     /// The newest state that this node has applied.
     fn watch(&self) -> watch::Receiver<Arc<State>>;
+
+    /// The shared secret of a disk of kernel DRBD. `None`: this node lacks the key that it is derived from.
+    fn drbd_secret(&self, _state: &State, kernel: &KernelDrbd) -> Option<Uuid> {
+        Some(kernel.secret)
+    }
 }
 
 /// What the answer of [`State::apply`] means for the one who proposed.

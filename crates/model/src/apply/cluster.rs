@@ -124,6 +124,7 @@ impl State {
             self.keep_old_lease(lease_ms, next.serial_no);
             next.lease_ms = lease_ms;
         }
+        self.witness_commands = change.witness_commands.unwrap_or(self.witness_commands);
         self.cluster = Some(next);
         self.settle_modes();
         Ok(Applied::Done)

@@ -31,6 +31,8 @@ impl Daemon {
         let unfounded = |error: &dyn std::error::Error| StartError::Founding(crate::chain(error));
         let identity = Arc::new(founding.identity);
         self.home.note_lease(founding.lease_ms);
+        let (key_set, keys) = founding.keys;
+        self.home.keyring.add(key_set).map_err(|error| unfounded(&error))?;
         let (log, client) = self.open_log(&identity).await?;
         let address = SocketAddr::from((founding.address, self.config.node_port)).to_string();
         log.bootstrap(NodeInfo { address }).await.map_err(|error| unfounded(&error))?;
@@ -40,12 +42,12 @@ impl Daemon {
         let at = founding.proposal.at;
         log.propose(founding.proposal).await.map_err(|error| unfounded(&error))?;
         // A new cluster has nothing to go back to. Nobody is master yet, which counts as term 0.
-        let commands = vec![Command::SetLevel { level: Level::MAX, stamped: [NodeId(identity.node_id())].into() }];
-        let raise = Proposal { incarnation: log.state().incarnation, office: Some(0), at, commands };
-        log.propose(raise).await.map_err(|error| unfounded(&error))?;
-        let commands = vec![Command::SetAllowedPaths { add: Vec::new(), remove: vec!["/".into()] }];
-        let restrict = Proposal { incarnation: log.state().incarnation, office: Some(0), at, commands };
-        log.propose(restrict).await.map_err(|error| unfounded(&error))?;
+        let raise = Command::SetLevel { level: Level::MAX, stamped: [NodeId(identity.node_id())].into() };
+        let restrict = Command::SetAllowedPaths { add: Vec::new(), remove: vec!["/".into()] };
+        for commands in [vec![raise], vec![Command::SetKeys(keys), restrict]] {
+            let proposal = Proposal { incarnation: log.state().incarnation, office: Some(0), at, commands };
+            log.propose(proposal).await.map_err(|error| unfounded(&error))?;
+        }
         // Only now: with an identity the node is in the cluster for good.
         self.home.settle(&identity)?;
         self.enter(identity, (log, client)).await?;
@@ -120,6 +122,7 @@ impl Daemon {
     async fn enter_new(self: &Arc<Self>, let_in: joining::LetIn) -> Result<(), StartError> {
         self.home.mark_witness(let_in.is_witness);
         self.home.note_lease(let_in.lease_ms);
+        self.home.set_bootstrap_peers(let_in.candidates)?;
         let identity = Arc::new(let_in.identity);
         let log = self.open_log(&identity).await?;
         self.home.settle(&identity)?;

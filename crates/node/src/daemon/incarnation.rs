@@ -77,6 +77,9 @@ impl Daemon {
                 Verdict::Rejoin { into, fork_point } => {
                     let (dir, keep) = (self.home.make_log_dir()?, self.home.saved_log(n));
                     let id = NodeId(identity.node_id());
+                    // It forgets the keys that entries are signed with, and must not learn others from a witness.
+                    let servers = held.state.nodes.iter().filter(|(_, node)| !node.is_witness()).map(|(id, _)| *id);
+                    self.home.set_bootstrap_peers(held.state.is_authenticated().then(|| servers.collect()))?;
                     let surplus =
                         consensus::discard(&dir, id, into, fork_point, &keep).await.map_err(StartError::Rejoin)?;
                     tracing::warn!(
@@ -218,7 +221,8 @@ impl Daemon {
             |error: &dyn std::error::Error| Failure::failed(format!("Nothing was changed: {}", crate::chain(error)));
         let dir = self.home.make_log_dir().map_err(|error| failed(&error))?;
         let names: Vec<String> = off.iter().map(|id| member.state().node_name(*id)).collect();
-        let recovered = consensus::recover(&dir, member.id, Uuid::new_v4(), off, now()).await;
+        let recovered =
+            consensus::recover(&dir, member.id, Uuid::new_v4(), off, now(), Some(member.signer.clone())).await;
         let recovered = recovered.map_err(|error| failed(&error))?;
         tracing::warn!(
             incarnation = recovered.incarnation.n,

@@ -32,6 +32,7 @@ use crate::config::Config;
 use crate::home::{self, Home};
 use crate::joining;
 use crate::member::{Member, PeerService, is_destroyed};
+use crate::secrets::CaSigner;
 use crate::transport::Wire;
 
 /// How long an answer that is under way may take to leave before this node forgets the cluster.
@@ -165,6 +166,7 @@ impl Daemon {
         store: consensus::Store,
     ) -> Result<(Arc<dyn Log>, Client), StartError> {
         let client = Client::new(Arc::clone(identity));
+        store.set_signer(Arc::new(CaSigner::new(Arc::clone(&self.home.keyring), Arc::clone(identity))));
         let caretaker = self.home.is_witness();
         let config = consensus::Config { caretaker, ..consensus::Config::for_lease(self.home.lease_ms()) };
         let wire = Arc::new(Wire { client: client.clone(), views: Default::default() });
@@ -351,6 +353,15 @@ async fn watch_membership(daemon: Weak<Daemon>, member: Arc<Member>) {
         known = nodes;
         if let (Some(node), Some(daemon)) = (state.nodes.get(&member.id), daemon.upgrade()) {
             daemon.home.mark_witness(node.is_witness());
+            if state.is_authenticated()
+                && daemon.home.bootstrap_peers().is_some()
+                && let Err(error) = daemon.home.set_bootstrap_peers(None)
+            {
+                tracing::error!(
+                    error = crate::chain(&error),
+                    "this node follows only the candidates that it first knew"
+                );
+            }
         }
         drop(state);
         tokio::select! {

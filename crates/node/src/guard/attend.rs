@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use model::{Life, State};
+use model::{Life, State, Uuid};
 
 use super::wire::{ClusterAddress, Surroundings};
 use crate::member::Member;
@@ -17,6 +17,7 @@ const REST: Duration = Duration::from_millis(50);
 /// Keeps the guard informed while this node is a member.
 pub async fn attend(member: Arc<Member>) {
     let mut views = member.log.watch_configuration();
+    let mut certificates = member.certificates.changed.subscribe();
     member.agent.arming.read();
     loop {
         let state = Arc::clone(&views.borrow_and_update().state);
@@ -24,7 +25,7 @@ pub async fn attend(member: Arc<Member>) {
         // Before its first entry the log knows of nobody.
         if let Some(identity) = identity(&state, &member) {
             guard.identify(Some(identity));
-            guard.surround(surroundings(&state, member.config.node_port));
+            guard.surround(surroundings(&state, member.config.node_port, *certificates.borrow_and_update()));
             member.agent.follow_arming(&state, member.id).await;
             member.end_standbys(&state).await;
             let begun = Instant::now();
@@ -34,9 +35,9 @@ pub async fn attend(member: Arc<Member>) {
                 tokio::time::sleep(REST).await;
             }
         }
-        let changed = tokio::time::timeout(LOOK, views.changed()).await;
-        if matches!(changed, Ok(Err(_))) {
-            return;
+        tokio::select! {
+            changed = tokio::time::timeout(LOOK, views.changed()) => if matches!(changed, Ok(Err(_))) { return },
+            _ = certificates.changed() => {}
         }
     }
 }
@@ -48,10 +49,11 @@ fn identity(state: &State, member: &Member) -> Option<ha::guard::Identity> {
     Some(ha::guard::Identity { inc: state.incarnation, node: member.id, life })
 }
 
-fn surroundings(state: &State, port: u16) -> Surroundings {
+fn surroundings(state: &State, port: u16, certificates: Option<Uuid>) -> Surroundings {
     let masters = state.nodes.iter().filter(|(_, node)| node.may_be_master());
     let with_two = masters.clone().filter(|(_, node)| node.secondary_ip != node.primary_ip);
     Surroundings {
+        certificates,
         secondary: with_two.map(|(id, node)| (*id, SocketAddr::from((node.secondary_ip, port)))).collect(),
         nodes: masters.map(|(id, node)| (*id, SocketAddr::from((node.primary_ip, port)))).collect(),
         address: state.cluster.as_ref().map(|cluster| ClusterAddress {

@@ -272,7 +272,12 @@ impl Process {
                 self.step(Event::Daemon(identity)).await;
                 self.tell(ToDaemon::Lease(self.machine.until()));
             }
-            ToGuard::Surroundings(around) => self.guests.surround(around),
+            ToGuard::Surroundings(around) => {
+                if around.certificates != self.guests.around().certificates {
+                    self.renewals.reload();
+                }
+                self.guests.surround(around);
+            }
             ToGuard::Register { number, watched } => {
                 let outcome = self.watch(watched).await;
                 self.tell(ToDaemon::Answered { number, outcome });

@@ -21,6 +21,8 @@ pub(super) struct Renewals {
     client: Option<(Whose, Client)>,
     /// Read from the disk beside everything else.
     loading: Option<Whose>,
+    /// The files have changed since they were read. The old client is used until the new one is there.
+    is_stale: bool,
     /// To be sent as soon as it was read.
     waiting: Option<(Renew, Option<NodeId>)>,
     inbox: mpsc::UnboundedSender<Input>,
@@ -31,15 +33,21 @@ pub(super) type Whose = (Incarnation, NodeId);
 
 impl Renewals {
     pub fn new(identity_dir: PathBuf, inbox: mpsc::UnboundedSender<Input>) -> Self {
-        Self { identity_dir, client: None, loading: None, waiting: None, inbox }
+        Self { identity_dir, client: None, loading: None, is_stale: false, waiting: None, inbox }
+    }
+
+    /// Has the identity read again before the next request.
+    pub fn reload(&mut self) {
+        self.is_stale = true;
     }
 
     /// Gets ready to ask in that name.
     pub fn prepare(&mut self, whose: Whose) {
-        if self.loading == Some(whose) || self.client.as_ref().is_some_and(|(loaded, _)| *loaded == whose) {
+        let is_loaded = !self.is_stale && self.client.as_ref().is_some_and(|(loaded, _)| *loaded == whose);
+        if self.loading == Some(whose) || is_loaded {
             return;
         }
-        self.loading = Some(whose);
+        (self.loading, self.is_stale) = (Some(whose), false);
         let (folder, inbox) = (self.identity_dir.clone(), self.inbox.clone());
         tokio::task::spawn_blocking(move || {
             let loaded = match rpc::Identity::load(&folder) {
@@ -62,7 +70,10 @@ impl Renewals {
                     self.ask(&renew, master, around, within);
                 }
             }
-            Err(why) => tracing::error!(why, "the node's identity can't be used to ask for a lease"),
+            Err(why) => {
+                self.is_stale = true;
+                tracing::error!(why, "the node's identity can't be used to ask for a lease");
+            }
         }
     }
 

@@ -139,6 +139,9 @@ pub(crate) struct Surroundings {
     pub secondary: BTreeMap<NodeId, SocketAddr>,
     /// The cluster's address, as it would be on this node.
     pub address: Option<ClusterAddress>,
+    /// When this changes, the node's certificate or trusted CAs have. Guards before version 0.4.0 ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificates: Option<model::Uuid>,
 }
 
 /// The cluster's address.
@@ -169,6 +172,7 @@ mod tests {
             nodes: BTreeMap::from([(NodeId(1), ([10, 0, 0, 5], 5081).into())]),
             secondary: BTreeMap::from([(NodeId(1), ([10, 1, 0, 5], 5081).into())]),
             address: Some(ClusterAddress { address: [10, 0, 0, 1].into(), netmask: 32, netdev: "br0".into() }),
+            certificates: Some(model::Uuid::nil()),
         };
         let watched = Watched::new(RunId(7), None, Protection::Mirrored);
         for message in [

@@ -52,6 +52,7 @@ fn the_paths_of_calls_are_kept() {
         "migrate frames": migration::FRAMES_PATH,
         "checkpoints": tolerance::PATH,
         "report": upgrade::report::PATH,
+        "keys": crate::secrets::KEYS_PATH,
         "stamp": upgrade::finish::STAMP_PATH,
         "state": upgrade::compare::STATE_PATH,
         "state piece": upgrade::compare::STATE_PIECE_PATH,

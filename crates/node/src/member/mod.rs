@@ -6,6 +6,7 @@ mod frozen;
 mod fuzz;
 mod kill;
 mod orders;
+mod senders;
 mod service;
 
 use std::collections::BTreeSet;
@@ -34,6 +35,7 @@ use crate::home::Home;
 use crate::leases::Voting;
 use crate::office::Office;
 use crate::recovery::greeting::{Greeting, Relation};
+use crate::secrets::CaSigner;
 use crate::upgrade::report::Reporter;
 
 /// Paths on the port between nodes.
@@ -71,6 +73,7 @@ pub struct Member {
     pub(crate) home: Arc<Home>,
     pub identity: Arc<Identity>,
     pub certificates: Certificates,
+    pub(crate) signer: Arc<CaSigner>,
     pub log: Arc<dyn Log>,
     pub client: Client,
     pub agent: Arc<Agent>,
@@ -105,6 +108,7 @@ impl Member {
             config,
             certificates: Certificates::new(Arc::clone(&home), Arc::clone(&identity)),
             archive: crate::archive::Archive::new(&home.job_archive_dir()),
+            signer: Arc::new(CaSigner::new(Arc::clone(&home.keyring), Arc::clone(&identity))),
             home,
             identity,
             log,
@@ -235,11 +239,19 @@ impl Member {
         &self,
         node: NodeId,
         address: SocketAddr,
-        order: Envelope<Call>,
+        mut order: Envelope<Call>,
         within: Duration,
     ) -> Result<Reply, jobs::CallError> {
         let allowed = self.state().require(order.payload.since(), format_args!("The call '{}'", order.payload.name()));
         allowed.map_err(|rejection| jobs::CallError::Failed(rejection.into()))?;
+        if let Call::Fence { fence, .. } = &mut order.payload {
+            if !self.state().trusts(node) {
+                return Err(jobs::CallError::Failed(Failure::failed("a witness does not run fence agents")));
+            }
+            for value in fence.secrets_mut() {
+                *value = self.decrypt(value).map_err(jobs::CallError::Failed)?;
+            }
+        }
         if node == self.id {
             self.pass(&order).map_err(|_| jobs::CallError::Deposed)?;
             let carried_out = self.carry_out_for(order.job, order.payload);

@@ -20,7 +20,7 @@ const CATCH_UP: Duration = Duration::from_secs(60);
 impl Member {
     /// Lets an order through if nobody newer has given one, and nobody newer is known to be in office: the second is what
     /// counts after a restart of the daemon.
-    pub(super) fn pass(&self, order: &Envelope<Call>) -> Result<(), rpc::Stale> {
+    pub(super) fn pass<T>(&self, order: &Envelope<T>) -> Result<(), rpc::Stale> {
         let state = self.state();
         let mut gate = self.gate.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(office) = state.office {
@@ -52,6 +52,7 @@ impl Member {
             Call::Probe { node } => self.probe(node).await.map(|()| Reply::Done),
             Call::RequestCertificate => self.certificates.request(&self.name()).map(Reply::Request),
             Call::TakeCertificate { certificate } => self.certificates.take(&certificate).map(|()| Reply::Done),
+            Call::Trust { authority, only } => self.certificates.trust(&authority, only).map(|()| Reply::Done),
             Call::TakeApiCertificate { file } => self.certificates.take_api(file.as_ref()).map(|()| Reply::Done),
             Call::CaughtUp { index } => {
                 let mut view = self.log.watch();

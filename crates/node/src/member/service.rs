@@ -20,6 +20,7 @@ use crate::guard::LEASE_PATH;
 use crate::leases::{CONFIRM_PATH, FENCE_PATH, FSYNC_PATH, time_fsync};
 use crate::office::uplinks::{self, UPLINK_PATH};
 use crate::recovery::greeting::{self, Greeting};
+use crate::secrets::{KEYS_PATH, KeySet};
 use crate::transport::RAFT_PATH;
 use crate::upgrade::{compare, finish, report};
 use crate::{archive, authority, migration};
@@ -30,19 +31,34 @@ pub struct PeerService(pub Arc<Member>);
 #[async_trait]
 impl rpc::Service for PeerService {
     async fn call(&self, peer: PeerIdentity, path: &str, body: Bytes) -> Result<Bytes, Fault> {
-        let member = &self.0;
+        let (member, from) = (&self.0, NodeId(peer.node));
         match path {
+            RAFT_PATH if !member.may_bootstrap(from) => {
+                Err(Fault::new(FaultKind::Unavailable, "this node takes its first log entries from a master candidate"))
+            }
             RAFT_PATH => {
                 let request = rpc::server::from_json(&body)?;
-                rpc::server::to_json(&member.log.handle(NodeId(peer.node), request).await)
+                rpc::server::to_json(&member.log.handle(from, request).await)
             }
             AGENT_PATH => {
                 let order: Envelope<Call> = rpc::server::from_json(&body)?;
-                member.pass(&order)?;
+                // Any member may probe another.
+                if order.payload != Call::Ping || order.job.is_some() {
+                    member.check_order(from, &order).await?;
+                }
                 rpc::server::to_json(&member.carry_out_for(order.job, order.payload).await)
+            }
+            KEYS_PATH => {
+                let order: Envelope<KeySet> = rpc::server::from_json(&body)?;
+                member.check_order(from, &order).await?;
+                rpc::server::to_json(&member.store_keys(order.payload).await.map_err(to_fault)?)
             }
             REQUEST_PATH => {
                 let Forwarded { request, user } = member.open_letter(&body)?;
+                let user = match member.forwarded_user(from, &request, user) {
+                    Ok(user) => user,
+                    Err(refusal) => return rpc::server::to_json(&Err::<(), _>(refusal)),
+                };
                 let member = Arc::clone(member);
                 let work =
                     async move { rpc::server::to_json(&crate::requests::as_master(&member, request, &user).await) };
@@ -50,23 +66,23 @@ impl rpc::Service for PeerService {
             }
             LIFE_PATH => {
                 let booted = member.open_letter(&body)?;
-                rpc::server::to_json(&member.give_life(NodeId(peer.node), booted).await)
+                rpc::server::to_json(&member.give_life(from, booted).await)
             }
             HANDOVER_PATH => {
                 let () = member.open_letter(&body)?;
-                rpc::server::to_json(&crate::office::hand_over(member, NodeId(peer.node)).await)
+                rpc::server::to_json(&crate::office::hand_over(member, from).await)
             }
             PROPOSE_PATH => {
                 let asked = member.open_letter(&body)?;
-                rpc::server::to_json(&authority::propose_for(member, NodeId(peer.node), asked).await?)
+                rpc::server::to_json(&authority::propose_for(member, from, asked).await?)
             }
             greeting::PATH => {
-                member.meet(NodeId(peer.node), rpc::server::from_json(&body)?);
+                member.meet(from, rpc::server::from_json(&body)?);
                 rpc::server::to_json(&Greeting::of(member))
             }
             LEASE_PATH => {
                 let renew: Renew = rpc::server::from_json(&body)?;
-                rpc::server::to_json(&member.lease(NodeId(peer.node), renew).await?)
+                rpc::server::to_json(&member.lease(from, renew).await?)
             }
             CONFIRM_PATH => {
                 let asked: Confirm = rpc::server::from_json(&body)?;
@@ -85,7 +101,7 @@ impl rpc::Service for PeerService {
                 let ended: Ended = member.open_letter(&body)?;
                 let office = member.office.borrow().clone();
                 let heard = match office {
-                    Some(office) => Some(office.failover().hear_of_end(NodeId(peer.node), &ended).await),
+                    Some(office) => Some(office.failover().hear_of_end(from, &ended).await),
                     None => None,
                 };
                 rpc::server::to_json(&heard)
@@ -98,13 +114,20 @@ impl rpc::Service for PeerService {
             compare::STATE_PATH => compare::supply(member, member.open_letter(&body)?).await,
             compare::STATE_PIECE_PATH => compare::supply_piece(member, member.open_letter(&body)?).await,
             archive::PATH => rpc::server::to_json(&member.archive.find(member.open_letter(&body)?).await),
-            finish::STAMP_PATH => rpc::server::to_json(&finish::stamp(member, member.open_letter(&body)?).await?),
+            finish::STAMP_PATH => {
+                member.check_candidate(from).await?;
+                rpc::server::to_json(&finish::stamp(member, member.open_letter(&body)?).await?)
+            }
             other => Err(Fault::new(FaultKind::NotFound, format!("there is no call {other}"))),
         }
     }
 
-    async fn stream(&self, _peer: PeerIdentity, path: &str, body: Bytes, upgrade: Upgrade) -> Result<(), Fault> {
-        let member = &self.0;
+    async fn stream(&self, peer: PeerIdentity, path: &str, body: Bytes, upgrade: Upgrade) -> Result<(), Fault> {
+        let (member, from) = (&self.0, NodeId(peer.node));
+        match path.starts_with(CONSOLE_PATH) {
+            true => member.check_console(from).map_err(to_fault)?,
+            false => member.check_server(from)?,
+        }
         if path == migration::PATH {
             return member.arrive(member.open_letter(&body)?, upgrade).await;
         }

@@ -30,8 +30,19 @@ impl Office {
             let text = format!("This would not prove that node '{name}' is off: {flaw}. Nothing was changed");
             return Err(Failure::refused(ErrorCode::WrongInput, text));
         }
-        let node = jobs::ops::find_node(&self.member.state(), name)?;
-        self.submit(vec![Command::SetFence { node, fence }]).await.map(drop)
+        let state = self.member.state();
+        let node = jobs::ops::find_node(&state, name)?;
+        let mut command = Command::SetFence { node, fence };
+        crate::secrets::refuse_ciphertext(&mut command)?;
+        // A value that is given again keeps its ciphertext, and with it the mark that a witness may know it.
+        let stored = state.nodes.get(&node).into_iter().flat_map(|node| &node.fence).flat_map(|it| it.options.values());
+        let stored: Vec<_> = stored.filter_map(|text| Some((self.member.decrypt(text).ok()?, text))).collect();
+        for value in command.secrets_mut() {
+            if let Some((_, text)) = stored.iter().find(|(plain, _)| plain == value) {
+                value.clone_from(text);
+            }
+        }
+        self.submit(vec![command]).await.map(drop)
     }
 
     /// Asks agents whether their machines are on, from every node that may have to.

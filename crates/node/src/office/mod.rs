@@ -63,6 +63,8 @@ pub struct Office {
     memory: failover::Memory,
     /// How long the entry took by which it took office.
     pub(crate) commit: Duration,
+    /// The cluster key that it has made for a cluster without one. Locked while that is put to use.
+    pub(crate) first_key: Mutex<Option<model::Uuid>>,
     /// Runs its jobs.
     runner: OnceLock<Weak<Runner>>,
 }
@@ -178,6 +180,8 @@ async fn serve(member: Arc<Member>, term: u64) {
         office.archive_periodically(),
         office.keep_compared(),
         office.compare_states_periodically(),
+        office.maintain_keys(),
+        office.sign_snapshots(),
         office.check_leases(),
         office.end_old_leases(),
         office.watch_uplinks(),
@@ -200,6 +204,11 @@ async fn take(member: &Arc<Member>, term: u64) -> Option<(Arc<Office>, Inbox)> {
         if let Err(error) = member.log.transfer_to_any(&candidates(member), TRANSFER).await {
             tracing::info!(%error, "nobody can take the master's office yet");
         }
+        return None;
+    }
+    if !member.signer.has_key(&state) {
+        tracing::warn!("this node has not received the cluster key, so another master candidate has to be master");
+        stand_down(member).await;
         return None;
     }
     let incarnation = state.incarnation;
@@ -225,6 +234,7 @@ async fn take(member: &Arc<Member>, term: u64) -> Option<(Arc<Office>, Inbox)> {
         desk: Arc::new(desk),
         memory: failover::Memory::default(),
         commit,
+        first_key: Mutex::default(),
         runner: OnceLock::new(),
     };
     Some((Arc::new(office), inbox))
@@ -458,12 +468,17 @@ impl Office {
         }
     }
 
-    fn order(&self, call: Call, job: Option<JobId>) -> Envelope<Call> {
-        Envelope { inc: self.incarnation, term: self.term, job: job.map(|job| job.0), payload: call }
+    pub(crate) fn order<T>(&self, payload: T, job: Option<JobId>) -> Envelope<T> {
+        Envelope { inc: self.incarnation, term: self.term, job: job.map(|job| job.0), payload }
     }
 
     pub(crate) fn proposal(&self, commands: Vec<Command>) -> Proposal {
         Proposal { incarnation: self.incarnation, office: Some(self.term), at: now(), commands }
+    }
+
+    async fn append(&self, mut commands: Vec<Command>) -> Result<Committed, ProposeError> {
+        self.member.encrypt_secrets(&mut commands)?;
+        self.log().propose(self.proposal(commands)).await
     }
 
     /// Changes the state in the name of this office, and tells an outcome that is not known from a refusal.
@@ -473,7 +488,7 @@ impl Office {
 
     /// As [`Self::submit`], with the place of the entry in the log.
     pub(crate) async fn commit_entry(&self, commands: Vec<Command>) -> Result<Committed, Failure> {
-        match self.log().propose(self.proposal(commands)).await {
+        match self.append(commands).await {
             Ok(committed) => Ok(committed),
             Err(ProposeError::Rejected(rejection)) => Err(rejection.into()),
             // It was not even appended.
@@ -484,7 +499,7 @@ impl Office {
     }
 
     pub(crate) async fn propose_now(&self, commands: Vec<Command>) -> Result<Vec<Applied>, jobs::ProposeError> {
-        match self.log().propose(self.proposal(commands)).await {
+        match self.append(commands).await {
             Ok(committed) => Ok(committed.applied),
             Err(ProposeError::Rejected(rejection)) => Err(jobs::ProposeError::Rejected(rejection)),
             Err(error) => {

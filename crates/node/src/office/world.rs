@@ -9,7 +9,8 @@ use consensus::NodeInfo;
 use failover::{Master, Votes};
 use jobs::World;
 use jobs::agent::{Call, Problem, Reply};
-use model::{Applied, Command, JobId, Life, NodeId, State, Timestamp, Uuid};
+use model::{Applied, Command, JobId, Life, NodeId, Secret, State, Timestamp, Uuid};
+use opcodes::Failure;
 use rpc::JoinToken;
 
 use super::{MEMBERSHIP, Office};
@@ -76,6 +77,8 @@ impl World for Office {
             return Err("it is not in the cluster".into());
         };
         let info = NodeInfo { address: address.to_string() };
+        // Before it can be a voter, on which the cluster may depend.
+        self.send_keys(node).await?;
         self.log().add_learner(node, info, MEMBERSHIP).await.map_err(|error| crate::chain(&error))
     }
 
@@ -121,19 +124,18 @@ impl World for Office {
     async fn check_members(&self) -> Vec<Problem> {
         // If the checkpoint can't be committed, neither can the job's next line, and the next master repeats the check.
         let Ok((index, reports)) = self.compare_states().await else { return Vec::new() };
-        crate::upgrade::status::problems(&self.member.state(), &self.log().status().configurations, index, &reports)
+        let (state, voters) = (self.member.state(), self.log().status().configurations);
+        [crate::upgrade::status::problems(&state, &voters, index, &reports), self.check_secrets().await].concat()
     }
 
     fn check_certificates(&self) -> Vec<String> {
-        let state = self.member.state();
-        let Some(cluster) = &state.cluster else { return Vec::new() };
-        match rpc::ClusterCa::from_pem(&cluster.ca_key) {
+        match self.member.signer.authority(&self.member.state()) {
             Ok(ca) if ca.fingerprint() == self.member.identity.ca_fingerprint() => Vec::new(),
             Ok(_) => vec![format!(
                 "the certificate of node '{}' is of another authority than the cluster's",
                 self.member.name()
             )],
-            Err(error) => vec![format!("the cluster's certificate authority can't be used: {}", crate::chain(&error))],
+            Err(failure) => vec![format!("the cluster's certificate authority can't be used: {}", failure.text)],
         }
     }
 
@@ -142,9 +144,30 @@ impl World for Office {
         let (Some(cluster), Some(named)) = (&state.cluster, state.nodes.get(&node)) else {
             return Err("it is no longer in the cluster".into());
         };
-        let ca = rpc::ClusterCa::from_pem(&cluster.ca_key).map_err(|error| crate::chain(&error))?;
+        let ca = self.member.signer.authority(&state).map_err(|failure| failure.text)?;
         let hosts = crate::certificates::hosts(&named.name, named.primary_ip, cluster);
         ca.sign_csr_for(request, cluster.uuid, node.0, &hosts).map_err(|error| crate::chain(&error))
+    }
+
+    fn reveal(&self, secret: &Secret) -> Result<String, Failure> {
+        self.member.decrypt(&secret.0)
+    }
+
+    async fn new_key(&self) -> Result<Uuid, Failure> {
+        self.make_key().await
+    }
+
+    fn new_authority(&self) -> Result<jobs::Authority, Failure> {
+        let state = self.member.state();
+        let name = &state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?.name;
+        let ca = rpc::ClusterCa::generate(name).map_err(|error| Failure::failed(crate::chain(&error)))?;
+        // Encrypted here: it is recorded as the result of a step.
+        let key = Secret(self.member.encrypt(&ca.to_pem())?);
+        Ok(jobs::Authority { certificate: ca.cert_pem(), key, public_key: consensus::verifying_key(ca.public_key()) })
+    }
+
+    async fn reencrypt(&self) -> Result<(), Failure> {
+        self.encrypt_state().await
     }
 
     async fn answers(&self, address: Ipv4Addr, port: u16) -> bool {
@@ -165,7 +188,8 @@ impl World for Office {
 
     fn new_token(&self) -> Result<(String, String), String> {
         let token = JoinToken::generate(self.member.identity.ca_fingerprint()).map_err(|error| crate::chain(&error))?;
-        Ok((token.to_string(), token.secret.digest().to_string()))
+        let word = self.member.encrypt(&token.to_string()).map_err(|failure| failure.text)?;
+        Ok((word, token.secret.digest().to_string()))
     }
 
     fn now(&self) -> Timestamp {

@@ -97,7 +97,7 @@ pub async fn greet_all(
     while let Some(answer) = asked.next().await {
         let Some((node, theirs)) = answer else { continue };
         let settled = match own.relation(&theirs) {
-            Relation::Newer(_) => true,
+            Relation::Newer(_) => state.trusts(node),
             Relation::Same => theirs.is_led && theirs.lineage.is_some(),
             Relation::Older | Relation::Fork => false,
         };

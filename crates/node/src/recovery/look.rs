@@ -28,6 +28,12 @@ pub async fn look(member: &Arc<Member>) -> Result<Recovery, Failure> {
     if !own.may_be_master() {
         return Err(requests::no_candidate(&state));
     }
+    if !member.signer.has_key(&state) {
+        return Err(Failure::refused(
+            ErrorCode::WrongState,
+            format!("Nothing was changed: {}", consensus::RecoverError::NoKey),
+        ));
+    }
     if requests::is_master(member) {
         return Err(Failure::refused(
             ErrorCode::WrongInput,

@@ -44,19 +44,21 @@ pub fn judge(
         Relation::Newer(fork_point) => Some((*node, theirs.incarnation, fork_point)),
         Relation::Same | Relation::Older | Relation::Fork => None,
     });
-    let Some((node, into, fork_point)) = newer.max_by_key(|(_, incarnation, _)| incarnation.n) else {
-        return match highest_seen > own.incarnation.n {
-            true => Verdict::Wait(format!(
-                "The cluster went on without this node, as incarnation {highest_seen} (this node is in {}), and no node of \
-                 it answers now. This node gives no orders and takes none until one does. Nothing was changed",
-                own.incarnation.n
-            )),
-            false => Verdict::GoOn,
-        };
+    let wait = |n: u64| {
+        Verdict::Wait(format!(
+            "The cluster went on without this node, as incarnation {n} (this node is in {}), and no server of it answers \
+             now. This node gives no orders and takes none until one does. Nothing was changed",
+            own.incarnation.n
+        ))
+    };
+    // No log is given up on the word of a witness alone (protocol, A6).
+    let Some((node, into, fork_point)) = newer.max_by_key(|(node, into, _)| (state.trusts(*node), into.n)) else {
+        return if highest_seen > own.incarnation.n { wait(highest_seen) } else { Verdict::GoOn };
     };
     // Its boot in its own state: it has been in this incarnation since the machine was started.
     match state.nodes.get(&me).is_some_and(|own| own.boot == boot) {
-        false => Verdict::Rejoin { into, fork_point },
+        false if state.trusts(node) => Verdict::Rejoin { into, fork_point },
+        false => wait(into.n),
         true => Verdict::Conflict(format!(
             "The cluster went on without this node: node '{}' is in its incarnation {}, this node in {}. But this node has not \
              been off since: its guests may have written what the cluster does not know. They are paused now, nothing was \
@@ -159,6 +161,18 @@ mod tests {
         // It has heard of it once, and nobody is there to ask.
         assert!(matches!(verdict("later", 2, &[same]), Verdict::Wait(_)));
         assert!(matches!(verdict("now", 2, &[]), Verdict::Wait(_)));
+    }
+
+    #[test]
+    fn a_log_is_not_given_up_on_the_word_of_a_witness() {
+        let mut state = model::testing::cluster_of("ccw");
+        state.keys = Some(model::Keys { encryption: Uuid::nil(), drbd: None, verifying: ["key".into()].into() });
+        let own = Greeting { incarnation: inc(1), lineage: Some(Vec::new()), is_led: false };
+        let newer = |n| Greeting { incarnation: inc(n), lineage: Some(vec![(inc(1), END)]), is_led: true };
+        let verdict = |answers: &[(NodeId, Greeting)]| judge(&own, &state, NodeId(1), "later", 1, answers);
+        assert!(matches!(verdict(&[(NodeId(3), newer(2))]), Verdict::Wait(_)));
+        let both = [(NodeId(3), newer(9)), (NodeId(2), newer(2))];
+        assert_eq!(verdict(&both), Verdict::Rejoin { into: inc(2), fork_point: END });
     }
 
     #[test]

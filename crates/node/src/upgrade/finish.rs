@@ -44,7 +44,7 @@ impl Office {
         }
         let level = status.target;
         if level == state.level {
-            return Ok(level);
+            return self.enable_keys().await.map(|()| level);
         }
         let interrupted = |cause: String| {
             format!(
@@ -61,6 +61,7 @@ impl Office {
         match self.submit(vec![Command::SetLevel { level, stamped }]).await {
             Ok(_) => {
                 tracing::info!(%level, "the feature level was raised");
+                self.enable_keys().await.map_err(|failure| Failure { text: interrupted(failure.text), ..failure })?;
                 Ok(level)
             }
             Err(failure) => Err(Failure { text: interrupted(failure.text), ..failure }),

@@ -87,6 +87,10 @@ pub struct ClusterSetParams {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[arg(long = "lease", value_name = "MS")]
     pub lease_ms: Option<u32>,
+    /// Whether root on a witness may change the cluster, which makes it root on all servers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "YES/NO", value_parser = super::yes_no)]
+    pub witness_commands: Option<bool>,
     /// First three octets of the hardware addresses of new interfaces, as in aa:00:01.
     #[arg(short, long, value_name = "OCTETS")]
     pub mac_prefix: Option<String>,

@@ -1,4 +1,4 @@
-//! The cluster CA: made at `gnt-cluster init`, it signs the certificates of the nodes and nothing else.
+//! The cluster CA: made at `gnt-cluster init`, it signs the certificates of the nodes, and the entries of the Raft log.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, SerialNumber,
-    date_time_ymd,
+    SigningKey as _, date_time_ymd,
 };
 use ring::rand::{SecureRandom, SystemRandom};
 use rustls_pki_types::CertificateDer;
@@ -66,6 +66,16 @@ impl ClusterCa {
     /// SHA-256 of the certificate.
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.cert)
+    }
+
+    /// Its public key: an uncompressed point of P-256.
+    pub fn public_key(&self) -> &[u8] {
+        self.key.public_key_raw()
+    }
+
+    /// Signs a message with ECDSA and SHA-256; the signature is in DER. The message must not be DER itself.
+    pub fn sign(&self, message: &[u8]) -> Result<Vec<u8>, IdentityError> {
+        self.key.sign(message).map_err(|source| IdentityError::Make { what: "a signature", source })
     }
 
     /// Signs a node's request (PEM) and returns the node's certificate (PEM).

@@ -32,13 +32,13 @@ impl Identity {
             }
             _ => sync_dir(dir).map_err(context("sync directory", dir))?,
         }
-        for (name, label, der, mode) in [
-            (KEY, "PRIVATE KEY", self.key.secret_pkcs8_der(), 0o600),
-            (CA, "CERTIFICATE", self.ca.as_ref(), 0o644),
-            (CERT, "CERTIFICATE", self.leaf.as_ref(), 0o644),
+        for (name, pem, mode) in [
+            (KEY, encoding::pem("PRIVATE KEY", self.key.secret_pkcs8_der()), 0o600),
+            (CA, self.ca_pem(), 0o644),
+            (CERT, encoding::pem("CERTIFICATE", &self.leaf), 0o644),
         ] {
             let path = dir.join(name);
-            replace(dir, &path, encoding::pem(label, der).as_bytes(), mode).map_err(context("write", &path))?;
+            replace(dir, &path, pem.as_bytes(), mode).map_err(context("write", &path))?;
         }
         Ok(())
     }

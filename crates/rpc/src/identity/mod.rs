@@ -9,6 +9,7 @@ pub(crate) mod encoding;
 mod files;
 mod papers;
 mod peer;
+mod trust;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -16,15 +17,14 @@ use std::str::FromStr;
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use uuid::Uuid;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 pub use ca::{ClusterCa, VALIDITY};
 pub use papers::Papers;
 pub use peer::PeerIdentity;
-
-use crate::tls;
+pub(crate) use trust::Trust;
 
 /// Why an identity can't be made, read or kept.
 #[derive(Debug, thiserror::Error)]
@@ -179,26 +179,37 @@ impl NodeKey {
     }
 }
 
-/// All that a node needs to prove who it is and to check others: its key, its certificate, and the cluster CA's. Key and
+/// All that a node needs to prove who it is and to check others: its key, its certificate, and the trusted CAs'. Key and
 /// certificate are those that it was made with, also after they were [renewed](Self::renew).
 #[derive(Debug)]
 pub struct Identity {
     key: PrivatePkcs8KeyDer<'static>,
     leaf: CertificateDer<'static>,
-    ca: CertificateDer<'static>,
+    trust: Trust,
     me: PeerIdentity,
     papers: Papers,
 }
 
 impl Identity {
     fn assemble(key: &KeyPair, leaf: CertificateDer<'static>, ca_pem: &str) -> Result<Self, IdentityError> {
-        let ca = encoding::certificate("the CA certificate", ca_pem)?;
         check_key("the node key", key, &leaf)?;
         let me = PeerIdentity::of(&leaf)?;
-        tls::check_chain(&leaf, &ca, UnixTime::now()).map_err(|source| IdentityError::Chain { source })?;
+        let trust = Trust::new(ca_pem, &leaf)?;
         let key = PrivatePkcs8KeyDer::from(key.serialize_der());
-        let papers = Papers::new(vec![leaf.clone(), ca.clone()], PrivateKeyDer::Pkcs8(key.clone_key()))?;
-        Ok(Self { key, leaf, ca, me, papers })
+        let chain = vec![leaf.clone(), trust.current().issuer.clone()];
+        let papers = Papers::new(chain, PrivateKeyDer::Pkcs8(key.clone_key()))?;
+        Ok(Self { key, leaf, trust, me, papers })
+    }
+
+    /// The same key and certificate with other trusted CAs, in PEM. One of them must have signed the certificate.
+    pub fn trusting(&self, ca_pem: &str) -> Result<Self, IdentityError> {
+        let key =
+            KeyPair::try_from(&self.key).map_err(|source| IdentityError::Make { what: "the node key", source })?;
+        Self::assemble(&key, self.leaf.clone(), ca_pem)
+    }
+
+    pub(crate) fn trust(&self) -> &Trust {
+        &self.trust
     }
 
     /// What is presented to peers: the certificate with the CA's, and its key.
@@ -206,8 +217,9 @@ impl Identity {
         &self.papers
     }
 
-    /// Has what uses this identity present another one's papers from now on. That has to be of the same node and CA.
+    /// Has what uses this identity present another one's certificate and trust its CAs from now on. It has to be of the same node.
     pub fn renew(&self, fresh: &Self) {
+        self.trust.replace(&fresh.trust);
         self.papers.exchange(&fresh.papers);
     }
 
@@ -228,7 +240,7 @@ impl Identity {
 
     /// Certificate chain: the node's own, then the CA's.
     pub fn chain(&self) -> Vec<CertificateDer<'static>> {
-        vec![self.leaf.clone(), self.ca.clone()]
+        vec![self.leaf.clone(), self.ca()]
     }
 
     /// The private key.
@@ -236,19 +248,27 @@ impl Identity {
         PrivateKeyDer::Pkcs8(self.key.clone_key())
     }
 
-    /// The cluster CA's certificate.
-    pub fn ca(&self) -> &CertificateDer<'static> {
-        &self.ca
+    /// The certificate of the CA that has signed this node's.
+    pub fn ca(&self) -> CertificateDer<'static> {
+        self.trust.current().issuer.clone()
     }
 
-    /// The cluster CA's certificate in PEM.
+    /// The certificates of all trusted CAs in PEM, that one first.
     pub fn ca_pem(&self) -> String {
-        encoding::pem("CERTIFICATE", &self.ca)
+        self.trust.current().all().map(|ca| encoding::pem("CERTIFICATE", ca)).collect()
     }
 
-    /// SHA-256 of the cluster CA's certificate.
+    /// SHA-256 of [`Self::ca`].
     pub fn ca_fingerprint(&self) -> Fingerprint {
-        Fingerprint::of(&self.ca)
+        Fingerprint::of(&self.ca())
+    }
+
+    /// The public keys of all trusted CAs, as [`ClusterCa::public_key`] gives them.
+    pub fn trusted_keys(&self) -> Vec<Vec<u8>> {
+        let key = |ca: &CertificateDer<'_>| {
+            X509Certificate::from_der(ca).ok().map(|(_, ca)| ca.public_key().subject_public_key.data.to_vec())
+        };
+        self.trust.current().all().filter_map(key).collect()
     }
 }
 

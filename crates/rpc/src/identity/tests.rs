@@ -3,6 +3,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
+use rustls_pki_types::UnixTime;
+
 use super::*;
 
 pub(crate) struct TestCluster {
@@ -137,4 +139,32 @@ fn a_file_needs_a_certificate_and_its_key() {
     for bad in ["", &one.cert_pem(), &key, &format!("{}{key}", one.cert_pem())] {
         assert!(Papers::from_pem(bad).is_err(), "{bad}");
     }
+}
+
+#[test]
+fn a_node_moves_to_another_ca_of_the_same_name_by_trusting_both() {
+    let (old, new) = (ClusterCa::generate("one").unwrap(), ClusterCa::generate("one").unwrap());
+    let of = |ca: &ClusterCa, trusted: &str| {
+        let key = NodeKey::generate().unwrap();
+        key.identity(&ca.sign_csr(&key.csr_pem("n").unwrap(), Uuid::nil(), 1).unwrap(), trusted).unwrap()
+    };
+    let node = of(&old, &old.cert_pem());
+    let accepts = |ca: &ClusterCa| {
+        use rustls::server::danger::ClientCertVerifier as _;
+        node.trust().verify_client_cert(&of(ca, &ca.cert_pem()).leaf, &[], UnixTime::now()).is_ok()
+    };
+    assert_eq!([accepts(&old), accepts(&new)], [true, false]);
+    node.trusting(&new.cert_pem()).expect_err("it would not trust itself");
+
+    node.renew(&node.trusting(&(new.cert_pem() + &old.cert_pem() + &new.cert_pem())).unwrap());
+    assert_eq!([accepts(&old), accepts(&new)], [true, true]);
+    assert_eq!(node.ca_pem(), old.cert_pem() + &new.cert_pem());
+    assert_eq!(node.trusted_keys(), [old.public_key(), new.public_key()]);
+
+    let dir = tempfile::tempdir().unwrap();
+    of(&new, &node.ca_pem()).save(dir.path()).unwrap();
+    let renewed = Identity::load(dir.path()).unwrap().unwrap();
+    assert_eq!((renewed.ca_fingerprint(), renewed.trusted_keys().len()), (new.fingerprint(), 2));
+    node.renew(&renewed.trusting(&new.cert_pem()).unwrap());
+    assert_eq!([accepts(&old), accepts(&new)], [false, true]);
 }

@@ -38,7 +38,7 @@ fn released_nodes(nodes: u8) -> Cluster {
 
 /// The lab restarts a guard more slowly than systemd does, so leases are long.
 fn released_cluster() -> Cluster {
-    form(released_nodes(2), &["--lease=8000"])
+    form_with_defaults(released_nodes(2), &["--lease=8000"])
 }
 
 fn version_of(cluster: &Cluster, node: &str) -> Option<String> {
@@ -182,6 +182,9 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
     assert!(cluster.ok("node02", finish).contains("is finished"));
     assert!(cluster.ok("node02", "gnt-cluster verify").contains("cardume allowed-path remove /"));
     cluster.ok("node02", "cardume allowed-path remove /");
+    let renew = "gnt-cluster renew-crypto --new-cluster-certificate";
+    assert!(cluster.ok("node02", "gnt-cluster verify").contains(renew));
+    cluster.ok("node02", renew);
     cluster.assert_whole("node02");
 
     let logs = |node: &str, words: &str| {

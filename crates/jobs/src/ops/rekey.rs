@@ -1,0 +1,98 @@
+//! Replacing the cluster key and the cluster CA while everything runs (protocol, A7).
+//!
+//! Nodes first trust the new CA beside the old, then get its certificates, and only then stop trusting the old. So after any
+//! step all nodes can reach each other, and a job that failed can be run again from its beginning.
+
+use model::{Command, Keys, Level, NodeId, State};
+use opcodes::{ErrorCode, Failure};
+
+use super::crypto::{self, WRITE};
+use crate::agent::Call;
+use crate::context::{Context, Halt};
+
+fn keys(state: &State) -> Result<Keys, Failure> {
+    state.require(Level::FOURTH, "Replacing the cluster key or the cluster CA")?;
+    let text = "Secrets are not encrypted yet. Nothing was changed; run 'cardume cluster upgrade finish' first";
+    state.keys.clone().ok_or_else(|| Failure::refused(ErrorCode::WrongState, text))
+}
+
+fn online(state: &State) -> Vec<NodeId> {
+    state.nodes.iter().filter(|(_, node)| !node.offline).map(|(id, _)| *id).collect()
+}
+
+/// Refuses unless every node answers that is not marked offline.
+pub async fn check(ctx: &Context) -> Result<(), Halt> {
+    let state = ctx.state();
+    keys(&state)?;
+    if ctx.is_open("key") || ctx.is_done("key") {
+        return Ok(());
+    }
+    for node in online(&state) {
+        match ctx.call_briefly(node, Call::Ping, WRITE).await {
+            Err(Halt::Failed(failure)) => {
+                let text = format!(
+                    "Every node must get the new keys, but: {}. Nothing was changed; start node '{}', or mark it offline",
+                    failure.text,
+                    state.node_name(node)
+                );
+                return Err(Failure::refused(ErrorCode::WrongState, text).into());
+            }
+            outcome => outcome.map(drop)?,
+        }
+    }
+    Ok(())
+}
+
+/// Replaces the cluster key, from which the shared secrets of kernel DRBD follow.
+pub async fn cluster_key(ctx: &Context) -> Result<(), Halt> {
+    let key = ctx.step("key", || async { Ok(ctx.world().new_key().await?) }).await?;
+    ctx.commit("use-key", vec![Command::SetKeys(Keys { encryption: key, drbd: Some(key), ..keys(&ctx.state())? })])
+        .await?;
+    ctx.step("encrypt", || async { Ok(ctx.world().reencrypt().await?) }).await
+}
+
+/// Replaces the CA and every node's certificate.
+pub async fn authority(ctx: &Context) -> Result<(), Halt> {
+    for node in ctx.state().nodes.values().filter(|node| node.offline) {
+        let name = &node.name;
+        ctx.warn(format!("Node {name} is offline and will be shut out; 'gnt-node add --readd {name}' takes it back"))
+            .await?;
+    }
+    replace(ctx).await.map_err(|halt| match halt {
+        Halt::Failed(failure) => Halt::Failed(Failure {
+            text: format!(
+                "{}. The cluster goes on working, but the old CA may still be trusted; run this command again",
+                failure.text
+            ),
+            ..failure
+        }),
+        other => other,
+    })
+}
+
+async fn replace(ctx: &Context) -> Result<(), Halt> {
+    let new = ctx.step("authority", || async { Ok(ctx.world().new_authority()?) }).await?;
+    trust(ctx, "trust-both", &new.certificate, false).await?;
+
+    let mut both = keys(&ctx.state())?;
+    both.verifying.insert(new.public_key.clone());
+    let switch = Command::SetAuthority { certificate: new.certificate.clone(), key: new.key };
+    ctx.commit("use-authority", vec![Command::SetKeys(both), switch]).await?;
+    for node in online(&ctx.state()) {
+        ctx.step(&format!("certificate-{node}"), || crypto::one(ctx, node)).await?;
+    }
+
+    trust(ctx, "trust-new", &new.certificate, true).await?;
+    let only_new = Keys { verifying: [new.public_key].into(), ..keys(&ctx.state())? };
+    ctx.commit("drop-authority", vec![Command::SetKeys(only_new)]).await.map(drop)
+}
+
+async fn trust(ctx: &Context, step: &str, authority: &str, only: bool) -> Result<(), Halt> {
+    let all = || async {
+        for node in online(&ctx.state()) {
+            ctx.call_briefly(node, Call::Trust { authority: authority.to_owned(), only }, WRITE).await?;
+        }
+        Ok(())
+    };
+    ctx.step(step, all).await
+}

@@ -1,0 +1,117 @@
+//! What a witness can and can't do, and the replacement of keys.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::Incarnation;
+use rpc::{CallError, Identity, Lane};
+use serde_json::{Value, json};
+
+use crate::support::*;
+
+const PASSWORD: &str = "correct-horse";
+
+fn identity_of(cluster: &Cluster, node: &str) -> Arc<Identity> {
+    Arc::new(Identity::load(&cluster.at(node).state_dir().join("identity")).unwrap().unwrap())
+}
+
+/// Calls a node's port for other nodes with that identity.
+fn call(cluster: &Cluster, identity: &Arc<Identity>, to: &str, path: &str, body: &Value) -> Result<Value, CallError> {
+    let (number, address) = (identity_of(cluster, to).node_id(), SocketAddr::from((cluster.at(to).address, 5081)));
+    let client = rpc::Client::new(Arc::clone(identity));
+    let call = client.call_json(number, address, Lane::Control, path, body, Duration::from_secs(30));
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    cluster.client().unwrap().network().unwrap().run(|| runtime().block_on(call)).unwrap()
+}
+
+/// Whether any file in the node's state directory, but for its own identity, has this text.
+fn stores(cluster: &Cluster, node: &str, text: &str) -> bool {
+    let search = format!("grep -r -l -a -F --exclude-dir=identity -e '{text}' /var/lib/cardume");
+    cluster.run(node, &search).status.success()
+}
+
+fn witness_gives_no_orders(cluster: &Cluster) {
+    let (witness, master) = (identity_of(cluster, "witness"), identity_of(cluster, "node01"));
+    let greeting = json!({ "incarnation": Incarnation::default(), "lineage": null });
+    let inc = call(cluster, &witness, "node02", "/greet", &greeting).unwrap()["incarnation"].clone();
+    let status: opcodes::wire::NodeStatus =
+        lab::Api::of(&cluster.at("node02")).unwrap().call(&opcodes::wire::Request::Status).unwrap();
+    let touch = json!({ "do": "run_command", "command": "touch /run/ordered" });
+    let order = |term: u64, payload: &Value| json!({ "inc": inc, "term": term, "job": null, "payload": payload });
+    let was_carried_out = || cluster.run("node02", "test -e /run/ordered").status.success();
+    std::thread::scope(|scope| {
+        for (path, order) in [
+            ("/agent", order(status.term, &touch)),
+            ("/agent", order(u64::MAX, &touch)),
+            ("/keys", order(status.term, &json!({}))),
+        ] {
+            let witness = &witness;
+            scope.spawn(move || {
+                let refusal = call(cluster, witness, "node02", path, &order).unwrap_err();
+                assert!(format!("{refusal:?}").contains("only from the master"), "{refusal:?}");
+            });
+        }
+    });
+    assert!(!was_carried_out());
+    call(cluster, &master, "node02", "/agent", &order(status.term, &touch)).unwrap();
+    assert!(was_carried_out());
+}
+
+#[test]
+fn a_witness_is_not_root_on_the_servers_and_new_keys_leave_it_nothing() {
+    let cluster = formed_with_defaults();
+    cluster.ok("node01", &format!("{ADD_FAKE} -t drbd -s 16m -n node02:node01 web1"));
+    let agent = "printf '#!/bin/sh\\ncat >/run/told\\necho Status: ON\\n' >/tmp/agent && chmod +x /tmp/agent";
+    cluster.ok("node02", agent);
+    cluster.ok("node02", &format!("cardume ha fence node01 /tmp/agent password={PASSWORD}"));
+    let agent_gets_the_password = || {
+        cluster.ok("node02", "rm -f /run/told; cardume ha fence-test node01");
+        assert!(cluster.ok("node02", "cat /run/told").contains(&format!("password={PASSWORD}")));
+    };
+    agent_gets_the_password();
+
+    cluster.ok("node01", "gnt-cluster redist-conf");
+    let token =
+        cluster.ok("node01", "gnt-job info 1").split("--token ").nth(1).unwrap().split(' ').next().unwrap().to_owned();
+    rpc::JoinToken::parse(&token).unwrap();
+    assert!(stores(&cluster, "witness", "/tmp/agent"), "the search finds nothing at all");
+    for secret in [PASSWORD, "PRIVATE KEY", &token] {
+        assert!(!stores(&cluster, "witness", secret), "{secret}");
+    }
+    let has_keys = |node: &str| cluster.at(node).state_dir().join("cluster-keys").exists();
+    assert_eq!(["node01", "node02", "witness"].map(has_keys), [true, true, false]);
+
+    assert!(cluster.ok("witness", "gnt-instance list").contains("web1"));
+    assert!(!cluster.ok("witness", "gnt-job info 1").contains("--token"));
+    for line in ["gnt-cluster command touch /run/ordered", "gnt-instance console web1", "cardume ha disarm"] {
+        cluster.refused("witness", line, 1, &["A witness may query the cluster, but not change it"]);
+    }
+    witness_gives_no_orders(&cluster);
+
+    // As if it had made itself a certificate of the master with the old CA.
+    let old = identity_of(&cluster, "node01");
+    let ca = || fs::read_to_string(cluster.at("node02").state_dir().join("identity/ca.crt")).unwrap();
+    let ca_before = ca();
+    let renew = "gnt-cluster renew-crypto --new-cluster-certificate";
+    assert!(cluster.ok("node02", renew).contains("the old one is no longer trusted"));
+    assert!(ca() != ca_before && ca().matches("BEGIN").count() == 1);
+    let old = Arc::new(old.trusting(&(ca_before + &ca())).unwrap());
+    call(&cluster, &identity_of(&cluster, "node01"), "node02", rpc::PING_PATH, &json!(null)).unwrap();
+    for node in ["node02", "witness"] {
+        call(&cluster, &old, node, rpc::PING_PATH, &json!(null)).unwrap_err();
+    }
+
+    // The other candidate signs and decrypts. Guards and mirrors connect again, with the new certificates.
+    cluster.ok("node02", "gnt-cluster master-failover");
+    agent_gets_the_password();
+    cluster.stop("witness").unwrap();
+    cluster.refused("node02", renew, 1, &["Nothing was changed; start node 'witness'"]);
+    cluster.start("witness").unwrap();
+    cluster.at("node01").kill_daemon().unwrap();
+    cluster.wait_for_master("node01");
+    cluster.wait_for_sync("node02");
+    cluster.assert_whole("node02");
+    assert_eq!(["node01", "node02"].map(|node| crate::quorum::lapses(&cluster, node)), [0, 0]);
+}

@@ -1,0 +1,142 @@
+//! Who may send what to this node (protocol, A1 and A2). TLS has shown that the sender is a member; a witness is one too.
+
+use std::time::Duration;
+
+use model::{Incarnation, Level, NodeId, State};
+use opcodes::wire::Request;
+use opcodes::{ErrorCode, Failure};
+use rpc::{Envelope, Fault, FaultKind};
+
+use super::Member;
+
+/// How long this node waits for the log entry that entitles a sender.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether `peer` may give orders in this term. A node that lags does not know the newest master yet, so for another term
+/// than it knows any master candidate will do. The gate then refuses older terms.
+fn may_order(state: &State, peer: NodeId, (incarnation, term): (Incarnation, u64)) -> bool {
+    match state.office {
+        Some(office) if (state.incarnation, office.term) == (incarnation, term) => office.node == peer,
+        Some(office) if (incarnation.n, term) < (state.incarnation.n, office.term) || office.node == peer => true,
+        _ => state.nodes.get(&peer).is_some_and(|node| node.master_candidate),
+    }
+}
+
+/// Whether `peer` may do what root on a server may. Before feature level 4 a witness has the key of the CA anyway.
+fn may_administer(state: &State, peer: NodeId) -> bool {
+    let is_open = state.level < Level::FOURTH || state.witness_commands;
+    state.nodes.get(&peer).is_some_and(|node| is_open || !node.is_witness())
+}
+
+/// The refusal of what a witness may not do.
+fn not_from_a_witness(state: &State) -> Failure {
+    let master = state.office.map(|office| state.node_name(office.node)).unwrap_or_default();
+    let text = format!(
+        "A witness may query the cluster, but not change it or open consoles. Nothing was changed; run this on a server, \
+         such as {master}"
+    );
+    Failure::refused(ErrorCode::WrongState, text)
+}
+
+impl Member {
+    /// Whether `peer` may supply this node's first state. Until it has one, the node can't check signatures.
+    pub(super) fn may_bootstrap(&self, peer: NodeId) -> bool {
+        self.home.bootstrap_peers().is_none_or(|peers| peers.contains(&peer))
+    }
+
+    async fn is_entitled(&self, holds: impl Fn(&State) -> bool) -> bool {
+        let mut views = self.log.watch_configuration();
+        matches!(tokio::time::timeout(CATCH_UP_TIMEOUT, views.wait_for(|view| holds(&view.state))).await, Ok(Ok(_)))
+    }
+
+    /// Lets an order through if it comes from the master.
+    pub(super) async fn check_order<T>(&self, peer: NodeId, order: &Envelope<T>) -> Result<(), Fault> {
+        let entitles = |state: &State| match state.nodes.contains_key(&self.id) {
+            true => may_order(state, peer, (order.inc, order.term)),
+            // It is joining, or was removed.
+            false => {
+                may_order(state, peer, (order.inc, order.term))
+                    || state.last_node < self.id.0 && self.may_bootstrap(peer)
+            }
+        };
+        if !self.is_entitled(entitles).await {
+            return Err(self.forbid(peer, "orders are accepted only from the master"));
+        }
+        Ok(self.pass(order)?)
+    }
+
+    /// Lets a call through that only a master candidate makes.
+    pub(super) async fn check_candidate(&self, peer: NodeId) -> Result<(), Fault> {
+        match self.is_entitled(|state| state.nodes.get(&peer).is_some_and(|node| node.master_candidate)).await {
+            true => Ok(()),
+            false => Err(self.forbid(peer, "this call is accepted only from a master candidate")),
+        }
+    }
+
+    /// Lets a call through that only a server makes.
+    pub(super) fn check_server(&self, peer: NodeId) -> Result<(), Fault> {
+        match self.state().nodes.get(&peer).is_some_and(|node| !node.is_witness()) {
+            true => Ok(()),
+            false => Err(self.forbid(peer, "this call is accepted only from a server")),
+        }
+    }
+
+    /// Lets a peer open a console.
+    pub(super) fn check_console(&self, peer: NodeId) -> Result<(), Failure> {
+        let state = self.state();
+        if may_administer(&state, peer) { Ok(()) } else { Err(not_from_a_witness(&state)) }
+    }
+
+    /// The user in whose name a forwarded request is answered. A witness can't vouch for one.
+    pub(super) fn forwarded_user(&self, peer: NodeId, request: &Request, user: String) -> Result<String, Failure> {
+        let state = self.state();
+        if may_administer(&state, peer) {
+            Ok(user)
+        } else if request.changes() {
+            Err(not_from_a_witness(&state))
+        } else {
+            Ok(format!("node:{}", state.node_name(peer)))
+        }
+    }
+
+    fn forbid(&self, peer: NodeId, rule: &str) -> Fault {
+        let name = self.state().node_name(peer);
+        tracing::debug!(from = name, rule, "a call was refused");
+        Fault::new(FaultKind::Conflict, format!("node '{}' refuses a call of node '{name}': {rule}", self.name()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::Office;
+    use model::testing::cluster_of;
+
+    use super::*;
+
+    #[test]
+    fn orders_come_from_the_master_or_from_a_candidate_that_may_have_followed_it() {
+        let mut state = cluster_of("ccwr");
+        state.office = Some(Office { node: NodeId(1), term: 5 });
+        let senders = |n: u64, term: u64| -> Vec<u64> {
+            let incarnation = Incarnation { n, ..state.incarnation };
+            (1..=5).filter(|peer| may_order(&state, NodeId(*peer), (incarnation, term))).collect()
+        };
+        let n = state.incarnation.n;
+        assert_eq!(senders(n, 5), [1]);
+        assert_eq!(senders(n, 6), [1, 2]);
+        assert_eq!(senders(n, u64::MAX), [1, 2]);
+        assert_eq!(senders(n + 1, 1), [1, 2]);
+    }
+
+    #[test]
+    fn a_witness_administers_only_before_the_upgrade_or_by_permission() {
+        let mut state = cluster_of("cwr");
+        let administrators =
+            |state: &State| (1..=4).filter(|it| may_administer(state, NodeId(*it))).collect::<Vec<_>>();
+        assert_eq!(administrators(&state), [1, 2, 3]);
+        state.level = Level::FOURTH;
+        assert_eq!(administrators(&state), [1, 3]);
+        state.witness_commands = true;
+        assert_eq!(administrators(&state), [1, 2, 3]);
+    }
+}

@@ -1,0 +1,230 @@
+//! What the master does with keys: it distributes them, encrypts secrets, and signs snapshots.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use model::secret::{Ciphertext, digest, was_exposed};
+use model::{Command, Keys, Level, Life, Node, NodeId, Rejection, Secret, State, Uuid};
+use opcodes::Failure;
+use rpc::Lane;
+use tokio::time::Instant;
+
+use super::KeySet;
+use crate::member::Member;
+use crate::office::Office;
+
+/// Path on the port between nodes. The request is an order with a [`KeySet`].
+pub(crate) const KEYS_PATH: &str = "/keys";
+
+/// How long a node may take to store keys.
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the master checks what is due.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often keys are sent to a node that has them already, in case its file was moved away.
+const RESEND_INTERVAL: Duration = Duration::from_secs(60);
+/// Bytes of secrets in one log entry, but for the last one.
+const BATCH_BYTES: usize = 64 << 10;
+
+impl Member {
+    /// Stores keys that the master has made or sent.
+    pub(crate) async fn store_keys(&self, keys: KeySet) -> Result<(), Failure> {
+        let keyring = Arc::clone(&self.home.keyring);
+        let stored = tokio::task::spawn_blocking(move || keyring.add(keys)).await;
+        let stored = stored.unwrap_or_else(|error| Err(std::io::Error::other(error)));
+        stored.map_err(|error| Failure::failed(format!("the cluster key can't be stored: {error}")))
+    }
+
+    /// Decrypts a secret of the state.
+    pub(crate) fn decrypt(&self, text: &str) -> Result<String, Failure> {
+        self.home.keyring.keys().decrypt(text)
+    }
+
+    /// Encrypts the secrets in commands that are about to be proposed.
+    pub(crate) fn encrypt_secrets(&self, commands: &mut [Command]) -> Result<(), Rejection> {
+        let secrets = commands.iter_mut().flat_map(Command::secrets_mut);
+        for secret in secrets.filter(|secret| Ciphertext::parse(secret).is_none()) {
+            *secret = self.encrypt(secret).map_err(|failure| Rejection::State(failure.text))?;
+        }
+        Ok(())
+    }
+
+    /// Encrypts a new secret. Below feature level 4 it stays as it is.
+    pub(crate) fn encrypt(&self, text: &str) -> Result<String, Failure> {
+        let state = self.state();
+        match &state.keys {
+            Some(keys) => self.home.keyring.keys().encrypt(keys.encryption, text, false),
+            None if state.level < Level::FOURTH => Ok(text.to_owned()),
+            None => Err(Failure::failed(
+                "The cluster key has not reached all servers yet. Nothing was changed; start those that are down, or mark \
+                 them offline",
+            )),
+        }
+    }
+}
+
+/// The nodes that get keys from the master.
+pub(super) fn recipients(state: &State, master: NodeId) -> impl Iterator<Item = (NodeId, &Node)> {
+    let all = state.nodes.iter().map(|(id, node)| (*id, node));
+    all.filter(move |(id, node)| *id != master && !node.is_witness() && !node.offline)
+}
+
+/// The secrets that are not encrypted with `key`, encrypted with it; as many as fit into one log entry.
+fn replacements(state: &State, keys: &KeySet, key: Uuid) -> Result<BTreeMap<u64, Secret>, Failure> {
+    let (mut state, mut batch, mut bytes) = (state.clone(), BTreeMap::new(), 0);
+    for old in state.secrets_mut().into_iter().filter(|it| Ciphertext::parse(it).is_none_or(|it| it.key != key)) {
+        let new = keys.encrypt(key, &keys.decrypt(old)?, was_exposed(old))?;
+        bytes += new.len();
+        batch.insert(digest(old), Secret(new));
+        if bytes > BATCH_BYTES {
+            break;
+        }
+    }
+    Ok(batch)
+}
+
+impl Office {
+    /// Gives a node the keys that it may have.
+    pub(crate) async fn send_keys(&self, id: NodeId) -> Result<(), String> {
+        let (member, state) = (&self.member, self.member.state());
+        let Some((_, node)) = recipients(&state, member.id).find(|(it, _)| *it == id) else { return Ok(()) };
+        let keys = member.home.keyring.keys();
+        if state.level < Level::FOURTH {
+            return Ok(());
+        }
+        let keys = if node.master_candidate { KeySet::clone(&keys) } else { keys.without_encryption() };
+        let (order, address) = (self.order(keys, None), member.address_of(id).ok_or("it is not in the cluster")?);
+        let sent = member.client.call_json(id.0, address, Lane::Control, KEYS_PATH, &order, STORE_TIMEOUT).await;
+        sent.map_err(|error| crate::chain(&error))
+    }
+
+    /// Gives all servers their keys, and returns those that have not stored them, with the reason.
+    pub(super) async fn distribute_keys(&self) -> Vec<(NodeId, String)> {
+        let state = self.member.state();
+        let sent = recipients(&state, self.member.id)
+            .map(|(id, _)| async move { Some((id, self.send_keys(id).await.err()?)) });
+        futures::future::join_all(sent).await.into_iter().flatten().collect()
+    }
+
+    /// Fails unless every server that is not offline has its keys: each candidate must be able to follow this master.
+    async fn require_distribution(&self) -> Result<(), Failure> {
+        match self.distribute_keys().await.first() {
+            None => Ok(()),
+            Some((node, why)) => Err(Failure::failed(format!(
+                "Node '{}' has not stored the new cluster key ({why}), so the key is not used yet. Start the node, or mark \
+                 it offline",
+                self.member.state().node_name(*node)
+            ))),
+        }
+    }
+
+    async fn generate_key(&self) -> Result<Uuid, Failure> {
+        let (id, key) = KeySet::generate()?;
+        self.member.store_keys(key).await.map(|()| id)
+    }
+
+    /// See [`jobs::World::new_key`].
+    pub(crate) async fn make_key(&self) -> Result<Uuid, Failure> {
+        let id = self.generate_key().await?;
+        self.require_distribution().await.map(|()| id)
+    }
+
+    /// See [`jobs::World::reencrypt`].
+    pub(crate) async fn encrypt_state(&self) -> Result<(), Failure> {
+        loop {
+            let (state, keys) = (self.member.state(), self.member.home.keyring.keys());
+            let Some(key) = state.keys.as_ref().map(|keys| keys.encryption) else { return Ok(()) };
+            let batch = rpc::aside(move || replacements(&state, &keys, key)).await?;
+            if batch.is_empty() {
+                return Ok(());
+            }
+            self.submit(vec![Command::Reencrypt(batch)]).await?;
+        }
+    }
+
+    /// Begins to encrypt and to sign, in a cluster that has reached feature level 4. Does nothing if that is done.
+    pub(crate) async fn enable_keys(&self) -> Result<(), Failure> {
+        let mut proposed = self.first_key.lock().await;
+        let state = self.member.state();
+        if state.level < Level::FOURTH {
+            return Ok(());
+        }
+        if state.keys.is_none() {
+            let encryption = match *proposed {
+                Some(key) => key,
+                None => *proposed.insert(self.generate_key().await?),
+            };
+            self.require_distribution().await?;
+            let verifying = [consensus::verifying_key(self.member.signer.authority(&state)?.public_key())].into();
+            // Disks of kernel DRBD keep their secrets until the administrator replaces them.
+            self.submit(vec![Command::SetKeys(Keys { encryption, drbd: None, verifying })]).await?;
+        }
+        self.encrypt_state().await
+    }
+
+    /// Keeps the servers supplied with keys, and finishes what an earlier master has begun. Runs for the whole term.
+    pub(crate) async fn maintain_keys(&self) {
+        let mut views = self.log().watch_configuration();
+        let mut sent: BTreeMap<NodeId, (Life, bool, Instant)> = BTreeMap::new();
+        let mut is_encrypted = false;
+        loop {
+            let state = Arc::clone(&views.borrow_and_update().state);
+            if state.level >= Level::FOURTH {
+                let is_due = |(id, node): &(NodeId, &Node)| {
+                    !node.dead
+                        && sent.get(id).is_none_or(|(life, was_candidate, at)| {
+                            (*life, *was_candidate) != (node.life, node.master_candidate)
+                                || at.elapsed() > RESEND_INTERVAL
+                        })
+                };
+                let due = recipients(&state, self.member.id).filter(is_due).map(|(id, node)| async move {
+                    self.send_keys(id).await.ok().map(|()| (id, (node.life, node.master_candidate, Instant::now())))
+                });
+                let done = futures::future::join_all(due).await;
+                sent.extend(done.into_iter().flatten());
+                if !is_encrypted {
+                    let outcome = self.enable_keys().await;
+                    is_encrypted = outcome
+                        .inspect_err(|failure| tracing::debug!(%failure, "secrets are not encrypted yet"))
+                        .is_ok();
+                }
+            }
+            let roles = |state: &State| state.nodes.values().map(|it| it.master_candidate).collect::<Vec<_>>();
+            let known = roles(&state);
+            drop(state);
+            let promoted = async { views.wait_for(|view| roles(&view.state) != known).await.map(drop) };
+            if let Ok(Err(_)) = tokio::time::timeout(CHECK_INTERVAL, promoted).await {
+                return;
+            }
+        }
+    }
+
+    /// Signs a snapshot when the keys have changed or the log has grown. Runs for the whole term.
+    pub(crate) async fn sign_snapshots(&self) {
+        loop {
+            let mut due = self.log().needs_signed_snapshot();
+            while due {
+                due = match self.sign_snapshot().await {
+                    Ok(is_taken) => !is_taken,
+                    Err(failure) => {
+                        tracing::info!(%failure, "no snapshot was signed");
+                        false
+                    }
+                };
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether the members could use the signature: they keep the state of the last checkpoint only.
+    async fn sign_snapshot(&self) -> Result<bool, Failure> {
+        self.submit(Vec::new()).await?;
+        let checkpoints = self.log().watch_checkpoint();
+        let Some(checkpoint) = checkpoints.borrow().clone() else { return Ok(false) };
+        let (index, signer) = (checkpoint.index, Arc::clone(&self.member.signer));
+        let signature = rpc::aside(move || consensus::sign_snapshot(&*signer, &checkpoint)).await;
+        let signature = signature.ok_or_else(|| Failure::failed("the key of the CA can't be used"))?;
+        self.submit(vec![Command::SignSnapshot { index, signature }]).await?;
+        Ok(checkpoints.borrow().as_ref().is_some_and(|it| it.index == index))
+    }
+}
