@@ -256,6 +256,6 @@ fn a_restart_does_not_wait_for_a_place_among_the_running_jobs() {
     let lab = Lab::new();
     lab.change_cluster(|cluster| cluster.max_running_jobs = 1);
     [ALICE, ALICE, WATCHER, WATCHER].into_iter().for_each(|user| assert!(submit_as(&lab, user)));
-    let decided = jobs::queue::decide(&lab.state(), &[JobId(1)].into());
+    let decided = jobs::queue::decide(&lab.state(), &Default::default(), &[JobId(1)].into());
     assert_eq!(decided, [jobs::queue::Decision::Start(JobId(3))]);
 }
