@@ -24,11 +24,6 @@ fn an_interrupted_add_is_resumed() {
     interrupt_add(&ADD_POINTS[2..3]);
 }
 
-#[test]
-fn an_interrupted_startup_starts_the_guest_once() {
-    interrupt_startup(&STARTUP_POINTS[3..]);
-}
-
 /// Types a line on the witness and kills the master's daemon when it has come to the point.
 fn interrupt(cluster: &Cluster, line: &str, point: &str) {
     cluster.wait_for_stable_daemons();

@@ -48,7 +48,7 @@ fn without_a_majority_everything_is_refused_and_nothing_changes() {
     eventually("node01 knows that it is alone", || !cluster.run("node01", "gnt-cluster master-ping").status.success());
 
     let no_master = ["No master", "no majority of the voting nodes (node01, node02, witness)", "Nothing was changed"];
-    for line in [
+    let lines = [
         "gnt-instance list",
         "gnt-cluster info",
         "gnt-cluster verify",
@@ -57,9 +57,14 @@ fn without_a_majority_everything_is_refused_and_nothing_changes() {
         "gnt-node modify -O yes node02",
         "gnt-cluster master-failover",
         "gnt-debug delay 0",
-    ] {
-        cluster.refused("node01", line, 11, &no_master);
-    }
+    ];
+    // Each waits for an election.
+    std::thread::scope(|scope| {
+        for line in lines {
+            let cluster = &cluster;
+            scope.spawn(move || cluster.refused("node01", line, 11, &no_master));
+        }
+    });
     assert_eq!(cluster.ok("node01", "gnt-cluster getmaster").trim(), "node01");
 
     cluster.start("node02").unwrap();

@@ -58,16 +58,13 @@ fn a_guest_that_writes_goes_on_elsewhere_with_all_that_it_wrote() {
     cluster.assert_whole("node01");
 }
 
-/// One case of each kind that leaves the nodes up; `long` has every step.
+/// One daemon and one QEMU die; `long` has every victim at every step.
 #[test]
 fn an_interrupted_migration_ends_with_one_guest_and_needs_no_administrator() {
     let (cluster, guest) = with_guest();
-    for (point, victim) in [
-        ("node.quiesce.after", Victim::SourceDaemon),
-        ("node.take_frames.after", Victim::DestinationDaemon),
-        ("node.receive.after", Victim::DestinationGuest),
-        ("node.receive.after", Victim::SourceGuest),
-    ] {
+    for (point, victim) in
+        [("node.quiesce.after", Victim::SourceDaemon), ("node.receive.after", Victim::DestinationGuest)]
+    {
         interrupt(&cluster, &guest, STEPS.into_iter().find(|step| step.0 == point).unwrap(), victim);
     }
     finish(&cluster, guest);

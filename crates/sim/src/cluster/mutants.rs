@@ -100,8 +100,15 @@ macro_rules! by_chance {
 by_chance! {
     a_voter_that_forgets: mutant = Mutant::VoterForgets, I6;
     a_grant_without_a_round: mutant = Mutant::GrantWithoutRound, I6;
-    a_grant_before_office: mutant = Mutant::GrantBeforeOffice, I6;
     a_master_that_does_not_fence: mutant = Mutant::NoFenceWait, I6;
     a_node_that_is_armed_before_it_knows: flaw = Flaw::ArmedBeforeItKnows, I8;
     a_reset_that_is_ordered_twice: flaw = Flaw::AnyOrderRepeated, I14;
+}
+
+mod long {
+    use super::*;
+
+    by_chance! {
+        a_grant_before_office: mutant = Mutant::GrantBeforeOffice, I6;
+    }
 }
