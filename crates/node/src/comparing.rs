@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(name(&testing::cluster(), days(100)), None);
     }
 
-    /// With a pass over the jobs for each instance this is 25 million steps, and does not end within the runner's timeout.
+    /// A pass over the jobs for each instance would parse more than ten million opcodes here.
     #[test]
     fn one_instance_is_found_among_thousands_that_were_tried() {
         let mut state = cluster();

@@ -1,5 +1,6 @@
 //! Modules whose tests all belong to `make test-long`.
 
+mod limits;
 mod losses;
 mod slow_volumes;
 pub mod systems;
