@@ -83,7 +83,7 @@ fn logins_follow_the_cluster_through_a_change_of_master() {
         let store = String::from_utf8_lossy(&store);
         assert!(store.contains("alice"), "the store can't be searched for text");
         let log = fs::read_to_string(node.daemon_log()).unwrap();
-        for secret in ["first-password", "second-password", &full, &reading, &brief] {
+        for secret in ["first-password", "second-password", "$argon2id$", &full, &reading, &brief] {
             assert!(!store.contains(secret) && !log.contains(secret), "{secret}");
         }
     }
