@@ -249,9 +249,11 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
             to_answer(&job)
         }
         Request::CancelJob { id } => {
-            office.submit(vec![Command::CancelJob { job: id }]).await.map(|_| Answer::default())
+            office.submit_for_client(Command::CancelJob { job: id }).await.map(|_| Answer::default())
         }
-        Request::KillJob { id } => office.submit(vec![Command::KillJob { job: id }]).await.map(|_| Answer::default()),
+        Request::KillJob { id } => {
+            office.submit_for_client(Command::KillJob { job: id }).await.map(|_| Answer::default())
+        }
         Request::ArchiveJob { id } => office.archive(id).await.map(|()| Answer::default()),
         Request::Destroy => office.destroy().await.map(|()| Answer::default()),
         Request::Query(query) => {
@@ -315,7 +317,7 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
             rpc::aside(move || to_answer(&crate::users::report(&state, now))).await
         }
         Request::ChangeUser { user: name, change } => {
-            office.submit(vec![crate::users::command(name, change, user)?]).await.map(|_| Answer::default())
+            office.submit_for_client(crate::users::command(name, change, user)?).await.map(|_| Answer::default())
         }
         Request::Credential { claim } => {
             let state = confirmed(member).await?;
@@ -379,15 +381,15 @@ async fn confirmed(member: &Arc<Member>) -> Result<Arc<State>, Failure> {
 }
 
 /// Queues a job; a dry one only checks.
-async fn queue(office: &Office, submit: Submit, user: &str, is_dry: bool) -> Result<JobId, Failure> {
+async fn queue(office: &Arc<Office>, submit: Submit, user: &str, is_dry: bool) -> Result<JobId, Failure> {
     opcodes::reason::Reason::check(&submit.reason)?;
     // Before each opcode gets a copy of the trail.
     JOB_OPCODES
         .check(submit.ops.len())
         .map_err(|limit| Failure::refused(ErrorCode::WrongInput, format!("The job {limit}")))?;
-    let trail: Vec<_> = submit.reason.into_iter().map(|reason| reason.dated(jobs::World::now(office))).collect();
+    let trail: Vec<_> = submit.reason.into_iter().map(|reason| reason.dated(jobs::World::now(&**office))).collect();
     let mut ops = Vec::new();
-    let state = jobs::World::state(office);
+    let state = office.member.state();
     let spelled = submit.ops.into_iter().map(|op| jobs::ops::spelled_out(&state, op, is_dry));
     for op in spelled.collect::<Result<Vec<_>, _>>()?.iter().flatten() {
         state.require(op.since(), op.id())?;
@@ -405,7 +407,7 @@ async fn queue(office: &Office, submit: Submit, user: &str, is_dry: bool) -> Res
     let job = NewJob { ops, priority: submit.priority, depends: submit.depends, user: user.to_owned() };
     let mut command = Command::SubmitJob(job);
     crate::secrets::refuse_ciphertext(&mut command)?;
-    match office.submit(vec![command]).await?.as_slice() {
+    match office.submit_for_client(command).await?.as_slice() {
         [Applied::Job(id)] => Ok(*id),
         _ => Err(Failure::failed("the job was queued, but got no number; see 'gnt-job list'")),
     }

@@ -486,6 +486,13 @@ impl Office {
         self.commit_entry(commands).await.map(|committed| committed.applied)
     }
 
+    /// As [`Self::submit`], for a client's request. Proposals take turns, so one that waited on the threads for requests,
+    /// which clients can keep busy, would delay a takeover behind it.
+    pub(crate) async fn submit_for_client(self: &Arc<Self>, command: Command) -> Result<Vec<Applied>, Failure> {
+        let office = Arc::clone(self);
+        MASTER.run(async move { office.submit(vec![command]).await }).await
+    }
+
     /// As [`Self::submit`], with the place of the entry in the log.
     pub(crate) async fn commit_entry(&self, commands: Vec<Command>) -> Result<Committed, Failure> {
         match self.append(commands).await {
