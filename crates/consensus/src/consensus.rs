@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::lock::Mutex;
 use model::{Incarnation, Level, NodeId, Proposal, Rejection, State};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{
@@ -13,7 +14,7 @@ use openraft::errors::{
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResponse;
 use openraft::{AsyncRuntime, ChangeMembers, Instant as _, Raft, RaftMetrics, ReadPolicy, ServerState};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 
 use crate::checkpoint::{Checkpoint, RepairError, StateFault};
 use crate::config::Config;
@@ -68,7 +69,8 @@ pub struct Consensus<Rt: AsyncRuntime> {
     status: watch::Receiver<Status>,
     incoming: Incoming,
     pending: Pending,
-    /// Serial number of the last proposal. Locked until that is queued, so that the log has them in this order.
+    /// Serial number of the last proposal. Locked until that is queued, so that the log has them in this order. Not a
+    /// fair lock, which would be handed to a task whose threads are busy with requests.
     serial: Mutex<u64>,
 }
 
