@@ -1,8 +1,8 @@
 //! What `gnt-cluster verify` says about keys and secrets.
 
 use jobs::agent::Problem;
-use model::State;
 use model::secret::was_exposed;
+use model::{Level, State};
 
 use crate::office::Office;
 
@@ -13,7 +13,11 @@ fn warning(node: Option<String>, text: String) -> Problem {
 
 /// The secrets that were stored in the clear before the upgrade, and have not been replaced.
 fn exposed(state: &State) -> Vec<Problem> {
-    let (Some(cluster), Some(keys)) = (&state.cluster, &state.keys) else { return Vec::new() };
+    let (Some(cluster), Some(keys)) = (&state.cluster, &state.keys) else {
+        let text =
+            "secrets are not encrypted yet: every server that is not marked offline has to get the cluster key first";
+        return (state.level >= Level::FOURTH).then(|| warning(None, text.into())).into_iter().collect();
+    };
     let renew = |what: &str, option: &str| warning(None, format!("{what}; run 'gnt-cluster renew-crypto {option}'"));
     let mut problems = Vec::new();
     if was_exposed(&cluster.ca_key) {
