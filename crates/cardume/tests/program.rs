@@ -1,0 +1,8 @@
+//! The program itself. Cargo builds a package's programs only for its integration tests, so the lab's tests need this file.
+
+#[test]
+fn it_names_its_version() {
+    let output = std::process::Command::new(env!("CARGO_BIN_EXE_cardume")).arg("--version").output().unwrap();
+    let said = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success() && said.contains(env!("CARGO_PKG_VERSION")), "{said}");
+}
