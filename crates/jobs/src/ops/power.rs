@@ -157,7 +157,7 @@ async fn one(ctx: &Context, id: NodeId, node: &Node, op: &OobCommand) -> Result<
 async fn warn_of_kill(ctx: &Context, name: &str, action: FenceAction) -> Result<(), Halt> {
     let state = match action {
         FenceAction::Status => return Ok(()),
-        FenceAction::PowerCycle => "is still being switched off and on",
+        FenceAction::PowerCycle => "is still being switched off and on, if that had begun",
         _ => "may have been switched already",
     };
     ctx.warn(format!("Node '{name}' {state}; 'gnt-node power status {name}' shows whether it is on")).await
