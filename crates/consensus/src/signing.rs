@@ -157,4 +157,17 @@ mod tests {
             assert_eq!(state != before, is_admitted, "{why}");
         }
     }
+
+    fuzzer::tests!(signed_entries);
+
+    fn signed_entries(fuzzer: fuzzer::Fuzzer) {
+        let sample = frozen::json(&frozen::path(4, "store/signed-entry.json"));
+        let [key, entry] = ["public_key", "entry"].map(|name| sample[name].as_str().unwrap().to_owned());
+        let keys = model::Keys { encryption: model::Uuid::nil(), drbd: None, verifying: [key].into() };
+        let signed = Envelope::parse(&entry).unwrap().message();
+        fuzzer.text(&[&entry], |text| {
+            let mut state = State { keys: Some(keys.clone()), ..State::default() };
+            admit(&mut state, text).inspect(|()| assert_eq!(Envelope::parse(text).unwrap().message(), signed)).is_ok()
+        });
+    }
 }

@@ -415,4 +415,12 @@ mod tests {
             assert_eq!(credentials(header), None, "{header}");
         }
     }
+
+    fuzzer::tests!(authorization_headers);
+
+    fn authorization_headers(fuzzer: fuzzer::Fuzzer) {
+        fuzzer.text(&["Basic YWxpY2U6cHc=", "Bearer abc123"], |header| {
+            credentials(header).is_some() || bearer(header).is_some()
+        });
+    }
 }

@@ -202,4 +202,15 @@ mod tests {
         writer.append(&[&with_step]).unwrap();
         assert_eq!(series.find(JobId(1)).unwrap(), Some(newer));
     }
+
+    fuzzer::tests!(archive_file);
+
+    fn archive_file(fuzzer: fuzzer::Fuzzer) {
+        let dir = tempfile::tempdir().unwrap();
+        let series = Series { dir: dir.path().to_owned(), file_size: 1 << 20, files: 2 };
+        fuzzer.text(&[serde_json::to_string(&job(1)).unwrap() + "\n"], |text| {
+            fs::write(dir.path().join(CURRENT), text).unwrap();
+            series.find(JobId(1)).unwrap().is_some() && keys(text).count() > 0
+        });
+    }
 }

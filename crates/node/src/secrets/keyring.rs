@@ -224,4 +224,13 @@ mod tests {
             assert_eq!(derived.to_string(), sample["drbd_secret"]);
         }
     }
+
+    fuzzer::tests!(ciphertexts);
+
+    fn ciphertexts(fuzzer: fuzzer::Fuzzer) {
+        let (id, keys) = KeySet::generate().unwrap();
+        fuzzer.text(&[keys.encrypt(id, "password", false).unwrap()], |text| {
+            keys.decrypt(text).inspect(|plain| assert!(plain == "password" || plain == text)).is_ok()
+        });
+    }
 }

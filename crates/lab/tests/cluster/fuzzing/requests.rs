@@ -35,7 +35,7 @@ const OPCODES: [&str; 17] = [
 
 /// The calls on the local socket that are sent, besides those with opcodes.
 const CALLS: &str = "status why ha_bound ha_plan ha_status job cancel_job kill_job archive_job query cluster_info \
-                     cluster_settings node_info instance_info disks";
+                     cluster_settings node_info instance_info disks users change_user";
 
 /// Parameters whose name contains one of these are removed.
 const LEFT_OUT: &str = "path dir file program script adopt vg hypervisor lease candidate max_running paused";
