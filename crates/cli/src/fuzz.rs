@@ -71,7 +71,7 @@ fn command_lines(fuzzer: Fuzzer) {
         words.join("\t")
     };
     let directory = tempfile::tempdir().unwrap();
-    fuzzer.inputs(make, |line| {
+    fuzzer.times(4).inputs(make, |line| {
         let mut session = Session {
             client: Client::new(directory.path().join("api.sock")),
             out: Box::new(io::sink()),

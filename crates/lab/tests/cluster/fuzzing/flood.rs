@@ -45,7 +45,7 @@ fn largest_requests() -> Vec<(Request, bool)> {
 }
 
 fn flood(rounds: usize) {
-    let cluster = formed(2, true);
+    let cluster = formed_with_defaults();
     let reader = User::with_role(&cluster, "read");
     let mut vigil = Vigil::over_new_guest(&cluster, "node01");
     cluster.in_console("node01", "vm1", "cardume-guest work &", "work &");
