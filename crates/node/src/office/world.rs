@@ -12,9 +12,13 @@ use jobs::agent::{Call, Problem, Reply};
 use model::{Applied, Command, JobId, Life, NodeId, Secret, State, Timestamp, Uuid};
 use opcodes::Failure;
 use rpc::JoinToken;
+use tokio::time::Instant;
 
 use super::{MEMBERSHIP, Office};
 use crate::member::now;
+
+/// Delay before a node that has joined is called again.
+const JOIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A command's name for fault points.
 fn command_name(command: &Command) -> &'static str {
@@ -77,8 +81,14 @@ impl World for Office {
             return Err("it is not in the cluster".into());
         };
         let info = NodeInfo { address: address.to_string() };
-        // Before it can be a voter, on which the cluster may depend.
-        self.send_keys(node).await?;
+        // Before it can be a voter, on which the cluster may depend. It opens its port a moment after it was let in.
+        let deadline = Instant::now() + MEMBERSHIP;
+        while let Err(why) = self.send_keys(node).await {
+            if Instant::now() >= deadline {
+                return Err(why);
+            }
+            tokio::time::sleep(JOIN_RETRY_DELAY).await;
+        }
         self.log().add_learner(node, info, MEMBERSHIP).await.map_err(|error| crate::chain(&error))
     }
 
