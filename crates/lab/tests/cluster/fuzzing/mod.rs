@@ -98,9 +98,11 @@ fn send_batches(batches: usize, requests: usize) {
             assert!(cluster.run("node01", &line).status.success() || batch > 0, "{line}");
         }
         let daemons = Daemons::watch(&cluster);
-        for number in 0..requests {
-            let (node, is_local) = (mutator.pick(&servers), mutator.once_in(2));
-            let request = if is_local { generator.local(&mut mutator) } else { generator.remote(&mut mutator) };
+        let mut deepest = generator.deepest(&mut mutator);
+        for number in 0..deepest.len() + requests {
+            let (node, is_local) = (mutator.pick(&servers), !deepest.is_empty() || mutator.once_in(2));
+            let generate = if is_local { Generator::local } else { Generator::remote };
+            let request = deepest.pop().unwrap_or_else(|| generate(&generator, &mut mutator));
             match if is_local { request.send_locally(node) } else { admin.send(node, &request) } {
                 // 501 is the status of what Ganeti has and Cardume has not.
                 Ok((status @ (200 | 400..=499 | 501), _)) => *statuses.entry(status).or_default() += 1,
@@ -130,7 +132,7 @@ fn send_batches(batches: usize, requests: usize) {
 
 #[test]
 fn the_cluster_commits_restarts_and_agrees_after_mutated_requests() {
-    send_batches(1, 400);
+    send_batches(2, 300);
 }
 
 mod long {

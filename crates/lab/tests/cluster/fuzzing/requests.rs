@@ -3,9 +3,11 @@
 //! Left out is what rightly stops the cluster or its queue, runs a program, or names a file. Addresses are the lab's own, and
 //! no name is resolved.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use fuzzer::{Corpus, Mutator};
+use model::limits::{JSON_DEPTH, REQUEST_SIZE};
 use opcodes::op::Definition;
 use opcodes::wire::CALL_PATH;
 use serde_json::{Map, Value, json};
@@ -110,12 +112,33 @@ impl Generator {
             self.filled(mutator, "", sample)
         } else {
             let ops: Vec<Value> = (0..=mutator.below(4) / 3).map(|_| self.opcode(mutator, None)).collect();
-            let call = if mutator.once_in(5) { "try" } else { "submit" };
-            json!({"call": call, "ops": ops, "priority": 0, "depends": [], "reason": [["gnt:user", "test", 1]]})
+            submission(if mutator.once_in(5) { "try" } else { "submit" }, ops)
         };
         self.mutate(mutator, &mut call);
         confine(&mut call);
         Request::new("POST", CALL_PATH, serialized(mutator, &call))
+    }
+
+    /// Requests for the local socket in which each list of each opcode in turn is as deep as the limit allows, and as
+    /// serde_json does. Few lists take any value, so chance alone would rarely put a deep one there.
+    pub fn deepest(&self, mutator: &mut Mutator) -> Vec<Request> {
+        let mut lists = BTreeSet::new();
+        for opcode in &self.opcodes {
+            let parameters = opcode.as_object().unwrap().iter().filter(|(_, value)| value.is_array());
+            lists.extend(parameters.map(|(name, _)| (opcode["OP_ID"].as_str().unwrap(), name)));
+        }
+        let mut requests = Vec::new();
+        for (id, list) in lists {
+            for depth in [JSON_DEPTH.value, 127] {
+                let mut opcode = self.opcode(mutator, Some(id));
+                // The request, its list of opcodes and the opcode are three levels.
+                opcode[list] = (3..depth).fold(json!(0), |inner, _| Value::Array(vec![inner]));
+                let mut call = submission("submit", vec![opcode]);
+                confine(&mut call);
+                requests.push(Request::new("POST", CALL_PATH, call));
+            }
+        }
+        requests
     }
 
     /// A request for the remote API.
@@ -193,6 +216,10 @@ impl Generator {
     }
 }
 
+fn submission(call: &str, ops: Vec<Value>) -> Value {
+    json!({"call": call, "ops": ops, "priority": 0, "depends": [], "reason": [["gnt:user", "test", 1]]})
+}
+
 /// Keeps a request within the lab, whatever was mutated.
 fn confine(value: &mut Value) {
     match value {
@@ -235,7 +262,7 @@ fn serialized(mutator: &mut Mutator, value: &Value) -> String {
     match mutator.below(100) {
         0 | 1 => text.chars().take(mutator.below(text.len())).collect(),
         2 => "[".repeat(mutator.repetitions(1)) + &text,
-        3 => text + &" ".repeat(model::limits::REQUEST_SIZE.value),
+        3 => text + &" ".repeat(REQUEST_SIZE.value),
         _ => text,
     }
 }
