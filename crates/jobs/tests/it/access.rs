@@ -21,6 +21,7 @@ fn at_level_4(lab: &Lab) {
 fn lab() -> Arc<Lab> {
     let lab = Lab::new();
     at_level_4(&lab);
+    lab.change_cluster(|cluster| cluster.hypervisors = vec!["kvm".into()]);
     lab.run(created("vm1", false)).unwrap();
     lab
 }
