@@ -46,6 +46,7 @@ fn without_a_majority_everything_is_refused_and_nothing_changes() {
     cluster.kill("node02").unwrap();
     cluster.kill("witness").unwrap();
     eventually("node01 knows that it is alone", || !cluster.run("node01", "gnt-cluster master-ping").status.success());
+    eventually("node01 has stepped down", || cluster.run("node01", "gnt-cluster master-failover").code() == 11);
 
     let no_master = ["No master", "no majority of the voting nodes (node01, node02, witness)", "Nothing was changed"];
     let lines = [
