@@ -163,7 +163,7 @@ async fn what_is_not_understood_is_refused() {
     };
     refused(post(CALL_PATH, "{"), 400, "not understood").await;
     refused(post(CALL_PATH, r#"{"call": "no_such_call"}"#), 400, "no_such_call").await;
-    refused(post(CALL_PATH, "[".repeat(100_000)), 400, "not understood").await;
+    refused(post(CALL_PATH, "[".repeat(100_000)), 400, "'json-depth'").await;
     refused(post("/cardume/1/nosuch", ""), 404, "/cardume/1/nosuch").await;
     refused(post(STATUS_PATH, ""), 405, "POST").await;
     refused(post(&format!("{CONSOLE_PATH}/%ff"), ""), 400, "").await;

@@ -228,7 +228,8 @@ mod tests {
         let add = modify(InstanceChange { add_tags: tags.clone(), ..InstanceChange::default() });
         assert_eq!(check(&state, add.clone(), 0), Ok(()));
 
-        state.instances.get_mut(&INSTANCE).unwrap().tags.insert("x".repeat(64 << 20));
+        let large = crate::Instance { name: "x".repeat(64 << 20), ..state.instances[&INSTANCE].clone() };
+        state.instances.insert(crate::InstanceId(Uuid::from_u128(99)), large);
         assert_refused(&state, add.clone(), "configuration-size");
         run(&mut state, vec![add]).unwrap();
         for command in [

@@ -21,7 +21,12 @@ fn jobs_are_tried_and_have_reasons_by_which_they_wait_or_are_refused() {
         assert!(said.ends_with("nothing was changed\n"), "{line}: {said}");
     }
     cluster.refused("node01", "gnt-node remove --dry-run node02", 1, &["vm1"]);
-    cluster.refused("node01", &format!("gnt-instance shutdown --reason={} vm1", "x".repeat(2000)), 1, &["at the most"]);
+    cluster.refused(
+        "node01",
+        &format!("gnt-instance shutdown --reason={} vm1", "x".repeat(2000)),
+        1,
+        &["'reason-length'"],
+    );
     assert_eq!(cluster.configuration("node01"), before);
 
     let submit = |reason: &str| {
