@@ -27,6 +27,7 @@ mod level;
 pub mod limits;
 pub mod network;
 mod node;
+mod outcome;
 pub mod params;
 pub mod policy;
 pub mod private_params;

@@ -87,7 +87,7 @@ pub struct Credential {
     pub user: String,
     /// The role of the user, or of the token.
     pub role: UserRole,
-    /// For [`Claim::User`]: the hash of the password as it is stored, if there is one.
+    /// For [`Claim::User`]: the hash of the password, decrypted by the master, if there is one.
     pub password_hash: Option<Secret>,
     /// For [`Claim::Token`]: the token's name.
     pub token: Option<String>,
