@@ -208,10 +208,8 @@ async fn master_failover(member: &Arc<Member>) -> Result<(), Failure> {
         return Err(Failure::refused(ErrorCode::WrongState, format!("The master was not changed: {fault}")));
     }
     let leader = find_master(member, Instant::now() + MASTER_PATIENCE).await?;
-    if leader == member.id && !has_master(member, &member.state()) {
-        return Err(no_master(member));
-    }
     if leader == member.id {
+        confirmed(member).await?;
         return Err(Failure::refused(
             ErrorCode::WrongInput,
             format!(
