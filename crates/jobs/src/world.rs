@@ -127,33 +127,25 @@ pub trait World: Send + Sync + 'static {
     ///
     /// # Errors
     /// This node lacks the key.
-    fn reveal(&self, secret: &Secret) -> Result<String, Failure> {
-        Ok(secret.0.clone())
-    }
+    fn reveal(&self, secret: &Secret) -> Result<String, Failure>;
 
     /// Makes a cluster key, and gives it to the nodes that may have it.
     ///
     /// # Errors
     /// A node that is not offline has not stored it.
-    async fn new_key(&self) -> Result<Uuid, Failure> {
-        Ok(self.new_uuid())
-    }
+    async fn new_key(&self) -> Result<Uuid, Failure>;
 
     /// Makes a CA, which nobody trusts yet.
     ///
     /// # Errors
     /// It could not be made, or encrypted.
-    fn new_authority(&self) -> Result<Authority, Failure> {
-        Err(Failure::failed("no CA can be made here"))
-    }
+    fn new_authority(&self) -> Result<Authority, Failure>;
 
     /// Encrypts every secret of the state with the current key.
     ///
     /// # Errors
     /// One can't be decrypted, or the change was not committed.
-    async fn reencrypt(&self) -> Result<(), Failure> {
-        Ok(())
-    }
+    async fn reencrypt(&self) -> Result<(), Failure>;
 
     /// Whether something answers on that TCP port.
     async fn answers(&self, address: std::net::Ipv4Addr, port: u16) -> bool;

@@ -1,28 +1,72 @@
 //! Certificates that are renewed.
 
+use std::sync::Arc;
+
+use model::{Command, JobId, Keys, Level, Uuid};
 use opcodes::Opcode;
 use opcodes::op::{ApiCertificate, ClusterRename, ClusterRenewCrypto};
 
 use crate::interruption::{Case, case, success};
-use crate::lab::Lab;
+use crate::lab::{Fault, Lab};
 
 fn renew() -> Opcode {
     Opcode::ClusterRenewCrypto(ClusterRenewCrypto { node_certificates: true, ..Default::default() })
 }
 
+fn replace_ca() -> Opcode {
+    Opcode::ClusterRenewCrypto(ClusterRenewCrypto { cluster_certificate: true, ..Default::default() })
+}
+
+fn with_keys(lab: &Arc<Lab>) {
+    let stamped = lab.state().nodes.keys().copied().collect();
+    let keys = Keys { encryption: Uuid::from_u128(1), drbd: None, verifying: ["old".into()].into() };
+    lab.apply(vec![Command::SetLevel { level: Level::FOURTH, stamped }, Command::SetKeys(keys)]).unwrap();
+    (1..=4)
+        .for_each(|node| lab.change_machine(node, |machine| drop(machine.files.insert("/ca".into(), "old CA".into()))));
+}
+
+fn trusted(lab: &Lab) -> [String; 4] {
+    [1, 2, 3, 4].map(|node| lab.machine(node).files["/ca"].clone())
+}
+
+fn is_renewed(lab: &Arc<Lab>, job: JobId) {
+    success(lab, job);
+    assert_eq!(certificates(lab), ["node01", "node02", "node03", "node04"].map(|name| signed(name, "cluster01")));
+}
+
+fn has_new_ca(lab: &Arc<Lab>, job: JobId) {
+    is_renewed(lab, job);
+    assert_eq!(trusted(lab), ["new CA"; 4]);
+    let (state, key) = (lab.state(), Uuid::from_u128(2));
+    assert_eq!(state.keys, Some(Keys { encryption: key, drbd: Some(key), verifying: ["new".into()].into() }));
+    assert_eq!(state.cluster.as_ref().unwrap().ca_certificate, "new CA");
+}
+
 pub fn cases() -> Vec<Case> {
-    vec![case(
-        "renew-crypto",
-        |_| (),
-        renew,
-        |lab, job| {
-            success(lab, job);
-            assert_eq!(
-                certificates(lab),
-                ["node01", "node02", "node03", "node04"].map(|name| signed(name, "cluster01"))
-            );
-        },
-    )]
+    vec![
+        case("renew-crypto", |_| (), renew, is_renewed),
+        case("renew-crypto, with the CA", with_keys, replace_ca, has_new_ca),
+    ]
+}
+
+#[test]
+fn the_old_ca_is_trusted_until_every_node_has_a_certificate_of_the_new_one() {
+    let lab = Lab::new();
+    assert!(lab.run(replace_ca()).unwrap_err().text.contains("finish the upgrade first"));
+    with_keys(&lab);
+    lab.change_machine(3, |machine| machine.down = true);
+    assert!(lab.run(replace_ca()).unwrap_err().text.contains("Nothing was changed; start node 'node03'"));
+    assert_eq!(trusted(&lab), ["old CA"; 4]);
+
+    lab.change_machine(3, |machine| machine.down = false);
+    lab.fault("take_certificate", 1, Fault::Failed);
+    assert!(lab.run(replace_ca()).unwrap_err().text.ends_with("run this command again"));
+    assert_eq!(trusted(&lab), ["old CA+new CA"; 4]);
+    assert_eq!(lab.state().keys.as_ref().unwrap().verifying.len(), 2);
+
+    let job = lab.submit(replace_ca());
+    lab.take_office(1).settle();
+    has_new_ca(&lab, job);
 }
 
 fn signed(name: &str, cluster: &str) -> String {
@@ -48,7 +92,7 @@ fn who_is_away_keeps_its_certificate_and_the_others_have_the_clusters_new_name()
 }
 
 #[test]
-fn the_remote_api_gets_a_file_of_one_node_everywhere() {
+fn the_remote_api_gets_a_file_of_one_node_on_every_server() {
     let lab = Lab::new();
     lab.change_machine(2, |machine| drop(machine.files.insert("/root/api.pem".into(), "cGVt".into())));
     let api = |filename: &str| {
@@ -56,8 +100,9 @@ fn the_remote_api_gets_a_file_of_one_node_everywhere() {
         Opcode::ClusterRenewCrypto(ClusterRenewCrypto { rapi_certificate: Some(file), ..Default::default() })
     };
     lab.run(api("/root/api.pem")).unwrap();
-    for node in 1..=4 {
+    for node in [1, 2, 4] {
         assert_eq!(lab.machine(node).files["/api"], "cGVt");
     }
+    assert!(!lab.machine(3).files.contains_key("/api"), "the witness has got the key");
     assert!(lab.run(api("/root/none.pem")).unwrap_err().text.contains("is missing"));
 }

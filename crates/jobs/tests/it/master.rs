@@ -217,6 +217,23 @@ impl World for Master {
         Vec::new()
     }
 
+    fn reveal(&self, secret: &model::Secret) -> Result<String, opcodes::Failure> {
+        Ok(secret.0.clone())
+    }
+
+    async fn new_key(&self) -> Result<model::Uuid, opcodes::Failure> {
+        Ok(model::Uuid::from_u128(2))
+    }
+
+    fn new_authority(&self) -> Result<jobs::Authority, opcodes::Failure> {
+        let key = model::Secret("new key".into());
+        Ok(jobs::Authority { certificate: "new CA".into(), key, public_key: "new".into() })
+    }
+
+    async fn reencrypt(&self) -> Result<(), opcodes::Failure> {
+        Ok(())
+    }
+
     fn certify(&self, node: NodeId, request: &str) -> Result<String, String> {
         let cluster = self.lab.state().cluster.as_ref().map(|cluster| cluster.name.clone()).unwrap();
         Ok(format!("{request} signed for {} of {cluster}", self.lab.state().node_name(node)))

@@ -12,7 +12,7 @@ const LINES: &str = "interface/output.txt";
 /// For each line the exit code and what it prints: the keys and types of JSON, or else the set of lines.
 #[test]
 fn scripts_get_the_exit_codes_and_json_keys_that_they_got() {
-    let cluster = formed(2, true);
+    let cluster = formed_with_defaults();
     let mut outputs = Map::new();
     for file in frozen::paths(LINES) {
         for line in frozen::text(&file).lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {

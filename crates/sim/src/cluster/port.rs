@@ -166,6 +166,22 @@ impl jobs::World for Port {
         Err(FIXED.into())
     }
 
+    fn reveal(&self, secret: &model::Secret) -> Result<String, opcodes::Failure> {
+        Ok(secret.0.clone())
+    }
+
+    async fn new_key(&self) -> Result<model::Uuid, opcodes::Failure> {
+        Err(opcodes::Failure::failed("keys are not simulated"))
+    }
+
+    fn new_authority(&self) -> Result<jobs::Authority, opcodes::Failure> {
+        Err(opcodes::Failure::failed("keys are not simulated"))
+    }
+
+    async fn reencrypt(&self) -> Result<(), opcodes::Failure> {
+        Err(opcodes::Failure::failed("keys are not simulated"))
+    }
+
     fn certify(&self, _: NodeId, _: &str) -> Result<String, String> {
         Err(FIXED.into())
     }
