@@ -31,7 +31,7 @@ const KINDS: [Kind; 7] = [
     Kind { name: "parameters of a refused opcode", sizes: &[10, 100], send: refused_parameters },
     Kind { name: "fields of a query", sizes: &[20, 200], send: query_fields },
     Kind { name: "terms of a filter", sizes: &[9, 90, 900, 9000], send: filter_terms },
-    Kind { name: "opcodes of a job", sizes: &[10, 100, 1000], send: job_opcodes },
+    Kind { name: "opcodes of a job", sizes: &[3, 30, 300], send: job_opcodes },
     Kind { name: "tags added and removed", sizes: &[10, 100, 1000], send: tags },
     Kind { name: "ranges of user ids", sizes: &[10, 100, 1000, 10_000], send: uid_ranges },
     Kind { name: INSTANCES, sizes: &[100, 1000], send: listing },
@@ -57,14 +57,15 @@ pub(super) fn run(args: &InputArgs) -> anyhow::Result<ExitCode> {
     ensure!(user.status.success(), "no user of the remote API: {}", user.stderr);
     let (mut rows, mut instances) = (Vec::new(), 0);
     for kind in &KINDS {
-        say(&format!("Measuring {}.", kind.name));
         for &size in kind.sizes {
             let wanted = if kind.name == INSTANCES { size as u32 } else { 100 };
             let creations =
                 (instances + 1..=wanted).map(|number| creation(number, 1)).collect::<Result<Vec<_>, _>>()?;
-            each_of(&node, &creations)?;
+            creations.chunks(20).try_for_each(|batch| each_of(&node, batch).map(drop))?;
             instances = wanted;
-            rows.push(measure(&node, kind, size).with_context(|| format!("{size} {}", kind.name))?);
+            let row = measure(&node, kind, size).with_context(|| format!("{size} {}", kind.name))?;
+            say(&format!("{size} {}: {:.1} ms, +{} KiB", kind.name, row.cpu_ms, row.peak_kib));
+            rows.push(row);
         }
     }
     lab.down()?;
