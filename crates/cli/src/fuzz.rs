@@ -53,7 +53,8 @@ fn command_lines(fuzzer: Fuzzer) {
         let (tool, command) = mutator.pick(&commands);
         let mut words = vec![tool.to_string(), command.get_name().to_owned()];
         let count = command.get_arguments().count();
-        for arg in command.get_arguments().filter(|arg| !names_a_file(arg)) {
+        // `--watch` waits for a daemon for ever.
+        for arg in command.get_arguments().filter(|arg| !names_a_file(arg) && arg.get_long() != Some("watch")) {
             if !arg.is_required_set() && mutator.below(count) > 1 {
                 continue;
             }

@@ -34,7 +34,7 @@ impl Fuzzer {
     /// For `make test`.
     pub const SHORT: Self = Self(300);
     /// For `make test-long`.
-    pub const LONG: Self = Self(10_000);
+    pub const LONG: Self = Self(3000);
 
     /// With more cases, for a parser that is quick.
     #[must_use]

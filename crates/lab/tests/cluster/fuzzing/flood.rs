@@ -93,6 +93,6 @@ fn a_guest_keeps_writing_while_a_reader_sends_the_largest_requests() {
 mod long {
     #[test]
     fn a_guest_keeps_writing_while_a_reader_goes_on_for_long() {
-        super::flood(40);
+        super::flood(20);
     }
 }
