@@ -200,7 +200,7 @@ fn list(versions: &[u32]) -> String {
 
 /// A list's lines without comments and empty ones; none if there is no such file.
 fn lines(file: &Path) -> Result<Option<Vec<String>>, String> {
-    match fs::read_to_string(file) {
+    match fs::File::open(file).and_then(|file| model::limits::INPUT_FILE_SIZE.read_to_string(file)) {
         Ok(text) => Ok(Some(
             text.lines()
                 .map(str::trim)

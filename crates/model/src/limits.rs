@@ -54,6 +54,7 @@ limits! {
     JSON_VALUES = "json-values", 100_000, Count("values");
     REQUEST_RATE = "request-rate", 2000, Count("requests a second");
     CONCURRENT_REQUESTS = "concurrent-requests", 256, Count("requests");
+    WRONG_LOGINS = "wrong-logins", 10, Count("attempts");
     SOCKET_CONNECTIONS = "socket-connections", 256, Count("connections");
 
     // Connections
@@ -107,6 +108,11 @@ limits! {
     TOKEN_LIFETIME = "token-lifetime", 3650, Count("days");
 
     // Peers
+    JOIN_REQUEST_SIZE = "join-request-size", 64 << 10, Bytes;
+    FRAME_FIELDS_SIZE = "frame-fields-size", 256 << 10, Bytes;
+    FRAME_DATA_SIZE = "frame-data-size", 32 << 20, Bytes;
+    NBD_REQUEST_SIZE = "nbd-request-size", 32 << 20, Bytes;
+    NBD_CONNECTIONS_PER_PROCESS = "nbd-connections-per-process", 64, Count("connections");
     PEER_MESSAGE_SIZE = "peer-message-size", 64 << 20, Bytes;
     SNAPSHOT_SIZE = "snapshot-size", 512 << 20, Bytes;
 

@@ -11,6 +11,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Extension, Json, Router};
+use model::limits::{Exceeded, JOIN_REQUEST_SIZE};
 use model::{Applied, Command, Level, NewNode, NodeId, State, Uuid};
 use opcodes::wire::{API_PORT, Join};
 use opcodes::{ErrorCode, Failure};
@@ -23,9 +24,7 @@ use crate::config::Config;
 use crate::founding::resolve;
 use crate::member::Member;
 
-/// Bytes that a request to join may have; a certificate request has less than a thousand.
-const REQUEST_LIMIT: usize = 64 << 10;
-/// How long a machine may take to send it. Anybody can connect: nobody shall keep a connection by sending slowly.
+/// How long a machine may take to send its request. Anybody can connect: nobody shall keep a connection by sending slowly.
 const REQUEST_TIME: Duration = Duration::from_secs(10);
 
 /// What a machine tells the cluster besides its name. The first release tells nothing.
@@ -156,9 +155,12 @@ async fn endpoint(
 }
 
 async fn read(body: Body) -> Result<JoinRequest, Fault> {
-    match tokio::time::timeout(REQUEST_TIME, axum::body::to_bytes(body, REQUEST_LIMIT)).await {
+    match tokio::time::timeout(REQUEST_TIME, axum::body::to_bytes(body, JOIN_REQUEST_SIZE.value)).await {
         Ok(Ok(bytes)) => rpc::server::from_json(&bytes),
-        Ok(Err(error)) => Err(Fault::new(FaultKind::BadRequest, format!("the request can't be read: {error}"))),
+        Ok(Err(_)) => Err(Fault::new(
+            FaultKind::BadRequest,
+            format!("the request is incomplete, or {}", Exceeded(JOIN_REQUEST_SIZE)),
+        )),
         Err(_) => Err(Fault::new(FaultKind::BadRequest, "the request did not come in time")),
     }
 }

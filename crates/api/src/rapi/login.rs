@@ -17,6 +17,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jobs::Handle;
 use model::limits::USER_NAME_LENGTH;
+use model::limits::{Exceeded, INPUT_FILE_SIZE, WRONG_LOGINS};
 use opcodes::Failure;
 use opcodes::users::{Claim, Credential, TOKEN_PREFIX, hex};
 use ring::digest::{SHA256, digest};
@@ -29,7 +30,7 @@ use super::problem::Problem;
 use super::users::{self, Role, User};
 
 /// Wrong logins from one address before it has to wait.
-const TRIES: u32 = 10;
+const TRIES: u32 = WRONG_LOGINS.value as u32;
 /// How long it waits, and how long wrong logins are remembered.
 const PENANCE: Duration = Duration::from_secs(60);
 /// Addresses of which wrong logins are remembered at once.
@@ -207,7 +208,11 @@ impl Gate {
             None => Ok(()),
             Some(wait) => Err(Problem {
                 status: StatusCode::TOO_MANY_REQUESTS,
-                explain: format!("Too many wrong logins from this address; try again in {} s", wait.as_secs() + 1),
+                explain: format!(
+                    "Too many wrong logins: this address {}; try again in {} s",
+                    Exceeded(WRONG_LOGINS),
+                    wait.as_secs() + 1
+                ),
                 wait: Some(wait + Duration::from_secs(1)),
             }),
         }
@@ -219,7 +224,9 @@ impl Gate {
         let mut known = lock(&self.known);
         if known.stamp != found {
             let path = self.file.display();
-            let users = match found.map(|_| std::fs::read_to_string(&self.file)) {
+            let users = match found
+                .map(|_| std::fs::File::open(&self.file).and_then(|file| INPUT_FILE_SIZE.read_to_string(file)))
+            {
                 None => BTreeMap::new(),
                 Some(Ok(text)) => {
                     let parsed = users::parse(&text);

@@ -24,7 +24,7 @@ use super::transmission::serve;
 const MAX_CLIENTS: usize = 512;
 /// Connections that one process may have; more are closed at once. So none takes all places: a hypervisor has one a disk,
 /// and a copying program a dozen.
-const MAX_OF_PROCESS: usize = 64;
+const MAX_OF_PROCESS: usize = model::limits::NBD_CONNECTIONS_PER_PROCESS.value;
 /// How long a client may take for its handshake, and how long it may stop in the middle of a request.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -200,7 +200,8 @@ async fn accept(listener: UnixListener, exports: ExportTable) {
                 let free = processes.entry(process).or_insert_with(|| Arc::new(Semaphore::new(MAX_OF_PROCESS)));
                 let Ok(place_of_process) = free.clone().try_acquire_owned() else {
                     if let Some(suppressed) = LOG.pass() {
-                        tracing::warn!(process, suppressed, "an NBD client has too many connections: refused another");
+                        let limit = model::limits::Exceeded(model::limits::NBD_CONNECTIONS_PER_PROCESS);
+                        tracing::warn!(process, suppressed, "an NBD client {limit}: refused another");
                     }
                     continue;
                 };

@@ -6,7 +6,7 @@ pub(super) mod options;
 pub(super) mod requests;
 
 /// Bytes of the largest payload of one request or reply; a client learns it as the export's maximal block size.
-pub const MAX_PAYLOAD: u32 = 32 << 20;
+pub const MAX_PAYLOAD: u32 = model::limits::NBD_REQUEST_SIZE.value as u32;
 /// Bytes of the longest export name, as the protocol has it.
 pub const MAX_NAME: usize = 4096;
 
@@ -21,7 +21,7 @@ pub(super) enum Misbehaviour {
     LongOption { code: u32, len: u32 },
     #[error("a request began with {0:#x}")]
     RequestMagic(u32),
-    #[error("a write of {0} bytes is more than the {MAX_PAYLOAD} that it was told")]
+    #[error("a write of {0} bytes {limit}", limit = model::limits::Exceeded(model::limits::NBD_REQUEST_SIZE))]
     LongWrite(u32),
     #[error("it asked for an export that is not there, by an option that has no reply for it")]
     NoExport,

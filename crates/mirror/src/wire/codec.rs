@@ -22,9 +22,9 @@ pub const PROTOCOL_VERSION: u8 = 2;
 /// Bytes of the header.
 pub const HEADER_LEN: usize = 16;
 /// Longest body in bytes.
-pub const MAX_BODY: usize = 256 << 10;
+pub const MAX_BODY: usize = model::limits::FRAME_FIELDS_SIZE.value;
 /// Longest data of a frame in bytes.
-pub const MAX_DATA: usize = 32 << 20;
+pub const MAX_DATA: usize = model::limits::FRAME_DATA_SIZE.value;
 /// Most ranges in a frame.
 pub const MAX_RANGES: usize = 8192;
 
@@ -49,7 +49,9 @@ pub enum DecodeError {
     #[error("the peer speaks version {0} of the mirror's protocol, this is version {PROTOCOL_VERSION}")]
     Version(u8),
     /// A length is beyond its limit.
-    #[error("a frame claims {body} bytes of body and {data} bytes of data, which is beyond the limits")]
+    #[error(
+        "a frame claims {body} bytes of body and {data} bytes of data, which exceeds the limit 'frame-fields-size' or 'frame-data-size'"
+    )]
     TooLong {
         /// Of the body.
         body: u32,
