@@ -81,10 +81,12 @@ fn a_takeover_counts_on_the_watchdog_after_a_restart_and_waits_for_the_lock() {
     ok("gnt-instance add -t sharedfile -s 16m -o none --no-install --no-nics -B memory=128 -n node02 --no-start vm1");
     ok("gnt-instance startup vm1");
 
+    let changes = || log("node01").matches("feeds another watchdog").count();
+    let before = changes();
     let guard = cluster.at("node02").pid_of(&lab::Part::Guard).unwrap().expect("it has a guard");
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(guard), nix::sys::signal::Signal::SIGTERM).unwrap();
     eventually("the next guard has a lease", || log("node02").matches("this node has a lease").count() >= 2);
-    assert_eq!(log("node01").matches("feeds another watchdog").count(), 1);
+    assert_eq!(changes(), before);
 
     // Byte 101 is QEMU's "I write to this image".
     let lock = "import fcntl, glob, time; f = open(glob.glob('/srv/ganeti/shared-file-storage/vm1/*')[0]); \
