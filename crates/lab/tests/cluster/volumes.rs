@@ -150,6 +150,15 @@ fn somebody_splits_the_brain(cluster: &Cluster) {
     assert_ne!(cluster.ok("node02", theirs), "theirs");
 }
 
+/// Both kernels get the new secret while they stay connected.
+fn the_shared_secret_is_replaced(cluster: &Cluster) {
+    let secret = |node| cluster.ok(node, "drbdsetup show all | grep shared-secret");
+    let old = secret("node01");
+    cluster.ok("witness", "gnt-cluster renew-crypto --new-cluster-key");
+    eventually("both have a new secret", || secret("node01") != old && secret("node02") == secret("node01"));
+    assert!(cluster.ok("node01", "cat /proc/drbd").contains("cs:Connected"));
+}
+
 #[test]
 fn volumes_of_the_kernels_drbd_move_outlive_a_node_and_keep_a_second_history_until_it_is_given_up() {
     let cluster = emulated(false);
@@ -179,6 +188,7 @@ fn volumes_of_the_kernels_drbd_move_outlive_a_node_and_keep_a_second_history_unt
     eventually("it has grown, and by no more", || mib("node02") == 48.0);
     cluster.wait_for_sync("witness");
     assert_eq!(cluster.ok("witness", "gnt-node list-drbd --no-headers -o minor node02").trim(), "0");
+    the_shared_secret_is_replaced(&cluster);
     write("node02", "last");
     cluster.kill("node02").unwrap();
     eventually("node01 has taken over", || read("node01") == "last\n");
