@@ -48,6 +48,8 @@ fn an_instance_on_a_shared_folder_moves_and_waits_for_proof_that_its_node_is_off
     cluster.start("node02").unwrap();
     cluster.wait_for_master("node02");
     cluster.wait_for_arming("node01").unwrap();
+    // An exempt node is never declared dead.
+    cluster.wait_for_exempt("node01", &[]);
 
     // With a fence agent it is taken over: also from a node that lives, but is cut off.
     for node in ["node01", "node02"] {
