@@ -62,6 +62,10 @@ impl Daemons {
 fn assert_commits_and_agrees(cluster: &Cluster) {
     eventually("a job is committed and done", || cluster.run("node01", "gnt-debug delay 0").status.success());
     eventually("all nodes have compared their states", || {
+        // It appends the checkpoint whose hashes the status compares. What else it finds is of no concern here.
+        if !cluster.run("node01", "gnt-cluster verify").stdout.contains("Hooks Results") {
+            return false;
+        }
         let status = Api::of(&cluster.at("node01")).unwrap().call::<UpgradeStatus>(&Request::UpgradeStatus);
         let Ok(UpgradeStatus { nodes, .. }) = status else { return false };
         assert!(nodes.iter().all(|node| matches!(node.state, StateCheck::Same | StateCheck::Unknown)), "{nodes:#?}");
