@@ -186,8 +186,8 @@ mod tests {
     #[test]
     fn a_job_is_bounded_and_a_query_job_is_small() {
         let mut state = cluster_of("c");
-        assert_eq!(check(&state, job("root", "OP_TEST_DELAY", 1000, 900), 0), Ok(()));
-        assert_refused(&state, job("root", "OP_TEST_DELAY", 1001, 0), "job-opcodes");
+        assert_eq!(check(&state, job("root", "OP_TEST_DELAY", 300, 3000), 0), Ok(()));
+        assert_refused(&state, job("root", "OP_TEST_DELAY", 301, 0), "job-opcodes");
         assert_refused(&state, job("root", "OP_TEST_DELAY", 1, 1 << 20), "job-size");
         assert_refused(&state, job("watcher", "OP_TEST_DELAY", 1, 8 << 20), "log-entry-size");
         assert_refused(&state, job("rapi:bob", "OP_NODE_QUERY_STORAGE", 1, 250_000), "query-job-size");

@@ -80,7 +80,7 @@ limits! {
 
     // Jobs
     OPCODE_PARAMETERS = "opcode-parameters", 128, Count("parameters");
-    JOB_OPCODES = "job-opcodes", 1000, Count("opcodes");
+    JOB_OPCODES = "job-opcodes", 300, Count("opcodes");
     JOB_SIZE = "job-size", 1 << 20, Bytes;
     JOB_RECORD_SIZE = "job-record-size", 16 << 20, Bytes;
     JOB_REASONS = "job-reasons", 16, Count("reasons");

@@ -31,7 +31,7 @@ const KINDS: [Kind; 7] = [
     Kind { name: "parameters of a refused opcode", sizes: &[10, 100], send: refused_parameters },
     Kind { name: "fields of a query", sizes: &[20, 200], send: query_fields },
     Kind { name: "terms of a filter", sizes: &[9, 90, 900, 9000], send: filter_terms },
-    Kind { name: "opcodes of a job", sizes: &[10, 100, 1000], send: job_opcodes },
+    Kind { name: "opcodes of a job", sizes: &[3, 30, 300], send: job_opcodes },
     Kind { name: "tags added and removed", sizes: &[10, 100, 1000], send: tags },
     Kind { name: "ranges of user ids", sizes: &[10, 100, 1000, 10_000], send: uid_ranges },
     Kind { name: INSTANCES, sizes: &[100, 1000], send: listing },
