@@ -75,17 +75,10 @@ impl Group {
 
     pub fn space(&self) -> Result<Space> {
         let answer = self.ask("vgs", "vg_size,vg_free")?;
-        let numbers = answer.trim().split_once('|').and_then(|(size, free)| Some((mib(size)?, mib(free)?)));
-        let (total_mib, free_mib) = numbers.ok_or_else(|| self.riddle("vgs", &answer))?;
-        Ok(Space { total_mib, free_mib })
+        space(&answer).ok_or_else(|| self.riddle("vgs", &answer))
     }
 
     pub fn devices(&self) -> Result<Vec<PhysicalVolume>> {
-        let device = |line: &str| {
-            let [name, size, free, attributes] = line.trim().split('|').collect::<Vec<_>>()[..] else { return None };
-            let space = Space { total_mib: mib(size)?, free_mib: mib(free)? };
-            Some(PhysicalVolume { name: name.to_owned(), space, allocatable: attributes.starts_with('a') })
-        };
         let answer = self.ask("vgs", "pv_name,pv_size,pv_free,pv_attr")?;
         answer.lines().map(|line| device(line).ok_or_else(|| self.riddle("vgs", line))).collect()
     }
@@ -110,6 +103,19 @@ impl Group {
 
 fn mib(bytes: &str) -> Option<u64> {
     Some(bytes.trim().parse::<u64>().ok()? / MIB)
+}
+
+/// The line of `vgs` about a volume group.
+fn space(line: &str) -> Option<Space> {
+    let (size, free) = line.trim().split_once('|')?;
+    Some(Space { total_mib: mib(size)?, free_mib: mib(free)? })
+}
+
+/// A line of `vgs` about a physical volume.
+fn device(line: &str) -> Option<PhysicalVolume> {
+    let [name, size, free, attributes] = line.trim().split('|').collect::<Vec<_>>()[..] else { return None };
+    let space = Space { total_mib: mib(size)?, free_mib: mib(free)? };
+    Some(PhysicalVolume { name: name.to_owned(), space, allocatable: attributes.starts_with('a') })
 }
 
 /// A line of `lvs`.
@@ -297,6 +303,7 @@ mod tests {
 
     fn lvm_output(fuzzer: fuzzer::Fuzzer) {
         fuzzer.times(5).text(&["  6a1c.disk|134217728|-wi-a-----|4194304|2|cardume,vm1"], |line| found(line).is_some());
-        fuzzer.text(&["  134217728"], |bytes| mib(bytes).is_some());
+        fuzzer.text(&["  268435456|134217728"], |line| space(line).is_some());
+        fuzzer.text(&["  /dev/vdb|268435456|134217728|a--"], |line| device(line).is_some());
     }
 }
