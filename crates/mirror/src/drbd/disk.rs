@@ -458,7 +458,7 @@ impl Minder {
             write(&split, &generations).map_err(|error| format!("{}: {error}", split.display()))?;
         }
         if self.secret.replace(view.config.kernel.secret) != Some(view.config.kernel.secret) {
-            // The step that follows from this gives the kernel all network options. An open connection stays.
+            // The step that follows from this gives the kernel the secret too. An open connection stays.
             self.two = None;
         }
         let step = rules::next(view.known, &seen, self.two);
@@ -519,7 +519,10 @@ impl Minder {
                 // Without a connection there is nothing that has options; the next one has them from the file.
                 if seen.connection != Connection::StandAlone {
                     let option = format!("--allow-two-primaries={}", if two { "yes" } else { "no" });
-                    self.resource.run(&["net-options", &option]).await?;
+                    // It sets only the options that are named. Its failure would repeat them.
+                    let secret = view.config.kernel.secret.to_string();
+                    let set = self.resource.run(&["net-options", &option, &format!("--shared-secret={secret}")]).await;
+                    set.map_err(|why| why.replace(&secret, "<redacted>"))?;
                 }
                 self.two = Some(two);
                 Ok(())
