@@ -35,10 +35,10 @@ pub enum Rejection {
         /// The proposal's.
         then: u64,
     },
-    /// It was made by a master that is no longer in office.
+    /// It was proposed by the master of an earlier Raft term.
     #[error("the master of term {then} is no longer in office (now {now})")]
     Office {
-        /// The term in office.
+        /// The Raft term of the current master.
         now: u64,
         /// The proposal's.
         then: u64,

@@ -33,7 +33,7 @@ impl HookPhase {
 /// A hook that has failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedHook {
-    /// Its folder and name, `instance-start-pre.d/10-check`.
+    /// Its directory and name, `instance-start-pre.d/10-check`.
     pub script: String,
     /// What it wrote, or why it could not be run.
     pub output: String,
