@@ -12,7 +12,7 @@ scripts/dependencies.sh
 say 'lints'
 command -v shellcheck >/dev/null || die 'make check needs shellcheck: run scripts/setup.sh as root'
 # Those named *.sh, and those without an extension that begin like a script.
-find .ci crates os scripts -type f \( -name '*.sh' -o ! -name '*.*' -exec awk '{ exit !/^#!.*sh$/ }' {} \; \) \
+find .ci crates os scripts testing -type f \( -name '*.sh' -o ! -name '*.*' -exec awk '{ exit !/^#!.*sh$/ }' {} \; \) \
 	-exec shellcheck --external-sources --source-path=SCRIPTDIR {} +
 cargo clippy --quiet --locked --workspace --all-targets -- -D warnings
 # Only a control domain can run these, so they are not among all targets.

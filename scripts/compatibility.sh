@@ -3,7 +3,7 @@
 #
 # usage: scripts/compatibility.sh TIER LOG
 # TIER is default, long or emulated. LOG is the file that CARDUME_TEST_COMMAND_LOG named during a complete run of that tier
-# (crates/lab/src/coverage.rs).
+# (testing/lab/src/coverage.rs).
 set -eu
 . "$(dirname "$0")/lib.sh"
 [ $# = 2 ] || die 'usage: scripts/compatibility.sh default|long|emulated LOG'
