@@ -4,8 +4,8 @@ use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use jobs::{Answer, to_answer};
-use opcodes::wire::Request;
-use opcodes::{ErrorCode, Failure};
+use protocol::wire::Request;
+use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
 use crate::refusal::Refusal;
@@ -51,7 +51,7 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::MasterFailover => "master-failover".into(),
         Request::PrepareShutdown { .. } => "prepare shutdown".into(),
         Request::Submit(submit) | Request::Try(submit) => {
-            let ops: Vec<_> = submit.ops.iter().map(opcodes::Opcode::summary).collect();
+            let ops: Vec<_> = submit.ops.iter().map(protocol::Opcode::summary).collect();
             let how = if matches!(request, Request::Try(_)) { "try" } else { "submit" };
             format!("{how} {}", ops.join(", "))
         }
@@ -114,8 +114,8 @@ pub(crate) fn read<'a, T: serde::Deserialize<'a>>(reply: &'a Answer) -> Result<T
 mod tests {
     use super::*;
     use model::JobId;
-    use opcodes::Opcode;
-    use opcodes::wire::{Join, Query, Resource, Submit};
+    use protocol::Opcode;
+    use protocol::wire::{Join, Query, Resource, Submit};
 
     fn submit(ops: Vec<Opcode>) -> Request {
         Request::Submit(Submit { ops, ..Submit::default() })
@@ -136,7 +136,7 @@ mod tests {
             (Request::Join(join), true),
             (Request::Users, false),
             (Request::ChangeUser { user: "alice".into(), change: model::user::UserChange::Remove }, true),
-            (Request::Credential { claim: opcodes::users::Claim::User("alice".into()) }, true),
+            (Request::Credential { claim: protocol::users::Claim::User("alice".into()) }, true),
             (Request::Destroy, true),
             (Request::MasterFailover, true),
             (submit(Vec::new()), true),
@@ -156,7 +156,7 @@ mod tests {
     fn the_log_says_what_was_asked_and_keeps_secrets() {
         let join = Request::Join(Join { address: "10.0.0.5".into(), token: "secret".into() });
         assert_eq!(describe(&join), "join 10.0.0.5");
-        let op = Opcode::NodeRemove(opcodes::op::NodeRemove { node_name: "node02".into() });
+        let op = Opcode::NodeRemove(protocol::op::NodeRemove { node_name: "node02".into() });
         assert_eq!(describe(&submit(vec![op.clone(), op])), "submit NODE_REMOVE(node02), NODE_REMOVE(node02)");
     }
 

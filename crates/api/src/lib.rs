@@ -5,8 +5,8 @@
 //!
 //! | route | for |
 //! |---|---|
-//! | `POST` [`CALL_PATH`](opcodes::wire::CALL_PATH) | a [`Request`](opcodes::wire::Request); the reply is JSON, or a [`Failure`](opcodes::Failure) with a status of 400 or more |
-//! | `POST` [`CONSOLE_PATH`](opcodes::wire::CONSOLE_PATH)`/{instance}` | a console: after status 101 the connection carries the guest's bytes, until either side ends it |
+//! | `POST` [`CALL_PATH`](protocol::wire::CALL_PATH) | a [`Request`](protocol::wire::Request); the reply is JSON, or a [`Failure`](protocol::Failure) with a status of 400 or more |
+//! | `POST` [`CONSOLE_PATH`](protocol::wire::CONSOLE_PATH)`/{instance}` | a console: after status 101 the connection carries the guest's bytes, until either side ends it |
 //! | `GET` [`STATUS_PATH`] | what this node is, for probes and for people with `curl` |
 //!
 //! [`rapi`] is Ganeti's remote API, for port 5080: there a password or an API token says who the caller is.

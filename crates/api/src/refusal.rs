@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use opcodes::{ErrorCode, Failure, FailureKind};
+use protocol::{ErrorCode, Failure, FailureKind};
 
 /// A failure with its status.
 #[derive(Debug)]

@@ -15,8 +15,8 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use jobs::{Answer, Console, Handle};
 use model::limits::{self, Exceeded, Limit, READ_REQUEST_SIZE, REQUEST_SIZE};
-use opcodes::Failure;
-use opcodes::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, Request};
+use protocol::Failure;
+use protocol::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, Request};
 
 use crate::access::{Caller, conceal, describe};
 use crate::refusal::Refusal;

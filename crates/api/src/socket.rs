@@ -18,7 +18,7 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::sys::socket::{Shutdown, shutdown};
 use nix::sys::stat::{Mode, fchmod};
 use nix::unistd::{Group, chown, geteuid};
-use opcodes::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure};
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 

@@ -75,7 +75,7 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
     let socket = args.run_dir.join("api.sock");
     let rapi =
         api::rapi::Settings { users: api::rapi::users_file(&config.state_dir), open_reads: args.rapi_open_reads };
-    let last_words = args.run_dir.join(opcodes::wire::LAST_WORDS);
+    let last_words = args.run_dir.join(protocol::wire::LAST_WORDS);
     config.run_dir = args.run_dir;
     config.log_dir = args.log_dir;
     config.hooks_dir = args.hooks_dir;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use cli::client::{CallError, Client};
-use opcodes::wire::Request;
+use protocol::wire::Request;
 
 use crate::daemon::DaemonArgs;
 use crate::log;

@@ -1,9 +1,9 @@
 //! `cardume allowed-path`: the directories in which users of the remote API may name files and programs.
 
 use clap::{Args, Parser, Subcommand};
-use opcodes::Opcode;
-use opcodes::op::ClusterSetAllowedPaths;
-use opcodes::wire::Request;
+use protocol::Opcode;
+use protocol::op::ClusterSetAllowedPaths;
+use protocol::wire::Request;
 use serde_json::Value;
 
 use crate::error::Error;

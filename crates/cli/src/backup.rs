@@ -1,9 +1,9 @@
 //! `gnt-backup`.
 
 use clap::{Args, Parser, Subcommand};
-use opcodes::Opcode;
-use opcodes::op::{BackupExport, BackupRemove};
-use opcodes::wire::Resource;
+use protocol::Opcode;
+use protocol::op::{BackupExport, BackupRemove};
+use protocol::wire::Resource;
 use serde_json::Value;
 
 use crate::error::Error;

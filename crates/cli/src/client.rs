@@ -2,7 +2,7 @@
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), cli::client::CallError> {
-//! use opcodes::wire::{NodeStatus, Request};
+//! use protocol::wire::{NodeStatus, Request};
 //! let status: NodeStatus = cli::client::Client::local().call(&Request::Status).await?;
 //! println!("{:?}", status.master);
 //! # Ok(()) }
@@ -18,8 +18,8 @@ use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
 use hyper::{Method, StatusCode};
 use hyper_util::rt::TokioIo;
 use model::{Job, JobId, JobStatus};
-use opcodes::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, LAST_WORDS, Request, SOCKET, Submit};
-use opcodes::{Failure, FailureKind};
+use protocol::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, LAST_WORDS, Request, SOCKET, Submit};
+use protocol::{Failure, FailureKind};
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 

@@ -3,7 +3,7 @@
 use std::fs::OpenOptions;
 use std::io::{BufRead, BufReader, Write};
 
-use opcodes::format::wrap;
+use protocol::format::wrap;
 
 use crate::error::Error;
 use crate::session::Session;

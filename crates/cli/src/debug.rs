@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
 use model::{JobId, JobStatus};
-use opcodes::Opcode;
-use opcodes::op::TestDelay;
-use opcodes::wire::{Resource, Submit};
+use protocol::Opcode;
+use protocol::op::TestDelay;
+use protocol::wire::{Resource, Submit};
 use serde_json::{Map, Value};
 
 use crate::error::Error;
@@ -181,7 +181,7 @@ async fn test(session: &mut Session) -> Result<u8, Error> {
     let refused = client.submit(submit(vec![waiting(0.0)], vec![(bad, vec![JobStatus::Success])])).await?;
     let first = client.submit(submit(vec![waiting(1.0)], vec![])).await?;
     let cancelled = client.submit(submit(vec![waiting(0.0)], vec![(first, vec![])])).await?;
-    client.call::<Value>(&opcodes::wire::Request::CancelJob { id: cancelled }).await?;
+    client.call::<Value>(&protocol::wire::Request::CancelJob { id: cancelled }).await?;
     let mut sound = true;
     for (what, id, wanted) in [
         ("a job of two opcodes succeeds", good, JobStatus::Success),

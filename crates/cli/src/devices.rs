@@ -1,8 +1,8 @@
 //! Disks and network interfaces as they are typed: `--disk 0:size=4g`, `--net 0:ip=10.0.0.10,mac=auto`.
 
 use model::DiskAccess;
-use opcodes::op::{DiskChange, DiskRequest, DiskUpdate, ListAction, NicChange, NicRequest};
-use opcodes::{ErrorCode, Failure};
+use protocol::op::{DiskChange, DiskRequest, DiskUpdate, ListAction, NicChange, NicRequest};
+use protocol::{ErrorCode, Failure};
 
 use crate::options;
 use crate::parameters::{Named, Setting, Settings};

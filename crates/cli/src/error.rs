@@ -2,7 +2,7 @@
 
 use std::io;
 
-use opcodes::Failure;
+use protocol::Failure;
 
 use crate::client::CallError;
 

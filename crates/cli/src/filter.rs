@@ -2,9 +2,9 @@
 
 use clap::{Args, Parser, Subcommand};
 use model::{FilterAction, Uuid};
-use opcodes::Opcode;
-use opcodes::op::{QueueDeleteFilter, QueueReplaceFilter};
-use opcodes::wire::Resource;
+use protocol::Opcode;
+use protocol::op::{QueueDeleteFilter, QueueReplaceFilter};
+use protocol::wire::Resource;
 use serde_json::Value;
 
 use crate::error::Error;
@@ -140,7 +140,7 @@ async fn set(session: &mut Session, uuid: Option<Uuid>, args: RuleArgs) -> Resul
         reason_trail: args
             .reason
             .iter()
-            .map(|text| serde_json::json!(opcodes::reason::Reason::of_user(text)))
+            .map(|text| serde_json::json!(protocol::reason::Reason::of_user(text)))
             .collect(),
     });
     let RuleArgs { submit, print_jobid, dry_run, .. } = args;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use model::{Job, JobId, JobStatus};
-use opcodes::format::ctime;
-use opcodes::reason::Reason;
-use opcodes::wire::{Request, Submit};
-use opcodes::{Failure, Opcode};
+use protocol::format::ctime;
+use protocol::reason::Reason;
+use protocol::wire::{Request, Submit};
+use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -267,7 +267,7 @@ pub(crate) fn submitted(result: &Value) -> Result<Vec<Result<JobId, String>>, Er
     let jobs = jobs.ok_or_else(|| Error::message(format!("A list of jobs was expected, and not {result}")))?;
     let job = |job: &Value| match (job.get(0), job.get(1).and_then(Value::as_u64)) {
         (Some(Value::Bool(true)), Some(id)) => Ok(JobId(id)),
-        _ => Err(job.get(1).map(opcodes::format::value).unwrap_or_default()),
+        _ => Err(job.get(1).map(protocol::format::value).unwrap_or_default()),
     };
     Ok(jobs.iter().map(job).collect())
 }
@@ -328,7 +328,7 @@ pub(crate) fn changed(session: &mut Session, kind: &str, name: &str, result: Opt
     let Some(changes) = changes else { return Ok(false) };
     session.say(format_args!("Modified {kind} {name}"))?;
     for change in changes {
-        let part = |index| change.get(index).map(opcodes::format::value).unwrap_or_default();
+        let part = |index| change.get(index).map(protocol::format::value).unwrap_or_default();
         session.say(format_args!(" - {} -> {}", part(0), part(1)))?;
     }
     Ok(true)
@@ -363,7 +363,7 @@ pub(crate) fn job_json(job: &Job) -> Value {
 }
 
 fn seconds(at: model::Timestamp) -> Value {
-    opcodes::wire::timestamp(at)
+    protocol::wire::timestamp(at)
 }
 
 #[cfg(test)]

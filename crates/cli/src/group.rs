@@ -3,10 +3,10 @@
 use clap::{Args, Parser, Subcommand};
 use model::AllocPolicy;
 use model::policy::OwnPolicy;
-use opcodes::Opcode;
-use opcodes::format::tree_of;
-use opcodes::op::{GroupAdd, GroupAssignNodes, GroupEvacuate, GroupRemove, GroupRename, GroupSetParams, TagKind};
-use opcodes::wire::{Resource, Tree};
+use protocol::Opcode;
+use protocol::format::tree_of;
+use protocol::op::{GroupAdd, GroupAssignNodes, GroupEvacuate, GroupRemove, GroupRename, GroupSetParams, TagKind};
+use protocol::wire::{Resource, Tree};
 use serde_json::Value;
 
 use crate::cluster::disk_parameters;
@@ -224,7 +224,7 @@ async fn show_specs(session: &mut Session, args: SpecsArgs) -> Result<u8, Error>
     for row in &table.data {
         let [name, policy] = &row[..] else { continue };
         let own: OwnPolicy = policy::read(&policy.1)?;
-        session.say(policy::add_line(own.minmax.as_deref(), &opcodes::format::value(&name.1)))?;
+        session.say(policy::add_line(own.minmax.as_deref(), &protocol::format::value(&name.1)))?;
     }
     Ok(0)
 }
@@ -247,8 +247,8 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
     let table = listing::query(session, Resource::Group, columns, listing::names(args.names)).await?;
     let groups = table.data.iter().map(|row| {
         let value = |index: usize| row.get(index).map_or(&Value::Null, |cell| &cell.1);
-        let text = |index: usize| Tree::text(opcodes::format::value(value(index)));
-        let policy = opcodes::format::policy(&policy::read(value(7))?, Some(&policy::read(value(8))?));
+        let text = |index: usize| Tree::text(protocol::format::value(value(index)));
+        let policy = protocol::format::policy(&policy::read(value(7))?, Some(&policy::read(value(8))?));
         Ok::<_, Error>(Tree::map([
             ("Node group", text(0)),
             ("UUID", text(1)),
@@ -272,7 +272,7 @@ fn inherited(filled: &Value, own: &Value) -> Tree {
 
 fn with_defaults(filled: &Value, own: &Value) -> Tree {
     Tree::map(filled.as_object().into_iter().flatten().map(|(name, value)| {
-        let shown = opcodes::format::value(value);
+        let shown = protocol::format::value(value);
         (name.as_str(), Tree::Text(if own.get(name).is_some() { shown } else { format!("default ({shown})") }))
     }))
 }

@@ -2,7 +2,7 @@
 
 use clap::{Args, Parser, Subcommand};
 use model::{Fence, HaSettings};
-use opcodes::wire::{ExemptAfter, FenceTest, InstanceBound, NodeLease, NodePlan, Request};
+use protocol::wire::{ExemptAfter, FenceTest, InstanceBound, NodeLease, NodePlan, Request};
 use serde::Serialize;
 
 use crate::error::Error;
@@ -327,11 +327,11 @@ fn plan(plan: &NodePlan) -> String {
     if plan.instances.is_empty() {
         text += "  it has no instances to run\n";
     }
-    let width = |column: fn(&opcodes::wire::PlannedMove) -> String| {
+    let width = |column: fn(&protocol::wire::PlannedMove) -> String| {
         plan.instances.iter().map(|it| column(it).chars().count()).max().unwrap_or(0)
     };
-    let memory = |it: &opcodes::wire::PlannedMove| format!("{} MiB", it.memory_mib);
-    let to = |it: &opcodes::wire::PlannedMove| it.to.as_ref().map_or_else(|| "stays".into(), |to| format!("-> {to}"));
+    let memory = |it: &protocol::wire::PlannedMove| format!("{} MiB", it.memory_mib);
+    let to = |it: &protocol::wire::PlannedMove| it.to.as_ref().map_or_else(|| "stays".into(), |to| format!("-> {to}"));
     let (name_width, memory_width, to_width) = (width(|it| it.instance.clone()), width(memory), width(to));
     for it in &plan.instances {
         let line = format!(

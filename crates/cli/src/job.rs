@@ -3,10 +3,10 @@
 use clap::{Args, Parser, Subcommand};
 use jiff::tz::TimeZone;
 use model::{Job, JobId, JobStatus, Op, Timestamp};
-use opcodes::format::{date_time_micros, tree_of};
-use opcodes::op::QueueChangePriority;
-use opcodes::wire::{Request, Resource, Tree};
-use opcodes::{ErrorCode, Failure, Opcode};
+use protocol::format::{date_time_micros, tree_of};
+use protocol::op::QueueChangePriority;
+use protocol::wire::{Request, Resource, Tree};
+use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
 use crate::client::CallError;
@@ -238,7 +238,7 @@ async fn in_state(session: &Session, words: &[&str]) -> Result<Vec<(JobId, Optio
     let fields = ["id", "status", "end_ts"].map(str::to_owned);
     let table = listing::query(session, Resource::Job, fields.into(), None).await?;
     let chosen = table.data.iter().filter(|row| listing::text(row.get(1)).is_some_and(|word| words.contains(&word)));
-    let job = |row: &Vec<opcodes::wire::Cell>| {
+    let job = |row: &Vec<protocol::wire::Cell>| {
         Some((JobId(row.first()?.1.as_u64()?), row.get(2).and_then(|cell| cell.1.as_f64())))
     };
     Ok(chosen.filter_map(job).collect())
@@ -270,7 +270,7 @@ async fn change_priority(session: &mut Session, args: PriorityArgs) -> Result<u8
         let op = Opcode::QueueChangePriority(QueueChangePriority { job_id, priority });
         match follow::quietly(session, op, &JobOptions::default()).await {
             Ok(_) => session.say(format_args!("The priority of job {job_id} is {priority} now"))?,
-            Err(error) if error.failure().is_some_and(|failure| failure.kind != opcodes::FailureKind::NotACluster) => {
+            Err(error) if error.failure().is_some_and(|failure| failure.kind != protocol::FailureKind::NotACluster) => {
                 session.warn(error);
                 code = 1;
             }
@@ -327,7 +327,7 @@ async fn change(
     for id in ids {
         match session.client.call::<()>(&request(id)).await {
             Ok(()) => session.say(format_args!("Job {id} has been {done}"))?,
-            Err(CallError::Refused(failure)) if failure.kind != opcodes::FailureKind::NotACluster => {
+            Err(CallError::Refused(failure)) if failure.kind != protocol::FailureKind::NotACluster => {
                 match failure.code {
                     Some(ErrorCode::UnknownEntity) => session.warn(format_args!("Job {id} not found in queue")),
                     _ => session.warn(&failure),
@@ -423,7 +423,7 @@ fn elapsed(from: Timestamp, to: Timestamp) -> f64 {
 mod tests {
     use super::*;
     use model::{LogEntry, LogKind};
-    use opcodes::format::tree;
+    use protocol::format::tree;
     use serde_json::json;
     use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! `cardume join`: what is typed on a node that shall become a member.
 
 use clap::Parser;
-use opcodes::wire::{Join, NodeStatus, Request};
+use protocol::wire::{Join, NodeStatus, Request};
 
 use crate::error::Error;
 use crate::session::Session;

@@ -2,10 +2,10 @@
 
 use clap::Args;
 use jiff::tz::TimeZone;
-use opcodes::fields;
-use opcodes::filter::{self, Filter};
-use opcodes::format::{TableOptions, table, tree, unknown_fields};
-use opcodes::wire::{Cell, CellState, Field, FieldKind, Query, Request, Resource, Table, Tree};
+use protocol::fields;
+use protocol::filter::{self, Filter};
+use protocol::format::{TableOptions, table, tree, unknown_fields};
+use protocol::wire::{Cell, CellState, Field, FieldKind, Query, Request, Resource, Table, Tree};
 use serde_json::{Map, Value};
 
 use crate::error::{EXIT_UNKNOWN_FIELD, Error};

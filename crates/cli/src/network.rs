@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use clap::{Args, Parser, Subcommand};
-use opcodes::Opcode;
-use opcodes::op::{
+use protocol::Opcode;
+use protocol::op::{
     NetworkAdd, NetworkConnect, NetworkDisconnect, NetworkRemove, NetworkRename, NetworkSetParams, TagKind,
 };
-use opcodes::wire::Resource;
+use protocol::wire::Resource;
 use serde_json::Value;
 
 use crate::error::Error;
@@ -260,7 +260,7 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
     let table = listing::query(session, Resource::Network, columns, listing::names(args.names)).await?;
     for row in &table.data {
         let value = |index: usize| row.get(index).map_or(&Value::Null, |cell| &cell.1);
-        let text = |index: usize| opcodes::format::value(value(index));
+        let text = |index: usize| protocol::format::value(value(index));
         for (label, index) in [("Network name", 0), ("UUID", 1), ("Serial number", 2)] {
             session.say(format_args!("{label}: {}", text(index)))?;
         }
@@ -289,7 +289,7 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
             groups => {
                 session.say("  connected to node groups:")?;
                 for group in groups {
-                    let part = |index: usize| group.get(index).map(opcodes::format::value).unwrap_or_default();
+                    let part = |index: usize| group.get(index).map(protocol::format::value).unwrap_or_default();
                     session.say(format_args!(
                         "    {} (mode:{} link:{} vlan:{})",
                         part(0),

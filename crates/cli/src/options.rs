@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use clap::Args;
 use model::params::{NODE, ParamError};
 use model::{DiskTemplate, ParamValue};
-use opcodes::format::Units;
-pub(crate) use opcodes::op::yes_no;
-use opcodes::{ErrorCode, Failure};
+use protocol::format::Units;
+pub(crate) use protocol::op::yes_no;
+use protocol::{ErrorCode, Failure};
 
 use crate::parameters::{self, Settings};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use model::params::parse_mib;
 use model::policy::{Bounds, OwnPolicy, Policy, PolicyChange, Ratio, Spec, Specs};
-use opcodes::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

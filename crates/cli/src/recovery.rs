@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use opcodes::wire::{Recovery, Request};
+use protocol::wire::{Recovery, Request};
 
 use crate::confirm::confirm;
 use crate::error::Error;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use model::limits::INPUT_FILE_SIZE;
-use opcodes::Opcode;
-use opcodes::op::{TagKind, Tags, TagsSearch};
-use opcodes::wire::Resource;
+use protocol::Opcode;
+use protocol::op::{TagKind, Tags, TagsSearch};
+use protocol::wire::Resource;
 use serde_json::Value;
 
 use crate::error::Error;

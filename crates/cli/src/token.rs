@@ -2,8 +2,8 @@
 
 use clap::{Args, Parser, Subcommand};
 use model::user::UserChange;
-use opcodes::users::{TOKEN_PREFIX, hex};
-use opcodes::wire::{Cell, CellState, FieldKind, timestamp};
+use protocol::users::{TOKEN_PREFIX, hex};
+use protocol::wire::{Cell, CellState, FieldKind, timestamp};
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::json;

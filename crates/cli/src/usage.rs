@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory, Parser};
-use opcodes::format::wrap;
+use protocol::format::wrap;
 
 use crate::error::Error;
 use crate::{absent, foreign};

@@ -6,9 +6,9 @@ use argon2::password_hash::phc::PasswordHash;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use model::user::{UserChange, UserRole};
 use model::{Rejection, Secret};
-use opcodes::Failure;
-use opcodes::users::UserReport;
-use opcodes::wire::{Cell, Field, FieldKind, Request, Table, timestamp};
+use protocol::Failure;
+use protocol::users::UserReport;
+use protocol::wire::{Cell, Field, FieldKind, Request, Table, timestamp};
 use serde_json::json;
 
 use crate::error::Error;

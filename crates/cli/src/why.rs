@@ -3,8 +3,8 @@
 use clap::Parser;
 use jiff::tz::TimeZone;
 use model::Timestamp;
-use opcodes::format::date_time;
-use opcodes::wire::{Request, Why};
+use protocol::format::date_time;
+use protocol::wire::{Request, Why};
 
 use crate::error::Error;
 use crate::session::Session;

@@ -8,8 +8,8 @@ use std::io::Cursor;
 use std::sync::{Arc, Mutex};
 
 use common::{FakeDaemon, Person, Reply, alone, run, session};
-use opcodes::wire::{Cell, CellState, NodeStatus, Request, Resource, Table, Tree};
-use opcodes::{ErrorCode, Failure, Opcode, fields};
+use protocol::wire::{Cell, CellState, NodeStatus, Request, Resource, Table, Tree};
+use protocol::{ErrorCode, Failure, Opcode, fields};
 use serde_json::{Value, json};
 
 fn table(what: Resource, names: &[&str], data: Vec<Vec<Cell>>) -> Reply {

@@ -6,9 +6,9 @@ mod common;
 
 use common::{FakeDaemon, Reply, failed, job, run, session};
 use model::{DiskId, JobStatus, ReplicaId, RunId, Uuid};
-use opcodes::disks::{DiskComparison, DiskCounters, DiskReport, NodeReplica, PeerReport, ReplicaReport, ResyncReport};
-use opcodes::wire::Request;
-use opcodes::{ErrorCode, Failure};
+use protocol::disks::{DiskComparison, DiskCounters, DiskReport, NodeReplica, PeerReport, ReplicaReport, ResyncReport};
+use protocol::wire::Request;
+use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
 fn replica(role: &str, state: &str, other: &str, connection: &str, peer: (&str, &str)) -> ReplicaReport {

@@ -6,8 +6,8 @@ mod common;
 
 use common::{FakeDaemon, Reply, alone};
 use model::{Evidence, Fence, Happening, Life, NodeId, Record, Timestamp};
-use opcodes::Failure;
-use opcodes::wire::{FenceTest, InstanceBound, NodeLease, NodePlan, PlannedMove, Request, Why, WhyEvent};
+use protocol::Failure;
+use protocol::wire::{FenceTest, InstanceBound, NodeLease, NodePlan, PlannedMove, Request, Why, WhyEvent};
 use serde::Serialize;
 use serde_json::Value;
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use common::{FakeDaemon, Reply, failed, job, run, session, success};
 use model::{DiskTemplate, JobStatus};
-use opcodes::wire::{Request, Submit};
-use opcodes::{ErrorCode, Failure, Opcode};
+use protocol::wire::{Request, Submit};
+use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::{Value, json};
 
 const ADD: &[&str] =
@@ -21,7 +21,7 @@ fn ok(value: Value) -> Reply {
 
 fn named(names: &[&str]) -> Reply {
     let fields =
-        ["name", "pnode", "snodes"].map(|name| opcodes::fields::column(opcodes::wire::Resource::Instance, name));
+        ["name", "pnode", "snodes"].map(|name| protocol::fields::column(protocol::wire::Resource::Instance, name));
     let rows: Vec<Value> = names.iter().map(|name| json!([[0, name], [0, "node1"], [0, ["node2"]]])).collect();
     ok(json!({"fields": fields, "data": rows}))
 }

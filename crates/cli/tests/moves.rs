@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex};
 
 use common::{FakeDaemon, Person, Reply, alone, failed, job, run, session, success};
 use model::{DiskTemplate, JobStatus};
-use opcodes::op::{EvacuationMode, MigrationMode, ReplaceMode};
-use opcodes::wire::{Request, Resource};
-use opcodes::{ErrorCode, Failure, Opcode};
+use protocol::op::{EvacuationMode, MigrationMode, ReplaceMode};
+use protocol::wire::{Request, Resource};
+use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::{Value, json};
 
 fn ok(value: Value) -> Reply {
@@ -35,7 +35,7 @@ fn opcode(line: &[&str]) -> Opcode {
 
 /// The answer about a node: the instances whose primary or secondary node it is.
 fn node(primary: &[&str], secondary: &[&str]) -> Reply {
-    let fields = ["pinst_list", "sinst_list"].map(|name| opcodes::fields::column(Resource::Node, name));
+    let fields = ["pinst_list", "sinst_list"].map(|name| protocol::fields::column(Resource::Node, name));
     ok(json!({"fields": fields, "data": [[[0, primary], [0, secondary]]]}))
 }
 

@@ -7,7 +7,7 @@ mod common;
 use std::sync::{Arc, Mutex};
 
 use common::{Done, FakeDaemon, Person, Reply, run, session};
-use opcodes::wire::{Recovery, Request};
+use protocol::wire::{Recovery, Request};
 
 fn found(answering: &[&str]) -> Recovery {
     Recovery {

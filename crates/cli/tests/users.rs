@@ -6,8 +6,8 @@ mod common;
 
 use common::{Done, FakeDaemon, Reply, at};
 use model::user::{UserChange, UserRole};
-use opcodes::users::{PASSWORD_HASH_PREFIX, TokenInfo, UserInfo, UserReport};
-use opcodes::wire::Request;
+use protocol::users::{PASSWORD_HASH_PREFIX, TokenInfo, UserInfo, UserReport};
+use protocol::wire::Request;
 use serde_json::{Value, json};
 
 /// Knows alice and her token, and accepts every change.

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use model::{Applied, Command, Job, JobChange, JobId, Life, NodeId, Op, State, Timestamp, Uuid};
-use opcodes::reason::{Reason, TRAIL};
-use opcodes::{ErrorCode, Failure, Opcode};
+use protocol::reason::{Reason, TRAIL};
+use protocol::{ErrorCode, Failure, Opcode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 //! were accepted. An entry costs a write to disks of several nodes, so what belongs together goes in one.
 
 use model::{Applied, Command, JobChange};
-use opcodes::Failure;
+use protocol::Failure;
 use serde::Serialize;
 
 use crate::context::{Context, Halt};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{FilterAction, Job, JobFilter, JobId, State, Uuid};
-use opcodes::filter::Filter;
-use opcodes::reason::Reason;
+use protocol::filter::Filter;
+use protocol::reason::Reason;
 use serde_json::{Value, json};
 
 /// Refuses predicates that can't be understood.

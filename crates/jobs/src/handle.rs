@@ -1,9 +1,9 @@
 //! The daemon, as its API sees it.
 
 use async_trait::async_trait;
-use opcodes::Failure;
-use opcodes::users::{Claim, Credential};
-use opcodes::wire::Request;
+use protocol::Failure;
+use protocol::users::{Claim, Credential};
+use protocol::wire::Request;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::io::{AsyncRead, AsyncWrite};
 

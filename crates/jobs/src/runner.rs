@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use model::{JobChange, JobEnd, JobId, JobStatus, State};
-use opcodes::{Failure, Opcode};
+use protocol::{Failure, Opcode};
 use tokio::sync::oneshot;
 
 use crate::context::{Context, Halt};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use model::{Applied, Command, JobChange, JobId, NodeId, State, Timestamp, Uuid};
-use opcodes::{Failure, Opcode};
+use protocol::{Failure, Opcode};
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
@@ -180,22 +180,22 @@ impl World for Threshold {
         self.world.certify(node, request)
     }
 
-    fn reveal(&self, secret: &model::Secret) -> Result<String, opcodes::Failure> {
+    fn reveal(&self, secret: &model::Secret) -> Result<String, protocol::Failure> {
         self.world.reveal(secret)
     }
 
-    async fn new_key(&self) -> Result<Uuid, opcodes::Failure> {
+    async fn new_key(&self) -> Result<Uuid, protocol::Failure> {
         match self.is_free().await {
             Ok(true) => self.world.new_key().await,
-            _ => Err(opcodes::Failure::failed("the job has ended")),
+            _ => Err(protocol::Failure::failed("the job has ended")),
         }
     }
 
-    fn new_authority(&self) -> Result<crate::Authority, opcodes::Failure> {
+    fn new_authority(&self) -> Result<crate::Authority, protocol::Failure> {
         self.world.new_authority()
     }
 
-    async fn reencrypt(&self) -> Result<(), opcodes::Failure> {
+    async fn reencrypt(&self) -> Result<(), protocol::Failure> {
         self.world.reencrypt().await
     }
 

@@ -2,7 +2,7 @@
 
 use model::private_params::{REDACTED, has_private_params};
 use model::{Job, JobStatus, Op, State};
-use opcodes::Failure;
+use protocol::Failure;
 use serde_json::{Value, json};
 
 /// The name of root on a node's local socket. Users of the remote API have a prefix.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use model::{Applied, Command, JobId, NodeId, Rejection, Secret, State, Timestamp, Uuid};
-use opcodes::Failure;
+use protocol::Failure;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::{Call, Problem, Reply};

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use network::{Netlink, address, arp};
-use opcodes::Failure;
+use protocol::Failure;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jobs::agent::{FilePart, Problem};
 use model::{Cluster, Timestamp, Uuid};
-use opcodes::Failure;
+use protocol::Failure;
 use rpc::{Identity, IdentityError, NodeKey, Papers};
 use tokio::sync::watch;
 

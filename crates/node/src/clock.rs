@@ -1,6 +1,6 @@
 //! The clock of leases.
 
-use ha::Now;
+use ha_rules::Now;
 use nix::time::{ClockId, clock_gettime};
 
 /// Time since this machine's boot, sleep included. The same for all processes of the machine.

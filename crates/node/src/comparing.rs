@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use model::{DiskTemplate, Instance, Mirror, NewJob, Provision, State, Timestamp};
-use opcodes::Opcode;
-use opcodes::op::InstanceVerifyDisks;
+use protocol::Opcode;
+use protocol::op::InstanceVerifyDisks;
 
 /// Ganeti's priority "low": whatever an administrator orders comes first.
 const PRIORITY: i8 = 10;

@@ -86,9 +86,9 @@ impl Config {
             host_name: host_name.to_string_lossy().into_owned(),
             boot: boot_id()?,
             listen: Ipv4Addr::UNSPECIFIED,
-            node_port: opcodes::wire::NODE_PORT,
-            api_port: opcodes::wire::API_PORT,
-            mirror_port: opcodes::wire::MIRROR_PORT,
+            node_port: protocol::wire::NODE_PORT,
+            api_port: protocol::wire::API_PORT,
+            mirror_port: protocol::wire::MIRROR_PORT,
             fault_points: crate::fault::directory()?,
         })
     }

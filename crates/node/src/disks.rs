@@ -6,8 +6,8 @@ use std::time::Duration;
 use jobs::CallError;
 use jobs::agent::{Call, Reply};
 use model::{Disk, DiskId, Instance, Mirror, NodeId, State};
-use opcodes::Failure;
-use opcodes::disks::{DiskReport, NodeReplica, ReplicaReport};
+use protocol::Failure;
+use protocol::disks::{DiskReport, NodeReplica, ReplicaReport};
 
 use crate::office::Office;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use model::policy::{OwnPolicy, Policy};
 use model::{Cluster, Command, DiskTemplate, NewNode, Params, Proposal, Timestamp, Uuid, params};
-use opcodes::wire::Init;
-use opcodes::{ErrorCode, Failure};
+use protocol::wire::Init;
+use protocol::{ErrorCode, Failure};
 use rpc::{ClusterCa, Identity, NodeKey};
 
 use crate::config::Config;
@@ -233,7 +233,7 @@ async fn check_address(netdev: &str, own: Ipv4Addr, cluster: Ipv4Addr) -> Result
         return Err(environment(format!("This host's address {own} is not on the master network device '{netdev}'")));
     }
     let own_already = addresses.iter().any(|(address, _)| *address == cluster);
-    if !own_already && is_taken(cluster, opcodes::wire::NODE_PORT).await {
+    if !own_already && is_taken(cluster, protocol::wire::NODE_PORT).await {
         return Err(Failure::refused(
             ErrorCode::ResourceNotUnique,
             format!("Cluster IP {cluster} already active: a machine answers there"),

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use failover::{Ended, Heard};
+use ha_controller::{Ended, Heard};
 use model::{Life, RunId, State};
-use opcodes::Failure;
+use protocol::Failure;
 use rpc::{CallError, Lane};
 use tokio::time::Instant;
 

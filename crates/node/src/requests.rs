@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::{ReadError, StateFault};
-use failover::STRICT_VOTERS;
+use ha_controller::STRICT_VOTERS;
 use jobs::agent::{Call, Reply};
 use jobs::{Answer, to_answer};
 use model::limits::JOB_OPCODES;
 use model::{Applied, Command, Job, JobId, JobStatus, NewJob, NodeId, State};
-use opcodes::wire::{NodeStatus, Query, Request, Resource, Submit};
-use opcodes::{ErrorCode, Failure};
+use protocol::wire::{NodeStatus, Query, Request, Resource, Submit};
+use protocol::{ErrorCode, Failure};
 use tokio::time::Instant;
 
 use crate::config::{MASTER_PATIENCE, address_lease};
@@ -380,7 +380,7 @@ async fn confirmed(member: &Arc<Member>) -> Result<Arc<State>, Failure> {
 
 /// Queues a job; a dry one only checks.
 async fn queue(office: &Arc<Office>, submit: Submit, user: &str, is_dry: bool) -> Result<JobId, Failure> {
-    opcodes::reason::Reason::check(&submit.reason)?;
+    protocol::reason::Reason::check(&submit.reason)?;
     // Before each opcode gets a copy of the trail.
     JOB_OPCODES
         .check(submit.ops.len())
@@ -397,7 +397,7 @@ async fn queue(office: &Arc<Office>, submit: Submit, user: &str, is_dry: bool) -
             input[jobs::DRY_RUN] = true.into();
         }
         if !trail.is_empty() {
-            input[opcodes::reason::TRAIL] = serde_json::json!(trail);
+            input[protocol::reason::TRAIL] = serde_json::json!(trail);
         }
         let summary = op.summary();
         ops.push((input, if is_dry { format!("{summary} (dry run)") } else { summary }));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::{OsSettings, Params, State};
-use opcodes::wire::timestamp;
+use protocol::wire::timestamp;
 use serde_json::{Value, json};
 
 /// Version of the interface to operating systems' scripts.

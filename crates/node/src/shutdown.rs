@@ -11,9 +11,9 @@ use futures::future::join_all;
 use jobs::agent::Call;
 use mirror::driver::Authority as _;
 use model::{Command, JobId, JobStatus, Level, NodeId, NodeLife, State};
-use opcodes::Failure;
-use opcodes::reason::Reason;
-use opcodes::wire::{Request, Submit};
+use protocol::Failure;
+use protocol::reason::Reason;
+use protocol::wire::{Request, Submit};
 use tokio::time::{Instant, sleep};
 
 use crate::agent::{Agent, needs_daemon, stop_guests};
@@ -197,7 +197,7 @@ impl Shutdown<'_> {
     /// The leave is committed, and this node still votes. Whatever else needs its vote has to happen now.
     async fn stay_while_needed(&self) {
         let voters: Vec<NodeId> = self.member.log.status().voters.into_iter().collect();
-        let are_exempt = || ready(!ha::exemption::is_pending(&self.member.state(), &voters));
+        let are_exempt = || ready(!ha_rules::exemption::is_pending(&self.member.state(), &voters));
         if let Err(why) = self.poll(STEP_TIMEOUT, are_exempt).await {
             tracing::warn!(why, "the remaining nodes were not exempted from their leases");
         }

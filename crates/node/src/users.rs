@@ -2,8 +2,8 @@
 
 use model::user::UserChange;
 use model::{Command, Happening, State, Timestamp};
-use opcodes::users::{Claim, Credential, PASSWORD_HASH_PREFIX, TokenInfo, UserEvent, UserInfo, UserReport};
-use opcodes::{ErrorCode, Failure};
+use protocol::users::{Claim, Credential, PASSWORD_HASH_PREFIX, TokenInfo, UserEvent, UserInfo, UserReport};
+use protocol::{ErrorCode, Failure};
 
 /// Most bytes of a password's hash.
 const MAX_HASH_BYTES: usize = 256;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use network::netns::NetNs;
 use network::{Netlink, address, bridge, link};
 use node::{Config, Daemon, StartError};
-use opcodes::wire::{Init, Join, NodeStatus, Query, Request, Resource};
-use opcodes::{ErrorCode, Failure, FailureKind};
+use protocol::wire::{Init, Join, NodeStatus, Query, Request, Resource};
+use protocol::{ErrorCode, Failure, FailureKind};
 use tempfile::TempDir;
 
 const BRIDGE: &str = "br0";

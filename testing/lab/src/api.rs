@@ -1,7 +1,7 @@
 //! The API of a node's daemon, for a program outside the lab.
 
 use cli::client::{CallError, Client};
-use opcodes::wire::{NodeStatus, Request};
+use protocol::wire::{NodeStatus, Request};
 use serde::de::DeserializeOwned;
 use tokio::runtime::Runtime;
 

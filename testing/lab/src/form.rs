@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use opcodes::wire::{NodeLease, Request};
+use protocol::wire::{NodeLease, Request};
 
 use crate::{Api, Error, Lab};
 
@@ -101,7 +101,7 @@ impl Lab {
         name: &str,
         what: &str,
         timeout: Duration,
-        holds: impl Fn(&opcodes::wire::NodeStatus) -> bool,
+        holds: impl Fn(&protocol::wire::NodeStatus) -> bool,
     ) -> Result<(), Error> {
         let api = Api::of(&self.node(name)?)?;
         let deadline = Instant::now() + timeout;

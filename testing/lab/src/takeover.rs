@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
 use model::{Evidence, Happening, Record};
-use opcodes::wire::{Request, Why};
+use protocol::wire::{Request, Why};
 
 use crate::probe::{Continuity, FirstPing, History, RunWatch};
 use crate::{Api, Lab};

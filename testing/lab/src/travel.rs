@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use model::{Job, JobId};
-use opcodes::wire::Request;
+use protocol::wire::Request;
 use serde_json::Value;
 
 use crate::probe::{PingLoss, Pings};

@@ -10,7 +10,7 @@ mod explore;
 
 use std::collections::BTreeSet;
 
-use ha::exemption::Mark;
+use ha_rules::exemption::Mark;
 use model::{Exemption, Exemptions, NodeId};
 use stateright::{Model, Property};
 

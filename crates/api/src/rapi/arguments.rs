@@ -2,7 +2,7 @@
 
 use axum::extract::Query;
 use axum::http::Uri;
-use opcodes::Opcode;
+use protocol::Opcode;
 use serde_json::{Value, json};
 
 use super::problem::Problem;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use jobs::{Answer, Handle};
-use opcodes::Failure;
-use opcodes::wire::{Query, Request, Resource};
+use protocol::Failure;
+use protocol::wire::{Query, Request, Resource};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Map, Value, json};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use model::{Job, JobId, JobStatus, Op, Timestamp};
-use opcodes::wire::{Request, Submit};
-use opcodes::{Failure, Opcode};
+use protocol::wire::{Request, Submit};
+use protocol::{Failure, Opcode};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
@@ -99,7 +99,7 @@ pub async fn news(asker: &Asker, id: &str, body: Value) -> Result<Value, Problem
         Some(fields) => serde_json::from_value::<Vec<String>>(fields)
             .map_err(|_| Problem::bad("'fields' has to be a list of names"))?,
     };
-    opcodes::check_fields(&fields)?;
+    protocol::check_fields(&fields)?;
     if let Some(unknown) = fields.iter().find(|name| !FIELDS.contains(&name.as_str())) {
         return Err(Problem::bad(format!("A job has no '{unknown}'; it has {}", FIELDS.join(", "))));
     }

@@ -18,8 +18,8 @@ use base64::engine::general_purpose::STANDARD;
 use jobs::Handle;
 use model::limits::USER_NAME_LENGTH;
 use model::limits::{Exceeded, INPUT_FILE_SIZE, WRONG_LOGINS};
-use opcodes::Failure;
-use opcodes::users::{Claim, Credential, TOKEN_PREFIX, hex};
+use protocol::Failure;
+use protocol::users::{Claim, Credential, TOKEN_PREFIX, hex};
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use ring::rand::SystemRandom;
@@ -307,7 +307,7 @@ mod tests {
 
     #[async_trait::async_trait]
     impl Handle for Cluster {
-        async fn call(&self, _: opcodes::wire::Request, _: &str) -> Result<jobs::Answer, Failure> {
+        async fn call(&self, _: protocol::wire::Request, _: &str) -> Result<jobs::Answer, Failure> {
             unreachable!()
         }
 

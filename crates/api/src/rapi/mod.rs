@@ -38,7 +38,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use axum::routing::{MethodFilter, on};
 use model::limits::{Limit, READ_REQUEST_SIZE, REQUEST_SIZE, URL_LENGTH};
-use opcodes::Opcode;
+use protocol::Opcode;
 use rpc::PeerAddr;
 use serde_json::{Value, json};
 

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ::jobs::{Answer, to_answer};
 use axum::http::StatusCode;
-use opcodes::fields;
-use opcodes::filter::Filter;
-use opcodes::wire::{Cell, CellState, Query, Request, Resource, Table};
+use protocol::fields;
+use protocol::filter::Filter;
+use protocol::wire::{Cell, CellState, Query, Request, Resource, Table};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
@@ -114,7 +114,7 @@ pub async fn query(asker: &Asker, name: &str, mut arguments: Parameters, body: V
     let columns = columns.ok_or_else(|| Problem::bad("Say which columns: 'fields' in the body or in the URL"))?;
     let columns: Vec<String> =
         serde_json::from_value(columns).map_err(|_| Problem::bad("'fields' has to be a list of names of columns"))?;
-    opcodes::check_fields(&columns)?;
+    protocol::check_fields(&columns)?;
     // The older name comes with the newer one.
     let older = body.remove("filter");
     let filter = body.remove("qfilter").or(older).filter(|filter| !filter.is_null());

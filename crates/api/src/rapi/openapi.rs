@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use opcodes::op::Definition;
+use protocol::op::Definition;
 use serde_json::{Map, Value, json};
 
 use super::arguments::{DRY_RUN, REASON};

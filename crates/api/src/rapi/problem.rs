@@ -6,7 +6,7 @@ use axum::Json;
 use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use opcodes::Failure;
+use protocol::Failure;
 use serde_json::json;
 
 use crate::refusal::Refusal;

@@ -1,9 +1,9 @@
 //! What released builds offered to clients (`frozen/README.md`): requests, replies, opcodes, query fields and routes.
 
-use opcodes::disks::{DiskComparison, DiskReport};
-use opcodes::op::DEFINITIONS;
-use opcodes::wire::{self, Request, Resource};
-use opcodes::{Failure, Opcode, fields};
+use protocol::disks::{DiskComparison, DiskReport};
+use protocol::op::DEFINITIONS;
+use protocol::wire::{self, Request, Resource};
+use protocol::{Failure, Opcode, fields};
 use serde_json::{Map, Value, json};
 
 #[test]
@@ -18,13 +18,13 @@ fn replies_are_read_and_keep_their_keys() {
     frozen::assert_replies::<wire::NodeStatus>("api-status", &[]);
     frozen::assert_replies::<wire::Recovery>("api-recover", &[]);
     frozen::assert_replies::<wire::Why>("api-why", &["record"]);
-    frozen::assert_replies::<opcodes::upgrade::UpgradeStatus>("api-upgrade-status", &[]);
+    frozen::assert_replies::<protocol::upgrade::UpgradeStatus>("api-upgrade-status", &[]);
     frozen::assert_replies::<wire::InstanceBound>("api-ha-bound", &[]);
     frozen::assert_replies::<wire::NodePlan>("api-ha-plan", &[]);
     frozen::assert_replies::<wire::NodeLease>("api-ha-status", &[]);
     frozen::assert_replies::<wire::FenceTest>("api-ha-fence-test", &[]);
-    frozen::assert_replies::<opcodes::users::UserReport>("api-users", &[]);
-    frozen::assert_messages::<opcodes::users::Credential>("api-credential", &["role"]);
+    frozen::assert_replies::<protocol::users::UserReport>("api-users", &[]);
+    frozen::assert_messages::<protocol::users::Credential>("api-credential", &["role"]);
     frozen::assert_replies::<wire::JobReply>("api-job", &[]);
     frozen::assert_replies::<wire::Table>("api-query", &[]);
     frozen::assert_replies::<wire::Tree>("api-info", &[]);

@@ -59,7 +59,7 @@ async fn the_local_socket_has_the_same_limits() {
         (json!(vec!["vm1"; 50_000]), "read-request-size"),
         ((0..32).fold(Value::Null, |inner, _| json!([inner])), "json-depth"),
     ] {
-        let (_, answer) = server.ask("", "POST", opcodes::wire::CALL_PATH, query(names)).await;
+        let (_, answer) = server.ask("", "POST", protocol::wire::CALL_PATH, query(names)).await;
         assert!(answer.to_string().contains(&format!("limit '{limit}'")), "{limit}: {answer}");
     }
 }

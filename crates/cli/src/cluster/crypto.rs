@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use opcodes::Opcode;
-use opcodes::op::{ApiCertificate, ClusterRenewCrypto};
+use protocol::Opcode;
+use protocol::op::{ApiCertificate, ClusterRenewCrypto};
 
 use super::status;
 use crate::error::Error;

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use opcodes::Opcode;
-use opcodes::op::{InstanceShutdown, InstanceStartup, NodeSetParams, OobAction, OobCommand, TagKind, Tags};
-use opcodes::wire::Resource;
+use protocol::Opcode;
+use protocol::op::{InstanceShutdown, InstanceStartup, NodeSetParams, OobAction, OobCommand, TagKind, Tags};
+use protocol::wire::Resource;
 use tokio::time::Instant;
 
 use crate::error::Error;
@@ -42,7 +42,7 @@ pub(crate) struct EpoArgs {
     #[arg(short, long)]
     force: bool,
     /// How long guests have to shut down by themselves, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = opcodes::op::DEFAULT_SHUTDOWN_TIMEOUT)]
+    #[arg(long, value_name = "SECONDS", default_value_t = protocol::op::DEFAULT_SHUTDOWN_TIMEOUT)]
     shutdown_timeout: u32,
     /// Seconds between two nodes that are switched on
     #[arg(long, value_name = "SECONDS", default_value_t = 2.0)]

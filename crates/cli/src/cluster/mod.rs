@@ -14,9 +14,9 @@ use std::net::Ipv4Addr;
 use clap::{Args, Parser, Subcommand};
 use model::params::{BACKEND, NIC, disk, hypervisor};
 use model::{DiskTemplate, JobId, ParamValue, Params};
-use opcodes::op::{ClusterRename, OptionalCheck, TagKind, VerifyCluster};
-use opcodes::wire::{Init, NodeStatus, Request, Tree};
-use opcodes::{ErrorCode, Failure, Opcode};
+use protocol::op::{ClusterRename, OptionalCheck, TagKind, VerifyCluster};
+use protocol::wire::{Init, NodeStatus, Request, Tree};
+use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::{Value, json};
 
 use crate::error::Error;
@@ -351,7 +351,7 @@ impl Command {
             Command::RedistConf(args) => {
                 usage::none("redist-conf", &args.args)?;
                 let _ = args.yes_do_it;
-                follow::one(session, Opcode::ClusterRedistConf(opcodes::op::Nothing {}), &args.job).await?;
+                follow::one(session, Opcode::ClusterRedistConf(protocol::op::Nothing {}), &args.job).await?;
                 Ok(0)
             }
             Command::Version(args) => version(session, args),

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use model::params::{BACKEND, NIC, hypervisor};
-use opcodes::Opcode;
-use opcodes::op::ClusterSetParams;
-use opcodes::{ErrorCode, Failure};
+use protocol::Opcode;
+use protocol::op::ClusterSetParams;
+use protocol::{ErrorCode, Failure};
 
 use super::{disk_parameters, template};
 use crate::error::Error;

@@ -1,10 +1,10 @@
 //! `gnt-cluster queue` and `watcher`: what is held up, and for how long.
 
 use clap::Args;
-use opcodes::Opcode;
-use opcodes::format::ctime;
-use opcodes::op::{QueueSetDrainFlag, WatcherSetPause};
-use opcodes::wire::Resource;
+use protocol::Opcode;
+use protocol::format::ctime;
+use protocol::op::{QueueSetDrainFlag, WatcherSetPause};
+use protocol::wire::Resource;
 use serde_json::Value;
 
 use crate::error::Error;

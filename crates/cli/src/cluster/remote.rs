@@ -1,8 +1,8 @@
 //! `gnt-cluster command` and `copyfile`: on all nodes at once, over the channel between nodes.
 
 use clap::Args;
-use opcodes::Opcode;
-use opcodes::op::{ClusterCopyFile, ClusterRunCommand};
+use protocol::Opcode;
+use protocol::op::{ClusterCopyFile, ClusterRunCommand};
 use serde_json::Value;
 
 use super::status;

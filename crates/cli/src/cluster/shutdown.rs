@@ -1,8 +1,8 @@
 //! `cardume cluster shutdown`.
 
 use clap::Args;
-use opcodes::Opcode;
-use opcodes::op::ClusterShutdown;
+use protocol::Opcode;
+use protocol::op::ClusterShutdown;
 
 use crate::error::Error;
 use crate::options::JobOptions;

@@ -2,9 +2,9 @@
 
 use clap::Args;
 use model::Level;
-use opcodes::upgrade::{StateCheck, UpgradeStatus};
-use opcodes::wire::Request;
-use opcodes::{ErrorCode, Failure};
+use protocol::upgrade::{StateCheck, UpgradeStatus};
+use protocol::wire::Request;
+use protocol::{ErrorCode, Failure};
 use serde_json::json;
 
 use crate::error::Error;

@@ -1,8 +1,8 @@
 //! `cardume disk remove-orphans`.
 
 use clap::Args;
-use opcodes::Opcode;
-use opcodes::op::NodeRemoveOrphans;
+use protocol::Opcode;
+use protocol::op::NodeRemoveOrphans;
 
 use crate::error::Error;
 use crate::options::JobOptions;

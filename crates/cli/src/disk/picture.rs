@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 use jiff::tz::TimeZone;
 use model::Comparison;
-use opcodes::disks::{DiskCounters, DiskReport, NodeReplica, PeerReport, ReplicaReport, ResyncReport};
-use opcodes::format::ctime;
+use protocol::disks::{DiskCounters, DiskReport, NodeReplica, PeerReport, ReplicaReport, ResyncReport};
+use protocol::format::ctime;
 
 use crate::session::Session;
 

@@ -1,8 +1,8 @@
 //! `cardume disk add-replica` and `remove-replica`.
 
 use clap::Args;
-use opcodes::Opcode;
-use opcodes::op::InstanceReplica;
+use protocol::Opcode;
+use protocol::op::InstanceReplica;
 
 use crate::error::Error;
 use crate::options::JobOptions;

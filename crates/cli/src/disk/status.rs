@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use clap::Args;
 use jiff::tz::TimeZone;
-use opcodes::disks::DiskReport;
-use opcodes::format::ctime;
-use opcodes::wire::Request;
+use protocol::disks::DiskReport;
+use protocol::format::ctime;
+use protocol::wire::Request;
 use tokio::time::sleep;
 
 use super::picture::{Paint, picture};

@@ -1,10 +1,10 @@
 //! `cardume disk verify`, and `gnt-cluster verify-disks`.
 
 use clap::Args;
-use opcodes::Opcode;
-use opcodes::disks::{DiskComparison, DiskReport};
-use opcodes::op::InstanceVerifyDisks;
-use opcodes::wire::Resource;
+use protocol::Opcode;
+use protocol::disks::{DiskComparison, DiskReport};
+use protocol::op::InstanceVerifyDisks;
+use protocol::wire::Resource;
 use serde::Deserialize;
 
 use super::status::reports;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use clap::Args;
 use model::params::{BACKEND, hypervisor};
 use model::{DiskTemplate, Params};
-use opcodes::op::{CreateMode, DiskRequest, InstanceCreate};
-use opcodes::{ErrorCode, Failure, Opcode};
+use protocol::op::{CreateMode, DiskRequest, InstanceCreate};
+use protocol::{ErrorCode, Failure, Opcode};
 
 use crate::error::Error;
 use crate::options::{JobOptions, disk_template, size, template};

@@ -12,9 +12,9 @@ pub(crate) use add::AddArgs;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use opcodes::Opcode;
-use opcodes::op::{InstanceRemove, TagKind};
-use opcodes::wire::{Request, Resource, Tree};
+use protocol::Opcode;
+use protocol::op::{InstanceRemove, TagKind};
+use protocol::wire::{Request, Resource, Tree};
 
 use crate::error::Error;
 use crate::options::{JobOptions, ListOptions, TableArgs};

@@ -3,8 +3,8 @@
 use clap::Args;
 use model::DiskTemplate;
 use model::params::BACKEND;
-use opcodes::Opcode;
-use opcodes::op::InstanceSetParams;
+use protocol::Opcode;
+use protocol::op::InstanceSetParams;
 
 use crate::error::Error;
 use crate::options::{JobOptions, disk_template, template};

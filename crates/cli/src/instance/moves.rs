@@ -1,8 +1,8 @@
 //! `gnt-instance migrate` and `failover`.
 
 use clap::Args;
-use opcodes::Opcode;
-use opcodes::op::{InstanceFailover, InstanceMigrate, MigrationMode};
+use protocol::Opcode;
+use protocol::op::{InstanceFailover, InstanceMigrate, MigrationMode};
 
 use crate::error::Error;
 use crate::options::JobOptions;

@@ -2,9 +2,9 @@
 
 use clap::Args;
 use model::params::BACKEND;
-use opcodes::op::{InstanceReboot, InstanceShutdown, InstanceStartup};
-use opcodes::wire::{Cell, Resource};
-use opcodes::{ErrorCode, Failure, Opcode};
+use protocol::op::{InstanceReboot, InstanceShutdown, InstanceStartup};
+use protocol::wire::{Cell, Resource};
+use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
 use crate::confirm;

@@ -1,10 +1,10 @@
 //! `gnt-instance rename`, `reinstall`, `recreate-disks`, `move`, `change-group` and `batch-create`.
 
 use clap::Args;
-use opcodes::op::{
+use protocol::op::{
     InstanceChangeGroup, InstanceMove, InstanceRecreateDisks, InstanceReinstall, InstanceRename, RecreatedDisk,
 };
-use opcodes::{ErrorCode, Failure, Opcode};
+use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
 use super::power::Selection;

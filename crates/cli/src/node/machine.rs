@@ -1,12 +1,12 @@
 //! `gnt-node health`, `power`, `powercycle`, `*-storage`, `volumes` and `list-drbd`: the machines and what is on them.
 
 use clap::Args;
-use opcodes::Opcode;
-use opcodes::disks::DiskReport;
-use opcodes::op::{
+use protocol::Opcode;
+use protocol::disks::DiskReport;
+use protocol::op::{
     NodeModifyStorage, NodePowercycle, NodeQueryStorage, NodeQueryVols, OobAction, OobCommand, RepairNodeStorage,
 };
-use opcodes::wire::{Cell, CellState, Field, FieldKind, Request, Table};
+use protocol::wire::{Cell, CellState, Field, FieldKind, Request, Table};
 use serde_json::Value;
 
 use crate::error::Error;
@@ -319,7 +319,7 @@ impl DrbdArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [node] = usage::exactly("list-drbd", self.args)?;
         // A name that no node has is an error, and not an empty list.
-        listing::query(session, opcodes::wire::Resource::Node, vec!["name".into()], Some(vec![node.clone()])).await?;
+        listing::query(session, protocol::wire::Resource::Node, vec!["name".into()], Some(vec![node.clone()])).await?;
         let disks: Vec<DiskReport> = session.client.call(&Request::Disks { names: Vec::new() }).await?;
         let here = disks.iter().filter(|disk| disk.replicas.iter().any(|replica| replica.node == node));
         let data = here.map(|disk| {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use opcodes::Opcode;
-use opcodes::op::NodeMaintenance;
-use opcodes::wire::{NodeStatus, Request};
+use protocol::Opcode;
+use protocol::op::NodeMaintenance;
+use protocol::wire::{NodeStatus, Request};
 use tokio::time::{Instant, sleep};
 
 use crate::error::Error;

@@ -6,9 +6,9 @@ mod moves;
 mod restricted;
 
 use clap::{Args, Parser, Subcommand};
-use opcodes::Opcode;
-use opcodes::op::{NodeAdd, NodeSetParams, TagKind};
-use opcodes::wire::{Request, Resource, Tree};
+use protocol::Opcode;
+use protocol::op::{NodeAdd, NodeSetParams, TagKind};
+use protocol::wire::{Request, Resource, Tree};
 
 use crate::error::Error;
 use crate::options::{JobOptions, ListOptions, NodeParameters, TableArgs};
@@ -179,7 +179,7 @@ impl Command {
             Command::Modify(args) => modify(session, args).await,
             Command::Remove(args) => {
                 let [node_name] = usage::exactly("remove", args.args)?;
-                follow::one(session, Opcode::NodeRemove(opcodes::op::NodeRemove { node_name }), &args.job).await?;
+                follow::one(session, Opcode::NodeRemove(protocol::op::NodeRemove { node_name }), &args.job).await?;
                 Ok(0)
             }
             Command::Migrate(args) => args.run(session).await,

@@ -1,11 +1,11 @@
 //! `gnt-node failover`, `migrate` and `evacuate`: what takes the instances off a node.
 
 use clap::Args;
-use opcodes::Opcode;
-use opcodes::op::{
+use protocol::Opcode;
+use protocol::op::{
     DEFAULT_SHUTDOWN_TIMEOUT, EvacuationMode, InstanceFailover, MigrationMode, NodeEvacuate, NodeMigrate,
 };
-use opcodes::wire::{Cell, CellState, Resource};
+use protocol::wire::{Cell, CellState, Resource};
 use serde_json::Value;
 
 use crate::error::Error;

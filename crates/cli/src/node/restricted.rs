@@ -1,9 +1,9 @@
 //! `gnt-node restricted-command`.
 
 use clap::Args;
-use opcodes::Opcode;
-use opcodes::op::RestrictedCommand;
-use opcodes::wire::Resource;
+use protocol::Opcode;
+use protocol::op::RestrictedCommand;
+use protocol::wire::Resource;
 use serde_json::Value;
 
 use crate::cluster::LINE;

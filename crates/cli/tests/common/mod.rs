@@ -15,8 +15,8 @@ use cli::client::Client;
 use cli::{Answers, Session};
 use jiff::tz::TimeZone;
 use model::{Job, JobId, JobStatus, LogEntry, LogKind, Op, Timestamp};
-use opcodes::Failure;
-use opcodes::wire::{CALL_PATH, CONSOLE_PATH, Request};
+use protocol::Failure;
+use protocol::wire::{CALL_PATH, CONSOLE_PATH, Request};
 use serde_json::{Value, json};
 
 /// What the daemon does with a request.

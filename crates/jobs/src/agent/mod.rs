@@ -8,7 +8,7 @@ mod spec;
 use std::net::Ipv4Addr;
 
 use model::{DiskId, DiskTemplate, Fence, InstanceId, NodeId, RunId, State, Uuid};
-use opcodes::op::MigrationMode;
+use protocol::op::MigrationMode;
 use serde::{Deserialize, Serialize};
 
 pub use self::arguments::*;

@@ -1,7 +1,7 @@
 //! What nodes answer.
 
 use model::{DiskId, ReplicaId, RunId};
-use opcodes::disks::ReplicaReport;
+use protocol::disks::ReplicaReport;
 use serde::{Deserialize, Serialize};
 
 #[cfg(doc)]

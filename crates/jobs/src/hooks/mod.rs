@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::{Instance, InstanceId, NodeId};
-use opcodes::{Failure, Opcode};
+use protocol::{Failure, Opcode};
 use serde_json::Value;
 
 use self::variables::variables;
@@ -141,14 +141,16 @@ impl Hooks {
         };
         match (&self.opcode, instance) {
             (Opcode::NodeAdd(_), _) => state.nodes.keys().copied().collect(),
-            (Opcode::NodeRemove(opcodes::op::NodeRemove { node_name }), _) => {
+            (Opcode::NodeRemove(protocol::op::NodeRemove { node_name }), _) => {
                 state.nodes.iter().filter(|(_, node)| node.name != *node_name).map(|(id, _)| *id).collect()
             }
             (Opcode::NodeSetParams(op), _) => state.node_by_name(&op.node_name).map(|(id, _)| id).into_iter().collect(),
-            (Opcode::GroupRename(opcodes::op::GroupRename { group_name, .. }), _)
-            | (Opcode::GroupEvacuate(opcodes::op::GroupEvacuate { group_name, .. }), _)
-            | (Opcode::NetworkConnect(opcodes::op::NetworkConnect { group_name, .. }), _)
-            | (Opcode::NetworkDisconnect(opcodes::op::NetworkDisconnect { group_name, .. }), _) => in_group(group_name),
+            (Opcode::GroupRename(protocol::op::GroupRename { group_name, .. }), _)
+            | (Opcode::GroupEvacuate(protocol::op::GroupEvacuate { group_name, .. }), _)
+            | (Opcode::NetworkConnect(protocol::op::NetworkConnect { group_name, .. }), _)
+            | (Opcode::NetworkDisconnect(protocol::op::NetworkDisconnect { group_name, .. }), _) => {
+                in_group(group_name)
+            }
             (Opcode::InstanceRemove(_), _) if phase == HookPhase::Pre => BTreeSet::new(),
             // The node that it leaves may be down.
             (Opcode::InstanceFailover(_) | Opcode::InstanceMigrate(_), Some(instance)) if phase == HookPhase::Pre => {

@@ -1,7 +1,7 @@
 //! What hooks are told, in environment variables.
 
 use model::{AdminState, DiskAccess, Instance, ParamValue, Params, State};
-use opcodes::Opcode;
+use protocol::Opcode;
 use serde_json::Value;
 
 use crate::agent::{InstanceSpec, Variables};

@@ -8,7 +8,7 @@
 //! [`Call::DetachDisks`] ends it.
 
 use model::{Applied, Command, Instance, InstanceId, RunId};
-use opcodes::Failure;
+use protocol::Failure;
 
 use super::instance::{current_run, find_id, is_running};
 use super::spec::disks;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use model::{DiskTemplate, GroupId, Instance, NodeId, Provision, State};
-use opcodes::Opcode;
-use opcodes::op::{
+use protocol::Opcode;
+use protocol::op::{
     DEFAULT_SHUTDOWN_TIMEOUT, GroupEvacuate, InstanceChangeGroup, InstanceMigrate, InstanceMove, InstanceReplaceDisks,
     ReplaceMode,
 };

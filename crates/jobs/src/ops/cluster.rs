@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use model::private_params::OsScope;
 use model::{ClusterChange, Command, OsSettings, State, UidPool, params};
-use opcodes::op::{ClusterRename, ClusterSetParams, ListAction};
-use opcodes::{ErrorCode, Failure};
+use protocol::op::{ClusterRename, ClusterSetParams, ListAction};
+use protocol::{ErrorCode, Failure};
 use serde_json::Value;
 
 use super::create::check_memory_bounds;
@@ -157,7 +157,7 @@ pub async fn rename(ctx: &Context, op: ClusterRename) -> Result<Value, Halt> {
             }
             let own = |node: &model::Node| node.primary_ip == new || node.secondary_ip == new;
             let taken = state.nodes.values().any(own) || new.is_loopback() || new.is_unspecified();
-            if taken || new != cluster.address && ctx.world().answers(new, opcodes::wire::NODE_PORT).await {
+            if taken || new != cluster.address && ctx.world().answers(new, protocol::wire::NODE_PORT).await {
                 let text = format!("The given cluster IP address ({new}) is already in use, or can't be a cluster's");
                 return Err(Failure::refused(ErrorCode::ResourceNotUnique, text).into());
             }

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use model::{Command, DiskTemplate, Epoch, Instance, InstanceId, Level, NodeId, RunId, State};
-use opcodes::Failure;
-use opcodes::disks::{DiskComparison, VerifyReport};
-use opcodes::op::InstanceVerifyDisks;
+use protocol::Failure;
+use protocol::disks::{DiskComparison, VerifyReport};
+use protocol::op::InstanceVerifyDisks;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

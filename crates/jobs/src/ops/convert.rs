@@ -11,8 +11,8 @@ use model::{
     Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NewStorage, NodeId, Params, Provision,
     State,
 };
-use opcodes::Failure;
-use opcodes::op::InstanceSetParams;
+use protocol::Failure;
+use protocol::op::InstanceSetParams;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

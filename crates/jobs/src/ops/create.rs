@@ -7,10 +7,10 @@ use model::{
     AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, Nic, NodeId, ParamValue,
     Params, Provision, State, Timestamp, params,
 };
-use opcodes::format::{Units, size};
-use opcodes::op::{CreateMode, DiskRequest, InstanceCreate};
-use opcodes::{ErrorCode, Failure};
 use placement::{Demand, Purpose};
+use protocol::format::{Units, size};
+use protocol::op::{CreateMode, DiskRequest, InstanceCreate};
+use protocol::{ErrorCode, Failure};
 use serde_json::Value;
 
 use super::backup::{self, Exported};
@@ -252,7 +252,7 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
     }
     if op.name_check {
         let address = ctx.resolve(&op.instance_name).await?;
-        if op.ip_check && ctx.world().answers(address, opcodes::wire::NODE_PORT).await {
+        if op.ip_check && ctx.world().answers(address, protocol::wire::NODE_PORT).await {
             return Err(Failure::refused(
                 ErrorCode::ResourceNotUnique,
                 format!("IP {address} of instance {} already in use", op.instance_name),

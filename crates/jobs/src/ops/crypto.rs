@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use model::NodeId;
-use opcodes::op::{ApiCertificate, ClusterRenewCrypto};
+use protocol::op::{ApiCertificate, ClusterRenewCrypto};
 use serde_json::Value;
 
 use super::{find_node, rekey, wrong_input};
@@ -72,7 +72,7 @@ pub async fn one(ctx: &Context, node: NodeId) -> Result<(), Halt> {
         Reply::Request(request) => request,
         other => return Err(super::unexpected(&other)),
     };
-    let certificate = ctx.world().certify(node, &request).map_err(opcodes::Failure::failed)?;
+    let certificate = ctx.world().certify(node, &request).map_err(protocol::Failure::failed)?;
     ctx.call_briefly(node, Call::TakeCertificate { certificate }, WRITE).await.map(drop)
 }
 

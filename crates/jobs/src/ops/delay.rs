@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use opcodes::op::TestDelay;
+use protocol::op::TestDelay;
 use serde_json::Value;
 
 use super::{find_node, wrong_input};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use model::{Disk, Instance, Nic, NodeId, State};
-use opcodes::op::InstanceQueryData;
+use protocol::op::InstanceQueryData;
 use serde_json::{Value, json};
 
 use super::instance::{current_run, find};

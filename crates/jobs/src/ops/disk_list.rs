@@ -1,8 +1,8 @@
 //! Changes in the list of an instance's disks: one more, one less, another name, or written to no more.
 
 use model::{DiskAccess, DiskTemplate, Instance, InstanceChange, NewStorage, NodeId, State};
-use opcodes::Failure;
-use opcodes::op::{DiskChange, DiskRequest, InstanceSetParams, ListAction};
+use protocol::Failure;
+use protocol::op::{DiskChange, DiskRequest, InstanceSetParams, ListAction};
 
 use super::create::{MAX_DISKS, new_disk};
 use super::mirrors::{self, check_room, holders, nodes_of};

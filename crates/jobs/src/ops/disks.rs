@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use model::{Command, DiskTemplate, Instance, InstanceId, NodeId, RunId, State};
-use opcodes::Failure;
-use opcodes::op::{InstanceActivateDisks, InstanceDeactivateDisks, InstanceGrowDisk};
+use protocol::Failure;
+use protocol::op::{InstanceActivateDisks, InstanceDeactivateDisks, InstanceGrowDisk};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use model::{Applied, DiskTemplate, Instance, NodeId, Provision, State};
-use opcodes::Opcode;
-use opcodes::op::{
+use protocol::Opcode;
+use protocol::op::{
     EvacuationMode, InstanceCreate, InstanceMigrate, InstanceReplaceDisks, NodeEvacuate, NodeMigrate, ReplaceMode,
 };
 use serde_json::{Value, json};

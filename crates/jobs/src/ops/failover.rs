@@ -5,8 +5,8 @@ use std::time::Duration;
 use model::{
     AdminState, Applied, Command, Evidence, Instance, InstanceChange, InstanceId, NodeId, Params, RunId, State,
 };
-use opcodes::Failure;
-use opcodes::op::InstanceFailover;
+use protocol::Failure;
+use protocol::op::InstanceFailover;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use model::{Instance, Level, NodeId, ParamValue, Params, State};
-use opcodes::{ErrorCode, Failure};
 use placement::{Demand, Host, Loss, Need, Obstacle, Purpose, Stale, Target};
+use protocol::{ErrorCode, Failure};
 
 use super::instance::unexpected;
 use super::wrong_state;

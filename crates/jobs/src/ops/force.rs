@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use model::{AdminState, Command, DiskId, Evidence, Instance, InstanceId, Life, NodeId, Params, State, Version};
-use opcodes::Failure;
-use opcodes::disks::ReplicaReport;
+use protocol::Failure;
+use protocol::disks::ReplicaReport;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

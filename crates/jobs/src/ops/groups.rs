@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use model::policy::PolicyChange;
 use model::{Command, Group, GroupChange, GroupId, Instance, NodeChange, NodeId, State, Timestamp};
-use opcodes::Failure;
-use opcodes::op::{GroupAdd, GroupAssignNodes, GroupRename, GroupSetParams};
+use protocol::Failure;
+use protocol::op::{GroupAdd, GroupAssignNodes, GroupRename, GroupSetParams};
 use serde_json::{Value, json};
 
 use super::modify::in_words;

@@ -6,8 +6,8 @@ use model::{
     AdminState, Applied, Command, DiskId, Instance, InstanceChange, InstanceId, NodeId, Params, Provision, RunId,
     State, params,
 };
-use opcodes::Failure;
-use opcodes::op::{InstanceReboot, InstanceRemove, InstanceShutdown, InstanceStartup, RebootType};
+use protocol::Failure;
+use protocol::op::{InstanceReboot, InstanceRemove, InstanceShutdown, InstanceStartup, RebootType};
 use serde_json::Value;
 
 use super::spec::{disks, spec};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures::future::{join_all, select};
 use model::{Command, Instance, NodeId, State};
-use opcodes::Opcode;
-use opcodes::op::{InstanceReturn, NodeMaintenance};
+use protocol::Opcode;
+use protocol::op::{InstanceReturn, NodeMaintenance};
 use serde_json::Value;
 
 use super::evacuate::submitted;

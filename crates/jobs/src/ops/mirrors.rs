@@ -7,8 +7,8 @@ use model::{
     Command, Disk, DiskTemplate, Instance, InstanceId, KernelDrbd, Mirror, MirrorMode, NodeId, ParamValue, ReplicaId,
     State, voters,
 };
-use opcodes::disks::ReplicaReport;
-use opcodes::{ErrorCode, Failure};
+use protocol::disks::ReplicaReport;
+use protocol::{ErrorCode, Failure};
 
 use super::instance::{current_run, unexpected};
 use super::{find_node, wrong_input, wrong_state};

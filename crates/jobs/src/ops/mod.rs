@@ -66,7 +66,7 @@ pub use self::shutdown::{by_priority, evacuations};
 pub use self::spec::spec;
 
 use model::{Command, NodeId, Proposal, Rejection, State};
-use opcodes::{ErrorCode, Failure, Opcode};
+use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
 use crate::context::{Context, Halt};
@@ -120,8 +120,8 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         }
         // The power may be running out: it waits for no other job.
         Opcode::ClusterShutdown(_) => wants.clear(),
-        Opcode::NodeMaintenance(opcodes::op::NodeMaintenance { node_name, .. })
-        | Opcode::NodeRemoveOrphans(opcodes::op::NodeRemoveOrphans { node_name }) => {
+        Opcode::NodeMaintenance(protocol::op::NodeMaintenance { node_name, .. })
+        | Opcode::NodeRemoveOrphans(protocol::op::NodeRemoveOrphans { node_name }) => {
             wants.extend(node(node_name).map(|lock| (lock, Mode::Shared)));
         }
         Opcode::OobCommand(op) => {
@@ -134,10 +134,10 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         Opcode::NodePowercycle(op) => {
             wants.extend(node(&op.node_name).map(|lock| (lock, Mode::Shared)));
         }
-        Opcode::GroupAdd(opcodes::op::GroupAdd { group_name, .. })
-        | Opcode::GroupSetParams(opcodes::op::GroupSetParams { group_name, .. })
-        | Opcode::GroupRemove(opcodes::op::GroupRemove { group_name })
-        | Opcode::GroupAssignNodes(opcodes::op::GroupAssignNodes { group_name, .. }) => {
+        Opcode::GroupAdd(protocol::op::GroupAdd { group_name, .. })
+        | Opcode::GroupSetParams(protocol::op::GroupSetParams { group_name, .. })
+        | Opcode::GroupRemove(protocol::op::GroupRemove { group_name })
+        | Opcode::GroupAssignNodes(protocol::op::GroupAssignNodes { group_name, .. }) => {
             wants.insert(Lock::Group(group_name.clone()), Mode::Exclusive);
         }
         Opcode::GroupEvacuate(op) => {
@@ -146,11 +146,11 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         Opcode::GroupRename(op) => {
             wants.extend([&op.group_name, &op.new_name].map(|name| (Lock::Group(name.clone()), Mode::Exclusive)));
         }
-        Opcode::NetworkAdd(opcodes::op::NetworkAdd { network_name, .. })
-        | Opcode::NetworkSetParams(opcodes::op::NetworkSetParams { network_name, .. })
-        | Opcode::NetworkRemove(opcodes::op::NetworkRemove { network_name })
-        | Opcode::NetworkConnect(opcodes::op::NetworkConnect { network_name, .. })
-        | Opcode::NetworkDisconnect(opcodes::op::NetworkDisconnect { network_name, .. }) => {
+        Opcode::NetworkAdd(protocol::op::NetworkAdd { network_name, .. })
+        | Opcode::NetworkSetParams(protocol::op::NetworkSetParams { network_name, .. })
+        | Opcode::NetworkRemove(protocol::op::NetworkRemove { network_name })
+        | Opcode::NetworkConnect(protocol::op::NetworkConnect { network_name, .. })
+        | Opcode::NetworkDisconnect(protocol::op::NetworkDisconnect { network_name, .. }) => {
             wants.insert(Lock::Network(network_name.clone()), Mode::Exclusive);
         }
         Opcode::NetworkRename(op) => {
@@ -161,10 +161,10 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
             wants.insert(instance(&op.new_name), Mode::Exclusive);
             wants.extend(homes(&op.instance_name));
         }
-        Opcode::InstanceReinstall(opcodes::op::InstanceReinstall { instance_name: name, .. })
-        | Opcode::InstanceRecreateDisks(opcodes::op::InstanceRecreateDisks { instance_name: name, .. })
-        | Opcode::BackupExport(opcodes::op::BackupExport { instance_name: name, .. })
-        | Opcode::InstanceMove(opcodes::op::InstanceMove { instance_name: name, .. }) => {
+        Opcode::InstanceReinstall(protocol::op::InstanceReinstall { instance_name: name, .. })
+        | Opcode::InstanceRecreateDisks(protocol::op::InstanceRecreateDisks { instance_name: name, .. })
+        | Opcode::BackupExport(protocol::op::BackupExport { instance_name: name, .. })
+        | Opcode::InstanceMove(protocol::op::InstanceMove { instance_name: name, .. }) => {
             wants.insert(instance(name), Mode::Exclusive);
             wants.extend(homes(name));
         }
@@ -180,8 +180,8 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
             wants.insert(Lock::NodeName(op.node_name.clone()), Mode::Exclusive);
         }
         // By name as well: a node that is still being added has its number already.
-        Opcode::NodeSetParams(opcodes::op::NodeSetParams { node_name, .. })
-        | Opcode::NodeRemove(opcodes::op::NodeRemove { node_name }) => {
+        Opcode::NodeSetParams(protocol::op::NodeSetParams { node_name, .. })
+        | Opcode::NodeRemove(protocol::op::NodeRemove { node_name }) => {
             wants.insert(Lock::NodeName(node_name.clone()), Mode::Exclusive);
             wants.extend(node(node_name).map(|lock| (lock, Mode::Exclusive)));
         }
@@ -190,24 +190,24 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
             let nodes = [op.pnode.as_deref(), op.snode.as_deref()];
             wants.extend(nodes.into_iter().flatten().filter_map(node).map(|lock| (lock, Mode::Shared)));
         }
-        Opcode::InstanceStartup(opcodes::op::InstanceStartup { instance_name: name, .. })
-        | Opcode::InstanceShutdown(opcodes::op::InstanceShutdown { instance_name: name, .. })
-        | Opcode::InstanceReboot(opcodes::op::InstanceReboot { instance_name: name, .. })
-        | Opcode::InstanceRemove(opcodes::op::InstanceRemove { instance_name: name, .. }) => {
+        Opcode::InstanceStartup(protocol::op::InstanceStartup { instance_name: name, .. })
+        | Opcode::InstanceShutdown(protocol::op::InstanceShutdown { instance_name: name, .. })
+        | Opcode::InstanceReboot(protocol::op::InstanceReboot { instance_name: name, .. })
+        | Opcode::InstanceRemove(protocol::op::InstanceRemove { instance_name: name, .. }) => {
             wants.insert(instance(name), Mode::Exclusive);
             wants.extend(homes(name));
         }
-        Opcode::InstanceMigrate(opcodes::op::InstanceMigrate { instance_name: name, .. })
-        | Opcode::InstanceFailover(opcodes::op::InstanceFailover { instance_name: name, .. })
-        | Opcode::InstanceEvacuate(opcodes::op::InstanceEvacuate { instance_name: name, .. })
-        | Opcode::InstanceReturn(opcodes::op::InstanceReturn { instance_name: name, .. })
-        | Opcode::InstanceRestart(opcodes::op::InstanceRestart { instance_name: name, .. })
-        | Opcode::InstanceReplaceDisks(opcodes::op::InstanceReplaceDisks { instance_name: name, .. })
-        | Opcode::InstanceAddReplica(opcodes::op::InstanceReplica { instance_name: name, .. })
-        | Opcode::InstanceRemoveReplica(opcodes::op::InstanceReplica { instance_name: name, .. })
-        | Opcode::InstanceGrowDisk(opcodes::op::InstanceGrowDisk { instance_name: name, .. })
-        | Opcode::InstanceActivateDisks(opcodes::op::InstanceActivateDisks { instance_name: name, .. })
-        | Opcode::InstanceDeactivateDisks(opcodes::op::InstanceDeactivateDisks { instance_name: name, .. }) => {
+        Opcode::InstanceMigrate(protocol::op::InstanceMigrate { instance_name: name, .. })
+        | Opcode::InstanceFailover(protocol::op::InstanceFailover { instance_name: name, .. })
+        | Opcode::InstanceEvacuate(protocol::op::InstanceEvacuate { instance_name: name, .. })
+        | Opcode::InstanceReturn(protocol::op::InstanceReturn { instance_name: name, .. })
+        | Opcode::InstanceRestart(protocol::op::InstanceRestart { instance_name: name, .. })
+        | Opcode::InstanceReplaceDisks(protocol::op::InstanceReplaceDisks { instance_name: name, .. })
+        | Opcode::InstanceAddReplica(protocol::op::InstanceReplica { instance_name: name, .. })
+        | Opcode::InstanceRemoveReplica(protocol::op::InstanceReplica { instance_name: name, .. })
+        | Opcode::InstanceGrowDisk(protocol::op::InstanceGrowDisk { instance_name: name, .. })
+        | Opcode::InstanceActivateDisks(protocol::op::InstanceActivateDisks { instance_name: name, .. })
+        | Opcode::InstanceDeactivateDisks(protocol::op::InstanceDeactivateDisks { instance_name: name, .. }) => {
             wants.insert(instance(name), Mode::Exclusive);
             wants.extend(homes(name));
         }
@@ -219,10 +219,10 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
                 wants.extend(homes(&op.instance_name));
             }
         }
-        Opcode::NodeModifyStorage(opcodes::op::NodeModifyStorage { node_name, .. })
-        | Opcode::RepairNodeStorage(opcodes::op::RepairNodeStorage { node_name, .. })
-        | Opcode::NodeMigrate(opcodes::op::NodeMigrate { node_name, .. })
-        | Opcode::NodeEvacuate(opcodes::op::NodeEvacuate { node_name, .. }) => {
+        Opcode::NodeModifyStorage(protocol::op::NodeModifyStorage { node_name, .. })
+        | Opcode::RepairNodeStorage(protocol::op::RepairNodeStorage { node_name, .. })
+        | Opcode::NodeMigrate(protocol::op::NodeMigrate { node_name, .. })
+        | Opcode::NodeEvacuate(protocol::op::NodeEvacuate { node_name, .. }) => {
             wants.extend(node(node_name).map(|lock| (lock, Mode::Shared)));
         }
         Opcode::InstanceSetParams(op) => {

@@ -8,8 +8,8 @@ use model::private_params::{OsScope, REDACTED};
 use model::{
     AdminState, Command, Disk, Instance, InstanceChange, InstanceId, Nic, ParamValue, Params, Provision, State,
 };
-use opcodes::op::{InstanceSetParams, ListAction, NicChange};
-use opcodes::{ErrorCode, Failure};
+use protocol::op::{InstanceSetParams, ListAction, NicChange};
+use protocol::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 
 use model::network::{Network, NetworkChange, NetworkSettings, subnet6};
 use model::{Command, NetworkId, ParamValue, Params, State, Timestamp};
-use opcodes::Failure;
-use opcodes::op::{NetworkAdd, NetworkConnect, NetworkDisconnect, NetworkRename, NetworkSetParams};
+use protocol::Failure;
+use protocol::op::{NetworkAdd, NetworkConnect, NetworkDisconnect, NetworkRename, NetworkSetParams};
 use serde_json::Value;
 
 use super::groups::{check_group_name, find_group};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use model::network::POOL;
 use model::{NetworkId, Nic, ParamValue, Params, State, params};
-use opcodes::Failure;
-use opcodes::op::NicRequest;
+use protocol::Failure;
+use protocol::op::NicRequest;
 
 use super::{networks, wrong_input};
 use crate::context::Context;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use model::{Command, NewNode, NodeChange, NodeId, State, Timestamp, Uuid, params};
-use opcodes::op::{NodeAdd, NodeSetParams};
-use opcodes::{ErrorCode, Failure};
+use protocol::op::{NodeAdd, NodeSetParams};
+use protocol::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

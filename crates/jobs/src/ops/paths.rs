@@ -6,8 +6,8 @@ use std::path::Path;
 
 use futures::future::try_join_all;
 use model::{Command, NodeId, ParamValue, Params, State};
-use opcodes::op::{ClusterSetAllowedPaths, ClusterSetParams, InstanceCreate};
-use opcodes::{ErrorCode, Failure, Opcode};
+use protocol::op::{ClusterSetAllowedPaths, ClusterSetParams, InstanceCreate};
+use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
 use super::instance::unexpected;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use model::policy::Size;
 use model::{AdminState, AllocPolicy, DiskTemplate, GroupId, NetworkId, NodeId, State};
-use opcodes::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure};
 
 use super::policy::refusal;
 use crate::agent::Facts;

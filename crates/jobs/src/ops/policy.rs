@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use model::{Command, GroupId, Instance, InstanceId, NodeId, State};
-use opcodes::Failure;
+use protocol::Failure;
 
 use super::{after, wrong_input};
 use crate::context::{Context, Halt};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use model::{Command, Fence, Node, NodeChange, NodeId};
-use opcodes::Failure;
-use opcodes::op::{NodePowercycle, OobAction, OobCommand};
-use opcodes::wire::{Cell, CellState};
+use protocol::Failure;
+use protocol::op::{NodePowercycle, OobAction, OobCommand};
+use protocol::wire::{Cell, CellState};
 use serde_json::{Value, json};
 
 use super::{find_node, wrong_state};
@@ -64,7 +64,7 @@ pub async fn oob(ctx: &Context, op: OobCommand) -> Result<Value, Halt> {
             ids.map(|id| id.map(|id| (id, &state.nodes[&id]))).collect::<Result<_, _>>()?
         }
     };
-    nodes.sort_by(|(_, one), (_, other)| opcodes::format::natural_cmp(&one.name, &other.name));
+    nodes.sort_by(|(_, one), (_, other)| protocol::format::natural_cmp(&one.name, &other.name));
     if matches!(op.command, OobAction::PowerOff | OobAction::PowerCycle) {
         for (id, node) in &nodes {
             if state.office.is_some_and(|office| office.node == *id) {

@@ -3,7 +3,7 @@
 use model::private_params::{OsScope, PrivateChanges, PrivateParams, REDACTED, has_private_params, private_values};
 use model::secret::Ciphertext;
 use model::{Command, Instance, Level, ParamValue, Params, State};
-use opcodes::{Failure, Opcode};
+use protocol::{Failure, Opcode};
 use serde_json::json;
 
 use super::spec::spec;

@@ -1,8 +1,8 @@
 //! Operations on the job queue itself, and on what watches over instances.
 
 use model::{ClusterChange, Command, JobFilter, JobId, Timestamp};
-use opcodes::op::{QueueChangePriority, QueueReplaceFilter, WatcherSetPause};
-use opcodes::reason::Reason;
+use protocol::op::{QueueChangePriority, QueueReplaceFilter, WatcherSetPause};
+use protocol::reason::Reason;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use model::{Command, Instance, InstanceChange, Level, Node, NodeChange, NodeId, Provision, State};
-use opcodes::op::{InstanceReplica, NodeAdd};
-use opcodes::{Failure, Opcode};
+use protocol::op::{InstanceReplica, NodeAdd};
+use protocol::{Failure, Opcode};
 use serde_json::Value;
 
 use super::maintenance::wait_for_join;

@@ -1,8 +1,8 @@
 //! `OP_INSTANCE_RECREATE_DISKS`: new, empty disks in the place of those that are lost.
 
 use model::{Disk, DiskId, DiskTemplate, InstanceChange, NewStorage, NodeId, State};
-use opcodes::Failure;
-use opcodes::op::InstanceRecreateDisks;
+use protocol::Failure;
+use protocol::op::InstanceRecreateDisks;
 use serde_json::Value;
 
 use super::instance::find;

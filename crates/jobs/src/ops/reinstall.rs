@@ -2,7 +2,7 @@
 
 use model::private_params::OsScope;
 use model::{AdminState, Command, Instance, InstanceChange, State};
-use opcodes::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceReinstall, InstanceShutdown};
+use protocol::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceReinstall, InstanceShutdown};
 use serde_json::Value;
 
 use super::attachment::check_not_running;

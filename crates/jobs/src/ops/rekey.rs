@@ -4,7 +4,7 @@
 //! step all nodes can reach each other, and a job that failed can be run again from its beginning.
 
 use model::{Command, Keys, Level, NodeId, State};
-use opcodes::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure};
 
 use super::crypto::{self, WRITE};
 use crate::agent::Call;

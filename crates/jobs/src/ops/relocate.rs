@@ -5,8 +5,8 @@
 //! So at every moment there is a whole copy that the cluster knows of, and what can fail on the way is undone by those parts.
 
 use model::{AdminState, DiskTemplate};
-use opcodes::Failure;
-use opcodes::op::{InstanceFailover, InstanceMove, InstanceSetParams, InstanceShutdown, InstanceStartup};
+use protocol::Failure;
+use protocol::op::{InstanceFailover, InstanceMove, InstanceSetParams, InstanceShutdown, InstanceStartup};
 use serde_json::Value;
 
 use super::create::check_template;

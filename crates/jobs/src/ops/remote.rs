@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::{NodeId, State};
-use opcodes::op::{ClusterCopyFile, ClusterRunCommand, RestrictedCommand};
-use opcodes::{ErrorCode, Failure};
+use protocol::op::{ClusterCopyFile, ClusterRunCommand, RestrictedCommand};
+use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
 use super::groups::find_group;
@@ -39,7 +39,7 @@ fn chosen(state: &State, names: &[String], group: Option<&str>) -> Result<Vec<(N
     }
     ids.retain(|id| group.is_none() || state.group_of(*id) == group);
     let mut nodes: Vec<(NodeId, String)> = ids.into_iter().map(|id| (id, state.node_name(id))).collect();
-    nodes.sort_by(|(_, one), (_, other)| opcodes::format::natural_cmp(one, other));
+    nodes.sort_by(|(_, one), (_, other)| protocol::format::natural_cmp(one, other));
     nodes.dedup();
     Ok(nodes)
 }

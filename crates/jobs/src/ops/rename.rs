@@ -1,8 +1,8 @@
 //! `OP_INSTANCE_RENAME`.
 
 use model::{Command, InstanceChange, NodeId};
-use opcodes::op::InstanceRename;
-use opcodes::{ErrorCode, Failure};
+use protocol::op::InstanceRename;
+use protocol::{ErrorCode, Failure};
 use serde_json::Value;
 
 use super::attachment::check_not_running;
@@ -44,7 +44,7 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
             }
             if op.name_check {
                 let address = ctx.resolve(&op.new_name).await?;
-                if op.ip_check && ctx.world().answers(address, opcodes::wire::NODE_PORT).await {
+                if op.ip_check && ctx.world().answers(address, protocol::wire::NODE_PORT).await {
                     let text = format!("IP {address} of instance {} already in use", op.new_name);
                     return Err(Failure::refused(ErrorCode::ResourceNotUnique, text).into());
                 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use model::{AdminState, Applied, Command, Happening, InstanceId, NodeId, Params, Provision, RunId};
-use opcodes::Failure;
-use opcodes::op::InstanceRestart;
+use protocol::Failure;
+use protocol::op::InstanceRestart;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use model::{Command, DiskTemplate, Instance, InstanceId};
-use opcodes::Failure;
+use protocol::Failure;
 
 use super::instance::find_id;
 use super::{attachment, private};

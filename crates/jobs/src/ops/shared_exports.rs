@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use model::NodeId;
-use opcodes::Failure;
+use protocol::Failure;
 
 use super::instance::unexpected;
 use crate::agent::{Call, Reply};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::{AdminState, Command, Happening, Instance, NodeId, ParamValue, Provision, RunId, State};
-use opcodes::op::{ClusterShutdown, InstanceEvacuate, InstanceFailover, InstanceMigrate, InstanceShutdown};
-use opcodes::{Failure, Opcode};
+use protocol::op::{ClusterShutdown, InstanceEvacuate, InstanceFailover, InstanceMigrate, InstanceShutdown};
+use protocol::{Failure, Opcode};
 use serde_json::Value;
 
 use super::instance::{self, STOP, current_run, stop_call};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use model::{NodeId, State};
-use opcodes::Failure;
-use opcodes::op::{NodeModifyStorage, NodeQueryStorage, NodeQueryVols, RepairNodeStorage};
+use protocol::Failure;
+use protocol::op::{NodeModifyStorage, NodeQueryStorage, NodeQueryVols, RepairNodeStorage};
 use serde_json::{Value, json};
 
 use super::{find_node, mirrors, wrong_input};
@@ -20,7 +20,7 @@ fn chosen(state: &State, names: &[String]) -> Result<Vec<(NodeId, String)>, Fail
         [] => state.nodes.iter().filter(|(_, it)| it.vm_capable).map(|(id, it)| (*id, it.name.clone())).collect(),
         _ => names.iter().map(|name| Ok((find_node(state, name)?, name.clone()))).collect::<Result<_, Failure>>()?,
     };
-    nodes.sort_by(|(_, one), (_, other)| opcodes::format::natural_cmp(one, other));
+    nodes.sort_by(|(_, one), (_, other)| protocol::format::natural_cmp(one, other));
     Ok(nodes)
 }
 
@@ -115,7 +115,7 @@ pub fn volumes(ctx: &Context, op: &NodeQueryVols) -> Result<Value, Halt> {
     let mut rows = Vec::new();
     for (node, name) in chosen(&state, &op.nodes)? {
         let mut instances: Vec<_> = state.instances.values().collect();
-        instances.sort_by(|one, other| opcodes::format::natural_cmp(&one.name, &other.name));
+        instances.sort_by(|one, other| protocol::format::natural_cmp(&one.name, &other.name));
         for instance in instances {
             let folder =
                 state.cluster.as_ref().map_or_else(String::new, |cluster| cluster.folder(instance.disk_template));

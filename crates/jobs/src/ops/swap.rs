@@ -2,7 +2,7 @@
 //! them to the instance, and what it has no more is removed then.
 
 use model::{Command, Instance, InstanceChange, InstanceId, NewStorage, NodeId, State};
-use opcodes::Failure;
+use protocol::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::attachment::check_not_running;

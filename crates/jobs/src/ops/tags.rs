@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use model::network::NetworkChange;
 use model::tags;
 use model::{ClusterChange, Command, GroupChange, InstanceChange, NodeChange, State};
-use opcodes::op::{TagKind, Tags, TagsGet, TagsSearch};
-use opcodes::{ErrorCode, Failure};
+use protocol::op::{TagKind, Tags, TagsGet, TagsSearch};
+use protocol::{ErrorCode, Failure};
 use regex::Regex;
 use serde_json::{Value, json};
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use model::{Instance, NodeId, ParamValue, Params, State};
-use opcodes::{ErrorCode, Failure};
 use placement::{Demand, Loss, Need, Purpose};
+use protocol::{ErrorCode, Failure};
 
 use super::fit::{self, Role};
 use super::instance::check_online;

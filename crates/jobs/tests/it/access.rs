@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jobs::visibility::{conceal, for_job_table};
 use model::{Command, JobId, JobStatus, Level, MAX_QUEUED_JOBS, NewJob, WATCHER};
-use opcodes::{Failure, Opcode};
+use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
 
 use crate::lab::{Fault, Lab, Stop};

@@ -1,8 +1,8 @@
 //! Comparing the replicas of mirrored disks, in use or not.
 
-use opcodes::Opcode;
-use opcodes::disks::DiskComparison;
-use opcodes::op::*;
+use protocol::Opcode;
+use protocol::disks::DiskComparison;
+use protocol::op::*;
 use serde_json::json;
 
 use crate::disks::*;

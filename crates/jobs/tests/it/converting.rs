@@ -1,8 +1,8 @@
 //! Disks of one template that become those of another.
 
 use model::{DiskTemplate, NodeId};
-use opcodes::Opcode;
-use opcodes::op::*;
+use protocol::Opcode;
+use protocol::op::*;
 use serde_json::json;
 
 use crate::disks::*;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use model::{Command, JobId, Keys, Level, Uuid};
-use opcodes::Opcode;
-use opcodes::op::{ApiCertificate, ClusterRename, ClusterRenewCrypto};
+use protocol::Opcode;
+use protocol::op::{ApiCertificate, ClusterRename, ClusterRenewCrypto};
 
 use crate::interruption::{Case, case, success};
 use crate::lab::{Fault, Lab};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::{DiskAccess, JobId};
-use opcodes::Opcode;
+use protocol::Opcode;
 use serde_json::{Value, json};
 
 use crate::disks::created_mirrored;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use model::{Command, DiskTemplate, JobId, MirrorMode, NodeChange, NodeId};
-use opcodes::Opcode;
-use opcodes::op::*;
+use protocol::Opcode;
+use protocol::op::*;
 use serde_json::json;
 
 use crate::converting::convert;

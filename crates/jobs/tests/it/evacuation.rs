@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use model::{JobId, JobStatus, NodeId};
-use opcodes::Opcode;
-use opcodes::op::*;
+use protocol::Opcode;
+use protocol::op::*;
 
 use crate::disks::created_mirrored;
 use crate::lab::{Fault, Lab};

@@ -1,6 +1,6 @@
 //! What is left when a node fails in the middle of an operation.
 
-use opcodes::Opcode;
+use protocol::Opcode;
 use serde_json::json;
 
 use crate::lab::{Fault, Lab};
@@ -53,7 +53,7 @@ fn a_call_that_is_lost_is_repeated() {
         }
         lab.run(created("vm1", true)).unwrap();
         lab.check();
-        lab.run(reboot("vm1", opcodes::op::RebootType::Hard)).unwrap();
+        lab.run(reboot("vm1", protocol::op::RebootType::Hard)).unwrap();
         lab.check();
         lab.run(remove("vm1", false)).unwrap();
         lab.check();
@@ -107,7 +107,7 @@ fn a_stop_that_fails_changes_nothing() {
     let lab = Lab::new();
     lab.run(created("vm1", true)).unwrap();
     let before = lab.instance("vm1");
-    for op in [shutdown("vm1"), reboot("vm1", opcodes::op::RebootType::Hard), remove("vm1", false)] {
+    for op in [shutdown("vm1"), reboot("vm1", protocol::op::RebootType::Hard), remove("vm1", false)] {
         lab.fault("stop", 1, Fault::Refused);
         assert_eq!(lab.run(op).unwrap_err().text, "no such luck");
         assert_eq!(lab.instance("vm1"), before);
@@ -128,7 +128,7 @@ fn a_restart_in_the_same_process_is_tried_once() {
         let lab = Lab::new();
         lab.run(created("vm1", true)).unwrap();
         lab.fault("reset", 1, fault);
-        let failure = lab.run(reboot("vm1", opcodes::op::RebootType::Soft)).unwrap_err();
+        let failure = lab.run(reboot("vm1", protocol::op::RebootType::Soft)).unwrap_err();
         assert_eq!(failure.text, text);
         assert_eq!(guest(&lab, "vm1"), Some((1, false, resets)));
         lab.check();
@@ -194,7 +194,7 @@ fn an_opcode_of_a_newer_version_is_an_error() {
     let lab = Lab::new();
     for input in [json!({"OP_ID": "OP_FROM_THE_FUTURE"}), json!({}), json!(null), json!({"OP_ID": "OP_NODE_ADD"})] {
         let id =
-            lab.submit_job(&[Opcode::ClusterRedistConf(opcodes::op::Nothing {})], |job| job.ops[0].0 = input.clone());
+            lab.submit_job(&[Opcode::ClusterRedistConf(protocol::op::Nothing {})], |job| job.ops[0].0 = input.clone());
         lab.take_office(1).settle();
         let failure = lab.outcome(id).unwrap_err();
         assert!(failure.text.starts_with("this version does not know the opcode: "), "{failure}");

@@ -6,8 +6,8 @@ use model::{
     AdminState, Command, Evidence, ForkPoint, Incarnation, InstanceChange, JobStatus, NodeChange, NodeId, Proposal,
     State, Timestamp, Uuid,
 };
-use opcodes::Opcode;
-use opcodes::op::*;
+use protocol::Opcode;
+use protocol::op::*;
 use serde_json::json;
 
 use crate::disks::mirrored;

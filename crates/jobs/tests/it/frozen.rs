@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jobs::agent::{Call, Reply};
 use model::{Command, JobChange, JobId};
-use opcodes::Failure;
+use protocol::Failure;
 use serde_json::{Value, json};
 
 use crate::interruption::{Case, cases, picture};

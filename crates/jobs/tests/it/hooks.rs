@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use opcodes::{FailureKind, Opcode};
+use protocol::{FailureKind, Opcode};
 use serde_json::json;
 
 use crate::disks::created_mirrored;
@@ -96,9 +96,9 @@ fn a_refusal_reads_as_in_ganeti() {
 fn a_verification_shows_what_its_hooks_find() {
     let lab = Lab::new();
     lab.change_machine(4, |machine| machine.against = Some("cluster-verify-post.d/raid"));
-    let job = lab.submit(Opcode::ClusterVerifyGroup(opcodes::op::VerifyGroup {
+    let job = lab.submit(Opcode::ClusterVerifyGroup(protocol::op::VerifyGroup {
         group_name: "default".into(),
-        options: opcodes::op::Verify::default(),
+        options: protocol::op::Verify::default(),
     }));
     lab.take_office(1).settle();
     assert_eq!(lab.outcome(job), Ok(json!(false)));

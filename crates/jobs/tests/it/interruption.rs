@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use model::{JobId, JobStatus};
-use opcodes::Opcode;
-use opcodes::op::{RebootType, TestDelay};
+use protocol::Opcode;
+use protocol::op::{RebootType, TestDelay};
 use serde_json::json;
 
 use crate::lab::{Fault, Lab, Stop};
@@ -297,7 +297,7 @@ pub fn cases() -> Vec<Case> {
                 }
             },
         ),
-        case("redist-conf", nothing, || Opcode::ClusterRedistConf(opcodes::op::Nothing {}), success),
+        case("redist-conf", nothing, || Opcode::ClusterRedistConf(protocol::op::Nothing {}), success),
         case(
             "delay",
             nothing,

@@ -8,7 +8,7 @@ use model::{
     Applied, Cluster, Command, Disk, DiskId, DiskTemplate, Instance, Job, JobId, JobStatus, Life, NewJob, NewNode,
     NodeChange, NodeId, NodeLife, Proposal, Provision, Rejection, ReplicaId, State, Timestamp, Uuid,
 };
-use opcodes::{Failure, Opcode};
+use protocol::{Failure, Opcode};
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::machine::Machine;
@@ -567,7 +567,7 @@ impl Lab {
         drop(inner);
 
         // All locks are free.
-        let probe = self.submit(Opcode::TestDelay(opcodes::op::TestDelay {
+        let probe = self.submit(Opcode::TestDelay(protocol::op::TestDelay {
             on_nodes: names,
             on_master: true,
             ..Default::default()

@@ -1,8 +1,8 @@
 //! Moves while masters and machines are lost.
 
 use model::{Command, JobId, JobStatus, NodeId};
-use opcodes::Opcode;
-use opcodes::op::EvacuationMode;
+use protocol::Opcode;
+use protocol::op::EvacuationMode;
 use serde_json::json;
 
 use crate::evacuation::evacuate;

@@ -7,7 +7,7 @@ use jobs::agent::{
     SystemScript, Variables,
 };
 use model::{DiskId, DiskTemplate, InstanceId, NodeId, RunId, State};
-use opcodes::Failure;
+use protocol::Failure;
 
 use crate::migration::{Moving, Phase};
 use crate::replicas::Replicas;

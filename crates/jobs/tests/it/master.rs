@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use jobs::agent::{Call, Reply};
 use jobs::{CallError, ProposeError, Runner, World};
 use model::{Applied, Command, JobId, NodeId, State, Timestamp, Uuid};
-use opcodes::Failure;
+use protocol::Failure;
 use tokio::sync::oneshot;
 
 use crate::lab::{Fault, Lab, Stop};
@@ -217,20 +217,20 @@ impl World for Master {
         Vec::new()
     }
 
-    fn reveal(&self, secret: &model::Secret) -> Result<String, opcodes::Failure> {
+    fn reveal(&self, secret: &model::Secret) -> Result<String, protocol::Failure> {
         Ok(secret.0.clone())
     }
 
-    async fn new_key(&self) -> Result<model::Uuid, opcodes::Failure> {
+    async fn new_key(&self) -> Result<model::Uuid, protocol::Failure> {
         Ok(model::Uuid::from_u128(2))
     }
 
-    fn new_authority(&self) -> Result<jobs::Authority, opcodes::Failure> {
+    fn new_authority(&self) -> Result<jobs::Authority, protocol::Failure> {
         let key = model::Secret("new key".into());
         Ok(jobs::Authority { certificate: "new CA".into(), key, public_key: "new".into() })
     }
 
-    async fn reencrypt(&self) -> Result<(), opcodes::Failure> {
+    async fn reencrypt(&self) -> Result<(), protocol::Failure> {
         Ok(())
     }
 

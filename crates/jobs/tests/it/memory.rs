@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use model::{Command, Level, ParamValue};
-use opcodes::op::InstanceCreate;
-use opcodes::{ErrorCode, Opcode};
+use protocol::op::InstanceCreate;
+use protocol::{ErrorCode, Opcode};
 use serde_json::json;
 
 use crate::disks::mirrored;

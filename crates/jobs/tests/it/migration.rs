@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jobs::agent::{Call, LiveRun, Reply, RunState, Sending};
 use model::{DiskId, Instance, InstanceId, NodeId, RunId, State, Uuid};
-use opcodes::Failure;
+use protocol::Failure;
 
 use crate::machine::{Guest, Machine};
 use crate::replicas::find;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use model::{AdminState, Command, InstanceChange, JobStatus, NodeChange, NodeId, RunId};
-use opcodes::Opcode;
-use opcodes::op::*;
+use protocol::Opcode;
+use protocol::op::*;
 use serde_json::json;
 
 use crate::disks::created_mirrored;

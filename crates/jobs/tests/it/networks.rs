@@ -1,7 +1,7 @@
 //! IP networks, and the addresses that instances get from them.
 
-use opcodes::Opcode;
-use opcodes::op::*;
+use protocol::Opcode;
+use protocol::op::*;
 use serde_json::{Value, json};
 
 use crate::lab::Lab;

@@ -1,8 +1,8 @@
 //! What the operations do when all goes well, and what they refuse.
 
 use model::{AdminState, JobStatus, NodeId, NodeRole, ParamValue};
-use opcodes::op::*;
-use opcodes::{ErrorCode, Failure, Opcode};
+use protocol::op::*;
+use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::json;
 
 use crate::lab::{Fault, Lab};
@@ -74,7 +74,7 @@ pub fn node_modify(name: &str, change: serde_json::Value) -> Opcode {
 }
 
 pub fn node_remove(name: &str) -> Opcode {
-    Opcode::NodeRemove(opcodes::op::NodeRemove { node_name: name.into() })
+    Opcode::NodeRemove(protocol::op::NodeRemove { node_name: name.into() })
 }
 
 /// The guest of an instance: its run, whether it is paused, how often it was reset.
@@ -421,7 +421,7 @@ fn the_configuration_is_waited_for_on_every_node_that_is_not_offline() {
     lab.run(node_modify("node04", json!({"offline": true}))).unwrap();
     lab.fault("caught_up", 1, Fault::Refused);
     lab.take_journal();
-    let id = lab.submit(Opcode::ClusterRedistConf(opcodes::op::Nothing {}));
+    let id = lab.submit(Opcode::ClusterRedistConf(protocol::op::Nothing {}));
     lab.take_office(1).settle();
     lab.outcome(id).unwrap();
     assert_eq!(lab.take_journal().len(), 2);

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use opcodes::Opcode;
-use opcodes::op::*;
+use protocol::Opcode;
+use protocol::op::*;
 use serde_json::{Value, json};
 
 use crate::disks::{created_mirrored, grow, mirrored, replace};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use model::{Command, JobId, JobStatus, Provision};
-use opcodes::Opcode;
-use opcodes::op::TestDelay;
+use protocol::Opcode;
+use protocol::op::TestDelay;
 
 use crate::lab::{Fault, Lab, Stop};
 use crate::operations::*;

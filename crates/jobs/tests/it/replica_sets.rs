@@ -1,8 +1,8 @@
 //! Which nodes have replicas of an instance's disks: one more, one less, one in the place of another.
 
 use model::{Command, NodeChange, NodeId};
-use opcodes::Opcode;
-use opcodes::op::{InstanceReplaceDisks, ReplaceMode};
+use protocol::Opcode;
+use protocol::op::{InstanceReplaceDisks, ReplaceMode};
 
 use crate::disks::*;
 use crate::lab::{Fault, Lab};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jobs::agent::{DiskRef, Reply};
 use model::{Disk, DiskId, Instance, Mirror, NodeId, Provision, ReplicaId, RunId, State};
-use opcodes::Failure;
-use opcodes::disks::{DiskCounters, PeerReport, ReplicaReport, ResyncReport, VerifyReport};
+use protocol::Failure;
+use protocol::disks::{DiskCounters, PeerReport, ReplicaReport, ResyncReport, VerifyReport};
 
 use crate::machine::{Machine, place};
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use model::{Command, Evidence, Happening, NodeId, RunId};
-use opcodes::Opcode;
-use opcodes::op::InstanceRestart;
+use protocol::Opcode;
+use protocol::op::InstanceRestart;
 use serde_json::Value;
 
 use crate::lab::{Fault, Lab};

@@ -1,8 +1,8 @@
 //! What holds jobs up: a drained queue, rules, priorities; and what root can do on all nodes.
 
 use model::{Command, Fence, FilterAction, JobStatus, NodeId};
-use opcodes::Opcode;
-use opcodes::op::*;
+use protocol::Opcode;
+use protocol::op::*;
 use serde_json::{Value, json};
 
 use crate::lab::{Fault, Lab};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use jobs::agent::Problem;
 use model::{AdminState, DiskTemplate, NodeId};
-use opcodes::Opcode;
-use opcodes::op::*;
+use protocol::Opcode;
+use protocol::op::*;
 
 use crate::disks::created_mirrored;
 use crate::interruption::{Case, case, failure, success};

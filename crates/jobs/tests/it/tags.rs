@@ -1,7 +1,7 @@
 //! Tags of everything that can have some.
 
-use opcodes::op::*;
-use opcodes::{ErrorCode, Opcode};
+use protocol::op::*;
+use protocol::{ErrorCode, Opcode};
 use serde_json::json;
 
 use crate::lab::Lab;

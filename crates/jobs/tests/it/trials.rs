@@ -1,8 +1,8 @@
 //! Dry runs: they say what would be refused, and change nothing.
 
 use model::{JobId, State};
-use opcodes::op::RebootType;
-use opcodes::{ErrorCode, Opcode};
+use protocol::op::RebootType;
+use protocol::{ErrorCode, Opcode};
 use serde_json::json;
 
 use crate::lab::Lab;

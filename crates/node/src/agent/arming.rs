@@ -10,10 +10,10 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use ha::guard::Protection;
+use ha_rules::guard::Protection;
 use hypervisor::Carrier;
 use model::{Instance, NodeId, ParamValue, RunId, State};
-use opcodes::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure};
 use tokio::sync::watch;
 
 use super::{Agent, mirror_failed, run_number};

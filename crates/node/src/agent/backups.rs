@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use hypervisor::{Backup, MachineSpec, Running};
 use jobs::agent::InstanceSpec;
 use model::{DiskId, InstanceId, State};
-use opcodes::Failure;
+use protocol::Failure;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 

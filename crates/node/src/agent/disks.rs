@@ -11,7 +11,7 @@ use mirror::fuse::{self, Mount};
 use mirror::keeper::{Keeper, NewReplica};
 use mirror::nbd::RunOfProcess;
 use model::{DiskId, DiskTemplate, Mirror, ReplicaId, RunId};
-use opcodes::Failure;
+use protocol::Failure;
 
 use super::copy::{self, Side};
 use super::volumes::volume_of;

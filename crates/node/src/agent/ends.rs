@@ -3,7 +3,7 @@
 use hypervisor::{EventKind, StopReason};
 use mirror::keeper::Stranded;
 use model::{RunId, State};
-use opcodes::Failure;
+use protocol::Failure;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use ha::exemption::Mark;
+use ha_rules::exemption::Mark;
 use model::{NodeId, State};
 use tokio::sync::{Mutex, watch};
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use jobs::agent::EXPORTS;
 use model::DiskId;
-use opcodes::Failure;
+use protocol::Failure;
 
 /// What an export is known by.
 const CONFIG: &str = "config.json";

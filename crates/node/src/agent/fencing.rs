@@ -4,10 +4,10 @@
 
 use std::process::Stdio;
 
-use failover::FENCE_PATIENCE;
+use ha_controller::FENCE_PATIENCE;
 use jobs::agent::FenceAction;
 use model::Fence;
-use opcodes::Failure;
+use protocol::Failure;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use hypervisor::{LiveState, Shutdown};
 use jobs::agent::{DiskRef, Hardware, InstanceSpec, Stopped};
 use model::{InstanceId, RunId, State};
-use opcodes::Failure;
+use protocol::Failure;
 use tokio::sync::OwnedMutexGuard;
 
 use super::disks::Exporting;

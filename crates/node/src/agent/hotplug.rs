@@ -9,8 +9,8 @@ use hypervisor::{DiskBus, Hypervisor, MAX_DISKS, MAX_NICS, Plug};
 use jobs::agent::{Device, DiskRef, Hardware, InstanceSpec, NicRef, Slot};
 use model::{DiskId, ParamValue, RunId};
 use network::{link, tap};
-use opcodes::Failure;
 use placement::CDROMS;
+use protocol::Failure;
 
 use super::disks::Exporting;
 use super::machine::{disk_id, in_machine, number, qemu_options, text, tuned};

@@ -7,8 +7,8 @@ use std::time::Duration;
 use hypervisor::Offer;
 use jobs::agent::{Hardware, InstanceSpec, Survey};
 use network::attachment::Attachment;
-use opcodes::Failure;
 use placement::{Inventory, Need, cpu_model};
+use protocol::Failure;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 

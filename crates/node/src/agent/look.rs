@@ -7,7 +7,7 @@ use jobs::agent::{DiskRef, Facts, Hardware, LiveInstance, Problem, VerifyRequest
 use mirror::drbd::ModuleError;
 use model::DiskTemplate;
 use network::{Netlink, bridge};
-use opcodes::Failure;
+use protocol::Failure;
 use storage::Template as _;
 
 use super::resources::Resources;

@@ -12,8 +12,8 @@ use hypervisor::{
 use jobs::agent::{DiskRef, Hardware, InstanceSpec};
 use model::{DiskAccess, DiskTemplate, ParamValue, Params, RunId};
 use nix::fcntl::OFlag;
-use opcodes::{ErrorCode, Failure};
 use placement::CDROMS;
+use protocol::{ErrorCode, Failure};
 
 use super::disks::Exporting;
 use super::{Agent, nics, run_name};

@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use hypervisor::LiveState;
 use jobs::agent::{InstanceSpec, LiveRun, RunState, Sending};
 use model::{DiskId, RunId, State, Uuid};
-use opcodes::Failure;
+use protocol::Failure;
 use tokio::time::Instant;
 
 use super::disks::Exporting;

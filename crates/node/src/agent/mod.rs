@@ -36,7 +36,7 @@ use hypervisor::{ConsoleStream, Fake, FakeConfig, Hypervisor, LiveState, Qemu, Q
 use jobs::agent::{Call, DiskRef, Facts, Reply, StorageUnit};
 use mirror::keeper::{Keeper, KeeperError};
 use model::RunId;
-use opcodes::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure};
 use storage::DiskSpec;
 
 use crate::address::AddressKeeper;
@@ -121,7 +121,7 @@ impl Agent {
     /// Gets to work: guests that an earlier daemon started are taken over.
     pub async fn start(config: Arc<Config>) -> Result<Arc<Self>, Failure> {
         // First of all: taking guests over may last, and the guard waits for a sign of life.
-        let guard = GuardLink::start(&config.run_dir, ha::Times::default());
+        let guard = GuardLink::start(&config.run_dir, ha_rules::Times::default());
         let arming = Arc::new(Arming::new(&config.state_dir));
         let (qemu, drivers) = Self::qemu_and_drivers(&config).await?;
         let hypervisors: BTreeMap<_, _> = drivers.into_iter().map(|driver| (driver.name(), driver)).collect();

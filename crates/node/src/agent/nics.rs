@@ -9,7 +9,7 @@ use model::params::Vlans;
 use model::{InstanceId, Params, RunId};
 use network::attachment::{Attachment, MAIN_TABLE};
 use network::{Netlink, bridge, steer, tap};
-use opcodes::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure};
 
 use super::machine::{is_xen, number, text};
 use super::{Agent, hypervisor_failed};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use jobs::agent::StoredReplica;
 use model::{DiskId, ReplicaId};
-use opcodes::Failure;
+use protocol::Failure;
 
 use super::{Agent, mirror_failed, storage_failed};
 

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use opcodes::Failure;
+use protocol::Failure;
 use tokio::sync::Semaphore;
 
 /// Limits the threads that a hung network file system can hold.

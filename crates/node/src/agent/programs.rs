@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use jobs::agent::{FailedHook, HookPhase, Reply, Variables};
-use opcodes::Failure;
+use protocol::Failure;
 use tokio::process::Command;
 
 use super::remote;

@@ -13,7 +13,7 @@ use model::Uuid;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, Whence, lseek};
-use opcodes::Failure;
+use protocol::Failure;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, Command};
 

@@ -2,8 +2,8 @@
 
 use mirror::keeper::{PeerStatus, ReplicaStatus};
 use model::{DiskId, State};
-use opcodes::Failure;
-use opcodes::disks::{DiskCounters, PeerReport, ReplicaReport, ResyncReport, VerifyReport};
+use protocol::Failure;
+use protocol::disks::{DiskCounters, PeerReport, ReplicaReport, ResyncReport, VerifyReport};
 
 use super::Agent;
 

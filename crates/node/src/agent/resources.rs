@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hypervisor::NodeInfo;
-use opcodes::Failure;
+use protocol::Failure;
 use storage::Space;
 
 use super::{Agent, hypervisor_failed, storage_failed};

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use hypervisor::{Hypervisor, LiveState, Running, Shutdown};
 use jobs::agent::Hardware;
 use model::{DiskId, NodeId, State};
-use opcodes::Failure;
+use protocol::Failure;
 
 use super::{Agent, hypervisor_failed, run_number};
 use crate::config::Config;

@@ -1,9 +1,9 @@
 //! Operating systems on this node: which there are, and installing one.
 
-use images::{DiskEnv, Environment, NicEnv};
 use jobs::agent::{InstanceSpec, SystemInfo, SystemScript};
 use model::{DiskTemplate, RunId};
-use opcodes::{ErrorCode, Failure};
+use os_install::{DiskEnv, Environment, NicEnv};
+use protocol::{ErrorCode, Failure};
 
 use super::{Agent, storage_failed};
 
@@ -15,7 +15,7 @@ const BACKEND: &str = "file:loop";
 
 impl Agent {
     pub(super) async fn systems(&self) -> Result<Vec<SystemInfo>, Failure> {
-        let found = images::discover(&self.config.os_search_path);
+        let found = os_install::discover(&self.config.os_search_path);
         let systems = found.into_iter().map(|system| SystemInfo {
             name: system.name,
             path: system.path.display().to_string(),
@@ -43,7 +43,7 @@ impl Agent {
             return Err(Failure::refused(ErrorCode::EnvironmentError, text));
         }
         if install {
-            let find = if force_variant { images::find_with_any_variant } else { images::find };
+            let find = if force_variant { os_install::find_with_any_variant } else { os_install::find };
             let system = find(&self.config.os_search_path, &spec.os).map_err(|error| {
                 Failure::refused(
                     ErrorCode::WrongInput,
@@ -55,7 +55,7 @@ impl Agent {
                     ),
                 )
             })?;
-            images::verify(&system, &environment_of(spec, Vec::new())).await.map_err(|error| {
+            os_install::verify(&system, &environment_of(spec, Vec::new())).await.map_err(|error| {
                 Failure::refused(
                     ErrorCode::WrongInput,
                     format!(
@@ -87,7 +87,7 @@ impl Agent {
             SystemScript::Create | SystemScript::Reinstall => ("add", "add os"),
             SystemScript::Rename { .. } => ("rename", "run OS rename script"),
         };
-        let failed = |error: images::Error| {
+        let failed = |error: os_install::Error| {
             let (instance, node) = (&spec.name, &self.config.host_name);
             Failure::failed(format!(
                 "Could not {attempt} for instance '{instance}' on node '{node}': {}",
@@ -95,7 +95,7 @@ impl Agent {
             ))
         };
         // Whether the variant may be one that is not listed was decided before.
-        let system = images::find_with_any_variant(&self.config.os_search_path, &spec.os).map_err(failed)?;
+        let system = os_install::find_with_any_variant(&self.config.os_search_path, &spec.os).map_err(failed)?;
         let mut disks = Vec::new();
         for disk in &spec.disks {
             disks.push(DiskEnv {
@@ -116,10 +116,12 @@ impl Agent {
         let log = self.config.log_dir.join(format!("os/{what}-{os}-{}-{started}.log", spec.name));
         let lock = self.script_lock(spec.id);
         let done = match script {
-            SystemScript::Create | SystemScript::Reinstall => images::create(&system, &environment, &log, &lock).await,
+            SystemScript::Create | SystemScript::Reinstall => {
+                os_install::create(&system, &environment, &log, &lock).await
+            }
             SystemScript::Rename { old } => {
                 environment.old_name = Some(old);
-                images::rename(&system, &environment, &log, &lock).await
+                os_install::rename(&system, &environment, &log, &lock).await
             }
         };
         done.map_err(failed)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hypervisor::{Hypervisor, LiveState, Running};
 use model::RunId;
-use opcodes::Failure;
+use protocol::Failure;
 
 use super::{hypervisor_failed, run_number};
 use crate::member::Member;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use jobs::agent::DiskRef;
 use model::{Mirror, ReplicaId};
-use opcodes::Failure;
+use protocol::Failure;
 
 use super::disks::{MIB, mirror_of, own_replica};
 use super::zeroing::Zeroing;

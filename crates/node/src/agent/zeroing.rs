@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, Flock, FlockArg, fallocate};
-use opcodes::Failure;
+use protocol::Failure;
 
 /// Bytes that are zeroed by one system call.
 const PIECE: u64 = 16 << 20;

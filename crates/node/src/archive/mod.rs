@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use model::{Command, Job, JobId, Level, State};
-use opcodes::Failure;
+use protocol::Failure;
 use rpc::Lane;
 
 use self::files::{Key, Series, Writer};

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use jobs::{Answer, Handle, to_answer};
-use opcodes::Failure;
-use opcodes::users::{Claim, Credential};
-use opcodes::wire::{NodeStatus, Request};
+use protocol::Failure;
+use protocol::users::{Claim, Credential};
+use protocol::wire::{NodeStatus, Request};
 
 use super::Daemon;
 use super::entry::already_initialised;
@@ -63,7 +63,7 @@ impl Handle for Door {
     async fn credential(&self, claim: Claim) -> Result<Option<Credential>, Failure> {
         match self.call(Request::Credential { claim }, "rapi").await {
             Ok(reply) => serde_json::from_str(reply.get()).map_err(|error| Failure::failed(error.to_string())),
-            Err(failure) if failure.kind == opcodes::FailureKind::NotACluster => Ok(None),
+            Err(failure) if failure.kind == protocol::FailureKind::NotACluster => Ok(None),
             Err(failure) => Err(failure),
         }
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use consensus::NodeInfo;
 use model::{Command, Level, NodeId, Proposal};
-use opcodes::wire::{Init, Join};
-use opcodes::{ErrorCode, Failure};
+use protocol::wire::{Init, Join};
+use protocol::{ErrorCode, Failure};
 
 use super::{Daemon, LAST_WORDS, StartError};
 use crate::{founding, joining};

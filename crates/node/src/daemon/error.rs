@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use mirror::keeper::KeeperError;
-use opcodes::Failure;
+use protocol::Failure;
 
 /// Why the daemon does not start.
 #[derive(Debug, thiserror::Error)]

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use model::{NodeId, State, Uuid};
-use opcodes::Failure;
-use opcodes::wire::{NodeStatus, Recovery};
+use protocol::Failure;
+use protocol::wire::{NodeStatus, Recovery};
 use rpc::{Client, Identity};
 use tokio::sync::watch;
 
@@ -152,7 +152,7 @@ impl Daemon {
         self.yield_to(Arc::clone(&member.identity), &held, verdict).await
     }
 
-    /// Answers [`Request::Recover`](opcodes::wire::Request::Recover).
+    /// Answers [`Request::Recover`](protocol::wire::Request::Recover).
     pub(super) async fn recover(
         self: &Arc<Self>,
         member: &Arc<Member>,

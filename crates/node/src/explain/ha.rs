@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use failover::STRICT_VOTERS;
-use ha::bound::Bound;
-use ha::takeover::Choice;
+use ha_controller::STRICT_VOTERS;
+use ha_rules::bound::Bound;
+use ha_rules::takeover::Choice;
 use model::{AdminState, Happening, Instance, NodeId, Record, State};
-use opcodes::Failure;
-use opcodes::format::natural_cmp;
-use opcodes::wire::{InstanceBound, NodeLease, NodePlan, PlannedMove};
+use protocol::Failure;
+use protocol::format::natural_cmp;
+use protocol::wire::{InstanceBound, NodeLease, NodePlan, PlannedMove};
 
 use super::{Known, named};
 

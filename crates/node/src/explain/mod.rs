@@ -12,8 +12,8 @@ mod why;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ::ha::Times;
-use ::ha::takeover::{Choice, rehearse_without};
+use ha_rules::Times;
+use ha_rules::takeover::{Choice, rehearse_without};
 use jobs::agent::Facts;
 use model::{NodeId, State};
 use placement::Host;

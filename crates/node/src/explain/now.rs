@@ -1,6 +1,6 @@
 //! How an instance or a node is now, in sentences.
 
-use ha::takeover::plan_without;
+use ha_rules::takeover::plan_without;
 use jobs::agent::Facts;
 use model::{AdminState, Disk, Happening, Instance, NodeId, NodeLife, Provision, State};
 use placement::{Demand, Purpose, Target};
@@ -256,7 +256,7 @@ pub fn node(state: &State, known: &Known, id: NodeId) -> Vec<String> {
     }
     let has = |instance: &&Instance| instance.owner.is_some_and(|owner| owner.node == id && !state.is_void(owner));
     let mut has: Vec<String> = state.instances.values().filter(has).map(|instance| instance.name.clone()).collect();
-    has.sort_by(|one, other| opcodes::format::natural_cmp(one, other));
+    has.sort_by(|one, other| protocol::format::natural_cmp(one, other));
     match has.is_empty() {
         true => now.push("It has no instances to run.".into()),
         false => now.push(format!("It has the right to run {}.", listed(&has))),

@@ -6,7 +6,7 @@ use model::{
     Applied, Command, DiskId, Evidence, ForkPoint, Happening, Incarnation, InstanceId, Life, NodeChange, NodeId,
     Proposal, RunId, State, Timestamp, Uuid,
 };
-use opcodes::wire::Why;
+use protocol::wire::Why;
 
 use super::*;
 use crate::tables::{self, testing};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use model::{Happening, InstanceId, NodeId, Record, State, Timestamp};
-use opcodes::Failure;
-use opcodes::wire::{Why, WhyEvent};
+use protocol::Failure;
+use protocol::wire::{Why, WhyEvent};
 
 use super::sentences::sentence;
 use super::{Known, now};

@@ -43,10 +43,10 @@ pub async fn attend(member: Arc<Member>) {
 }
 
 /// As whom the lease is asked for: with the life of this boot, if there is one that was not declared dead.
-fn identity(state: &State, member: &Member) -> Option<ha::guard::Identity> {
+fn identity(state: &State, member: &Member) -> Option<ha_rules::guard::Identity> {
     let own = state.nodes.get(&member.id)?;
     let life = if own.boot == member.config.boot && !own.dead { own.life } else { Life(0) };
-    Some(ha::guard::Identity { inc: state.incarnation, node: member.id, life })
+    Some(ha_rules::guard::Identity { inc: state.incarnation, node: member.id, life })
 }
 
 fn surroundings(state: &State, port: u16, certificates: Option<Uuid>) -> Surroundings {

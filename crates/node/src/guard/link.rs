@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use ha::guard::Protection;
-use ha::{Now, Times};
+use ha_rules::guard::Protection;
+use ha_rules::{Now, Times};
 use hypervisor::{Carrier, Grip, Pidfd};
 use model::RunId;
 use nix::sys::signal::Signal;
@@ -132,7 +132,7 @@ impl GuardLink {
 
     /// Tells the guard as whom to ask for the lease; `None` if the node is in no cluster. Until this was called everything is
     /// as the guard knows it from the daemon before this one.
-    pub fn identify(&self, identity: Option<ha::guard::Identity>) {
+    pub fn identify(&self, identity: Option<ha_rules::guard::Identity>) {
         let standing = identity.map_or(Standing::Outside, |identity| Standing::Inside(identity.into()));
         self.standing.send_if_modified(|told| std::mem::replace(told, standing) != standing);
     }

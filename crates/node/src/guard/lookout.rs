@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use ha::Now;
+use ha_rules::Now;
 
 use super::guests::LeftBehind;
 use super::timer::Alarm;

@@ -1,7 +1,7 @@
 //! The guard: a small process beside the daemon that asks for the node's lease and stops guests when it runs out
 //! (protocol, section 8), and the daemon's connection to it.
 //!
-//! The guard decides nothing by itself: that is [`ha::guard::Guard`], and here is what carries it out. It has no part in
+//! The guard decides nothing by itself: that is [`ha_rules::guard::Guard`], and here is what carries it out. It has no part in
 //! disks, its memory is locked, and one task does everything, so that whatever hangs on the node the guests that it watches
 //! are stopped in time.
 
@@ -26,7 +26,7 @@ mod wire;
 mod tests;
 
 pub(crate) use attend::attend;
-pub use ha::Times;
+pub use ha_rules::Times;
 pub use link::{GuardError, GuardLink};
 pub use lookout::lookout;
 pub use process::{GuardConfig, GuardStartError, run};

@@ -1,4 +1,4 @@
-//! The guard's one task: it is told what happened, and does what [`ha::guard::Guard`] wants done.
+//! The guard's one task: it is told what happened, and does what [`ha_rules::guard::Guard`] wants done.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ha::guard::{Effect, Event, Guard, Protection};
-use ha::message::{Answer, Renew};
-use ha::{Now, Times};
+use ha_rules::guard::{Effect, Event, Guard, Protection};
+use ha_rules::message::{Answer, Renew};
+use ha_rules::{Now, Times};
 use hypervisor::Grip;
 use model::RunId;
 use rpc::Client;
@@ -265,7 +265,7 @@ impl Process {
         match said {
             ToGuard::Hello(_) => self.tell(ToDaemon::Hello(super::wire::VERSION)),
             ToGuard::Tick(standing) => {
-                let identity = self.guests.identify(standing).map(ha::guard::Identity::from);
+                let identity = self.guests.identify(standing).map(ha_rules::guard::Identity::from);
                 if let Some(identity) = identity {
                     self.renewals.prepare((identity.inc, identity.node));
                 }
@@ -322,7 +322,7 @@ impl Process {
                         self.drop_address().await;
                     }
                     let without_address = if self.address_is_gone { without_address } else { 0 };
-                    let ha::guard::Identity { inc, node, life } = identity;
+                    let ha_rules::guard::Identity { inc, node, life } = identity;
                     // What must not run without a lease was told to stand still, so it may begin.
                     if let Some(watchdog) = &mut self.watchdog
                         && !watchdog.start(boottime).await

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ha::message::{Answer, Renew};
+use ha_rules::message::{Answer, Renew};
 use model::{Incarnation, NodeId};
 use rpc::{CallError, Client, Lane};
 use tokio::sync::mpsc;

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ha::Times;
-use ha::message::{Answer, Grant, Renew};
+use ha_rules::Times;
+use ha_rules::message::{Answer, Grant, Renew};
 use hypervisor::ProcessId;
 use model::{Incarnation, Life, NodeId, RunId};
 use nix::sys::signal::{Signal, kill};
@@ -92,9 +92,10 @@ async fn daemon(dir: &Path) {
     let orders: Orders = serde_json::from_slice(&std::fs::read(dir.join("orders")).unwrap()).unwrap();
     let link = GuardLink::start(&run_dir, Times::default());
     link.surround(Surroundings { nodes: BTreeMap::from([(MASTER, orders.master)]), ..Surroundings::default() });
-    link.identify(Some(ha::guard::Identity { inc: Incarnation::default(), node: NODE, life: LIFE }));
+    link.identify(Some(ha_rules::guard::Identity { inc: Incarnation::default(), node: NODE, life: LIFE }));
     for (run, process, protected) in orders.runs {
-        let protection = if protected { ha::guard::Protection::Mirrored } else { ha::guard::Protection::None };
+        let protection =
+            if protected { ha_rules::guard::Protection::Mirrored } else { ha_rules::guard::Protection::None };
         link.know(run, Some(process.into()), protection);
     }
     std::future::pending::<()>().await;

@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ha::Now;
+use ha_rules::Now;
 use nix::errno::Errno;
 
 /// How often it is fed.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use ha::Now;
-use ha::guard::Protection;
+use ha_rules::Now;
+use ha_rules::guard::Protection;
 use hypervisor::Carrier;
 use model::{Incarnation, Life, NodeId, RunId};
 use serde::{Deserialize, Serialize};
@@ -79,7 +79,7 @@ pub(super) enum Standing {
     Inside(As),
 }
 
-/// [`ha::guard::Identity`], to be sent.
+/// [`ha_rules::guard::Identity`], to be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct As {
     pub inc: Incarnation,
@@ -87,14 +87,14 @@ pub(super) struct As {
     pub life: Life,
 }
 
-impl From<ha::guard::Identity> for As {
-    fn from(identity: ha::guard::Identity) -> Self {
-        let ha::guard::Identity { inc, node, life } = identity;
+impl From<ha_rules::guard::Identity> for As {
+    fn from(identity: ha_rules::guard::Identity) -> Self {
+        let ha_rules::guard::Identity { inc, node, life } = identity;
         Self { inc, node, life }
     }
 }
 
-impl From<As> for ha::guard::Identity {
+impl From<As> for ha_rules::guard::Identity {
     fn from(identity: As) -> Self {
         let As { inc, node, life } = identity;
         Self { inc, node, life }

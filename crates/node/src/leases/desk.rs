@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use failover::{Sentence, runs_of};
-use ha::grants::{Effect, Event, Grants, Standing};
-use ha::message::{Answer, Confirm, Fence, Fenced, Grant, Renew};
-use ha::{Now, Times};
+use ha_controller::{Sentence, runs_of};
+use ha_rules::grants::{Effect, Event, Grants, Standing};
+use ha_rules::message::{Answer, Confirm, Fence, Fenced, Grant, Renew};
+use ha_rules::{Now, Times};
 use model::{Incarnation, Life, NodeId, NodeLife, State};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -1,11 +1,11 @@
-//! The master's doubts about nodes that are silent: [`ha::suspicion`] with a clock.
+//! The master's doubts about nodes that are silent: [`ha_rules::suspicion`] with a clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ha::grants::Standing;
-use ha::suspicion::{Effect, Event, LEVEL, Suspicion};
-use ha::{Now, Times};
+use ha_rules::grants::Standing;
+use ha_rules::suspicion::{Effect, Event, LEVEL, Suspicion};
+use ha_rules::{Now, Times};
 use model::{Life, NodeId};
 use tokio::sync::mpsc;
 

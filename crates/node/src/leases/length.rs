@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use ha::Times;
+use ha_rules::Times;
 use jobs::{Latencies, Latency};
 use model::{Command, NodeId};
 use rpc::Lane;

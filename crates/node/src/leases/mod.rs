@@ -13,7 +13,7 @@ pub use doubts::Doubts;
 pub use length::{FSYNC_PATH, follow_length, time_fsync};
 pub use voting::Voting;
 
-/// Path of the master's question whether it is deposed: [`ha::message::Confirm`], answered by a bool.
+/// Path of the master's question whether it is deposed: [`ha_rules::message::Confirm`], answered by a bool.
 pub const CONFIRM_PATH: &str = "/confirm";
-/// Path of the question about older masters: [`ha::message::Fence`], answered by [`ha::message::Fenced`], or none.
+/// Path of the question about older masters: [`ha_rules::message::Fence`], answered by [`ha_rules::message::Fenced`], or none.
 pub const FENCE_PATH: &str = "/fence";

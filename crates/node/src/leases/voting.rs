@@ -3,9 +3,9 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use consensus::Status;
-use ha::Now;
-use ha::message::{Confirm, Fence, Fenced};
-use ha::voter::Voter;
+use ha_rules::Now;
+use ha_rules::message::{Confirm, Fence, Fenced};
+use ha_rules::voter::Voter;
 use model::Incarnation;
 
 /// This process as a voter.

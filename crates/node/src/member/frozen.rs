@@ -1,7 +1,7 @@
 //! What the daemons of released builds sent to each other (`frozen/README.md`). Raft messages and the master's calls are
 //! tested in their own crates.
 
-use ha::message;
+use ha_rules::message;
 
 use crate::{authority, guard, leases, migration, recovery, tolerance, transport, upgrade};
 
@@ -20,8 +20,8 @@ fn other_messages_are_read_and_written_as_they_were() {
     frozen::assert_messages::<super::Booted>("peer-life", &[]);
     frozen::assert_messages::<authority::Asked>("peer-propose", &["command"]);
     frozen::assert_messages::<authority::Answer>("peer-propose-answer", &["Rejected"]);
-    frozen::assert_messages::<failover::Ended>("peer-ended", &[]);
-    frozen::assert_messages::<failover::Heard>("peer-ended-answer", &[]);
+    frozen::assert_messages::<ha_controller::Ended>("peer-ended", &[]);
+    frozen::assert_messages::<ha_controller::Heard>("peer-ended-answer", &[]);
     frozen::assert_messages::<recovery::greeting::Greeting>("peer-greet", &[]);
     frozen::assert_messages::<migration::Arrival>("peer-migrate", &[]);
     frozen::assert_messages::<migration::Frames>("peer-migrate-frames", &[]);

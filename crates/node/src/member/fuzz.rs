@@ -10,7 +10,7 @@ fn peer_messages(fuzzer: Fuzzer) {
     fuzzer.messages::<super::Forwarded>("peer-request");
     fuzzer.messages::<super::Booted>("peer-life");
     fuzzer.messages::<authority::Asked>("peer-propose");
-    fuzzer.messages::<failover::Ended>("peer-ended");
+    fuzzer.messages::<ha_controller::Ended>("peer-ended");
     fuzzer.messages::<recovery::greeting::Greeting>("peer-greet");
     fuzzer.messages::<migration::Arrival>("peer-migrate");
     fuzzer.messages::<migration::Frames>("peer-migrate-frames");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jobs::agent::{Call, FenceAction, HookPhase, Reply};
 use model::JobId;
-use opcodes::Failure;
+use protocol::Failure;
 
 use super::Member;
 
@@ -72,7 +72,7 @@ impl Member {
         drop(work);
         tracing::info!(%job, call = call.name(), "aborted: its job was killed");
         if let Call::InstallSystem { spec, .. } = &call
-            && let Err(error) = images::wait_until_idle(&self.agent.script_lock(spec.id)).await
+            && let Err(error) = os_install::wait_until_idle(&self.agent.script_lock(spec.id)).await
         {
             tracing::warn!(
                 instance = spec.name,

@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::Log;
-use ha::message::Renew;
+use ha_rules::message::Renew;
 use jobs::agent::{Call, Reply};
 use model::{Applied, Command, Incarnation, Life, NodeId, NodeLife, Proposal, RunId, State, Timestamp};
-use opcodes::wire::Request;
-use opcodes::{ErrorCode, Failure};
+use protocol::wire::Request;
+use protocol::{ErrorCode, Failure};
 use rpc::{CallError, Client, Envelope, Fault, FaultKind, Gate, Identity, Lane, PeerIdentity};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -378,7 +378,7 @@ impl Member {
     }
 
     /// Answers a guard that asks for its node's lease.
-    async fn lease(&self, peer: NodeId, renew: Renew) -> Result<ha::message::Answer, Fault> {
+    async fn lease(&self, peer: NodeId, renew: Renew) -> Result<ha_rules::message::Answer, Fault> {
         if renew.node != peer {
             let text = format!("node {peer} can't ask for the lease of node {}", renew.node);
             return Err(Fault::new(FaultKind::Conflict, text));
@@ -391,12 +391,12 @@ impl Member {
         Ok(match (office, self.log.status().leader) {
             (Some(office), _) => {
                 if !office.heed_watchdog(&renew).await {
-                    return Ok(ha::message::Answer::NotYet);
+                    return Ok(ha_rules::message::Answer::NotYet);
                 }
                 office.desk.renew(renew).await
             }
-            (None, leader) if leader == Some(self.id) => ha::message::Answer::NotYet,
-            (None, leader) => ha::message::Answer::NotMaster(leader),
+            (None, leader) if leader == Some(self.id) => ha_rules::message::Answer::NotYet,
+            (None, leader) => ha_rules::message::Answer::NotMaster(leader),
         })
     }
 

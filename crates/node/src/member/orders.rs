@@ -3,10 +3,10 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use failover::runs_of;
+use ha_controller::runs_of;
 use jobs::agent::{Call, Reply};
 use model::{RunId, State};
-use opcodes::Failure;
+use protocol::Failure;
 use rpc::Envelope;
 
 use super::{Member, now};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use model::{Incarnation, Level, NodeId, State};
-use opcodes::wire::Request;
-use opcodes::{ErrorCode, Failure};
+use protocol::wire::Request;
+use protocol::{ErrorCode, Failure};
 use rpc::{Envelope, Fault, FaultKind};
 
 use super::Member;

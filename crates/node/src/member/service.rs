@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use failover::Ended;
-use ha::message::{Confirm, Fence, Renew};
+use ha_controller::Ended;
+use ha_rules::message::{Confirm, Fence, Renew};
 use jobs::agent::Call;
 use model::NodeId;
 use rpc::{Envelope, Fault, FaultKind, PeerIdentity, Upgrade};

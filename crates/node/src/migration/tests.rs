@@ -12,7 +12,7 @@ use jobs::agent::Sending;
 use model::{RunId, Uuid};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use opcodes::op::MigrationMode;
+use protocol::op::MigrationMode;
 use rpc::{Client, ClusterCa, Fault, Identity, NodeKey, PeerIdentity, Server, Upgrade};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jobs::agent::Call;
 use model::{Command, NodeId, State};
-use opcodes::Failure;
+use protocol::Failure;
 use tokio::time::Instant;
 
 use crate::config::{ADDRESS_SLACK, address_lease};

@@ -1,10 +1,10 @@
 //! What the log knows of the nodes' fence agents and watchdogs.
 
-use ha::message::Renew;
+use ha_rules::message::Renew;
 use jobs::agent::FenceAction;
 use model::{Command, Fence, Node, NodeId};
-use opcodes::wire::FenceTest;
-use opcodes::{ErrorCode, Failure};
+use protocol::wire::FenceTest;
+use protocol::{ErrorCode, Failure};
 
 use super::Office;
 

@@ -15,14 +15,14 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use consensus::{Committed, ProposeError};
-use failover::{Failover, STRICT_VOTERS};
-use ha::Times;
+use ha_controller::{Failover, STRICT_VOTERS};
+use ha_rules::Times;
 use jobs::agent::{Call, Reply};
 use jobs::locks::LockRow;
 use jobs::{Runner, World};
 use model::{Applied, ClusterChange, Command, HaSettings, Incarnation, JobId, NodeId, Proposal, State, voters};
-use opcodes::wire::ExemptAfter;
-use opcodes::{ErrorCode, Failure};
+use protocol::wire::ExemptAfter;
+use protocol::{ErrorCode, Failure};
 use rpc::Envelope;
 use rpc::pool::Pool;
 use tokio::sync::{Mutex, mpsc};
@@ -60,7 +60,7 @@ pub struct Office {
     /// Where guards get their nodes' leases.
     pub(crate) desk: Arc<Desk>,
     /// What becomes of lives and guests that end.
-    memory: failover::Memory,
+    memory: ha_controller::Memory,
     /// How long the entry took by which it took office.
     pub(crate) commit: Duration,
     /// The cluster key that it has made for a cluster without one. Locked while that is put to use.
@@ -232,7 +232,7 @@ async fn take(member: &Arc<Member>, term: u64) -> Option<(Arc<Office>, Inbox)> {
         term,
         leaving: Mutex::default(),
         desk: Arc::new(desk),
-        memory: failover::Memory::default(),
+        memory: ha_controller::Memory::default(),
         commit,
         first_key: Mutex::default(),
         runner: OnceLock::new(),

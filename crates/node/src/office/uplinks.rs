@@ -1,13 +1,13 @@
-//! Probes the nodes' uplinks, and carries out what [`ha::uplink`] decides.
+//! Probes the nodes' uplinks, and carries out what [`ha_rules::uplink`] decides.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use ha::uplink::{Probes, Uplinks};
+use ha_rules::uplink::{Probes, Uplinks};
 use model::{Command, InstanceId, NewJob, NodeId, State};
-use opcodes::op::InstanceMigrate;
-use opcodes::{Failure, Opcode};
+use protocol::op::InstanceMigrate;
+use protocol::{Failure, Opcode};
 use rpc::Lane;
 
 use super::{Office, hand_over};

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use consensus::NodeInfo;
-use failover::{Master, Votes};
+use ha_controller::{Master, Votes};
 use jobs::World;
 use jobs::agent::{Call, Problem, Reply};
 use model::{Applied, Command, JobId, Life, NodeId, Secret, State, Timestamp, Uuid};
-use opcodes::Failure;
+use protocol::Failure;
 use rpc::JoinToken;
 use tokio::time::Instant;
 
@@ -238,7 +238,7 @@ impl Master for Office {
         Votes { count: status.voters.len(), joint: status.joint }
     }
 
-    fn uptime(&self) -> ha::Now {
+    fn uptime(&self) -> ha_rules::Now {
         crate::clock::boottime()
     }
 }

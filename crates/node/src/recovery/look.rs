@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use jobs::agent::{Call, Reply};
 use model::{Disk, Instance, Mirror, NodeId, State};
-use opcodes::disks::ReplicaReport;
-use opcodes::wire::Recovery;
-use opcodes::{ErrorCode, Failure};
+use protocol::disks::ReplicaReport;
+use protocol::wire::Recovery;
+use protocol::{ErrorCode, Failure};
 use tokio::net::TcpStream;
 
 use crate::member::Member;
@@ -113,7 +113,7 @@ pub fn permit(state: &State, found: &Recovery, off: &[String]) -> Result<Vec<Nod
 /// What may be lost, one sentence for each disk.
 fn risks(state: &State, me: NodeId, replicas: &[ReplicaReport]) -> Vec<String> {
     let mut instances: Vec<&Instance> = state.instances.values().collect();
-    instances.sort_by(|one, other| opcodes::format::natural_cmp(&one.name, &other.name));
+    instances.sort_by(|one, other| protocol::format::natural_cmp(&one.name, &other.name));
     let of_instance = |instance: &Instance| -> Vec<String> {
         let disks = instance.disks.iter().enumerate();
         let mirrored = disks.filter_map(|(index, disk)| {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use model::secret::{Ciphertext, digest, was_exposed};
 use model::{Command, Keys, Level, Life, Node, NodeId, Rejection, Secret, State, Uuid};
-use opcodes::Failure;
+use protocol::Failure;
 use rpc::Lane;
 use tokio::time::Instant;
 

@@ -13,11 +13,11 @@ pub(crate) use master::KEYS_PATH;
 pub(crate) use signer::CaSigner;
 
 /// Refuses a user's command with a secret that looks encrypted: the master would decrypt it, and pass it to a program.
-pub(crate) fn refuse_ciphertext(command: &mut model::Command) -> Result<(), opcodes::Failure> {
+pub(crate) fn refuse_ciphertext(command: &mut model::Command) -> Result<(), protocol::Failure> {
     if command.secrets_mut().iter().all(|secret| model::secret::Ciphertext::parse(secret).is_none()) {
         return Ok(());
     }
     let text =
         "A secret has the form of an encrypted one ('$encrypted$...'). Nothing was changed; give it in the clear";
-    Err(opcodes::Failure::refused(opcodes::ErrorCode::WrongInput, text))
+    Err(protocol::Failure::refused(protocol::ErrorCode::WrongInput, text))
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use model::State;
-use opcodes::Failure;
+use protocol::Failure;
 use rpc::{ClusterCa, Identity};
 
 use super::Keyring;

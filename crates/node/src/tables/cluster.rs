@@ -1,7 +1,7 @@
 //! The cluster itself, as a table of one row.
 
 use model::{Cluster, State};
-use opcodes::wire::{Cell, CellState, timestamp};
+use protocol::wire::{Cell, CellState, timestamp};
 
 use super::{list, optional};
 

@@ -1,8 +1,8 @@
 //! Node groups.
 
 use model::{DiskTemplate, Group, GroupId, State};
-use opcodes::format::natural_cmp;
-use opcodes::wire::{Cell, CellState, timestamp};
+use protocol::format::natural_cmp;
+use protocol::wire::{Cell, CellState, timestamp};
 use serde_json::{Map, Value, json};
 
 use super::{dictionary, list};

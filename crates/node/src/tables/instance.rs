@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jobs::agent::LiveInstance;
 use model::{AdminState, Disk, Instance, Nic, NodeId, State};
-use opcodes::wire::{Cell, CellState, timestamp};
+use protocol::wire::{Cell, CellState, timestamp};
 use serde_json::{Value, json};
 
 use super::{Asked, Live, dictionary, list, optional};
@@ -190,7 +190,7 @@ pub fn cell(state: &State, live: &Live, runs: &Runs<'_>, instance: &Instance, fi
         "ctime" => Cell::value(timestamp(instance.ctime)),
         "mtime" => Cell::value(timestamp(instance.mtime)),
         "serial_no" => Cell::value(instance.serial_no),
-        _ => opcodes::fields::part_of(field).map_or(Cell::empty(CellState::Unknown), |(whole, key)| {
+        _ => protocol::fields::part_of(field).map_or(Cell::empty(CellState::Unknown), |(whole, key)| {
             let Cell(_, whole) = cell(state, live, runs, instance, whole);
             optional(whole.pointer(&format!("/{key}")).filter(|value| !value.is_null()).cloned())
         }),

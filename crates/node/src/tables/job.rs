@@ -1,7 +1,7 @@
 //! Jobs.
 
 use model::{Job, Op, State, Timestamp};
-use opcodes::wire::{Cell, CellState, timestamp};
+use protocol::wire::{Cell, CellState, timestamp};
 use serde_json::json;
 
 use super::{list, optional};
@@ -43,8 +43,8 @@ pub fn cell(job: &Job, field: &str) -> Cell {
 mod tests {
     use super::super::{Live, table, testing};
     use super::*;
-    use opcodes::Failure;
-    use opcodes::wire::{Query, Resource};
+    use protocol::Failure;
+    use protocol::wire::{Query, Resource};
 
     fn list_of(fields: &[&str], names: Option<&[&str]>) -> Result<Vec<Vec<Cell>>, Failure> {
         let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();

@@ -2,7 +2,7 @@
 
 use jobs::locks::{LockRow, Mode};
 use model::{JobFilter, State, Uuid};
-use opcodes::wire::{Cell, CellState};
+use protocol::wire::{Cell, CellState};
 use serde_json::{Value, json};
 
 use super::{Live, list, optional};

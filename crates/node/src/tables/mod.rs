@@ -22,8 +22,8 @@ use jobs::agent::{Facts, SystemInfo};
 use jobs::locks::LockRow;
 use model::limits::{TABLE_SIZE, json_size};
 use model::{NodeId, State};
-use opcodes::wire::{Cell, CellState, Field, Query, Resource, Table};
-use opcodes::{ErrorCode, Failure, fields};
+use protocol::wire::{Cell, CellState, Field, Query, Resource, Table};
+use protocol::{ErrorCode, Failure, fields};
 
 pub use instance::{Runs, Sighting, all as instances};
 pub use node::{Instances, all as nodes};
@@ -199,7 +199,7 @@ fn list<T: Into<serde_json::Value>>(items: impl IntoIterator<Item = T>) -> Cell 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use opcodes::wire::FieldKind;
+    use protocol::wire::FieldKind;
 
     fn query(what: Resource, fields: &[&str], names: Option<&[&str]>) -> Query {
         Query {

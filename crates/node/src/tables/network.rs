@@ -2,7 +2,7 @@
 
 use model::network::Network;
 use model::{Instance, NetworkId, State};
-use opcodes::wire::{Cell, CellState, timestamp};
+use protocol::wire::{Cell, CellState, timestamp};
 use serde_json::json;
 
 use super::group::sorted;

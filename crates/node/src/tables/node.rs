@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use jobs::agent::Facts;
 use model::{Node, NodeId, NodeRole, State};
-use opcodes::format::natural_cmp;
-use opcodes::wire::{Cell, CellState, timestamp};
+use protocol::format::natural_cmp;
+use protocol::wire::{Cell, CellState, timestamp};
 use serde_json::Value;
 
 use super::{Asked, Live, dictionary, list, optional};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jobs::agent::SystemInfo;
 use model::{NodeId, OsSettings, Params, State};
-use opcodes::wire::{Cell, CellState, Query};
+use protocol::wire::{Cell, CellState, Query};
 use serde_json::json;
 
 use super::{Asked, Live, dictionary, list};
@@ -112,7 +112,7 @@ pub fn cell(system: &System, field: &str) -> Cell {
 mod tests {
     use super::super::{table, testing};
     use super::*;
-    use opcodes::wire::Resource;
+    use protocol::wire::Resource;
 
     fn rows(live: &Live, state: &State, fields: &[&str], names: Option<&[&str]>) -> Vec<Vec<serde_json::Value>> {
         let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();

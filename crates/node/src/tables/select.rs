@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use opcodes::Failure;
-use opcodes::format::natural_cmp;
+use protocol::Failure;
+use protocol::format::natural_cmp;
 
 /// The objects that are named, in the order of the names; all in natural order without names. A name may contain `*` for
 /// any text and `?` for one character: such a pattern stands for all that match, which may be none. No object comes twice.

@@ -10,8 +10,8 @@ use model::{
     Mirror, MirrorMode, NewJob, NewNode, Nic, NodeChange, NodeId, ParamValue, Params, Proposal, Provision, ReplicaId,
     State, Timestamp, Uuid,
 };
-use opcodes::Opcode;
-use opcodes::op::TestDelay;
+use protocol::Opcode;
+use protocol::op::TestDelay;
 
 use super::{Asked, Live};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use model::{Cluster, DiskTemplate, NodeId, OsSettings, Params, State};
-use opcodes::format::policy;
-use opcodes::wire::Tree;
+use protocol::format::policy;
+use protocol::wire::Tree;
 
 use super::{entry, line, line_or_none, time, under, values};
 
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
     use crate::tables::testing::{self, MADE};
     use model::ParamValue;
-    use opcodes::format::tree;
+    use protocol::format::tree;
 
     fn shown(state: &State) -> String {
         let path = ["/srv/ganeti/os", "/usr/share/cardume/os"].map(PathBuf::from);

@@ -1,9 +1,9 @@
 //! `gnt-instance info`.
 
 use model::{Comparison, Disk, DiskAccess, Instance, Mirror, MirrorMode, MirrorReplica, Nic, NodeId, State};
-use opcodes::Failure;
-use opcodes::format::{Units, size};
-use opcodes::wire::Tree;
+use protocol::Failure;
+use protocol::format::{Units, size};
+use protocol::wire::Tree;
 
 use super::{entry, inherited, line_or_none, time, under};
 use crate::tables::{self, Live, Runs, Sighting};
@@ -218,7 +218,7 @@ mod tests {
     use crate::tables::Asked;
     use crate::tables::testing::{self, MADE};
     use model::AdminState;
-    use opcodes::format::tree;
+    use protocol::format::tree;
 
     fn shown(state: &State, live: &Live, names: &[&str], is_static: bool) -> Result<String, Failure> {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();

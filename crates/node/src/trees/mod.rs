@@ -11,8 +11,8 @@ mod yaml;
 
 use jiff::tz::TimeZone;
 use model::{Params, Timestamp};
-use opcodes::format::date_time;
-use opcodes::wire::Tree;
+use protocol::format::date_time;
+use protocol::wire::Tree;
 
 pub use cluster::cluster_info;
 pub use instance::instance_info;
@@ -71,7 +71,7 @@ fn redacted(private: &model::private_params::PrivateParams) -> Params {
 mod tests {
     use super::*;
     use model::ParamValue;
-    use opcodes::format::tree;
+    use protocol::format::tree;
 
     #[test]
     fn what_was_not_set_is_shown_as_a_default() {

@@ -1,8 +1,8 @@
 //! `gnt-node info`.
 
 use model::State;
-use opcodes::Failure;
-use opcodes::wire::Tree;
+use protocol::Failure;
+use protocol::wire::Tree;
 
 use super::{entry, inherited, truth, under};
 use crate::tables::{self, Asked, Instances, Live};
@@ -47,7 +47,7 @@ mod tests {
     use super::super::yaml;
     use super::*;
     use crate::tables::testing;
-    use opcodes::format::tree;
+    use protocol::format::tree;
 
     fn shown(names: &[&str]) -> Result<String, Failure> {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();

@@ -14,7 +14,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use model::limits::SNAPSHOT_SIZE;
 use model::{Command, Happening, Level, NodeId, State};
-use opcodes::Failure;
+use protocol::Failure;
 use rpc::{Fault, FaultKind, Lane};
 
 use super::report::{self, Reports};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use model::{Command, Level, NodeId};
-use opcodes::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure};
 use rpc::{Fault, FaultKind, Lane};
 
 use super::status::status;

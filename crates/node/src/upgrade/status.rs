@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use consensus::{Checkpoint, StateFault};
 use jobs::agent::Problem;
 use model::{Level, NodeId, State};
-use opcodes::upgrade::{NodeUpgrade, StateCheck, UpgradeStatus};
+use protocol::upgrade::{NodeUpgrade, StateCheck, UpgradeStatus};
 
 use super::report::{Report, Reports};
 

@@ -1,8 +1,8 @@
 //! What nodes send each other, and what the daemon answers its clients.
 
 use fuzzer::Fuzzer;
-use ha::message;
-use opcodes::{Failure, wire};
+use ha_rules::message;
+use protocol::{Failure, wire};
 
 fuzzer::tests!(raft, leases, calls, joining, replies);
 

@@ -1,9 +1,9 @@
 //! What users send: opcodes, requests, and the filters of queries.
 
 use fuzzer::{Corpus, Fuzzer};
-use opcodes::Opcode;
-use opcodes::filter::Filter;
-use opcodes::wire::{Request, Submit};
+use protocol::Opcode;
+use protocol::filter::Filter;
+use protocol::wire::{Request, Submit};
 use serde_json::{Map, Value, json};
 
 fuzzer::tests!(opcode_parameters, job_options, local_requests, filters_as_json, filters_as_text);
@@ -61,5 +61,5 @@ fn filters_as_text(fuzzer: Fuzzer) {
         r#""web" not in tags or name =~ m/^(vm|db)\d{1,3}$/i"#,
         "name =* 'vm*.example.?om' and !offline",
     ];
-    fuzzer.times(3).text(&samples, |text| decides(opcodes::filter::parse(text)));
+    fuzzer.times(3).text(&samples, |text| decides(protocol::filter::parse(text)));
 }

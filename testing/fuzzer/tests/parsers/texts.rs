@@ -83,9 +83,9 @@ fn os_definitions(fuzzer: Fuzzer) {
         let search_path = [directory.path().to_owned()];
         fuzzer.text(&[fs::read_to_string(shipped.join(file)).unwrap()], |text| {
             fs::write(directory.path().join("os").join(file), text).unwrap();
-            let [definition] = &images::discover(&search_path)[..] else { panic!("the definition is not listed") };
+            let [definition] = &os_install::discover(&search_path)[..] else { panic!("the definition is not listed") };
             assert_eq!(definition.valid, definition.diagnosis.is_empty());
-            images::find(&search_path, "os+default").inspect(|_| assert!(definition.valid)).is_ok()
+            os_install::find(&search_path, "os+default").inspect(|_| assert!(definition.valid)).is_ok()
         });
     }
 }

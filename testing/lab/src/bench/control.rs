@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use model::{Job, JobId, JobStatus};
-use opcodes::Opcode;
-use opcodes::op::TestDelay;
-use opcodes::wire::{Request, Submit};
+use protocol::Opcode;
+use protocol::op::TestDelay;
+use protocol::wire::{Request, Submit};
 use serde_json::json;
 
 use super::table::{Measure, PEER, Peer, table};

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use opcodes::Opcode;
+use protocol::Opcode;
 use serde_json::json;
 
 use super::ControlArgs;

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use opcodes::Opcode;
-use opcodes::wire::{Request, Submit};
+use protocol::Opcode;
+use protocol::wire::{Request, Submit};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 

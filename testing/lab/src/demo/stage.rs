@@ -8,8 +8,8 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use opcodes::disks::{DiskReport, NodeReplica, ReplicaReport};
-use opcodes::wire::{Cell, Query, Request, Resource, Table};
+use protocol::disks::{DiskReport, NodeReplica, ReplicaReport};
+use protocol::wire::{Cell, Query, Request, Resource, Table};
 use serde::Serialize;
 use serde_json::Value;
 

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail, ensure};
 use model::Happening;
-use opcodes::wire::{Request, Why};
+use protocol::wire::{Request, Why};
 use serde::Serialize;
 
 pub use command::TortureArgs;

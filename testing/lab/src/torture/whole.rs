@@ -4,8 +4,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use opcodes::disks::DiskReport;
-use opcodes::wire::{NodeLease, Request};
+use protocol::disks::DiskReport;
+use protocol::wire::{NodeLease, Request};
 
 use super::strike::members;
 use super::vigil::{Vigil, eventually};

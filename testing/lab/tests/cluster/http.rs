@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use lab::Node;
-use opcodes::wire::API_PORT;
+use protocol::wire::API_PORT;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use lab::probe::Continuity;
 use lab::{Cable, Cut};
-use opcodes::disks::DiskReport;
+use protocol::disks::DiskReport;
 
 use crate::support::*;
 

@@ -36,8 +36,8 @@ fn witness_gives_no_orders(cluster: &Cluster) {
     let (witness, master) = (identity_of(cluster, "witness"), identity_of(cluster, "node01"));
     let greeting = json!({ "incarnation": Incarnation::default(), "lineage": null });
     let inc = call(cluster, &witness, "node02", "/greet", &greeting).unwrap()["incarnation"].clone();
-    let status: opcodes::wire::NodeStatus =
-        lab::Api::of(&cluster.at("node02")).unwrap().call(&opcodes::wire::Request::Status).unwrap();
+    let status: protocol::wire::NodeStatus =
+        lab::Api::of(&cluster.at("node02")).unwrap().call(&protocol::wire::Request::Status).unwrap();
     let touch = json!({ "do": "run_command", "command": "touch /run/ordered" });
     let order = |term: u64, payload: &Value| json!({ "inc": inc, "term": term, "job": null, "payload": payload });
     let was_carried_out = || cluster.run("node02", "test -e /run/ordered").status.success();

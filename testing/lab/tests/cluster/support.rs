@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use lab::probe::{History, in_console, missing, work};
 use lab::{Api, Config, Emulated, Guests, Lab, LabLock, Node, Output, Random};
-use opcodes::disks::DiskReport;
-use opcodes::wire::Request;
+use protocol::disks::DiskReport;
+use protocol::wire::Request;
 
 /// How long anything may take that has to happen.
 pub const PATIENCE: Duration = Duration::from_secs(180);
@@ -368,7 +368,7 @@ fn process_age(pid: i32) -> Option<Duration> {
 }
 
 fn is_in_sync(disk: &DiskReport) -> bool {
-    let state = |replica: &opcodes::disks::NodeReplica| Some(replica.report.as_ref()?.state.clone());
+    let state = |replica: &protocol::disks::NodeReplica| Some(replica.report.as_ref()?.state.clone());
     disk.in_sync.len() == 2 && disk.replicas.iter().all(|it| state(it).as_deref() == Some("UpToDate"))
 }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use lab::Api;
 use lab::probe::{Continuity, RunWatch};
 use model::Happening;
-use opcodes::wire::{Request, Why, WhyEvent};
+use protocol::wire::{Request, Why, WhyEvent};
 
 use crate::support::*;
 

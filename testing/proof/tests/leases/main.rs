@@ -5,7 +5,7 @@
 mod explore;
 mod world;
 
-use ha::Mutant;
+use ha_rules::Mutant;
 use stateright::{Model, Property};
 
 use explore::{MOST_STEPS, explore};

@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use ha::grants::{self, Grants, Standing};
-use ha::guard::{self, Guard, Identity};
-use ha::message::{Answer, Grant, Renew};
-use ha::voter::Voter;
-use ha::{Mutant, Now, Times};
+use ha_rules::grants::{self, Grants, Standing};
+use ha_rules::guard::{self, Guard, Identity};
+use ha_rules::message::{Answer, Grant, Renew};
+use ha_rules::voter::Voter;
+use ha_rules::{Mutant, Now, Times};
 use model::{Incarnation, Life, NodeId, Uuid};
 
 const VOTERS: usize = 3;

@@ -9,8 +9,8 @@ use jobs::agent::{Call, Facts, LiveInstance, LiveRun, Reply, RunState, Sending, 
 use mirror::driver::Progress;
 use mirror::engine::Event;
 use model::{Instance, JobId, NodeId, NodeLife, RunId, Uuid};
-use opcodes::Failure;
 use placement::{Inventory, Need};
+use protocol::Failure;
 
 use crate::cluster::daemon::Message;
 use crate::cluster::guest::{Guest, Transfer};

@@ -1,6 +1,6 @@
 //! The clocks of nodes: they began at different times, and their rates err.
 
-use ha::Now;
+use ha_rules::Now;
 
 use crate::rng::Rng;
 

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha::Now;
-use ha::exemption::Mark;
-use ha::guard::{Identity, Protection};
-use ha::message::{Answer, Confirm, Fence, Renew};
-use ha::voter::Voter;
+use ha_rules::Now;
+use ha_rules::exemption::Mark;
+use ha_rules::guard::{Identity, Protection};
+use ha_rules::message::{Answer, Confirm, Fence, Renew};
+use ha_rules::voter::Voter;
 use jobs::CallError;
 use jobs::agent::Reply;
 use mirror::engine::{Event, ProposalId};
@@ -348,7 +348,7 @@ impl World {
 
     /// The runs to which the node has a right, as far as it knows.
     pub fn rightful(&self, node: usize) -> BTreeSet<RunId> {
-        self.living(node).map(|own| failover::runs_of(&self.raft.members[node].state, own)).unwrap_or_default()
+        self.living(node).map(|own| ha_controller::runs_of(&self.raft.members[node].state, own)).unwrap_or_default()
     }
 
     /// Kills the guests of which `over` says so. Whether they are gone.

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-use failover::{Ended, Failover, Memory, Sentence};
 use futures::StreamExt as _;
 use futures::channel::oneshot::Sender;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use ha_controller::{Ended, Failover, Memory, Sentence};
 use jobs::agent::Reply;
 use jobs::{CallError, ProposeError, Runner};
 use model::{Applied, NodeId, Proposal, RunId, Timestamp};
@@ -55,7 +55,7 @@ pub struct Duties {
     /// Takes the lives that have ended.
     pub sentences: UnboundedSender<Sentence>,
     /// Takes the doubts about nodes.
-    pub doubts: UnboundedSender<ha::suspicion::Effect>,
+    pub doubts: UnboundedSender<ha_rules::suspicion::Effect>,
 }
 
 impl Duties {
@@ -141,7 +141,9 @@ impl World {
     fn duties_want(&mut self, node: usize, term: u64, want: Want) {
         let (id, start) = (self.fresh(), self.daemon_start(node));
         let (waiting, look) = match want {
-            Want::Pardon(of, life) => return self.leases_step(node, ha::grants::Event::Pardoned { node: of, life }),
+            Want::Pardon(of, life) => {
+                return self.leases_step(node, ha_rules::grants::Event::Pardoned { node: of, life });
+            }
             Want::Sleep(time, sender) => {
                 let look = self.machines[node].clock.until(self.clock(node) + time, self.now);
                 (Waiting::Time { _sender: sender }, look)

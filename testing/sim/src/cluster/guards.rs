@@ -1,7 +1,7 @@
-//! The guard's process: what `ha::guard` decides is carried out.
+//! The guard's process: what `ha_rules::guard` decides is carried out.
 
-use ha::guard::{Effect, Event, Guard, Identity, Protection};
-use ha::message::{Answer, Renew};
+use ha_rules::guard::{Effect, Event, Guard, Identity, Protection};
+use ha_rules::message::{Answer, Renew};
 use model::RunId;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,7 +5,7 @@
 //! node begins another life (the guard is the last defence, and has its table in `ha`), and a sentence without proof costs
 //! availability alone.
 
-use ha::Mutant;
+use ha_rules::Mutant;
 
 use super::members::node_id;
 use super::node::{Input, Local, Role};

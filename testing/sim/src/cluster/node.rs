@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ha::Now;
+use ha_rules::Now;
 use model::{NodeId, RunId};
 
 use crate::cluster::clock::Clock;
@@ -46,11 +46,11 @@ pub enum Input {
 #[derive(Clone, Debug)]
 pub enum Local {
     /// The daemon lives, and says who the node is.
-    Daemon(Option<ha::guard::Identity>),
+    Daemon(Option<ha_rules::guard::Identity>),
     /// A run is there, to be protected as the node's runs are.
     Register(RunId),
     /// It is known to the guard.
-    Registered(RunId, ha::guard::Protection),
+    Registered(RunId, ha_rules::guard::Protection),
     /// A guest's process has ended: what the guard sees by itself.
     Ended(RunId),
     /// The guard lives.
@@ -128,7 +128,7 @@ pub struct Machine {
     /// It has said that it is ready to be armed; durable.
     pub strict: bool,
     /// What it knows of its exemption; durable.
-    pub mark: ha::exemption::Mark,
+    pub mark: ha_rules::exemption::Mark,
     /// The cluster's address is on its interface.
     pub has_address: bool,
     /// Its replicas, by disk.

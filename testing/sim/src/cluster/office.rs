@@ -1,12 +1,12 @@
-//! The master: its office, its leases, its doubts, the cluster's address. What the real daemon does around `ha::grants` and
-//! `ha::suspicion`; what comes of them is for its [`Duties`].
+//! The master: its office, its leases, its doubts, the cluster's address. What the real daemon does around `ha_rules::grants` and
+//! `ha_rules::suspicion`; what comes of them is for its [`Duties`].
 
 use std::collections::BTreeMap;
 
-use failover::Sentence;
-use ha::grants::{Effect, Event, Grants, Standing};
-use ha::message::{Answer, Confirm, Fence, Grant, Renew};
-use ha::suspicion::{self, LEVEL, Suspicion};
+use ha_controller::Sentence;
+use ha_rules::grants::{Effect, Event, Grants, Standing};
+use ha_rules::message::{Answer, Confirm, Fence, Grant, Renew};
+use ha_rules::suspicion::{self, LEVEL, Suspicion};
 use model::{Command, NodeId, NodeLife};
 
 use crate::cluster::daemon::{Message, Token};
@@ -203,7 +203,7 @@ impl World {
                 }
             }
             Effect::Grant { node: to, life, q } => {
-                let runs = failover::runs_of(&self.raft.members[node].state, NodeLife { node: to, life });
+                let runs = ha_controller::runs_of(&self.raft.members[node].state, NodeLife { node: to, life });
                 let lease_ms = self.times.lease.as_millis() as u32;
                 let grant = Grant { inc, term, life, q, lease_ms, master: node_id(node), runs };
                 self.answer_guard(node, to, q, Answer::Granted(grant));

@@ -27,7 +27,7 @@ pub struct Plan {
     pub trace_disk: Option<usize>,
     /// A rule to leave out.
     #[cfg(feature = "mutants")]
-    pub mutant: Option<ha::Mutant>,
+    pub mutant: Option<ha_rules::Mutant>,
     /// A fault to build in.
     #[cfg(feature = "mutants")]
     pub flaw: Option<Flaw>,
@@ -98,7 +98,7 @@ impl Plan {
 
     /// Whether the nodes are armed at the beginning.
     pub(crate) fn is_armed(&self) -> bool {
-        self.ha && self.kinds.len() >= failover::STRICT_VOTERS
+        self.ha && self.kinds.len() >= ha_controller::STRICT_VOTERS
     }
 
     #[cfg(feature = "mutants")]

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use failover::{Master, Votes};
 use futures::channel::oneshot::{self, Sender};
-use ha::Now;
+use ha_controller::{Master, Votes};
+use ha_rules::Now;
 use jobs::agent::{Call, Reply};
 use jobs::{CallError, ProposeError};
 use model::{Applied, Command, JobId, Life, NodeId, State, Timestamp, Uuid};
@@ -166,20 +166,20 @@ impl jobs::World for Port {
         Err(FIXED.into())
     }
 
-    fn reveal(&self, secret: &model::Secret) -> Result<String, opcodes::Failure> {
+    fn reveal(&self, secret: &model::Secret) -> Result<String, protocol::Failure> {
         Ok(secret.0.clone())
     }
 
-    async fn new_key(&self) -> Result<model::Uuid, opcodes::Failure> {
-        Err(opcodes::Failure::failed("keys are not simulated"))
+    async fn new_key(&self) -> Result<model::Uuid, protocol::Failure> {
+        Err(protocol::Failure::failed("keys are not simulated"))
     }
 
-    fn new_authority(&self) -> Result<jobs::Authority, opcodes::Failure> {
-        Err(opcodes::Failure::failed("keys are not simulated"))
+    fn new_authority(&self) -> Result<jobs::Authority, protocol::Failure> {
+        Err(protocol::Failure::failed("keys are not simulated"))
     }
 
-    async fn reencrypt(&self) -> Result<(), opcodes::Failure> {
-        Err(opcodes::Failure::failed("keys are not simulated"))
+    async fn reencrypt(&self) -> Result<(), protocol::Failure> {
+        Err(protocol::Failure::failed("keys are not simulated"))
     }
 
     fn certify(&self, _: NodeId, _: &str) -> Result<String, String> {

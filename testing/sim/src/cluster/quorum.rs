@@ -2,7 +2,7 @@
 //!
 //! Each scenario returns what went wrong, so that it also shows that its rule is needed.
 
-use ha::Mutant;
+use ha_rules::Mutant;
 use model::{Exemption, HaSettings, RunId};
 
 use super::disk::mirror_in;

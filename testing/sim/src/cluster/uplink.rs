@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use ha::Mutant;
-use ha::uplink::{Probes, Uplinks};
+use ha_rules::Mutant;
+use ha_rules::uplink::{Probes, Uplinks};
 use model::HaSettings;
 use serde_json::json;
 

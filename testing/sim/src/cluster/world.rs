@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha::{Now, Times};
+use ha_rules::{Now, Times};
 use mirror::engine::{IoId, ProposalId, Superblock};
 use model::{JobId, JobStatus, Life, Rejection, RunId, State};
 

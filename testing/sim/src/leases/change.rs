@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ha::{Times, grants};
+use ha_rules::{Times, grants};
 use model::{ClusterChange, State, Timestamp};
 
 use crate::leases::world::{Command, World};

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha::suspicion::{Effect, Event, Suspicion};
-use ha::voter::Voter;
-use ha::{Now, guard::Guard};
+use ha_rules::suspicion::{Effect, Event, Suspicion};
+use ha_rules::voter::Voter;
+use ha_rules::{Now, guard::Guard};
 use model::NodeId;
 
 use crate::cluster::members::{index, node_id};

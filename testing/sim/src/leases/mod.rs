@@ -9,7 +9,7 @@
 //! * **Processors that are busy** ([`Cpu`]). Waits for the processor are 20 ms long at least, and have a long tail: a third of them
 //!   are longer than 40 ms, one in ninety is longer than 400 ms, and none lasts longer than 2 s. What comes meanwhile waits.
 //! * **Deaths**, if they are wanted: a node loses its power for twenty seconds, some ten times an hour. Then it is counted how much
-//!   earlier than the end of the lease [`ha::suspicion`] gets ready, and how often it does for a node that lives.
+//!   earlier than the end of the lease [`ha_rules::suspicion`] gets ready, and how often it does for a node that lives.
 //! * **Raft**: heartbeats, pre-votes and votes as messages, with the timings of the daemon. A heartbeat that is not answered in
 //!   75 ms costs its connection, and six more packets for the next one. The log is an oracle.
 
@@ -20,7 +20,7 @@ mod raft;
 mod world;
 
 pub use change::Mutant;
-pub use ha::suspicion::LEVEL;
+pub use ha_rules::suspicion::LEVEL;
 pub use model::LEASE_MS;
 
 /// What keeps processes from the processor.
@@ -73,7 +73,7 @@ pub struct Tally {
     pub ready: [Ready; LEVELS.len()],
 }
 
-/// Levels of suspicion that are compared; [`ha::suspicion::LEVEL`] is one of them.
+/// Levels of suspicion that are compared; [`ha_rules::suspicion::LEVEL`] is one of them.
 pub const LEVELS: [f64; 7] = [2.0, 3.0, 4.0, 6.0, 8.0, 12.0, 16.0];
 
 /// What came of getting ready at one level of suspicion.

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ha::grants::{self, Grants, Standing};
-use ha::guard::{self, Guard, Identity};
-use ha::message::{Answer, Confirm, Fence, Grant, Renew};
-use ha::suspicion;
-use ha::voter::Voter;
-use ha::{Now, Times};
+use ha_rules::grants::{self, Grants, Standing};
+use ha_rules::guard::{self, Guard, Identity};
+use ha_rules::message::{Answer, Confirm, Fence, Grant, Renew};
+use ha_rules::suspicion;
+use ha_rules::voter::Voter;
+use ha_rules::{Now, Times};
 use model::{Incarnation, Life, NodeId, RunId, Uuid};
 
 use crate::cluster::clock::Clock;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use model::{Command, Instance, InstanceId, JobStatus, Op, State};
-use opcodes::Failure;
+use protocol::Failure;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

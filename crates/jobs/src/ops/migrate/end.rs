@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use model::{Command, Params};
-use opcodes::{ErrorCode, Failure};
+use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
 use super::transfer::Figures;

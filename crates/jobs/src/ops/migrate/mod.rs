@@ -10,9 +10,9 @@ mod end;
 mod transfer;
 
 use model::{AdminState, Command, Instance, InstanceId, NodeId, ParamValue, RunId, State, Uuid};
-use opcodes::Failure;
-use opcodes::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceFailover, InstanceMigrate};
 use placement::{Demand, Purpose};
+use protocol::Failure;
+use protocol::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceFailover, InstanceMigrate};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

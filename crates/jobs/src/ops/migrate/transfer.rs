@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use model::{Command, ParamValue, Params};
-use opcodes::Failure;
-use opcodes::op::MigrationMode;
+use protocol::Failure;
+use protocol::op::MigrationMode;
 use serde::{Deserialize, Serialize};
 
 use super::{HANDOVER, Trip};

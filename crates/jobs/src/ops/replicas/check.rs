@@ -1,8 +1,8 @@
 //! What is refused before any replica is made or taken away.
 
 use model::{DiskTemplate, Instance, MAX_REPLICAS, NodeId, Params, ReplicaId, RunId, State};
-use opcodes::Failure;
-use opcodes::op::{InstanceReplaceDisks, InstanceReplica, ReplaceMode};
+use protocol::Failure;
+use protocol::op::{InstanceReplaceDisks, InstanceReplica, ReplaceMode};
 
 use super::Plan;
 use crate::agent::{Call, DiskRef, Reply};

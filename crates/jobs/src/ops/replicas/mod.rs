@@ -7,8 +7,8 @@ mod primary;
 mod split;
 
 use model::{Command, Instance, InstanceId, MirrorReplica, NodeId, ReplicaId, RunId, State, Version};
-use opcodes::Failure;
-use opcodes::op::{InstanceReplaceDisks, InstanceReplica};
+use protocol::Failure;
+use protocol::op::{InstanceReplaceDisks, InstanceReplica};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

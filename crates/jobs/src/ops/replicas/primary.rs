@@ -1,8 +1,8 @@
 //! `replace-disks -p`. A replica that serves a guest is never made anew: the instance is on a secondary node meanwhile.
 
 use model::State;
-use opcodes::op::{InstanceMigrate, InstanceReplaceDisks, ReplaceMode};
-use opcodes::{Failure, Opcode};
+use protocol::op::{InstanceMigrate, InstanceReplaceDisks, ReplaceMode};
+use protocol::{Failure, Opcode};
 
 use crate::ops::instance::{current_run, find};
 use crate::ops::wrong_input;

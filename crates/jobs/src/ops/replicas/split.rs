@@ -1,7 +1,7 @@
 //! `gnt-instance replace-disks -s` for disks of the kernel's DRBD: the secondary gives up a history of its own.
 
 use model::{Disk, State};
-use opcodes::op::{InstanceReplaceDisks, ReplaceMode};
+use protocol::op::{InstanceReplaceDisks, ReplaceMode};
 use serde_json::Value;
 
 use super::{attach, give_back};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{Comparison, DiskTemplate, Instance, NodeId, Provision, RunId, State};
-use opcodes::disks::ReplicaReport;
+use protocol::disks::ReplicaReport;
 
 use super::Report;
 use crate::agent::{Facts, Problem};

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use model::{Applied, DiskTemplate, JobId, NodeId, Params, Provision, State, params};
-use opcodes::disks::ReplicaReport;
-use opcodes::op::{OptionalCheck, Verify, VerifyCluster, VerifyGroup};
-use opcodes::{Failure, Opcode};
+use protocol::disks::ReplicaReport;
+use protocol::op::{OptionalCheck, Verify, VerifyCluster, VerifyGroup};
+use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
 
 use self::instances::{instance_status, mirror_status};

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use model::Happening;
-use opcodes::disks::DiskReport;
-use opcodes::wire::{NodeLease, Request, Why};
+use protocol::disks::DiskReport;
+use protocol::wire::{NodeLease, Request, Why};
 
 use super::Row;
 use super::results::Figures;

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use opcodes::disks::{DiskReport, ReplicaReport};
-use opcodes::wire::Request;
+use protocol::disks::{DiskReport, ReplicaReport};
+use protocol::wire::Request;
 
 use super::{ANSWERS, Figures, Guest, PATIENCE, Scenario, VM1, VM2, VM3, ms};
 use crate::Api;

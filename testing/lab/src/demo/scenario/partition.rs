@@ -5,8 +5,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use opcodes::disks::DiskReport;
-use opcodes::wire::Request;
+use protocol::disks::DiskReport;
+use protocol::wire::Request;
 
 use super::death::ALL;
 use super::{ANSWERS, Figures, Guest, PATIENCE, Scenario, VM1, ms};

@@ -9,8 +9,8 @@ use std::process::Command;
 
 use fuzzer::Mutator;
 use lab::{Api, Node};
-use opcodes::upgrade::{StateCheck, UpgradeStatus};
-use opcodes::wire::Request;
+use protocol::upgrade::{StateCheck, UpgradeStatus};
+use protocol::wire::Request;
 
 use crate::http::User;
 use crate::support::*;

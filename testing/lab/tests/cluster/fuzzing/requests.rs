@@ -8,8 +8,8 @@ use std::net::IpAddr;
 
 use fuzzer::{Corpus, Mutator};
 use model::limits::{JSON_DEPTH, REQUEST_SIZE};
-use opcodes::op::Definition;
-use opcodes::wire::CALL_PATH;
+use protocol::op::Definition;
+use protocol::wire::CALL_PATH;
 use serde_json::{Map, Value, json};
 
 use crate::http::Request;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use lab::probe::Continuity;
 use lab::torture::STEPS;
 use lab::{DiskFault, DiskFaults, Random};
-use opcodes::disks::DiskReport;
+use protocol::disks::DiskReport;
 
 use crate::migration::{self, wait_for_recovery};
 use crate::support::*;

@@ -1,0 +1,85 @@
+//! Exempting nodes from their leases while voters are absent (protocol, 7.5). [`ha_rules::exemption::due`] decides; the node's
+//! confirmation of a revocation is asked for in [`crate::arming`].
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use jobs::CallError;
+use jobs::agent::Call;
+use model::{Level, NodeId};
+
+use crate::{Failover, STRICT_VOTERS, lock};
+
+/// How often the voters are probed.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the decision is repeated while the state does not change.
+const DECIDE_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Failover<'_> {
+    /// Records which voters no voter reaches, until it is dropped.
+    pub(crate) async fn probe_voters(&self) {
+        loop {
+            let state = self.master.state();
+            if let Some(cluster) = state.cluster.as_ref().filter(|_| state.level >= Level::THIRD) {
+                let (started, timeout) = (self.master.uptime(), Duration::from_millis(cluster.lease_ms.into()));
+                let missing = self.unreachable_voters(timeout).await;
+                let mut known = lock(&self.memory.unreachable);
+                let since = |id| known.as_ref().and_then(|known| known.get(&id).copied()).unwrap_or(started);
+                let unreachable: BTreeMap<_, _> = missing.into_iter().map(|id| (id, since(id))).collect();
+                *known = Some(unreachable);
+            }
+            self.master.sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    /// A voter that only the master can't reach can still be part of a majority without the master, so the others are asked.
+    async fn unreachable_voters(&self, timeout: Duration) -> Vec<NodeId> {
+        let voters = self.master.quorum().voters;
+        let answers = join_all(voters.iter().map(|id| self.master.ask(*id, Call::Ping, timeout))).await;
+        let is_silent = |(_, answer): &(NodeId, _)| matches!(answer, Err(CallError::Unreachable(_)));
+        let (silent, reached): (Vec<_>, Vec<_>) = voters.into_iter().zip(answers).partition(is_silent);
+        let master = self.master.state().office.map(|office| office.node);
+        let others: Vec<NodeId> = reached.into_iter().map(|(id, _)| id).filter(|id| Some(*id) != master).collect();
+        let confirm = |(node, _): (NodeId, _)| {
+            let asked = others.iter().map(move |by| self.master.ask(*by, Call::Probe { node }, timeout * 2));
+            async move { join_all(asked).await.iter().all(Result::is_err).then_some(node) }
+        };
+        join_all(silent.into_iter().map(confirm)).await.into_iter().flatten().collect()
+    }
+
+    /// Commits exemptions and revocations as they become due, until it is dropped.
+    pub(crate) async fn update_exemptions(&self) {
+        loop {
+            let (state, votes) = (self.master.state(), self.master.votes());
+            let unreachable = lock(&self.memory.unreachable).clone();
+            if let Some(unreachable) = unreachable.filter(|_| votes.count >= STRICT_VOTERS && !votes.joint) {
+                let voters = self.master.quorum().voters;
+                let commands = ha_rules::exemption::due(&state, &voters, &unreachable, self.master.uptime());
+                if !commands.is_empty() {
+                    tracing::warn!(?commands, "the exemptions from leases change");
+                    if let Err(failure) = self.submit(commands).await {
+                        tracing::info!(failure = failure.text, "the exemptions were not changed");
+                        self.master.sleep(DECIDE_INTERVAL).await;
+                    }
+                }
+            }
+            let next = self.master.sleep(DECIDE_INTERVAL);
+            tokio::select! {
+                biased;
+                () = self.a_node_leaves() => {}
+                () = next => {}
+            }
+        }
+    }
+
+    /// Returns when one more node has begun an orderly stop. It waits for the exemptions.
+    async fn a_node_leaves(&self) {
+        let left = |state: &model::State| state.nodes.values().filter(|node| node.left).count();
+        let mut state = self.master.state();
+        let before = left(&state);
+        while left(&state) <= before {
+            state = self.master.changed(&state).await;
+        }
+    }
+}

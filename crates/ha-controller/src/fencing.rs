@@ -1,0 +1,152 @@
+//! Making sure that a dead node is off (protocol, 8.5). Mirrored instances need no such proof; those that nothing but a lease
+//! keeps from running twice wait for it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use ha_rules::Now;
+use jobs::CallError;
+use jobs::agent::{Call, FenceAction, Reply};
+use model::{Command, Evidence, Fence, Instance, Life, Node, NodeId, State};
+
+use crate::starting::Starts;
+use crate::{Failover, Sentence, should_run};
+
+/// How long an agent may take. Management boards are slow, and `reboot` waits until the machine is off.
+pub const FENCE_PATIENCE: Duration = Duration::from_secs(90);
+/// A guard feeds its watchdog at least this often, with what signals and clocks may add.
+const FED: Duration = Duration::from_secs(2);
+/// How soon an agent that failed is asked again.
+const AGAIN: Duration = Duration::from_secs(10);
+/// How often it is looked what is due.
+const LOOK: Duration = Duration::from_millis(500);
+
+/// A node that is dead and not known to be off.
+struct Doubtful {
+    /// When this master saw that it is dead. Its last lease had ended by then.
+    since: Now,
+    /// When its agent is asked next; `None`: it is being asked.
+    due: Option<Now>,
+    /// When it was last said that its watchdog has reset it.
+    counted: Option<Now>,
+}
+
+impl<'a> Failover<'a> {
+    /// Sees to it until it is dropped.
+    pub(crate) async fn keep_off(&self) {
+        let mut doubtful: BTreeMap<(NodeId, Life), Doubtful> = BTreeMap::new();
+        let mut asked = FuturesUnordered::new();
+        loop {
+            let state = self.master.state();
+            let now = self.master.uptime();
+            let dead: BTreeMap<(NodeId, Life), &Node> = state
+                .nodes
+                .iter()
+                .filter(|(_, node)| node.dead && !node.off)
+                .map(|(id, node)| ((*id, node.life), node))
+                .collect();
+            doubtful.retain(|key, _| dead.contains_key(key));
+            for (&(id, life), node) in &dead {
+                let it = doubtful.entry((id, life)).or_insert(Doubtful { since: now, due: Some(now), counted: None });
+                if let Some((seconds, reset_s)) = node.watchdog_s.zip(node.watchdog_reset_s())
+                    && now >= it.since + Duration::from_secs(reset_s) + FED
+                    && it.counted.is_none_or(|last| now >= last + AGAIN)
+                {
+                    it.counted = Some(now);
+                    self.is_off(id, life, Evidence::Watchdog { seconds }).await;
+                } else if let Some(fence) = node.sound_fence()
+                    && it.due.is_some_and(|due| now >= due)
+                    && is_waited_for(&state, id)
+                {
+                    it.due = None;
+                    asked.push(self.switch_off(id, life, fence.clone()));
+                }
+            }
+            tokio::select! {
+                biased;
+                Some(key) = asked.next() => {
+                    if let Some(it) = doubtful.get_mut(&key) {
+                        it.due = Some(self.master.uptime() + AGAIN);
+                    }
+                }
+                _ = self.master.changed(&state) => {}
+                () = self.master.sleep(LOOK), if !doubtful.is_empty() => {}
+            }
+        }
+    }
+
+    async fn switch_off(&self, id: NodeId, life: Life, fence: Fence) -> (NodeId, Life) {
+        let name = self.master.state().node_name(id);
+        tracing::warn!(
+            node = name,
+            agent = fence.agent,
+            "a dead node is switched off, so that others may have its instances"
+        );
+        // Another node may reach what this one does not.
+        let state = self.master.state();
+        let own = state.office.map(|office| office.node);
+        let others = state.nodes.keys().copied().filter(|by| Some(*by) != own && state.live(*by).is_some());
+        let others = others.filter(|by| state.trusts(*by));
+        for by in own.into_iter().chain(others) {
+            let now = self.master.state();
+            if now.nodes.get(&id).is_none_or(|node| node.life != life || !node.dead || node.off) {
+                // Agents can be slow: it is back, and must not be struck now.
+                break;
+            }
+            match self.fence(by, fence.clone(), FenceAction::Off).await {
+                Ok(_) => {
+                    self.is_off(id, life, Evidence::Fenced { agent: fence.agent }).await;
+                    break;
+                }
+                Err(why) => tracing::error!(node = name, by = state.node_name(by), why, "it could not be switched off"),
+            }
+        }
+        (id, life)
+    }
+
+    /// Asks the agent of a silent node whether its machine is on. One that has lost its power is declared dead without the wait
+    /// for its lease (L7). Nothing is ever switched off on suspicion.
+    pub(crate) async fn look_at_power(&self, node: NodeId, starts: &Starts<'a>) {
+        // The life is read first: a machine that is off afterwards has ended it, however late the answer is.
+        let state = self.master.state();
+        let fence = state.nodes.get(&node).and_then(|it| it.sound_fence().cloned());
+        let (Some(fence), Some(silent), Some(office)) = (fence, state.live(node), state.office) else { return };
+        let evidence = Evidence::FoundOff { agent: fence.agent.clone() };
+        if self.fence(office.node, fence, FenceAction::Status).await == Ok(false) {
+            // Where this comes to nothing, its lease still ends.
+            self.carry_out(&Sentence { node, life: silent.life, evidence }, starts).await;
+        }
+    }
+
+    async fn is_off(&self, node: NodeId, life: Life, evidence: Evidence) {
+        if let Err(failure) = self.submit(vec![Command::NodeOff { node, life, evidence }]).await {
+            tracing::info!(failure = failure.text, "that a node is off is not in the log yet");
+        }
+    }
+
+    /// Has a node run a fence agent. Whether the machine is on.
+    ///
+    /// # Errors
+    /// Why that is not known.
+    pub async fn fence(&self, by: NodeId, fence: Fence, action: FenceAction) -> Result<bool, String> {
+        match self.master.ask(by, Call::Fence { fence, action }, FENCE_PATIENCE + Duration::from_secs(5)).await {
+            Ok(Reply::Powered(on)) => Ok(on),
+            Ok(_) => Err("no answer that could be understood".into()),
+            Err(CallError::Failed(failure)) => Err(failure.text),
+            Err(CallError::Unreachable(why)) => Err(format!("the node that should ask does not answer: {why}")),
+            Err(CallError::Deposed) => Err("another node is the master now".into()),
+        }
+    }
+}
+
+/// Whether somebody gains from a dead node's being switched off: an instance that nobody may take over before. A node that is
+/// only cut off is left alone otherwise.
+fn is_waited_for(state: &State, node: NodeId) -> bool {
+    let waits = |it: &Instance| {
+        let there = it.owner.is_some_and(|owner| owner.node == node && !state.is_over(owner));
+        there && should_run(it) && it.disk_template.is_anywhere() && state.unprotected(it).is_some()
+    };
+    state.instances.values().any(waits)
+}

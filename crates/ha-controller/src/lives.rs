@@ -1,0 +1,262 @@
+//! What follows when a life has ended, or is to be declared dead (protocol, T4).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ha_rules::takeover::{Choice, plan_without};
+use jobs::ProposeError;
+use model::{Applied, Command, Evidence, Happening, InstanceId, Life, NodeId, Proposal, Rejection, RunId, State};
+use tokio::sync::mpsc;
+
+use crate::starting::{Given, Starts};
+use crate::{Failover, newest_of, should_run, worked_on};
+
+/// How often it is looked for instances whose owner's life has ended, besides whenever a life begins or ends.
+const SWEEP: Duration = Duration::from_secs(30);
+/// The same while a job works on one of them, or it is still being started where it was.
+const SOON: Duration = Duration::from_secs(2);
+/// How often a sentence is proposed anew that was rejected though its life goes on.
+const TRIES: usize = 5;
+
+/// What of the nodes decides about owners: life, dead, surely off, offline.
+type Lives = BTreeMap<NodeId, (Life, bool, bool, bool)>;
+
+fn lives_in(state: &State) -> Lives {
+    state.nodes.iter().map(|(id, node)| (*id, (node.life, node.dead, node.off, node.offline))).collect()
+}
+
+/// A life that is to be declared dead.
+#[derive(Clone, Debug)]
+pub struct Sentence {
+    /// The node.
+    pub node: NodeId,
+    /// Its life.
+    pub life: Life,
+    /// Why that is safe.
+    pub evidence: Evidence,
+}
+
+impl<'a> Failover<'a> {
+    /// Carries out sentences, and sees to instances whose owner's life has ended in another way, until it is dropped.
+    pub(crate) async fn mind_lives(&self, mut sentences: mpsc::UnboundedReceiver<Sentence>, starts: Starts<'a>) {
+        self.start_all(unreported(&self.master.state()), &starts);
+        let mut seen = None;
+        let mut again = self.master.uptime();
+        loop {
+            let state = self.master.state();
+            let lives = lives_in(&state);
+            if seen.as_ref() != Some(&lives) || self.master.uptime() >= again {
+                seen = Some(lives);
+                let waits = self.take_in_orphans(&starts).await;
+                again = self.master.uptime() + if waits { SOON } else { SWEEP };
+            }
+            tokio::select! {
+                biased;
+                sentence = sentences.recv() => match sentence {
+                    Some(sentence) => {
+                        if !self.carry_out(&sentence, &starts).await {
+                            self.master.pardon(sentence.node, sentence.life).await;
+                        }
+                    }
+                    None => return,
+                },
+                _ = self.master.changed(&state) => {}
+                () = self.memory.need_met.notified() => seen = None,
+                () = self.master.sleep(again.saturating_sub(self.master.uptime())) => {}
+            }
+        }
+    }
+
+    /// Declares a life dead and gives away what it had, in one entry. `false`: that was not committed and never will be, and
+    /// this office goes on.
+    pub(crate) async fn carry_out(&self, sentence: &Sentence, starts: &Starts<'a>) -> bool {
+        let Sentence { node, life, evidence } = sentence;
+        let death = Command::NodeDead { node: *node, life: *life, evidence: evidence.clone() };
+        for _ in 0..TRIES {
+            let state = self.master.state();
+            let name = state.node_name(*node);
+            let lives = state.nodes.get(node).is_some_and(|it| it.life == *life && !it.dead);
+            // As it will be.
+            let mut next = State::clone(&state);
+            let (incarnation, office) = (state.incarnation, state.office.map(|office| office.term));
+            let trial = Proposal { incarnation, office, at: self.master.now(), commands: vec![death.clone()] };
+            let refused = next.apply(&trial).err();
+            if let (true, Some(why)) = (lives, &refused) {
+                tracing::warn!(node = name, %life, %why, "a node whose lease has run out can't be declared dead");
+            }
+            if !lives || refused.is_some() {
+                break;
+            }
+            let choices = self.plan(&next);
+            tracing::warn!(node = name, %life, ?evidence, "declared dead");
+            let mut commands = vec![death.clone()];
+            commands.extend(takeovers(&state, &choices));
+            match self.master.propose(commands.clone()).await {
+                Ok(applied) => {
+                    self.go_on_with(&commands, &applied, starts).await;
+                    return true;
+                }
+                Err(ProposeError::Rejected(why @ (Rejection::Office { .. } | Rejection::Incarnation { .. }))) => {
+                    tracing::info!(%why, "out of office before a node could be declared dead");
+                    return true;
+                }
+                Err(ProposeError::Rejected(why)) => tracing::info!(%why, "a takeover is planned anew"),
+                Err(ProposeError::Interrupted) => {
+                    tracing::warn!("it is not known whether a node was declared dead");
+                    let runs = self.find_out(&state, &choices).await;
+                    if self.master.state().nodes.get(node).is_none_or(|it| it.dead || it.life != *life) {
+                        self.start_all(runs, starts);
+                        return true;
+                    }
+                }
+            }
+        }
+        false
+    }
+
+    /// Plans takeovers without the nodes that are silent and yet not about to be declared dead. An instance that is given to
+    /// one of them would wait for it.
+    fn plan(&self, state: &State) -> Vec<Choice> {
+        // One that owns instances in an ended life has only just joined; its guard asks in a moment.
+        let owners = state.instances.values().filter_map(|instance| instance.owner);
+        let joined: BTreeSet<NodeId> = owners.filter(|owner| state.is_void(*owner)).map(|owner| owner.node).collect();
+        let is_silent =
+            |id: &NodeId| self.master.is_awaited(*id) || state.exemptions.contains(*id) && !self.master.is_served(*id);
+        let silent = state.nodes.keys().copied().filter(|id| !joined.contains(id)).filter(is_silent).collect();
+        plan_without(state, &self.memory.rooms(), &silent)
+    }
+
+    /// Looks which choices took effect.
+    async fn find_out(&self, before: &State, choices: &[Choice]) -> Vec<Given> {
+        self.await_outcomes().await;
+        let now = self.master.state();
+        let given = choices.iter().filter_map(|choice| {
+            let (to, _) = choice.to.as_ref().ok()?;
+            let instance = now.instances.get(&choice.instance)?;
+            let old = before.instances.get(&choice.instance).and_then(|instance| instance.run);
+            let run = instance.run.filter(|run| Some(*run) != old)?;
+            let owner = instance.owner.filter(|owner| owner.node == *to && !now.is_void(*owner))?;
+            Some(Given { instance: choice.instance, node: owner.node, run })
+        });
+        given.collect()
+    }
+
+    /// After a batch was committed: starts what it gave, and notes what it refused.
+    async fn go_on_with(&self, commands: &[Command], applied: &[Applied], starts: &Starts<'a>) {
+        let state = self.master.state();
+        let mut runs = Vec::new();
+        let mut refused = Vec::new();
+        for (command, applied) in commands.iter().zip(applied) {
+            let Command::Takeover { instance, to, reason } = command else { continue };
+            let name = state.instances.get(instance).map_or_else(|| instance.to_string(), |it| it.name.clone());
+            match applied {
+                Applied::Run(run) => {
+                    let node = state.node_name(*to);
+                    tracing::info!(instance = name, node, %run, reason, "taken over");
+                    runs.push(Given { instance: *instance, node: *to, run: *run });
+                }
+                Applied::Refused(why) => {
+                    tracing::warn!(instance = name, why, "not taken over");
+                    refused.push(Happening::NotTakenOver { instance: *instance, name, reason: why.clone() });
+                }
+                _ => {}
+            }
+        }
+        self.start_all(runs, starts);
+        refused.retain(|what| is_news(&state, what));
+        self.note(refused).await;
+    }
+
+    /// Takes over what an ended life owned that was not declared dead by this office: its node was booted anew, or an operator
+    /// asserted it off, or nobody could take it before. Whether it has to wait for a job, or for the end of a start.
+    async fn take_in_orphans(&self, starts: &Starts<'a>) -> bool {
+        let state = self.master.state();
+        let orphans: BTreeSet<InstanceId> = {
+            let void = |it: &&model::Instance| it.owner.is_some_and(|owner| state.is_void(owner));
+            state.instances.values().filter(void).filter(|it| should_run(it)).map(|it| it.id).collect()
+        };
+        if orphans.is_empty() {
+            return false;
+        }
+        let busy = worked_on(&state);
+        let is_any_awaited =
+            state.nodes.iter().any(|(id, it)| it.vm_capable && !it.dead && self.master.is_awaited(*id));
+        let mut waits = false;
+        let mut choices = Vec::new();
+        for choice in self.plan(&state) {
+            let Some(instance) = state.instances.get(&choice.instance) else { continue };
+            if !orphans.contains(&instance.id) {
+                continue;
+            }
+            if self.memory.is_starting(instance.id) {
+                // In the life that has ended: that start is given up in a moment, and nothing else tells of it.
+                waits = true;
+                continue;
+            }
+            let home = state.live(instance.primary);
+            match &choice.to {
+                _ if busy.contains(&instance.name) => waits = true,
+                // Nobody takes it over, but its node is back and can start it: the watcher's.
+                Err(_) if home.is_some() => {
+                    let how = format!("its node '{}' was restarted", state.node_name(instance.primary));
+                    self.hear_of_orphan(instance.id, &how).await;
+                }
+                // It may go to a node that has not been heard yet.
+                Err(_) if is_any_awaited => waits = true,
+                _ => choices.push(choice),
+            }
+        }
+        let commands = takeovers(&state, &choices);
+        if commands.is_empty() {
+            return waits;
+        }
+        match self.master.propose(commands.clone()).await {
+            Ok(applied) => self.go_on_with(&commands, &applied, starts).await,
+            Err(ProposeError::Rejected(why)) => tracing::info!(%why, "a takeover is planned anew"),
+            Err(ProposeError::Interrupted) => {
+                tracing::warn!("it is not known whether instances were taken over");
+                let runs = self.find_out(&state, &choices).await;
+                self.start_all(runs, starts);
+            }
+        }
+        waits
+    }
+}
+
+/// The commands of a plan: takeovers, and a note for each instance that stays where it is, if that is news.
+pub(crate) fn takeovers(state: &State, choices: &[Choice]) -> Vec<Command> {
+    let commands = choices.iter().filter_map(|choice| match &choice.to {
+        Ok((to, reason)) => Some(Command::Takeover { instance: choice.instance, to: *to, reason: reason.clone() }),
+        Err(reason) => {
+            let name = state.instances.get(&choice.instance)?.name.clone();
+            let what = Happening::NotTakenOver { instance: choice.instance, name, reason: reason.clone() };
+            is_news(state, &what).then(|| Command::Note(Box::new(what)))
+        }
+    });
+    commands.collect()
+}
+
+/// Whether the history does not end with the same already.
+fn is_news(state: &State, what: &Happening) -> bool {
+    match what {
+        Happening::NotTakenOver { instance, .. } => newest_of(state, *instance) != Some(what),
+        _ => true,
+    }
+}
+
+/// Runs that an earlier master gave away and did not report as started: it may have died before it ordered that.
+pub(crate) fn unreported(state: &State) -> Vec<Given> {
+    let mut runs: Vec<(RunId, Given)> = Vec::new();
+    for record in state.history.iter() {
+        match &record.what {
+            Happening::TakenOver { instance, to, run, .. } => {
+                runs.push((*run, Given { instance: *instance, node: *to, run: *run }));
+            }
+            Happening::Started { run: known, .. }
+            | Happening::NotStarted { run: known, .. }
+            | Happening::Crashed { run: known, .. } => runs.retain(|(run, _)| run != known),
+            _ => {}
+        }
+    }
+    runs.into_iter().map(|(_, given)| given).collect()
+}

@@ -1,0 +1,98 @@
+//! Guests that were shut down for a planned absence of their node: they wait for it, and are started when it is back.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ha_rules::Now;
+use model::{Command, Happening, Instance, NodeId, State};
+use protocol::Opcode;
+use protocol::op::InstanceRestart;
+
+use crate::watching::job;
+use crate::{Failover, lock, newest_of, should_run};
+
+/// What one master remembers for this.
+#[derive(Default)]
+pub(crate) struct Resuming {
+    /// When it first saw that a node has left.
+    left: BTreeMap<NodeId, Now>,
+}
+
+impl Resuming {
+    /// Whether the node's guests still wait for its return: for the grace period, before they are started on other nodes.
+    pub(crate) fn awaits(&self, state: &State, node: NodeId, now: Now) -> bool {
+        let has_left = state.nodes.get(&node).is_some_and(|it| it.left);
+        let grace = Duration::from_secs(state.ha_settings.grace_s.into());
+        has_left && self.left.get(&node).is_none_or(|since| now < *since + grace)
+    }
+}
+
+/// Whether the watcher has to leave an instance alone, because its node is going out of service.
+pub(crate) fn waits_for_its_node(state: &State, instance: &Instance) -> bool {
+    let waits = |node: &model::Node| {
+        node.is_shutting_down() || !node.dead && node.maintenance.is_some() && instance.owner.is_none()
+    };
+    state.nodes.get(&instance.primary).is_some_and(waits)
+}
+
+fn was_shut_down(state: &State, instance: &Instance) -> bool {
+    should_run(instance)
+        && instance.owner.is_none()
+        && state.live(instance.primary).is_some()
+        && !waits_for_its_node(state, instance)
+        && matches!(newest_of(state, instance.id), Some(Happening::ShutDown { .. }))
+}
+
+impl Failover<'_> {
+    /// Whether [`Self::resume`] has yet to queue the instance's start. The watcher sees to it only if that start fails.
+    pub(crate) fn is_to_be_resumed(&self, state: &State, instance: &Instance) -> bool {
+        was_shut_down(state, instance) && !lock(&self.memory.resumed).contains(&instance.id)
+    }
+
+    /// Queues the starts of the guests whose nodes are back in service, the highest `ha_priority` first.
+    pub(crate) async fn resume(&self, memory: &mut Resuming) {
+        let (state, now) = (self.master.state(), self.master.uptime());
+        let left = state.nodes.iter().filter(|(_, node)| node.left);
+        memory.left = left.map(|(id, _)| (*id, memory.left.get(id).copied().unwrap_or(now))).collect();
+        let mut due = jobs::ops::by_priority(&state, |it| was_shut_down(&state, it));
+        lock(&self.memory.resumed).retain(|id| due.iter().any(|it| it.id == *id));
+        due.retain(|it| self.is_to_be_resumed(&state, it) && self.is_free(&state, it));
+        for instance in due {
+            let (instance_name, target_node) = (instance.name.clone(), state.node_name(instance.primary));
+            let Ok(job) = job(&Opcode::InstanceRestart(InstanceRestart { instance_name, run: None, target_node }))
+            else {
+                continue;
+            };
+            if self.submit(vec![Command::SubmitJob(job)]).await.is_err() {
+                return;
+            }
+            lock(&self.memory.resumed).insert(instance.id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::testing::{join, mirrored, run};
+
+    use super::*;
+
+    #[test]
+    fn a_guest_waits_for_its_own_node_but_not_for_ever() {
+        let (mut state, node) = (mirrored("ccw", 2), NodeId(1));
+        let vm = |state: &State| state.instances.values().next().unwrap().clone();
+        let note = Happening::ShutDown { instance: vm(&state).id, name: "vm1".into(), node };
+        let by = state.live(node).unwrap();
+        run(&mut state, vec![Command::Halt(true), Command::Note(Box::new(note))]).unwrap();
+        assert!(waits_for_its_node(&state, &vm(&state)) && !was_shut_down(&state, &vm(&state)));
+
+        run(&mut state, vec![Command::NodeStopping { by }, Command::NodeLeft { by }]).unwrap();
+        let memory = Resuming { left: [(node, Now::ZERO)].into() };
+        let grace = Duration::from_secs(state.ha_settings.grace_s.into());
+        assert!(memory.awaits(&state, node, grace / 2) && !memory.awaits(&state, node, grace));
+        assert!(!was_shut_down(&state, &vm(&state)));
+
+        join(&mut state, 1, "another", Vec::new());
+        assert!(was_shut_down(&state, &vm(&state)));
+    }
+}
