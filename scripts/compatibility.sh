@@ -1,5 +1,5 @@
 #!/bin/sh
-# Fails if docs/ganeti-compatibility.md says that a command works, wholly or partly, and no test ran it with success.
+# Fails if docs/reference/ganeti-compatibility.md says that a command works, wholly or partly, and no test ran it with success.
 #
 # usage: scripts/compatibility.sh TIER LOG
 # TIER is default, long or emulated. LOG is the file that CARDUME_TEST_COMMAND_LOG named during a complete run of that tier
@@ -19,11 +19,11 @@ tier_of() {
 	esac
 }
 
-commands=$(sed -En 's/^\| (gnt-[a-z]+) \| ([a-z-]+) \| (works|partly) \|.*/\1 \2/p' "$top/docs/ganeti-compatibility.md")
-[ -n "$commands" ] || die 'docs/ganeti-compatibility.md has no row that this script understands'
+commands=$(sed -En 's/^\| (gnt-[a-z]+) \| ([a-z-]+) \| (works|partly) \|.*/\1 \2/p' "$top/docs/reference/ganeti-compatibility.md")
+[ -n "$commands" ] || die 'docs/reference/ganeti-compatibility.md has no row that this script understands'
 missing=$(echo "$commands" | while read -r command; do
 	[ "$(tier_of "$command")" != "$tier" ] || grep -sqxF "$command" "$log" || echo "  $command"
 done)
-[ -z "$missing" ] || die "docs/ganeti-compatibility.md says that these commands work, but no test of the tier '$tier' ran them with success:
+[ -z "$missing" ] || die "docs/reference/ganeti-compatibility.md says that these commands work, but no test of the tier '$tier' ran them with success:
 $missing
 Add a lab test, name the tier that has one in scripts/compatibility.sh, or correct the page."

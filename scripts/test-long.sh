@@ -1,5 +1,5 @@
 #!/bin/sh
-# make test-long: the tests in a module 'long' (docs/testing.md), with a new seed unless CARDUME_TEST_SEED gives one.
+# make test-long: the tests in a module 'long' (docs/internals/testing.md), with a new seed unless CARDUME_TEST_SEED gives one.
 #
 # usage: scripts/test-long.sh [NEXTEST_ARGUMENT...]
 set -eu

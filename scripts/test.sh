@@ -1,5 +1,5 @@
 #!/bin/sh
-# make test: lints, then every test that belongs to no other tier (docs/testing.md).
+# make test: lints, then every test that belongs to no other tier (docs/internals/testing.md).
 #
 # usage: scripts/test.sh [NEXTEST_ARGUMENT...]     with arguments, only the tests that they select, and no lints
 set -eu

@@ -1,4 +1,4 @@
-//! Limits on the rate and number of each user's requests (`docs/input-limits.md`).
+//! Limits on the rate and number of each user's requests (`docs/reference/input-limits.md`).
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! docs/ganeti-compatibility.md against the command line. That the commands work is checked by scripts/compatibility.sh.
+//! docs/reference/ganeti-compatibility.md against the command line. That the commands work is checked by scripts/compatibility.sh.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ fn root() -> PathBuf {
 
 /// The rows of the page's tables that are about a tool.
 fn rows() -> Vec<Vec<String>> {
-    let page = std::fs::read_to_string(root().join("docs/ganeti-compatibility.md")).unwrap();
+    let page = std::fs::read_to_string(root().join("docs/reference/ganeti-compatibility.md")).unwrap();
     let rows = page.lines().filter(|line| line.starts_with("| gnt-"));
     rows.map(|line| line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()).collect()
 }
@@ -34,7 +34,7 @@ fn the_page_has_every_subcommand_and_says_what_is_so() {
         assert!(state != "partly" || !remark.is_empty(), "{tool} {command}: what is missing?");
     }
     assert_eq!(listed.values().map(BTreeSet::len).sum::<usize>(), 132, "Ganeti's subcommands");
-    let page = std::fs::read_to_string(root().join("docs/ganeti-compatibility.md")).unwrap();
+    let page = std::fs::read_to_string(root().join("docs/reference/ganeti-compatibility.md")).unwrap();
     for (tool, commands) in &listed {
         let all = definition(tool)
             .into_iter()
@@ -88,7 +88,7 @@ fn every_option_is_ours_or_has_an_answer_that_is_on_the_page() {
         whole.debug_assert();
     }
     assert!(unanswered.is_empty(), "{unanswered:#?}");
-    let page = std::fs::read_to_string(root().join("docs/ganeti-compatibility.md")).unwrap();
+    let page = std::fs::read_to_string(root().join("docs/reference/ganeti-compatibility.md")).unwrap();
     for answer in foreign::ANSWERS {
         assert!(page.contains(answer.why), "{}", answer.why);
     }

@@ -1,4 +1,4 @@
-//! What may enter the log (`docs/input-limits.md`).
+//! What may enter the log (`docs/reference/input-limits.md`).
 //!
 //! The leader checks a proposal before it appends it. In `apply` the check would come too late: the entry would be stored and
 //! sent already. It also means that members need not agree on these limits, and that a state above them still opens.

@@ -18,7 +18,7 @@ use crate::state::State;
 /// |---|---|
 /// | 1 | the first release |
 /// | 2 | [`State::level`]; members must state their level; store format 2; [`Happening::StateRepaired`] |
-/// | 3 | exemptions; planned leaves and maintenance; changes of the lease and of addresses; promised memory; see `docs/upgrade.md` |
+/// | 3 | exemptions; planned leaves and maintenance; changes of the lease and of addresses; promised memory; see `docs/operating/upgrade.md` |
 /// | 4 | encrypted secrets; authenticated entries; users and API tokens; a state that is bounded in bytes |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]

@@ -1,4 +1,4 @@
-//! Named limits on input. `docs/input-limits.md` lists them, and a test compares that page with [`ALL`].
+//! Named limits on input. `docs/reference/input-limits.md` lists them, and a test compares that page with [`ALL`].
 //!
 //! To add one, give it a line in the table below and a row on the page. Call [`Limit::check`] before anything is changed.
 
@@ -35,7 +35,7 @@ pub struct Exceeded(pub Limit);
 macro_rules! limits {
     ($($constant:ident = $name:literal, $value:expr, $unit:expr;)*) => {
         $(
-            #[doc = concat!("`", $name, "` in `docs/input-limits.md`.")]
+            #[doc = concat!("`", $name, "` in `docs/reference/input-limits.md`.")]
             pub const $constant: Limit = Limit { name: $name, value: $value, unit: $unit };
         )*
         /// Every named limit.
@@ -216,7 +216,8 @@ mod tests {
             let (name, rest) = line.strip_prefix("| `")?.split_once("` | ")?;
             Some(format!("{name}: {}", rest.split_once(" |")?.0.replace(',', "")))
         };
-        let listed: BTreeSet<_> = include_str!("../../../docs/input-limits.md").lines().filter_map(row).collect();
+        let listed: BTreeSet<_> =
+            include_str!("../../../docs/reference/input-limits.md").lines().filter_map(row).collect();
         let defined: BTreeSet<_> = ALL.iter().map(|limit| format!("{}: {limit}", limit.name)).collect();
         assert_eq!(listed.symmetric_difference(&defined).collect::<Vec<_>>(), [""; 0]);
     }

@@ -1,4 +1,4 @@
-//! Limits on the fields and names in a request (`docs/input-limits.md`).
+//! Limits on the fields and names in a request (`docs/reference/input-limits.md`).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! For tests only: seeded mutation of valid input, run under a cap on memory and time. See `docs/testing.md`.
+//! For tests only: seeded mutation of valid input, run under a cap on memory and time. See `docs/internals/testing.md`.
 //!
 //! A fuzz test is a function that takes a [`Fuzzer`], and is registered with [`tests!`]. It fails if a case panics, holds more
 //! than [`MEMORY_CAP`] or hangs. This crate knows no type of the product. It replaces the allocator of the test binary.

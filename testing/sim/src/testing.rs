@@ -1,7 +1,7 @@
 //! Which seeds the tests run.
 //!
 //! A seed gives the same run only at the same commit, so no test may rely on what one seed does: a scenario has to hold for any
-//! seed, and a search has to succeed from any first seed. docs/proofs.md lists the environment variables.
+//! seed, and a search has to succeed from any first seed. docs/internals/verification.md lists the environment variables.
 #![allow(clippy::disallowed_methods, reason = "the choice of seeds is no part of a run")]
 
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! The table for people: `docs/rapi-methods.md`.
+//! The table for people: `docs/reference/rapi-methods.md`.
 
 use super::table::{self, Kind};
 
@@ -42,11 +42,11 @@ mod tests {
     /// With CARDUME_WRITE_DOCS=1 it is written.
     #[test]
     fn the_page_in_the_documentation_is_in_step() {
-        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/rapi-methods.md");
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/rapi-methods.md");
         if std::env::var_os("CARDUME_WRITE_DOCS").is_some() {
             std::fs::write(file, page()).unwrap();
         }
         let written = std::fs::read_to_string(file).unwrap_or_default();
-        assert!(written == page(), "docs/rapi-methods.md is old: run this test with CARDUME_WRITE_DOCS=1");
+        assert!(written == page(), "docs/reference/rapi-methods.md is old: run this test with CARDUME_WRITE_DOCS=1");
     }
 }

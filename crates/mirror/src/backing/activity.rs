@@ -1,4 +1,4 @@
-//! The activity log as bytes: one page, in one of two slots. `docs/disk-format.md` has the table.
+//! The activity log as bytes: one page, in one of two slots. `docs/internals/disk-format.md` has the table.
 
 use std::collections::BTreeSet;
 

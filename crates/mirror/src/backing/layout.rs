@@ -1,4 +1,4 @@
-//! The superblock as bytes. `docs/disk-format.md` has the table.
+//! The superblock as bytes. `docs/internals/disk-format.md` has the table.
 
 use bytes::{Buf, BufMut};
 use model::{DiskId, Epoch, Incarnation, MirrorMode, ReplicaId, Uuid, Version};

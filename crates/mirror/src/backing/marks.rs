@@ -1,5 +1,5 @@
 //! The stored bitmaps as bytes: a head and pages of pieces, each with a checksum and the number of the store that wrote it.
-//! `docs/disk-format.md` has the tables.
+//! `docs/internals/disk-format.md` has the tables.
 //!
 //! Blocks are coarser here than in memory: a loss of power costs a little more to copy, and little has to be written while
 //! a replica is away.

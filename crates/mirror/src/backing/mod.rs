@@ -2,7 +2,7 @@
 //!
 //! - The *data* file or block device is a plain raw image of the disk: the guest's first byte is its first byte.
 //! - The *meta* file beside it has the superblock, the activity log and the bitmaps. Its format, with room to grow, is
-//!   described in `docs/disk-format.md`.
+//!   described in `docs/internals/disk-format.md`.
 //! - The *boot* file on a tmpfs has what outlives the daemon but not the kernel.
 //!
 //! All are read and written with O_DIRECT but the boot file, so an error is the medium's answer to this very request and

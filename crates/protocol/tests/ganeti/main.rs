@@ -65,7 +65,7 @@ fn the_page_in_the_documentation_is_in_step() {
     page.extend(sections);
     page += "\n## Ganeti's other opcodes\n\nThey are refused, with these words.\n\n";
     page.extend(ABSENT.iter().map(|(id, why)| format!("- `{id}`: {why}\n")));
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/opcodes.md");
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/opcodes.md");
     match std::env::var_os("CARDUME_WRITE_DOCS") {
         Some(_) => std::fs::write(file, page).unwrap(),
         None => assert!(std::fs::read_to_string(file).unwrap() == page, "run this with CARDUME_WRITE_DOCS=1"),

@@ -1,4 +1,4 @@
-//! Ganeti's commands, typed on clusters of real daemons: what they say, and what is different then. docs/ganeti-compatibility.md
+//! Ganeti's commands, typed on clusters of real daemons: what they say, and what is different then. docs/reference/ganeti-compatibility.md
 //! names this file where it says that a command works. Instances have the hypervisor `fake`: what runs them is tried elsewhere.
 
 use crate::support::*;

@@ -1,6 +1,6 @@
 //! What a cluster promises, tried with the real daemon, real guests and real deaths. Needs root, the built binary
 //! (`cargo build -p cardume`) and what guests are made of (`make guest`); without them the tests fail and say so.
-//! docs/testing.md says which of them run in which tier.
+//! docs/internals/testing.md says which of them run in which tier.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod access;

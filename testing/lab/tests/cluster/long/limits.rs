@@ -1,4 +1,4 @@
-//! What clients can put into the replicated state (`docs/input-limits.md`).
+//! What clients can put into the replicated state (`docs/reference/input-limits.md`).
 
 use crate::support::*;
 
