@@ -3,7 +3,7 @@
 use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use jobs::{Answer, to_answer};
+use protocol::handle::{Answer, to_answer};
 use protocol::wire::Request;
 use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
@@ -90,7 +90,7 @@ pub(crate) fn describe(request: &Request) -> String {
 
 /// Takes out of a reply what only those may see who may change things: the steps and lines of a job that adds a node have the
 /// token in them, with which a machine could be joined. From version 0.4.0 on the master has done that, and more
-/// ([`jobs::visibility`]); this is for an older one.
+/// (`jobs::visibility`); this is for an older one.
 pub(crate) fn conceal(request: &Request, reply: Answer) -> Result<Answer, Failure> {
     if !matches!(request, Request::Job { .. }) {
         return Ok(reply);

@@ -13,9 +13,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use jobs::{Answer, Console, Handle};
 use model::limits::{self, Exceeded, Limit, READ_REQUEST_SIZE, REQUEST_SIZE};
 use protocol::Failure;
+use protocol::handle::{Answer, Console, Handle};
 use protocol::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, Request};
 
 use crate::access::{Caller, conceal, describe};

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use axum::body::{Body, Bytes};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use jobs::Answer;
 use model::limits::{CONCURRENT_REQUESTS, Exceeded, REQUEST_RATE};
+use protocol::handle::Answer;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Listings of one user that are being made or sent. Each may take tens of MiB until the client has read it; further ones wait.

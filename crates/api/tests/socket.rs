@@ -14,8 +14,8 @@ use http_body_util::{BodyExt, Full};
 use hyper::header::{CONNECTION, HOST, UPGRADE};
 use hyper::{Method, Request as HttpRequest, StatusCode};
 use hyper_util::rt::TokioIo;
-use jobs::{Console, Handle, to_answer};
 use model::JobId;
+use protocol::handle::{Console, Handle, to_answer};
 use protocol::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, Request};
 use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ struct Script {
 
 #[async_trait]
 impl Handle for Script {
-    async fn call(&self, request: Request, user: &str) -> Result<jobs::Answer, Failure> {
+    async fn call(&self, request: Request, user: &str) -> Result<protocol::handle::Answer, Failure> {
         match request {
             Request::Status => to_answer(&json!({ "user": user })),
             Request::CancelJob { id } => {

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use ha_rules::Now;
 use jobs::CallError;
-use jobs::agent::Call;
 use model::{Command, Exemption, NodeId, State};
 use protocol::Failure;
+use protocol::agent::Call;
 
 use crate::{Failover, lock};
 

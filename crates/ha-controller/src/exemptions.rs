@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use jobs::CallError;
-use jobs::agent::Call;
 use model::{Level, NodeId};
+use protocol::agent::Call;
 
 use crate::{Failover, STRICT_VOTERS, lock};
 

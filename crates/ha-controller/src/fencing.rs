@@ -8,8 +8,8 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use ha_rules::Now;
 use jobs::CallError;
-use jobs::agent::{Call, FenceAction, Reply};
 use model::{Command, Evidence, Fence, Instance, Life, Node, NodeId, State};
+use protocol::agent::{Call, FenceAction, Reply};
 
 use crate::starting::Starts;
 use crate::{Failover, Sentence, should_run};

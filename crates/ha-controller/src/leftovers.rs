@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jobs::agent::Facts;
 use model::{Command, Instance, NodeId, State};
 use protocol::Opcode;
+use protocol::agent::Facts;
 use protocol::op::InstanceMigrate;
 
 use crate::resuming::Resuming;

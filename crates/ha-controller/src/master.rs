@@ -5,8 +5,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use ha_rules::Now;
 use jobs::CallError;
-use jobs::agent::{Call, Reply};
 use model::{Life, NodeId};
+use protocol::agent::{Call, Reply};
 
 /// One term in office: what jobs get of it, and its leases.
 #[async_trait]

@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use ha_rules::suspicion::Effect;
-use jobs::agent::Call;
 use model::{Applied, Command, Disk, Instance, InstanceId, NodeId, Params, State};
+use protocol::agent::Call;
 use tokio::sync::mpsc;
 
 use crate::starting::{AT_ONCE, Given, Starts};

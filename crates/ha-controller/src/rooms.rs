@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use jobs::agent::{Call, Facts, Reply};
 use model::{NodeId, State};
 use placement::{Host, Need};
+use protocol::agent::{Call, Facts, Reply};
 
 use crate::{Failover, lock};
 

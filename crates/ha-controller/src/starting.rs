@@ -7,9 +7,9 @@ use futures::StreamExt as _;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
 use futures::future::BoxFuture;
 use jobs::CallError;
-use jobs::agent::Call;
 use jobs::ops::cdroms;
 use model::{Applied, Command, DiskTemplate, Happening, Instance, InstanceId, NodeId, Params, RunId, State};
+use protocol::agent::Call;
 
 use crate::{Failover, Memory, lock};
 

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ha_rules::restart::{Verdict, judge};
-use jobs::agent::{Call, Reply};
 use model::{Command, Happening, Instance, InstanceId, NewJob, NodeId, RunId, State};
 use protocol::Opcode;
+use protocol::agent::{Call, Reply};
 use protocol::op::InstanceRestart;
 use serde::{Deserialize, Serialize};
 

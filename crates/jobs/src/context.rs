@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use model::{Applied, Command, Job, JobChange, JobId, Life, NodeId, Op, State, Timestamp, Uuid};
+use protocol::agent::{Call, Reply};
 use protocol::reason::{Reason, TRAIL};
 use protocol::{ErrorCode, Failure, Opcode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::agent::{Call, Reply};
 use crate::entry::Entry;
 use crate::reservations::{Locked, Reservation, Reservations};
 use crate::world::{CallError, ProposeError, World};

@@ -3,14 +3,12 @@
 //! *Decisions without I/O*: [`queue`] says which job starts next, [`locks`] who may hold what. *Carrying out*: [`Runner`]
 //! runs jobs on the master; each [operation](ops) is an `async fn` whose effects are [steps](Context::step), recorded in the
 //! replicated state before and after they are done. A new master runs the function again from its beginning; what is
-//! recorded as done is not done again, and what was under way is repeated. So every request to a node ([`agent`]) is
+//! recorded as done is not done again, and what was under way is repeated. So every request to a node ([`protocol::agent`]) is
 //! written to be repeatable.
 
-pub mod agent;
 mod context;
 mod entry;
 mod filters;
-mod handle;
 mod hooks;
 mod latency;
 pub mod locks;
@@ -25,7 +23,6 @@ mod world;
 
 pub use context::{Context, Halt, KILL_DELAY, killed};
 pub use entry::Entry;
-pub use handle::{Answer, Console, Handle, to_answer};
 pub use latency::{Latencies, Latency};
 pub use runner::Runner;
 pub use standing::standing_warning;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use model::{Applied, Command, JobChange, JobId, NodeId, State, Timestamp, Uuid};
+use protocol::agent::{Call, Problem, Reply};
 use protocol::{Failure, Opcode};
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
-use crate::agent::{Call, Problem, Reply};
 use crate::context::{Context, Halt};
 use crate::hooks::Hooks;
 use crate::world::{CallError, ProposeError, Quorum, World};

@@ -6,9 +6,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use model::{Applied, Command, JobId, NodeId, Rejection, Secret, State, Timestamp, Uuid};
 use protocol::Failure;
+use protocol::agent::{Call, Problem, Reply};
 use serde::{Deserialize, Serialize};
-
-use crate::agent::{Call, Problem, Reply};
 
 /// Why a proposal has no result.
 #[derive(Clone, Debug)]

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use jobs::agent::{FilePart, Problem};
 use model::{Cluster, Timestamp, Uuid};
 use protocol::Failure;
+use protocol::agent::{FilePart, Problem};
 use rpc::{Identity, IdentityError, NodeKey, Papers};
 use tokio::sync::watch;
 

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jobs::CallError;
-use jobs::agent::{Call, Reply};
 use model::{Disk, DiskId, Instance, Mirror, NodeId, State};
 use protocol::Failure;
+use protocol::agent::{Call, Reply};
 use protocol::disks::{DiskReport, NodeReplica, ReplicaReport};
 
 use crate::office::Office;

@@ -1,7 +1,7 @@
 //! A node's state and run directories as released builds left them (`frozen/README.md`).
 
-use jobs::agent::Hardware;
 use model::RunId;
+use protocol::agent::Hardware;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

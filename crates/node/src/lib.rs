@@ -2,7 +2,7 @@
 //!
 //! On every node: its part in the replicated log, and the [agent](agent) that does what the master asks. On the node that
 //! leads: the [office], which runs jobs, holds the cluster's address and chooses the voters. The API reaches all of it
-//! through one [`Handle`](jobs::Handle), which [`start`] returns.
+//! through one [`Handle`](protocol::handle::Handle), which [`start`] returns.
 
 mod address;
 mod agent;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use consensus::{ReadError, StateFault};
 use ha_controller::STRICT_VOTERS;
-use jobs::agent::{Call, Reply};
-use jobs::{Answer, to_answer};
 use model::limits::JOB_OPCODES;
 use model::{Applied, Command, Job, JobId, JobStatus, NewJob, NodeId, State};
+use protocol::agent::{Call, Reply};
+use protocol::handle::{Answer, to_answer};
 use protocol::wire::{NodeStatus, Query, Request, Resource, Submit};
 use protocol::{ErrorCode, Failure};
 use tokio::time::Instant;

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
-use jobs::agent::Call;
 use mirror::driver::Authority as _;
 use model::{Command, JobId, JobStatus, Level, NodeId, NodeLife, State};
 use protocol::Failure;
+use protocol::agent::Call;
 use protocol::reason::Reason;
 use protocol::wire::{Request, Submit};
 use tokio::time::{Instant, sleep};

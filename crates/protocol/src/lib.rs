@@ -3,11 +3,13 @@
 //!
 //! The command line and the daemon share these types. Nothing here does I/O.
 
+pub mod agent;
 pub mod disks;
 pub mod failure;
 pub mod fields;
 pub mod filter;
 pub mod format;
+pub mod handle;
 mod limits;
 pub mod op;
 pub mod reason;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use jobs::{Answer, Handle};
 use protocol::Failure;
+use protocol::handle::{Answer, Handle};
 use protocol::wire::{Query, Request, Resource};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};

@@ -15,10 +15,10 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use jobs::Handle;
 use model::limits::USER_NAME_LENGTH;
 use model::limits::{Exceeded, INPUT_FILE_SIZE, WRONG_LOGINS};
 use protocol::Failure;
+use protocol::handle::Handle;
 use protocol::users::{Claim, Credential, TOKEN_PREFIX, hex};
 use ring::digest::{SHA256, digest};
 use ring::hmac;
@@ -307,7 +307,7 @@ mod tests {
 
     #[async_trait::async_trait]
     impl Handle for Cluster {
-        async fn call(&self, _: protocol::wire::Request, _: &str) -> Result<jobs::Answer, Failure> {
+        async fn call(&self, _: protocol::wire::Request, _: &str) -> Result<protocol::handle::Answer, Failure> {
             unreachable!()
         }
 
@@ -318,7 +318,7 @@ mod tests {
             Ok(lock(&self.known).clone().filter(|(known, _)| *known == claim).map(|(_, credential)| credential))
         }
 
-        async fn console(&self, _: &str, _: &str) -> Result<Box<dyn jobs::Console>, Failure> {
+        async fn console(&self, _: &str, _: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
             unreachable!()
         }
     }

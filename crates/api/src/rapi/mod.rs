@@ -28,7 +28,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ::jobs::{Answer, Handle, to_answer};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{FromRequestParts, RawPathParams, Request};
@@ -39,6 +38,7 @@ use axum::response::Response;
 use axum::routing::{MethodFilter, on};
 use model::limits::{Limit, READ_REQUEST_SIZE, REQUEST_SIZE, URL_LENGTH};
 use protocol::Opcode;
+use protocol::handle::{Answer, Handle, to_answer};
 use rpc::PeerAddr;
 use serde_json::{Value, json};
 

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ::jobs::{Answer, to_answer};
 use axum::http::StatusCode;
 use protocol::fields;
 use protocol::filter::Filter;
+use protocol::handle::{Answer, to_answer};
 use protocol::wire::{Cell, CellState, Query, Request, Resource, Table};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;

@@ -100,7 +100,7 @@ fn socket_paths_and_ports_are_kept() {
         "API port": wire::API_PORT,
         "node port": wire::NODE_PORT,
         "mirror port": wire::MIRROR_PORT,
-        "exports": jobs::agent::EXPORTS,
+        "exports": protocol::agent::EXPORTS,
     });
     frozen::assert_listing_is_kept("interface/addresses.json", &current);
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::{Instance, InstanceId, NodeId};
+use protocol::agent::{Call, FailedHook, HookPhase, Reply, Variables};
 use protocol::{Failure, Opcode};
 use serde_json::Value;
 
 use self::variables::variables;
-use crate::agent::{Call, FailedHook, HookPhase, Reply, Variables};
 use crate::context::{Context, Halt};
 use crate::ops;
 use crate::world::CallError;

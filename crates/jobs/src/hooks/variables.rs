@@ -2,9 +2,9 @@
 
 use model::{AdminState, DiskAccess, Instance, ParamValue, Params, State};
 use protocol::Opcode;
+use protocol::agent::{InstanceSpec, Variables};
 use serde_json::Value;
 
-use crate::agent::{InstanceSpec, Variables};
 use crate::ops;
 
 /// Parameters of opcodes whose variables have other names than they: Ganeti's.

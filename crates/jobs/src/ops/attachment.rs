@@ -9,11 +9,11 @@
 
 use model::{Applied, Command, Instance, InstanceId, RunId};
 use protocol::Failure;
+use protocol::agent::{Call, Reply};
 
 use super::instance::{current_run, find_id, is_running};
 use super::spec::disks;
 use super::wrong_state;
-use crate::agent::{Call, Reply};
 use crate::context::{Context, Halt};
 
 /// Gives an instance's primary node the right to its mirrored disks; `step` is the name of the step.

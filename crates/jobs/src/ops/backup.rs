@@ -5,6 +5,7 @@ use model::private_params::PrivateParams;
 use model::{
     AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NodeId, RunId, State,
 };
+use protocol::agent::{Call, DiskRef, EXPORTS, Reply, SystemScript};
 use protocol::op::{
     BackupExport, BackupRemove, DiskRequest, InstanceCreate, InstanceRemove, InstanceShutdown, InstanceStartup,
     NicRequest,
@@ -17,7 +18,6 @@ use super::instance::{check_online, find, find_id};
 use super::mirrors::usable_node;
 use super::spec::disks;
 use super::{attachment, find_node, instance, remote, scripts, shared_exports, wrong_input, wrong_state};
-use crate::agent::{Call, DiskRef, EXPORTS, Reply, SystemScript};
 use crate::context::{Context, Halt};
 
 /// How long copying a disk may take: a day.

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use model::{Command, Happening, Instance, Level, NodeId, ParamValue, Params, RunId, State};
 use placement::CDROMS;
+use protocol::agent::{Call, Device, InstanceSpec, LiveRun, Reply};
 
 use super::instance::current_run;
-use crate::agent::{Call, Device, InstanceSpec, LiveRun, Reply};
 use crate::context::{Context, Halt};
 
 /// How long a node may take to tell what a run was started with.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use model::private_params::OsScope;
 use model::{ClusterChange, Command, OsSettings, State, UidPool, params};
+use protocol::agent::{Call, Reply};
 use protocol::op::{ClusterRename, ClusterSetParams, ListAction};
 use protocol::{ErrorCode, Failure};
 use serde_json::Value;
@@ -13,7 +14,6 @@ use super::create::check_memory_bounds;
 use super::modify::{checked, overlay};
 use super::networks::checked_mac_prefix;
 use super::{policy, private, wrong_input};
-use crate::agent::{Call, Reply};
 use crate::context::{Context, Halt};
 use crate::world::CallError;
 

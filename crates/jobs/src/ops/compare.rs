@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use model::{Command, DiskTemplate, Epoch, Instance, InstanceId, Level, NodeId, RunId, State};
 use protocol::Failure;
+use protocol::agent::{Call, DIGEST_CHUNK, DiskRef, Reply};
 use protocol::disks::{DiskComparison, VerifyReport};
 use protocol::op::InstanceVerifyDisks;
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,6 @@ use super::instance::{current_run, find, find_id, unexpected};
 use super::mirrors::{holders, not_in_sync};
 use super::spec::disks;
 use super::{find_node, wrong_input, wrong_state};
-use crate::agent::{Call, DIGEST_CHUNK, DiskRef, Reply};
 use crate::context::{Context, Halt};
 
 /// How long a node may take to read a whole disk.

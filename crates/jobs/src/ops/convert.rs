@@ -12,6 +12,7 @@ use model::{
     State,
 };
 use protocol::Failure;
+use protocol::agent::{Call, DiskRef};
 use protocol::op::InstanceSetParams;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -23,7 +24,6 @@ use super::mirrors::{self, check_room, holders, secondary_node};
 use super::spec::{disks, spec};
 use super::swap::check_unused;
 use super::{policy, wrong_input};
-use crate::agent::{Call, DiskRef};
 use crate::context::{Context, Halt};
 
 /// How long copying a disk may take: a day.

@@ -8,6 +8,7 @@ use model::{
     Params, Provision, State, Timestamp, params,
 };
 use placement::{Demand, Purpose};
+use protocol::agent::{Call, DiskRef, Reply, SystemScript};
 use protocol::format::{Units, size};
 use protocol::op::{CreateMode, DiskRequest, InstanceCreate};
 use protocol::{ErrorCode, Failure};
@@ -20,7 +21,6 @@ use super::nics::plan_nics;
 use super::place::{self, Need};
 use super::spec::{disks, spec};
 use super::{after, attachment, find_node, groups, mirrors, paths, policy, private, scripts, wrong_input, wrong_state};
-use crate::agent::{Call, DiskRef, Reply, SystemScript};
 use crate::context::{Context, Halt};
 
 /// Most disks of an instance (Ganeti's limit).

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use model::NodeId;
+use protocol::agent::{Call, FilePart, Reply};
 use protocol::op::{ApiCertificate, ClusterRenewCrypto};
 use serde_json::Value;
 
 use super::{find_node, rekey, wrong_input};
-use crate::agent::{Call, FilePart, Reply};
 use crate::context::{Context, Halt};
 use crate::world::CallError;
 

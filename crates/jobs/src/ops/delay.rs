@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use protocol::agent::Call;
 use protocol::op::TestDelay;
 use serde_json::Value;
 
 use super::{find_node, wrong_input};
-use crate::agent::Call;
 use crate::context::{Context, Halt};
 
 /// Longest delay, seconds: a day.

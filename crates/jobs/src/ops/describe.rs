@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use model::{Disk, Instance, Nic, NodeId, State};
+use protocol::agent::{Call, Reply};
 use protocol::op::InstanceQueryData;
 use serde_json::{Value, json};
 
 use super::instance::{current_run, find};
-use crate::agent::{Call, Reply};
 use crate::context::{Context, Halt};
 
 /// How long a node may take to say whether a guest runs.

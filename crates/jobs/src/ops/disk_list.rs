@@ -55,7 +55,7 @@ pub async fn plan(
     for node in holders_of_new {
         check_room(state, node, &mirrors::facts(ctx, state, node).await?, template, needed)?;
     }
-    let gone = |disk: &crate::agent::DiskRef| next.disks.iter().all(|it| it.id != disk.disk.id);
+    let gone = |disk: &protocol::agent::DiskRef| next.disks.iter().all(|it| it.id != disk.disk.id);
     let old = disks(state, instance).into_iter().filter(gone);
     let old = old.map(|disk| (disk.clone(), holders(instance, &disk.disk))).collect();
     let storage = NewStorage { template, disks: next.disks, primary: None, secondaries: next.secondaries };

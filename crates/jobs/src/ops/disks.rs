@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use model::{Command, DiskTemplate, Instance, InstanceId, NodeId, RunId, State};
 use protocol::Failure;
+use protocol::agent::Call;
 use protocol::op::{InstanceActivateDisks, InstanceDeactivateDisks, InstanceGrowDisk};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -13,7 +14,6 @@ use super::instance::{check_online, current_run, find, find_id, is_running};
 use super::mirrors::{self, check_room, commit_on_newest, holders, wait_for_sync};
 use super::spec::disks;
 use super::{policy, wrong_input, wrong_state};
-use crate::agent::Call;
 use crate::context::{Context, Halt};
 
 /// How long a hypervisor may take to show a guest the new size of a disk.

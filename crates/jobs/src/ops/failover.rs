@@ -6,6 +6,7 @@ use model::{
     AdminState, Applied, Command, Evidence, Instance, InstanceChange, InstanceId, NodeId, Params, RunId, State,
 };
 use protocol::Failure;
+use protocol::agent::{Call, Reply, Stopped};
 use protocol::op::InstanceFailover;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -13,7 +14,6 @@ use serde_json::Value;
 use super::instance::{current_run, find, launch, stop_call, unexpected};
 use super::target::{check_in_sync, check_room, secondary, silent, target};
 use super::{force, wrong_state};
-use crate::agent::{Call, Reply, Stopped};
 use crate::context::{Context, Halt};
 use crate::world::CallError;
 

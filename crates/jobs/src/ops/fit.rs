@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use model::{Instance, Level, NodeId, ParamValue, Params, State};
 use placement::{Demand, Host, Loss, Need, Obstacle, Purpose, Stale, Target};
+use protocol::agent::unmet;
+use protocol::agent::{Call, Facts, Reply};
 use protocol::{ErrorCode, Failure};
 
 use super::instance::unexpected;
 use super::wrong_state;
-use crate::agent::{Call, Facts, Reply};
 use crate::context::{Context, Halt};
 
 /// How long a node may take to look for what an instance needs.
@@ -136,15 +137,6 @@ pub async fn pin(ctx: &Context, state: &State, instance: &mut Instance) -> Resul
             .await?;
     }
     Ok(())
-}
-
-/// A node's refusal of a need that it does not meet.
-pub fn unmet(node: &str, need: &Need, why: &str) -> Failure {
-    let text = match need {
-        Need::Bridge { .. } => format!("Error checking bridges on destination node '{node}': {why}"),
-        _ => format!("Hypervisor parameter validation failed on node {node}: {why}"),
-    };
-    Failure::refused(ErrorCode::EnvironmentError, text)
 }
 
 fn refusal(state: &State, instance: &Instance, id: NodeId, host: &Host, obstacle: &Obstacle, role: Role) -> Failure {

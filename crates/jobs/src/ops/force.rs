@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use model::{AdminState, Command, DiskId, Evidence, Instance, InstanceId, Life, NodeId, Params, State, Version};
 use protocol::Failure;
+use protocol::agent::{Call, Reply};
 use protocol::disks::ReplicaReport;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -13,7 +14,6 @@ use super::failover::run_of;
 use super::instance::{STOP, find_id, launch, mirrored, stop_call, unexpected};
 use super::target::check_room;
 use super::wrong_state;
-use crate::agent::{Call, Reply};
 use crate::context::{Context, Halt};
 
 /// Name of the step that records what is forced where.

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use model::{DiskId, Instance, InstanceId, ParamValue, Params, RunId, State};
+use protocol::agent::{Call, Device, Reply, RunState};
 
 use super::instance::{current_run, find_id};
 use super::spec::spec;
-use crate::agent::{Call, Device, Reply, RunState};
 use crate::context::{Context, Halt};
 
 /// How long a guest may take to let go of all its devices.

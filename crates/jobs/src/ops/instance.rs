@@ -7,12 +7,12 @@ use model::{
     State, params,
 };
 use protocol::Failure;
+use protocol::agent::{Call, Reply, Stopped};
 use protocol::op::{InstanceReboot, InstanceRemove, InstanceShutdown, InstanceStartup, RebootType};
 use serde_json::Value;
 
 use super::spec::{disks, spec};
 use super::{attachment, cdroms, fit, mirrors, wrong_input, wrong_state};
-use crate::agent::{Call, Reply, Stopped};
 use crate::context::{Context, Halt};
 use crate::world::CallError;
 

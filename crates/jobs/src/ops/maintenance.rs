@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::{join_all, select};
 use model::{Command, Instance, NodeId, State};
 use protocol::Opcode;
+use protocol::agent::Call;
 use protocol::op::{InstanceReturn, NodeMaintenance};
 use serde_json::Value;
 
@@ -14,7 +15,6 @@ use super::mirrors::wait_for_sync;
 use super::shutdown::{attempt_migration, by_priority, evacuations};
 use super::target::check_in_sync;
 use super::{find_node, wrong_state};
-use crate::agent::Call;
 use crate::context::{Context, Halt};
 
 /// How long a voter may take to answer.

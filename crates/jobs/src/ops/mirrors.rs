@@ -7,12 +7,12 @@ use model::{
     Command, Disk, DiskTemplate, Instance, InstanceId, KernelDrbd, Mirror, MirrorMode, NodeId, ParamValue, ReplicaId,
     State, voters,
 };
+use protocol::agent::{Call, Facts, Reply};
 use protocol::disks::ReplicaReport;
 use protocol::{ErrorCode, Failure};
 
 use super::instance::{current_run, unexpected};
 use super::{find_node, wrong_input, wrong_state};
-use crate::agent::{Call, Facts, Reply};
 use crate::context::{Context, Halt};
 
 /// How often is looked how far a resync is.

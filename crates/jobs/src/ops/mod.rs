@@ -56,7 +56,6 @@ mod verify;
 mod volumes;
 
 pub use self::create::planned;
-pub use self::fit::unmet;
 pub use self::instance::{current_run, stop_call, unexpected};
 pub use self::migrate::unsettled;
 pub use self::mirrors::nodes_of;

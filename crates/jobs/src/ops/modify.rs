@@ -8,6 +8,7 @@ use model::private_params::{OsScope, REDACTED};
 use model::{
     AdminState, Command, Disk, Instance, InstanceChange, InstanceId, Nic, ParamValue, Params, Provision, State,
 };
+use protocol::agent::{Call, Device};
 use protocol::op::{InstanceSetParams, ListAction, NicChange};
 use protocol::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,6 @@ use super::nics::{checked_ip, checked_mac, nic_network, nic_params, plan_nics};
 use super::spec::spec;
 use super::swap::{self, swap};
 use super::{disk_list, hotplug, policy, private, wrong_input, wrong_state};
-use crate::agent::{Call, Device};
 use crate::context::{Context, Halt};
 use crate::world::CallError;
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use model::{Command, NewNode, NodeChange, NodeId, State, Timestamp, Uuid, params};
+use protocol::agent::Call;
 use protocol::op::{NodeAdd, NodeSetParams};
 use protocol::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,6 @@ use serde_json::{Value, json};
 
 use super::modify::{checked, in_words};
 use super::{find_node, wrong_input, wrong_state};
-use crate::agent::Call;
 use crate::context::{Context, Halt};
 use crate::world::CallError;
 

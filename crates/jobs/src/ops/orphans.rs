@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use model::{DiskTemplate, NodeId, ReplicaId};
+use protocol::agent::{Call, Reply, StoredReplica};
 use serde_json::{Value, json};
 
 use super::{find_node, unexpected};
-use crate::agent::{Call, Reply, StoredReplica};
 use crate::context::{Context, Halt};
 
 async fn find(ctx: &Context, node: NodeId) -> Result<Vec<StoredReplica>, Halt> {

@@ -6,13 +6,13 @@ use std::path::Path;
 
 use futures::future::try_join_all;
 use model::{Command, NodeId, ParamValue, Params, State};
+use protocol::agent::{Call, Reply};
 use protocol::op::{ClusterSetAllowedPaths, ClusterSetParams, InstanceCreate};
 use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
 use super::instance::unexpected;
 use super::wrong_input;
-use crate::agent::{Call, Reply};
 use crate::context::{Context, Halt};
 use crate::visibility::ROOT;
 

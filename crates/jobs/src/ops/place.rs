@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use model::policy::Size;
 use model::{AdminState, AllocPolicy, DiskTemplate, GroupId, NetworkId, NodeId, State};
+use protocol::agent::Facts;
 use protocol::{ErrorCode, Failure};
 
 use super::policy::refusal;
-use crate::agent::Facts;
 use crate::context::{Context, Halt};
 use crate::reservations::Locked;
 

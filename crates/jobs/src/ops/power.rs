@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use model::{Command, Fence, Node, NodeChange, NodeId};
 use protocol::Failure;
+use protocol::agent::{Call, FenceAction, Reply};
 use protocol::op::{NodePowercycle, OobAction, OobCommand};
 use protocol::wire::{Cell, CellState};
 use serde_json::{Value, json};
 
 use super::{find_node, wrong_state};
-use crate::agent::{Call, FenceAction, Reply};
 use crate::context::{Context, Halt};
 
 /// How long a fence agent may take.

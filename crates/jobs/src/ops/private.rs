@@ -3,12 +3,12 @@
 use model::private_params::{OsScope, PrivateChanges, PrivateParams, REDACTED, has_private_params, private_values};
 use model::secret::Ciphertext;
 use model::{Command, Instance, Level, ParamValue, Params, State};
+use protocol::agent::{Call, InstanceSpec};
 use protocol::{Failure, Opcode};
 use serde_json::json;
 
 use super::spec::spec;
 use super::wrong_input;
-use crate::agent::{Call, InstanceSpec};
 use crate::context::{Context, Halt};
 
 /// Changes that set all of these.

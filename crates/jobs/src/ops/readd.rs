@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use model::{Command, Instance, InstanceChange, Level, Node, NodeChange, NodeId, Provision, State};
+use protocol::agent::Call;
 use protocol::op::{InstanceReplica, NodeAdd};
 use protocol::{Failure, Opcode};
 use serde_json::Value;
@@ -12,7 +13,6 @@ use super::maintenance::wait_for_join;
 use super::mirrors::{commit_on_newest, nodes_of};
 use super::nodes::{admit, remove};
 use super::{evacuate, find_node, wrong_input, wrong_state};
-use crate::agent::Call;
 use crate::context::{Context, Halt};
 use crate::world::CallError;
 

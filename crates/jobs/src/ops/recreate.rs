@@ -2,6 +2,7 @@
 
 use model::{Disk, DiskId, DiskTemplate, InstanceChange, NewStorage, NodeId, State};
 use protocol::Failure;
+use protocol::agent::{Call, DiskRef, Reply, VerifyRequest};
 use protocol::op::InstanceRecreateDisks;
 use serde_json::Value;
 
@@ -10,7 +11,6 @@ use super::mirrors::{self, check_room, holders, usable_node};
 use super::spec::disks;
 use super::swap::{self, Plan, check_unused};
 use super::{wrong_input, wrong_state};
-use crate::agent::{Call, DiskRef, Reply, VerifyRequest};
 use crate::context::{Context, Halt};
 
 pub async fn recreate(ctx: &Context, op: InstanceRecreateDisks) -> Result<Value, Halt> {

@@ -2,13 +2,13 @@
 
 use model::private_params::OsScope;
 use model::{AdminState, Command, Instance, InstanceChange, State};
+use protocol::agent::SystemScript;
 use protocol::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceReinstall, InstanceShutdown};
 use serde_json::Value;
 
 use super::attachment::check_not_running;
 use super::instance::{check_online, find, shutdown};
 use super::{private, scripts, wrong_input, wrong_state};
-use crate::agent::SystemScript;
 use crate::context::{Context, Halt};
 
 pub async fn reinstall(ctx: &Context, op: InstanceReinstall) -> Result<Value, Halt> {

@@ -4,10 +4,10 @@
 //! step all nodes can reach each other, and a job that failed can be run again from its beginning.
 
 use model::{Command, Keys, Level, NodeId, State};
+use protocol::agent::Call;
 use protocol::{ErrorCode, Failure};
 
 use super::crypto::{self, WRITE};
-use crate::agent::Call;
 use crate::context::{Context, Halt};
 
 fn keys(state: &State) -> Result<Keys, Failure> {

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::{NodeId, State};
+use protocol::agent::{Call, FilePart, Reply};
 use protocol::op::{ClusterCopyFile, ClusterRunCommand, RestrictedCommand};
 use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
 use super::groups::find_group;
 use super::{find_node, wrong_input};
-use crate::agent::{Call, FilePart, Reply};
 use crate::context::{Context, Halt};
 use crate::world::CallError;
 

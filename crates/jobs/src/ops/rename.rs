@@ -1,6 +1,7 @@
 //! `OP_INSTANCE_RENAME`.
 
 use model::{Command, InstanceChange, NodeId};
+use protocol::agent::{Call, DiskRef, SystemScript};
 use protocol::op::InstanceRename;
 use protocol::{ErrorCode, Failure};
 use serde_json::Value;
@@ -10,7 +11,6 @@ use super::create::check_name;
 use super::instance::{check_online, find, find_id};
 use super::spec::disks;
 use super::{scripts, wrong_state};
-use crate::agent::{Call, DiskRef, SystemScript};
 use crate::context::{Context, Halt};
 
 /// Name of the step that records why it is given up. A new master that finds it goes on undoing.

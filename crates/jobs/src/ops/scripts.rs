@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use model::{Command, DiskTemplate, Instance, InstanceId};
 use protocol::Failure;
+use protocol::agent::{Call, SystemScript};
 
 use super::instance::find_id;
 use super::{attachment, private};
-use crate::agent::{Call, SystemScript};
 use crate::context::{Context, Halt};
 
 /// Longest run of an operating system's scripts: a day, as in Ganeti.

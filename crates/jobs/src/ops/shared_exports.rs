@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::join_all;
 use model::NodeId;
 use protocol::Failure;
+use protocol::agent::{Call, Reply};
 
 use super::instance::unexpected;
-use crate::agent::{Call, Reply};
 use crate::context::{Context, Halt};
 
 /// For each of `others`, whether it sees what `writer` puts into its export directory, or why that is not known.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::{AdminState, Command, Happening, Instance, NodeId, ParamValue, Provision, RunId, State};
+use protocol::agent::{Call, Reply, Stopped};
 use protocol::op::{ClusterShutdown, InstanceEvacuate, InstanceFailover, InstanceMigrate, InstanceShutdown};
 use protocol::{Failure, Opcode};
 use serde_json::Value;
@@ -13,7 +14,6 @@ use super::instance::{self, STOP, current_run, stop_call};
 use super::mirrors::wait_for_sync;
 use super::target::{check_in_sync, target};
 use super::{failover, find_node, migrate};
-use crate::agent::{Call, Reply, Stopped};
 use crate::context::{Context, Halt};
 use crate::threshold::Threshold;
 

@@ -1,8 +1,7 @@
 //! What a node has to know of an instance, with all parameters filled in.
 
 use model::{Disk, Instance, NetworkId, ParamValue, Params, State};
-
-use crate::agent::{DiskRef, InstanceSpec, NicRef, Variables};
+use protocol::agent::{DiskRef, InstanceSpec, NicRef, Variables};
 
 /// The disks of an instance.
 pub fn disks(state: &State, instance: &Instance) -> Vec<DiskRef> {

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use model::{NodeId, State};
 use protocol::Failure;
+use protocol::agent::{Call, Reply, StorageUnit};
 use protocol::op::{NodeModifyStorage, NodeQueryStorage, NodeQueryVols, RepairNodeStorage};
 use serde_json::{Value, json};
 
 use super::{find_node, mirrors, wrong_input};
-use crate::agent::{Call, Reply, StorageUnit};
 use crate::context::{Context, Halt};
 
 /// How long a node may take to look at its space.

@@ -3,6 +3,7 @@
 
 use model::{Command, Instance, InstanceChange, InstanceId, NewStorage, NodeId, State};
 use protocol::Failure;
+use protocol::agent::{Call, DiskRef};
 use serde::{Deserialize, Serialize};
 
 use super::attachment::check_not_running;
@@ -10,7 +11,6 @@ use super::instance::find_id;
 use super::mirrors::holders;
 use super::spec::disks;
 use super::wrong_state;
-use crate::agent::{Call, DiskRef};
 use crate::context::{Context, Halt};
 
 /// Name of the step that records why it is given up. A new master that finds it goes on undoing.

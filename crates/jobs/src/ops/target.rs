@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use model::{Instance, NodeId, ParamValue, Params, State};
 use placement::{Demand, Loss, Need, Purpose};
+use protocol::agent::{Call, Facts, InstanceSpec, LiveRun, Reply};
 use protocol::{ErrorCode, Failure};
 
 use super::fit::{self, Role};
 use super::instance::check_online;
 use super::spec::spec;
 use super::{find_node, policy, wrong_input, wrong_state};
-use crate::agent::{Call, Facts, InstanceSpec, LiveRun, Reply};
 use crate::context::{Context, Halt};
 use crate::world::CallError;
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use model::{DiskTemplate, Level, NodeId};
+use protocol::agent::{Call, DiskRef, Reply};
 
 use super::instance::unexpected;
-use crate::agent::{Call, DiskRef, Reply};
 use crate::context::{Context, Halt};
 
 /// How long a call may take besides its zeroing: LVM waits for its locks and for udev, and the device is synced.

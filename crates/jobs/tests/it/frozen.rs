@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use jobs::agent::{Call, Reply};
 use model::{Command, JobChange, JobId};
 use protocol::Failure;
+use protocol::agent::{Call, Reply};
 use serde_json::{Value, json};
 
 use crate::interruption::{Case, cases, picture};

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jobs::agent::{
+use model::{DiskId, DiskTemplate, InstanceId, NodeId, RunId, State};
+use protocol::Failure;
+use protocol::agent::{
     Call, DiskRef, EXPORTS, Facts, FailedHook, FenceAction, FilePart, LiveInstance, Problem, Reply, Stopped,
     SystemScript, Variables,
 };
-use model::{DiskId, DiskTemplate, InstanceId, NodeId, RunId, State};
-use protocol::Failure;
 
 use crate::migration::{Moving, Phase};
 use crate::replicas::Replicas;

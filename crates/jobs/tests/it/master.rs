@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use jobs::agent::{Call, Reply};
 use jobs::{CallError, ProposeError, Runner, World};
 use model::{Applied, Command, JobId, NodeId, State, Timestamp, Uuid};
 use protocol::Failure;
+use protocol::agent::{Call, Reply};
 use tokio::sync::oneshot;
 
 use crate::lab::{Fault, Lab, Stop};

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jobs::agent::{Call, LiveRun, Reply, RunState, Sending};
 use model::{DiskId, Instance, InstanceId, NodeId, RunId, State, Uuid};
 use protocol::Failure;
+use protocol::agent::{Call, LiveRun, Reply, RunState, Sending};
 
 use crate::machine::{Guest, Machine};
 use crate::replicas::find;

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jobs::agent::{DiskRef, Reply};
 use model::{Disk, DiskId, Instance, Mirror, NodeId, Provision, ReplicaId, RunId, State};
 use protocol::Failure;
+use protocol::agent::{DiskRef, Reply};
 use protocol::disks::{DiskCounters, PeerReport, ReplicaReport, ResyncReport, VerifyReport};
 
 use crate::machine::{Machine, place};

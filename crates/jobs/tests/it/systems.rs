@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use jobs::agent::Problem;
 use model::{AdminState, DiskTemplate, NodeId};
 use protocol::Opcode;
+use protocol::agent::Problem;
 use protocol::op::*;
 
 use crate::disks::created_mirrored;

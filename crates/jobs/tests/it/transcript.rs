@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use jobs::World;
-use jobs::agent::Call;
 use model::{Command, JobId, NodeId};
+use protocol::agent::Call;
 use serde::{Deserialize, Serialize};
 
 use crate::lab::Lab;

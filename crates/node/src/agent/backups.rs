@@ -8,9 +8,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use hypervisor::{Backup, MachineSpec, Running};
-use jobs::agent::InstanceSpec;
 use model::{DiskId, InstanceId, State};
 use protocol::Failure;
+use protocol::agent::InstanceSpec;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hypervisor::DiskSource;
-use jobs::agent::{DIGEST_CHUNK, DiskRef};
 use mirror::fuse::{self, Mount};
 use mirror::keeper::{Keeper, NewReplica};
 use mirror::nbd::RunOfProcess;
 use model::{DiskId, DiskTemplate, Mirror, ReplicaId, RunId};
 use protocol::Failure;
+use protocol::agent::{DIGEST_CHUNK, DiskRef};
 
 use super::copy::{self, Side};
 use super::volumes::volume_of;

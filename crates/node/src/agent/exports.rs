@@ -5,9 +5,9 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use jobs::agent::EXPORTS;
 use model::DiskId;
 use protocol::Failure;
+use protocol::agent::EXPORTS;
 
 /// What an export is known by.
 const CONFIG: &str = "config.json";
@@ -85,19 +85,19 @@ fn names(root: &Path) -> io::Result<Vec<String>> {
 
 /// What is done with the exports.
 pub enum Task {
-    /// See [`jobs::agent::Call::FinishExport`].
+    /// See [`protocol::agent::Call::FinishExport`].
     Finish(String, String, Vec<DiskId>),
-    /// See [`jobs::agent::Call::ReadExport`].
+    /// See [`protocol::agent::Call::ReadExport`].
     Read(String),
-    /// See [`jobs::agent::Call::RemoveExport`].
+    /// See [`protocol::agent::Call::RemoveExport`].
     Remove(String),
-    /// See [`jobs::agent::Call::Exports`].
+    /// See [`protocol::agent::Call::Exports`].
     List,
 }
 
 /// Does it where it may block.
-pub async fn run(task: Task) -> Result<jobs::agent::Reply, Failure> {
-    use jobs::agent::Reply;
+pub async fn run(task: Task) -> Result<protocol::agent::Reply, Failure> {
+    use protocol::agent::Reply;
     let work = move || {
         let root = Path::new(EXPORTS);
         match task {

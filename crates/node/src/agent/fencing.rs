@@ -5,9 +5,9 @@
 use std::process::Stdio;
 
 use ha_controller::FENCE_PATIENCE;
-use jobs::agent::FenceAction;
 use model::Fence;
 use protocol::Failure;
+use protocol::agent::FenceAction;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hypervisor::{LiveState, Shutdown};
-use jobs::agent::{DiskRef, Hardware, InstanceSpec, Stopped};
 use model::{InstanceId, RunId, State};
 use protocol::Failure;
+use protocol::agent::{DiskRef, Hardware, InstanceSpec, Stopped};
 use tokio::sync::OwnedMutexGuard;
 
 use super::disks::Exporting;

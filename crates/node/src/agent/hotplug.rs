@@ -6,11 +6,11 @@
 use std::path::Path;
 
 use hypervisor::{DiskBus, Hypervisor, MAX_DISKS, MAX_NICS, Plug};
-use jobs::agent::{Device, DiskRef, Hardware, InstanceSpec, NicRef, Slot};
 use model::{DiskId, ParamValue, RunId};
 use network::{link, tap};
 use placement::CDROMS;
 use protocol::Failure;
+use protocol::agent::{Device, DiskRef, Hardware, InstanceSpec, NicRef, Slot};
 
 use super::disks::Exporting;
 use super::machine::{disk_id, in_machine, number, qemu_options, text, tuned};
@@ -27,7 +27,7 @@ struct Guest<'a> {
 }
 
 impl Agent {
-    /// See [`jobs::agent::Call::Hotplug`].
+    /// See [`protocol::agent::Call::Hotplug`].
     pub(super) async fn hotplug(&self, wanted: &InstanceSpec, run: RunId, meant: &[Device]) -> Result<(), Failure> {
         let _turn = self.making.take(run).await;
         if wanted.hypervisor != "kvm" {

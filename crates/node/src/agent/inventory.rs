@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use hypervisor::Offer;
-use jobs::agent::{Hardware, InstanceSpec, Survey};
 use network::attachment::Attachment;
 use placement::{Inventory, Need, cpu_model};
 use protocol::Failure;
+use protocol::agent::{Hardware, InstanceSpec, Survey};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -66,7 +66,10 @@ impl Agent {
     /// Refuses a machine with a need that the node does not meet.
     pub(super) async fn check_needs(&self, spec: &InstanceSpec) -> Result<(), Failure> {
         let inventory = self.inventory(&Survey { needs: spec.needs(), running: false }, false).await;
-        inventory.unmet.first().map_or(Ok(()), |(need, why)| Err(jobs::ops::unmet(&self.config.host_name, need, why)))
+        inventory
+            .unmet
+            .first()
+            .map_or(Ok(()), |(need, why)| Err(protocol::agent::unmet(&self.config.host_name, need, why)))
     }
 }
 

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
-use jobs::agent::{DiskRef, Facts, Hardware, LiveInstance, Problem, VerifyRequest};
 use mirror::drbd::ModuleError;
 use model::DiskTemplate;
 use network::{Netlink, bridge};
 use protocol::Failure;
+use protocol::agent::{DiskRef, Facts, Hardware, LiveInstance, Problem, VerifyRequest};
 use storage::Template as _;
 
 use super::resources::Resources;

@@ -9,10 +9,10 @@ use hypervisor::{
     Aio, Boot, DiskBus, DiskSource, DiskSpec, MachineSpec, QemuOptions, QemuUser, RebootBehavior, Vnc, VncTls,
     XenOptions,
 };
-use jobs::agent::{DiskRef, Hardware, InstanceSpec};
 use model::{DiskAccess, DiskTemplate, ParamValue, Params, RunId};
 use nix::fcntl::OFlag;
 use placement::CDROMS;
+use protocol::agent::{DiskRef, Hardware, InstanceSpec};
 use protocol::{ErrorCode, Failure};
 
 use super::disks::Exporting;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use hypervisor::LiveState;
-use jobs::agent::{InstanceSpec, LiveRun, RunState, Sending};
 use model::{DiskId, RunId, State, Uuid};
 use protocol::Failure;
+use protocol::agent::{InstanceSpec, LiveRun, RunState, Sending};
 use tokio::time::Instant;
 
 use super::disks::Exporting;

@@ -33,9 +33,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hypervisor::{ConsoleStream, Fake, FakeConfig, Hypervisor, LiveState, Qemu, QemuConfig, Xen, XenConfig};
-use jobs::agent::{Call, DiskRef, Facts, Reply, StorageUnit};
 use mirror::keeper::{Keeper, KeeperError};
 use model::RunId;
+use protocol::agent::{Call, DiskRef, Facts, Reply, StorageUnit};
 use protocol::{ErrorCode, Failure};
 use storage::DiskSpec;
 

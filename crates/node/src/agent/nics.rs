@@ -4,11 +4,11 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use hypervisor::{Hypervisor, LiveState, NicModel, NicPort, NicSpec};
-use jobs::agent::{Hardware, InstanceSpec, NicRef};
 use model::params::Vlans;
 use model::{InstanceId, Params, RunId};
 use network::attachment::{Attachment, MAIN_TABLE};
 use network::{Netlink, bridge, steer, tap};
+use protocol::agent::{Hardware, InstanceSpec, NicRef};
 use protocol::{ErrorCode, Failure};
 
 use super::machine::{is_xen, number, text};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use jobs::agent::StoredReplica;
 use model::{DiskId, ReplicaId};
 use protocol::Failure;
+use protocol::agent::StoredReplica;
 
 use super::{Agent, mirror_failed, storage_failed};
 

@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 /// Limits the threads that a hung network file system can hold.
 static THREADS: Semaphore = Semaphore::const_new(2);
 
-/// See [`jobs::agent::Call::ResolvePaths`].
+/// See [`protocol::agent::Call::ResolvePaths`].
 pub(super) async fn resolve(paths: Vec<String>) -> Result<Vec<String>, Failure> {
     let failed = |error: &dyn std::error::Error| Failure::failed(format!("paths can't be resolved: {error}"));
     let permit = THREADS.acquire().await.map_err(|error| failed(&error))?;

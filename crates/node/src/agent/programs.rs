@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use jobs::agent::{FailedHook, HookPhase, Reply, Variables};
 use protocol::Failure;
+use protocol::agent::{FailedHook, HookPhase, Reply, Variables};
 use tokio::process::Command;
 
 use super::remote;
@@ -114,7 +114,7 @@ pub async fn restricted(config: &Config, name: &str) -> Result<Reply, Failure> {
     Ok(Reply::Output { code, text })
 }
 
-/// See [`jobs::agent::Call::OutOfBand`].
+/// See [`protocol::agent::Call::OutOfBand`].
 pub async fn out_of_band(path: &Path, arguments: [&str; 2], seconds: u16) -> Result<Reply, Failure> {
     check_program(path)?;
     let failed = |why: String| Failure::failed(format!("{}: {why}", path.display()));

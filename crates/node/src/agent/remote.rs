@@ -8,12 +8,12 @@ use std::process::{Output, Stdio};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use jobs::agent::{FilePart, Reply};
 use model::Uuid;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, Whence, lseek};
 use protocol::Failure;
+use protocol::agent::{FilePart, Reply};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, Command};
 

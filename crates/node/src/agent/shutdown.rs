@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use hypervisor::{Hypervisor, LiveState, Running, Shutdown};
-use jobs::agent::Hardware;
 use model::{DiskId, NodeId, State};
 use protocol::Failure;
+use protocol::agent::Hardware;
 
 use super::{Agent, hypervisor_failed, run_number};
 use crate::config::Config;

@@ -1,8 +1,8 @@
 //! Operating systems on this node: which there are, and installing one.
 
-use jobs::agent::{InstanceSpec, SystemInfo, SystemScript};
 use model::{DiskTemplate, RunId};
 use os_install::{DiskEnv, Environment, NicEnv};
+use protocol::agent::{InstanceSpec, SystemInfo, SystemScript};
 use protocol::{ErrorCode, Failure};
 
 use super::{Agent, storage_failed};

@@ -3,16 +3,16 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use jobs::agent::DiskRef;
 use model::{Mirror, ReplicaId};
 use protocol::Failure;
+use protocol::agent::DiskRef;
 
 use super::disks::{MIB, mirror_of, own_replica};
 use super::zeroing::Zeroing;
 use super::{Agent, mirror_failed, storage_failed};
 
 impl Agent {
-    /// See [`jobs::agent::Call::ZeroVolume`].
+    /// See [`protocol::agent::Call::ZeroVolume`].
     pub(super) async fn zero_volume(&self, disk: &DiskRef, size_mib: u64) -> Result<u64, Failure> {
         match self.extend_volume(disk, size_mib).await? {
             Some((zeroing, new)) => Ok(zeroing.advance(new).await?.div_ceil(MIB)),

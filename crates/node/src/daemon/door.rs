@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use jobs::{Answer, Handle, to_answer};
 use protocol::Failure;
+use protocol::handle::{Answer, Handle, to_answer};
 use protocol::users::{Claim, Credential};
 use protocol::wire::{NodeStatus, Request};
 
@@ -68,7 +68,7 @@ impl Handle for Door {
         }
     }
 
-    async fn console(&self, instance: &str, _user: &str) -> Result<Box<dyn jobs::Console>, Failure> {
+    async fn console(&self, instance: &str, _user: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
         match self.0.member().await {
             Some(member) => member.console(instance).await,
             None => Err(Failure::not_a_cluster()),

@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use consensus::Log;
 use futures::FutureExt as _;
-use jobs::Handle;
 use mirror::keeper::{Keeper, KeeperConfig, KeeperError};
 use model::NodeId;
 use protocol::Failure;
+use protocol::handle::Handle;
 use protocol::wire::NodeStatus;
 use rpc::{Client, Identity, Server, TlsServer};
 use tokio::sync::{Mutex, RwLock, watch};

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use ha_rules::Times;
 use ha_rules::takeover::{Choice, rehearse_without};
-use jobs::agent::Facts;
 use model::{NodeId, State};
 use placement::Host;
+use protocol::agent::Facts;
 
 pub use ha::{bounds, plans, status};
 pub use why::why;

@@ -1,9 +1,9 @@
 //! How an instance or a node is now, in sentences.
 
 use ha_rules::takeover::plan_without;
-use jobs::agent::Facts;
 use model::{AdminState, Disk, Happening, Instance, NodeId, NodeLife, Provision, State};
 use placement::{Demand, Purpose, Target};
+use protocol::agent::Facts;
 
 use super::sentences::full;
 use super::{Known, listed, named, seconds};

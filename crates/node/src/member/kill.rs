@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use jobs::agent::{Call, FenceAction, HookPhase, Reply};
 use model::JobId;
 use protocol::Failure;
+use protocol::agent::{Call, FenceAction, HookPhase, Reply};
 
 use super::Member;
 

@@ -17,8 +17,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use consensus::Log;
 use ha_rules::message::Renew;
-use jobs::agent::{Call, Reply};
 use model::{Applied, Command, Incarnation, Life, NodeId, NodeLife, Proposal, RunId, State, Timestamp};
+use protocol::agent::{Call, Reply};
 use protocol::wire::Request;
 use protocol::{ErrorCode, Failure};
 use rpc::{CallError, Client, Envelope, Fault, FaultKind, Gate, Identity, Lane, PeerIdentity};
@@ -297,10 +297,10 @@ impl Member {
         request: &Request,
         user: &str,
         within: Duration,
-    ) -> Option<Result<jobs::Answer, Failure>> {
+    ) -> Option<Result<protocol::handle::Answer, Failure>> {
         let address = self.address_of(leader)?;
         let forwarded = self.letter(Forwarded { request: request.clone(), user: user.to_owned() });
-        let answer: Result<Result<jobs::Answer, Failure>, CallError> =
+        let answer: Result<Result<protocol::handle::Answer, Failure>, CallError> =
             self.client.call_json(leader.0, address, Lane::Control, REQUEST_PATH, &forwarded, within).await;
         match answer {
             Ok(outcome) => Some(outcome),
@@ -354,7 +354,7 @@ impl Member {
     }
 
     /// Opens a console on the node that runs the instance.
-    pub async fn console(&self, instance: &str) -> Result<Box<dyn jobs::Console>, Failure> {
+    pub async fn console(&self, instance: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
         let state = self.state();
         let found = state.instance_by_name(instance).ok_or_else(|| Failure::unknown("Instance", instance))?;
         let not_running = || {

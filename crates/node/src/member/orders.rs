@@ -4,9 +4,9 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use ha_controller::runs_of;
-use jobs::agent::{Call, Reply};
 use model::{RunId, State};
 use protocol::Failure;
+use protocol::agent::{Call, Reply};
 use rpc::Envelope;
 
 use super::{Member, now};

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ha_controller::Ended;
 use ha_rules::message::{Confirm, Fence, Renew};
-use jobs::agent::Call;
 use model::NodeId;
+use protocol::agent::Call;
 use rpc::{Envelope, Fault, FaultKind, PeerIdentity, Upgrade};
 
 use super::{

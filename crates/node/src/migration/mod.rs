@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hypervisor::{Hypervisor, LiveState};
-use jobs::agent::Sending;
 use model::{InstanceId, NodeId, RunId, Uuid};
 use protocol::Failure;
+use protocol::agent::Sending;
 use protocol::op::MigrationMode;
 use rpc::{Fault, FaultKind, Upgrade};
 use serde::{Deserialize, Serialize};

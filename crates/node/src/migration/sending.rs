@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hypervisor::{Hypervisor, LiveState, MigrateOptions, Migrated, MigrationProgress};
-use jobs::agent::Sending;
 use model::{RunId, Uuid};
+use protocol::agent::Sending;
 use protocol::op::MigrationMode;
 use protocol::{ErrorCode, Failure};
 use rpc::{ByteStream, Client, Lane};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use jobs::agent::Call;
 use model::{Command, NodeId, State};
 use protocol::Failure;
+use protocol::agent::Call;
 use tokio::time::Instant;
 
 use crate::config::{ADDRESS_SLACK, address_lease};

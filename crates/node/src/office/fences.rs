@@ -1,8 +1,8 @@
 //! What the log knows of the nodes' fence agents and watchdogs.
 
 use ha_rules::message::Renew;
-use jobs::agent::FenceAction;
 use model::{Command, Fence, Node, NodeId};
+use protocol::agent::FenceAction;
 use protocol::wire::FenceTest;
 use protocol::{ErrorCode, Failure};
 

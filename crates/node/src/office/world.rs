@@ -8,9 +8,9 @@ use async_trait::async_trait;
 use consensus::NodeInfo;
 use ha_controller::{Master, Votes};
 use jobs::World;
-use jobs::agent::{Call, Problem, Reply};
 use model::{Applied, Command, JobId, Life, NodeId, Secret, State, Timestamp, Uuid};
 use protocol::Failure;
+use protocol::agent::{Call, Problem, Reply};
 use rpc::JoinToken;
 use tokio::time::Instant;
 

@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jobs::agent::{Call, Reply};
 use model::{Disk, Instance, Mirror, NodeId, State};
+use protocol::agent::{Call, Reply};
 use protocol::disks::ReplicaReport;
 use protocol::wire::Recovery;
 use protocol::{ErrorCode, Failure};

@@ -1,8 +1,8 @@
 //! What `gnt-cluster verify` says about keys and secrets.
 
-use jobs::agent::Problem;
 use model::secret::was_exposed;
 use model::{Level, State};
+use protocol::agent::Problem;
 
 use crate::office::Office;
 

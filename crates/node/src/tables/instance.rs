@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use jobs::agent::LiveInstance;
 use model::{AdminState, Disk, Instance, Nic, NodeId, State};
+use protocol::agent::LiveInstance;
 use protocol::wire::{Cell, CellState, timestamp};
 use serde_json::{Value, json};
 

@@ -18,10 +18,10 @@ pub mod testing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jobs::agent::{Facts, SystemInfo};
 use jobs::locks::LockRow;
 use model::limits::{TABLE_SIZE, json_size};
 use model::{NodeId, State};
+use protocol::agent::{Facts, SystemInfo};
 use protocol::wire::{Cell, CellState, Field, Query, Resource, Table};
 use protocol::{ErrorCode, Failure, fields};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use jobs::agent::Facts;
 use model::{Node, NodeId, NodeRole, State};
+use protocol::agent::Facts;
 use protocol::format::natural_cmp;
 use protocol::wire::{Cell, CellState, timestamp};
 use serde_json::Value;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jobs::agent::SystemInfo;
 use model::{NodeId, OsSettings, Params, State};
+use protocol::agent::SystemInfo;
 use protocol::wire::{Cell, CellState, Query};
 use serde_json::json;
 

@@ -4,13 +4,13 @@
 
 use std::net::Ipv4Addr;
 
-use jobs::agent::{Facts, LiveInstance, SystemInfo};
 use model::{
     AdminState, Applied, Cluster, Command, Disk, DiskAccess, DiskId, DiskTemplate, Instance, InstanceId, JobId, Life,
     Mirror, MirrorMode, NewJob, NewNode, Nic, NodeChange, NodeId, ParamValue, Params, Proposal, Provision, ReplicaId,
     State, Timestamp, Uuid,
 };
 use protocol::Opcode;
+use protocol::agent::{Facts, LiveInstance, SystemInfo};
 use protocol::op::TestDelay;
 
 use super::{Asked, Live};

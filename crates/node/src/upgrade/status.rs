@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::{Checkpoint, StateFault};
-use jobs::agent::Problem;
 use model::{Level, NodeId, State};
+use protocol::agent::Problem;
 use protocol::upgrade::{NodeUpgrade, StateCheck, UpgradeStatus};
 
 use super::report::{Report, Reports};

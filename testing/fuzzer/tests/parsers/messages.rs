@@ -22,8 +22,8 @@ fn leases(fuzzer: Fuzzer) {
 fn calls(fuzzer: Fuzzer) {
     fuzzer.messages::<rpc::Envelope<serde_json::Value>>("rpc-envelope");
     fuzzer.messages::<rpc::Fault>("rpc-fault");
-    fuzzer.messages::<jobs::agent::Call>("call");
-    fuzzer.messages::<Result<jobs::agent::Reply, Failure>>("call-reply");
+    fuzzer.messages::<protocol::agent::Call>("call");
+    fuzzer.messages::<Result<protocol::agent::Reply, Failure>>("call-reply");
 }
 
 fn joining(fuzzer: Fuzzer) {

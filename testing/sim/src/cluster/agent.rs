@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 
 use jobs::CallError;
-use jobs::agent::{Call, Facts, LiveInstance, LiveRun, Reply, RunState, Sending, Stopped};
 use mirror::driver::Progress;
 use mirror::engine::Event;
 use model::{Instance, JobId, NodeId, NodeLife, RunId, Uuid};
 use placement::{Inventory, Need};
 use protocol::Failure;
+use protocol::agent::{Call, Facts, LiveInstance, LiveRun, Reply, RunState, Sending, Stopped};
 
 use crate::cluster::daemon::Message;
 use crate::cluster::guest::{Guest, Transfer};

@@ -8,9 +8,9 @@ use ha_rules::guard::{Identity, Protection};
 use ha_rules::message::{Answer, Confirm, Fence, Renew};
 use ha_rules::voter::Voter;
 use jobs::CallError;
-use jobs::agent::Reply;
 use mirror::engine::{Event, ProposalId};
 use model::{Command, Incarnation, Life, NodeLife, Proposal, RunId, Timestamp};
+use protocol::agent::Reply;
 
 use crate::cluster::agent::{Agent, Order};
 use crate::cluster::guest::Guest;

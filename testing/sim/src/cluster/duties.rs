@@ -11,9 +11,9 @@ use futures::channel::oneshot::Sender;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use ha_controller::{Ended, Failover, Memory, Sentence};
-use jobs::agent::Reply;
 use jobs::{CallError, ProposeError, Runner};
 use model::{Applied, NodeId, Proposal, RunId, Timestamp};
+use protocol::agent::Reply;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use crate::cluster::agent::Order;

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jobs::agent::RunState;
 use mirror::engine::{Event, GuestOp, GuestReply, GuestRequest, RequestId};
 use mirror::wire::{Content, Range};
 use model::{RunId, Uuid};
+use protocol::agent::RunState;
 
 use crate::cluster::disk::is_refused;
 use crate::cluster::invariants;

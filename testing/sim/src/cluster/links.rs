@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use jobs::agent::Call;
 use mirror::engine::{Conn, Event};
 use mirror::wire::Frame;
+use protocol::agent::Call;
 
 use crate::cluster::daemon::Message;
 use crate::cluster::node::{Input, Role};

@@ -9,9 +9,9 @@ use async_trait::async_trait;
 use futures::channel::oneshot::{self, Sender};
 use ha_controller::{Master, Votes};
 use ha_rules::Now;
-use jobs::agent::{Call, Reply};
 use jobs::{CallError, ProposeError};
 use model::{Applied, Command, JobId, Life, NodeId, State, Timestamp, Uuid};
+use protocol::agent::{Call, Reply};
 
 /// Why operations fail that no simulated operator asks for.
 const FIXED: &str = "the nodes of a simulated cluster are fixed";

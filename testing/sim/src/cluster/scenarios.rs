@@ -1,7 +1,7 @@
 //! What chance hardly brings about: a fault at just one moment, that lasts longer than anybody waits.
 
-use jobs::agent::RunState;
 use model::Instance;
+use protocol::agent::RunState;
 use serde_json::{Value, json};
 
 use super::daemon::Token;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use model::{Command, Params};
+use protocol::agent::{Call, Reply, RunState};
 use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
 use super::transfer::Figures;
 use super::{DONE, GIVEN_UP, STAYED, Trip};
-use crate::agent::{Call, Reply, RunState};
 use crate::context::{Context, Halt};
 use crate::ops::failover::run_of;
 use crate::ops::instance::{launch, mirrored, stop_call, unexpected};

@@ -12,6 +12,7 @@ mod transfer;
 use model::{AdminState, Command, Instance, InstanceId, NodeId, ParamValue, RunId, State, Uuid};
 use placement::{Demand, Purpose};
 use protocol::Failure;
+use protocol::agent::{Call, Hardware, Reply, RunState};
 use protocol::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceFailover, InstanceMigrate};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -21,7 +22,6 @@ use super::failover;
 use super::instance::{current_run, find};
 use super::target::{ask_owner, check_destination, check_in_sync, needs_of_run, target};
 use super::wrong_state;
-use crate::agent::{Call, Hardware, Reply, RunState};
 use crate::context::{Context, Halt};
 
 /// Names of steps whose results count.

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use model::{Command, ParamValue, Params};
 use protocol::Failure;
+use protocol::agent::{Call, InstanceSpec, Reply, RunState, Sending};
 use protocol::op::MigrationMode;
 use serde::{Deserialize, Serialize};
 
 use super::{HANDOVER, Trip};
-use crate::agent::{Call, InstanceSpec, Reply, RunState, Sending};
 use crate::context::{Context, Halt};
 use crate::ops::instance::{mirrored, unexpected};
 use crate::ops::spec::spec;

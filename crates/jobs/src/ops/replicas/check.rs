@@ -2,10 +2,10 @@
 
 use model::{DiskTemplate, Instance, MAX_REPLICAS, NodeId, Params, ReplicaId, RunId, State};
 use protocol::Failure;
+use protocol::agent::{Call, DiskRef, Reply};
 use protocol::op::{InstanceReplaceDisks, InstanceReplica, ReplaceMode};
 
 use super::Plan;
-use crate::agent::{Call, DiskRef, Reply};
 use crate::context::{Context, Halt};
 use crate::ops::disks::check_nodes_online;
 use crate::ops::instance::{check_online, current_run, find, mirrored, unexpected};

@@ -8,6 +8,7 @@ mod split;
 
 use model::{Command, Instance, InstanceId, MirrorReplica, NodeId, ReplicaId, RunId, State, Version};
 use protocol::Failure;
+use protocol::agent::{Call, DiskRef};
 use protocol::op::{InstanceReplaceDisks, InstanceReplica};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -17,7 +18,6 @@ use super::attachment;
 use super::instance::find_id;
 use super::mirrors::{commit_on_newest, wait_for_sync};
 use super::spec::disks;
-use crate::agent::{Call, DiskRef};
 use crate::context::{Context, Halt};
 
 /// Name of the step that records why a replacement is given up. A new master that finds it goes on undoing.

@@ -1,11 +1,11 @@
 //! `gnt-instance replace-disks -s` for disks of the kernel's DRBD: the secondary gives up a history of its own.
 
 use model::{Disk, State};
+use protocol::agent::{Call, Reply};
 use protocol::op::{InstanceReplaceDisks, ReplaceMode};
 use serde_json::Value;
 
 use super::{attach, give_back};
-use crate::agent::{Call, Reply};
 use crate::context::{Context, Halt};
 use crate::ops::instance::{check_online, current_run, find, mirrored};
 use crate::ops::mirrors::wait_for_sync;

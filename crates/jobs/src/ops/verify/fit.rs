@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{AdminState, Instance, NodeId, Provision, State};
 use placement::{Demand, Host, Need, Obstacle, Purpose, Target};
+use protocol::agent::{Call, Facts, Problem, Reply};
 
 use super::{LOOK, Report, gather};
-use crate::agent::{Call, Facts, Problem, Reply};
 use crate::context::{Context, Halt};
 use crate::ops::nodes_of;
 use crate::world::CallError;

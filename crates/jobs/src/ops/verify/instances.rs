@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{Comparison, DiskTemplate, Instance, NodeId, Provision, RunId, State};
+use protocol::agent::{Facts, Problem};
 use protocol::disks::ReplicaReport;
 
 use super::Report;
-use crate::agent::{Facts, Problem};
 use crate::context::Halt;
 use crate::ops::policy;
 use crate::world::CallError;

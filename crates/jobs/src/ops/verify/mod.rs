@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use model::{Applied, DiskTemplate, JobId, NodeId, Params, Provision, State, params};
+use protocol::agent::{Call, Facts, FailedHook, Problem, Reply, VerifyRequest};
 use protocol::disks::ReplicaReport;
 use protocol::op::{OptionalCheck, Verify, VerifyCluster, VerifyGroup};
 use protocol::{Failure, Opcode};
@@ -16,7 +17,6 @@ use serde_json::{Value, json};
 use self::instances::{instance_status, mirror_status};
 use super::spare;
 use super::spec::{disks, spec};
-use crate::agent::{Call, Facts, FailedHook, Problem, Reply, VerifyRequest};
 use crate::context::{Context, Halt};
 use crate::hooks;
 use crate::standing::standing_warning;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use model::{NodeId, State};
+use protocol::agent::{Call, Facts, Reply};
 
 use super::{LOOK, Report, gather};
-use crate::agent::{Call, Facts, Reply};
 use crate::context::Halt;
 use crate::world::{CallError, Quorum};
 

@@ -1,11 +1,12 @@
 //! The daemon, as its API sees it.
 
 use async_trait::async_trait;
-use protocol::Failure;
-use protocol::users::{Claim, Credential};
-use protocol::wire::Request;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::Failure;
+use crate::users::{Claim, Credential};
+use crate::wire::Request;
 
 /// A guest's serial console: what is written goes to the guest, what it prints can be read.
 pub trait Console: AsyncRead + AsyncWrite + Send + Unpin {}

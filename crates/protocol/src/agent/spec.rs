@@ -4,6 +4,8 @@ use model::{Disk, DiskAccess, DiskId, DiskTemplate, InstanceId, Params};
 use placement::Need;
 use serde::{Deserialize, Serialize};
 
+use crate::{ErrorCode, Failure};
+
 /// A disk, as the node that holds it has to know it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DiskRef {
@@ -202,4 +204,13 @@ impl InstanceSpec {
         };
         Self { hvparams, nics, disks: disks.iter().filter_map(plugged).collect(), added_vcpus, ejected, ..self }
     }
+}
+
+/// A node's refusal of a need that it does not meet.
+pub fn unmet(node: &str, need: &Need, why: &str) -> Failure {
+    let text = match need {
+        Need::Bridge { .. } => format!("Error checking bridges on destination node '{node}': {why}"),
+        _ => format!("Hypervisor parameter validation failed on node {node}: {why}"),
+    };
+    Failure::refused(ErrorCode::EnvironmentError, text)
 }

@@ -1,12 +1,12 @@
 //! What nodes answer.
 
 use model::{DiskId, ReplicaId, RunId};
-use protocol::disks::ReplicaReport;
 use serde::{Deserialize, Serialize};
 
 #[cfg(doc)]
 use super::{Call, DIGEST_CHUNK};
 use super::{FailedHook, FilePart, Hardware};
+use crate::disks::ReplicaReport;
 
 /// A finding of a verification.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -8,12 +8,12 @@ mod spec;
 use std::net::Ipv4Addr;
 
 use model::{DiskId, DiskTemplate, Fence, InstanceId, NodeId, RunId, State, Uuid};
-use protocol::op::MigrationMode;
 use serde::{Deserialize, Serialize};
 
 pub use self::arguments::*;
 pub use self::reply::*;
-pub use self::spec::{Device, DiskRef, Hardware, InstanceSpec, NicRef, PluggedDisk, Slot, Survey};
+pub use self::spec::{Device, DiskRef, Hardware, InstanceSpec, NicRef, PluggedDisk, Slot, Survey, unmet};
+use crate::op::MigrationMode;
 
 /// A request to a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
