@@ -1,68 +1,22 @@
 //! The operations: what each opcode does, as steps that can be resumed.
 
-mod attachment;
 mod backup;
-pub mod cdroms;
-mod change_group;
 mod cluster;
-mod compare;
-mod convert;
-mod create;
-mod crypto;
-mod delay;
-mod describe;
-mod disk_list;
-mod disks;
-mod evacuate;
-mod failover;
-mod fit;
-mod force;
-mod groups;
-mod hotplug;
+mod common;
+mod disk;
+mod group;
 mod instance;
-mod maintenance;
-mod migrate;
-mod mirrors;
-mod modify;
-mod networks;
-mod nics;
-mod nodes;
-mod orphans;
-mod paths;
-mod place;
-mod policy;
-mod power;
-mod private;
-mod queue;
-mod readd;
-mod recreate;
-mod reinstall;
-mod rekey;
-mod relocate;
-mod remote;
-mod rename;
-mod replicas;
-mod restart;
-mod scripts;
-mod shared_exports;
-mod shutdown;
-mod spare;
-mod spec;
-mod storage;
-mod swap;
-mod tags;
-mod target;
-mod verify;
-mod volumes;
+mod network;
+mod node;
 
-pub use self::create::planned;
-pub use self::instance::{current_run, stop_call, unexpected};
-pub use self::migrate::unsettled;
-pub use self::mirrors::nodes_of;
-pub use self::private::check_submitted;
-pub use self::replicas::spelled_out;
-pub use self::shutdown::{by_priority, evacuations};
-pub use self::spec::spec;
+pub use self::cluster::shutdown::{by_priority, evacuations};
+pub use self::common::mirrors::nodes_of;
+pub use self::common::private::check_submitted;
+pub use self::common::spec::spec;
+pub use self::disk::replicas::spelled_out;
+pub use self::instance::create::planned;
+pub use self::instance::migrate::unsettled;
+pub use self::instance::{cdroms, current_run, stop_call, unexpected};
 
 use model::{Command, NodeId, Proposal, Rejection, State};
 use protocol::{ErrorCode, Failure, Opcode};
@@ -78,7 +32,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
     let instance = |name: &str| Lock::Instance(name.to_owned());
     // All nodes of an instance: none of them is to be taken out of the cluster meanwhile.
     let homes = |name: &str| -> Wants {
-        let nodes = state.instance_by_name(name).into_iter().flat_map(mirrors::nodes_of);
+        let nodes = state.instance_by_name(name).into_iter().flat_map(common::mirrors::nodes_of);
         nodes.map(|id| (Lock::Node(id), Mode::Shared)).collect()
     };
     match opcode {
@@ -254,83 +208,83 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
 /// # Errors
 /// See [`Halt`].
 pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
-    paths::check(ctx, &opcode).await?;
+    cluster::paths::check(ctx, &opcode).await?;
     match opcode {
-        Opcode::ClusterVerify(op) => verify::submit(ctx, op).await,
-        Opcode::ClusterVerifyConfig(op) => verify::config(ctx, op).await,
-        Opcode::ClusterVerifyGroup(op) => verify::group(ctx, op).await,
+        Opcode::ClusterVerify(op) => cluster::verify::submit(ctx, op).await,
+        Opcode::ClusterVerifyConfig(op) => cluster::verify::config(ctx, op).await,
+        Opcode::ClusterVerifyGroup(op) => cluster::verify::group(ctx, op).await,
         Opcode::ClusterSetParams(op) => cluster::set_params(ctx, *op).await,
-        Opcode::ClusterSetAllowedPaths(op) => paths::set(ctx, op).await,
+        Opcode::ClusterSetAllowedPaths(op) => cluster::paths::set(ctx, op).await,
         Opcode::ClusterRedistConf(_) => cluster::redistribute(ctx).await,
-        Opcode::NodeAdd(op) => nodes::add(ctx, op).await,
-        Opcode::NodeSetParams(op) => nodes::set_params(ctx, op).await,
-        Opcode::NodeRemove(op) => nodes::remove(ctx, &op.node_name).await,
-        Opcode::InstanceCreate(op) => create::create(ctx, *op).await,
+        Opcode::NodeAdd(op) => node::add(ctx, op).await,
+        Opcode::NodeSetParams(op) => node::set_params(ctx, op).await,
+        Opcode::NodeRemove(op) => node::remove(ctx, &op.node_name).await,
+        Opcode::InstanceCreate(op) => instance::create::create(ctx, *op).await,
         Opcode::InstanceStartup(op) => instance::startup(ctx, op).await,
         Opcode::InstanceShutdown(op) => instance::shutdown(ctx, op).await,
         Opcode::InstanceReboot(op) => instance::reboot(ctx, op).await,
         Opcode::InstanceRemove(op) => instance::remove(ctx, op).await,
-        Opcode::InstanceSetParams(op) => modify::set_params(ctx, *op).await,
-        Opcode::InstanceMigrate(op) => migrate::migrate(ctx, op).await,
-        Opcode::InstanceFailover(op) => failover::failover(ctx, op).await,
-        Opcode::InstanceRestart(op) => restart::restart(ctx, op).await,
-        Opcode::InstanceReplaceDisks(op) => replicas::replace(ctx, op).await,
-        Opcode::InstanceAddReplica(op) => replicas::add(ctx, op).await,
-        Opcode::InstanceRemoveReplica(op) => replicas::remove(ctx, op).await,
-        Opcode::InstanceGrowDisk(op) => disks::grow(ctx, op).await,
-        Opcode::InstanceActivateDisks(op) => disks::activate(ctx, op).await,
-        Opcode::InstanceDeactivateDisks(op) => disks::deactivate(ctx, op).await,
-        Opcode::InstanceVerifyDisks(op) => compare::verify(ctx, op).await,
-        Opcode::NodeMigrate(op) => evacuate::migrate(ctx, op).await,
-        Opcode::NodeEvacuate(op) => evacuate::evacuate(ctx, op).await,
-        Opcode::NodeMaintenance(op) => maintenance::switch(ctx, op).await,
-        Opcode::InstanceEvacuate(op) => shutdown::evacuate(ctx, op).await,
-        Opcode::InstanceReturn(op) => maintenance::bring_back(ctx, op).await,
-        Opcode::ClusterShutdown(op) => shutdown::cluster(ctx, op).await,
-        Opcode::NodeRemoveOrphans(op) => orphans::remove(ctx, &op.node_name).await,
+        Opcode::InstanceSetParams(op) => instance::modify::set_params(ctx, *op).await,
+        Opcode::InstanceMigrate(op) => instance::migrate::migrate(ctx, op).await,
+        Opcode::InstanceFailover(op) => instance::failover::failover(ctx, op).await,
+        Opcode::InstanceRestart(op) => instance::restart::restart(ctx, op).await,
+        Opcode::InstanceReplaceDisks(op) => disk::replicas::replace(ctx, op).await,
+        Opcode::InstanceAddReplica(op) => disk::replicas::add(ctx, op).await,
+        Opcode::InstanceRemoveReplica(op) => disk::replicas::remove(ctx, op).await,
+        Opcode::InstanceGrowDisk(op) => disk::grow(ctx, op).await,
+        Opcode::InstanceActivateDisks(op) => disk::activate(ctx, op).await,
+        Opcode::InstanceDeactivateDisks(op) => disk::deactivate(ctx, op).await,
+        Opcode::InstanceVerifyDisks(op) => disk::compare::verify(ctx, op).await,
+        Opcode::NodeMigrate(op) => node::evacuate::migrate(ctx, op).await,
+        Opcode::NodeEvacuate(op) => node::evacuate::evacuate(ctx, op).await,
+        Opcode::NodeMaintenance(op) => node::maintenance::switch(ctx, op).await,
+        Opcode::InstanceEvacuate(op) => cluster::shutdown::evacuate(ctx, op).await,
+        Opcode::InstanceReturn(op) => node::maintenance::bring_back(ctx, op).await,
+        Opcode::ClusterShutdown(op) => cluster::shutdown::cluster(ctx, op).await,
+        Opcode::NodeRemoveOrphans(op) => node::orphans::remove(ctx, &op.node_name).await,
         Opcode::ClusterRename(op) => cluster::rename(ctx, op).await,
-        Opcode::ClusterRenewCrypto(op) => crypto::renew(ctx, op).await,
-        Opcode::ClusterRunCommand(op) => remote::command(ctx, op).await,
-        Opcode::ClusterCopyFile(op) => remote::copy(ctx, op).await,
-        Opcode::NodeQueryStorage(op) => storage::storage(ctx, op).await,
-        Opcode::InstanceQueryData(op) => describe::instances(ctx, op).await,
-        Opcode::NodeModifyStorage(op) => storage::modify(ctx, op).await,
-        Opcode::RepairNodeStorage(op) => storage::repair(ctx, op).await,
+        Opcode::ClusterRenewCrypto(op) => cluster::crypto::renew(ctx, op).await,
+        Opcode::ClusterRunCommand(op) => cluster::remote::command(ctx, op).await,
+        Opcode::ClusterCopyFile(op) => cluster::remote::copy(ctx, op).await,
+        Opcode::NodeQueryStorage(op) => node::storage::storage(ctx, op).await,
+        Opcode::InstanceQueryData(op) => instance::describe::instances(ctx, op).await,
+        Opcode::NodeModifyStorage(op) => node::storage::modify(ctx, op).await,
+        Opcode::RepairNodeStorage(op) => node::storage::repair(ctx, op).await,
         Opcode::BackupPrepare(op) => Ok(instance::find(&ctx.state(), &op.instance_name).map(|_| Value::Null)?),
-        Opcode::NodeQueryVols(op) => storage::volumes(ctx, &op),
-        Opcode::RestrictedCommand(op) => remote::restricted(ctx, op).await,
-        Opcode::NodePowercycle(op) => power::powercycle(ctx, op).await,
-        Opcode::OobCommand(op) => power::oob(ctx, op).await,
-        Opcode::GroupAdd(op) => groups::add(ctx, op).await,
-        Opcode::GroupSetParams(op) => groups::set_params(ctx, op).await,
-        Opcode::GroupRemove(op) => groups::remove(ctx, &op.group_name).await,
-        Opcode::GroupRename(op) => groups::rename(ctx, op).await,
-        Opcode::GroupAssignNodes(op) => groups::assign_nodes(ctx, op).await,
-        Opcode::GroupEvacuate(op) => change_group::evacuate(ctx, op).await,
-        Opcode::NetworkAdd(op) => networks::add(ctx, op).await,
-        Opcode::NetworkSetParams(op) => networks::set_params(ctx, op).await,
-        Opcode::NetworkRemove(op) => networks::remove(ctx, &op.network_name).await,
-        Opcode::NetworkRename(op) => networks::rename(ctx, op).await,
-        Opcode::NetworkConnect(op) => networks::connect(ctx, op).await,
-        Opcode::NetworkDisconnect(op) => networks::disconnect(ctx, op).await,
+        Opcode::NodeQueryVols(op) => node::storage::volumes(ctx, &op),
+        Opcode::RestrictedCommand(op) => cluster::remote::restricted(ctx, op).await,
+        Opcode::NodePowercycle(op) => node::power::powercycle(ctx, op).await,
+        Opcode::OobCommand(op) => node::power::oob(ctx, op).await,
+        Opcode::GroupAdd(op) => group::add(ctx, op).await,
+        Opcode::GroupSetParams(op) => group::set_params(ctx, op).await,
+        Opcode::GroupRemove(op) => group::remove(ctx, &op.group_name).await,
+        Opcode::GroupRename(op) => group::rename(ctx, op).await,
+        Opcode::GroupAssignNodes(op) => group::assign_nodes(ctx, op).await,
+        Opcode::GroupEvacuate(op) => group::change_group::evacuate(ctx, op).await,
+        Opcode::NetworkAdd(op) => network::add(ctx, op).await,
+        Opcode::NetworkSetParams(op) => network::set_params(ctx, op).await,
+        Opcode::NetworkRemove(op) => network::remove(ctx, &op.network_name).await,
+        Opcode::NetworkRename(op) => network::rename(ctx, op).await,
+        Opcode::NetworkConnect(op) => network::connect(ctx, op).await,
+        Opcode::NetworkDisconnect(op) => network::disconnect(ctx, op).await,
         Opcode::BackupExport(op) => Box::pin(backup::export(ctx, op)).await,
         Opcode::BackupRemove(op) => backup::remove(ctx, op).await,
-        Opcode::InstanceMultiAlloc(op) => evacuate::create_all(ctx, op.instances).await,
-        Opcode::InstanceRename(op) => rename::rename(ctx, op).await,
-        Opcode::InstanceReinstall(op) => reinstall::reinstall(ctx, op).await,
-        Opcode::InstanceRecreateDisks(op) => recreate::recreate(ctx, op).await,
-        Opcode::InstanceMove(op) => Box::pin(relocate::relocate(ctx, op)).await,
-        Opcode::InstanceChangeGroup(op) => change_group::change(ctx, op).await,
-        Opcode::QueueSetDrainFlag(op) => queue::drain(ctx, op.drain_flag).await,
-        Opcode::QueueChangePriority(op) => queue::change_priority(ctx, op).await,
-        Opcode::QueueReplaceFilter(op) => queue::replace_filter(ctx, op).await,
-        Opcode::QueueDeleteFilter(op) => queue::delete_filter(ctx, op.uuid).await,
-        Opcode::WatcherSetPause(op) => queue::pause_watcher(ctx, op).await,
-        Opcode::TagsGet(op) => tags::get(ctx, &op),
-        Opcode::TagsSearch(op) => tags::search(ctx, &op),
-        Opcode::TagsSet(op) => tags::set(ctx, op).await,
-        Opcode::TagsDel(op) => tags::delete(ctx, op).await,
-        Opcode::TestDelay(op) => delay::delay(ctx, op).await,
+        Opcode::InstanceMultiAlloc(op) => node::evacuate::create_all(ctx, op.instances).await,
+        Opcode::InstanceRename(op) => instance::rename::rename(ctx, op).await,
+        Opcode::InstanceReinstall(op) => instance::reinstall::reinstall(ctx, op).await,
+        Opcode::InstanceRecreateDisks(op) => disk::recreate::recreate(ctx, op).await,
+        Opcode::InstanceMove(op) => Box::pin(instance::relocate::relocate(ctx, op)).await,
+        Opcode::InstanceChangeGroup(op) => group::change_group::change(ctx, op).await,
+        Opcode::QueueSetDrainFlag(op) => cluster::queue::drain(ctx, op.drain_flag).await,
+        Opcode::QueueChangePriority(op) => cluster::queue::change_priority(ctx, op).await,
+        Opcode::QueueReplaceFilter(op) => cluster::queue::replace_filter(ctx, op).await,
+        Opcode::QueueDeleteFilter(op) => cluster::queue::delete_filter(ctx, op.uuid).await,
+        Opcode::WatcherSetPause(op) => cluster::queue::pause_watcher(ctx, op).await,
+        Opcode::TagsGet(op) => cluster::tags::get(ctx, &op),
+        Opcode::TagsSearch(op) => cluster::tags::search(ctx, &op),
+        Opcode::TagsSet(op) => cluster::tags::set(ctx, op).await,
+        Opcode::TagsDel(op) => cluster::tags::delete(ctx, op).await,
+        Opcode::TestDelay(op) => cluster::delay::delay(ctx, op).await,
     }
 }
 

@@ -1,0 +1,522 @@
+//! Exported instances: their disks and configuration, in a folder of a node. The disks lie there as those of the template `file`
+//! do elsewhere.
+
+pub mod shared_exports;
+
+use model::private_params::PrivateParams;
+use model::{
+    AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NodeId, RunId, State,
+};
+use protocol::agent::{Call, DiskRef, EXPORTS, Reply, SystemScript};
+use protocol::op::{
+    BackupExport, BackupRemove, DiskRequest, InstanceCreate, InstanceRemove, InstanceShutdown, InstanceStartup,
+    NicRequest,
+};
+use protocol::{ErrorCode, Failure};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::context::{Context, Halt};
+use crate::ops::cluster::remote;
+use crate::ops::common::mirrors::usable_node;
+use crate::ops::common::spec::disks;
+use crate::ops::common::{attachment, scripts};
+use crate::ops::instance::{check_online, find, find_id};
+use crate::ops::{find_node, instance, wrong_input, wrong_state};
+
+/// How long copying a disk may take: a day.
+const COPY: std::time::Duration = std::time::Duration::from_secs(86_400);
+
+/// Name of the step that records why an export is given up. A new master that finds it goes on clearing away.
+const GIVEN_UP: &str = "given-up";
+
+/// Name of the step that makes the copies an export, and removes an older one.
+const FINISH: &str = "export";
+
+/// Version of the format of [`Exported`].
+const FORMAT: u32 = 1;
+
+/// What is written beside the disks.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Exported {
+    /// Version of this format.
+    version: u32,
+    /// The instance, as it was.
+    pub instance: Instance,
+    /// Its disks, as they are in the export.
+    disks: Vec<DiskRef>,
+    /// Whether the file also has the key [`PRIVATE`]. Its value is not part of this, which is recorded in steps.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_osparams_private: bool,
+}
+
+/// The key in `config.json` of the instance's private OS parameters. They are in the clear, so that another cluster can
+/// import them.
+const PRIVATE: &str = "osparams_private";
+
+impl Exported {
+    /// Reads the `config.json` of the export `name`. Its version is read first: a newer one may have any other fields.
+    fn parse(name: &str, config: &str) -> Result<Self, Failure> {
+        let unreadable = |error| Failure::failed(format!("the export of '{name}' can't be read: {error}"));
+        let config: Value = serde_json::from_str(config).map_err(unreadable)?;
+        if let Some(version) = config["version"].as_u64().filter(|version| *version > FORMAT.into()) {
+            return Err(wrong_state(format!(
+                "The export of '{name}' was made by a newer version of Cardume (format {version}; this version reads formats \
+                 up to {FORMAT}). Nothing was changed. Upgrade this cluster, then import it"
+            )));
+        }
+        serde_json::from_value(config).map_err(unreadable)
+    }
+}
+
+/// What is to be done.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Plan {
+    id: InstanceId,
+    runs: bool,
+    from: NodeId,
+    to: NodeId,
+    exported: Exported,
+}
+
+/// A disk's copy in an export.
+fn copy_of(ctx: &Context, disk: &DiskRef) -> DiskRef {
+    DiskRef {
+        template: DiskTemplate::File,
+        file_storage_dir: EXPORTS.into(),
+        disk: Disk { id: DiskId(ctx.new_uuid()), mirror: None, volume_group: None, ..disk.disk.clone() },
+        ..disk.clone()
+    }
+}
+
+pub async fn export(ctx: &Context, op: BackupExport) -> Result<Value, Halt> {
+    let plan = ctx.step("check", || check(ctx, &op)).await?;
+    let failure = match ctx.recorded::<Failure>(GIVEN_UP)? {
+        Some(failure) => Some(failure),
+        None => match copy(ctx, &op, &plan).await {
+            Err(Halt::Failed(failure)) => Some(ctx.step(GIVEN_UP, || async { Ok(failure) }).await?),
+            outcome => outcome.map(|()| None)?,
+        },
+    };
+    if failure.is_some() {
+        let_go(ctx, plan.id).await?;
+    }
+    if plan.runs && (failure.is_some() || !op.remove_instance) {
+        ctx.say(format!(" - INFO: Starting instance {}", op.instance_name)).await?;
+        // It is wanted, also if its node is away just now.
+        let up = Box::new(InstanceChange::want(AdminState::Up));
+        ctx.commit("wanted", vec![Command::ModifyInstance { instance: plan.id, change: up }]).await?;
+        let start = InstanceStartup { instance_name: op.instance_name.clone(), ..InstanceStartup::default() };
+        match instance::startup(&ctx.within("start"), start).await {
+            Err(Halt::Failed(why)) => {
+                ctx.warn(format!("Could not start instance '{}' again: {}", op.instance_name, why.text)).await?;
+            }
+            outcome => {
+                outcome?;
+            }
+        }
+    }
+    let failure = match failure {
+        Some(failure) => Some(failure),
+        // While its guest was being started.
+        None if ctx.was_killed() => Some(crate::killed(ctx.job())),
+        None => match deliver(ctx, &plan).await {
+            Err(Halt::Failed(failure)) => Some(failure),
+            outcome => outcome.map(|()| None)?,
+        },
+    };
+    if let Some(failure) = failure {
+        if may_be_finished(ctx, &plan).await? {
+            ctx.warn("The new export may have replaced the older one already, so its disks are kept").await?;
+        } else {
+            for node in [plan.from, plan.to] {
+                remove_copies(ctx, node, &plan.exported.disks).await?;
+            }
+        }
+        return Err(failure.into());
+    }
+    if op.remove_instance {
+        ctx.say(format!(" - INFO: Removing instance {}", op.instance_name)).await?;
+        let (instance_name, shutdown_timeout) = (op.instance_name, op.shutdown_timeout);
+        let remove = InstanceRemove { instance_name, shutdown_timeout, ignore_failures: false };
+        instance::remove(&ctx.within("remove"), remove).await?;
+    }
+    Ok(json!([true, plan.exported.disks.iter().map(|_| true).collect::<Vec<_>>()]))
+}
+
+async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
+    let state = ctx.state();
+    let instance = find(&state, &op.instance_name)?;
+    let name = &instance.name;
+    check_online(&state, instance)?;
+    let to = usable_node(&state, &op.target_node, "target")?;
+    let run = instance::current_run(&state, instance);
+    let runs = match run {
+        Some(run) => instance::is_running(ctx, instance, run).await?,
+        None => false,
+    };
+    if runs && !op.shutdown {
+        return Err(wrong_state(format!(
+            "Instance '{name}' is running, and there are no snapshots: it has to be stopped while its disks are copied"
+        ))
+        .into());
+    }
+    if run.is_some() && !runs {
+        return Err(wrong_state(format!(
+            "The disks of instance '{name}' are in use on its node; 'gnt-instance deactivate-disks {name}' ends that"
+        ))
+        .into());
+    }
+    let copies = disks(&state, instance).iter().map(|disk| copy_of(ctx, disk)).collect();
+    let has_osparams_private = state.private_osparams.instances.contains_key(&instance.id);
+    let exported = Exported { version: FORMAT, instance: instance.clone(), disks: copies, has_osparams_private };
+    Ok(Plan { id: instance.id, runs, from: instance.primary, to, exported })
+}
+
+/// Copies the disks into the export's folder on the instance's own node.
+async fn copy(ctx: &Context, op: &BackupExport, plan: &Plan) -> Result<(), Halt> {
+    if plan.runs {
+        ctx.say(format!(" - INFO: Shutting down instance {}", op.instance_name)).await?;
+        let stop = InstanceShutdown {
+            instance_name: op.instance_name.clone(),
+            timeout: op.shutdown_timeout,
+            no_remember: false,
+            force: false,
+            ignore_offline_nodes: false,
+        };
+        instance::shutdown(&ctx.within("stop"), stop).await?;
+    }
+    for disk in &plan.exported.disks {
+        let step = format!("disk-{}", disk.index);
+        ctx.step(&step, || async { ctx.call(plan.from, Call::CreateDisk(disk.clone())).await.map(drop) }).await?;
+    }
+    let of_instance = disks(&ctx.state(), find_id(&ctx.state(), plan.id)?);
+    let pairs = of_instance.into_iter().zip(plan.exported.disks.clone());
+    copy_disks(ctx, plan.id, plan.from, pairs.collect()).await
+}
+
+/// Copies disks into others on an instance's node, with those of the instance attached if they are mirrored.
+async fn copy_disks(ctx: &Context, id: InstanceId, node: NodeId, pairs: Vec<(DiskRef, DiskRef)>) -> Result<(), Halt> {
+    let mirrored = find_id(&ctx.state(), id)?.disk_template == DiskTemplate::Drbd;
+    let run = if mirrored { Some(attachment::own(ctx, "host-own", id).await?) } else { None };
+    if run.is_some() {
+        ctx.step("host-attach", || async { attachment::attach(ctx, id, run).await.map(drop) }).await?;
+    }
+    for (from, to) in pairs {
+        ctx.say(format!("* copying disk/{}...", from.index)).await?;
+        let step = format!("copy-{}", from.index);
+        let call = Call::CopyDisk { from: Box::new(from), to: Box::new(to), run: run.unwrap_or(RunId(0)) };
+        ctx.step(&step, || async {
+            attachment::check_still(ctx, id, run)?;
+            ctx.call_to_its_end(node, call, COPY).await.map(drop)
+        })
+        .await?;
+    }
+    if let Some(run) = run {
+        ctx.step("host-detach", || async {
+            attachment::check_still(ctx, id, Some(run))?;
+            attachment::detach(ctx, id, Some(run), true).await
+        })
+        .await?;
+        ctx.commit("host-disown", vec![Command::Disown { instance: id, run, want: None }]).await?;
+    }
+    Ok(())
+}
+
+/// Takes an instance's disks from the host after a failure.
+async fn let_go(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
+    let Some(run) = attachment::owned(ctx, "host-own", id)? else { return Ok(()) };
+    attachment::detach(ctx, id, Some(run), true).await?;
+    ctx.commit("let-go", attachment::disown(ctx, id, run).into_iter().collect()).await.map(drop)
+}
+
+/// Brings the copies to the node that gets them, and makes them an export: an older one of the same name goes only then.
+async fn deliver(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
+    let (name, copies) = (&plan.exported.instance.name, &plan.exported.disks);
+    let state = ctx.state();
+    let online = state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead);
+    let others = online.map(|(id, _)| *id).chain([plan.from]).filter(|id| *id != plan.to).collect();
+    let mut sharing = shared_exports::probe(ctx, &format!("export-{}", plan.id), plan.to, others).await?;
+    sharing.insert(plan.to, Ok(true));
+    let is_there = sharing.get(&plan.from).cloned().unwrap_or(Ok(false))?;
+    if !is_there {
+        ctx.say(format!("* sending the export to node {}...", state.node_name(plan.to))).await?;
+        send(ctx, plan.from, plan.to, copies).await?;
+    }
+    // An NFS client may not see yet what another one has written.
+    let writer = if is_there { plan.from } else { plan.to };
+    let config = config(ctx, &plan.exported)?;
+    let keep = copies.iter().map(|disk| disk.disk.id).collect();
+    let finish = Call::FinishExport { name: name.clone(), config, keep };
+    ctx.step(FINISH, || async { ctx.call(writer, finish).await.map(drop) }).await?;
+    // The copies on the instance's node go too. An older export elsewhere would be taken for this one when it is imported.
+    for (id, shares) in sharing {
+        let removed = match shares {
+            Ok(true) => continue,
+            Ok(false) => ctx.call(id, Call::RemoveExport { name: name.clone() }).await.map(drop),
+            Err(failure) => Err(failure.into()),
+        };
+        match removed {
+            Err(Halt::Failed(why)) => {
+                let node = state.node_name(id);
+                ctx.warn(format!("An older export may be left on node '{node}': {}", why.text)).await?;
+            }
+            outcome => outcome?,
+        }
+    }
+    Ok(())
+}
+
+/// The text of `config.json`.
+fn config(ctx: &Context, exported: &Exported) -> Result<String, Failure> {
+    let state = ctx.state();
+    let Some(private) = state.private_osparams.instances.get(&exported.instance.id) else {
+        return serde_json::to_string(exported).map_err(|error| Failure::failed(error.to_string()));
+    };
+    let mut config = json!(exported);
+    for (name, value) in private {
+        config[PRIVATE][name] = ctx.world().reveal(value)?.into();
+    }
+    Ok(config.to_string())
+}
+
+/// The private OS parameters in an export.
+pub async fn private_params(ctx: &Context, node: NodeId, exported: &Exported) -> Result<PrivateParams, Halt> {
+    if !exported.has_osparams_private {
+        return Ok(PrivateParams::new());
+    }
+    let name = &exported.instance.name;
+    let read = match ctx.call(node, Call::ReadExport { name: name.clone() }).await? {
+        Reply::Export(config) => config.and_then(|config| serde_json::from_str::<Value>(&config).ok()),
+        other => return Err(instance::unexpected(&other)),
+    };
+    // Without serde's message, which would quote the value.
+    let params = read.and_then(|config| PrivateParams::deserialize(&config[PRIVATE]).ok());
+    let params =
+        params.ok_or_else(|| Failure::failed(format!("'{PRIVATE}' in the export of '{name}' can't be read")))?;
+    params.values().try_for_each(|value| crate::ops::common::private::check_plain(&value.0))?;
+    Ok(params)
+}
+
+/// Whether the copies of an export that failed may be the only backup by now: the answer to [`FINISH`] can get lost.
+async fn may_be_finished(ctx: &Context, plan: &Plan) -> Result<bool, Halt> {
+    if !ctx.is_open(FINISH) {
+        return Ok(ctx.is_done(FINISH));
+    }
+    for node in [plan.from, plan.to] {
+        match has_export(ctx, node, &plan.exported).await {
+            Ok(false) => {}
+            Ok(true) | Err(Halt::Failed(_)) => return Ok(true),
+            Err(halt) => return Err(halt),
+        }
+    }
+    Ok(false)
+}
+
+/// Whether the export that a node has of an instance consists of the same disks as this one.
+async fn has_export(ctx: &Context, node: NodeId, exported: &Exported) -> Result<bool, Halt> {
+    let name = &exported.instance.name;
+    match ctx.call(node, Call::ReadExport { name: name.clone() }).await? {
+        Reply::Export(None) => Ok(false),
+        Reply::Export(Some(config)) => Ok(Exported::parse(name, &config).is_ok_and(|it| it.disks == exported.disks)),
+        other => Err(instance::unexpected(&other)),
+    }
+}
+
+/// Copies disks of an export from one node to another.
+async fn send(ctx: &Context, from: NodeId, to: NodeId, copies: &[DiskRef]) -> Result<(), Halt> {
+    for disk in copies {
+        ctx.step(&format!("send-{}", disk.index), || async {
+            ctx.call(to, Call::CreateDisk(disk.clone())).await?;
+            let path = match ctx.call(from, Call::AttachDisks { disks: vec![disk.clone()], run: None }).await? {
+                Reply::Paths(paths) => paths.into_iter().next().unwrap_or_default(),
+                other => return Err(instance::unexpected(&other)),
+            };
+            match remote::transfer(ctx, from, &[to], &path).await?.into_iter().next().flatten() {
+                Some(why) => Err(Failure::failed(format!("disk {} could not be sent: {why}", disk.index)).into()),
+                None => Ok(()),
+            }
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+async fn remove_copies(ctx: &Context, node: NodeId, copies: &[DiskRef]) -> Result<(), Halt> {
+    for disk in copies {
+        match ctx.call(node, Call::RemoveDisk(disk.clone())).await {
+            Err(Halt::Failed(failure)) => {
+                let name = ctx.state().node_name(node);
+                ctx.warn(format!("A copy of disk {} is left on node '{name}': {}", disk.index, failure.text)).await?;
+            }
+            outcome => {
+                outcome?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Removes an instance's exports, wherever they are.
+pub async fn remove(ctx: &Context, op: BackupRemove) -> Result<Value, Halt> {
+    let state = ctx.state();
+    let mut found = false;
+    for (id, node) in state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead) {
+        match ctx.call(*id, Call::RemoveExport { name: op.instance_name.clone() }).await {
+            Ok(Reply::Removed(removed)) => found |= removed,
+            Ok(other) => return Err(instance::unexpected(&other)),
+            Err(Halt::Failed(failure)) => {
+                ctx.warn(format!("Could not look for exports on node '{}': {}", node.name, failure.text)).await?;
+            }
+            Err(halt) => return Err(halt),
+        }
+    }
+    if !found && !ctx.is_done("found") {
+        ctx.warn(format!("There is no export of instance '{}'", op.instance_name)).await?;
+    }
+    Ok(Value::Null)
+}
+
+/// An export that an instance is made from, and the node that has it.
+pub async fn source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Exported), Halt> {
+    let state = ctx.state();
+    let name = op.src_path.clone().unwrap_or_else(|| op.instance_name.clone());
+    // As in Ganeti it may be the whole path.
+    let name = match name.trim_end_matches('/').rsplit_once('/') {
+        None => name.clone(),
+        Some((folder, name)) if folder == EXPORTS => name.to_owned(),
+        Some((folder, _)) => {
+            return Err(wrong_input(format!("Exports are in {EXPORTS} on each node, not in '{folder}'")).into());
+        }
+    };
+    let nodes: Vec<NodeId> = match &op.src_node {
+        Some(node) => vec![find_node(&state, node)?],
+        None => {
+            state.nodes.iter().filter(|(_, it)| it.vm_capable && !it.offline && !it.dead).map(|(id, _)| *id).collect()
+        }
+    };
+    for node in nodes {
+        match ctx.call(node, Call::ReadExport { name: name.clone() }).await {
+            Ok(Reply::Export(Some(config))) => return Ok((node, Exported::parse(&name, &config)?)),
+            Ok(Reply::Export(None)) => {}
+            Ok(other) => return Err(instance::unexpected(&other)),
+            Err(Halt::Failed(_)) if op.src_node.is_none() => {}
+            Err(halt) => return Err(halt),
+        }
+    }
+    Err(Failure::refused(ErrorCode::UnknownEntity, format!("No export found for instance '{name}'")).into())
+}
+
+/// What a new instance is to be, where the request does not say it: as it was.
+pub fn filled(state: &State, op: &InstanceCreate, exported: &Exported) -> Result<InstanceCreate, Failure> {
+    let old = &exported.instance;
+    let mut op = op.clone();
+    op.no_install = true;
+    if op.disks.is_empty() {
+        let request = |disk: &Disk| DiskRequest {
+            size: disk.size_mib,
+            mode: disk.access,
+            name: disk.name.clone(),
+            ..DiskRequest::default()
+        };
+        op.disks = old.disks.iter().map(request).collect();
+    }
+    if op.disks.len() != old.disks.len() || op.disks.iter().zip(&old.disks).any(|(new, old)| new.size < old.size_mib) {
+        let sizes: Vec<String> = old.disks.iter().map(|disk| format!("{} MiB", disk.size_mib)).collect();
+        return Err(wrong_input(format!("The export has these disks, and none may be smaller: {}", sizes.join(", "))));
+    }
+    let taken = |mac: &str| state.instances.values().flat_map(|it| &it.nics).any(|nic| nic.mac == mac);
+    if op.nics.is_empty() {
+        let request = |nic: &model::Nic| {
+            let param = |name: &str| nic.params.get(name).map(ToString::to_string);
+            let network = nic.network.and_then(|id| state.networks.get(&id)).map(|network| network.name.clone());
+            NicRequest {
+                mac: Some(nic.mac.clone()).filter(|mac| !taken(mac)),
+                ip: nic.ip.clone(),
+                mode: param("mode"),
+                link: param("link"),
+                vlan: param("vlan"),
+                network,
+                name: nic.name.clone(),
+            }
+        };
+        op.nics = old.nics.iter().map(request).collect();
+    }
+    op.disk_template = op.disk_template.or(Some(old.disk_template));
+    op.os_type = op.os_type.or_else(|| Some(old.os.clone()));
+    op.hypervisor = op.hypervisor.or_else(|| Some(old.hypervisor.clone()));
+    let under = |own: &mut model::Params, old: &model::Params| {
+        for (name, value) in old {
+            own.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+    };
+    under(&mut op.beparams, &old.beparams);
+    let public = old.osparams.clone().into_iter().filter(|(name, _)| !op.osparams_private.contains_key(name)).collect();
+    under(&mut op.osparams, &public);
+    if op.hypervisor.as_deref() == Some(old.hypervisor.as_str()) {
+        under(&mut op.hvparams, &old.hvparams);
+    }
+    op.tags.extend(old.tags.iter().cloned());
+    Ok(op)
+}
+
+/// Puts the content of an export on the disks of a new instance.
+pub async fn restore(ctx: &Context, instance: &Instance, from: NodeId, exported: &Exported) -> Result<(), Halt> {
+    let to = instance.primary;
+    if !shared_exports::is_shared(ctx, &format!("fetch-{}", instance.id), to, from).await? {
+        ctx.say(format!("* fetching the export from node {}...", ctx.state().node_name(from))).await?;
+        send(ctx, from, to, &exported.disks).await?;
+    }
+    let new = disks(&ctx.state(), instance);
+    copy_disks(ctx, instance.id, to, exported.disks.iter().cloned().zip(new).collect()).await?;
+    clear(ctx, instance, from, exported).await?;
+    let old = exported.instance.name.clone();
+    if old != instance.name && !instance.os.is_empty() && !instance.disks.is_empty() {
+        scripts::run(&ctx.within("rename"), instance, SystemScript::Rename { old }).await?;
+    }
+    Ok(())
+}
+
+/// Removes what was fetched of an export.
+pub async fn clear(ctx: &Context, instance: &Instance, from: NodeId, exported: &Exported) -> Result<(), Halt> {
+    let to = instance.primary;
+    if from == to {
+        return Ok(());
+    }
+    let is_original = || async {
+        Ok(has_export(ctx, to, exported).await?
+            || shared_exports::is_shared(ctx, &format!("clear-{}", instance.id), to, from).await?)
+    };
+    ctx.step("fetched", || async {
+        match is_original().await {
+            Ok(true) => Ok(()),
+            Ok(false) => remove_copies(ctx, to, &exported.disks).await,
+            Err(Halt::Failed(why)) => {
+                let node = ctx.state().node_name(to);
+                ctx.warn(format!("A copy of the export may be left on node '{node}': {}", why.text)).await
+            }
+            Err(halt) => Err(halt),
+        }
+    })
+    .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_export_of_a_newer_version_is_called_that() {
+        let refusal = Exported::parse("vm1", r#"{"version": 2, "machine": {}}"#).unwrap_err();
+        assert!(refusal.text.contains("newer version of Cardume (format 2;"), "{refusal}");
+        let refusal = Exported::parse("vm1", r#"{"version": 1, "machine": {}}"#).unwrap_err();
+        assert!(refusal.text.contains("can't be read"), "{refusal}");
+    }
+
+    fuzzer::tests!(export_config);
+
+    fn export_config(fuzzer: fuzzer::Fuzzer) {
+        let samples = frozen::paths("export/config.json").iter().map(|path| frozen::json(path)).collect();
+        fuzzer.json(&fuzzer::Corpus::new(samples), |config| Exported::parse("vm1", config).is_ok());
+    }
+}

@@ -1,0 +1,56 @@
+//! Finds out which nodes have the same export directory, as over NFS. There a "copy" on one node is the original on another,
+//! and must not be removed.
+//!
+//! One node writes an empty export, and the others look for it. Its name is one that none of them has looked up before, so
+//! no NFS client has cached that it is missing. Only calls of feature level 1 are used.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use model::NodeId;
+use protocol::Failure;
+use protocol::agent::{Call, Reply};
+
+use crate::context::{Context, Halt};
+use crate::ops::instance::unexpected;
+
+/// For each of `others`, whether it sees what `writer` puts into its export directory, or why that is not known.
+///
+/// `purpose` is unique in the operation, and the same when that is repeated: a new master removes the marker of an old one.
+pub async fn probe(
+    ctx: &Context,
+    purpose: &str,
+    writer: NodeId,
+    others: BTreeSet<NodeId>,
+) -> Result<BTreeMap<NodeId, Result<bool, Failure>>, Halt> {
+    let mut found = BTreeMap::new();
+    if others.is_empty() {
+        return Ok(found);
+    }
+    let name = format!("probe-{}-{}-{purpose}", ctx.job(), ctx.op());
+    let marker = Call::FinishExport { name: name.clone(), config: "{}".into(), keep: Vec::new() };
+    let asked = async {
+        ctx.call(writer, marker).await?;
+        Ok::<_, Halt>(join_all(others.iter().map(|id| ctx.call(*id, Call::ReadExport { name: name.clone() }))).await)
+    };
+    let answers = asked.await;
+    let removed = ctx.call(writer, Call::RemoveExport { name }).await;
+    let answers = answers?;
+    removed?;
+    for (id, answer) in others.into_iter().zip(answers) {
+        let sees = match answer {
+            Ok(Reply::Export(config)) => Ok(config.is_some()),
+            Ok(other) => return Err(unexpected(&other)),
+            Err(Halt::Failed(failure)) => Err(failure),
+            Err(halt) => return Err(halt),
+        };
+        found.insert(id, sees);
+    }
+    Ok(found)
+}
+
+/// [`probe`] for two nodes, which may be the same.
+pub async fn is_shared(ctx: &Context, purpose: &str, writer: NodeId, other: NodeId) -> Result<bool, Halt> {
+    let others = BTreeSet::from_iter([other].into_iter().filter(|other| *other != writer));
+    Ok(probe(ctx, purpose, writer, others).await?.remove(&other).unwrap_or(Ok(true))?)
+}

@@ -1,0 +1,102 @@
+//! `OP_CLUSTER_RENEW_CRYPTO`: new keys and certificates for the nodes, and another certificate for the remote API. What the CA has
+//! signed before still holds, unless the CA is replaced too ([`super::rekey`]).
+
+use std::time::Duration;
+
+use model::NodeId;
+use protocol::agent::{Call, FilePart, Reply};
+use protocol::op::{ApiCertificate, ClusterRenewCrypto};
+use serde_json::Value;
+
+use super::rekey;
+use crate::context::{Context, Halt};
+use crate::ops::{find_node, wrong_input};
+use crate::world::CallError;
+
+/// How long a node may take to write its certificate.
+pub const WRITE: Duration = Duration::from_secs(20);
+
+pub async fn renew(ctx: &Context, op: ClusterRenewCrypto) -> Result<Value, Halt> {
+    let replaces_key = op.cluster_key || op.cluster_certificate;
+    if replaces_key {
+        rekey::check(ctx).await?;
+    }
+    if let Some(certificate) = &op.rapi_certificate {
+        let file = match certificate {
+            ApiCertificate::OfNode => None,
+            ApiCertificate::File { source, filename } => Some(read(ctx, source, filename).await?),
+        };
+        // A witness has no remote API, and must not get its key.
+        let gets_it = |node: &NodeId| file.is_none() || ctx.state().nodes.get(node).is_some_and(|it| !it.is_witness());
+        for (node, name) in present(ctx).into_iter().filter(|(node, _)| gets_it(node)) {
+            let call = Call::TakeApiCertificate { file: file.clone() };
+            match ctx.ask_briefly(node, call, WRITE).await {
+                Ok(_) => {}
+                // It would be refused everywhere.
+                Err(CallError::Failed(failure)) => return Err(failure.into()),
+                Err(CallError::Deposed) => return Err(Halt::Interrupted),
+                Err(CallError::Unreachable(why)) => kept(ctx, &name, &why).await?,
+            }
+        }
+    }
+    if replaces_key {
+        rekey::cluster_key(ctx).await?;
+    }
+    if op.cluster_certificate {
+        rekey::authority(ctx).await?;
+    } else if op.node_certificates {
+        nodes(ctx).await?;
+    }
+    Ok(Value::Null)
+}
+
+/// Gives each node a new key and a certificate, with the names that it and the cluster have now.
+pub async fn nodes(ctx: &Context) -> Result<(), Halt> {
+    for (node, name) in present(ctx) {
+        let step = format!("certificate-{node}");
+        let renewed = ctx.step(&step, || async {
+            match one(ctx, node).await {
+                Err(Halt::Failed(failure)) => Ok(Some(failure.text)),
+                outcome => outcome.map(|()| None),
+            }
+        });
+        if let Some(why) = renewed.await? {
+            kept(ctx, &name, &why).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives a node a new key and certificate.
+pub async fn one(ctx: &Context, node: NodeId) -> Result<(), Halt> {
+    let request = match ctx.call_briefly(node, Call::RequestCertificate, WRITE).await? {
+        Reply::Request(request) => request,
+        other => return Err(crate::ops::unexpected(&other)),
+    };
+    let certificate = ctx.world().certify(node, &request).map_err(protocol::Failure::failed)?;
+    ctx.call_briefly(node, Call::TakeCertificate { certificate }, WRITE).await.map(drop)
+}
+
+/// The nodes that are not known to be away.
+fn present(ctx: &Context) -> Vec<(NodeId, String)> {
+    let state = ctx.state();
+    let here = state.nodes.iter().filter(|(_, node)| !node.offline && !node.dead);
+    here.map(|(id, node)| (*id, node.name.clone())).collect()
+}
+
+async fn kept(ctx: &Context, name: &str, why: &str) -> Result<(), Halt> {
+    ctx.warn(format!(
+        "Node {name} keeps its certificate, which still holds: {why}; 'gnt-cluster renew-crypto' tries again"
+    ))
+    .await
+}
+
+async fn read(ctx: &Context, source: &str, filename: &str) -> Result<FilePart, Halt> {
+    let source = find_node(&ctx.state(), source)?;
+    match ctx.call(source, Call::ReadFile { path: filename.to_owned(), offset: 0 }).await? {
+        // Four characters are three bytes.
+        Reply::File(part) if part.at == 0 && part.data.len() as u64 / 4 * 3 >= part.size => Ok(part),
+        Reply::File(_) => Err(wrong_input(format!("'{filename}' is too long for a certificate")).into()),
+        other => Err(crate::ops::unexpected(&other)),
+    }
+}

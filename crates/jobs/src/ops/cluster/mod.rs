@@ -1,0 +1,216 @@
+//! Operations on the cluster as a whole.
+
+pub mod crypto;
+pub mod delay;
+pub mod paths;
+pub mod queue;
+pub mod rekey;
+pub mod remote;
+pub mod shutdown;
+pub mod tags;
+pub mod verify;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use model::private_params::OsScope;
+use model::{ClusterChange, Command, OsSettings, State, UidPool, params};
+use protocol::agent::{Call, Reply};
+use protocol::op::{ClusterRename, ClusterSetParams, ListAction};
+use protocol::{ErrorCode, Failure};
+use serde_json::Value;
+
+use crate::context::{Context, Halt};
+use crate::ops::common::{policy, private};
+use crate::ops::instance::create::check_memory_bounds;
+use crate::ops::instance::modify::{checked, overlay};
+use crate::ops::network::checked_mac_prefix;
+use crate::ops::wrong_input;
+use crate::world::CallError;
+
+/// How long a node may take to catch up with the log.
+const CATCH_UP: Duration = Duration::from_secs(30);
+
+/// Changes what holds for the whole cluster.
+pub async fn set_params(ctx: &Context, op: ClusterSetParams) -> Result<Value, Halt> {
+    let change = ctx.step("check", || check(ctx, &op)).await?;
+    let change = Command::ModifyCluster(change);
+    policy::warn_of(ctx, &change).await?;
+    let private = op.osparams_private_cluster.into_iter();
+    let private = private.filter_map(|(name, changes)| private::command(OsScope::System(name), changes));
+    ctx.commit("change", std::iter::once(change).chain(private).collect()).await?;
+    if op.lease_ms.is_some() {
+        if let Some(old) = ctx.state().old_lease {
+            let ms = old.lease_ms;
+            ctx.say(format!(" - INFO: Takeovers wait for the old lease of {ms} ms until all such leases have ended"))
+                .await?;
+        }
+        crate::latency::report(ctx, None).await?;
+    }
+    Ok(Value::Null)
+}
+
+async fn check(ctx: &Context, op: &ClusterSetParams) -> Result<ClusterChange, Halt> {
+    if op.witness_commands.is_some() {
+        remote::check_root(ctx, "say whether a witness may change the cluster")?;
+    }
+    let state = ctx.state();
+    if let Some(group) = op.vg_name.as_deref().filter(|group| !group.is_empty()) {
+        // Every node that has instances needs one of that name.
+        let nodes = state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline);
+        for (id, node) in nodes {
+            let call = Call::Facts {
+                file_storage_dir: "/".into(),
+                volumes: format!("/dev/{group}"),
+                soon: false,
+                survey: None,
+            };
+            let there = matches!(ctx.call(*id, call).await?, Reply::Facts(facts) if facts.volumes_total_mib > 0);
+            if !there {
+                let text = format!("Node '{}' has no volume group '{group}' that can be used", node.name);
+                return Err(crate::ops::wrong_state(text).into());
+            }
+        }
+    }
+    Ok(planned(&state, op)?)
+}
+
+fn planned(state: &State, op: &ClusterSetParams) -> Result<ClusterChange, Failure> {
+    if let Some(lease_ms) = op.lease_ms {
+        model::check_lease(lease_ms).map_err(wrong_input)?;
+        state.require(model::Level::THIRD, "Changing the lease")?;
+    }
+    if op.witness_commands.is_some() {
+        state.require(model::Level::FOURTH, "The setting 'witness_commands'")?;
+    }
+    let change = ClusterChange {
+        witness_commands: op.witness_commands,
+        lease_ms: op.lease_ms,
+        mac_prefix: op.mac_prefix.as_deref().map(checked_mac_prefix).transpose()?,
+        candidate_pool_size: op.candidate_pool_size,
+        max_running_jobs: op.max_running_jobs,
+        uid_pool: uid_pool(state, op),
+        hypervisors: op.enabled_hypervisors.clone(),
+        disk_templates: op.enabled_disk_templates.clone(),
+        volume_group: op.vg_name.clone(),
+        hvparams: op.hvparams.clone(),
+        beparams: checked(params::BACKEND, &op.beparams)?,
+        nicparams: op.nicparams.clone(),
+        diskparams: op.diskparams.clone(),
+        ipolicy: op.ipolicy.clone(),
+        ndparams: op.ndparams.clone(),
+        file_storage_dir: op.file_storage_dir.clone(),
+        shared_file_storage_dir: op.shared_file_storage_dir.clone(),
+        os: systems(state, op)?,
+        ..ClusterChange::default()
+    };
+    if change == ClusterChange::default() && op.osparams_private_cluster.is_empty() {
+        return Err(wrong_input("Please pass at least one modification"));
+    }
+    if let Some(cluster) = &state.cluster {
+        for name in op.osparams.keys().chain(op.osparams_private_cluster.keys()) {
+            let Some(settings) = change.os.get(name).or(cluster.os.get(name)) else { continue };
+            let changes = op.osparams_private_cluster.get(name).cloned().unwrap_or_default();
+            private::check(state, &OsScope::System(name.clone()), &settings.osparams, &changes)?;
+        }
+        let mut next = cluster.beparams.clone();
+        overlay(&mut next, &change.beparams);
+        check_memory_bounds(&params::fill(params::BACKEND, &[&next]))?;
+    }
+    Ok(change)
+}
+
+/// The pool of user ids afterwards, if anything is said of it.
+fn uid_pool(state: &State, op: &ClusterSetParams) -> Option<UidPool> {
+    op.uid_pool.as_ref().or(op.add_uids.as_ref()).or(op.remove_uids.as_ref())?;
+    let pool = op.uid_pool.as_ref().or(state.cluster.as_ref().map(|cluster| &cluster.uid_pool))?;
+    Some(pool.changed(&op.add_uids.clone().unwrap_or_default(), &op.remove_uids.clone().unwrap_or_default()))
+}
+
+/// What is set for single operating systems afterwards, of those that are named.
+fn systems(state: &State, op: &ClusterSetParams) -> Result<BTreeMap<String, OsSettings>, Failure> {
+    let before =
+        |name: &String| state.cluster.as_ref().and_then(|cluster| cluster.os.get(name)).cloned().unwrap_or_default();
+    let mut systems = BTreeMap::new();
+    for (action, name) in op.hidden_os.iter().flatten() {
+        systems.entry(name.clone()).or_insert_with(|| before(name)).hidden = *action == ListAction::Add;
+    }
+    for (action, name) in op.blacklisted_os.iter().flatten() {
+        systems.entry(name.clone()).or_insert_with(|| before(name)).blacklisted = *action == ListAction::Add;
+    }
+    for (name, changes) in &op.osparams {
+        overlay(&mut systems.entry(name.clone()).or_insert_with(|| before(name)).osparams, changes);
+    }
+    for (name, hypervisors) in &op.os_hvp {
+        let hvparams = &mut systems.entry(name.clone()).or_insert_with(|| before(name)).hvparams;
+        for (hypervisor, changes) in hypervisors {
+            let defs = params::hypervisor(hypervisor)
+                .ok_or_else(|| wrong_input(format!("There is no hypervisor '{hypervisor}'")))?;
+            let own = hvparams.entry(hypervisor.clone()).or_default();
+            overlay(own, &checked(defs, changes)?);
+            if own.is_empty() {
+                hvparams.remove(hypervisor);
+            }
+        }
+    }
+    Ok(systems)
+}
+
+/// Gives the cluster another name, and with it the address that the name stands for.
+pub async fn rename(ctx: &Context, op: ClusterRename) -> Result<Value, Halt> {
+    let (old, new) = ctx
+        .step("check", || async {
+            let state = ctx.state();
+            let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
+            let new = ctx.resolve(&op.name).await?;
+            if op.name == cluster.name && new == cluster.address {
+                return Err(wrong_input("Neither the name nor the IP address of the cluster has changed").into());
+            }
+            let own = |node: &model::Node| node.primary_ip == new || node.secondary_ip == new;
+            let taken = state.nodes.values().any(own) || new.is_loopback() || new.is_unspecified();
+            if taken || new != cluster.address && ctx.world().answers(new, protocol::wire::NODE_PORT).await {
+                let text = format!("The given cluster IP address ({new}) is already in use, or can't be a cluster's");
+                return Err(Failure::refused(ErrorCode::ResourceNotUnique, text).into());
+            }
+            Ok((cluster.address, new))
+        })
+        .await?;
+    let change = ClusterChange { name: Some(op.name.clone()), address: Some(new), ..ClusterChange::default() };
+    // Nobody has the address for a moment; the master takes the new one then.
+    let mut commands = vec![Command::ModifyCluster(change)];
+    if old != new {
+        commands.insert(0, Command::SetAddressOwner(None));
+    }
+    ctx.commit("rename", commands).await?;
+    if old != new {
+        let state = ctx.state();
+        let (Some(cluster), Some(office)) = (&state.cluster, state.office) else { return Err(Halt::Interrupted) };
+        let (netmask, netdev) = (cluster.netmask, cluster.netdev.clone());
+        ctx.call(office.node, Call::AddressDown { address: old, netmask, netdev }).await?;
+    }
+    // Clients look for the new name in them.
+    crypto::nodes(ctx).await?;
+    Ok(op.name.into())
+}
+
+/// Waits until every node that is not marked offline has the newest configuration.
+pub async fn redistribute(ctx: &Context) -> Result<Value, Halt> {
+    let state = ctx.state();
+    let index = ctx.world().applied_index();
+    let calls = state.nodes.iter().filter(|(_, node)| !node.offline).map(|(id, node)| async move {
+        (node.name.clone(), ctx.call_once(*id, Call::CaughtUp { index }, CATCH_UP).await)
+    });
+    for (name, outcome) in futures::future::join_all(calls).await {
+        match outcome {
+            Ok(_) => {}
+            Err(CallError::Deposed) => return Err(Halt::Interrupted),
+            Err(CallError::Unreachable(why)) => {
+                ctx.warn(format!("Copy of the configuration to node {name} failed: {why}")).await?
+            }
+            Err(CallError::Failed(failure)) => {
+                ctx.warn(format!("Copy of the configuration to node {name} failed: {}", failure.text)).await?;
+            }
+        }
+    }
+    Ok(Value::Null)
+}

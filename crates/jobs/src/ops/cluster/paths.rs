@@ -1,0 +1,212 @@
+//! Parameters that name files and programs of a node. Who can choose these freely is root there, so users of the remote API
+//! are kept to the directories that root has listed.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use futures::future::try_join_all;
+use model::{Command, NodeId, ParamValue, Params, State};
+use protocol::agent::{Call, Reply};
+use protocol::op::{ClusterSetAllowedPaths, ClusterSetParams, InstanceCreate};
+use protocol::{ErrorCode, Failure, Opcode};
+use serde_json::Value;
+
+use crate::context::{Context, Halt};
+use crate::ops::instance::unexpected;
+use crate::ops::wrong_input;
+use crate::visibility::ROOT;
+
+/// Parameters whose value is a path on the node.
+const PATHS: [&str; 12] = [
+    "bootloader_path",
+    "cdrom2_image_path",
+    "cdrom_image_path",
+    "file_storage_dir",
+    "initrd_path",
+    "kernel_path",
+    "oob_program",
+    "shared_file_storage_dir",
+    "uefi_firmware_path",
+    "vif_script",
+    "vnc_password_file",
+    "vnc_x509_path",
+];
+
+/// Parameters whose value is a list of arguments, which can name any file.
+const ARGUMENTS: [&str; 2] = ["bootloader_args", "kvm_extra"];
+
+/// `OP_CLUSTER_SET_ALLOWED_PATHS`.
+pub async fn set(ctx: &Context, op: ClusterSetAllowedPaths) -> Result<Value, Halt> {
+    super::remote::check_root(ctx, "change the allowed paths")?;
+    let ClusterSetAllowedPaths { add, remove } = op;
+    if add.is_empty() && remove.is_empty() {
+        return Err(wrong_input("Name at least one directory").into());
+    }
+    ctx.commit("change", vec![Command::SetAllowedPaths { add, remove }]).await?;
+    if ctx.state().allowed_paths.is_unrestricted() {
+        ctx.warn(UNRESTRICTED).await?;
+    }
+    Ok(Value::Null)
+}
+
+/// What `verify` says while `/` is listed.
+pub const UNRESTRICTED: &str = "the role 'admin' of the remote API may name any file or program of the nodes, and so is \
+    root on them; list the directories that it needs with 'cardume allowed-path add', then 'cardume allowed-path remove /'";
+
+/// Parameters with the values that an opcode gives them.
+#[derive(Default)]
+struct Given(Vec<(String, String)>);
+
+impl Given {
+    /// Notes those that are not empty and differ from what holds already: clients send back what they have read.
+    fn add<'a>(&mut self, params: impl IntoIterator<Item = (&'a String, &'a ParamValue)>, current: &Params) {
+        let new = params.into_iter().filter(|(name, value)| current.get(*name) != Some(value));
+        self.0
+            .extend(new.map(|(name, value)| (name.clone(), value.to_string())).filter(|(_, value)| !value.is_empty()));
+    }
+
+    fn add_changes(&mut self, changes: &BTreeMap<String, Option<ParamValue>>, current: &Params) {
+        self.add(changes.iter().filter_map(|(name, value)| Some((name, value.as_ref()?))), current);
+    }
+
+    fn add_cluster(&mut self, state: &State, op: &ClusterSetParams) {
+        let (Some(cluster), none) = (&state.cluster, Params::new()) else { return };
+        for (hypervisor, changes) in &op.hvparams {
+            self.add_changes(changes, &state.filled_hvparams(hypervisor, &none));
+        }
+        for (os, hypervisors) in &op.os_hvp {
+            for (hypervisor, changes) in hypervisors {
+                let own = cluster.os.get(os).and_then(|settings| settings.hvparams.get(hypervisor));
+                self.add_changes(changes, &state.filled_hvparams(hypervisor, own.unwrap_or(&none)));
+            }
+        }
+        self.add_changes(&op.ndparams, &state.filled_ndparams(None, &none));
+        for (name, new, old) in [
+            ("file_storage_dir", &op.file_storage_dir, &cluster.file_storage_dir),
+            ("shared_file_storage_dir", &op.shared_file_storage_dir, &cluster.shared_file_storage_dir),
+        ] {
+            self.0.extend(new.clone().filter(|new| new != old).map(|new| (name.to_owned(), new)));
+        }
+    }
+}
+
+fn is_restricted(ctx: &Context) -> bool {
+    !ctx.state().allowed_paths.is_unrestricted() && ctx.user() != ROOT
+}
+
+/// Refuses an opcode that names what its user may not. One that is resumed has passed already, and has to come to its end.
+pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
+    let state = ctx.state();
+    let op = state.jobs.get(&ctx.job()).and_then(|job| job.ops.get(ctx.op()));
+    if !is_restricted(ctx) || op.is_some_and(|op| op.steps.values().any(|step| step.done.is_some())) {
+        return Ok(());
+    }
+    let of_instance = |name: &str| {
+        state.instance_by_name(name).map(|instance| state.hvparams_of(instance, &instance.hvparams)).unwrap_or_default()
+    };
+    let of_node = |name: &str| match state.node_by_name(name) {
+        Some((_, node)) => state.filled_ndparams(Some(node.group), &node.ndparams),
+        None => state.filled_ndparams(None, &Params::new()),
+    };
+    let of_group = |name: &str| state.filled_ndparams(state.group_by_name(name).map(|(id, _)| id), &Params::new());
+    let mut given = Given::default();
+    match opcode {
+        Opcode::ClusterSetParams(op) => given.add_cluster(&state, op),
+        Opcode::GroupAdd(op) => given.add_changes(&op.ndparams, &of_group(&op.group_name)),
+        Opcode::GroupSetParams(op) => given.add_changes(&op.ndparams, &of_group(&op.group_name)),
+        Opcode::NodeAdd(op) => given.add_changes(&op.ndparams, &of_node(&op.node_name)),
+        Opcode::NodeSetParams(op) => given.add_changes(&op.ndparams, &of_node(&op.node_name)),
+        Opcode::InstanceStartup(op) => given.add(&op.hvparams, &of_instance(&op.instance_name)),
+        Opcode::InstanceSetParams(op) => given.add_changes(&op.hvparams, &of_instance(&op.instance_name)),
+        // A creation is checked when it is known what it takes from an export.
+        _ => {}
+    }
+    check_given(ctx, &state, given).await
+}
+
+/// Refuses a creation that names what its user may not.
+pub async fn check_creation(ctx: &Context, op: &InstanceCreate, hypervisor: &str) -> Result<(), Halt> {
+    if !is_restricted(ctx) {
+        return Ok(());
+    }
+    let state = ctx.state();
+    for disk in &op.disks {
+        let Some(volume) = &disk.adopt else { continue };
+        let group = disk.vg.as_ref().or(state.cluster.as_ref().map(|cluster| &cluster.volume_group));
+        // A volume's name is a link to the device mapper's node, so it counts as it is written.
+        let path = format!("/dev/{}/{volume}", group.map_or("", String::as_str));
+        if !state.allowed_paths.contains(&path) {
+            return Err(outside("adopt", &path, "").into());
+        }
+    }
+    let settings = state.os_settings(op.os_type.as_deref().unwrap_or_default());
+    let of_system = settings.filter_map(|settings| settings.hvparams.get(hypervisor).cloned()).flatten().collect();
+    let mut given = Given::default();
+    given.add(&op.hvparams, &state.filled_hvparams(hypervisor, &of_system));
+    check_given(ctx, &state, given).await
+}
+
+async fn check_given(ctx: &Context, state: &State, Given(mut given): Given) -> Result<(), Halt> {
+    if let Some((name, _)) = given.iter().find(|(name, _)| ARGUMENTS.contains(&name.as_str())) {
+        let text =
+            format!("Parameter '{name}' can name any file of a node, so only root may set it. Nothing was changed");
+        return Err(Failure::refused(ErrorCode::WrongInput, text).into());
+    }
+    // QEMU takes a keymap by its name or its path.
+    given.retain(|(name, value)| PATHS.contains(&name.as_str()) || name == "keymap" && value.contains('/'));
+    if let Some((name, path)) = given.iter().find(|(_, path)| !state.allowed_paths.contains(path)) {
+        return Err(outside(name, path, "").into());
+    }
+    if given.is_empty() {
+        return Ok(());
+    }
+    let nodes = state.nodes.iter().filter(|(_, it)| (it.vm_capable || it.master_capable) && !it.offline && !it.dead);
+    try_join_all(nodes.map(|(id, _)| check_links(ctx, state, *id, &given))).await.map(drop)
+}
+
+/// Refuses a path that symbolic links on a node lead out of the directories.
+async fn check_links(ctx: &Context, state: &State, node: NodeId, given: &[(String, String)]) -> Result<(), Halt> {
+    let paths = given.iter().map(|(_, path)| path.as_str()).chain(state.allowed_paths.directories());
+    let reply = ctx.call(node, Call::ResolvePaths { paths: paths.map(str::to_owned).collect() }).await?;
+    let Reply::Paths(resolved) = &reply else { return Err(unexpected(&reply)) };
+    let Some((resolved, directories)) = resolved.split_at_checked(given.len()) else { return Err(unexpected(&reply)) };
+    for ((name, path), resolved) in given.iter().zip(resolved) {
+        if !directories.iter().any(|directory| !directory.is_empty() && Path::new(resolved).starts_with(directory)) {
+            let how = format!(" once its symbolic links on node '{}' are followed", state.node_name(node));
+            return Err(outside(name, path, &how).into());
+        }
+    }
+    Ok(())
+}
+
+fn outside(name: &str, path: &str, how: &str) -> Failure {
+    wrong_input(format!(
+        "Parameter '{name}': '{path}' is not in a directory that the remote API may name{how}. Nothing was changed; root \
+         can list one with 'cardume allowed-path add DIRECTORY'"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use model::params::{HYPERVISORS, NODE, ParamKind};
+
+    use super::*;
+
+    #[test]
+    fn every_parameter_of_free_text_is_restricted_or_known_to_name_no_file() {
+        let no_files = [
+            "cpu_mask",
+            "cpu_type",
+            "cpuid",
+            "kernel_args",
+            "keymap",
+            "machine_version",
+            "root_path",
+            "security_domain",
+        ];
+        let all = HYPERVISORS.iter().flat_map(|(_, defs)| *defs).chain(NODE);
+        for def in all.filter(|def| def.kind == ParamKind::Text) {
+            assert!([&PATHS[..], &ARGUMENTS, &no_files].concat().contains(&def.name), "{}", def.name);
+        }
+    }
+}

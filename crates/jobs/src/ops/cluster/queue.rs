@@ -1,0 +1,54 @@
+//! Operations on the job queue itself, and on what watches over instances.
+
+use model::{ClusterChange, Command, JobFilter, JobId, Timestamp};
+use protocol::op::{QueueChangePriority, QueueReplaceFilter, WatcherSetPause};
+use protocol::reason::Reason;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use crate::context::{Context, Halt};
+use crate::filters;
+use crate::ops::wrong_input;
+
+/// Ends or begins the taking of new jobs.
+pub async fn drain(ctx: &Context, drained: bool) -> Result<Value, Halt> {
+    let change = ClusterChange { drained: Some(drained), ..ClusterChange::default() };
+    ctx.commit("drain", vec![Command::ModifyCluster(change)]).await?;
+    Ok(Value::Null)
+}
+
+pub async fn change_priority(ctx: &Context, op: QueueChangePriority) -> Result<Value, Halt> {
+    ctx.commit("priority", vec![Command::SetPriority { job: op.job_id, priority: op.priority }]).await?;
+    Ok(Value::Null)
+}
+
+pub async fn replace_filter(ctx: &Context, op: QueueReplaceFilter) -> Result<Value, Halt> {
+    filters::check(&op.predicates).map_err(wrong_input)?;
+    let id = ctx.step("choose", || async { Ok(op.uuid.unwrap_or_else(|| ctx.new_uuid())) }).await?;
+    let dated = |entry: Value| Reason::deserialize(&entry).map_or(entry, |reason| json!(reason.dated(ctx.now())));
+    let filter = Box::new(JobFilter {
+        priority: op.priority,
+        predicates: op.predicates,
+        action: op.action,
+        watermark: JobId(0),
+        reason_trail: op.reason_trail.into_iter().map(dated).collect(),
+    });
+    ctx.commit("filter", vec![Command::SetFilter { id, filter }]).await?;
+    Ok(id.to_string().into())
+}
+
+pub async fn delete_filter(ctx: &Context, id: model::Uuid) -> Result<Value, Halt> {
+    ctx.commit("filter", vec![Command::DropFilter { id }]).await?;
+    Ok(Value::Null)
+}
+
+/// Has instances that end left alone for a while, or no longer.
+pub async fn pause_watcher(ctx: &Context, op: WatcherSetPause) -> Result<Value, Halt> {
+    let until = ctx
+        .step("until", || async {
+            Ok(op.duration.map(|seconds| Timestamp(ctx.now().0.saturating_add(seconds.saturating_mul(1_000_000)))))
+        })
+        .await?;
+    ctx.commit("pause", vec![Command::PauseWatcher(until)]).await?;
+    Ok(until.map_or(Value::Null, |until| until.seconds().into()))
+}

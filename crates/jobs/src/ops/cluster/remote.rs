@@ -1,0 +1,181 @@
+//! Running a command and copying a file on many nodes at once, over the channel between nodes. Only `root` may: whoever can do
+//! it can do everything there.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use model::{NodeId, State};
+use protocol::agent::{Call, FilePart, Reply};
+use protocol::op::{ClusterCopyFile, ClusterRunCommand, RestrictedCommand};
+use protocol::{ErrorCode, Failure};
+use serde_json::{Value, json};
+
+use crate::context::{Context, Halt};
+use crate::ops::group::find_group;
+use crate::ops::{find_node, wrong_input};
+use crate::world::CallError;
+
+/// How long a command may run.
+const LONGEST: Duration = Duration::from_secs(3600);
+/// How long a part of a file may take.
+const PART: Duration = Duration::from_secs(60);
+
+pub fn check_root(ctx: &Context, what: &str) -> Result<(), Failure> {
+    match ctx.user().as_str() {
+        crate::visibility::ROOT => Ok(()),
+        user => {
+            let text = format!("User '{user}' may not {what}: only root on a node can");
+            Err(Failure::refused(ErrorCode::WrongState, text))
+        }
+    }
+}
+
+/// The nodes that are meant, in natural order; without names all that are not offline.
+fn chosen(state: &State, names: &[String], group: Option<&str>) -> Result<Vec<(NodeId, String)>, Failure> {
+    let group = group.map(|name| find_group(state, name)).transpose()?;
+    let mut ids: Vec<NodeId> = names.iter().map(|name| find_node(state, name)).collect::<Result<_, _>>()?;
+    if names.is_empty() {
+        ids = state.nodes.iter().filter(|(_, node)| !node.offline).map(|(id, _)| *id).collect();
+    }
+    ids.retain(|id| group.is_none() || state.group_of(*id) == group);
+    let mut nodes: Vec<(NodeId, String)> = ids.into_iter().map(|id| (id, state.node_name(id))).collect();
+    nodes.sort_by(|(_, one), (_, other)| protocol::format::natural_cmp(one, other));
+    nodes.dedup();
+    Ok(nodes)
+}
+
+fn unknown_end() -> Failure {
+    Failure::failed(
+        "The master has changed while the command ran; on some nodes it may have come to its end, on others not",
+    )
+}
+
+pub async fn command(ctx: &Context, op: ClusterRunCommand) -> Result<Value, Halt> {
+    check_root(ctx, "run commands on nodes")?;
+    if op.command.trim().is_empty() {
+        return Err(wrong_input("Which command?").into());
+    }
+    // It is not known whether it can be repeated.
+    if ctx.is_open("run") {
+        return Err(unknown_end().into());
+    }
+    let mut nodes = chosen(&ctx.state(), &op.nodes, op.group_name.as_deref())?;
+    // One after the other, so that a restart does not take the whole cluster away; the master last.
+    let master = ctx.state().office.map(|office| office.node);
+    nodes.sort_by_key(|(id, _)| Some(*id) == master);
+    let command = &op.command;
+    ctx.step("run", || async {
+        let mut said = Vec::new();
+        for (id, name) in &nodes {
+            let call = Call::RunCommand { command: command.clone() };
+            said.push(match ctx.unless_killed(ctx.call_once(*id, call, LONGEST)).await? {
+                Ok(Reply::Output { code, text }) => json!([name, code.unwrap_or(-1), text]),
+                Ok(other) => return Err(crate::ops::instance::unexpected(&other)),
+                Err(CallError::Failed(failure)) => json!([name, Value::Null, failure.text]),
+                Err(CallError::Unreachable(why)) => json!([name, Value::Null, why]),
+                Err(CallError::Deposed) => return Err(Halt::Interrupted),
+            });
+        }
+        Ok(Value::from(said))
+    })
+    .await
+}
+
+/// Runs a program on nodes, at the same time on all of them, that they have for that.
+pub async fn restricted(ctx: &Context, op: RestrictedCommand) -> Result<Value, Halt> {
+    let state = ctx.state();
+    let nodes: Vec<NodeId> = op.nodes.iter().map(|name| find_node(&state, name)).collect::<Result<_, _>>()?;
+    if nodes.is_empty() {
+        return Err(wrong_input("On which nodes?").into());
+    }
+    if ctx.is_open("run") {
+        return Err(unknown_end().into());
+    }
+    let command = &op.command;
+    ctx.step("run", || async {
+        let call = Call::RunRestricted { command: command.clone() };
+        let answers = join_all(nodes.iter().map(|id| ctx.call_once(*id, call.clone(), LONGEST)));
+        let answers = ctx.unless_killed(answers).await?;
+        let said = answers.into_iter().zip(&op.nodes).map(|(answer, node)| {
+            let why = match answer {
+                Ok(Reply::Output { code: Some(0), text }) => return Ok(json!([true, text])),
+                Ok(Reply::Output { code, text }) => {
+                    let end = code.map_or_else(|| "was killed".into(), |code| format!("exited with exit code {code}"));
+                    format!("{end}; output: {text}")
+                }
+                Ok(other) => return Err(crate::ops::instance::unexpected(&other)),
+                Err(CallError::Failed(Failure { text: why, .. }) | CallError::Unreachable(why)) => why,
+                Err(CallError::Deposed) => return Err(Halt::Interrupted),
+            };
+            Ok(json!([false, format!("Restricted command '{command}' failed on node {node}: {why}")]))
+        });
+        said.collect::<Result<Value, _>>()
+    })
+    .await
+}
+
+pub async fn copy(ctx: &Context, op: ClusterCopyFile) -> Result<Value, Halt> {
+    check_root(ctx, "copy files to nodes")?;
+    if !op.filename.starts_with('/') {
+        return Err(wrong_input(format!("'{}' is no absolute path", op.filename)).into());
+    }
+    let state = ctx.state();
+    let source = find_node(&state, &op.source)?;
+    let mut nodes = chosen(&state, &op.nodes, op.group_name.as_deref())?;
+    nodes.retain(|(id, _)| *id != source);
+    let ids: Vec<NodeId> = nodes.iter().map(|(id, _)| *id).collect();
+    let failed = transfer(ctx, source, &ids, &op.filename).await?;
+    Ok(nodes.iter().zip(failed).map(|((_, name), why)| json!([name, why])).collect())
+}
+
+/// Copies a file from one node to the same place on others. For each of them why it failed, if it did.
+pub async fn transfer(
+    ctx: &Context,
+    source: NodeId,
+    nodes: &[NodeId],
+    path: &str,
+) -> Result<Vec<Option<String>>, Halt> {
+    // A temporary file for each node: where they share the directory, one would rename it while another still writes.
+    let copies: Vec<_> = nodes.iter().map(|_| ctx.new_uuid()).collect();
+    let mut failed: Vec<Option<String>> = vec![None; nodes.len()];
+    let mut offset = 0;
+    loop {
+        let read = ctx.call_within(source, Call::ReadFile { path: path.to_owned(), offset }, PART);
+        let part = match ctx.unless_killed(read).await.and_then(|read| read) {
+            Ok(Reply::File(part)) => part,
+            Ok(other) => return Err(crate::ops::instance::unexpected(&other)),
+            Err(Halt::Failed(failure)) if offset > 0 => {
+                // An empty part before the end makes a node delete its unfinished copy, and fail.
+                let part = FilePart { at: offset, data: String::new(), size: u64::MAX, mode: 0, uid: 0, gid: 0 };
+                let abort = |copy| Call::WriteFile { path: path.to_owned(), copy, offset, part: part.clone() };
+                join_all(nodes.iter().zip(&copies).map(|(id, copy)| ctx.call_once(*id, abort(*copy), PART))).await;
+                return Err(failure.into());
+            }
+            Err(halt) => return Err(halt),
+        };
+        let sent = nodes.iter().zip(&copies).zip(&failed).map(|((id, &copy), failed)| {
+            let call = Call::WriteFile { path: path.to_owned(), copy, offset, part: part.clone() };
+            async move {
+                match failed {
+                    Some(why) => Err(CallError::Unreachable(why.clone())),
+                    None => ctx.ask_briefly(*id, call, PART).await,
+                }
+            }
+        });
+        for (outcome, failed) in join_all(sent).await.into_iter().zip(&mut failed) {
+            match outcome {
+                Ok(_) => {}
+                Err(CallError::Failed(failure)) => *failed = Some(failure.text),
+                Err(CallError::Unreachable(why)) => *failed = Some(why),
+                Err(CallError::Deposed) => return Err(Halt::Interrupted),
+            }
+        }
+        // Four characters for three bytes.
+        let padding = part.data.bytes().rev().take_while(|byte| *byte == b'=').count();
+        let end = part.at + (part.data.len() / 4 * 3 - padding) as u64;
+        if end >= part.size || end == offset {
+            return Ok(failed);
+        }
+        offset = end;
+    }
+}

@@ -1,0 +1,203 @@
+//! Getting guests off a node that goes out of service, and shutting down all of them for a power cut.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use futures::future::join_all;
+use model::{AdminState, Command, Happening, Instance, NodeId, ParamValue, Provision, RunId, State};
+use protocol::agent::{Call, Reply, Stopped};
+use protocol::op::{ClusterShutdown, InstanceEvacuate, InstanceFailover, InstanceMigrate, InstanceShutdown};
+use protocol::{Failure, Opcode};
+use serde_json::Value;
+
+use crate::context::{Context, Halt};
+use crate::ops::common::mirrors::wait_for_sync;
+use crate::ops::common::target::{check_in_sync, target};
+use crate::ops::find_node;
+use crate::ops::instance::{self, STOP, current_run, failover, migrate, stop_call};
+use crate::threshold::Threshold;
+
+fn priority(state: &State, instance: &Instance) -> i64 {
+    state.filled_beparams(&instance.beparams).get("ha_priority").and_then(ParamValue::as_int).unwrap_or(0)
+}
+
+/// The instances that `chosen` accepts, the highest `ha_priority` first.
+pub fn by_priority(state: &State, chosen: impl Fn(&Instance) -> bool) -> Vec<&Instance> {
+    let mut instances: Vec<&Instance> = state.instances.values().filter(|it| chosen(it)).collect();
+    instances.sort_by_cached_key(|it| (Reverse(priority(state, it)), it.name.clone()));
+    instances
+}
+
+fn runs_on(state: &State, instance: &Instance, node: NodeId) -> bool {
+    instance.primary == node && current_run(state, instance).is_some()
+}
+
+/// The opcodes that empty a node, one for each job.
+pub fn evacuations(state: &State, node: NodeId, shutdown_timeout: u32) -> Vec<Opcode> {
+    let opcode = |instance: &Instance| {
+        let instance_name = instance.name.clone();
+        let evacuate = Opcode::InstanceEvacuate(InstanceEvacuate {
+            instance_name: instance_name.clone(),
+            node_name: state.node_name(node),
+            shutdown_timeout,
+        });
+        match evacuate.since() <= state.level {
+            true => evacuate,
+            false => {
+                Opcode::InstanceMigrate(InstanceMigrate { instance_name, allow_failover: true, ..Default::default() })
+            }
+        }
+    };
+    by_priority(state, |it| runs_on(state, it, node)).into_iter().map(opcode).collect()
+}
+
+/// Carries out another opcode as one step of this one, with its hooks. Returns its failure, if it fails.
+pub async fn attempt<F: Future<Output = Result<Value, Halt>>>(
+    ctx: &Context,
+    step: &str,
+    opcode: Opcode,
+    execute: impl FnOnce(Context) -> F,
+) -> Result<Option<Failure>, Halt> {
+    ctx.step(step, || async {
+        let stage = ctx.stage(step);
+        let threshold = Threshold::new(&stage, &opcode, false);
+        let outcome = Box::pin(execute(stage.in_world(threshold.clone()))).await;
+        failure_of(threshold.leave(outcome).await)
+    })
+    .await
+}
+
+fn failure_of<T>(outcome: Result<T, Halt>) -> Result<Option<Failure>, Halt> {
+    match outcome {
+        Ok(_) => Ok(None),
+        Err(Halt::Failed(failure)) => Ok(Some(failure)),
+        Err(Halt::Interrupted) => Err(Halt::Interrupted),
+    }
+}
+
+/// Migrates an instance, as one step.
+pub async fn attempt_migration(ctx: &Context, name: &str, to: Option<String>) -> Result<Option<Failure>, Halt> {
+    let op = InstanceMigrate { instance_name: name.to_owned(), target_node: to, ..Default::default() };
+    let opcode = Opcode::InstanceMigrate(op.clone());
+    attempt(ctx, "migration", opcode, |ctx| async move { migrate::migrate(&ctx, op).await }).await
+}
+
+pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt> {
+    let InstanceEvacuate { instance_name: name, node_name, shutdown_timeout: timeout } = op;
+    let node = find_node(&ctx.state(), &node_name)?;
+    let found = ctx.step("check", || async {
+        let state = ctx.state();
+        let instance = instance::find(&state, &name)?;
+        let to = target(&state, instance, None, "migrations", false);
+        Ok(runs_on(&state, instance, node).then_some((instance.id, to)))
+    });
+    let Some((id, to)) = found.await? else { return Ok(Value::Null) };
+    // After a failure: whether there is a next thing to try.
+    let goes_on = |next: &str| {
+        let state = ctx.state();
+        let is_here = state.instances.get(&id).is_some_and(|it| runs_on(&state, it, node));
+        ctx.is_open(next) || ctx.is_done(next) || is_here && state.jobs.get(&ctx.job()).is_some_and(|job| !job.cancel)
+    };
+    let unmovable = match to {
+        Err(failure) => failure,
+        Ok(to) => {
+            // The other node may just have come back from its own reboot. If the resync fails the migration says so.
+            let resync = || async {
+                let state = ctx.state();
+                match check_in_sync(&state, instance::find_id(&state, id)?, to) {
+                    Ok(()) => Ok(None),
+                    Err(_) => failure_of(wait_for_sync(ctx, id, &[to]).await),
+                }
+            };
+            if let Some(failure) = ctx.step("resync", resync).await?.filter(|_| !goes_on("migration")) {
+                return Err(failure.into());
+            }
+            let Some(failure) = attempt_migration(ctx, &name, None).await? else { return Ok(Value::Null) };
+            if !goes_on("restart") {
+                return Err(failure.into());
+            }
+            ctx.warn(format!("Instance '{name}' was not migrated: {}", failure.text)).await?;
+            let op = InstanceFailover {
+                instance_name: name.clone(),
+                shutdown_timeout: timeout,
+                ignore_consistency: false,
+                target_node: None,
+                ignore_ipolicy: false,
+            };
+            let opcode = Opcode::InstanceFailover(op.clone());
+            match attempt(ctx, "restart", opcode, |ctx| async move { failover::failover(&ctx, op).await }).await? {
+                None => return Ok(Value::Null),
+                Some(failure) if goes_on("shutdown") => failure,
+                Some(failure) => return Err(failure.into()),
+            }
+        }
+    };
+    let why = unmovable.text;
+    ctx.warn(format!("Instance '{name}' is shut down until node '{node_name}' is back in service: {why}")).await?;
+    let op = InstanceShutdown {
+        instance_name: name.clone(),
+        timeout,
+        no_remember: true,
+        force: false,
+        ignore_offline_nodes: false,
+    };
+    let opcode = Opcode::InstanceShutdown(op.clone());
+    let failure = attempt(ctx, "shutdown", opcode, |ctx| async move { instance::shutdown(&ctx, op).await }).await?;
+    failure.map_or(Ok(()), Err)?;
+    ctx.commit("noted", vec![Command::Note(Box::new(Happening::ShutDown { instance: id, name, node }))]).await?;
+    Ok(Value::Null)
+}
+
+/// Needs no lock and no further step: after `Halt` no run begins or moves, and ending one can be repeated.
+pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<Value, Halt> {
+    ctx.commit("halt", vec![Command::Halt(!op.cancel)]).await?;
+    if op.cancel {
+        ctx.say("The shutdown is cancelled; the guests that it has stopped are being started").await?;
+        return Ok(Value::Null);
+    }
+    let state = ctx.state();
+    let running = by_priority(&state, |it| current_run(&state, it).is_some());
+    let mut failed = Vec::new();
+    for group in running.chunk_by(|one, other| priority(&state, one) == priority(&state, other)).rev() {
+        if !ctx.state().nodes.values().any(|node| node.halted) {
+            return Err(Failure::failed("The shutdown of the cluster was cancelled").into());
+        }
+        let level = priority(&state, group[0]);
+        ctx.say(format!("* shutting down {} instance(s) with ha_priority {level}", group.len())).await?;
+        let stops = group.iter().filter_map(|it| Some((*it, it.run?))).map(|(instance, run)| async move {
+            let failure = failure_of(shut_down(ctx, instance, run, op.shutdown_timeout).await)?;
+            Ok::<_, Halt>(failure.map(|failure| format!("{} ({})", instance.name, failure.text)))
+        });
+        for outcome in ctx.unless_killed(join_all(stops)).await? {
+            failed.extend(outcome?);
+        }
+    }
+    if !failed.is_empty() {
+        let text = format!("These instances may still run: {}. All others are shut down", failed.join(", "));
+        return Err(Failure::failed(text).into());
+    }
+    ctx.say("All guests are shut down. Power the nodes off now; each starts its guests at its next boot").await?;
+    Ok(Value::Null)
+}
+
+async fn shut_down(ctx: &Context, instance: &Instance, run: RunId, timeout: u32) -> Result<(), Halt> {
+    let (id, name, node) = (instance.id, instance.name.clone(), instance.primary);
+    let should_run = instance.want == AdminState::Up && instance.provision == Provision::Ready;
+    let look = Call::LookAtRun { hypervisor: instance.hypervisor.clone(), run };
+    if !should_run && ctx.call(node, look).await? == Reply::Run(None) {
+        // No guest: its disks are attached to the host, for a job or an administrator.
+        return Ok(());
+    }
+    let deadline = STOP + Duration::from_secs(timeout.into());
+    if ctx.call_within(node, stop_call(instance, run, timeout, true), deadline).await?
+        == Reply::Stopped(Stopped::Forced)
+    {
+        ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was ended")).await?;
+    }
+    let note = Command::Note(Box::new(Happening::ShutDown { instance: id, name, node }));
+    match ctx.propose(vec![Command::Disown { instance: id, run, want: None }, note]).await {
+        // Another job has given the run back meanwhile.
+        Err(Halt::Failed(_)) => Ok(()),
+        outcome => outcome.map(drop),
+    }
+}

@@ -1,0 +1,113 @@
+//! `OP_TAGS_*`: words that administrators put on objects.
+
+use std::collections::BTreeSet;
+
+use model::network::NetworkChange;
+use model::tags;
+use model::{ClusterChange, Command, GroupChange, InstanceChange, NodeChange, State};
+use protocol::op::{TagKind, Tags, TagsGet, TagsSearch};
+use protocol::{ErrorCode, Failure};
+use regex::Regex;
+use serde_json::{Value, json};
+
+use crate::context::{Context, Halt};
+use crate::ops::wrong_input;
+
+type Set = BTreeSet<String>;
+
+/// The name that an object of that kind needs.
+fn named(kind: TagKind, name: Option<&str>) -> Result<&str, Failure> {
+    match (kind, name) {
+        (TagKind::Cluster, _) => Ok(""),
+        (_, Some(name)) => Ok(name),
+        (_, None) => Err(wrong_input("The tags of which object? Its name is missing")),
+    }
+}
+
+/// The tags that an object has.
+fn tags_of<'a>(state: &'a State, kind: TagKind, name: Option<&str>) -> Result<&'a Set, Failure> {
+    let name = named(kind, name)?;
+    let (what, found) = match kind {
+        TagKind::Cluster => ("Cluster", state.cluster.as_ref().map(|it| &it.tags)),
+        TagKind::NodeGroup => ("Group", state.group_by_name(name).map(|(_, it)| &it.tags)),
+        TagKind::Node => ("Node", state.node_by_name(name).map(|(_, it)| &it.tags)),
+        TagKind::Instance => ("Instance", state.instance_by_name(name).map(|it| &it.tags)),
+        TagKind::Network => ("Network", state.network_by_name(name).map(|(_, it)| &it.tags)),
+    };
+    found.ok_or_else(|| Failure::unknown(what, name))
+}
+
+/// The command that gives tags to an object and takes others from it.
+fn change(state: &State, op: &Tags, add_tags: Set, remove_tags: Set) -> Result<Command, Failure> {
+    let name = named(op.kind, op.name.as_deref())?;
+    Ok(match op.kind {
+        TagKind::Cluster => Command::ModifyCluster(ClusterChange { add_tags, remove_tags, ..ClusterChange::default() }),
+        TagKind::NodeGroup => {
+            let group = state.group_by_name(name).ok_or_else(|| Failure::unknown("Group", name))?.0;
+            let change = Box::new(GroupChange { add_tags, remove_tags, ..GroupChange::default() });
+            Command::ModifyGroup { group, change }
+        }
+        TagKind::Node => {
+            let node = crate::ops::find_node(state, name)?;
+            Command::ModifyNode { node, change: NodeChange { add_tags, remove_tags, ..NodeChange::default() } }
+        }
+        TagKind::Instance => {
+            let instance = state.instance_by_name(name).ok_or_else(|| Failure::unknown("Instance", name))?.id;
+            let change = Box::new(InstanceChange { add_tags, remove_tags, ..InstanceChange::default() });
+            Command::ModifyInstance { instance, change }
+        }
+        TagKind::Network => {
+            let network = state.network_by_name(name).ok_or_else(|| Failure::unknown("Network", name))?.0;
+            let change = Box::new(NetworkChange { add_tags, remove_tags, ..NetworkChange::default() });
+            Command::ModifyNetwork { network, change }
+        }
+    })
+}
+
+pub fn get(ctx: &Context, op: &TagsGet) -> Result<Value, Halt> {
+    Ok(json!(tags_of(&ctx.state(), op.kind, op.name.as_deref())?))
+}
+
+pub async fn set(ctx: &Context, op: Tags) -> Result<Value, Halt> {
+    for tag in &op.tags {
+        tags::check(tag).map_err(wrong_input)?;
+    }
+    let state = ctx.state();
+    tags_of(&state, op.kind, op.name.as_deref())?;
+    ctx.commit("set", vec![change(&state, &op, op.tags.clone(), Set::new())?]).await?;
+    Ok(Value::Null)
+}
+
+pub async fn delete(ctx: &Context, op: Tags) -> Result<Value, Halt> {
+    if ctx.is_done("delete") {
+        return Ok(Value::Null);
+    }
+    let state = ctx.state();
+    let present = tags_of(&state, op.kind, op.name.as_deref())?;
+    let missing: Vec<String> = op.tags.difference(present).map(|tag| format!("'{tag}'")).collect();
+    if !missing.is_empty() {
+        let text = format!("Tag(s) {} not found", missing.join(", "));
+        return Err(Failure::refused(ErrorCode::UnknownEntity, text).into());
+    }
+    ctx.commit("delete", vec![change(&state, &op, Set::new(), op.tags.clone())?]).await?;
+    Ok(Value::Null)
+}
+
+/// Where there are tags that match: paths and tags.
+pub fn search(ctx: &Context, op: &TagsSearch) -> Result<Value, Halt> {
+    let pattern = Regex::new(&op.pattern)
+        .map_err(|error| wrong_input(format!("Invalid search pattern '{}': {error}", op.pattern)))?;
+    let state = ctx.state();
+    let cluster = state.cluster.iter().map(|it| ("/cluster".to_owned(), &it.tags));
+    let instances = state.instances.values().map(|it| (format!("/instances/{}", it.name), &it.tags));
+    let nodes = state.nodes.values().map(|it| (format!("/nodes/{}", it.name), &it.tags));
+    let groups = state.groups.values().map(|it| (format!("/nodegroup/{}", it.name), &it.tags));
+    let networks = state.networks.values().map(|it| (format!("/network/{}", it.name), &it.tags));
+    let all = cluster.chain(instances).chain(nodes).chain(groups).chain(networks);
+    let matching = all
+        .flat_map(|(path, tags)| tags.iter().map(move |tag| (path.clone(), tag)))
+        .filter(|(_, tag)| pattern.is_match(tag));
+    let mut found: Vec<(String, &String)> = matching.collect();
+    found.sort();
+    Ok(json!(found))
+}

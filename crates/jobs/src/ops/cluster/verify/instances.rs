@@ -1,0 +1,192 @@
+//! What is wrong with instances and their mirrored disks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::{Comparison, DiskTemplate, Instance, NodeId, Provision, RunId, State};
+use protocol::agent::{Facts, Problem};
+use protocol::disks::ReplicaReport;
+
+use super::Report;
+use crate::context::Halt;
+use crate::ops::common::policy;
+use crate::world::CallError;
+
+pub(super) async fn instance_status(
+    report: &mut Report<'_>,
+    state: &State,
+    members: &[NodeId],
+    facts: &BTreeMap<NodeId, Result<Facts, CallError>>,
+) -> Result<(), Halt> {
+    for instance in state.instances.values().filter(|instance| members.contains(&instance.primary)) {
+        if report.options.verbose {
+            report.stage(format!("Verifying instance {}", instance.name)).await?;
+        }
+        let violations = policy::violations(state, instance);
+        if !violations.is_empty() {
+            let text = violations.join(", ");
+            report.warning("EINSTANCEPOLICY", "instance", &instance.name, text).await?;
+        }
+        if instance.secondaries.iter().any(|node| !members.contains(node)) {
+            let text = "instance has primary and secondary nodes in different groups".into();
+            report.warning("EINSTANCESPLITGROUPS", "instance", &instance.name, text).await?;
+        }
+        let node = state.node_name(instance.primary);
+        let wanted = instance.want == model::AdminState::Up;
+        match facts.get(&instance.primary) {
+            None if wanted => {
+                let dead = state.nodes.get(&instance.primary).is_some_and(|node| node.dead && !node.offline);
+                let left = state.nodes.get(&instance.primary).is_some_and(|node| node.left);
+                let how = if left {
+                    "shut down"
+                } else if dead {
+                    "dead"
+                } else {
+                    "offline"
+                };
+                let text = format!("is marked as running and lives on {how} node {node}");
+                report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
+            }
+            Some(Err(CallError::Unreachable(_))) if wanted => {
+                let text = format!("is marked as running and lives on node {node}, which does not answer");
+                report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
+            }
+            Some(Ok(facts)) => {
+                let runs = facts.instances.iter().find(|live| Some(live.run) == instance.run);
+                if runs.is_some_and(|live| live.checkpoint_age_ms.is_none()) && state.tolerance(instance).is_some() {
+                    let text =
+                        "has ft=on, but no other node stores its checkpoints now: a takeover would boot it".into();
+                    report.warning("EINSTANCENOCHECKPOINT", "instance", &instance.name, text).await?;
+                }
+                if runs.is_some_and(|live| live.has_io_error()) {
+                    let text = format!(
+                        "is paused after an I/O error: its storage on node {node} is full or failing. It resumes by itself when \
+                         that is repaired"
+                    );
+                    report.error("EINSTANCEFAULTYDISK", "instance", &instance.name, text).await?;
+                }
+                if wanted && runs.is_none() {
+                    let text = format!("instance not running on its primary node {node}");
+                    report.error("EINSTANCEDOWN", "instance", &instance.name, text).await?;
+                }
+            }
+            _ => {}
+        }
+    }
+    // By the newest state, too: jobs and takeovers have gone on while the nodes were asked.
+    let now = report.ctx.state();
+    let rightful: BTreeSet<(NodeId, RunId)> = [state, &now].into_iter().flat_map(places).collect();
+    for (id, facts) in facts {
+        let node = state.node_name(*id);
+        for live in facts.iter().flat_map(|facts| &facts.instances).filter(|it| !rightful.contains(&(*id, it.run))) {
+            if now.instance_by_name(&live.instance).is_some() {
+                let text = format!("instance should not run on node {node}");
+                report.error("EINSTANCEWRONGNODE", "instance", &live.instance, text).await?;
+            } else {
+                let text = format!("node is running unknown instance {}", live.instance);
+                report.error("ENODEORPHANINSTANCE", "node", &node, text).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Where which run may be: an instance's own, and those that are prepared for a migration or a takeover.
+fn places(state: &State) -> impl Iterator<Item = (NodeId, RunId)> {
+    state.instances.values().flat_map(|it| {
+        let (coming, ready) = (it.migration.map(|it| (it.to.node, it.run)), it.standby.map(|it| (it.to.node, it.run)));
+        it.run.map(|run| (it.primary, run)).into_iter().chain(coming).chain(ready)
+    })
+}
+
+/// What is wrong with the replicas of mirrored disks.
+pub(super) async fn mirror_status(
+    report: &mut Report<'_>,
+    state: &State,
+    members: &[NodeId],
+    reports: &BTreeMap<NodeId, Result<Vec<ReplicaReport>, CallError>>,
+) -> Result<(), Halt> {
+    let here = |instance: &&Instance| {
+        instance.disk_template == DiskTemplate::Drbd
+            && instance.provision == Provision::Ready
+            && members.contains(&instance.primary)
+    };
+    for instance in state.instances.values().filter(here) {
+        let offline = instance.secondaries.iter().filter(|id| state.nodes.get(id).is_none_or(|node| node.offline));
+        let offline: Vec<String> = offline.map(|id| state.node_name(*id)).collect();
+        if !offline.is_empty() {
+            let text = format!("instance has offline secondary node(s) {}", offline.join(", "));
+            report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
+        }
+        let is_dead = |id: &&NodeId| state.nodes.get(id).is_some_and(|node| node.dead && !node.left && !node.offline);
+        for node in instance.secondaries.iter().filter_map(|id| state.nodes.get(id)).filter(|node| node.left) {
+            let text = format!("its secondary node {} was shut down", node.name);
+            report.warning("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
+        }
+        let dead: Vec<String> = instance.secondaries.iter().filter(is_dead).map(|id| state.node_name(*id)).collect();
+        if !dead.is_empty() {
+            let text = format!("instance has dead secondary node(s) {}", dead.join(", "));
+            report.error("EINSTANCEBADNODE", "instance", &instance.name, text).await?;
+        }
+        for (index, disk) in instance.disks.iter().enumerate() {
+            let compared = disk.mirror.as_ref().and_then(|mirror| mirror.compared);
+            if let Some(Comparison { differing, .. }) = compared.filter(|compared| compared.differing > 0) {
+                let text = format!(
+                    "the replicas of disk/{index} differed in {} KiB when they were last compared; 'cardume disk verify \
+                     --repair {}' copies what differs from the primary node",
+                    differing.div_ceil(1024),
+                    instance.name
+                );
+                report.error("EINSTANCEFAULTYDISK", "instance", &instance.name, text).await?;
+            }
+            for (rid, replica) in disk.mirror.iter().flat_map(|mirror| &mirror.replicas) {
+                let Some(answer) = reports.get(&replica.node) else { continue };
+                let found = match answer {
+                    Ok(reports) => reports.iter().find(|it| it.disk == disk.id && it.replica == *rid),
+                    // That the node does not answer is said of the node.
+                    Err(CallError::Unreachable(_)) => continue,
+                    Err(CallError::Deposed) => return Err(Halt::Interrupted),
+                    Err(CallError::Failed(_)) => None,
+                };
+                let node = state.node_name(replica.node);
+                for (text, warning) in replica_problems(index, &node, replica.member.is_some(), found) {
+                    let (code, kind) = ("EINSTANCEFAULTYDISK".into(), "instance".into());
+                    report.problem(&Problem { code, kind, name: instance.name.clone(), text, warning }).await?;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// What is wrong with one replica, and whether it is only worth a warning.
+fn replica_problems(index: usize, node: &str, in_sync: bool, report: Option<&ReplicaReport>) -> Vec<(String, bool)> {
+    let Some(report) = report else {
+        return vec![(
+            format!("couldn't retrieve status for disk/{index} on {node}: no such replica is open there"),
+            false,
+        )];
+    };
+    if let Some(why) = &report.failed {
+        return vec![(format!("disk/{index} on {node} can't be used: {why}"), false)];
+    }
+    let mut problems = Vec::new();
+    if !in_sync {
+        // As in Ganeti: what is being mended is only warned of.
+        let mending =
+            report.peers.iter().any(|peer| peer.connection == "SyncTarget" || peer.connection == "SyncSource");
+        problems.push((
+            format!("disk/{index} on {node} is degraded; local disk state is '{}'", report.state.to_lowercase()),
+            mending,
+        ));
+    }
+    // Only a primary needs its peers.
+    let served = report.peers.iter().filter(|_| report.role == "Primary");
+    for peer in served.filter(|peer| !["Connected", "SyncSource", "SyncTarget"].contains(&peer.connection.as_str())) {
+        let why = peer.refused.as_ref().map_or_else(String::new, |why| format!(": {why}"));
+        problems.push((
+            format!("disk/{index} on {node} is not connected to {} ({}{why})", peer.node, peer.connection),
+            false,
+        ));
+    }
+    problems
+}

@@ -1,0 +1,191 @@
+//! [`placement::check`] for jobs: asks the node, reserves the memory, and words the refusal.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use model::{Instance, Level, NodeId, ParamValue, Params, State};
+use placement::{Demand, Host, Loss, Need, Obstacle, Purpose, Stale, Target};
+use protocol::agent::unmet;
+use protocol::agent::{Call, Facts, Reply};
+use protocol::{ErrorCode, Failure};
+
+use crate::context::{Context, Halt};
+use crate::ops::instance::unexpected;
+use crate::ops::wrong_state;
+
+/// How long a node may take to look for what an instance needs.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How a refusal names the node.
+#[derive(Clone, Copy)]
+pub enum Role {
+    /// A node of an instance that is being created.
+    Creation,
+    /// The instance's own node.
+    Own,
+    /// The node that it is to move to.
+    Target,
+}
+
+/// What a node has, and which of these needs it does not meet.
+pub async fn survey(ctx: &Context, state: &State, node: NodeId, needs: &[Need]) -> Result<Facts, Halt> {
+    facts_in(ctx.call_briefly(node, Call::facts(state).asking(needs.to_vec(), false), SURVEY_TIMEOUT).await?)
+}
+
+/// As [`survey`], of a node that the job can't do without: it is waited for longer.
+pub async fn survey_own(ctx: &Context, state: &State, node: NodeId, needs: &[Need]) -> Result<Facts, Halt> {
+    facts_in(ctx.call(node, Call::facts(state).asking(needs.to_vec(), false)).await?)
+}
+
+fn facts_in(reply: Reply) -> Result<Facts, Halt> {
+    match reply {
+        Reply::Facts(facts) => Ok(*facts),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Refuses a node on which the instance can't run. Otherwise the memory is reserved there until the opcode ends.
+pub fn admit(
+    ctx: &Context,
+    demand: &Demand<'_>,
+    node: NodeId,
+    facts: &Facts,
+    role: Role,
+) -> Result<Vec<Loss>, Failure> {
+    let (mut reservations, state) = ctx.reservations();
+    let (name, mut host) = (&demand.instance.name, facts.host());
+    host.memory.reserved = reservations.on(node);
+    let losses = placement::check(&state, demand, &Target::new(&state, node, Some(&host), Some(name)))
+        .map_err(|obstacle| refusal(&state, demand.instance, node, &host, &obstacle, role))?;
+    if demand.memory_mib > 0 {
+        reservations.add(ctx.reservation(name, node, demand.memory_mib));
+    }
+    Ok(losses)
+}
+
+/// Refuses a start on the instance's own node; `hvparams` and `beparams` are those of this one start. A guest that runs is
+/// left alone, unless it is to be restarted. Whether the node has the data is decided when the run is committed.
+pub async fn check_start(
+    ctx: &Context,
+    state: &State,
+    instance: &Instance,
+    (hvparams, beparams): (&Params, &Params),
+    restart: bool,
+) -> Result<(), Halt> {
+    let mut once = instance.clone();
+    once.hvparams.extend(hvparams.clone());
+    once.beparams.extend(beparams.clone());
+    let mut demand = Demand { in_sync: false, ..Demand::new(state, &once, Purpose::Start) };
+    let mut facts = survey_own(ctx, state, once.primary, &demand.needs).await?;
+    match facts.instances.iter().find(|live| Some(live.run) == instance.run) {
+        Some(_) if !restart => return Ok(()),
+        Some(live) if demand.memory_mib <= live.memory_mib => demand.memory_mib = 0,
+        Some(live) => facts.memory_free_mib += live.memory_mib,
+        None => {}
+    }
+    let losses = admit(ctx, &demand, once.primary, &facts, Role::Own)?;
+    warn_of(ctx, instance, once.primary, &losses).await
+}
+
+/// Warns of the CPU features that an instance will lack on a node. A CD that is left out is reported when that happens.
+pub async fn warn_of(ctx: &Context, instance: &Instance, node: NodeId, losses: &[Loss]) -> Result<(), Halt> {
+    for loss in losses.iter().filter(|loss| matches!(loss, Loss::CpuFeatures(_))) {
+        let node = ctx.state().node_name(node);
+        ctx.warn(format!("On node '{node}' instance '{}' runs without {loss}", instance.name)).await?;
+    }
+    Ok(())
+}
+
+/// Gives a new guest of QEMU the best CPU model and the newest machine type that all its nodes have, unless somebody has chosen
+/// them. The nodes of an instance that can run anywhere are those of its group that answer.
+pub async fn pin(ctx: &Context, state: &State, instance: &mut Instance) -> Result<(), Halt> {
+    let filled = state.hvparams_of(instance, &instance.hvparams);
+    let is_open = |name: &str| {
+        !instance.hvparams.contains_key(name) && filled.get(name).and_then(ParamValue::as_text) == Some("")
+    };
+    let open: Vec<&str> = ["cpu_type", "machine_version"].into_iter().filter(|name| is_open(name)).collect();
+    if instance.hypervisor != "kvm" || state.level < Level::THIRD || open.is_empty() {
+        return Ok(());
+    }
+    let own = crate::ops::nodes_of(instance);
+    let mut nodes: BTreeSet<NodeId> = own.iter().copied().collect();
+    if instance.disk_template.is_anywhere() {
+        let group = state.group_of(instance.primary);
+        let able =
+            state.nodes.iter().filter(|(_, it)| it.vm_capable && !it.offline && !it.dead && Some(it.group) == group);
+        nodes.extend(able.map(|(id, _)| *id));
+    }
+    let needs = [Need::CpuType(String::new())];
+    let answers = futures::future::join_all(nodes.iter().map(|node| survey(ctx, state, *node, &needs))).await;
+    let mut offers = Vec::new();
+    for (node, answer) in nodes.into_iter().zip(answers) {
+        let offer = match answer {
+            Err(Halt::Failed(_)) if !own.contains(&node) => None,
+            answer => answer?.inventory.and_then(|inventory| inventory.qemu),
+        };
+        offers.push((node, offer));
+    }
+    let (cpu_type, machine) = placement::baseline(&offers.iter().filter_map(|(_, it)| it.as_ref()).collect::<Vec<_>>());
+    for (name, value) in [("cpu_type", cpu_type), ("machine_version", machine)] {
+        if let Some(value) = value.filter(|_| open.contains(&name)) {
+            instance.hvparams.insert(name.to_owned(), ParamValue::Text(value));
+        }
+    }
+    for (node, _) in offers.iter().filter(|(_, offer)| offer.is_none()) {
+        let node = state.node_name(*node);
+        ctx.warn(format!("Node '{node}' has not reported its CPU models and machine types; they were not considered"))
+            .await?;
+    }
+    Ok(())
+}
+
+fn refusal(state: &State, instance: &Instance, id: NodeId, host: &Host, obstacle: &Obstacle, role: Role) -> Failure {
+    let (name, node) = (&instance.name, state.node_name(id));
+    let why = match (obstacle, role) {
+        (Obstacle::Replica(index, why), _) => return stale(state, instance, id, *index, *why),
+        (Obstacle::Memory { needed_mib, free_mib }, _) => {
+            let place = match role {
+                Role::Creation => format!("node {node} for creating"),
+                Role::Own => format!("node {node} for starting"),
+                Role::Target => format!("target node {node} for"),
+            };
+            let mut text = format!(
+                "Not enough memory on {place} instance {name}: needed {needed_mib} MiB, available {free_mib} MiB"
+            );
+            if let Some(percent) =
+                placement::memory_percent(state, id).filter(|_| *needed_mib <= host.memory.available_mib)
+            {
+                let promised = placement::promised_mib(state, id, &host.memory, Some(name));
+                text += &format!(
+                    ". {promised} MiB are promised to other instances, and the node's memory_percent is {percent}; stop or \
+                     move one, or overcommit with 'gnt-node modify --node-parameters memory_percent=N {node}'"
+                );
+            }
+            return Failure::refused(ErrorCode::InsufficientResources, text);
+        }
+        (Obstacle::Unmet(need, why), Role::Creation) => return unmet(&node, need, why),
+        (Obstacle::CpuFeatures(_) | Obstacle::Accelerator(_), Role::Target) => format!(
+            "{obstacle}. It stays where it is; 'gnt-instance failover {name}' reboots it there, if its cpu_type allows that"
+        ),
+        _ => obstacle.to_string(),
+    };
+    let role = if matches!(role, Role::Target) { "target node" } else { "node" };
+    Failure::refused(ErrorCode::EnvironmentError, format!("Instance '{name}' can't run on {role} '{node}': {why}"))
+}
+
+/// The refusal of a target whose replica may lack acknowledged writes.
+pub fn stale(state: &State, instance: &Instance, to: NodeId, index: usize, why: Stale) -> Failure {
+    let (name, node) = (&instance.name, state.node_name(to));
+    wrong_state(match why {
+        Stale::Doubtful => format!(
+            "Disk {index} of instance '{name}' is doubtful after a forced recovery of the cluster: nobody knows which replica holds its newest writes; 'gnt-instance failover --ignore-consistency {name}' goes on with what there is"
+        ),
+        Stale::Behind(last) => format!(
+            "Node '{}' was restarted under instance '{name}', and may have writes to disk {index} that target node '{node}' lacks; 'gnt-instance startup {name}' lets the two compare",
+            state.node_name(last)
+        ),
+        Stale::Outdated => format!(
+            "Disk {index} of instance '{name}' is degraded: its replica on target node '{node}' is not in sync. Wait for its resync, which 'cardume disk status' shows, and try again"
+        ),
+    })
+}

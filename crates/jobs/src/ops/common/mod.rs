@@ -1,0 +1,14 @@
+//! Helpers that operations on several kinds of object share. None of them implements an opcode.
+
+pub mod attachment;
+pub mod fit;
+pub mod mirrors;
+pub mod place;
+pub mod policy;
+pub mod private;
+pub mod scripts;
+pub mod spare;
+pub mod spec;
+pub mod swap;
+pub mod target;
+pub mod volumes;

@@ -1,0 +1,72 @@
+//! Running an operating system's scripts on the disks of an instance that does not run.
+
+use std::time::Duration;
+
+use model::{Command, DiskTemplate, Instance, InstanceId};
+use protocol::Failure;
+use protocol::agent::{Call, SystemScript};
+
+use super::{attachment, private};
+use crate::context::{Context, Halt};
+use crate::ops::instance::find_id;
+
+/// Longest run of an operating system's scripts: a day, as in Ganeti.
+const LONGEST: Duration = Duration::from_secs(86_400);
+
+/// Name of the step that records why the script is given up. A new master that finds it goes on clearing away.
+const GIVEN_UP: &str = "script-given-up";
+
+/// Runs a script, on disks that the host has attached meanwhile if they are mirrored. After a failure they may still be so.
+pub async fn run(ctx: &Context, instance: &Instance, script: SystemScript) -> Result<(), Halt> {
+    let own_run = match instance.disk_template {
+        DiskTemplate::Drbd => Some(attachment::own(ctx, "host-own", instance.id).await?),
+        _ => None,
+    };
+    let title = match script {
+        SystemScript::Create | SystemScript::Reinstall => "* running the instance OS create scripts...",
+        SystemScript::Rename { .. } => "* running the instance OS rename script...",
+    };
+    ctx.say(title).await?;
+    ctx.step("install", || async {
+        attachment::check_still(ctx, instance.id, own_run)?;
+        let (spec, revealed) = private::for_scripts(ctx, instance, &Default::default())?;
+        let done = ctx.call_to_its_end(instance.primary, Call::InstallSystem { script, spec, run: own_run }, LONGEST);
+        done.await.map(drop).map_err(|halt| revealed.redact(halt))
+    })
+    .await?;
+    if let Some(run) = own_run {
+        // What the scripts may have left running has no business with the disks any more.
+        ctx.step("host-detach", || attachment::detach(ctx, instance.id, Some(run), true)).await?;
+        ctx.commit("host-disown", vec![Command::Disown { instance: instance.id, run, want: None }]).await?;
+    }
+    Ok(())
+}
+
+/// As [`run`], for an instance that outlives a failure: its disks are taken from the host then.
+pub async fn run_or_let_go(ctx: &Context, id: InstanceId, script: SystemScript) -> Result<(), Halt> {
+    let state = ctx.state();
+    let failure = match ctx.recorded::<Failure>(GIVEN_UP)? {
+        Some(failure) => failure,
+        None => match run(ctx, find_id(&state, id)?, script).await {
+            Err(Halt::Failed(failure)) => ctx.step(GIVEN_UP, || async { Ok(failure) }).await?,
+            outcome => return outcome,
+        },
+    };
+    if let Some(run) = attachment::owned(ctx, "host-own", id)? {
+        match attachment::detach(ctx, id, Some(run), true).await {
+            Ok(()) => {
+                ctx.commit("let-go", attachment::disown(ctx, id, run).into_iter().collect()).await?;
+            }
+            Err(Halt::Failed(why)) => {
+                let name = find_id(&ctx.state(), id)?.name.clone();
+                ctx.warn(format!(
+                    "Could not detach the disks of '{name}': {}; 'gnt-instance deactivate-disks {name}' tries again",
+                    why.text
+                ))
+                .await?;
+            }
+            Err(halt) => return Err(halt),
+        }
+    }
+    Err(failure.into())
+}

@@ -1,0 +1,117 @@
+//! Other disks for an instance, in place of some that it has or besides them: the new ones are made first, one entry gives
+//! them to the instance, and what it has no more is removed then.
+
+use model::{Command, Instance, InstanceChange, InstanceId, NewStorage, NodeId, State};
+use protocol::Failure;
+use protocol::agent::{Call, DiskRef};
+use serde::{Deserialize, Serialize};
+
+use super::attachment::check_not_running;
+use super::mirrors::holders;
+use super::spec::disks;
+use crate::context::{Context, Halt};
+use crate::ops::instance::find_id;
+use crate::ops::wrong_state;
+
+/// Name of the step that records why it is given up. A new master that finds it goes on undoing.
+const GIVEN_UP: &str = "given-up";
+
+/// How long a node may take to remove a disk.
+const REMOVE: std::time::Duration = std::time::Duration::from_secs(30);
+
+/// What is to be done. Made by the checks as a whole, so that a repetition makes the same disks.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Plan {
+    pub id: InstanceId,
+    /// What it has afterwards.
+    pub storage: NewStorage,
+    /// What else changes with it.
+    pub change: InstanceChange,
+    /// The places of the new disks.
+    pub fresh: Vec<usize>,
+    /// The disks that go, as they were, and on which nodes.
+    pub old: Vec<(DiskRef, Vec<NodeId>)>,
+}
+
+impl Plan {
+    /// The entry that decides it.
+    pub fn command(&self) -> Command {
+        let change = Box::new(InstanceChange { storage: Some(self.storage.clone()), ..self.change.clone() });
+        Command::ModifyInstance { instance: self.id, change }
+    }
+}
+
+/// Refuses what the disks of an instance are not to be had for while anybody uses them.
+pub async fn check_unused(ctx: &Context, instance: &Instance, doing: &str) -> Result<(), Halt> {
+    match check_not_running(ctx, instance, doing).await? {
+        None => Ok(()),
+        Some(_) => Err(wrong_state(format!(
+            "The disks of instance '{0}' are in use on its node; 'gnt-instance deactivate-disks {0}' ends that",
+            instance.name
+        ))
+        .into()),
+    }
+}
+
+pub async fn swap(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
+    let failure = match ctx.recorded::<Failure>(GIVEN_UP)? {
+        Some(failure) => failure,
+        None => match carry_out(ctx, plan).await {
+            Err(Halt::Failed(failure)) if !ctx.is_done("swap") => ctx.step(GIVEN_UP, || async { Ok(failure) }).await?,
+            outcome => return outcome,
+        },
+    };
+    if ctx.is_open("unplug") || ctx.is_done("unplug") {
+        ctx.warn("No disk was removed, but the guest may lack one that was to go, until its next start").await?;
+    }
+    remove(ctx, fresh(&ctx.state(), plan)?).await?;
+    Err(failure.into())
+}
+
+async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
+    for (disk, nodes) in fresh(&ctx.state(), plan)? {
+        for node in nodes {
+            ctx.step(&format!("disk-{}-{node}", disk.index), || super::volumes::create(ctx, node, &disk)).await?;
+        }
+    }
+    if let Some(run) = plan.change.under.filter(|_| !plan.old.is_empty()) {
+        let old = plan.old.iter().map(|(disk, _)| disk.disk.id).collect();
+        ctx.step("unplug", || crate::ops::instance::hotplug::take(ctx, plan.id, run, old)).await?;
+    }
+    ctx.commit("swap", vec![plan.command()]).await?;
+    ctx.step("removed", || remove(ctx, plan.old.clone())).await
+}
+
+/// The new disks, each with its nodes.
+fn fresh(state: &State, plan: &Plan) -> Result<Vec<(DiskRef, Vec<NodeId>)>, Failure> {
+    let instance = find_id(state, plan.id)?;
+    let instance = Instance {
+        primary: plan.storage.primary.unwrap_or(instance.primary),
+        disks: plan.storage.disks.clone(),
+        secondaries: plan.storage.secondaries.clone(),
+        ..instance.clone()
+    };
+    let refs = disks(state, &instance).into_iter().filter(|disk| plan.fresh.contains(&disk.index));
+    Ok(refs.map(|disk| (disk.clone(), holders(&instance, &disk.disk))).collect())
+}
+
+async fn remove(ctx: &Context, disks: Vec<(DiskRef, Vec<NodeId>)>) -> Result<(), Halt> {
+    for (disk, nodes) in disks {
+        for node in nodes {
+            let state = ctx.state();
+            let why = match state.nodes.get(&node) {
+                None => continue,
+                Some(it) if it.offline || it.dead => "it is away".to_owned(),
+                Some(_) => match ctx.call_briefly(node, Call::RemoveDisk(disk.clone()), REMOVE).await {
+                    Ok(_) => continue,
+                    Err(Halt::Failed(failure)) => failure.text,
+                    Err(halt) => return Err(halt),
+                },
+            };
+            let name = state.node_name(node);
+            ctx.warn(format!("What may be left of disk {} on node '{name}' could not be removed: {why}", disk.index))
+                .await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,212 @@
+//! Which of its other nodes an instance can go to.
+
+use std::time::Duration;
+
+use model::{Instance, NodeId, ParamValue, Params, State};
+use placement::{Demand, Loss, Need, Purpose};
+use protocol::agent::{Call, Facts, InstanceSpec, LiveRun, Reply};
+use protocol::{ErrorCode, Failure};
+
+use super::fit::{self, Role};
+use super::policy;
+use super::spec::spec;
+use crate::context::{Context, Halt};
+use crate::ops::instance::check_online;
+use crate::ops::{find_node, wrong_input, wrong_state};
+use crate::world::CallError;
+
+/// How long a node may take to look whether it could run an instance.
+const LOOK: Duration = Duration::from_secs(30);
+
+/// The node that an instance can go to from its primary node, as far as the state tells: the one that is `wanted`, or the one
+/// against which least speaks. `moves` is what is to be done, in the plural.
+pub fn target(
+    state: &State,
+    instance: &Instance,
+    wanted: Option<&str>,
+    moves: &str,
+    ignore_ipolicy: bool,
+) -> Result<NodeId, Failure> {
+    let to = secondary(state, instance, wanted, moves, ignore_ipolicy)?;
+    check_online(state, instance)?;
+    Ok(to)
+}
+
+/// As [`target`], whatever became of its primary node.
+pub fn secondary(
+    state: &State,
+    instance: &Instance,
+    wanted: Option<&str>,
+    moves: &str,
+    ignore_ipolicy: bool,
+) -> Result<NodeId, Failure> {
+    let name = &instance.name;
+    let anywhere = instance.disk_template.is_anywhere();
+    if !anywhere && instance.disks.iter().any(|disk| disk.mirror.is_none()) {
+        let template = instance.disk_template;
+        return Err(wrong_state(format!("Instance's disk layout '{template}' does not allow {moves}")));
+    }
+    if let Some(migration) = instance.migration {
+        return Err(wrong_state(format!(
+            "Instance '{name}' is migrating to node '{}' already, by a job that did not bring it to an end; 'gnt-instance migrate --cleanup {name}' settles that first",
+            state.node_name(migration.to.node)
+        )));
+    }
+    let usable = |to: NodeId| {
+        let allowed = if ignore_ipolicy { Ok(()) } else { policy::check_target(state, instance, to) };
+        check_usable(state, instance, to).and(allowed)
+    };
+    let to = match wanted {
+        Some(wanted) => named(state, instance, wanted)?,
+        // Where there is least to it: any node can run it.
+        None if anywhere => {
+            let others = state.nodes.iter().filter(|(id, node)| **id != instance.primary && node.vm_capable);
+            let runs = |id: &NodeId| state.instances.values().filter(|it| it.primary == *id).count();
+            let best = others.map(|(id, _)| *id).min_by_key(|to| (usable(*to).is_err(), runs(to)));
+            best.ok_or_else(|| wrong_state(format!("There is no other node that could run instance '{name}'")))?
+        }
+        // The first one of those that are equally good.
+        None => {
+            let flaws = |to: &NodeId| (usable(*to).is_err(), check_in_sync(state, instance, *to).is_err());
+            instance.secondaries.iter().copied().min_by_key(flaws).ok_or_else(|| {
+                wrong_state(format!(
+                    "Instance '{name}' has no secondary node; 'cardume disk add-replica {name} NODE' gives it one"
+                ))
+            })?
+        }
+    };
+    usable(to)?;
+    Ok(to)
+}
+
+/// The secondary node of that name, or any that may run instances if this one needs none.
+fn named(state: &State, instance: &Instance, wanted: &str) -> Result<NodeId, Failure> {
+    let name = &instance.name;
+    let to = find_node(state, wanted)?;
+    if to == instance.primary {
+        return Err(wrong_input(format!("Node '{wanted}' is the primary node of instance '{name}' already")));
+    }
+    let vm_capable = state.nodes.get(&to).is_some_and(|node| node.vm_capable);
+    if instance.disk_template.is_anywhere() && !vm_capable {
+        return Err(wrong_input(format!("Node '{wanted}' may not run instances: it is not vm_capable")));
+    }
+    if !instance.disk_template.is_anywhere() && !instance.secondaries.contains(&to) {
+        let secondaries: Vec<String> = instance.secondaries.iter().map(|node| state.node_name(*node)).collect();
+        return Err(wrong_input(format!(
+            "Node '{wanted}' is not a secondary node of instance '{name}' (it has: {}); 'cardume disk add-replica {name} {wanted}' \
+             makes it one",
+            if secondaries.is_empty() { "none".to_owned() } else { secondaries.join(", ") }
+        )));
+    }
+    Ok(to)
+}
+
+/// Refuses a node that can't take an instance, whatever its replicas are like.
+fn check_usable(state: &State, instance: &Instance, to: NodeId) -> Result<(), Failure> {
+    let name = &instance.name;
+    let to_name = state.node_name(to);
+    let node = state.nodes.get(&to).ok_or_else(|| Failure::unknown("Node", &to_name))?;
+    if node.offline {
+        return Err(wrong_state(format!("Can't use offline node '{to_name}' as the target of instance '{name}'")));
+    }
+    if let Some(why) = node.why_unavailable() {
+        return Err(wrong_state(format!("Can't use node '{to_name}' as the target of instance '{name}': it {why}")));
+    }
+    if node.dead {
+        return Err(wrong_state(format!(
+            "Can't use node '{to_name}' as the target of instance '{name}': it was declared dead, and has not come back since"
+        )));
+    }
+    if node.drained {
+        return Err(wrong_state(format!("Can't use drained node '{to_name}' as the target of instance '{name}'")));
+    }
+    Ok(())
+}
+
+/// Refuses a target whose replicas don't hold every acknowledged write.
+pub fn check_in_sync(state: &State, instance: &Instance, to: NodeId) -> Result<(), Failure> {
+    placement::check_replicas(state, instance, to).map_err(|(index, why)| fit::stale(state, instance, to, index, why))
+}
+
+/// Refuses a target on which the instance could not be booted, whatever its replicas are like. `memory_mib` is `None` if it is
+/// not started there now.
+pub async fn check_room(
+    ctx: &Context,
+    state: &State,
+    instance: &Instance,
+    to: NodeId,
+    memory_mib: Option<u64>,
+) -> Result<(), Halt> {
+    let is_lost = state.nodes.get(&instance.primary).is_none_or(|node| node.dead || node.offline);
+    let purpose = if is_lost { Purpose::Takeover } else { Purpose::Start };
+    let demand =
+        Demand { memory_mib: memory_mib.unwrap_or(0), in_sync: false, ..Demand::new(state, instance, purpose) };
+    let facts = fit::survey(ctx, state, to, &demand.needs).await?;
+    admit(ctx, &demand, spec(state, instance, &Params::new(), &Params::new()), to, &facts).await
+}
+
+/// What the destination of a migration needs for a run, with the machine that this has now.
+pub fn needs_of_run(state: &State, instance: &Instance, live: &LiveRun) -> Vec<Need> {
+    let mut spec = spec(state, instance, &Params::new(), &Params::new()).with(live.hardware.clone());
+    spec.hvparams.insert("machine_version".into(), ParamValue::Text(live.machine.clone()));
+    let shared = placement::needs_of(state, instance).into_iter().filter(|need| matches!(need, Need::Directory(_)));
+    spec.needs().into_iter().chain(shared).collect()
+}
+
+/// Refuses a destination of a migration.
+pub async fn check_destination(ctx: &Context, state: &State, demand: &Demand<'_>, to: NodeId) -> Result<(), Halt> {
+    let facts = fit::survey(ctx, state, to, &demand.needs).await?;
+    if facts.inventory.is_some() {
+        return Ok(fit::admit(ctx, demand, to, &facts, Role::Target).map(drop)?);
+    }
+    // An older node can only be asked about the instance as it is configured.
+    admit(ctx, demand, spec(state, demand.instance, &Params::new(), &Params::new()), to, &facts).await
+}
+
+/// [`fit::admit`], and the node's own validation of the parameters.
+async fn admit(ctx: &Context, demand: &Demand<'_>, spec: InstanceSpec, to: NodeId, facts: &Facts) -> Result<(), Halt> {
+    let losses = fit::admit(ctx, demand, to, facts, Role::Target)?;
+    fit::warn_of(ctx, demand.instance, to, &losses).await?;
+    // The node would refuse it for the CD.
+    if losses.iter().any(|loss| matches!(loss, Loss::Cdrom(_))) {
+        return Ok(());
+    }
+    let check = Call::CheckInstance { spec: Box::new(spec), install: false, force_variant: false };
+    match ctx.call_briefly(to, check, LOOK).await {
+        Err(Halt::Failed(failure)) => {
+            let (name, node) = (&demand.instance.name, ctx.state().node_name(to));
+            let text = format!("Instance '{name}' can't run on target node '{node}': {}", failure.text);
+            Err(Failure::refused(ErrorCode::EnvironmentError, text).into())
+        }
+        answer => answer.map(drop),
+    }
+}
+
+/// What a node has and runs.
+pub async fn facts(ctx: &Context, state: &State, node: NodeId) -> Result<Facts, Halt> {
+    match ctx.call_briefly(node, Call::facts(state), LOOK).await? {
+        Reply::Facts(facts) => Ok(*facts),
+        other => Err(crate::ops::instance::unexpected(&other)),
+    }
+}
+
+/// Asks the node that has an instance. One that does not answer keeps it, and nothing is done.
+pub async fn ask_owner(ctx: &Context, state: &State, instance: &Instance, call: Call) -> Result<Reply, Halt> {
+    let node = instance.primary;
+    ctx.ask_briefly(node, call, LOOK).await.map_err(|error| match error {
+        CallError::Failed(failure) => Halt::Failed(failure),
+        CallError::Deposed => Halt::Interrupted,
+        CallError::Unreachable(why) => silent(state, instance, &why).into(),
+    })
+}
+
+/// The refusal to move an instance off a node that does not answer.
+pub fn silent(state: &State, instance: &Instance, why: &str) -> Failure {
+    let (name, node) = (&instance.name, state.node_name(instance.primary));
+    Failure::refused(
+        ErrorCode::EnvironmentError,
+        format!(
+            "Node '{node}', which has instance '{name}', does not answer ({why}). It keeps the instance until it is back, because nobody can tell whether it still runs there; nothing was changed"
+        ),
+    )
+}

@@ -1,0 +1,78 @@
+//! Creating and growing a disk on one node. A replica on a logical volume is zeroed first, which can take hours.
+
+use std::time::Duration;
+
+use model::{DiskTemplate, Level, NodeId};
+use protocol::agent::{Call, DiskRef, Reply};
+
+use crate::context::{Context, Halt};
+use crate::ops::instance::unexpected;
+
+/// How long a call may take besides its zeroing: LVM waits for its locks and for udev, and the device is synced.
+const LVM_TIMEOUT: Duration = Duration::from_secs(300);
+/// Shortest time between two lines of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// [`Call::CreateDisk`].
+pub async fn create(ctx: &Context, node: NodeId, disk: &DiskRef) -> Result<(), Halt> {
+    let size_mib = disk.disk.size_mib;
+    zero(ctx, node, disk, size_mib, size_mib).await?;
+    finish(ctx, node, disk, size_mib, Call::CreateDisk(disk.clone())).await
+}
+
+/// [`Call::GrowDisk`] on each node, a step each.
+pub async fn grow(ctx: &Context, nodes: &[NodeId], disk: &DiskRef, size_mib: u64) -> Result<(), Halt> {
+    let (step, new_mib) = (|node| format!("grow-{node}"), size_mib.saturating_sub(disk.disk.size_mib));
+    // No replica grows before all volumes are ready: a job that is cancelled must not leave them with different sizes.
+    if !nodes.iter().any(|node| ctx.is_done(&step(*node))) {
+        for node in nodes {
+            zero(ctx, *node, disk, size_mib, new_mib).await?;
+        }
+    }
+    for node in nodes {
+        let call = Call::GrowDisk { disk: disk.clone(), size_mib };
+        ctx.step(&step(*node), || finish(ctx, *node, disk, new_mib, call)).await?;
+    }
+    Ok(())
+}
+
+fn is_on_volumes(disk: &DiskRef) -> bool {
+    disk.template == DiskTemplate::Drbd && !disk.file_storage_dir.is_empty()
+}
+
+/// Below level 3 all of the zeroing is in this call. No device is slower than 1 MiB/s.
+async fn finish(ctx: &Context, node: NodeId, disk: &DiskRef, new_mib: u64, call: Call) -> Result<(), Halt> {
+    match is_on_volumes(disk) {
+        true => ctx.call_within(node, call, LVM_TIMEOUT + Duration::from_secs(new_mib)).await.map(drop),
+        false => ctx.call(node, call).await.map(drop),
+    }
+}
+
+/// Has the volume zeroed piece by piece, so that the job shows progress and can be cancelled in between.
+async fn zero(ctx: &Context, node: NodeId, disk: &DiskRef, size_mib: u64, new_mib: u64) -> Result<(), Halt> {
+    if !is_on_volumes(disk) || ctx.state().level < Level::THIRD {
+        return Ok(());
+    }
+    let name = ctx.state().node_name(node);
+    // The time and what was left: at the first answer, and at the last line of progress.
+    let (mut first, mut told) = (None, None);
+    loop {
+        let call = Call::ZeroVolume { disk: disk.clone(), size_mib };
+        let left = match ctx.call_to_its_end(node, call, LVM_TIMEOUT).await? {
+            Reply::Mib(0) => return Ok(()),
+            Reply::Mib(left) => left,
+            other => return Err(unexpected(&other)),
+        };
+        let now = Duration::from_micros(ctx.now().0);
+        let percent = |left: u64| new_mib.saturating_sub(left) * 100 / new_mib.max(1);
+        let (began, left_then) = *first.get_or_insert((now, left));
+        let (told_at, left_told) = *told.get_or_insert((now, left));
+        if now.saturating_sub(told_at) >= PROGRESS_INTERVAL && percent(left) > percent(left_told) {
+            told = Some((now, left));
+            let seconds = now.saturating_sub(began).as_secs() * left / left_then.saturating_sub(left).max(1);
+            let (index, done, minutes, seconds) = (disk.index, percent(left), seconds / 60, seconds % 60);
+            ctx.say(format!(" - INFO: - disk/{index} on {name}: {done}% zeroed, {minutes}m {seconds}s remaining"))
+                .await?;
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! Comparing the replicas of mirrored disks. Those of an instance in use are compared by the node that serves them, while the
+//! guest goes on, and no lock is held for it, however long it lasts; of one that nobody uses each node reads its own as a whole.
+
+use std::time::Duration;
+
+use model::{Command, DiskTemplate, Epoch, Instance, InstanceId, Level, NodeId, RunId, State};
+use protocol::Failure;
+use protocol::agent::{Call, DIGEST_CHUNK, DiskRef, Reply};
+use protocol::disks::{DiskComparison, VerifyReport};
+use protocol::op::InstanceVerifyDisks;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::context::{Context, Halt};
+use crate::ops::common::mirrors::{holders, not_in_sync};
+use crate::ops::common::spec::disks;
+use crate::ops::instance::{current_run, find, find_id, unexpected};
+use crate::ops::{find_node, wrong_input, wrong_state};
+
+/// How long a node may take to read a whole disk.
+const READ: Duration = Duration::from_secs(86_400);
+/// How often is looked how far a comparison is.
+const LOOK: Duration = Duration::from_secs(1);
+/// Looks without any progress after which it is given up: it gives way to a guest that is busy.
+const PATIENCE: u32 = 600;
+
+/// What is compared, and how.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Plan {
+    id: InstanceId,
+    node: NodeId,
+    /// The run that has the disks.
+    run: Option<RunId>,
+    /// The node whose replicas replace what differs, if it was named.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    source: Option<NodeId>,
+}
+
+pub async fn verify(ctx: &Context, op: InstanceVerifyDisks) -> Result<Value, Halt> {
+    let plan = ctx.step("check", || async { check(&ctx.state(), &op).map_err(Halt::from) }).await?;
+    let state = ctx.state();
+    let mut results = Vec::new();
+    for disk in disks(&state, find_id(&state, plan.id)?) {
+        let found = match plan.run {
+            Some(run) => in_use(ctx, &plan, run, &disk, op.repair || plan.source.is_some()).await?,
+            None => at_rest(ctx, &plan, &disk).await?,
+        };
+        ctx.say(format!("* disk/{}: {}", disk.index, summary(&found, op.repair_from.as_deref()))).await?;
+        if found.unchecked_bytes == 0 {
+            let differing = if found.repaired { 0 } else { found.differing_bytes };
+            let compared = Command::Compared { disk: disk.disk.id, differing };
+            ctx.commit(&format!("compared-{}", disk.index), vec![compared]).await?;
+        }
+        results.push(found);
+    }
+    Ok(json!({ "disks": results }))
+}
+
+/// Refuses what makes no sense.
+fn check(state: &State, op: &InstanceVerifyDisks) -> Result<Plan, Failure> {
+    let instance = find(state, &op.instance_name)?;
+    let name = &instance.name;
+    if instance.disk_template != DiskTemplate::Drbd {
+        return Err(wrong_state(format!(
+            "The disks of instance '{name}' are not mirrored, there is nothing to compare"
+        )));
+    }
+    let run = current_run(state, instance);
+    let behind = not_in_sync(state, instance).join(",");
+    let alone = instance.disks.iter().any(|disk| disk.mirror.as_ref().is_some_and(|it| it.in_sync().len() < 2));
+    if run.is_some() && alone {
+        let why = if behind.is_empty() { "there is no other".to_owned() } else { format!("{behind} is behind") };
+        return Err(wrong_state(format!(
+            "A disk of instance '{name}' has only one replica that is in sync ({why}), there is nothing to compare it with"
+        )));
+    }
+    if run.is_none() && !behind.is_empty() {
+        return Err(wrong_state(format!(
+            "The disks of instance '{name}' are not in sync on {behind}; they are brought up to date while the instance runs, \
+             or by 'gnt-instance activate-disks --wait-for-sync {name}'"
+        )));
+    }
+    let source = op.repair_from.as_deref().map(|node| check_source(state, instance, op, node)).transpose()?;
+    if run.is_none() && (op.repair || source.is_some()) {
+        return Err(wrong_state(format!(
+            "Instance '{name}' is stopped, and replicas are repaired only while their disks are in use; start it, or use \
+             'gnt-instance activate-disks {name}'"
+        )));
+    }
+    Ok(Plan { id: instance.id, node: instance.primary, run, source })
+}
+
+/// The node that a repair is to copy from.
+fn check_source(state: &State, instance: &Instance, op: &InstanceVerifyDisks, name: &str) -> Result<NodeId, Failure> {
+    state.require(Level::THIRD, "A repair from a named node")?;
+    if op.repair {
+        return Err(wrong_input("Give either 'repair', which copies from the primary node, or 'repair_from'"));
+    }
+    let node = find_node(state, name)?;
+    match instance.disks.iter().position(|disk| !disk.mirror.as_ref().is_some_and(|it| it.is_member_on(node))) {
+        None => Ok(node),
+        Some(index) => Err(wrong_state(format!(
+            "Node '{name}' has no replica of disk {index} of instance '{0}' that is in sync. Nothing was changed; \
+             'cardume disk status {0}' shows which nodes have one",
+            instance.name
+        ))),
+    }
+}
+
+fn summary(found: &DiskComparison, source: Option<&str>) -> String {
+    let (nodes, mib) = (found.replicas.join(", "), found.bytes >> 20);
+    let differing = found.differing_bytes.div_ceil(1024);
+    let mut text = match (differing, found.repaired) {
+        (0, _) => format!("{mib} MiB compared on {nodes}: equal"),
+        (_, false) => format!("{differing} KiB of {mib} MiB differ between {nodes}"),
+        (_, true) => {
+            let source = source.unwrap_or("the primary node");
+            format!("{differing} KiB of {mib} MiB differed between {nodes}, and were copied from {source}")
+        }
+    };
+    if found.unchecked_bytes > 0 {
+        text += &format!(
+            "; {} KiB were not compared with every replica, because one was away or could not read them",
+            found.unchecked_bytes.div_ceil(1024)
+        );
+    }
+    text
+}
+
+/// Has the node that serves a disk compare it.
+async fn in_use(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef, repair: bool) -> Result<DiskComparison, Halt> {
+    let id = disk.disk.id;
+    ctx.step(&format!("begin-{}", disk.index), || async {
+        // One that is under way goes on instead of a new one, which is as good; but it may be one that repairs nothing.
+        if repair && look(ctx, plan, run, disk).await?.is_some_and(|verify| !verify.finished) {
+            ctx.say(format!(" - INFO: disk/{} is being compared already; waiting for the end of that", disk.index))
+                .await?;
+            follow(ctx, plan, run, disk).await?;
+        }
+        let call =
+            plan.source.map_or(Call::VerifyDisk { disk: id, repair }, |from| Call::RepairDisk { disk: id, from });
+        ctx.call(plan.node, call).await.map(drop)
+    })
+    .await?;
+    let step = format!("disk-{}", disk.index);
+    let verify = ctx.step(&step, || follow(ctx, plan, run, disk)).await?;
+    let state = ctx.state();
+    Ok(DiskComparison {
+        index: disk.index,
+        replicas: names(&state, &members(find_id(&state, plan.id)?, disk)),
+        bytes: verify.total,
+        repaired: repair && verify.differing_bytes > 0,
+        differing: verify.differing,
+        differing_bytes: verify.differing_bytes,
+        unchecked_bytes: verify.unchecked_bytes,
+    })
+}
+
+/// Waits for the end of a comparison, and tells how far it is.
+async fn follow(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef) -> Result<VerifyReport, Halt> {
+    let (mut told, mut last, mut quiet) = (0, 0, 0);
+    loop {
+        let ended = |why: &str| {
+            let name = &disk.instance;
+            Failure::failed(format!(
+                "The comparison of disk {} of instance '{name}' is not complete: {why}",
+                disk.index
+            ))
+        };
+        let Some(verify) = look(ctx, plan, run, disk).await? else {
+            let node = ctx.state().node_name(plan.node);
+            let why =
+                format!("the instance was stopped or moved meanwhile, or the daemon of node '{node}' was restarted");
+            return Err(ended(&why).into());
+        };
+        if verify.finished {
+            return Ok(verify);
+        }
+        quiet = if verify.done == last { quiet + 1 } else { 0 };
+        last = verify.done;
+        if quiet > PATIENCE {
+            return Err(ended("it makes no progress; see 'cardume disk status'").into());
+        }
+        let tenths = verify.done.saturating_mul(10).checked_div(verify.total).unwrap_or(0);
+        if tenths > told {
+            told = tenths;
+            ctx.say(format!(" - INFO: - device disk/{}: {}% compared", disk.index, tenths * 10)).await?;
+        }
+        ctx.unless_killed(ctx.world().sleep(LOOK)).await?;
+    }
+}
+
+/// What the node says of its newest comparison of a disk; `None` if there is none, or it does not serve that run any more.
+async fn look(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef) -> Result<Option<VerifyReport>, Halt> {
+    let id = disk.disk.id;
+    let reports = match ctx.call(plan.node, Call::Replicas { disks: vec![id] }).await? {
+        Reply::Replicas(reports) => reports,
+        other => return Err(unexpected(&other)),
+    };
+    let report = reports.into_iter().find(|report| report.disk == id && report.serving == Some(run));
+    Ok(report.and_then(|report| report.verify))
+}
+
+/// The nodes whose replicas of a disk are in sync, the primary one first.
+fn members(instance: &Instance, disk: &DiskRef) -> Vec<NodeId> {
+    let mirror = instance.disks.get(disk.index).and_then(|disk| disk.mirror.as_ref());
+    let mut nodes = holders(instance, &disk.disk);
+    nodes.retain(|node| mirror.is_some_and(|mirror| mirror.is_member_on(*node)));
+    nodes
+}
+
+fn names(state: &State, nodes: &[NodeId]) -> Vec<String> {
+    nodes.iter().map(|node| state.node_name(*node)).collect()
+}
+
+/// Has every node read its replica of a disk that nobody uses.
+async fn at_rest(ctx: &Context, plan: &Plan, disk: &DiskRef) -> Result<DiskComparison, Halt> {
+    let state = ctx.state();
+    let nodes = holders(find_id(&state, plan.id)?, &disk.disk);
+    let step = format!("disk-{}", disk.index);
+    let (chunks, different) = ctx.step(&step, || digest(ctx, plan, disk, &nodes)).await?;
+    let size = disk.disk.size_mib << 20;
+    let mut differing: Vec<(u64, u64)> = Vec::new();
+    for chunk in different {
+        let offset = chunk as u64 * DIGEST_CHUNK;
+        let len = DIGEST_CHUNK.min(size.saturating_sub(offset));
+        match differing.last_mut() {
+            Some((start, before)) if *start + *before == offset => *before += len,
+            _ => differing.push((offset, len)),
+        }
+    }
+    Ok(DiskComparison {
+        index: disk.index,
+        replicas: names(&state, &nodes),
+        bytes: size.min(chunks as u64 * DIGEST_CHUNK),
+        differing_bytes: differing.iter().map(|(_, len)| len).sum(),
+        differing,
+        unchecked_bytes: 0,
+        repaired: false,
+    })
+}
+
+/// The number of chunks of a disk, and those in which not all replicas are equal.
+async fn digest(ctx: &Context, plan: &Plan, disk: &DiskRef, nodes: &[NodeId]) -> Result<(usize, Vec<usize>), Halt> {
+    let epoch = || -> Result<Option<Epoch>, Failure> {
+        let state = ctx.state();
+        let mirror = find_id(&state, plan.id)?.disks.get(disk.index).and_then(|disk| disk.mirror.as_ref());
+        Ok(mirror.map(|mirror| mirror.epoch))
+    };
+    let before = epoch()?;
+    let asked = nodes.iter().map(|node| async {
+        match ctx.unless_killed(ctx.call_within(*node, Call::DigestDisk(disk.clone()), READ)).await?? {
+            Reply::Digests(digests) => Ok(digests),
+            other => Err(unexpected(&other)),
+        }
+    });
+    let digests = futures::future::try_join_all(asked).await?;
+    if epoch()? != before {
+        let text = format!("Instance '{}' was started while its disks were being compared; try again", disk.instance);
+        return Err(wrong_state(text).into());
+    }
+    let chunks = digests.iter().map(Vec::len).max().unwrap_or(0);
+    let differs = |chunk: &usize| {
+        let first = digests.first().and_then(|digests| digests.get(*chunk));
+        digests.iter().any(|digests| digests.get(*chunk) != first)
+    };
+    Ok((chunks, (0..chunks).filter(differs).collect()))
+}

@@ -1,0 +1,114 @@
+//! Changes in the list of an instance's disks: one more, one less, another name, or written to no more.
+
+use model::{DiskAccess, DiskTemplate, Instance, InstanceChange, NewStorage, NodeId, State};
+use protocol::Failure;
+use protocol::op::{DiskChange, DiskRequest, InstanceSetParams, ListAction};
+
+use crate::context::{Context, Halt};
+use crate::ops::common::mirrors::{self, check_room, holders, nodes_of};
+use crate::ops::common::spec::disks;
+use crate::ops::common::swap::{Plan, check_unused};
+use crate::ops::instance::create::{MAX_DISKS, new_disk};
+use crate::ops::wrong_input;
+
+/// Refuses what can't work. `told` gets what changes, in Ganeti's words.
+pub async fn plan(
+    ctx: &Context,
+    state: &State,
+    instance: &Instance,
+    op: &InstanceSetParams,
+    told: &mut Vec<(String, String)>,
+) -> Result<Plan, Halt> {
+    let (name, template) = (&instance.name, instance.disk_template);
+    if template == DiskTemplate::Diskless {
+        return Err(
+            wrong_input(format!("Disk operations not supported for diskless instances, such as '{name}'")).into()
+        );
+    }
+    let mut next = instance.clone();
+    for change in &op.disks {
+        apply(ctx, state, &mut next, change, told)?;
+    }
+    match next.disks.len() {
+        0 => return Err(wrong_input(format!("Instance '{name}' needs one disk at least")).into()),
+        count if count > MAX_DISKS => {
+            return Err(
+                wrong_input(format!("{count} disks are too many, an instance has {MAX_DISKS} at the most")).into()
+            );
+        }
+        _ => {}
+    }
+    let had = |id| instance.disks.iter().any(|disk| disk.id == id);
+    let needs_a_stop = op.disks.iter().any(|change| match change.action {
+        // A running guest would get it behind the others, and find it elsewhere after a takeover.
+        ListAction::Add => op.hotplug != Some(false) && !next.disks.is_sorted_by_key(|disk| !had(disk.id)),
+        ListAction::Remove => op.hotplug == Some(false),
+        ListAction::Modify => change.disk.mode.is_some(),
+    });
+    let under = if needs_a_stop { None } else { crate::ops::instance::hotplug::guest(ctx, state, instance).await? };
+    if under.is_none() {
+        check_unused(ctx, instance, "change its disks").await?;
+    }
+    let fresh: Vec<usize> = (0..next.disks.len()).filter(|index| !had(next.disks[*index].id)).collect();
+    let needed: u64 = fresh.iter().map(|index| next.disks[*index].size_mib).sum();
+    let holders_of_new: Vec<NodeId> = fresh.first().map_or_else(Vec::new, |index| holders(&next, &next.disks[*index]));
+    for node in holders_of_new {
+        check_room(state, node, &mirrors::facts(ctx, state, node).await?, template, needed)?;
+    }
+    let gone = |disk: &protocol::agent::DiskRef| next.disks.iter().all(|it| it.id != disk.disk.id);
+    let old = disks(state, instance).into_iter().filter(gone);
+    let old = old.map(|disk| (disk.clone(), holders(instance, &disk.disk))).collect();
+    let storage = NewStorage { template, disks: next.disks, primary: None, secondaries: next.secondaries };
+    Ok(Plan { id: instance.id, storage, change: InstanceChange { under, ..InstanceChange::default() }, fresh, old })
+}
+
+fn apply(
+    ctx: &Context,
+    state: &State,
+    next: &mut Instance,
+    change: &DiskChange,
+    told: &mut Vec<(String, String)>,
+) -> Result<(), Failure> {
+    let count = next.disks.len();
+    let index = crate::ops::instance::modify::place(change.action, change.index, count, "disk")?;
+    let new = &change.disk;
+    let name = new.name.clone().filter(|name| name != "none");
+    let mode = |mode| if mode == DiskAccess::Ro { "ro" } else { "rw" };
+    if change.action != ListAction::Add && (new.size.is_some() || new.vg.is_some()) {
+        return Err(wrong_input(format!(
+            "Only name and mode of disk {index} can be changed; 'gnt-instance grow-disk {} {index} AMOUNT' makes it larger",
+            next.name
+        )));
+    }
+    match change.action {
+        ListAction::Add => {
+            let size = new.size.filter(|size| *size > 0);
+            let size = size.ok_or_else(|| wrong_input("A disk that is added needs a size of 1 MiB at least"))?;
+            if new.vg.is_some() && next.disk_template != DiskTemplate::Plain {
+                let template = next.disk_template;
+                return Err(wrong_input(format!("'vg' is for disks of the template plain, not {template}")));
+            }
+            let request =
+                DiskRequest { size, mode: new.mode.unwrap_or_default(), name, vg: new.vg.clone(), adopt: None };
+            let disk = new_disk(ctx, state, next.disk_template, &nodes_of(next), &request);
+            told.push((format!("disk/{index}"), format!("add:size={size},mode={}", mode(disk.access))));
+            next.disks.insert(index, disk);
+        }
+        ListAction::Remove => {
+            next.disks.remove(index);
+            told.push((format!("disk/{index}"), "remove".into()));
+        }
+        ListAction::Modify => {
+            let disk = &mut next.disks[index];
+            if let Some(access) = new.mode {
+                disk.access = access;
+                told.push((format!("disk.mode/{index}"), mode(access).into()));
+            }
+            if let Some(given) = &new.name {
+                disk.name = name;
+                told.push((format!("disk.name/{index}"), given.clone()));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,206 @@
+//! The disks of an instance: growing them, and showing them to its node.
+
+pub mod compare;
+pub mod convert;
+pub mod disk_list;
+pub mod recreate;
+pub mod replicas;
+
+use std::time::Duration;
+
+use model::{Command, DiskTemplate, Instance, InstanceId, NodeId, RunId, State};
+use protocol::Failure;
+use protocol::agent::Call;
+use protocol::op::{InstanceActivateDisks, InstanceDeactivateDisks, InstanceGrowDisk};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::context::{Context, Halt};
+use crate::ops::common::attachment::{self, check_not_running};
+use crate::ops::common::mirrors::{self, check_room, commit_on_newest, holders, wait_for_sync};
+use crate::ops::common::policy;
+use crate::ops::common::spec::disks;
+use crate::ops::instance::{check_online, current_run, find, find_id, is_running};
+use crate::ops::{wrong_input, wrong_state};
+
+/// How long a hypervisor may take to show a guest the new size of a disk.
+const SHOW: Duration = Duration::from_secs(150);
+
+/// Refuses what needs a node while that is marked offline.
+pub fn check_nodes_online(state: &State, nodes: &[NodeId], instance: &Instance, doing: &str) -> Result<(), Failure> {
+    match nodes.iter().filter_map(|node| state.nodes.get(node)).find(|node| node.offline) {
+        Some(node) => {
+            Err(wrong_state(format!("Cannot {doing} instance '{}': node '{}' is offline", instance.name, node.name)))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Makes a disk larger: on every node first, then for the cluster.
+pub async fn grow(ctx: &Context, op: InstanceGrowDisk) -> Result<Value, Halt> {
+    let (id, size_mib) = ctx.step("check", || check_growth(ctx, &op)).await?;
+    let state = ctx.state();
+    let instance = find_id(&state, id)?;
+    let refs = disks(&state, instance);
+    let disk = refs.get(op.disk).ok_or_else(|| no_disk(instance, op.disk))?;
+    crate::ops::common::volumes::grow(ctx, &holders(instance, &disk.disk), disk, size_mib).await?;
+    commit_on_newest(ctx, "grow", |state| {
+        let instance = find_id(state, id)?;
+        let disk = instance.disks.get(op.disk).ok_or_else(|| no_disk(instance, op.disk))?;
+        let ver = disk.mirror.as_ref().map(|mirror| mirror.ver).unwrap_or_default();
+        Ok(vec![Command::Grow { disk: disk.id, ver, size_mib }])
+    })
+    .await?;
+    let name = &op.instance_name;
+    match ctx.step("show", || show_size(ctx, id, op.disk)).await? {
+        Seen::Nobody => {}
+        Seen::Guest => ctx.say(format!(" - INFO: The guest of '{name}' sees the new size of disk {}", op.disk)).await?,
+        Seen::Later(why) => {
+            ctx.warn(format!(
+                "The guest of '{name}' sees the new size of disk {} only after 'gnt-instance reboot {name}': {why}",
+                op.disk
+            ))
+            .await?;
+        }
+    }
+    Ok(Value::Null)
+}
+
+/// Who sees that a disk has grown.
+#[derive(Serialize, Deserialize)]
+enum Seen {
+    /// The instance does not run.
+    Nobody,
+    /// Its guest.
+    Guest,
+    /// Its guest, but not in this run; and why.
+    Later(String),
+}
+
+async fn show_size(ctx: &Context, id: InstanceId, index: usize) -> Result<Seen, Halt> {
+    let state = ctx.state();
+    let instance = find_id(&state, id)?;
+    let Some(run) = current_run(&state, instance) else { return Ok(Seen::Nobody) };
+    if !is_running(ctx, instance, run).await? {
+        return Ok(Seen::Nobody);
+    }
+    let disk = disks(&state, instance).into_iter().nth(index).ok_or_else(|| no_disk(instance, index))?;
+    let call = Call::ShowSize { hypervisor: instance.hypervisor.clone(), run, disk };
+    match ctx.call_within(instance.primary, call, SHOW).await {
+        Ok(_) => Ok(Seen::Guest),
+        Err(Halt::Failed(failure)) => Ok(Seen::Later(failure.text)),
+        Err(halt) => Err(halt),
+    }
+}
+
+fn no_disk(instance: &Instance, index: usize) -> Failure {
+    wrong_input(format!("There is no disk {index}, instance '{}' has {}", instance.name, instance.disks.len()))
+}
+
+/// The instance, and the size that the disk shall have, MiB.
+async fn check_growth(ctx: &Context, op: &InstanceGrowDisk) -> Result<(InstanceId, u64), Halt> {
+    let state = ctx.state();
+    let instance = find(&state, &op.instance_name)?;
+    let disk = instance.disks.get(op.disk).ok_or_else(|| no_disk(instance, op.disk))?;
+    let old = disk.size_mib;
+    let new = match op.absolute {
+        true => op.amount,
+        false => old
+            .checked_add(op.amount)
+            .ok_or_else(|| wrong_input(format!("A disk can't be {} MiB larger", op.amount)))?,
+    };
+    if new < old {
+        let text = format!("Requested size ({new} MiB) is smaller than current disk size ({old} MiB)");
+        return Err(wrong_state(text).into());
+    }
+    if new == old {
+        return Err(wrong_input(format!("Disk {} has {old} MiB already", op.disk)).into());
+    }
+    let nodes = holders(instance, disk);
+    check_nodes_online(&state, &nodes, instance, "grow a disk of")?;
+    for node in nodes {
+        let facts = mirrors::facts(ctx, &state, node).await?;
+        check_room(&state, node, &facts, instance.disk_template, new - old)?;
+    }
+    let mut next = instance.clone();
+    next.disks[op.disk].size_mib = new;
+    if !op.ignore_ipolicy {
+        policy::check(&state, Some(instance), &next)?;
+    }
+    Ok((instance.id, new))
+}
+
+/// Shows the disks of an instance on its primary node.
+pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value, Halt> {
+    let (id, old) = ctx
+        .step("check", || async {
+            let state = ctx.state();
+            let instance = find(&state, &op.instance_name)?;
+            check_online(&state, instance)?;
+            let old = check_not_running(ctx, instance, "activate disks").await?;
+            // A node that does not answer would only be given a right that it can't use.
+            mirrors::facts(ctx, &state, instance.primary).await?;
+            Ok((instance.id, old))
+        })
+        .await?;
+    let state = ctx.state();
+    let instance = find_id(&state, id)?;
+    let mirrored = instance.disk_template == DiskTemplate::Drbd;
+    let run = match (mirrored, old) {
+        (false, _) => None,
+        (true, Some(run)) => Some(run),
+        (true, None) => Some(attachment::own(ctx, "own", id).await?),
+    };
+    let attached: Result<Vec<String>, Failure> = ctx
+        .step("attach", || async {
+            match attachment::attach(ctx, id, run).await {
+                Ok(paths) => Ok(Ok(paths)),
+                Err(Halt::Failed(failure)) => Ok(Err(failure)),
+                Err(halt) => Err(halt),
+            }
+        })
+        .await?;
+    let paths = match attached {
+        Ok(paths) => paths,
+        Err(failure) => {
+            // What was attached before stays so.
+            if old.is_none() {
+                give_back(ctx, id, run, true).await?;
+            }
+            return Err(failure.into());
+        }
+    };
+    if op.wait_for_sync && mirrored {
+        wait_for_sync(ctx, id, &mirrors::nodes_of(instance)).await?;
+    }
+    let node = state.node_name(instance.primary);
+    let names = paths.into_iter().enumerate().map(|(index, path)| json!([node, format!("disk/{index}"), path]));
+    Ok(names.collect())
+}
+
+/// Takes the disks from the host, and gives back the right to them.
+async fn give_back(ctx: &Context, id: InstanceId, run: Option<RunId>, force: bool) -> Result<(), Halt> {
+    if ctx.is_done("disown") {
+        return Ok(());
+    }
+    attachment::detach(ctx, id, run, force).await?;
+    let disown = run.and_then(|run| attachment::disown(ctx, id, run));
+    ctx.commit("disown", disown.into_iter().collect()).await.map(drop)
+}
+
+/// Ends what [`activate`] began.
+pub async fn deactivate(ctx: &Context, op: InstanceDeactivateDisks) -> Result<Value, Halt> {
+    let (id, run) = ctx
+        .step("check", || async {
+            let state = ctx.state();
+            let instance = find(&state, &op.instance_name)?;
+            check_online(&state, instance)?;
+            Ok((instance.id, check_not_running(ctx, instance, "shutdown disks").await?))
+        })
+        .await?;
+    let mirrored = find_id(&ctx.state(), id)?.disk_template == DiskTemplate::Drbd;
+    if run.is_some() || !mirrored {
+        give_back(ctx, id, run, op.force).await?;
+    }
+    Ok(Value::Null)
+}

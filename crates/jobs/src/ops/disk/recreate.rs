@@ -1,0 +1,118 @@
+//! `OP_INSTANCE_RECREATE_DISKS`: new, empty disks in the place of those that are lost.
+
+use model::{Disk, DiskId, DiskTemplate, InstanceChange, NewStorage, NodeId, State};
+use protocol::Failure;
+use protocol::agent::{Call, DiskRef, Reply, VerifyRequest};
+use protocol::op::InstanceRecreateDisks;
+use serde_json::Value;
+
+use crate::context::{Context, Halt};
+use crate::ops::common::mirrors::{self, check_room, holders, usable_node};
+use crate::ops::common::spec::disks;
+use crate::ops::common::swap::{self, Plan, check_unused};
+use crate::ops::instance::find;
+use crate::ops::{wrong_input, wrong_state};
+
+pub async fn recreate(ctx: &Context, op: InstanceRecreateDisks) -> Result<Value, Halt> {
+    let plan = ctx.step("check", || check(ctx, &op)).await?;
+    swap::swap(ctx, &plan).await?;
+    Ok(Value::Null)
+}
+
+/// Whether a node says that a disk is not there; one that it can't read, or that has another size, is not lost.
+async fn is_lost(ctx: &Context, node: NodeId, disk: &DiskRef) -> Result<bool, Halt> {
+    let request = Box::new(VerifyRequest { disks: vec![disk.clone()], ..VerifyRequest::default() });
+    match ctx.call(node, Call::Verify(request)).await? {
+        Reply::Problems(problems) => Ok(problems
+            .iter()
+            .any(|problem| problem.code == "EINSTANCEMISSINGDISK" && problem.text.ends_with("missing"))),
+        other => Err(crate::ops::instance::unexpected(&other)),
+    }
+}
+
+/// Refuses what can't work. The result is the whole plan: a repetition makes the same disks.
+async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> {
+    let state = ctx.state();
+    let instance = find(&state, &op.instance_name)?;
+    let (name, template) = (&instance.name, instance.disk_template);
+    if instance.disks.is_empty() {
+        return Err(wrong_input(format!("Instance '{name}' has no disks")).into());
+    }
+    if let Some((index, _)) = op.disks.iter().find(|(index, _)| *index >= instance.disks.len()) {
+        let count = instance.disks.len();
+        return Err(wrong_input(format!("There is no disk {index}, instance '{name}' has {count}")).into());
+    }
+    if !op.nodes.is_empty() && !op.disks.is_empty() && op.disks.len() != instance.disks.len() {
+        return Err(wrong_input("Only all disks of an instance can be made anew on other nodes").into());
+    }
+    check_unused(ctx, instance, "recreate its disks").await?;
+    let chosen: Vec<usize> = match op.disks.is_empty() {
+        true => (0..instance.disks.len()).collect(),
+        false => op.disks.iter().map(|(index, _)| *index).collect(),
+    };
+    let old: Vec<(DiskRef, Vec<NodeId>)> = disks(&state, instance)
+        .into_iter()
+        .filter(|disk| chosen.contains(&disk.index))
+        .map(|disk| (disk.clone(), holders(instance, &disk.disk)))
+        .collect();
+    let nodes = match op.nodes[..] {
+        [] => mirrors::nodes_of(instance),
+        _ => other_nodes(&state, &op.nodes, template)?,
+    };
+    // Where it goes elsewhere, what was on a node that is gone counts as lost.
+    let is_gone = |node: &NodeId| state.nodes.get(node).is_none_or(|it| it.offline || it.dead) && !op.nodes.is_empty();
+    for (disk, holders) in &old {
+        for node in holders.iter().filter(|node| !is_gone(node)) {
+            if !is_lost(ctx, *node, disk).await? {
+                let node = state.node_name(*node);
+                return Err(wrong_state(format!(
+                    "Disk {} of instance '{name}' is still there on node '{node}', and would be lost; nothing was \
+                     changed. 'gnt-instance reinstall' writes to it anew",
+                    disk.index
+                ))
+                .into());
+            }
+        }
+    }
+    let size = |index: usize| op.disks.iter().find(|(it, _)| *it == index).and_then(|(_, disk)| disk.size);
+    let new_disk = |(index, disk): (usize, &Disk)| match chosen.contains(&index) {
+        false => disk.clone(),
+        true => Disk {
+            id: DiskId(ctx.new_uuid()),
+            size_mib: size(index).unwrap_or(disk.size_mib),
+            ctime: ctx.now(),
+            mirror: (template == DiskTemplate::Drbd).then(|| mirrors::new_mirror(ctx, &state, &nodes)),
+            volume_group: disk.volume_group.clone().or_else(|| mirrors::volume_group(&state, template)),
+            ..disk.clone()
+        },
+    };
+    let new = NewStorage {
+        template,
+        disks: instance.disks.iter().enumerate().map(new_disk).collect(),
+        primary: Some(nodes[0]),
+        secondaries: nodes[1..].to_vec(),
+    };
+    let needed = chosen.iter().map(|index| new.disks[*index].size_mib).sum();
+    for node in &nodes {
+        check_room(&state, *node, &mirrors::facts(ctx, &state, *node).await?, template, needed)?;
+    }
+    Ok(Plan { id: instance.id, storage: new, change: InstanceChange::default(), fresh: chosen, old })
+}
+
+fn other_nodes(state: &State, names: &[String], template: DiskTemplate) -> Result<Vec<NodeId>, Failure> {
+    let wanted = if template == DiskTemplate::Drbd { 2 } else { 1 };
+    if names.len() != wanted {
+        return Err(wrong_input(format!(
+            "Disks of template '{template}' need {wanted} node(s), and {} are given; write -n NODE{}",
+            names.len(),
+            if wanted == 2 { ":SECONDARY" } else { "" }
+        )));
+    }
+    let roles = ["primary", "secondary"];
+    let nodes = names.iter().zip(roles).map(|(name, role)| usable_node(state, name, role));
+    let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
+    if wanted == 2 && nodes[0] == nodes[1] {
+        return Err(wrong_input("The secondary node cannot be the primary node."));
+    }
+    Ok(nodes)
+}

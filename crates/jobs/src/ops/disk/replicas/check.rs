@@ -1,0 +1,277 @@
+//! What is refused before any replica is made or taken away.
+
+use model::{DiskTemplate, Instance, MAX_REPLICAS, NodeId, Params, ReplicaId, RunId, State};
+use protocol::Failure;
+use protocol::agent::{Call, DiskRef, Reply};
+use protocol::op::{InstanceReplaceDisks, InstanceReplica, ReplaceMode};
+
+use super::Plan;
+use crate::context::{Context, Halt};
+use crate::ops::common::mirrors::{self, check_room, nodes_of, usable_node};
+use crate::ops::common::place::places;
+use crate::ops::common::policy;
+use crate::ops::common::spec::{disks, spec};
+use crate::ops::disk::check_nodes_online;
+use crate::ops::instance::{check_online, current_run, find, mirrored, unexpected};
+use crate::ops::{find_node, wrong_input, wrong_state};
+
+/// For one more replica of each disk.
+pub async fn addition(ctx: &Context, op: &InstanceReplica) -> Result<Plan, Halt> {
+    let state = ctx.state();
+    let instance = find_mirrored(&state, &op.instance_name, "adding replicas")?;
+    let node = find_node(&state, &op.node_name)?;
+    let nodes = nodes_of(instance);
+    if nodes.contains(&node) {
+        return Err(wrong_input(format!(
+            "Node '{}' has a replica of the disks of instance '{}' already",
+            op.node_name, instance.name
+        ))
+        .into());
+    }
+    if nodes.len() >= MAX_REPLICAS {
+        return Err(wrong_state(format!(
+            "Instance '{0}' has {MAX_REPLICAS} replicas of its disks, which is the most: on {1}. 'cardume disk remove-replica {0} \
+             NODE' takes one away",
+            instance.name,
+            names(&state, &nodes)
+        ))
+        .into());
+    }
+    usable_node(&state, &op.node_name, "secondary")?;
+    let fresh = fresh(ctx, &state, instance, node).await?;
+    plan(ctx, &state, instance, node, fresh, Vec::new()).await
+}
+
+/// For one replica less of each disk.
+pub async fn removal(ctx: &Context, op: &InstanceReplica) -> Result<Plan, Halt> {
+    let state = ctx.state();
+    let instance = find_mirrored(&state, &op.instance_name, "removing replicas")?;
+    let (name, node_name) = (&instance.name, &op.node_name);
+    let node = find_node(&state, node_name)?;
+    if node == instance.primary {
+        return Err(wrong_input(format!(
+            "Node '{node_name}' is the primary node of instance '{name}': its replicas stay. 'gnt-instance migrate {name}' or \
+             'gnt-instance failover {name}' makes another node the primary one"
+        ))
+        .into());
+    }
+    if !instance.secondaries.contains(&node) {
+        return Err(wrong_input(format!(
+            "Node '{node_name}' has no replica of the disks of instance '{name}'; they are on {}",
+            names(&state, &nodes_of(instance))
+        ))
+        .into());
+    }
+    let mirrors = instance.disks.iter().enumerate().filter_map(|(index, disk)| Some((index, disk.mirror.as_ref()?)));
+    for (index, mirror) in mirrors {
+        if mirror.is_member_on(node) && mirror.in_sync().len() == 1 {
+            return Err(wrong_state(format!(
+                "The replica of disk {index} of instance '{name}' on node '{node_name}' is the only one that is in sync; \
+                 'cardume disk status {name}' shows when another one is"
+            ))
+            .into());
+        }
+    }
+    let old = replicas_on(&state, instance, node);
+    plan(ctx, &state, instance, node, Vec::new(), old).await
+}
+
+/// For a replica in the place of another; `None`: the one that is broken was to be replaced, and none is.
+pub async fn replacement(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Option<Plan>, Halt> {
+    let state = ctx.state();
+    let instance = find_mirrored(&state, &op.instance_name, "replacing disks")?;
+    let old = match op.mode {
+        ReplaceMode::Auto => match broken_node(ctx, &state, instance).await? {
+            None => return Ok(None),
+            node => node,
+        },
+        ReplaceMode::NewSecondary | ReplaceMode::OnSecondary => replaced_node(&state, instance, op)?,
+        ReplaceMode::OnPrimary => {
+            return Err(wrong_input("The replicas of a primary node are not replaced in place").into());
+        }
+    };
+    let node = match (op.mode, &op.remote_node) {
+        (ReplaceMode::NewSecondary, None) => roomiest_node(ctx, &state, instance).await?,
+        _ => chosen_node(&state, instance, op, old)?,
+    };
+    if !op.ignore_ipolicy {
+        policy::check_target(&state, instance, node)?;
+    }
+    let fresh = fresh(ctx, &state, instance, node).await?;
+    let old = old.map_or_else(Vec::new, |old| replicas_on(&state, instance, old));
+    plan(ctx, &state, instance, node, fresh, old).await.map(Some)
+}
+
+/// The secondary node that can't use its replica of a disk, or has lost it. One that only lacks writes gets them by itself, and
+/// one that is kept aside has writes that somebody may want.
+async fn broken_node(ctx: &Context, state: &State, instance: &Instance) -> Result<Option<NodeId>, Halt> {
+    for node in nodes_of(instance) {
+        let reports = match ctx.call(node, Call::Replicas { disks: mirrored(instance) }).await? {
+            Reply::Replicas(reports) => reports,
+            other => return Err(unexpected(&other)),
+        };
+        let broken = |(rid, _): (ReplicaId, &model::MirrorReplica)| {
+            reports.iter().find(|report| report.replica == rid).is_none_or(|report| report.failed.is_some())
+        };
+        let mut replicas = instance.disks.iter().filter_map(|disk| disk.mirror.as_ref()?.replica_on(node));
+        match replicas.any(broken) {
+            true if node == instance.primary => {
+                return Err(wrong_state(format!(
+                    "A replica on the primary node '{1}' of instance '{0}' is broken; 'gnt-instance replace-disks -p {0}' makes \
+                     it anew",
+                    instance.name,
+                    state.node_name(node)
+                ))
+                .into());
+            }
+            true => return Ok(Some(node)),
+            false => {}
+        }
+    }
+    Ok(None)
+}
+
+/// The node with most space for replicas of those that can take a further one, in the group of the instance.
+async fn roomiest_node(ctx: &Context, state: &State, instance: &Instance) -> Result<NodeId, Halt> {
+    let (taken, group) = (nodes_of(instance), state.group_of(instance.primary));
+    let places = places(ctx, state).await?.into_iter();
+    let free = places.filter(|place| Some(place.group) == group && !taken.contains(&place.node));
+    let best = free.max_by_key(|place| (place.mirror_mib, std::cmp::Reverse(place.node)));
+    best.map(|place| place.node).ok_or_else(|| {
+        wrong_state(format!("No other node of its group can take the second replica of instance '{}'", instance.name))
+            .into()
+    })
+}
+
+fn find_mirrored<'a>(state: &'a State, name: &str, doing: &str) -> Result<&'a Instance, Failure> {
+    let instance = find(state, name)?;
+    if instance.disk_template != DiskTemplate::Drbd {
+        let template = instance.disk_template;
+        return Err(wrong_input(format!("Instance's disk layout '{template}' does not allow {doing}")));
+    }
+    check_online(state, instance)?;
+    Ok(instance)
+}
+
+/// The secondary node whose replicas go; `None`: there is none.
+fn replaced_node(state: &State, instance: &Instance, op: &InstanceReplaceDisks) -> Result<Option<NodeId>, Failure> {
+    let name = &instance.name;
+    match (&op.old_secondary, &instance.secondaries[..]) {
+        (Some(old), secondaries) => {
+            let node = find_node(state, old)?;
+            match secondaries.contains(&node) {
+                true => Ok(Some(node)),
+                false => Err(wrong_input(format!("Node '{old}' is not a secondary node of instance '{name}'"))),
+            }
+        }
+        (None, []) => Ok(None),
+        (None, [node]) => Ok(Some(*node)),
+        (None, secondaries) => Err(wrong_input(format!(
+            "Instance '{name}' has more than one secondary node ({}); use 'cardume disk remove-replica {name} NODE' and \
+             'cardume disk add-replica {name} NODE'",
+            names(state, secondaries)
+        ))),
+    }
+}
+
+/// The node of the new replicas.
+fn chosen_node(
+    state: &State,
+    instance: &Instance,
+    op: &InstanceReplaceDisks,
+    old: Option<NodeId>,
+) -> Result<NodeId, Failure> {
+    if op.mode != ReplaceMode::NewSecondary {
+        let Some(node) = old else {
+            return Err(wrong_state(format!(
+                "Instance '{0}' has no secondary node; 'cardume disk add-replica {0} NODE' gives it one",
+                instance.name
+            )));
+        };
+        check_nodes_online(state, &[node], instance, "replace the disks of")?;
+        return Ok(node);
+    }
+    let Some(name) = &op.remote_node else {
+        return Err(wrong_input("No new secondary node given; name it with '-n NODE'"));
+    };
+    let node = find_node(state, name)?;
+    if node == instance.primary {
+        return Err(wrong_input("The specified node is the primary node of the instance"));
+    }
+    if instance.secondaries.contains(&node) {
+        return Err(wrong_input("The specified node is already the secondary node of the instance"));
+    }
+    usable_node(state, name, "secondary")
+}
+
+/// New replicas on a node that can have them: identity and slot, by the place of their disk.
+async fn fresh(ctx: &Context, state: &State, instance: &Instance, node: NodeId) -> Result<Vec<(ReplicaId, u8)>, Halt> {
+    let mirrors = || instance.disks.iter().filter_map(|disk| disk.mirror.as_ref());
+    if let Some(index) = mirrors().position(|mirror| !mirror.is_member_on(instance.primary)) {
+        return Err(wrong_state(format!(
+            "The replica of disk {index} on the primary node '{}' of instance '{}' is not in sync, there is nothing to fill a \
+             new one from",
+            state.node_name(instance.primary),
+            instance.name
+        ))
+        .into());
+    }
+    let facts = mirrors::facts(ctx, state, node).await?;
+    let needed = instance.disks.iter().map(|disk| disk.size_mib).sum();
+    check_room(state, node, &facts, DiskTemplate::Drbd, needed)?;
+    let spec = Box::new(spec(state, instance, &Params::new(), &Params::new()));
+    ctx.call(node, Call::CheckInstance { spec, install: false, force_variant: false }).await?;
+    let free = |mirror: &model::Mirror| {
+        (0..).find(|slot| mirror.replicas.values().all(|replica| replica.slot != *slot)).unwrap_or_default()
+    };
+    Ok(mirrors().map(|mirror| (ReplicaId(ctx.new_uuid()), free(mirror))).collect())
+}
+
+/// The replicas of an instance's disks on a node, with the records that they have.
+fn replicas_on(state: &State, instance: &Instance, node: NodeId) -> Vec<(NodeId, ReplicaId, DiskRef)> {
+    let there = |disk: DiskRef| {
+        let (rid, _) = disk.disk.mirror.as_ref()?.replica_on(node)?;
+        Some((node, rid, disk))
+    };
+    disks(state, instance).into_iter().filter_map(there).collect()
+}
+
+async fn plan(
+    ctx: &Context,
+    state: &State,
+    instance: &Instance,
+    node: NodeId,
+    fresh: Vec<(ReplicaId, u8)>,
+    old: Vec<(NodeId, ReplicaId, DiskRef)>,
+) -> Result<Plan, Halt> {
+    let run = current_run(state, instance);
+    if let Some(run) = run {
+        check_served(ctx, instance, run).await?;
+    }
+    let same_node = !fresh.is_empty() && old.iter().any(|(old, ..)| *old == node);
+    Ok(Plan { id: instance.id, node, fresh, old, served: run.is_some(), same_node })
+}
+
+/// Refuses where the right to the disks was given, but nothing serves them: until they are served, a replica that goes may be
+/// the only one with some of the writes.
+async fn check_served(ctx: &Context, instance: &Instance, run: RunId) -> Result<(), Halt> {
+    let reports = match ctx.call(instance.primary, Call::Replicas { disks: mirrored(instance) }).await? {
+        Reply::Replicas(reports) => reports,
+        other => return Err(unexpected(&other)),
+    };
+    let served = |disk| reports.iter().any(|report| report.disk == disk && report.serving == Some(run));
+    match mirrored(instance).into_iter().all(served) {
+        true => Ok(()),
+        false => Err(wrong_state(format!(
+            "Disks of instance '{0}' are not served on its primary node '{1}' although it has the right to them; \
+             'gnt-instance shutdown {0}' or 'gnt-instance startup {0}' settles that first",
+            instance.name,
+            ctx.state().node_name(instance.primary)
+        ))
+        .into()),
+    }
+}
+
+fn names(state: &State, nodes: &[NodeId]) -> String {
+    nodes.iter().map(|node| state.node_name(*node)).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,265 @@
+//! Which nodes have replicas of an instance's disks: one more, one less, or one in the place of another. An old replica goes
+//! when the new one is in sync, so that a failure on the way takes no redundancy away; only a replica that is made anew on its
+//! own node has to go first, because a node has one replica of a disk.
+
+mod check;
+mod primary;
+mod split;
+
+use model::{Command, Instance, InstanceId, MirrorReplica, NodeId, ReplicaId, RunId, State, Version};
+use protocol::Failure;
+use protocol::agent::{Call, DiskRef};
+use protocol::op::{InstanceReplaceDisks, InstanceReplica};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use self::primary::spelled_out;
+use crate::context::{Context, Halt};
+use crate::ops::common::attachment;
+use crate::ops::common::mirrors::{commit_on_newest, wait_for_sync};
+use crate::ops::common::spec::disks;
+use crate::ops::instance::find_id;
+
+/// Name of the step that records why a replacement is given up. A new master that finds it goes on undoing.
+const GIVEN_UP: &str = "given-up";
+
+/// What is to be done. Made by the checks as a whole, so that a repetition makes the same replicas.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Plan {
+    id: InstanceId,
+    /// The node that is named: that of the new replicas, if there are any.
+    node: NodeId,
+    /// The new replicas, by the place of their disk: identity and slot.
+    fresh: Vec<(ReplicaId, u8)>,
+    /// The replicas that go, with the records that they had.
+    old: Vec<(NodeId, ReplicaId, DiskRef)>,
+    /// Whether something serves the disks already: a guest, or an administrator's attachment.
+    served: bool,
+    /// The new replicas are on the node of the old ones.
+    same_node: bool,
+}
+
+/// Gives each disk one more replica.
+pub async fn add(ctx: &Context, op: InstanceReplica) -> Result<Value, Halt> {
+    let plan = ctx.step("check", || check::addition(ctx, &op)).await?;
+    change(ctx, &plan).await
+}
+
+/// Takes the replicas of one node away.
+pub async fn remove(ctx: &Context, op: InstanceReplica) -> Result<Value, Halt> {
+    let plan = ctx.step("check", || check::removal(ctx, &op)).await?;
+    change(ctx, &plan).await
+}
+
+/// Puts new replicas in the place of others.
+pub async fn replace(ctx: &Context, op: InstanceReplaceDisks) -> Result<Value, Halt> {
+    if split::is_meant(&ctx.state(), &op) {
+        return split::resolve(ctx, &op).await;
+    }
+    let plan: Option<Plan> = ctx.step("check", || check::replacement(ctx, &op)).await?;
+    if let Some(plan) = plan {
+        return change(ctx, &plan).await;
+    }
+    ctx.say(format!(" - INFO: No disks need replacement for instance '{}'", op.instance_name)).await?;
+    Ok(Value::Null)
+}
+
+async fn change(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
+    let failure = match ctx.recorded::<Failure>(GIVEN_UP)? {
+        Some(failure) => failure,
+        None => match carry_out(ctx, plan).await {
+            Ok(()) => return Ok(Value::Null),
+            Err(Halt::Failed(failure)) => ctx.step(GIVEN_UP, || async { Ok(failure) }).await?,
+            Err(halt) => return Err(halt),
+        },
+    };
+    undo(ctx, plan).await?;
+    Err(failure.into())
+}
+
+/// Says what is being done, in Ganeti's words.
+struct Stages<'a> {
+    ctx: &'a Context,
+    total: usize,
+    passed: usize,
+}
+
+impl Stages<'_> {
+    async fn next(&mut self, title: &str) -> Result<(), Halt> {
+        self.passed += 1;
+        self.ctx.say(format!("STEP {}/{} {title}", self.passed, self.total)).await
+    }
+}
+
+/// The disks as the new replicas' node has to know them; none where there are no new replicas.
+fn with_fresh(state: &State, instance: &Instance, plan: &Plan) -> Vec<DiskRef> {
+    let renewed = |(mut disk, (rid, slot)): (DiskRef, &(ReplicaId, u8))| {
+        if let Some(mirror) = &mut disk.disk.mirror {
+            mirror.replicas.retain(|_, replica| replica.node != plan.node);
+            let new = MirrorReplica { node: plan.node, slot: *slot, member: None, left: Version::default() };
+            mirror.replicas.insert(*rid, new);
+        }
+        disk
+    };
+    disks(state, instance).into_iter().zip(&plan.fresh).map(renewed).collect()
+}
+
+async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
+    let state = ctx.state();
+    let instance = find_id(&state, plan.id)?;
+    let node = state.node_name(plan.node);
+    let (adds, removes) = (!plan.fresh.is_empty(), !plan.old.is_empty());
+    let mut stages = Stages { ctx, total: 1 + 2 * usize::from(adds) + usize::from(removes), passed: 0 };
+    if adds {
+        stages.next("Allocate new storage").await?;
+    }
+    for disk in with_fresh(&state, instance, plan) {
+        ctx.say(format!(" - INFO: adding new local storage on {node} for disk/{}", disk.index)).await?;
+        let step = format!("disk-{}", disk.index);
+        ctx.step(&step, || crate::ops::common::volumes::create(ctx, plan.node, &disk)).await?;
+    }
+    stages.next("Changing drbd configuration").await?;
+    // Before anything is taken away: after a loss of power the replica that goes may have writes that the primary's lacks, until
+    // the disks are served.
+    let run = match plan.served {
+        true => None,
+        false => Some(attach(ctx, plan.id).await?),
+    };
+    if adds {
+        commit_on_newest(ctx, "add", |state| added(state, plan)).await?;
+    }
+    if plan.same_node {
+        stages.next("Removing old storage").await?;
+        remove_old(ctx, plan).await?;
+    }
+    if adds {
+        stages.next("Sync devices").await?;
+        ctx.step("sync", || async { wait_for_sync(ctx, plan.id, &[plan.node]).await }).await?;
+    }
+    if removes && !plan.same_node {
+        commit_on_newest(ctx, "drop", |state| {
+            removed(state, plan.id, |rid| plan.old.iter().any(|(_, old, _)| old == &rid))
+        })
+        .await?;
+    }
+    if let Some(run) = run {
+        give_back(ctx, plan.id, run, "host-disown").await?;
+    }
+    if removes && !plan.same_node {
+        stages.next("Removing old storage").await?;
+        remove_old(ctx, plan).await?;
+    }
+    Ok(())
+}
+
+/// Has the disks of a stopped instance served on its primary node, which fills new replicas meanwhile.
+async fn attach(ctx: &Context, id: InstanceId) -> Result<RunId, Halt> {
+    let run = attachment::own(ctx, "host-own", id).await?;
+    ctx.step("host-attach", || async { attachment::attach(ctx, id, Some(run)).await.map(drop) }).await?;
+    Ok(run)
+}
+
+/// Ends what [`attach`] began. Where that can't be done the replicas are as they should be all the same, and an administrator
+/// can try again.
+async fn give_back(ctx: &Context, id: InstanceId, run: RunId, step: &str) -> Result<(), Halt> {
+    match attachment::detach(ctx, id, Some(run), true).await {
+        Ok(()) => {
+            let disown = attachment::disown(ctx, id, run);
+            ctx.commit(step, disown.into_iter().collect()).await.map(drop)
+        }
+        Err(Halt::Failed(failure)) => {
+            let name = find_id(&ctx.state(), id)?.name.clone();
+            let text = format!(
+                "Could not detach the disks of '{name}': {}; 'gnt-instance deactivate-disks {name}' tries again",
+                failure.text
+            );
+            ctx.warn(text).await
+        }
+        Err(halt) => Err(halt),
+    }
+}
+
+/// What adds the new replicas; those that were on the same node go with the same entry.
+fn added(state: &State, plan: &Plan) -> Result<Vec<Command>, Failure> {
+    let mut commands = Vec::new();
+    for (disk, (replica, slot)) in find_id(state, plan.id)?.disks.iter().zip(&plan.fresh) {
+        let Some(mirror) = &disk.mirror else { continue };
+        let mut ver = mirror.ver;
+        if plan.same_node
+            && let Some((old, _)) = mirror.replica_on(plan.node)
+        {
+            commands.push(Command::RemoveReplica { disk: disk.id, ver, replica: old });
+            ver = ver.next();
+        }
+        let (replica, slot) = (*replica, *slot);
+        commands.push(Command::AddReplica { disk: disk.id, ver, replica, node: plan.node, slot });
+    }
+    Ok(commands)
+}
+
+/// What takes replicas away.
+fn removed(state: &State, id: InstanceId, going: impl Fn(ReplicaId) -> bool) -> Result<Vec<Command>, Failure> {
+    let mut commands = Vec::new();
+    for disk in &find_id(state, id)?.disks {
+        let Some(mirror) = &disk.mirror else { continue };
+        let mut ver = mirror.ver;
+        for replica in mirror.replicas.keys().filter(|rid| going(**rid)) {
+            commands.push(Command::RemoveReplica { disk: disk.id, ver, replica: *replica });
+            ver = ver.next();
+        }
+    }
+    Ok(commands)
+}
+
+/// Removes what the cluster does not count on any more. A node that can't be asked keeps it; that is not worth a failure.
+async fn remove_old(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
+    for (node, rid, disk) in &plan.old {
+        let step = format!("remove-{rid}");
+        let call = Call::RemoveDisk(disk.clone());
+        ctx.step(&step, || remove_storage(ctx, *node, "old", disk.index, call)).await?;
+    }
+    Ok(())
+}
+
+async fn remove_storage(ctx: &Context, node: NodeId, which: &str, index: usize, call: Call) -> Result<(), Halt> {
+    let state = ctx.state();
+    let why = if state.nodes.get(&node).is_none_or(|node| node.offline) {
+        "it is offline".to_owned()
+    } else {
+        match ctx.call(node, call).await {
+            Ok(_) => return Ok(()),
+            Err(Halt::Failed(failure)) => failure.text,
+            Err(halt) => return Err(halt),
+        }
+    };
+    ctx.warn(format!("Can't remove the {which} storage of disk/{index} on node '{}': {why}", state.node_name(node)))
+        .await
+}
+
+/// The instance has its old replicas again, and no others. One that was made anew on its own node stays, because the old one
+/// there is gone: it is filled whenever the instance runs.
+async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
+    let state = ctx.state();
+    let instance = find_id(&state, plan.id)?;
+    let fresh = |rid: ReplicaId| plan.fresh.iter().any(|(fresh, _)| *fresh == rid);
+    let counted = instance
+        .disks
+        .iter()
+        .filter_map(|disk| disk.mirror.as_ref())
+        .any(|it| it.replicas.keys().any(|rid| fresh(*rid)));
+    let refs = with_fresh(&state, instance, plan);
+    if !plan.same_node {
+        commit_on_newest(ctx, "undo-add", |state| removed(state, plan.id, fresh)).await?;
+    }
+    if let (false, Some(run)) = (plan.served, instance.run) {
+        give_back(ctx, plan.id, run, "undo-own").await?;
+    }
+    if plan.same_node && counted {
+        return Ok(());
+    }
+    for disk in refs {
+        let index = disk.index;
+        remove_storage(ctx, plan.node, "new", index, Call::RemoveDisk(disk)).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,51 @@
+//! `gnt-instance replace-disks -s` for disks of the kernel's DRBD: the secondary gives up a history of its own.
+
+use model::{Disk, State};
+use protocol::agent::{Call, Reply};
+use protocol::op::{InstanceReplaceDisks, ReplaceMode};
+use serde_json::Value;
+
+use super::{attach, give_back};
+use crate::context::{Context, Halt};
+use crate::ops::common::mirrors::wait_for_sync;
+use crate::ops::instance::{check_online, current_run, find, mirrored};
+use crate::ops::wrong_state;
+
+/// Whether that is what is asked for.
+pub fn is_meant(state: &State, op: &InstanceReplaceDisks) -> bool {
+    let mut disks = state.instance_by_name(&op.instance_name).into_iter().flat_map(|instance| &instance.disks);
+    op.mode == ReplaceMode::OnSecondary && op.old_secondary.is_none() && disks.any(Disk::is_in_kernel)
+}
+
+/// Only what the log does not count as in sync is ever overwritten; the node sees to that.
+pub async fn resolve(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Value, Halt> {
+    let check = || async {
+        let state = ctx.state();
+        let instance = find(&state, &op.instance_name)?;
+        check_online(&state, instance)?;
+        let node = instance.secondaries.first().copied();
+        let node = node.ok_or_else(|| wrong_state(format!("Instance '{}' has no secondary node", instance.name)))?;
+        let reports = ctx.call(node, Call::Replicas { disks: mirrored(instance) }).await?;
+        if !matches!(reports, Reply::Replicas(all) if all.iter().any(|it| it.failed.is_some() || it.generations.is_some()))
+        {
+            return Err(wrong_state(format!(
+                "Instance '{}' has no split brain, and replicas of the kernel's DRBD are replaced for no other reason",
+                instance.name
+            ))
+            .into());
+        }
+        Ok((instance.id, node, mirrored(instance), current_run(&state, instance).is_some()))
+    };
+    let (id, node, disks, served) = ctx.step("check", check).await?;
+    let run = if served { None } else { Some(attach(ctx, id).await?) };
+    let joined = async {
+        ctx.say(format!(" - INFO: {} gives up what only its replicas hold", ctx.state().node_name(node))).await?;
+        ctx.step("give-up", || async { ctx.call(node, Call::GiveUpHistory { disks }).await.map(drop) }).await?;
+        ctx.step("sync", || async { wait_for_sync(ctx, id, &[node]).await }).await
+    };
+    let joined = joined.await;
+    if let (Some(run), Ok(()) | Err(Halt::Failed(_))) = (run, &joined) {
+        give_back(ctx, id, run, "host-disown").await?;
+    }
+    joined.map(|()| Value::Null)
+}

@@ -1,0 +1,125 @@
+//! Moving instances to another node group: one job an instance.
+
+use std::collections::BTreeSet;
+
+use model::{DiskTemplate, GroupId, Instance, NodeId, Provision, State};
+use protocol::Opcode;
+use protocol::op::{
+    DEFAULT_SHUTDOWN_TIMEOUT, GroupEvacuate, InstanceChangeGroup, InstanceMigrate, InstanceMove, InstanceReplaceDisks,
+    ReplaceMode,
+};
+use serde_json::Value;
+
+use super::find_group;
+use crate::context::{Context, Halt};
+use crate::ops::common::place::{self, Need};
+use crate::ops::node::evacuate::{submit, submitted};
+use crate::ops::{instance, wrong_input, wrong_state};
+
+pub async fn change(ctx: &Context, op: InstanceChangeGroup) -> Result<Value, Halt> {
+    if let Some(applied) = ctx.recorded("jobs")? {
+        return Ok(submitted(applied));
+    }
+    let state = ctx.state();
+    let instance = instance::find(&state, &op.instance_name)?;
+    let from = state.group_of(instance.primary);
+    submit(ctx, moves(ctx, &state, &[instance], from, op.target_groups.as_deref()).await?).await
+}
+
+pub async fn evacuate(ctx: &Context, op: GroupEvacuate) -> Result<Value, Halt> {
+    if let Some(applied) = ctx.recorded("jobs")? {
+        return Ok(submitted(applied));
+    }
+    let state = ctx.state();
+    let from = find_group(&state, &op.group_name)?;
+    let there = |it: &&Instance| it.provision == Provision::Ready && state.group_of(it.primary) == Some(from);
+    let instances: Vec<&Instance> = state.instances.values().filter(there).collect();
+    let mut jobs = moves(ctx, &state, &instances, Some(from), op.target_groups.as_deref()).await?;
+    for step in jobs.iter_mut().flatten().filter(|_| op.force_failover) {
+        if let Opcode::InstanceMigrate(migration) = step {
+            *step = Opcode::InstanceFailover(crate::ops::instance::migrate::instead(migration));
+        }
+    }
+    if op.sequential && !jobs.is_empty() {
+        jobs = vec![jobs.concat()];
+    }
+    submit(ctx, jobs).await
+}
+
+/// The opcodes for each instance.
+async fn moves(
+    ctx: &Context,
+    state: &State,
+    instances: &[&Instance],
+    from: Option<GroupId>,
+    to: Option<&[String]>,
+) -> Result<Vec<Vec<Opcode>>, Halt> {
+    let groups: BTreeSet<GroupId> = match to {
+        Some(names) => names.iter().map(|name| find_group(state, name)).collect::<Result<_, _>>()?,
+        None => state.groups.keys().copied().filter(|id| Some(*id) != from).collect(),
+    };
+    if let Some(group) = from.filter(|from| groups.contains(from)).and_then(|from| state.groups.get(&from)) {
+        return Err(wrong_input(format!("Group '{}' can't be left for itself", group.name)).into());
+    }
+    if groups.is_empty() {
+        return Err(wrong_input("There is no other group to go to; 'gnt-group add' makes one").into());
+    }
+    let mut places = place::places(ctx, state).await?;
+    let (mut jobs, mut stuck) = (Vec::new(), Vec::new());
+    for instance in instances {
+        let need = Need {
+            size: state.size_of(instance),
+            networks: instance.nics.iter().filter_map(|nic| nic.network).collect(),
+            ignore_ipolicy: false,
+        };
+        let nodes = place::choose(state, &mut places, &need, Some(&groups)).map_err(|failure| failure.text);
+        match nodes.and_then(|nodes| steps(state, instance, &nodes)) {
+            Ok(ops) => jobs.push(ops),
+            Err(why) => stuck.push(format!("{} ({why})", instance.name)),
+        }
+    }
+    if !stuck.is_empty() {
+        return Err(wrong_state(format!("Unable to move instances {}", stuck.join(", "))).into());
+    }
+    Ok(jobs)
+}
+
+/// What brings an instance to these nodes.
+fn steps(state: &State, instance: &Instance, nodes: &[NodeId]) -> Result<Vec<Opcode>, String> {
+    let name = || instance.name.clone();
+    let node = |index: usize| nodes.get(index).map(|id| state.node_name(*id));
+    let go = |target_node| {
+        Opcode::InstanceMigrate(InstanceMigrate {
+            instance_name: name(),
+            allow_failover: true,
+            target_node,
+            ..InstanceMigrate::default()
+        })
+    };
+    let replace = |old: NodeId, remote_node| {
+        Opcode::InstanceReplaceDisks(InstanceReplaceDisks {
+            instance_name: name(),
+            mode: ReplaceMode::NewSecondary,
+            remote_node,
+            old_secondary: Some(state.node_name(old)),
+            ignore_ipolicy: false,
+        })
+    };
+    match instance.disk_template {
+        DiskTemplate::Diskless | DiskTemplate::SharedFile => Ok(vec![go(node(0))]),
+        DiskTemplate::File | DiskTemplate::Plain => Ok(vec![Opcode::InstanceMove(InstanceMove {
+            instance_name: name(),
+            target_node: node(0).unwrap_or_default(),
+            shutdown_timeout: DEFAULT_SHUTDOWN_TIMEOUT,
+            ignore_ipolicy: false,
+        })]),
+        // At no time there is less than one replica beside the primary one.
+        DiskTemplate::Drbd => match instance.secondaries[..] {
+            [secondary] => Ok(vec![replace(secondary, node(0)), go(node(0)), replace(instance.primary, node(1))]),
+            _ => Err(format!(
+                "it has {} secondary nodes, and one is expected; see 'cardume disk add-replica' and 'remove-replica'",
+                instance.secondaries.len()
+            )),
+        },
+    }
+}

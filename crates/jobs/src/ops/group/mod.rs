@@ -1,0 +1,135 @@
+//! Node groups: making, changing, removing them, and who is in them.
+
+pub mod change_group;
+
+use std::collections::BTreeSet;
+
+use model::policy::PolicyChange;
+use model::{Command, Group, GroupChange, GroupId, Instance, NodeChange, NodeId, State, Timestamp};
+use protocol::Failure;
+use protocol::op::{GroupAdd, GroupAssignNodes, GroupRename, GroupSetParams};
+use serde_json::{Value, json};
+
+use crate::context::{Context, Halt};
+use crate::ops::common::{mirrors, policy};
+use crate::ops::instance::modify::in_words;
+use crate::ops::{find_node, wrong_input, wrong_state};
+
+/// The group of that name.
+pub fn find_group(state: &State, name: &str) -> Result<GroupId, Failure> {
+    state.group_by_name(name).map(|(id, _)| id).ok_or_else(|| Failure::unknown("Group", name))
+}
+
+pub fn check_group_name(name: &str) -> Result<(), Failure> {
+    let usual = |char: char| char.is_alphanumeric() || "_.-".contains(char);
+    if !name.is_empty() && name.len() <= 64 && name.chars().all(usual) {
+        return Ok(());
+    }
+    Err(wrong_input(format!("Invalid name '{name}': it has to be of letters, digits and the characters _ . -")))
+}
+
+pub async fn add(ctx: &Context, op: GroupAdd) -> Result<Value, Halt> {
+    check_group_name(&op.group_name)?;
+    let id = ctx.step("choose", || async { Ok(GroupId(ctx.new_uuid())) }).await?;
+    let group = Group {
+        name: op.group_name,
+        alloc_policy: op.alloc_policy.unwrap_or_default(),
+        ndparams: Default::default(),
+        diskparams: Default::default(),
+        ipolicy: Default::default(),
+        ctime: Timestamp(0),
+        mtime: Timestamp(0),
+        serial_no: 0,
+        tags: Default::default(),
+    };
+    let change =
+        GroupChange { ndparams: op.ndparams, diskparams: op.diskparams, ipolicy: op.ipolicy, ..GroupChange::default() };
+    let mut commands = vec![Command::AddGroup { id, group: Box::new(group) }];
+    if change != GroupChange::default() {
+        commands.push(Command::ModifyGroup { group: id, change: Box::new(change) });
+    }
+    ctx.commit("add", commands).await?;
+    Ok(Value::Null)
+}
+
+pub async fn set_params(ctx: &Context, op: GroupSetParams) -> Result<Value, Halt> {
+    if op.alloc_policy.is_none()
+        && op.ndparams.is_empty()
+        && op.diskparams.is_empty()
+        && op.ipolicy == PolicyChange::default()
+    {
+        return Err(wrong_input("Please pass at least one modification").into());
+    }
+    let mut told = in_words("ndparams", &op.ndparams);
+    told.extend(op.alloc_policy.map(|policy| ("alloc_policy".to_owned(), policy.word().to_owned())));
+    for (template, changes) in &op.diskparams {
+        told.extend(in_words(&format!("diskparams/{template}"), changes));
+    }
+    for (part, value) in json!(op.ipolicy).as_object().into_iter().flatten() {
+        let value = if value.is_null() { "default".to_owned() } else { value.to_string() };
+        told.push((format!("ipolicy/{part}"), value));
+    }
+    let group = ctx.step("find", || async { Ok(find_group(&ctx.state(), &op.group_name)?) }).await?;
+    let change = GroupChange {
+        alloc_policy: op.alloc_policy,
+        ndparams: op.ndparams,
+        diskparams: op.diskparams,
+        ipolicy: op.ipolicy,
+        ..GroupChange::default()
+    };
+    let change = Command::ModifyGroup { group, change: Box::new(change) };
+    policy::warn_of(ctx, &change).await?;
+    ctx.commit("modify", vec![change]).await?;
+    Ok(json!(told))
+}
+
+pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
+    let group = ctx.step("find", || async { Ok(find_group(&ctx.state(), name)?) }).await?;
+    ctx.commit("remove", vec![Command::RemoveGroup { group }]).await?;
+    Ok(Value::Null)
+}
+
+pub async fn rename(ctx: &Context, op: GroupRename) -> Result<Value, Halt> {
+    check_group_name(&op.new_name)?;
+    let group = ctx.step("find", || async { Ok(find_group(&ctx.state(), &op.group_name)?) }).await?;
+    let change = Box::new(GroupChange { name: Some(op.new_name.clone()), ..GroupChange::default() });
+    ctx.commit("rename", vec![Command::ModifyGroup { group, change }]).await?;
+    Ok(op.new_name.into())
+}
+
+pub async fn assign_nodes(ctx: &Context, op: GroupAssignNodes) -> Result<Value, Halt> {
+    let (group, nodes) = ctx
+        .step("check", || async {
+            let state = ctx.state();
+            let group = find_group(&state, &op.group_name)?;
+            if op.nodes.is_empty() {
+                return Err(wrong_input("Which nodes? At least one has to be named").into());
+            }
+            let nodes = op.nodes.iter().map(|name| find_node(&state, name)).collect::<Result<BTreeSet<_>, _>>()?;
+            let divided = divided(&state, group, &nodes);
+            if !divided.is_empty() && !op.force {
+                return Err(wrong_state(format!(
+                    "The nodes of these instances would be in different groups: {}; --force does it all the same",
+                    divided.join(", ")
+                ))
+                .into());
+            }
+            Ok((group, nodes))
+        })
+        .await?;
+    let change = || NodeChange { group: Some(group), ..NodeChange::default() };
+    ctx.commit("assign", nodes.into_iter().map(|node| Command::ModifyNode { node, change: change() }).collect())
+        .await?;
+    Ok(Value::Null)
+}
+
+/// Instances whose nodes are in one group now, and would not be afterwards.
+fn divided(state: &State, group: GroupId, nodes: &BTreeSet<NodeId>) -> Vec<String> {
+    let after = |node: &NodeId| if nodes.contains(node) { Some(group) } else { state.group_of(*node) };
+    let groups = |instance: &Instance, of: &dyn Fn(&NodeId) -> Option<GroupId>| {
+        mirrors::nodes_of(instance).iter().map(of).collect::<BTreeSet<_>>().len()
+    };
+    let is_divided =
+        |instance: &&Instance| groups(instance, &|node| state.group_of(*node)) == 1 && groups(instance, &after) > 1;
+    state.instances.values().filter(is_divided).map(|instance| instance.name.clone()).collect()
+}

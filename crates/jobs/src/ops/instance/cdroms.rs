@@ -1,0 +1,71 @@
+//! The CDs of a running guest: which were left out at its start, and which a change of parameters ejects or inserts.
+
+use std::time::Duration;
+
+use model::{Command, Happening, Instance, Level, NodeId, ParamValue, Params, RunId, State};
+use placement::CDROMS;
+use protocol::agent::{Call, Device, InstanceSpec, LiveRun, Reply};
+
+use super::current_run;
+use crate::context::{Context, Halt};
+
+/// How long a node may take to tell what a run was started with.
+pub const HARDWARE_TIMEOUT: Duration = Duration::from_secs(5);
+
+fn image<'a>(hvparams: &'a Params, drive: &str) -> &'a str {
+    hvparams.get(drive).and_then(ParamValue::as_text).unwrap_or_default()
+}
+
+/// The question to a node that has just started a run with CDs; `None` if it has none.
+pub fn question(spec: &InstanceSpec, run: RunId) -> Option<Call> {
+    let has_any = CDROMS.iter().any(|drive| !image(&spec.hvparams, drive).is_empty());
+    has_any.then(|| Call::LookAtRun { hypervisor: spec.hypervisor.clone(), run })
+}
+
+/// Records for the history, one for each CD that the node has left out according to its answer to the [`question`].
+pub fn left_out(spec: &InstanceSpec, node: NodeId, run: RunId, answer: &Reply) -> Vec<Happening> {
+    let Reply::Run(Some(LiveRun { hardware: Some(hardware), .. })) = answer else { return Vec::new() };
+    let absent = CDROMS.iter().filter(|drive| !hardware.has_drive(drive));
+    let paths = absent.map(|drive| image(&spec.hvparams, drive)).filter(|path| !path.is_empty());
+    let (instance, name) = (spec.id, &spec.name);
+    paths.map(|path| Happening::CdromMissing { instance, name: name.clone(), node, run, path: path.into() }).collect()
+}
+
+/// Says in the job's log and in the history which CDs were left out of a run that the job has started.
+pub async fn report(ctx: &Context, spec: &InstanceSpec, node: NodeId, run: RunId) -> Result<(), Halt> {
+    let Some(question) = question(spec, run) else { return Ok(()) };
+    let Ok(answer) = ctx.call_once(node, question, HARDWARE_TIMEOUT).await else { return Ok(()) };
+    for what in left_out(spec, node, run, &answer) {
+        let state = ctx.state();
+        if let Happening::CdromMissing { name, path, .. } = &what {
+            let node = state.node_name(node);
+            ctx.warn(format!(
+                "Instance '{name}' was started without the CD image '{path}': node '{node}' can't read it"
+            ))
+            .await?;
+        }
+        if what.since() <= state.level && state.history.iter().all(|record| record.what != what) {
+            ctx.propose(vec![Command::Note(Box::new(what))]).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The drives of a running guest that a change names, and that have another CD than `next` is to have.
+pub async fn changes(
+    ctx: &Context,
+    state: &State,
+    next: &Instance,
+    is_named: impl Fn(&str) -> bool,
+) -> Result<Vec<Device>, Halt> {
+    let named: Vec<&str> = CDROMS.into_iter().filter(|drive| is_named(drive)).collect();
+    let is_possible = !named.is_empty() && next.hypervisor == "kvm" && state.level >= Level::THIRD;
+    let Some(run) = current_run(state, next).filter(|_| is_possible) else { return Ok(Vec::new()) };
+    let look = Call::LookAtRun { hypervisor: next.hypervisor.clone(), run };
+    let answer = ctx.call_once(next.primary, look, HARDWARE_TIMEOUT).await;
+    // Without an answer the change counts from the next start, as any other does.
+    let Ok(Reply::Run(Some(LiveRun { hardware: Some(now), .. }))) = answer else { return Ok(Vec::new()) };
+    let wanted = state.hvparams_of(next, &next.hvparams);
+    let differs = |drive: &&str| now.has_drive(drive) && image(&now.hvparams, drive) != image(&wanted, drive);
+    Ok(named.into_iter().filter(differs).map(|drive| Device::Cdrom(drive.to_owned())).collect())
+}

@@ -1,0 +1,521 @@
+//! `OP_INSTANCE_CREATE`. Either there is a whole instance afterwards, or nothing and a failure that says why.
+
+use std::collections::BTreeSet;
+
+use model::private_params::OsScope;
+use model::{
+    AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, Nic, NodeId, ParamValue,
+    Params, Provision, State, Timestamp, params,
+};
+use placement::{Demand, Purpose};
+use protocol::agent::{Call, DiskRef, Reply, SystemScript};
+use protocol::format::{Units, size};
+use protocol::op::{CreateMode, DiskRequest, InstanceCreate};
+use protocol::{ErrorCode, Failure};
+use serde_json::Value;
+
+use super::nics::plan_nics;
+use super::{find_id, start};
+use crate::context::{Context, Halt};
+use crate::ops::backup::{self, Exported};
+use crate::ops::cluster::paths;
+use crate::ops::common::fit::{self, Role};
+use crate::ops::common::place::{self, Need};
+use crate::ops::common::spec::{disks, spec};
+use crate::ops::common::{attachment, mirrors, policy, private, scripts};
+use crate::ops::{after, find_node, group, wrong_input, wrong_state};
+
+/// Most disks of an instance (Ganeti's limit).
+pub const MAX_DISKS: usize = 16;
+
+/// Name of the step that records why a creation is given up. A new master that finds it goes on undoing.
+const GIVEN_UP: &str = "given-up";
+
+/// Name of the step that records what is to be made.
+const PLAN: &str = "check";
+
+pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
+    let source = match op.mode {
+        CreateMode::Create => None,
+        CreateMode::Import => Some(ctx.step("source", || backup::source(ctx, &op)).await?),
+    };
+    let op = match &source {
+        Some((_, exported)) => backup::filled(&ctx.state(), &op, exported)?,
+        None if op.no_install && op.start => {
+            ctx.say(" - INFO: No-installation mode selected, disabling startup").await?;
+            InstanceCreate { start: false, ..op }
+        }
+        None => op,
+    };
+    let instance = ctx.step(PLAN, || check(ctx, &op)).await?;
+    let failure = match ctx.recorded::<Failure>(GIVEN_UP)? {
+        Some(failure) => Some(failure),
+        None => match build(ctx, &op, &instance, source.as_ref()).await {
+            Err(Halt::Failed(failure)) => Some(ctx.step(GIVEN_UP, || async { Ok(failure) }).await?),
+            outcome => outcome.map(|()| None)?,
+        },
+    };
+    if let Some(failure) = failure {
+        if let Some((node, exported)) = &source {
+            backup::clear(ctx, &instance, *node, exported).await?;
+        }
+        return undo(ctx, &op, &instance, failure).await;
+    }
+    if op.start {
+        ctx.say("* starting instance...").await?;
+        start(ctx, instance.id, &Params::new(), &Params::new(), false).await?;
+    }
+    let state = ctx.state();
+    let nodes: Vec<String> =
+        std::iter::once(instance.primary).chain(instance.secondaries).map(|id| state.node_name(id)).collect();
+    Ok(nodes.into())
+}
+
+/// The instance that a creation is to make, once that is decided.
+///
+/// # Errors
+/// See [`Context::recorded`].
+pub fn planned(ctx: &Context) -> Result<Option<Instance>, Halt> {
+    ctx.recorded(PLAN)
+}
+
+/// The disks that are made, or given back, with the volumes that become them.
+fn new_disks(state: &State, op: &InstanceCreate, instance: &Instance) -> Vec<DiskRef> {
+    let adopted = |index: usize| op.disks.get(index).and_then(|disk| disk.adopt.clone());
+    disks(state, instance).into_iter().map(|disk| DiskRef { adopt: adopted(disk.index), ..disk }).collect()
+}
+
+/// Whether the disks come with a system on them.
+fn adopts(op: &InstanceCreate) -> bool {
+    op.disks.iter().any(|disk| disk.adopt.is_some())
+}
+
+/// The request with the sizes of the volumes that become disks.
+async fn measured(
+    ctx: &Context,
+    state: &State,
+    op: &InstanceCreate,
+    template: DiskTemplate,
+    node: NodeId,
+) -> Result<InstanceCreate, Halt> {
+    let mut op = op.clone();
+    if op.disks.iter().any(|disk| disk.adopt.is_some() || disk.vg.is_some()) && template != DiskTemplate::Plain {
+        return Err(wrong_input(format!("'vg' and 'adopt' are for disks of the template plain, not {template}")).into());
+    }
+    for disk in &mut op.disks {
+        let Some(name) = disk.adopt.clone() else { continue };
+        let Some(group) = disk.vg.clone().or_else(|| mirrors::volume_group(state, template)) else { continue };
+        match ctx.call(node, Call::MeasureVolume { volumes: format!("/dev/{group}"), name }).await? {
+            Reply::Mib(size) => disk.size = size,
+            other => return Err(super::unexpected(&other)),
+        }
+    }
+    Ok(op)
+}
+
+/// Makes disks, installs, and marks the instance as complete.
+async fn build(
+    ctx: &Context,
+    op: &InstanceCreate,
+    instance: &Instance,
+    source: Option<&(NodeId, Exported)>,
+) -> Result<(), Halt> {
+    for (index, disk) in instance.disks.iter().enumerate() {
+        ctx.say(format!("* disk {index}, size {}", size(disk.size_mib as f64, Units::Human))).await?;
+    }
+    ctx.say("* creating instance disks...").await?;
+    for disk in new_disks(&ctx.state(), op, instance) {
+        for node in mirrors::holders(instance, &disk.disk) {
+            let name = format!("disk-{}-{node}", disk.index);
+            ctx.step(&name, || crate::ops::common::volumes::create(ctx, node, &disk)).await?;
+        }
+    }
+    ctx.say(format!("adding instance {} to cluster config", instance.name)).await?;
+    let mut private = match source {
+        Some((node, exported)) if !ctx.is_done("add") => backup::private_params(ctx, *node, exported).await?,
+        _ => Default::default(),
+    };
+    private.retain(|name, _| !instance.osparams.contains_key(name));
+    private.extend(op.osparams_private.clone());
+    let private = private::command(OsScope::Instance(instance.id), private::setting(&private));
+    let add = Command::AddInstance(Box::new(instance.clone()));
+    ctx.commit("add", std::iter::once(add).chain(private).collect()).await?;
+    // With the addresses that it was given from networks' pools.
+    let made = find_id(&ctx.state(), instance.id)?.clone();
+    let instance = &made;
+    ctx.say("adding disks to cluster config").await?;
+    if !op.no_install && !adopts(op) && instance.disk_template != DiskTemplate::Diskless {
+        scripts::run(ctx, instance, SystemScript::Create).await?;
+    }
+    if let Some((node, exported)) = source {
+        backup::restore(ctx, instance, *node, exported).await?;
+    }
+    let change = InstanceChange {
+        provision: Some(Provision::Ready),
+        want: Some(if op.start { AdminState::Up } else { AdminState::Down }),
+        ..InstanceChange::default()
+    };
+    ctx.commit("ready", vec![Command::ModifyInstance { instance: instance.id, change: Box::new(change) }]).await?;
+    Ok(())
+}
+
+/// Takes away what was made, then reports why.
+async fn undo(ctx: &Context, op: &InstanceCreate, instance: &Instance, failure: Failure) -> Result<Value, Halt> {
+    let run = ctx.state().instances.get(&instance.id).and_then(|instance| instance.run);
+    if run.is_some()
+        && let Err(halt) = attachment::detach(ctx, instance.id, run, true).await
+    {
+        let Halt::Failed(why) = halt else { return Err(halt) };
+        ctx.warn(format!("Could not detach the disks of '{}': {}", instance.name, why.text)).await?;
+    }
+    for disk in new_disks(&ctx.state(), op, instance) {
+        let index = disk.index;
+        for node in mirrors::holders(instance, &disk.disk) {
+            match ctx.call(node, Call::RemoveDisk(disk.clone())).await {
+                Err(Halt::Failed(why)) => {
+                    let name = ctx.state().node_name(node);
+                    ctx.warn(format!(
+                        "Could not remove disk {index} of '{}' on node '{name}': {}",
+                        instance.name, why.text
+                    ))
+                    .await?;
+                }
+                outcome => {
+                    outcome?;
+                }
+            }
+        }
+    }
+    if ctx.state().instances.contains_key(&instance.id) {
+        // Nobody can miss what was on the disks, whatever may still have them open.
+        let mut commands: Vec<Command> =
+            run.and_then(|run| attachment::disown(ctx, instance.id, run)).into_iter().collect();
+        commands.push(Command::RemoveInstance { instance: instance.id });
+        ctx.commit("undo", commands).await?;
+    }
+    Err(failure.into())
+}
+
+/// Refuses what can't work, before anything is made. The result is the whole plan: a repetition makes the same thing.
+async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
+    let state = ctx.state();
+    let Some(cluster) = &state.cluster else {
+        return Err(Failure::not_a_cluster().into());
+    };
+    check_name(&op.instance_name)?;
+    if state.instance_by_name(&op.instance_name).is_some() {
+        return Err(Failure::refused(
+            ErrorCode::AlreadyExists,
+            format!("Instance '{}' is already in the cluster", op.instance_name),
+        )
+        .into());
+    }
+    let hypervisor = match &op.hypervisor {
+        Some(name) => name.clone(),
+        None => cluster.hypervisors.first().cloned().unwrap_or_default(),
+    };
+    if !cluster.hypervisors.contains(&hypervisor) {
+        return Err(wrong_state(format!(
+            "Selected hypervisor ({hypervisor}) not enabled in the cluster ({})",
+            cluster.hypervisors.join(",")
+        ))
+        .into());
+    }
+    paths::check_creation(ctx, op, &hypervisor).await?;
+    let template = op.disk_template.or(cluster.disk_templates.first().copied()).unwrap_or(DiskTemplate::File);
+    check_template(&state, template)?;
+    let refused = |error: params::ParamError| Halt::from(wrong_input(error.to_string()));
+    let hvparams = params::check(params::hypervisor(&hypervisor).unwrap_or(&[]), &op.hvparams).map_err(refused)?;
+    let beparams = params::check(params::BACKEND, &op.beparams).map_err(refused)?;
+    check_memory_bounds(&state.filled_beparams(&beparams))?;
+    let nics = plan_nics(ctx, &state, &op.nics)?;
+    let (primary, secondaries) = match &op.pnode {
+        Some(name) => chosen_nodes(&state, name, op, template)?,
+        None => {
+            // What a network or an operating system adds depends on the choice, and is checked afterwards.
+            let links = nics.iter().filter(|nic| nic.network.is_none());
+            let links: Vec<Params> = links.map(|nic| state.filled_nicparams(&nic.params)).collect();
+            let needs = placement::needs(&hypervisor, &state.filled_hvparams(&hypervisor, &hvparams), &links, []);
+            free_nodes(ctx, &state, op, template, &beparams, &nics, &needs).await?
+        }
+    };
+    let op = &measured(ctx, &state, op, template, primary).await?;
+    let os = match &op.os_type {
+        Some(os) => os.clone(),
+        None if op.no_install || adopts(op) => String::new(),
+        None => return Err(wrong_input("No guest OS or OS image specified").into()),
+    };
+    // What is restored had it before.
+    if op.mode == CreateMode::Create && state.os_settings(&os).any(|settings| settings.blacklisted) {
+        return Err(wrong_state(format!(
+            "OS '{os}' is blacklisted, and not for new instances; 'gnt-os modify --blacklisted=no' ends that"
+        ))
+        .into());
+    }
+    if op.name_check {
+        let address = ctx.resolve(&op.instance_name).await?;
+        if op.ip_check && ctx.world().answers(address, protocol::wire::NODE_PORT).await {
+            return Err(Failure::refused(
+                ErrorCode::ResourceNotUnique,
+                format!("IP {address} of instance {} already in use", op.instance_name),
+            )
+            .into());
+        }
+    }
+    let mut instance = Instance {
+        id: InstanceId(ctx.new_uuid()),
+        name: op.instance_name.clone(),
+        provision: Provision::Creating(ctx.job()),
+        primary,
+        disks: plan_disks(ctx, &state, op, template, primary, &secondaries)?,
+        secondaries,
+        want: AdminState::Down,
+        owner: None,
+        run: None,
+        migration: None,
+        standby: None,
+        network_port: None,
+        hypervisor,
+        os,
+        hvparams,
+        beparams,
+        osparams: op.osparams.clone(),
+        disk_template: template,
+        nics,
+        ctime: Timestamp(0),
+        mtime: Timestamp(0),
+        serial_no: 0,
+        tags: op.tags.clone(),
+    };
+    // Refuses also what the log will not take, such as an address that somebody has.
+    after(ctx, &state, Command::AddInstance(Box::new(instance.clone()))).map_err(Failure::from)?;
+    fit::pin(ctx, &state, &mut instance).await?;
+    check_nodes(ctx, &state, &instance, op.start).await?;
+    if !op.ignore_ipolicy {
+        policy::check(&state, None, &instance)?;
+    }
+    let private = private::setting(&op.osparams_private);
+    private::check(&state, &OsScope::Instance(instance.id), &instance.osparams, &private)?;
+    let spec = Box::new(spec(&state, &instance, &Params::new(), &Params::new()));
+    for node in mirrors::nodes_of(&instance) {
+        // The scripts run on the primary node alone.
+        if node == primary && !op.no_install && !adopts(op) && template != DiskTemplate::Diskless {
+            private::check_system(ctx, &instance, &private, op.force_variant).await?;
+        } else {
+            let call = Call::CheckInstance { spec: spec.clone(), install: false, force_variant: op.force_variant };
+            ctx.call(node, call).await?;
+        }
+    }
+    Ok(instance)
+}
+
+/// Refuses a template that the cluster is not to use.
+pub fn check_template(state: &State, template: DiskTemplate) -> Result<(), Failure> {
+    let enabled = state.cluster.as_ref().map_or(&[][..], |cluster| &cluster.disk_templates);
+    let folder = state.cluster.as_ref().is_some_and(|cluster| !cluster.shared_file_storage_dir.is_empty());
+    if enabled.contains(&template) && template == DiskTemplate::SharedFile && !folder {
+        return Err(wrong_state(
+            "The cluster has no folder for disks that all nodes share; 'gnt-cluster init --shared-file-storage-dir' names it",
+        ));
+    }
+    if enabled.contains(&template)
+        && template == DiskTemplate::Plain
+        && mirrors::volume_group(state, template).is_none()
+    {
+        return Err(wrong_state(
+            "The cluster has no volume group; 'gnt-cluster modify --vg-name=NAME' names one that every node has",
+        ));
+    }
+    if enabled.contains(&template) {
+        return Ok(());
+    }
+    let names: Vec<&str> = enabled.iter().map(|template| template.name()).collect();
+    Err(Failure {
+        code: None,
+        ..wrong_input(format!(
+            "Disk template '{template}' is not enabled in cluster. Enabled disk templates are: {}",
+            names.join(",")
+        ))
+    })
+}
+
+/// A host name as in RFC 1123; it becomes part of paths.
+pub fn check_name(name: &str) -> Result<(), Failure> {
+    let label = |label: &str| {
+        !label.is_empty()
+            && label.len() <= 63
+            && label.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
+            && !label.starts_with('-')
+            && !label.ends_with('-')
+    };
+    if name.len() <= 253 && name.split('.').all(label) {
+        return Ok(());
+    }
+    Err(wrong_input(format!(
+        "Invalid instance name '{name}': it has to be a host name of lower-case letters, digits, '-' and '.'"
+    )))
+}
+
+/// The node that gets it, and those that get further replicas of its disks.
+fn chosen_nodes(
+    state: &State,
+    name: &str,
+    op: &InstanceCreate,
+    template: DiskTemplate,
+) -> Result<(NodeId, Vec<NodeId>), Failure> {
+    let primary = mirrors::usable_node(state, name, "primary")?;
+    if template == DiskTemplate::Drbd {
+        return Ok((primary, vec![mirrors::secondary_node(state, op.snode.as_deref(), primary)?]));
+    }
+    if let Some(secondary) = &op.snode {
+        find_node(state, secondary)?;
+        return Err(wrong_input(format!(
+            "Disk template '{template}' is not mirrored, so it takes no secondary node ('{secondary}')"
+        )));
+    }
+    Ok((primary, Vec::new()))
+}
+
+/// As [`chosen_nodes`], where the cluster chooses.
+async fn free_nodes(
+    ctx: &Context,
+    state: &State,
+    op: &InstanceCreate,
+    template: DiskTemplate,
+    beparams: &Params,
+    nics: &[Nic],
+    needs: &[placement::Need],
+) -> Result<(NodeId, Vec<NodeId>), Halt> {
+    if adopts(op) {
+        return Err(wrong_input("A volume becomes a disk on the node that has it; name that with '-n NODE'").into());
+    }
+    if op.snode.is_some() {
+        return Err(wrong_input("A secondary node needs a primary one; name both as in '-n NODE:SECONDARY'").into());
+    }
+    let disks_mib = op.disks.iter().map(|disk| disk.size).collect();
+    let need = Need {
+        size: state.size(beparams, disks_mib, nics.len(), template),
+        networks: nics.iter().filter_map(|nic| nic.network).collect(),
+        ignore_ipolicy: op.ignore_ipolicy,
+    };
+    let group = op.group_name.as_deref().map(|name| group::find_group(state, name)).transpose()?;
+    let group = group.map(|group| BTreeSet::from([group]));
+    let answers = place::survey(ctx, state, needs).await?;
+    let nodes = {
+        let (mut reservations, now) = ctx.reservations();
+        let choose = |all: bool| {
+            let able = answers.iter().filter(|(_, facts)| all || facts.inventory.iter().all(|it| it.unmet.is_empty()));
+            place::choose(state, &mut place::of(&now, able, &reservations), &need, group.as_ref())
+        };
+        // If no node has everything, the check of the one with most room says what is missing.
+        let nodes = choose(false).or_else(|_| choose(true))?;
+        if op.start {
+            reservations.add(ctx.reservation(&op.instance_name, nodes[0], need.size.memory_mib));
+        }
+        nodes
+    };
+    let names: Vec<String> = nodes.iter().map(|node| state.node_name(*node)).collect();
+    ctx.say(format!(" - INFO: Selected nodes for instance {}: {}", op.instance_name, names.join(", "))).await?;
+    Ok((nodes[0], nodes[1..].to_vec()))
+}
+
+fn plan_disks(
+    ctx: &Context,
+    state: &State,
+    op: &InstanceCreate,
+    template: DiskTemplate,
+    primary: NodeId,
+    secondaries: &[NodeId],
+) -> Result<Vec<Disk>, Failure> {
+    match (template, op.disks.len()) {
+        (DiskTemplate::Diskless, 0) => return Ok(Vec::new()),
+        (DiskTemplate::Diskless, _) => {
+            return Err(wrong_input("Instance is diskless, but disks were given"));
+        }
+        (_, 0) => return Err(wrong_input("No disk information specified")),
+        (_, count) if count > MAX_DISKS => {
+            return Err(wrong_input(format!("{count} disks are too many, an instance has {MAX_DISKS} at the most")));
+        }
+        _ => {}
+    }
+    let nodes: Vec<NodeId> = std::iter::once(primary).chain(secondaries.iter().copied()).collect();
+    let mut disks = Vec::new();
+    for (index, disk) in op.disks.iter().enumerate() {
+        if disk.size == 0 {
+            return Err(wrong_input(format!("Invalid size of disk {index}: it has to be 1 MiB at least")));
+        }
+        disks.push(new_disk(ctx, state, template, &nodes, disk));
+    }
+    Ok(disks)
+}
+
+/// A disk of an instance on these nodes. Choose inside a step.
+pub fn new_disk(ctx: &Context, state: &State, template: DiskTemplate, nodes: &[NodeId], request: &DiskRequest) -> Disk {
+    Disk {
+        id: DiskId(ctx.new_uuid()),
+        name: request.name.clone(),
+        size_mib: request.size,
+        access: request.mode,
+        ctime: ctx.now(),
+        mirror: (template == DiskTemplate::Drbd).then(|| mirrors::new_mirror(ctx, state, nodes)),
+        volume_group: request.vg.clone().or_else(|| mirrors::volume_group(state, template)),
+    }
+}
+
+/// Refuses bounds of memory that make no sense.
+pub fn check_memory_bounds(filled: &Params) -> Result<(), Failure> {
+    let value = |name: &str| filled.get(name).and_then(ParamValue::as_int).unwrap_or(0);
+    let (least, most) = (value("minmem"), value("maxmem"));
+    if least > most {
+        return Err(wrong_input(format!("minmem ({least} MiB) is more than maxmem ({most} MiB)")));
+    }
+    if least < 1 {
+        return Err(wrong_input("An instance needs at least 1 MiB of memory"));
+    }
+    if value("vcpus") < 1 {
+        return Err(wrong_input("An instance needs at least one virtual CPU"));
+    }
+    Ok(())
+}
+
+/// Refuses a node that has not enough space for the instance, or on which it could not run.
+async fn check_nodes(ctx: &Context, state: &State, instance: &Instance, start: bool) -> Result<(), Halt> {
+    let needed_mib = instance.disks.iter().map(|disk| disk.size_mib).sum();
+    let mut demand = Demand { in_sync: false, ..Demand::new(state, instance, Purpose::Start) };
+    let memory_mib = demand.memory_mib;
+    for node in mirrors::nodes_of(instance) {
+        let facts = fit::survey_own(ctx, state, node, &demand.needs).await?;
+        demand.memory_mib = if start && node == instance.primary { memory_mib } else { 0 };
+        let losses = fit::admit(ctx, &demand, node, &facts, Role::Creation)?;
+        fit::warn_of(ctx, instance, node, &losses).await?;
+        mirrors::check_room(state, node, &facts, instance.disk_template, needed_mib)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    proptest::proptest! {
+        /// Names become parts of paths, of QEMU's options and of `xl`'s configuration.
+        #[test]
+        fn a_name_that_is_taken_means_nothing_to_other_programs(name in "[a-b0-1./, \"\n=*-]{0,6}|\\PC{0,300}") {
+            if super::check_name(&name).is_ok() {
+                assert!(!name.is_empty() && name.len() < 255 && !name.starts_with(['-', '.']) && !name.contains(".."));
+                assert!(name.is_ascii() && !name.contains(['/', ',', ' ', '"', '\n', '=', '*', '?']));
+            }
+        }
+    }
+
+    use super::*;
+
+    #[test]
+    fn a_name_has_to_be_a_host_name() {
+        for good in ["vm1", "vm1.example.com", "a-b", "1a"] {
+            assert!(check_name(good).is_ok(), "{good}");
+        }
+        let long = "a".repeat(64);
+        for bad in ["", ".", "..", "vm 1", "vm/1", "../x", "VM1", "-a", "a-", "a..b", "a\n", "é", long.as_str()] {
+            assert!(check_name(bad).is_err(), "{bad:?}");
+        }
+    }
+}

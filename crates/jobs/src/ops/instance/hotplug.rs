@@ -1,0 +1,58 @@
+//! Changes of a running guest's machine. It follows what was committed, and what fails there counts from the next start. Only a
+//! disk that is removed goes the other way round: nothing is committed or deleted before the guest has let go of it.
+
+use std::time::Duration;
+
+use model::{DiskId, Instance, InstanceId, ParamValue, Params, RunId, State};
+use protocol::agent::{Call, Device, Reply, RunState};
+
+use super::{current_run, find_id};
+use crate::context::{Context, Halt};
+use crate::ops::common::spec::spec;
+
+/// How long a guest may take to let go of all its devices.
+const PATIENCE: Duration = Duration::from_secs(180);
+
+/// The run of a guest whose disks can be changed under it. One that is paused would let go of none.
+pub async fn guest(ctx: &Context, state: &State, instance: &Instance) -> Result<Option<RunId>, Halt> {
+    let Some(run) = current_run(state, instance).filter(|_| instance.hypervisor == "kvm") else { return Ok(None) };
+    let seen = ctx.call(instance.primary, Call::LookAtRun { hypervisor: instance.hypervisor.clone(), run }).await?;
+    Ok(matches!(seen, Reply::Run(Some(live)) if live.hardware.is_some() && live.state == RunState::Running)
+        .then_some(run))
+}
+
+/// What a guest can get at once of a change.
+pub fn differences(state: &State, old: &Instance, new: &Instance) -> Vec<Device> {
+    let nics = old.nics.iter().chain(&new.nics).filter(|nic| old.nics.contains(nic) != new.nics.contains(nic));
+    let has = |instance: &Instance, id: DiskId| instance.disks.iter().any(|disk| disk.id == id);
+    let disks = old.disks.iter().chain(&new.disks).map(|disk| disk.id).filter(|id| has(old, *id) != has(new, *id));
+    let has_room = state.hvparams_of(old, &old.hvparams).get("cpu_max").and_then(ParamValue::as_int) > Some(0);
+    let cpus = (has_room && state.size_of(new).cpus > state.size_of(old).cpus).then_some(Device::Cpus);
+    nics.map(|nic| Device::Nic(nic.uuid.to_string())).chain(disks.map(Device::Disk)).chain(cpus).collect()
+}
+
+async fn order(ctx: &Context, wanted: &Instance, run: RunId, devices: Vec<Device>) -> Result<(), Halt> {
+    let spec = Box::new(spec(&ctx.state(), wanted, &Params::new(), &Params::new()));
+    ctx.call_within(wanted.primary, Call::Hotplug { spec, run, devices }, PATIENCE).await.map(drop)
+}
+
+/// Takes disks from a guest that are still configured.
+pub async fn take(ctx: &Context, id: InstanceId, run: RunId, disks: Vec<DiskId>) -> Result<(), Halt> {
+    let mut wanted = find_id(&ctx.state(), id)?.clone();
+    wanted.disks.retain(|disk| !disks.contains(&disk.id));
+    order(ctx, &wanted, run, disks.into_iter().map(Device::Disk).collect()).await
+}
+
+/// Whether the guest has got these devices as they are configured now.
+pub async fn follow(ctx: &Context, id: InstanceId, devices: Vec<Device>) -> Result<bool, Halt> {
+    let state = ctx.state();
+    let instance = find_id(&state, id)?;
+    let Some(run) = current_run(&state, instance) else { return Ok(false) };
+    match order(ctx, instance, run, devices).await {
+        Err(Halt::Failed(failure)) => {
+            ctx.warn(format!("The change counts only from the next start: {}", failure.text)).await?;
+            if ctx.was_killed() { Err(failure.into()) } else { Ok(false) }
+        }
+        outcome => outcome.map(|()| true),
+    }
+}

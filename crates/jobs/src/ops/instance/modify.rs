@@ -1,0 +1,333 @@
+//! `OP_INSTANCE_SET_PARAMS`: changes of an instance's configuration, most of which count from its next start, and of its disks.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use model::params::{self, ParamDef};
+use model::private_params::{OsScope, REDACTED};
+use model::{
+    AdminState, Command, Disk, Instance, InstanceChange, InstanceId, Nic, ParamValue, Params, Provision, State,
+};
+use protocol::agent::{Call, Device};
+use protocol::op::{InstanceSetParams, ListAction, NicChange};
+use protocol::{ErrorCode, Failure};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::create::check_memory_bounds;
+use super::nics::{checked_ip, checked_mac, nic_network, nic_params, plan_nics};
+use super::{current_run, find, hotplug};
+use crate::context::{Context, Halt};
+use crate::ops::common::spec::spec;
+use crate::ops::common::swap::{self, swap};
+use crate::ops::common::{policy, private};
+use crate::ops::disk::disk_list;
+use crate::ops::{wrong_input, wrong_state};
+use crate::world::CallError;
+
+/// How long a node may take to look at a change.
+const LOOK: Duration = Duration::from_secs(10);
+
+type Changes = BTreeMap<String, Option<ParamValue>>;
+
+pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, Halt> {
+    if let Some(template) = op.disk_template {
+        return crate::ops::disk::convert::convert(ctx, &op, template).await;
+    }
+    let (plan, plugged, mut told) = ctx.step("check", || plan(ctx, &op)).await?;
+    if let Some(memory_mib) = op.runtime_mem {
+        ctx.step("balloon", || balloon(ctx, &op.instance_name, memory_mib)).await?;
+    }
+    let instance = match plan {
+        Plan::Configuration { instance, change } => {
+            ctx.commit("modify", vec![Command::ModifyInstance { instance, change }]).await?;
+            instance
+        }
+        Plan::Disks(plan) => swap(ctx, &plan).await.map(|()| plan.id)?,
+    };
+    private::commit(ctx, OsScope::Instance(instance), op.osparams_private).await?;
+    if !plugged.is_empty() {
+        let done = ctx.step("hotplug", || hotplug::follow(ctx, instance, plugged)).await?;
+        told.push(("hotplug".into(), if done { "done" } else { "failed" }.into()));
+    }
+    Ok(json!(told))
+}
+
+/// Refuses a machine that one of its nodes could not start: that would show only at a takeover.
+async fn check_on_nodes(ctx: &Context, state: &State, next: &Instance) -> Result<(), Halt> {
+    let spec = Box::new(spec(state, next, &Params::new(), &Params::new()));
+    for node in crate::ops::nodes_of(next) {
+        if state.nodes.get(&node).is_some_and(|node| !node.offline && !node.dead) {
+            let check = Call::CheckInstance { spec: spec.clone(), install: false, force_variant: true };
+            match ctx.call_once(node, check, LOOK).await {
+                Ok(_) => {}
+                Err(CallError::Failed(failure)) => return Err(failure.into()),
+                Err(CallError::Deposed) => return Err(Halt::Interrupted),
+                Err(CallError::Unreachable(why)) => {
+                    ctx.warn(format!("Node '{}' could not check the change: {why}", state.node_name(node))).await?
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Asks a running guest to have so much memory.
+async fn balloon(ctx: &Context, name: &str, memory_mib: u64) -> Result<(), Halt> {
+    let state = ctx.state();
+    let instance = find(&state, name)?;
+    let facts = crate::ops::common::target::facts(ctx, &state, instance.primary).await?;
+    let Some(live) = facts.instances.iter().find(|live| Some(live.run) == instance.run) else {
+        return Err(wrong_state(format!("Instance '{name}' is not running, so it has no memory to change")).into());
+    };
+    let (more, free) = (memory_mib.saturating_sub(live.memory_now_mib()), facts.memory_free_mib);
+    if more > free {
+        let node = state.node_name(instance.primary);
+        let text =
+            format!("Not enough memory on node {node} for instance {name}: needed {more} MiB, available {free} MiB");
+        return Err(Failure::refused(ErrorCode::InsufficientResources, text).into());
+    }
+    let call = Call::Balloon { hypervisor: instance.hypervisor.clone(), run: live.run, memory_mib };
+    ctx.call(instance.primary, call).await.map(drop)
+}
+
+/// Refuses what an instance can't do as it will be.
+fn check_running(state: &State, next: &Instance, op: &InstanceSetParams) -> Result<(), Failure> {
+    let name = &next.name;
+    if let Some(tolerance) = state.tolerance(next).filter(|_| op.hvparams.keys().any(|it| it.starts_with("ft"))) {
+        if next.secondaries.is_empty() {
+            return Err(wrong_input(format!(
+                "Instance '{name}' has no secondary node that could go on with it; 'gnt-instance modify -t drbd -n NODE {name}' gives it one"
+            )));
+        }
+        if !tolerance.despite_writes && next.disks.iter().any(Disk::is_in_kernel) {
+            return Err(wrong_input(format!(
+                "The kernel's DRBD does not tell whether the disks of instance '{name}' still fit a checkpoint; '-H ft=on,ft_written=resume' goes on from it anyway, which can damage its file systems"
+            )));
+        }
+    }
+    let filled = state.filled_beparams(&next.beparams);
+    let [least, most] =
+        ["minmem", "maxmem"].map(|bound| filled.get(bound).and_then(ParamValue::as_int).map_or(0, i64::unsigned_abs));
+    match op.runtime_mem {
+        Some(mib) if !(least..=most).contains(&mib) => Err(wrong_input(format!(
+            "Instance '{name}' must have between {least} and {most} MiB of memory; '-B minmem=…,maxmem=…' changes these bounds"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// What is to be done.
+#[derive(Serialize, Deserialize)]
+enum Plan {
+    /// What the cluster knows changes.
+    Configuration { instance: InstanceId, change: Box<InstanceChange> },
+    /// Also disks.
+    Disks(Box<swap::Plan>),
+}
+
+/// What is to be done, what a running guest gets of it, and what is said of it.
+async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device>, Vec<(String, String)>), Halt> {
+    let state = ctx.state();
+    let instance = find(&state, &op.instance_name)?;
+    let mut told = Vec::new();
+    let hvdefs = params::hypervisor(&instance.hypervisor).unwrap_or(&[]);
+    let hvparams = checked(hvdefs, &op.hvparams)?;
+    let beparams = checked(params::BACKEND, &op.beparams)?;
+    let mut after = instance.beparams.clone();
+    overlay(&mut after, &beparams);
+    check_memory_bounds(&state.filled_beparams(&after))?;
+    let mut next = Instance { beparams: after, ..instance.clone() };
+    overlay(&mut next.hvparams, &hvparams);
+    check_running(&state, &next, op)?;
+    told.extend(op.runtime_mem.map(|mib| ("runtime_memory".to_owned(), mib.to_string())));
+    for (prefix, changes) in [("hv", &op.hvparams), ("be", &op.beparams), ("os", &op.osparams)] {
+        told.extend(in_words(prefix, changes));
+    }
+    let mut change = InstanceChange { hvparams, beparams, osparams: op.osparams.clone(), ..InstanceChange::default() };
+    next.os = op.os_name.clone().unwrap_or(next.os);
+    overlay(&mut next.osparams, &op.osparams);
+    private::check(&state, &OsScope::Instance(next.id), &next.osparams, &op.osparams_private)?;
+    for (name, value) in &op.osparams_private {
+        told.push((format!("os_private/{name}"), if value.is_some() { REDACTED } else { "default" }.into()));
+    }
+    // What is only given back can't be wrong.
+    let sets = op.osparams.values().any(Option::is_some) || op.osparams_private.values().any(Option::is_some);
+    if op.os_name.is_some() || !next.os.is_empty() && sets {
+        private::check_system(ctx, &next, &op.osparams_private, op.force_variant || op.os_name.is_none()).await?;
+    }
+    if let Some(os) = &op.os_name {
+        change.os = Some(os.clone());
+        told.push(("os".into(), os.clone()));
+    }
+    if !op.nics.is_empty() {
+        let mut nics = instance.nics.clone();
+        for request in &op.nics {
+            change_nic(ctx, &state, &mut nics, request, &mut told)?;
+        }
+        next.nics.clone_from(&nics);
+        change.nics = Some(nics);
+    }
+    let disks = match op.disks.is_empty() {
+        true => None,
+        false => Some(disk_list::plan(ctx, &state, instance, op, &mut told).await?),
+    };
+    if let Some(plan) = &disks {
+        next.disks.clone_from(&plan.storage.disks);
+    }
+    let adds = op.nics.iter().any(|nic| nic.action != ListAction::Remove)
+        || op.disks.iter().any(|disk| disk.action != ListAction::Remove);
+    if adds || !op.hvparams.is_empty() || op.beparams.contains_key("vcpus") {
+        check_on_nodes(ctx, &state, &next).await?;
+    }
+    if !op.ignore_ipolicy {
+        policy::check(&state, Some(instance), &next)?;
+    }
+    match op.offline {
+        Some(true) if current_run(&state, instance).is_some() => {
+            return Err(wrong_state(format!(
+                "Instance '{}' is running, stop it before it is marked offline",
+                instance.name
+            ))
+            .into());
+        }
+        Some(true) => change.want = Some(AdminState::Offline),
+        Some(false) if instance.want == AdminState::Offline => change.want = Some(AdminState::Down),
+        _ => {}
+    }
+    if let Some(want) = change.want {
+        told.push(("admin_state".into(), want.word().into()));
+    }
+    if let Some(node) = &op.remote_node {
+        return Err(wrong_input(format!(
+            "A secondary node ('{node}') can be given only with a disk template that needs one; 'gnt-instance replace-disks -n \
+             {node} {}' changes that of a mirrored instance",
+            instance.name
+        ))
+        .into());
+    }
+    if told.is_empty() {
+        return Err(wrong_input("No changes submitted").into());
+    }
+    debug_assert_eq!(instance.provision, Provision::Ready);
+    let plan = match disks {
+        Some(plan) => {
+            Plan::Disks(Box::new(swap::Plan { change: InstanceChange { under: plan.change.under, ..change }, ..plan }))
+        }
+        None => Plan::Configuration { instance: instance.id, change: Box::new(change) },
+    };
+    if let Plan::Disks(plan) = &plan {
+        // What will be refused is refused before a guest loses a disk for it.
+        crate::ops::after(ctx, &state, plan.command()).map_err(Failure::from)?;
+    }
+    let is_hot = op.hotplug != Some(false) && current_run(&state, instance).is_some();
+    if !is_hot {
+        return Ok((plan, Vec::new(), told));
+    }
+    let cdroms = super::cdroms::changes(ctx, &state, &next, |name| op.hvparams.contains_key(name)).await?;
+    Ok((plan, [hotplug::differences(&state, instance, &next), cdroms].concat(), told))
+}
+
+/// What is said of changes of parameters.
+pub fn in_words(prefix: &str, changes: &Changes) -> Vec<(String, String)> {
+    let said = |value: &Option<ParamValue>| value.as_ref().map_or_else(|| "default".to_owned(), ToString::to_string);
+    changes.iter().map(|(name, value)| (format!("{prefix}/{name}"), said(value))).collect()
+}
+
+/// Checks values; `memory` stands for both bounds.
+pub fn checked(defs: &[ParamDef], changes: &Changes) -> Result<Changes, Failure> {
+    let given: Params =
+        changes.iter().filter_map(|(name, value)| value.clone().map(|value| (name.clone(), value))).collect();
+    let refused = |error: params::ParamError| wrong_input(error.to_string());
+    let mut all: Changes =
+        params::check(defs, &given).map_err(refused)?.into_iter().map(|(name, value)| (name, Some(value))).collect();
+    for name in changes.iter().filter(|(_, value)| value.is_none()).map(|(name, _)| name.as_str()) {
+        let names: &[&str] = if name == "memory" { &["maxmem", "minmem"] } else { &[name] };
+        for name in names {
+            if !defs.iter().any(|def| def.name == *name) {
+                return Err(refused(params::ParamError::Unknown((*name).to_owned())));
+            }
+            all.insert((*name).to_owned(), None);
+        }
+    }
+    Ok(all)
+}
+
+pub fn overlay(params: &mut Params, changes: &Changes) {
+    for (name, value) in changes {
+        match value {
+            Some(value) => params.insert(name.clone(), value.clone()),
+            None => params.remove(name),
+        };
+    }
+}
+
+/// The place in a list of `count` things of that kind that is meant; −1: its end.
+pub fn place(action: ListAction, index: i32, count: usize, kind: &str) -> Result<usize, Failure> {
+    let limit = if action == ListAction::Add { count + 1 } else { count };
+    let index = match index {
+        -1 => limit.saturating_sub(1),
+        index => usize::try_from(index).map_err(|_| wrong_input(format!("Invalid {kind} index {index}")))?,
+    };
+    if index >= limit {
+        return Err(wrong_input(format!("There is no {kind} {index}, the instance has {count}")));
+    }
+    Ok(index)
+}
+
+fn change_nic(
+    ctx: &Context,
+    state: &State,
+    nics: &mut Vec<Nic>,
+    request: &NicChange,
+    told: &mut Vec<(String, String)>,
+) -> Result<(), Failure> {
+    let index = place(request.action, request.index, nics.len(), "interface")?;
+    match request.action {
+        ListAction::Add => {
+            let new = plan_nics(ctx, state, std::slice::from_ref(&request.nic))?;
+            for nic in new {
+                told.push((format!("nic.{index}"), format!("add:mac={}", nic.mac)));
+                nics.insert(index, nic);
+            }
+        }
+        ListAction::Remove => {
+            nics.remove(index);
+            told.push((format!("nic.{index}"), "remove".into()));
+        }
+        ListAction::Modify => {
+            let nic = &mut nics[index];
+            if let Some(name) = &request.nic.network {
+                nic.network = nic_network(state, &request.nic)?;
+                if nic.network.is_some() {
+                    nic.params.retain(|name, _| name == "vlan");
+                }
+                told.push((format!("nic.network/{index}"), name.clone()));
+            }
+            if let Some(mac) = &request.nic.mac {
+                nic.mac = checked_mac(mac)?;
+                told.push((format!("nic.mac/{index}"), nic.mac.clone()));
+            }
+            match request.nic.ip.as_deref() {
+                None => {}
+                Some("none" | "") => {
+                    nic.ip = None;
+                    told.push((format!("nic.ip/{index}"), "None".into()));
+                }
+                Some(ip) => {
+                    nic.ip = Some(checked_ip(ip)?);
+                    told.push((format!("nic.ip/{index}"), ip.to_owned()));
+                }
+            }
+            if let Some(name) = &request.nic.name {
+                nic.name = Some(name.clone());
+                told.push((format!("nic.name/{index}"), name.clone()));
+            }
+            for (name, value) in nic_params(&request.nic)? {
+                told.push((format!("nic.{name}/{index}"), value.to_string()));
+                nic.params.insert(name, value);
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,122 @@
+//! Network interfaces, from what a request says of them.
+
+use std::collections::BTreeSet;
+
+use model::network::POOL;
+use model::{NetworkId, Nic, ParamValue, Params, State, params};
+use protocol::Failure;
+use protocol::op::NicRequest;
+
+use crate::context::Context;
+use crate::ops::{network, wrong_input};
+
+/// Most interfaces of an instance (Ganeti's limit).
+const MAX_NICS: usize = 8;
+
+/// Interfaces with addresses chosen where none was given.
+pub fn plan_nics(ctx: &Context, state: &State, requests: &[NicRequest]) -> Result<Vec<Nic>, Failure> {
+    if requests.len() > MAX_NICS {
+        let count = requests.len();
+        return Err(wrong_input(format!("{count} interfaces are too many, an instance has {MAX_NICS} at the most")));
+    }
+    let mut taken: BTreeSet<String> =
+        state.instances.values().flat_map(|instance| &instance.nics).map(|nic| nic.mac.clone()).collect();
+    let mut nics = Vec::new();
+    for request in requests {
+        let network = nic_network(state, request)?;
+        let mac = match request.mac.as_deref() {
+            None | Some("auto" | "generate") => free_mac(ctx, state, network, &taken),
+            Some(mac) => checked_mac(mac)?,
+        };
+        taken.insert(mac.clone());
+        nics.push(Nic {
+            uuid: ctx.new_uuid(),
+            name: request.name.clone(),
+            mac,
+            ip: request.ip.clone().map(|ip| checked_ip(&ip)).transpose()?,
+            network,
+            params: nic_params(request)?,
+        });
+    }
+    Ok(nics)
+}
+
+/// The IP network that a request names.
+pub fn nic_network(state: &State, request: &NicRequest) -> Result<Option<NetworkId>, Failure> {
+    let Some(name) = request.network.as_deref().filter(|name| *name != "none") else { return Ok(None) };
+    if request.mode.is_some() || request.link.is_some() {
+        return Err(wrong_input(format!(
+            "An interface in a network takes mode and link from it; leave them out, or network '{name}'"
+        )));
+    }
+    network::find_network(state, name).map(Some)
+}
+
+/// The parameters that a request sets.
+pub fn nic_params(request: &NicRequest) -> Result<Params, Failure> {
+    let given = [("mode", &request.mode), ("link", &request.link), ("vlan", &request.vlan)];
+    let given = given
+        .into_iter()
+        .filter_map(|(name, value)| value.clone().map(|value| (name.to_owned(), ParamValue::Text(value))))
+        .collect();
+    params::check(params::NIC, &given).map_err(|error| wrong_input(error.to_string()))
+}
+
+/// An IPv4 address, as text; or the word that stands for one of a network's pool.
+pub fn checked_ip(ip: &str) -> Result<String, Failure> {
+    if ip == POOL {
+        return Ok(POOL.to_owned());
+    }
+    match ip.parse::<std::net::IpAddr>() {
+        Ok(ip) => Ok(ip.to_string()),
+        Err(_) => Err(wrong_input(format!("Invalid IP address '{ip}'"))),
+    }
+}
+
+/// A hardware address of a single station, in lower case.
+pub fn checked_mac(mac: &str) -> Result<String, Failure> {
+    // `from_str_radix` alone would take a sign.
+    let byte = |part: &str| {
+        let digits = part.len() == 2 && part.bytes().all(|digit| digit.is_ascii_hexdigit());
+        if digits { u8::from_str_radix(part, 16).ok() } else { None }
+    };
+    let bytes: Option<Vec<u8>> = mac.split(':').map(byte).collect();
+    match bytes {
+        Some(bytes) if bytes.len() == 6 && bytes[0] & 1 == 0 => Ok(mac.to_ascii_lowercase()),
+        _ => Err(wrong_input(format!("Invalid MAC address '{mac}'"))),
+    }
+}
+
+fn free_mac(ctx: &Context, state: &State, network: Option<NetworkId>, taken: &BTreeSet<String>) -> String {
+    let of_cluster = state.cluster.as_ref().map_or("aa:00:00", |cluster| cluster.mac_prefix.as_str());
+    let of_network = network.and_then(|id| state.networks.get(&id)?.settings.mac_prefix.as_deref());
+    let prefix = of_network.unwrap_or(of_cluster);
+    loop {
+        let uuid = ctx.new_uuid();
+        let random = uuid.as_bytes();
+        let mac = format!("{prefix}:{:02x}:{:02x}:{:02x}", random[0], random[1], random[2]);
+        if !taken.contains(&mac) {
+            return mac;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hardware_address_has_to_be_one_of_a_single_station() {
+        assert_eq!(checked_mac("AA:00:00:12:34:5f").unwrap(), "aa:00:00:12:34:5f");
+        for bad in [
+            "",
+            "aa:00:00:12:34",
+            "01:00:00:00:00:00",
+            "aa:00:00:12:34:5g",
+            "aa:00:00:12:34:5f:00",
+            "+a:00:00:00:00:00",
+        ] {
+            assert!(checked_mac(bad).is_err(), "{bad:?}");
+        }
+    }
+}

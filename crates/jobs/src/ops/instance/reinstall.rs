@@ -1,0 +1,78 @@
+//! `OP_INSTANCE_REINSTALL`.
+
+use model::private_params::OsScope;
+use model::{AdminState, Command, Instance, InstanceChange, State};
+use protocol::agent::SystemScript;
+use protocol::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceReinstall, InstanceShutdown};
+use serde_json::Value;
+
+use super::{check_online, find, shutdown};
+use crate::context::{Context, Halt};
+use crate::ops::common::attachment::check_not_running;
+use crate::ops::common::{private, scripts};
+use crate::ops::{wrong_input, wrong_state};
+
+pub async fn reinstall(ctx: &Context, op: InstanceReinstall) -> Result<Value, Halt> {
+    let id = ctx
+        .step("check", || async {
+            let state = ctx.state();
+            let instance = find(&state, &op.instance_name)?;
+            check_online(&state, instance)?;
+            if !op.shutdown {
+                check_stopped(ctx, instance).await?;
+            }
+            check_system(ctx, &state, instance, &op).await?;
+            Ok(instance.id)
+        })
+        .await?;
+    if op.shutdown {
+        let (instance_name, timeout) = (op.instance_name.clone(), DEFAULT_SHUTDOWN_TIMEOUT);
+        let stop =
+            InstanceShutdown { instance_name, timeout, no_remember: false, force: false, ignore_offline_nodes: false };
+        shutdown(&ctx.within("stop"), stop).await?;
+    }
+    if op.os_type.is_some() || !op.osparams.is_empty() {
+        let osparams = op.osparams.into_iter().map(|(name, value)| (name, Some(value))).collect();
+        let change = Box::new(InstanceChange { os: op.os_type, osparams, ..InstanceChange::default() });
+        ctx.commit("system", vec![Command::ModifyInstance { instance: id, change }]).await?;
+    }
+    private::commit(ctx, OsScope::Instance(id), private::setting(&op.osparams_private)).await?;
+    scripts::run_or_let_go(ctx, id, SystemScript::Reinstall).await?;
+    Ok(Value::Null)
+}
+
+/// Refuses an instance that runs or shall run.
+async fn check_stopped(ctx: &Context, instance: &Instance) -> Result<(), Halt> {
+    let name = &instance.name;
+    if instance.want == AdminState::Up {
+        return Err(wrong_state(format!("Instance '{name}' is marked to be up, cannot reinstall")).into());
+    }
+    if check_not_running(ctx, instance, "reinstall it").await?.is_some() {
+        return Err(wrong_state(format!(
+            "The disks of instance '{name}' are in use on its node; 'gnt-instance deactivate-disks {name}' ends that"
+        ))
+        .into());
+    }
+    Ok(())
+}
+
+/// Refuses a system that could not be put on its disks.
+async fn check_system(ctx: &Context, state: &State, instance: &Instance, op: &InstanceReinstall) -> Result<(), Halt> {
+    let name = &instance.name;
+    if instance.disks.is_empty() {
+        return Err(wrong_input(format!("Instance '{name}' has no disks")).into());
+    }
+    let mut next = instance.clone();
+    if let Some(os) = &op.os_type {
+        next.os.clone_from(os);
+    }
+    if next.os.is_empty() {
+        return Err(wrong_input(format!("Instance '{name}' has no operating system; name one with -o")).into());
+    }
+    next.osparams.extend(op.osparams.clone());
+    let private = private::setting(&op.osparams_private);
+    private::check(state, &OsScope::Instance(next.id), &next.osparams, &private)?;
+    // The variant that it has was allowed when it got it.
+    let force_variant = op.force_variant || op.os_type.is_none();
+    private::check_system(ctx, &next, &private, force_variant).await
+}

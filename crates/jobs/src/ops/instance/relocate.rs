@@ -1,0 +1,121 @@
+//! `OP_INSTANCE_MOVE`: an instance whose disks are files or volumes on one node goes to another one.
+//!
+//! Its disks become mirrored ones with a replica on the other node, the instance changes its node, and they become there what
+//! they were.
+//! So at every moment there is a whole copy that the cluster knows of, and what can fail on the way is undone by those parts.
+
+use model::{AdminState, DiskTemplate};
+use protocol::Failure;
+use protocol::op::{InstanceFailover, InstanceMove, InstanceSetParams, InstanceShutdown, InstanceStartup};
+use serde_json::Value;
+
+use super::create::check_template;
+use super::{check_online, failover, find};
+use crate::context::{Context, Halt};
+use crate::ops::common::mirrors::usable_node;
+use crate::ops::common::target::check_room;
+use crate::ops::common::{mirrors, policy};
+use crate::ops::disk::convert;
+use crate::ops::{instance, wrong_input};
+
+pub async fn relocate(ctx: &Context, op: InstanceMove) -> Result<Value, Halt> {
+    let (runs, template) = ctx
+        .step("check", || async {
+            let state = ctx.state();
+            let instance = find(&state, &op.instance_name)?;
+            let name = &instance.name;
+            match instance.disk_template {
+                DiskTemplate::File | DiskTemplate::Plain => {}
+                template => {
+                    return Err(wrong_input(format!(
+                        "Instance '{name}' has disks of template '{template}', which need no copying; 'gnt-instance migrate' and \
+                         'gnt-instance failover' move it"
+                    ))
+                    .into());
+                }
+            }
+            let target = usable_node(&state, &op.target_node, "target")?;
+            if target == instance.primary {
+                let text = format!("Instance '{name}' is already on the node '{}'", op.target_node);
+                return Err(wrong_input(text).into());
+            }
+            if !op.ignore_ipolicy {
+                policy::check_target(&state, instance, target)?;
+            }
+            check_online(&state, instance)?;
+            // Before the guest is stopped for it.
+            check_template(&state, DiskTemplate::Drbd)?;
+            let needed = instance.disks.iter().map(|disk| disk.size_mib).sum();
+            for node in [instance.primary, target] {
+                let facts = mirrors::facts(ctx, &state, node).await?;
+                mirrors::check_room(&state, node, &facts, DiskTemplate::Drbd, needed)?;
+            }
+            let runs = instance.want == AdminState::Up;
+            if runs {
+                check_room(ctx, &state, instance, target, Some(state.memory_mib(instance))).await?;
+            }
+            Ok((runs, instance.disk_template))
+        })
+        .await?;
+    let moved = match carry_out(ctx, &op, template).await {
+        Err(Halt::Failed(failure)) => Err(failure),
+        outcome => Ok(outcome?),
+    };
+    if runs {
+        ctx.say(format!(" - INFO: Starting instance {}", op.instance_name)).await?;
+        let start = InstanceStartup { instance_name: op.instance_name.clone(), ..InstanceStartup::default() };
+        match (instance::startup(&ctx.within("start"), start).await, &moved) {
+            // Why it did not move counts for more.
+            (Err(Halt::Failed(again)), Err(failure)) => {
+                let text = format!("{}; nor could it be started again: {}", failure.text, again.text);
+                return Err(Failure { text, ..failure.clone() }.into());
+            }
+            (outcome, _) => {
+                outcome?;
+            }
+        }
+    }
+    moved.map(|()| Value::Null).map_err(Halt::from)
+}
+
+async fn carry_out(ctx: &Context, op: &InstanceMove, template: DiskTemplate) -> Result<(), Halt> {
+    let name = || op.instance_name.clone();
+    ctx.say(format!(" - INFO: Shutting down instance {}", op.instance_name)).await?;
+    let stop = InstanceShutdown {
+        instance_name: name(),
+        timeout: op.shutdown_timeout,
+        no_remember: false,
+        force: false,
+        ignore_offline_nodes: false,
+    };
+    instance::shutdown(&ctx.within("stop"), stop).await?;
+    let as_template = |template, remote_node| InstanceSetParams {
+        instance_name: name(),
+        disk_template: Some(template),
+        remote_node,
+        // It is mirrored only on the way, and what it is afterwards was checked.
+        ignore_ipolicy: true,
+        ..InstanceSetParams::default()
+    };
+    ctx.say(format!("* copying its disks to node {}...", op.target_node)).await?;
+    let mirrored = as_template(DiskTemplate::Drbd, Some(op.target_node.clone()));
+    convert::convert(&ctx.within("mirror"), &mirrored, DiskTemplate::Drbd).await?;
+    let go = InstanceFailover {
+        instance_name: name(),
+        shutdown_timeout: op.shutdown_timeout,
+        ignore_consistency: false,
+        target_node: Some(op.target_node.clone()),
+        ignore_ipolicy: true,
+    };
+    let gone = match failover::failover(&ctx.within("go"), go).await {
+        Err(Halt::Failed(failure)) => Err(failure),
+        outcome => {
+            outcome?;
+            Ok(())
+        }
+    };
+    ctx.say(" - INFO: Removing the disks on the original node").await?;
+    // As they were, wherever it is now.
+    convert::convert(&ctx.within("file"), &as_template(template, None), template).await?;
+    gone.map_err(Halt::from)
+}

@@ -1,0 +1,99 @@
+//! `OP_INSTANCE_RENAME`.
+
+use model::{Command, InstanceChange, NodeId};
+use protocol::agent::{Call, DiskRef, SystemScript};
+use protocol::op::InstanceRename;
+use protocol::{ErrorCode, Failure};
+use serde_json::Value;
+
+use super::create::check_name;
+use super::{check_online, find, find_id};
+use crate::context::{Context, Halt};
+use crate::ops::common::attachment::check_not_running;
+use crate::ops::common::scripts;
+use crate::ops::common::spec::disks;
+use crate::ops::wrong_state;
+
+/// Name of the step that records why it is given up. A new master that finds it goes on undoing.
+const GIVEN_UP: &str = "given-up";
+
+async fn rename_files(ctx: &Context, node: NodeId, files: &[DiskRef], to: &str) -> Result<(), Halt> {
+    for disk in files {
+        let call = Call::RenameDisk { disk: disk.clone(), to: to.to_owned() };
+        ctx.step(&format!("disk-{}", disk.index), || async { ctx.call(node, call).await.map(drop) }).await?;
+    }
+    Ok(())
+}
+
+pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
+    let id = ctx
+        .step("check", || async {
+            let state = ctx.state();
+            let instance = find(&state, &op.instance_name)?;
+            check_name(&op.new_name)?;
+            if state.instance_by_name(&op.new_name).is_some() {
+                let text = format!("Instance '{}' is already in the cluster", op.new_name);
+                return Err(Failure::refused(ErrorCode::AlreadyExists, text).into());
+            }
+            check_online(&state, instance)?;
+            if check_not_running(ctx, instance, "rename it").await?.is_some() {
+                return Err(wrong_state(format!(
+                    "The disks of instance '{0}' are in use on its node; 'gnt-instance deactivate-disks {0}' ends that",
+                    instance.name
+                ))
+                .into());
+            }
+            if op.name_check {
+                let address = ctx.resolve(&op.new_name).await?;
+                if op.ip_check && ctx.world().answers(address, protocol::wire::NODE_PORT).await {
+                    let text = format!("IP {address} of instance {} already in use", op.new_name);
+                    return Err(Failure::refused(ErrorCode::ResourceNotUnique, text).into());
+                }
+            }
+            Ok(instance.id)
+        })
+        .await?;
+    if !ctx.is_done("rename") {
+        // Files have the instance's name in their paths.
+        let state = ctx.state();
+        let instance = find_id(&state, id)?;
+        let files: Vec<DiskRef> =
+            disks(&state, instance).into_iter().filter(|disk| disk.disk.mirror.is_none()).collect();
+        let failure = match ctx.recorded::<Failure>(GIVEN_UP)? {
+            Some(failure) => Some(failure),
+            None => match rename_files(ctx, instance.primary, &files, &op.new_name).await {
+                Err(Halt::Failed(failure)) => Some(ctx.step(GIVEN_UP, || async { Ok(failure) }).await?),
+                outcome => outcome.map(|()| None)?,
+            },
+        };
+        if let Some(failure) = failure {
+            for disk in files {
+                let back = Call::RenameDisk {
+                    disk: DiskRef { instance: op.new_name.clone(), ..disk },
+                    to: instance.name.clone(),
+                };
+                // One that was not renamed, or is lost, has nothing to be renamed back.
+                if let Err(Halt::Interrupted) = ctx.call(instance.primary, back).await {
+                    return Err(Halt::Interrupted);
+                }
+            }
+            return Err(failure.into());
+        }
+    }
+    let change = Box::new(InstanceChange { name: Some(op.new_name.clone()), ..InstanceChange::default() });
+    ctx.commit("rename", vec![Command::ModifyInstance { instance: id, change }]).await?;
+    let state = ctx.state();
+    let instance = find_id(&state, id)?;
+    if !instance.os.is_empty() && !instance.disks.is_empty() {
+        let script = SystemScript::Rename { old: op.instance_name };
+        match scripts::run_or_let_go(ctx, id, script).await {
+            Err(Halt::Failed(failure)) => {
+                let name = &instance.name;
+                ctx.warn(format!("Instance '{name}' has its new name, but its system was not told: {}", failure.text))
+                    .await?;
+            }
+            outcome => outcome?,
+        }
+    }
+    Ok(op.new_name.into())
+}

@@ -1,0 +1,178 @@
+//! IP networks: making, changing, removing them, and which groups they are connected to.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use model::network::{Network, NetworkChange, NetworkSettings, subnet6};
+use model::{Command, NetworkId, ParamValue, Params, State, Timestamp};
+use protocol::Failure;
+use protocol::op::{NetworkAdd, NetworkConnect, NetworkDisconnect, NetworkRename, NetworkSetParams};
+use serde_json::Value;
+
+use crate::context::{Context, Halt};
+use crate::ops::group::{check_group_name, find_group};
+use crate::ops::{wrong_input, wrong_state};
+
+/// The IP network of that name.
+pub fn find_network(state: &State, name: &str) -> Result<NetworkId, Failure> {
+    state.network_by_name(name).map(|(id, _)| id).ok_or_else(|| Failure::unknown("Network", name))
+}
+
+/// Three octets as hardware addresses begin with them.
+pub fn checked_mac_prefix(prefix: &str) -> Result<String, Failure> {
+    crate::ops::instance::nics::checked_mac(&format!("{prefix}:00:00:00"))
+        .map(|mac| mac[..8].to_owned())
+        .map_err(|_| wrong_input(format!("Invalid MAC address prefix '{prefix}'; it has to be like aa:00:00")))
+}
+
+/// Addresses of the cluster itself: no guest may have them.
+fn own_addresses(state: &State) -> BTreeSet<Ipv4Addr> {
+    let nodes = state.nodes.values().flat_map(|node| [node.primary_ip, node.secondary_ip]);
+    nodes.chain(state.cluster.as_ref().map(|cluster| cluster.address)).collect()
+}
+
+pub async fn add(ctx: &Context, op: NetworkAdd) -> Result<Value, Halt> {
+    let (id, network) = ctx
+        .step("check", || async {
+            check_group_name(&op.network_name)?;
+            let state = ctx.state();
+            let mut reserved = op.add_reserved_ips.clone().unwrap_or_default();
+            if let Some(subnet) = op.network.filter(|_| op.conflicts_check) {
+                reserved.extend(own_addresses(&state).into_iter().filter(|it| subnet.place(*it).is_some()));
+            }
+            let settings = NetworkSettings {
+                gateway: op.gateway,
+                network6: op.network6.as_deref().map(subnet6).transpose().map_err(wrong_input)?,
+                gateway6: op.gateway6,
+                mac_prefix: op.mac_prefix.as_deref().map(checked_mac_prefix).transpose()?,
+                reserved,
+            };
+            if settings.gateway6.is_some() && settings.network6.is_none() {
+                return Err(wrong_input("An IPv6 gateway needs an IPv6 network").into());
+            }
+            let network = Network {
+                name: op.network_name.clone(),
+                subnet: op.network,
+                settings,
+                groups: Default::default(),
+                ctime: Timestamp(0),
+                mtime: Timestamp(0),
+                serial_no: 0,
+                tags: op.tags.clone(),
+            };
+            Ok((NetworkId(ctx.new_uuid()), network))
+        })
+        .await?;
+    ctx.commit("add", vec![Command::AddNetwork { id, network: Box::new(network) }]).await?;
+    Ok(Value::Null)
+}
+
+pub async fn set_params(ctx: &Context, op: NetworkSetParams) -> Result<Value, Halt> {
+    let (network, settings) = ctx
+        .step("check", || async {
+            let state = ctx.state();
+            let id = find_network(&state, &op.network_name)?;
+            Ok((id, changed(&state.networks[&id], &op)?))
+        })
+        .await?;
+    let change = Box::new(NetworkChange { settings: Some(settings), ..NetworkChange::default() });
+    ctx.commit("modify", vec![Command::ModifyNetwork { network, change }]).await?;
+    Ok(Value::Null)
+}
+
+/// The settings that a network gets.
+fn changed(network: &Network, op: &NetworkSetParams) -> Result<NetworkSettings, Failure> {
+    let nothing = NetworkSetParams { network_name: op.network_name.clone(), ..NetworkSetParams::default() };
+    if *op == nothing {
+        return Err(wrong_input("Please pass at least one modification"));
+    }
+    fn set<T>(
+        place: &mut Option<T>,
+        given: Option<&String>,
+        read: impl Fn(&str) -> Result<T, Failure>,
+    ) -> Result<(), Failure> {
+        match given.map(String::as_str) {
+            None => {}
+            Some("none" | "") => *place = None,
+            Some(text) => *place = Some(read(text)?),
+        }
+        Ok(())
+    }
+    let mut settings = network.settings.clone();
+    let address = |text: &str| wrong_input(format!("Invalid IP address '{text}'"));
+    set(&mut settings.gateway, op.gateway.as_ref(), |text| text.parse().map_err(|_| address(text)))?;
+    set(&mut settings.gateway6, op.gateway6.as_ref(), |text| text.parse().map_err(|_| address(text)))?;
+    set(&mut settings.network6, op.network6.as_ref(), |text| subnet6(text).map_err(wrong_input))?;
+    set(&mut settings.mac_prefix, op.mac_prefix.as_ref(), checked_mac_prefix)?;
+    for address in op.add_reserved_ips.iter().flatten() {
+        if !settings.reserved.insert(*address) {
+            return Err(wrong_state(format!("Address {address} of network '{}' is reserved already", network.name)));
+        }
+    }
+    for address in op.remove_reserved_ips.iter().flatten() {
+        if !settings.reserved.remove(address) {
+            return Err(wrong_state(format!("Address {address} of network '{}' is not reserved", network.name)));
+        }
+    }
+    Ok(settings)
+}
+
+pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
+    let network = ctx.step("find", || async { Ok(find_network(&ctx.state(), name)?) }).await?;
+    ctx.commit("remove", vec![Command::RemoveNetwork { network }]).await?;
+    Ok(Value::Null)
+}
+
+pub async fn rename(ctx: &Context, op: NetworkRename) -> Result<Value, Halt> {
+    check_group_name(&op.new_name)?;
+    let network = ctx.step("find", || async { Ok(find_network(&ctx.state(), &op.network_name)?) }).await?;
+    let change = Box::new(NetworkChange { name: Some(op.new_name.clone()), ..NetworkChange::default() });
+    ctx.commit("rename", vec![Command::ModifyNetwork { network, change }]).await?;
+    Ok(op.new_name.into())
+}
+
+pub async fn connect(ctx: &Context, op: NetworkConnect) -> Result<Value, Halt> {
+    let (network, group) = ctx
+        .step("check", || async {
+            let state = ctx.state();
+            let (network, group) =
+                (find_network(&state, &op.network_name)?, find_group(&state, &op.group_name)?);
+            if op.conflicts_check {
+                let instances = state.instances.values().filter(|it| state.group_of(it.primary) == Some(group));
+                let mut nics = instances.flat_map(|it| it.nics.iter().map(move |nic| (it, nic)));
+                let inside = |ip: &Option<String>| {
+                    ip.as_ref().and_then(|ip| ip.parse().ok()).is_some_and(|ip| state.networks[&network].has(ip))
+                };
+                if let Some((instance, nic)) = nics.find(|(_, nic)| nic.network.is_none() && inside(&nic.ip)) {
+                    return Err(wrong_state(format!(
+                        "Instance '{}' has address {} without being in network '{}'; --no-conflicts-check connects it all the \
+                         same",
+                        instance.name,
+                        nic.ip.as_deref().unwrap_or_default(),
+                        op.network_name
+                    ))
+                    .into());
+                }
+            }
+            Ok((network, group))
+        })
+        .await?;
+    let given = [("mode", op.network_mode), ("link", op.network_link), ("vlan", op.network_vlan)];
+    let params: Params =
+        given.into_iter().filter_map(|(name, value)| Some((name.to_owned(), ParamValue::Text(value?)))).collect();
+    let change = Box::new(NetworkChange { connect: [(group, params)].into(), ..NetworkChange::default() });
+    ctx.commit("connect", vec![Command::ModifyNetwork { network, change }]).await?;
+    Ok(Value::Null)
+}
+
+pub async fn disconnect(ctx: &Context, op: NetworkDisconnect) -> Result<Value, Halt> {
+    let (network, group) = ctx
+        .step("find", || async {
+            let state = ctx.state();
+            Ok((find_network(&state, &op.network_name)?, find_group(&state, &op.group_name)?))
+        })
+        .await?;
+    let change = Box::new(NetworkChange { disconnect: [group].into(), ..NetworkChange::default() });
+    ctx.commit("disconnect", vec![Command::ModifyNetwork { network, change }]).await?;
+    Ok(Value::Null)
+}

@@ -1,0 +1,127 @@
+//! A node's maintenance. The node stays a member, with its vote and its replicas, until it is switched off.
+
+use std::time::Duration;
+
+use futures::future::{join_all, select};
+use model::{Command, Instance, NodeId, State};
+use protocol::Opcode;
+use protocol::agent::Call;
+use protocol::op::{InstanceReturn, NodeMaintenance};
+use serde_json::Value;
+
+use super::evacuate::submitted;
+use crate::context::{Context, Halt};
+use crate::ops::cluster::shutdown::{attempt_migration, by_priority, evacuations};
+use crate::ops::common::mirrors::wait_for_sync;
+use crate::ops::common::target::check_in_sync;
+use crate::ops::instance::{current_run, find};
+use crate::ops::{find_node, wrong_state};
+
+/// How long a voter may take to answer.
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a node that has just been booted may take to join.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub async fn switch(ctx: &Context, op: NodeMaintenance) -> Result<Value, Halt> {
+    if let Some(applied) = ctx.recorded("jobs")? {
+        return Ok(submitted(applied));
+    }
+    let node = find_node(&ctx.state(), &op.node_name)?;
+    let opcodes = if op.on { begin(ctx, &op, node).await? } else { end(ctx, &op.node_name, node).await? };
+    let jobs = opcodes.into_iter().map(|opcode| ctx.offspring(vec![opcode], &[]));
+    let commands = std::iter::once(Command::SetMaintenance { node, on: op.on }).chain(jobs).collect();
+    Ok(submitted(ctx.commit("jobs", commands).await?))
+}
+
+async fn begin(ctx: &Context, op: &NodeMaintenance, node: NodeId) -> Result<Vec<Opcode>, Halt> {
+    let name = &op.node_name;
+    match quorum_problem(ctx, node).await {
+        Some(problem) if op.ignore_quorum => ctx.warn(problem).await?,
+        Some(problem) => {
+            let text =
+                format!("{problem}. Nothing was changed; bring the other nodes back first, or give --ignore-quorum");
+            return Err(wrong_state(text).into());
+        }
+        None => {}
+    }
+    ctx.say(format!(" - INFO: Emptying node {name}")).await?;
+    Ok(evacuations(&ctx.state(), node, op.shutdown_timeout))
+}
+
+/// Why the cluster would have no master while that node is off.
+async fn quorum_problem(ctx: &Context, node: NodeId) -> Option<String> {
+    let (state, voters) = (ctx.state(), ctx.world().quorum().voters);
+    let name = state.node_name(node);
+    let others = state.nodes.iter().filter(|(id, it)| {
+        **id != node && !it.dead && it.why_unavailable().is_none() && (voters.contains(id) || it.may_be_master())
+    });
+    let pings = others.map(|(id, _)| async { ctx.call_once(*id, Call::Ping, PING_TIMEOUT).await.ok().map(|_| *id) });
+    let present: Vec<NodeId> = join_all(pings).await.into_iter().flatten().collect();
+    let votes = present.iter().filter(|id| voters.contains(id)).count();
+    // A single vote moves with the master role.
+    if voters.len() > 1 && voters.contains(&node) && votes <= voters.len() / 2 {
+        let absent = voters.iter().filter(|id| **id != node && !present.contains(id));
+        let absent: Vec<String> = absent.map(|id| state.node_name(*id)).collect();
+        return Some(format!(
+            "Without node '{name}' {votes} of {} voters would be left, which is no majority (away or in maintenance: {})",
+            voters.len(),
+            absent.join(", ")
+        ));
+    }
+    let has_master = present.iter().any(|id| state.nodes[id].may_be_master());
+    (!has_master).then(|| format!("Without node '{name}' no node in service could be the master"))
+}
+
+async fn end(ctx: &Context, name: &str, node: NodeId) -> Result<Vec<Opcode>, Halt> {
+    let returning = ctx.state().nodes.get(&node).and_then(|it| it.maintenance.clone());
+    let returning = returning.ok_or_else(|| wrong_state(format!("Node '{name}' is not in maintenance")))?;
+    if !wait_for_join(ctx, node).await? {
+        let text = format!("Node '{name}' has not come back, and stays in maintenance; start it, then try again");
+        return Err(wrong_state(text).into());
+    }
+    let state = ctx.state();
+    let back = |instance: &Instance| {
+        Opcode::InstanceReturn(InstanceReturn { instance_name: instance.name.clone(), node_name: name.to_owned() })
+    };
+    Ok(by_priority(&state, |it| returning.contains(&it.id) && can_return(&state, it, node))
+        .into_iter()
+        .map(back)
+        .collect())
+}
+
+/// Waits a while for a node to be in a life that has not ended. Returns whether it is.
+pub async fn wait_for_join(ctx: &Context, node: NodeId) -> Result<bool, Halt> {
+    let has_joined =
+        |state: &State| state.nodes.get(&node).is_some_and(|it| !it.stopping) && state.live(node).is_some();
+    let joined = std::pin::pin!(async {
+        let mut state = ctx.state();
+        while !has_joined(&state) {
+            state = ctx.world().changed(&state).await;
+        }
+    });
+    ctx.unless_killed(select(joined, ctx.world().sleep(JOIN_TIMEOUT))).await?;
+    Ok(has_joined(&ctx.state()))
+}
+
+/// Whether it runs elsewhere, and has not been given other nodes meanwhile.
+fn can_return(state: &State, instance: &Instance, node: NodeId) -> bool {
+    let belongs = instance.disk_template.is_anywhere() || instance.secondaries.contains(&node);
+    belongs && instance.primary != node && current_run(state, instance).is_some()
+}
+
+/// A guest that can't be migrated stays where it is: it is not restarted just to be moved.
+pub async fn bring_back(ctx: &Context, op: InstanceReturn) -> Result<Value, Halt> {
+    let due = ctx.step("resync", || async {
+        let state = ctx.state();
+        let (instance, node) = (find(&state, &op.instance_name)?, find_node(&state, &op.node_name)?);
+        let due = can_return(&state, instance, node);
+        if due && check_in_sync(&state, instance, node).is_err() {
+            wait_for_sync(ctx, instance.id, &[node]).await?;
+        }
+        Ok(due)
+    });
+    if due.await? {
+        attempt_migration(ctx, &op.instance_name, Some(op.node_name.clone())).await?.map_or(Ok(()), Err)?;
+    }
+    Ok(Value::Null)
+}

@@ -1,0 +1,199 @@
+//! `OP_OOB_COMMAND` and `OP_NODE_POWERCYCLE`: what is asked of machines from outside, by their `oob_program` or fence agent.
+
+use std::time::Duration;
+
+use model::{Command, Fence, Node, NodeChange, NodeId};
+use protocol::Failure;
+use protocol::agent::{Call, FenceAction, Reply};
+use protocol::op::{NodePowercycle, OobAction, OobCommand};
+use protocol::wire::{Cell, CellState};
+use serde_json::{Value, json};
+
+use crate::context::{Context, Halt};
+use crate::ops::{find_node, wrong_state};
+
+/// How long a fence agent may take.
+const PATIENCE: Duration = Duration::from_secs(100);
+
+/// Has the master run a node's fence agent. Whether the machine is on then.
+async fn ask(ctx: &Context, fence: &Fence, action: FenceAction) -> Result<bool, Halt> {
+    let Some(office) = ctx.state().office else { return Err(Halt::Interrupted) };
+    match ctx.call_within(office.node, Call::Fence { fence: fence.clone(), action }, PATIENCE).await? {
+        Reply::Powered(on) => Ok(on),
+        other => Err(crate::ops::instance::unexpected(&other)),
+    }
+}
+
+/// The program that switches a node, if it has one.
+pub fn oob_program(state: &model::State, node: NodeId) -> Option<String> {
+    state.ndparam(node, "oob_program").map(|path| path.to_string()).filter(|path| !path.is_empty())
+}
+
+/// Has the master run it, by Ganeti's interface: the command and the node's name are its arguments, and it answers in JSON.
+async fn run(ctx: &Context, program: String, node: &Node, op: &OobCommand) -> Result<Cell, Halt> {
+    let Some(office) = ctx.state().office else { return Err(Halt::Interrupted) };
+    let (command, timeout) = (json!(op.command).as_str().unwrap_or_default().to_owned(), op.timeout.unwrap_or(60));
+    let call = Call::OutOfBand { program, command, node: node.name.clone(), timeout };
+    let text = match ctx.call_within(office.node, call, PATIENCE + Duration::from_secs(timeout.into())).await? {
+        Reply::Output { text, .. } => text,
+        other => return Err(crate::ops::instance::unexpected(&other)),
+    };
+    let riddle = || Failure::failed(format!("the answer of its oob_program is not understood: {:.200}", text.trim()));
+    let said: Value = serde_json::from_str(&text).unwrap_or_default();
+    Ok(match op.command {
+        OobAction::PowerStatus => Cell::value(said["powered"].as_bool().ok_or_else(riddle)?),
+        OobAction::Health => {
+            let mut items: Vec<(String, String)> = serde_json::from_value(said).map_err(|_| riddle())?;
+            items.retain(|(_, status)| status != "OK");
+            for (item, status) in &items {
+                ctx.warn(format!("Item '{item}' on node '{}' has status '{status}'", node.name)).await?;
+            }
+            let worst = ["CRITICAL", "WARNING"].into_iter().find(|it| items.iter().any(|(_, status)| status == it));
+            Cell::value(worst.unwrap_or(if items.is_empty() { "OK" } else { "UNKNOWN" }))
+        }
+        _ => Cell::value("done"),
+    })
+}
+
+pub async fn oob(ctx: &Context, op: OobCommand) -> Result<Value, Halt> {
+    let state = ctx.state();
+    let mut nodes: Vec<(NodeId, &Node)> = match op.node_names[..] {
+        [] => state.nodes.iter().map(|(id, node)| (*id, node)).collect(),
+        _ => {
+            let ids = op.node_names.iter().map(|name| find_node(&state, name));
+            ids.map(|id| id.map(|id| (id, &state.nodes[&id]))).collect::<Result<_, _>>()?
+        }
+    };
+    nodes.sort_by(|(_, one), (_, other)| protocol::format::natural_cmp(&one.name, &other.name));
+    if matches!(op.command, OobAction::PowerOff | OobAction::PowerCycle) {
+        for (id, node) in &nodes {
+            if state.office.is_some_and(|office| office.node == *id) {
+                return Err(wrong_state(format!(
+                    "Node '{}' is the master; 'gnt-cluster master-failover' on another node makes that the master first",
+                    node.name
+                ))
+                .into());
+            }
+            if !node.offline && !op.ignore_status {
+                return Err(wrong_state(format!(
+                    "Cannot power off node '{0}' because it is not marked offline; 'gnt-node modify --offline=yes {0}' marks it",
+                    node.name
+                ))
+                .into());
+            }
+        }
+    }
+    let mut rows = Vec::new();
+    for (index, (id, node)) in nodes.into_iter().enumerate() {
+        if index > 0 && op.command == OobAction::PowerOn && op.power_delay > 0.0 {
+            ctx.unless_killed(ctx.world().sleep(Duration::from_secs_f64(op.power_delay.min(3600.0)))).await?;
+        }
+        rows.push(json!([Cell::value(node.name.as_str()), one(ctx, id, node, &op).await?]));
+    }
+    Ok(rows.into())
+}
+
+/// What comes of it for one node: a cell.
+async fn one(ctx: &Context, id: NodeId, node: &Node, op: &OobCommand) -> Result<Cell, Halt> {
+    let command = op.command;
+    let action = match command {
+        OobAction::PowerOn => FenceAction::PowerOn,
+        OobAction::PowerOff => FenceAction::PowerOff,
+        OobAction::PowerCycle => FenceAction::PowerCycle,
+        OobAction::PowerStatus | OobAction::Health => FenceAction::Status,
+    };
+    // Not again under a new master: a machine that is back would be struck a second time.
+    let step = format!("{command:?}-{id}");
+    if action != FenceAction::Status && ctx.is_open(&step) {
+        ctx.warn(format!("The master has changed while node '{}' was switched; look how it is", node.name)).await?;
+        return Ok(Cell::empty(CellState::NoData));
+    }
+    let asked = async {
+        let answer = match (oob_program(&ctx.state(), id), &node.fence) {
+            (Some(program), _) => run(ctx, program, node, op).await,
+            (None, Some(fence)) => ask(ctx, fence, action).await.map(|on| match command {
+                OobAction::PowerStatus => Cell::value(on),
+                // A machine that is off is not well, whatever else its board may tell.
+                OobAction::Health => Cell::value(if on { "OK" } else { "CRITICAL" }),
+                _ => Cell::value("done"),
+            }),
+            (None, None) => Ok(Cell::empty(CellState::Unavailable)),
+        };
+        Ok(answer.map_err(|halt| match halt {
+            Halt::Failed(failure) => Some(failure),
+            Halt::Interrupted => None,
+        }))
+    };
+    let answer: Result<Cell, Option<Failure>> = match action {
+        FenceAction::Status => asked.await?,
+        _ => ctx.step(&step, || asked).await?,
+    };
+    let cell = match answer {
+        Ok(cell) if cell.state() != CellState::Normal => return Ok(cell),
+        Ok(cell) => cell,
+        Err(None) => return Err(Halt::Interrupted),
+        Err(Some(failure)) if failure == crate::killed(ctx.job()) => {
+            warn_of_kill(ctx, &node.name, action).await?;
+            return Err(failure.into());
+        }
+        Err(Some(failure)) => {
+            ctx.warn(format!("Node '{}': {}", node.name, failure.text)).await?;
+            return Ok(Cell::empty(CellState::NoData));
+        }
+    };
+    let powered = match command {
+        OobAction::PowerOn | OobAction::PowerCycle => true,
+        OobAction::PowerOff => false,
+        OobAction::PowerStatus | OobAction::Health => cell.1.as_bool().unwrap_or(node.powered),
+    };
+    if powered != node.powered {
+        let change = NodeChange { powered: Some(powered), ..NodeChange::default() };
+        ctx.propose(vec![Command::ModifyNode { node: id, change }]).await?;
+    }
+    Ok(cell)
+}
+
+/// Says what a killed job has left of switching a node.
+async fn warn_of_kill(ctx: &Context, name: &str, action: FenceAction) -> Result<(), Halt> {
+    let state = match action {
+        FenceAction::Status => return Ok(()),
+        FenceAction::PowerCycle => "is still being switched off and on, if that had begun",
+        _ => "may have been switched already",
+    };
+    ctx.warn(format!("Node '{name}' {state}; 'gnt-node power status {name}' shows whether it is on")).await
+}
+
+pub async fn powercycle(ctx: &Context, op: NodePowercycle) -> Result<Value, Halt> {
+    let (id, fence) = ctx
+        .step("check", || async {
+            let state = ctx.state();
+            let id = find_node(&state, &op.node_name)?;
+            let name = &op.node_name;
+            if state.office.is_some_and(|office| office.node == id) && !op.force {
+                return Err(wrong_state("The node is the master and the force parameter was not set").into());
+            }
+            match &state.nodes[&id].fence {
+                Some(fence) => Ok((id, fence.clone())),
+                None => Err(wrong_state(format!(
+                    "Nothing is known that switches node '{name}' off and on from outside; 'cardume ha fence {name}' names a \
+                     fence agent"
+                ))
+                .into()),
+            }
+        })
+        .await?;
+    if ctx.is_open("cycle") {
+        return Err(Failure::failed(format!(
+            "The master has changed while node '{}' was switched off and on; look how it is",
+            op.node_name
+        ))
+        .into());
+    }
+    let cycled = ctx.step("cycle", || async { ask(ctx, &fence, FenceAction::PowerCycle).await.map(drop) }).await;
+    if ctx.was_killed() {
+        warn_of_kill(ctx, &op.node_name, FenceAction::PowerCycle).await?;
+    }
+    cycled?;
+    tracing::info!(node = %id, "was switched off and on");
+    Ok(format!("Node {} was switched off and on", op.node_name).into())
+}

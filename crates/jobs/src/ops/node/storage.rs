@@ -1,0 +1,134 @@
+//! Nodes' storage: where disks are, what is free, and the upkeep of volume groups.
+
+use std::time::Duration;
+
+use model::{NodeId, State};
+use protocol::Failure;
+use protocol::agent::{Call, Reply, StorageUnit};
+use protocol::op::{NodeModifyStorage, NodeQueryStorage, NodeQueryVols, RepairNodeStorage};
+use serde_json::{Value, json};
+
+use crate::context::{Context, Halt};
+use crate::ops::common::mirrors;
+use crate::ops::{find_node, wrong_input};
+
+/// How long a node may take to look at its space.
+const LOOK: Duration = Duration::from_secs(10);
+
+/// The nodes that are named, or all that run instances; in natural order.
+fn chosen(state: &State, names: &[String]) -> Result<Vec<(NodeId, String)>, Failure> {
+    let mut nodes: Vec<(NodeId, String)> = match names {
+        [] => state.nodes.iter().filter(|(_, it)| it.vm_capable).map(|(id, it)| (*id, it.name.clone())).collect(),
+        _ => names.iter().map(|name| Ok((find_node(state, name)?, name.clone()))).collect::<Result<_, Failure>>()?,
+    };
+    nodes.sort_by(|(_, one), (_, other)| protocol::format::natural_cmp(one, other));
+    Ok(nodes)
+}
+
+/// The columns that are asked for, of what there is.
+fn row(fields: &[String], values: &Value) -> Result<Value, Failure> {
+    let value = |field: &String| {
+        let known = values.get(field).cloned();
+        known.ok_or_else(|| wrong_input(format!("Unknown output field '{field}'")))
+    };
+    fields.iter().map(value).collect::<Result<Vec<_>, _>>().map(Value::from)
+}
+
+/// What a node has of a kind of storage.
+async fn units(ctx: &Context, node: NodeId, kind: &str) -> Result<Vec<StorageUnit>, Halt> {
+    let state = ctx.state();
+    let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
+    let name = if kind == "file" { &cluster.file_storage_dir } else { &cluster.volume_group }.clone();
+    let call = match kind {
+        _ if name.is_empty() => return Ok(Vec::new()),
+        "lvm-pv" => Call::PhysicalVolumes { group: name.clone() },
+        _ => Call::facts_soon(&state),
+    };
+    let (size_mib, free_mib) = match ctx.call_briefly(node, call, LOOK).await? {
+        Reply::Units(units) => return Ok(units),
+        Reply::Facts(facts) if kind == "file" => (facts.disk_total_mib, facts.disk_free_mib),
+        Reply::Facts(facts) => (facts.volumes_total_mib, facts.volumes_free_mib),
+        other => return Err(crate::ops::instance::unexpected(&other)),
+    };
+    Ok(vec![StorageUnit { name, size_mib, free_mib, allocatable: true }])
+}
+
+fn check_kind(kind: &str, known: &[&str], done: &str) -> Result<(), Failure> {
+    match known.contains(&kind) {
+        true => Ok(()),
+        false => Err(wrong_input(format!("Storage of type '{kind}' can't be {done}, only {}", known.join(", ")))),
+    }
+}
+
+/// The folder for files, the volume group, or its devices.
+pub async fn storage(ctx: &Context, op: NodeQueryStorage) -> Result<Value, Halt> {
+    let (state, kind) = (ctx.state(), op.storage_type.as_deref().unwrap_or("file"));
+    check_kind(kind, &["file", "lvm-vg", "lvm-pv"], "listed")?;
+    let mut rows = Vec::new();
+    for (node, name) in chosen(&state, &op.nodes)? {
+        if state.nodes[&node].offline {
+            continue;
+        }
+        let found = match units(ctx, node, kind).await {
+            Err(Halt::Failed(failure)) => ctx.warn(failure.text).await.map(|()| Vec::new())?,
+            found => found?,
+        };
+        for unit in found.iter().filter(|unit| op.name.as_ref().is_none_or(|wanted| *wanted == unit.name)) {
+            let values = json!({
+                "node": name, "type": kind, "name": unit.name, "size": unit.size_mib, "free": unit.free_mib,
+                "used": unit.size_mib.saturating_sub(unit.free_mib), "allocatable": unit.allocatable,
+            });
+            rows.push(row(&op.output_fields, &values)?);
+        }
+    }
+    Ok(rows.into())
+}
+
+/// One that is the cluster's: nothing else on a node is touched.
+async fn unit(ctx: &Context, node: &str, kind: &str, name: &str) -> Result<(NodeId, StorageUnit), Halt> {
+    let id = find_node(&ctx.state(), node)?;
+    let found = units(ctx, id, kind).await?.into_iter().find(|unit| unit.name == name);
+    let missing = || wrong_input(format!("'{name}' is not among what 'gnt-node list-storage -t {kind} {node}' shows"));
+    Ok((id, found.ok_or_else(missing)?))
+}
+
+pub async fn modify(ctx: &Context, op: NodeModifyStorage) -> Result<Value, Halt> {
+    check_kind(&op.storage_type, &["lvm-pv"], "modified")?;
+    let (Some(&allocatable), 1) = (op.changes.get("allocatable"), op.changes.len()) else {
+        return Err(wrong_input("Say whether it is to be 'allocatable'; nothing else can be changed").into());
+    };
+    let (node, unit) = unit(ctx, &op.node_name, &op.storage_type, &op.name).await?;
+    if unit.allocatable != allocatable {
+        ctx.call(node, Call::SetAllocatable { device: unit.name, allocatable }).await?;
+    }
+    Ok(Value::Null)
+}
+
+pub async fn repair(ctx: &Context, op: RepairNodeStorage) -> Result<Value, Halt> {
+    check_kind(&op.storage_type, &["lvm-vg"], "repaired")?;
+    let (node, unit) = unit(ctx, &op.node_name, &op.storage_type, &op.name).await?;
+    ctx.call(node, Call::RepairGroup { group: unit.name }).await.map(|_| Value::Null)
+}
+
+/// The disks that are on nodes, as the cluster knows them.
+pub fn volumes(ctx: &Context, op: &NodeQueryVols) -> Result<Value, Halt> {
+    let state = ctx.state();
+    let mut rows = Vec::new();
+    for (node, name) in chosen(&state, &op.nodes)? {
+        let mut instances: Vec<_> = state.instances.values().collect();
+        instances.sort_by(|one, other| protocol::format::natural_cmp(&one.name, &other.name));
+        for instance in instances {
+            let folder =
+                state.cluster.as_ref().map_or_else(String::new, |cluster| cluster.folder(instance.disk_template));
+            let folder = if folder.is_empty() { "replicas".to_owned() } else { folder };
+            for disk in instance.disks.iter().filter(|disk| mirrors::holders(instance, disk).contains(&node)) {
+                let values = json!({
+                    "node": name, "phys": folder, "vg": instance.disk_template.name(), "name": disk.id.to_string(),
+                    "size": disk.size_mib, "instance": instance.name,
+                });
+                rows.push(row(&op.output_fields, &values)?);
+            }
+        }
+    }
+    Ok(rows.into())
+}
