@@ -150,7 +150,7 @@ pub fn main() -> ExitCode {
         Command::PrepareShutdown(args) => report(shutdown::run(args)),
         Command::Lab | Command::Bench | Command::Sim => report(lab::exec(&args)),
         Command::RapiUser(args) => report(rapi_user::run(args)),
-        Command::DrbdFence { socket, disk } => ExitCode::from(mirror::drbd::ask(&socket, &disk)),
+        Command::DrbdFence { socket, disk } => ExitCode::from(drbd::ask(&socket, &disk)),
         Command::Disk { args } => cli::run("disk", args),
         Command::User { args } => cli::run("user", args),
         Command::Token { args } => cli::run("token", args),

@@ -17,19 +17,11 @@
 // simulation. The shell around them is there to do just that.
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
 pub mod backing;
-pub mod device;
-#[allow(clippy::disallowed_methods, clippy::disallowed_types)]
-pub mod drbd;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
 pub mod driver;
 pub mod engine;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
 pub mod fuse;
-#[cfg(test)]
-#[allow(clippy::disallowed_methods)]
-mod fuzz;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
 pub mod keeper;
-#[allow(clippy::disallowed_methods, clippy::disallowed_types)]
-pub mod nbd;
 pub mod wire;

@@ -6,6 +6,7 @@
 )]
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
+#[path = "../../nbd/tests/common/mod.rs"]
 mod common;
 #[path = "frozen/replica.rs"]
 mod frozen;

@@ -6,6 +6,7 @@
 )]
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
+#[path = "../../nbd/tests/common/mod.rs"]
 mod common;
 
 use std::fs::{self, File, OpenOptions};
@@ -18,11 +19,11 @@ use std::time::Duration;
 
 use common::{MemoryDisk, noise, outcome, run};
 use mirror::backing::{Backing, BackingError, BootPlace, Limits, Opened, Paths};
-use mirror::device::IoRefusal;
 use mirror::engine::Superblock;
 use mirror::fuse::{Mount, MountError};
 use mirror::wire::{Content, Range};
 use model::{DiskId, Incarnation, MirrorMode, ReplicaId, Uuid};
+use nbd::device::IoRefusal;
 use nix::mount::{MntFlags, umount2};
 use tempfile::TempDir;
 

@@ -38,3 +38,20 @@ macro_rules! tests {
 pub fn seed() -> u64 {
     std::env::var("CARDUME_TEST_SEED").map_or(1, |seed| seed.parse().expect("a number as the seed"))
 }
+
+/// Returns the files of `tests/corpus/DIRECTORY` in the calling crate, ordered by name.
+#[macro_export]
+macro_rules! corpus {
+    ($directory:expr) => {
+        $crate::read_corpus(&::std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus").join($directory))
+    };
+}
+
+#[doc(hidden)]
+pub fn read_corpus(directory: &std::path::Path) -> Vec<Vec<u8>> {
+    let files = std::fs::read_dir(directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
+    let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
+    files.sort();
+    assert!(!files.is_empty(), "{} is empty", directory.display());
+    files.iter().map(|file| std::fs::read(file).unwrap()).collect()
+}

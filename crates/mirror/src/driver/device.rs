@@ -11,9 +11,9 @@ use tokio::sync::{oneshot, watch};
 use super::Driver;
 use super::actor::Message;
 use crate::backing::Backing;
-use crate::device::{Device, Extent, IoRefusal};
 use crate::engine::{GuestError, GuestOp, GuestReply};
 use crate::wire::{Content, Range};
+use nbd::device::{Device, Extent, IoRefusal};
 
 /// Most bytes of one write of zeroes (W8). A device without offload writes all of them, within `t_disk`.
 const ZERO_PIECE: u64 = 4 << 20;

@@ -17,7 +17,7 @@ use fuser::{
 use tokio::runtime::Handle;
 use tokio::sync::RwLock;
 
-use crate::device::{Device, IoRefusal};
+use nbd::device::{Device, IoRefusal};
 
 const ROOT: INodeNo = INodeNo(1);
 const FILE: INodeNo = INodeNo(2);

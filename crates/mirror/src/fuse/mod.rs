@@ -27,8 +27,8 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use tokio::runtime::Handle;
 use tokio::task::JoinError;
 
-use crate::device::Device;
 use files::{DiskFile, Gate};
+use nbd::device::Device;
 
 /// How often it is tried to unmount what is in use.
 const RETRY: Duration = Duration::from_millis(10);

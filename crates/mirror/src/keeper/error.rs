@@ -8,7 +8,7 @@ use std::time::Duration;
 use model::{DiskId, ReplicaId, Uuid};
 
 use crate::backing::BackingError;
-use crate::nbd::{BindError, ExportError};
+use nbd::{BindError, ExportError};
 
 /// Why a node's replicas did not do what was asked.
 #[derive(Debug, thiserror::Error)]

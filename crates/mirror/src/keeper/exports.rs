@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use model::{DiskId, RunId};
 
 use super::KeeperError;
-use crate::device::Device;
-use crate::nbd::{ExportError, ExportOptions, ExportTable, RunOfProcess};
+use nbd::device::Device;
+use nbd::{ExportError, ExportOptions, ExportTable, RunOfProcess};
 
 /// What a hypervisor needs to use a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]

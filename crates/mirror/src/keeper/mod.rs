@@ -8,11 +8,12 @@ mod digest;
 mod error;
 mod exports;
 mod files;
+mod kernel;
 mod minder;
 mod runs;
 mod status;
 mod stranded;
-pub(crate) mod views;
+pub mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -29,18 +30,18 @@ use tokio::task::JoinSet;
 pub use error::KeeperError;
 pub use exports::Export;
 pub use files::{NewReplica, has_replica};
+pub use kernel::{KernelDisk, KernelDriver, Part, StartKernelDriver};
 pub use status::{Connection, DiskState, PeerStatus, ReplicaStatus, Role};
 pub use stranded::{Stranded, can_move};
 
 use crate::backing::BootPlace;
-use crate::device::Device;
-use crate::drbd::{self, Drbd, Part};
 use crate::driver::{Authority, Connector, Driver, Incoming, Lease, Progress, RunDevice, accept};
 use crate::engine::{Config, Event, Notice};
-use crate::nbd::{RunOfProcess, Server, SocketOptions};
 use exports::Exports;
 use files::Folder;
 use minder::Slot;
+use nbd::device::Device;
+use nbd::{RunOfProcess, Server, SocketOptions};
 
 /// The NBD socket's name in the run directory.
 const SOCKET: &str = "disks.nbd";
@@ -111,7 +112,7 @@ struct Slots {
 pub struct Keeper {
     shared: Arc<Shared>,
     /// Those disks that the kernel replicates.
-    drbd: Arc<Drbd>,
+    drbd: Arc<dyn KernelDriver>,
     server: Mutex<Option<Server>>,
     tasks: tokio::sync::Mutex<JoinSet<()>>,
 }
@@ -138,6 +139,7 @@ impl Keeper {
         config: KeeperConfig,
         identity: Arc<Identity>,
         authority: Arc<dyn Authority>,
+        start_kernel_driver: StartKernelDriver,
     ) -> Result<Arc<Self>, KeeperError> {
         let records = config.run_dir.join("replicas");
         files::make_run_folder(&config.run_dir)?;
@@ -166,19 +168,7 @@ impl Keeper {
             changed: Notify::new(),
             config,
         });
-        let engine = &shared.config.engine;
-        let place = drbd::Place {
-            node: shared.config.node,
-            boot: shared.config.boot.clone(),
-            folder: shared.config.folder.clone(),
-            run_dir: shared.config.run_dir.clone(),
-            authority: shared.authority.clone(),
-            strict: shared.config.strict.clone(),
-            exempt: shared.config.exempt.clone(),
-            alone_after: engine.continue_alone.then(|| Duration::from_millis(engine.t_out_manual_ms)),
-            removed: Mutex::default(),
-        };
-        let drbd = Drbd::start(place)?;
+        let drbd = start_kernel_driver(&shared.config, shared.authority.clone())?;
         let mut tasks = JoinSet::new();
         let router = shared.clone();
         tasks.spawn(accept(listener, identity, tls, shared.authority.watch(), move |node, incoming| {
@@ -328,7 +318,7 @@ impl Keeper {
         let start = tokio::time::Instant::now();
         let (what, state) = ("made strict", self.state());
         for found in self.drbd.all() {
-            if views::find(&state, found.id).is_some_and(|(_, mirror)| mirror.in_sync().len() > 1) {
+            if views::find(&state, found.id()).is_some_and(|(_, mirror)| mirror.in_sync().len() > 1) {
                 found.accounted_for(what, within.saturating_sub(start.elapsed())).await?;
             }
         }
@@ -452,7 +442,7 @@ impl Keeper {
         });
         let mut all: Vec<ReplicaStatus> = futures::future::join_all(asked).await.into_iter().flatten().collect();
         let kernels = self.drbd.all();
-        all.extend(kernels.iter().filter_map(|found| Some(found.status(views::find(&state, found.id)?.1))));
+        all.extend(kernels.iter().filter_map(|found| Some(found.status(views::find(&state, found.id())?.1))));
         all.sort_by_key(|status| status.disk);
         all
     }

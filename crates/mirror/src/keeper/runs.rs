@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use model::{DiskId, Epoch, RunId, Uuid};
 
+use super::Part;
 use super::minder::Slot;
 use super::{Export, Keeper, KeeperError, OPEN_TIME, views};
-use crate::drbd::Part;
 use crate::driver::{Driver, Progress};
 use crate::engine::Event;
 

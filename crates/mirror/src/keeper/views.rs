@@ -7,7 +7,7 @@ use model::{DiskId, DiskTemplate, Instance, Life, Mirror, NodeId, NodeLife, Repl
 use crate::engine::View;
 
 /// A mirrored disk, with its instance.
-pub(crate) fn find(state: &State, disk: DiskId) -> Option<(&Instance, &Mirror)> {
+pub fn find(state: &State, disk: DiskId) -> Option<(&Instance, &Mirror)> {
     state.instances.values().find_map(|instance| {
         let found = instance.disks.iter().find(|it| it.id == disk)?;
         Some((instance, found.mirror.as_ref()?))
@@ -35,7 +35,7 @@ pub(crate) fn view(state: &State, disk: DiskId) -> Option<View> {
 
 /// What a resync may take, bytes a second: while the guest uses the disk, and while it does not.
 /// `node`: the one that it comes from.
-pub(crate) fn rates(state: &State, node: NodeId) -> (u64, u64) {
+pub fn rates(state: &State, node: NodeId) -> (u64, u64) {
     let params = state.filled_diskparams(DiskTemplate::Drbd, state.group_of(node));
     let rate = |name| {
         let kib = params.get(name).and_then(model::ParamValue::as_int).unwrap_or_default();
@@ -45,12 +45,12 @@ pub(crate) fn rates(state: &State, node: NodeId) -> (u64, u64) {
 }
 
 /// A node's life, if it is one in this boot that was not declared dead.
-pub(crate) fn life(state: &State, node: NodeId, boot: &str) -> Option<Life> {
+pub fn life(state: &State, node: NodeId, boot: &str) -> Option<Life> {
     state.nodes.get(&node).filter(|it| it.boot == boot && it.life != Life(0) && !it.dead).map(|it| it.life)
 }
 
 /// The run that `me` may serve as the disk's primary.
-pub(crate) fn run_of(mirror: &Mirror, me: NodeLife) -> Option<RunId> {
+pub fn run_of(mirror: &Mirror, me: NodeLife) -> Option<RunId> {
     mirror.run.filter(|_| mirror.primary == Some(me))
 }
 
@@ -61,12 +61,12 @@ pub(crate) fn is_pending(state: &State, disk: DiskId, migration: Uuid) -> bool {
 }
 
 /// The run that a migration prepares for `me`.
-pub(crate) fn prepared_for(instance: &Instance, me: NodeLife) -> Option<RunId> {
+pub fn prepared_for(instance: &Instance, me: NodeLife) -> Option<RunId> {
     let coming = instance.migration.filter(|migration| migration.to == me).map(|migration| migration.run);
     coming.or(instance.standby.filter(|standby| standby.to == me).map(|standby| standby.run))
 }
 
 /// See [`model::stretch`].
-pub(crate) fn stretch(state: &State) -> f64 {
+pub fn stretch(state: &State) -> f64 {
     state.cluster.as_ref().map_or(1.0, |cluster| model::stretch(cluster.lease_ms))
 }

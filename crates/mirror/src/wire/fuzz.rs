@@ -3,7 +3,6 @@
 use bytes::BytesMut;
 
 use super::{HEADER_LEN, MAX_BODY, PROTOCOL_VERSION, decode, encode};
-use crate::fuzz::samples;
 
 /// Gives what follows a header one that is right for it: kind and, as far as possible, the length of the data are kept.
 fn with_header(mut frame: Vec<u8>) -> Vec<u8> {
@@ -24,7 +23,7 @@ fuzzer::tests!(damaged_frames_do_no_harm);
 
 /// Nothing that arrives panics, or takes much more memory than it has bytes. What is understood has one encoding.
 fn damaged_frames_do_no_harm(fuzzer: fuzzer::Fuzzer) {
-    let samples = samples("frames");
+    let samples = fuzzer::corpus!("frames");
     fuzzer.times(15).cases(|mutator| {
         let bytes: Vec<u8> = (0..=mutator.below(3)).flat_map(|_| mutator.sealed(&samples, with_header)).collect();
         let mut received = BytesMut::from(&bytes[..]);
@@ -42,7 +41,7 @@ fn damaged_frames_do_no_harm(fuzzer: fuzzer::Fuzzer) {
 
 #[test]
 fn the_samples_are_frames() {
-    for sample in samples("frames") {
+    for sample in fuzzer::corpus!("frames") {
         let frame = decode(&mut BytesMut::from(&sample[..]));
         assert!(matches!(frame, Ok(Some(_))), "{frame:?}");
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use mirror::device::{Device, IoRefusal};
+use nbd::device::{Device, IoRefusal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

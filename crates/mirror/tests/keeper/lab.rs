@@ -269,7 +269,11 @@ impl Lab {
         };
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let way = it.way.clone();
-        let keeper = runtime.spawn(async move { Keeper::start(config, identity, way).await }).await.unwrap().unwrap();
+        let keeper = runtime
+            .spawn(async move { Keeper::start(config, identity, way, drbd::start).await })
+            .await
+            .unwrap()
+            .unwrap();
         *it.running.lock().unwrap() = Some((runtime, keeper.clone()));
         keeper
     }

@@ -20,11 +20,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use guest::{Guest, Rng, same};
 use lab::{Lab, PATIENCE, TestDisk, identity, patient};
-use mirror::device::{Device, IoRefusal};
 use mirror::engine::Config;
 use mirror::keeper::{Connection, DiskState, Export, KeeperError, NewReplica, Role};
 use mirror::wire::Frame;
 use model::{Applied, Command, DiskId, Evidence, MirrorMode, NodeId, ReplicaId, RunId, State, Uuid, Version};
+use nbd::device::{Device, IoRefusal};
 use rpc::ClusterCa;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mirror::device::Device;
+use nbd::device::Device;
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek64};
 use tokio::task::spawn_blocking;

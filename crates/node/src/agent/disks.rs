@@ -8,8 +8,8 @@ use std::time::Duration;
 use hypervisor::DiskSource;
 use mirror::fuse::{self, Mount};
 use mirror::keeper::{Keeper, NewReplica};
-use mirror::nbd::RunOfProcess;
 use model::{DiskId, DiskTemplate, Mirror, ReplicaId, RunId};
+use nbd::RunOfProcess;
 use protocol::Failure;
 use protocol::agent::{DIGEST_CHUNK, DiskRef};
 

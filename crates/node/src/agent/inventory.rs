@@ -124,7 +124,7 @@ pub(super) fn check_file(need: &Need) -> Result<(), String> {
         Need::HostCpu(cpu) if !Path::new(&format!("/sys/devices/system/cpu/cpu{cpu}")).exists() => {
             Err(format!("cpu_mask names CPU {cpu}, which is not there"))
         }
-        Need::KernelDrbd => mirror::drbd::check().map_err(|error| error.to_string()),
+        Need::KernelDrbd => drbd::check().map_err(|error| error.to_string()),
         _ => Ok(()),
     }
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
-use mirror::drbd::ModuleError;
+use drbd::ModuleError;
 use model::DiskTemplate;
 use network::{Netlink, bridge};
 use protocol::Failure;
@@ -91,7 +91,7 @@ impl Agent {
             }
         }
         if let Some(ours) = &request.drbd_minors {
-            match mirror::drbd::minors_in_use() {
+            match drbd::minors_in_use() {
                 Ok(found) => found.iter().filter(|minor| !ours.contains(minor)).for_each(|minor| {
                     node("ENODEDRBD", format!("unallocated drbd minor {minor} is in use"), false);
                 }),

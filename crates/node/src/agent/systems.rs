@@ -37,7 +37,7 @@ impl Agent {
     ) -> Result<(), Failure> {
         self.hypervisor(&spec.hypervisor)?;
         if spec.disks.iter().any(super::disks::in_kernel)
-            && let Err(error) = mirror::drbd::check()
+            && let Err(error) = drbd::check()
         {
             let text = format!("Node '{}' can't replicate disks by its kernel: {error}", self.config.host_name);
             return Err(Failure::refused(ErrorCode::EnvironmentError, text));

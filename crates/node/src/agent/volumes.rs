@@ -77,5 +77,5 @@ pub(super) fn volume_of(replica: ReplicaId) -> String {
 
 /// Its size for a disk, MiB.
 fn volume_size(mirror: &Mirror, size_mib: u64) -> u64 {
-    if mirror.kernel.is_some() { mirror::drbd::with_metadata(size_mib) } else { size_mib }
+    if mirror.kernel.is_some() { drbd::with_metadata(size_mib) } else { size_mib }
 }

@@ -253,7 +253,7 @@ impl Daemon {
             strict: self.agent.arming.strict(),
             exempt: self.agent.exemption.watch(),
         };
-        Keeper::start(config, identity, Arc::new(DiskAuthority::new(member))).await
+        Keeper::start(config, identity, Arc::new(DiskAuthority::new(member)), drbd::start).await
     }
 
     /// What a member must never stop doing. If it ends in a bug, the daemon ends rather than go on as half a member.

@@ -1,7 +1,6 @@
 //! Superblocks from a medium that does not hold what was written.
 
 use super::*;
-use crate::fuzz::samples;
 
 fn seal(mut slot: Vec<u8>) -> Vec<u8> {
     if slot.len() >= ENVELOPE {
@@ -17,7 +16,7 @@ fuzzer::tests!(damaged_superblocks_do_no_harm);
 
 /// No slot panics, or takes much more memory than it has bytes. What is valid can be stored again.
 fn damaged_superblocks_do_no_harm(fuzzer: fuzzer::Fuzzer) {
-    let samples = samples("superblocks");
+    let samples = fuzzer::corpus!("superblocks");
     fuzzer.times(15).cases(|mutator| {
         let slot = mutator.sealed(&samples, seal);
         let held = fuzzer::most_held(|| {
@@ -33,7 +32,7 @@ fn damaged_superblocks_do_no_harm(fuzzer: fuzzer::Fuzzer) {
 /// Disks that exist can be opened by what comes after.
 #[test]
 fn the_samples_are_superblocks() {
-    for sample in samples("superblocks") {
+    for sample in fuzzer::corpus!("superblocks") {
         assert!(matches!(decode(&sample), Slot::Valid(..)));
     }
 }

@@ -2,7 +2,6 @@
 
 use super::tests::covers;
 use super::*;
-use crate::fuzz::samples;
 
 /// Bytes of the disk, all of which a damaged bitmap stands for.
 const SIZE: u64 = 16 << 20;
@@ -27,7 +26,7 @@ fuzzer::tests!(damaged_bitmaps_do_no_harm);
 
 /// No bitmap panics or takes much more memory than it has bytes. What is understood can be stored again.
 fn damaged_bitmaps_do_no_harm(fuzzer: fuzzer::Fuzzer) {
-    let samples = samples("bitmaps");
+    let samples = fuzzer::corpus!("bitmaps");
     fuzzer.times(3).cases(|mutator| {
         let raw = mutator.sealed(&samples, seal_all);
         let held = fuzzer::most_held(|| {
@@ -44,7 +43,7 @@ fn damaged_bitmaps_do_no_harm(fuzzer: fuzzer::Fuzzer) {
 /// What was saved by what came before still counts.
 #[test]
 fn the_samples_are_bitmaps() {
-    for sample in samples("bitmaps") {
+    for sample in fuzzer::corpus!("bitmaps") {
         assert!(load(&sample).is_some_and(|marks| marks.values().all(|record| !record.bits.is_empty())));
     }
 }

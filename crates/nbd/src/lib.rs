@@ -15,6 +15,7 @@
 //! something newer, the old one could overwrite that. So an export admits no client into transmission while requests
 //! of vanished ones run.
 
+pub mod device;
 mod export;
 #[cfg(test)]
 mod fuzz;

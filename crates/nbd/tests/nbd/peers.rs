@@ -3,8 +3,8 @@
 use std::fs::{Permissions, set_permissions};
 use std::os::unix::fs::PermissionsExt;
 
-use mirror::nbd::{ExportOptions, ExportTable, RunOfProcess, Server, SocketOptions};
 use model::RunId;
+use nbd::{ExportOptions, ExportTable, RunOfProcess, Server, SocketOptions};
 
 use crate::common::{MemoryDisk, outcome, run};
 use crate::lab::{MIB, options};

@@ -25,7 +25,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use model::{DiskId, NodeId, ReplicaId, RunId, State};
+use async_trait::async_trait;
+use model::{DiskId, NodeId, ReplicaId, State};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
@@ -34,9 +35,9 @@ use tokio::task::JoinSet;
 pub use fence::ask;
 pub use seen::{ModuleError, minors_in_use};
 
-use crate::driver::Authority;
-use crate::keeper::KeeperError;
 use disk::Disk;
+use mirror::driver::Authority;
+use mirror::keeper::{KeeperConfig, KeeperError, KernelDisk, KernelDriver, Part};
 
 /// The socket on which is asked whether the other node is outdated, in the run directory.
 const SOCKET: &str = "drbd.sock";
@@ -89,54 +90,61 @@ pub(crate) struct Drbd {
     tasks: Mutex<JoinSet<()>>,
 }
 
-impl Drbd {
-    /// Begins to look after them.
-    ///
-    /// # Errors
-    /// [`KeeperError::Folder`]: the socket can't be made.
-    pub fn start(place: Place) -> Result<Arc<Self>, KeeperError> {
-        let path = place.run_dir.join(SOCKET);
-        let failed = |source| KeeperError::Folder { attempt: "listen on", path: path.clone(), source };
-        match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
-            _ => {}
-        }
-        let listener = UnixListener::bind(&path).map_err(failed)?;
-        let drbd = Arc::new(Self { place: Arc::new(place), disks: watch::Sender::default(), tasks: Mutex::default() });
-        let mut tasks = JoinSet::new();
-        tasks.spawn(follow(drbd.place.clone(), drbd.disks.clone()));
-        tasks.spawn(answer(listener, drbd.place.clone()));
-        *drbd.tasks.lock().unwrap_or_else(PoisonError::into_inner) = tasks;
-        Ok(drbd)
+/// Starts the driver for this node's kernel DRBD disks. It is a [`mirror::keeper::StartKernelDriver`].
+///
+/// # Errors
+/// Fails if the socket of the fence-peer handler cannot be bound.
+pub fn start(config: &KeeperConfig, authority: Arc<dyn Authority>) -> Result<Arc<dyn KernelDriver>, KeeperError> {
+    let place = Place {
+        node: config.node,
+        boot: config.boot.clone(),
+        folder: config.folder.clone(),
+        run_dir: config.run_dir.clone(),
+        authority,
+        strict: config.strict.clone(),
+        exempt: config.exempt.clone(),
+        alone_after: config.engine.continue_alone.then(|| Duration::from_millis(config.engine.t_out_manual_ms)),
+        removed: Mutex::default(),
+    };
+    let path = place.run_dir.join(SOCKET);
+    let failed = |source| KeeperError::Folder { attempt: "listen on", path: path.clone(), source };
+    match std::fs::remove_file(&path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
+        _ => {}
+    }
+    let listener = UnixListener::bind(&path).map_err(failed)?;
+    let drbd = Arc::new(Drbd { place: Arc::new(place), disks: watch::Sender::default(), tasks: Mutex::default() });
+    let mut tasks = JoinSet::new();
+    tasks.spawn(follow(drbd.place.clone(), drbd.disks.clone()));
+    tasks.spawn(answer(listener, drbd.place.clone()));
+    *drbd.tasks.lock().unwrap_or_else(PoisonError::into_inner) = tasks;
+    Ok(drbd)
+}
+
+#[async_trait]
+impl KernelDriver for Drbd {
+    fn disk(&self, disk: DiskId) -> Option<Arc<dyn KernelDisk>> {
+        Some(self.disks.borrow().get(&disk)?.clone())
     }
 
-    /// The disk, if it is one of the kernel's and has a replica here.
-    pub fn disk(&self, disk: DiskId) -> Option<Arc<Disk>> {
-        self.disks.borrow().get(&disk).cloned()
-    }
-
-    /// The disk, as soon as the log has given it to this node.
-    pub async fn wait_for(&self, disk: DiskId, within: Duration) -> Result<Arc<Disk>, KeeperError> {
+    async fn wait_for(&self, disk: DiskId, within: Duration) -> Result<Arc<dyn KernelDisk>, KeeperError> {
         let mut disks = self.disks.subscribe();
         let found = tokio::time::timeout(within, disks.wait_for(|disks| disks.contains_key(&disk))).await;
         let found = found.ok().and_then(|disks| disks.ok()?.get(&disk).cloned());
-        found.ok_or(KeeperError::NotOpen { disk, why: None })
+        Ok(found.ok_or(KeeperError::NotOpen { disk, why: None })?)
     }
 
-    /// Whether there is such a replica, known to the log or not.
-    pub fn has(&self, disk: DiskId, replica: ReplicaId) -> bool {
+    fn has(&self, disk: DiskId, replica: ReplicaId) -> bool {
         marks::is_noted(&self.place, disk, replica)
     }
 
-    /// Notes a new replica on a block device; it is made when the log has the disk.
-    pub fn create(&self, disk: DiskId, replica: ReplicaId, device: &std::path::Path) -> Result<(), KeeperError> {
+    fn create(&self, disk: DiskId, replica: ReplicaId, device: &std::path::Path) -> Result<(), KeeperError> {
         marks::note_new(&self.place, disk, replica, device)?;
         self.place.removed().remove(&replica);
         Ok(())
     }
 
-    /// Ends a replica and forgets it. Nothing happens to its block device. What is gone is no error.
-    pub async fn remove(&self, disk: DiskId, replica: ReplicaId) -> Result<(), KeeperError> {
+    async fn remove(&self, disk: DiskId, replica: ReplicaId) -> Result<(), KeeperError> {
         self.place.removed().insert(replica);
         let mut removed = None;
         self.disks.send_if_modified(|disks| {
@@ -149,22 +157,21 @@ impl Drbd {
         marks::forget(&self.place, disk, replica).await
     }
 
-    /// Lets this node's replica take the other one's history.
-    pub fn give_up(&self, disk: DiskId) -> Result<(), KeeperError> {
+    fn give_up(&self, disk: DiskId) -> Result<(), KeeperError> {
         let missing = || KeeperError::Drbd { disk, why: "this node has no replica of it".to_owned() };
-        marks::give_up(&self.place, disk, self.disk(disk).ok_or_else(missing)?.replica)
+        let replica = self.disks.borrow().get(&disk).ok_or_else(missing)?.replica;
+        marks::give_up(&self.place, disk, replica)
     }
 
-    /// All of them.
-    pub fn all(&self) -> Vec<Arc<Disk>> {
-        self.disks.borrow().values().cloned().collect()
+    fn all(&self) -> Vec<Arc<dyn KernelDisk>> {
+        self.disks.borrow().values().map(|disk| disk.clone() as _).collect()
     }
 
-    /// Nobody decides any more.
-    pub async fn shutdown(&self) {
+    async fn shutdown(&self) {
         let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         tasks.shutdown().await;
-        for disk in self.all() {
+        let disks = self.disks.borrow().clone();
+        for disk in disks.values() {
             disk.stop().await;
         }
     }
@@ -240,11 +247,4 @@ async fn answer_one(mut stream: UnixStream, place: &Place) -> std::io::Result<()
     let fenced = place.fence(disk).await;
     tracing::info!(%disk, ?fenced, "the kernel's DRBD has lost the other node");
     stream.write_all(fenced.word().as_bytes()).await
-}
-
-/// Whether a run is to be served, or waits for its memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Part {
-    Serving(RunId),
-    Coming(RunId),
 }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use mirror::device::IoRefusal;
+use nbd::device::IoRefusal;
 
 use crate::lab::{ACK, Lab, MIB, Rough, contexts};
 

@@ -1,9 +1,4 @@
 //! The NBD server, used by real programs and by a rough client of our own.
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "the shell around the engine has clocks and threads"
-)]
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
 #[path = "../common/mod.rs"]

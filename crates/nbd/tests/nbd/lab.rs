@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mirror::nbd::{Clients, ExportOptions, ExportTable, Server, SocketOptions};
+use nbd::{Clients, ExportOptions, ExportTable, Server, SocketOptions};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;

@@ -3,8 +3,8 @@
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::Ordering;
 
-use mirror::device::IoRefusal;
-use mirror::nbd::{ExportOptions, ExportTable, Server};
+use nbd::device::IoRefusal;
+use nbd::{ExportOptions, ExportTable, Server};
 
 use crate::common::{MemoryDisk, noise, outcome, run};
 use crate::lab::{Lab, MIB, options};

@@ -10,7 +10,7 @@
 //! - Any other second history is kept until an operator gives it up.
 //! - The other is in sync again when that is committed, after it was seen to be connected and up to date.
 
-use crate::keeper::{Connection, DiskState, Role};
+use mirror::keeper::{Connection, DiskState, Role};
 
 use super::seen::Seen;
 
@@ -165,7 +165,7 @@ pub fn next(known: Known, seen: &Seen, two: Option<bool>) -> Option<Step> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::drbd::seen;
+    use crate::seen;
 
     /// Each row: what the log says, as the initials of what is true in [`Known`]; a line of `/proc/drbd`; the steps one after
     /// the other, each of which has the effect that is in the next row.

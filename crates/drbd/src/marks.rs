@@ -8,7 +8,7 @@ use model::{DiskId, ReplicaId, Version};
 
 use super::Place;
 use super::resource::Resource;
-use crate::keeper::KeeperError;
+use mirror::keeper::KeeperError;
 
 /// What is written down of a replica that was noted, and of one that DRBD knows.
 pub(super) const NEW: &str = "new\n";

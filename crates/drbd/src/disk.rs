@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use model::{Command, DiskId, Instance, KernelDrbd, Mirror, MirrorMode, NodeLife, ReplicaId, RunId, State};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -16,8 +17,8 @@ use super::resource::{Config, Resource};
 use super::rules::{self, Known, Step};
 use super::seen::{self, Seen};
 use super::{Part, Place, SOCKET, content};
-use crate::engine::Outcome;
-use crate::keeper::{Connection, DiskState, KeeperError, PeerStatus, ReplicaStatus, Role, views};
+use mirror::engine::Outcome;
+use mirror::keeper::{Connection, DiskState, KeeperError, KernelDisk, PeerStatus, ReplicaStatus, Role, views};
 
 /// How often the kernel is looked at, which does not tell what happens.
 const LOOK: Duration = Duration::from_millis(300);
@@ -263,31 +264,6 @@ impl Disk {
         }
     }
 
-    /// The device, as soon as the run may use it.
-    ///
-    /// # Errors
-    /// [`KeeperError::Late`].
-    pub async fn usable(&self, part: Part, within: Duration) -> Result<PathBuf, KeeperError> {
-        self.wait("served", within, |progress| progress.is_usable(part)).await?;
-        Ok(PathBuf::from(format!("/dev/drbd{}", self.minor)))
-    }
-
-    /// Gives the device back after the end of all runs up to this one, before the disk is disowned.
-    ///
-    /// # Errors
-    /// [`KeeperError::Late`]: somebody has it open yet.
-    pub async fn release(&self, run: Option<RunId>, within: Duration) -> Result<(), KeeperError> {
-        self.over.send_replace(run);
-        // What was answered alone has to be in the log before the disk is nobody's.
-        let is_primary = |progress: &Progress| progress.seen.as_ref().is_some_and(|seen| seen.role == Role::Primary);
-        self.wait("released", within, |progress| !is_primary(progress) && !progress.alone).await
-    }
-
-    /// Waits until the log knows of all that was answered here without the other node (protocol, 7.2).
-    pub async fn accounted_for(&self, what: &'static str, within: Duration) -> Result<(), KeeperError> {
-        self.wait(what, within, |progress| progress.seen.is_some() && !progress.alone).await
-    }
-
     async fn wait(
         &self,
         what: &'static str,
@@ -301,20 +277,38 @@ impl Disk {
         let why = self.progress.borrow().failed.clone();
         Err(KeeperError::Late { disk: self.id, what, within, why })
     }
+}
 
-    /// SHA-256 of each `chunk` bytes of this node's replica, hexadecimal. Nobody uses the disk.
-    ///
-    /// # Errors
-    /// [`KeeperError::Folder`] with what the device says.
-    pub async fn digests(&self, chunk: u64) -> Result<Vec<String>, KeeperError> {
+#[async_trait]
+impl KernelDisk for Disk {
+    fn id(&self) -> DiskId {
+        self.id
+    }
+
+    async fn usable(&self, part: Part, within: Duration) -> Result<PathBuf, KeeperError> {
+        self.wait("served", within, |progress| progress.is_usable(part)).await?;
+        Ok(PathBuf::from(format!("/dev/drbd{}", self.minor)))
+    }
+
+    async fn release(&self, run: Option<RunId>, within: Duration) -> Result<(), KeeperError> {
+        self.over.send_replace(run);
+        // What was answered alone has to be in the log before the disk is nobody's.
+        let is_primary = |progress: &Progress| progress.seen.as_ref().is_some_and(|seen| seen.role == Role::Primary);
+        self.wait("released", within, |progress| !is_primary(progress) && !progress.alone).await
+    }
+
+    async fn accounted_for(&self, what: &'static str, within: Duration) -> Result<(), KeeperError> {
+        self.wait(what, within, |progress| progress.seen.is_some() && !progress.alone).await
+    }
+
+    async fn digests(&self, chunk: u64) -> Result<Vec<String>, KeeperError> {
         let (path, size) = (self.device.clone(), device_size(self.minor));
         let read = tokio::task::spawn_blocking(move || content::digests(&path, size, chunk));
         let read = read.await.unwrap_or_else(|error| Err(std::io::Error::other(error)));
         read.map_err(|source| KeeperError::Folder { attempt: "read", path: self.device.clone(), source })
     }
 
-    /// How it is, in the words of `/proc/drbd`.
-    pub fn status(&self, mirror: &Mirror) -> ReplicaStatus {
+    fn status(&self, mirror: &Mirror) -> ReplicaStatus {
         let Progress { seen, part, failed, alone, forked } = self.progress.borrow().clone();
         let others = mirror.replicas.iter().filter(|(rid, _)| **rid != self.replica);
         let peers = others.map(|(rid, other)| PeerStatus {

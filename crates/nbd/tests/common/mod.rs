@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use mirror::device::{Device, Extent, IoRefusal};
+use nbd::device::{Device, Extent, IoRefusal};
 use tokio::sync::watch;
 
 /// Bytes that [`MemoryDisk`] stores, or has a hole for, as one.

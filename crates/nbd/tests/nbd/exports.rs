@@ -1,6 +1,6 @@
 //! How exports and their socket come and go.
 
-use mirror::nbd::{BindError, ExportError, ExportOptions, ExportTable, Server, SocketOptions};
+use nbd::{BindError, ExportError, ExportOptions, ExportTable, Server, SocketOptions};
 
 use crate::common::{MemoryDisk, outcome, run};
 use crate::lab::{Lab, MIB, Rough, clients, options};

@@ -14,7 +14,6 @@ use super::server::connection;
 use super::transmission::IN_FLIGHT;
 use super::{Clients, ExportOptions, ExportTable};
 use crate::device::{Device, Extent, IoRefusal};
-use crate::fuzz::samples;
 
 /// Longer than anything takes that ends by itself.
 const FOREVER: Duration = Duration::from_secs(60);
@@ -103,7 +102,7 @@ fuzzer::tests!(no_conversation_does_harm);
 /// a client may have in flight, comes to an end when the client has, and nothing of it stays behind.
 fn no_conversation_does_harm(fuzzer: fuzzer::Fuzzer) {
     let (runtime, exports) = (runtime(), &exports());
-    let samples = ["nbd-options", "nbd-entrances", "nbd-requests"].map(samples);
+    let samples = ["nbd-options", "nbd-entrances", "nbd-requests"].map(|directory| fuzzer::corpus!(directory));
     fuzzer.times(8).cases(|mutator| {
         let (listens, said) = (mutator.once_in(2), conversation(mutator, &samples));
         let held = fuzzer::most_held(|| {

@@ -1,7 +1,7 @@
 //! How the kernel's DRBD is doing: `/proc/drbd`, as 8.4 writes it.
 
-use crate::driver::{Counters, Resync};
-use crate::keeper::{Connection, DiskState, Role};
+use mirror::driver::{Counters, Resync};
+use mirror::keeper::{Connection, DiskState, Role};
 
 /// Where the kernel tells it.
 pub(super) const PROC: &str = "/proc/drbd";
