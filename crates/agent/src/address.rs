@@ -3,12 +3,11 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use guard::{ClusterAddress, GuardLink};
 use network::{Netlink, address, arp};
 use protocol::Failure;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-
-use crate::guard::{ClusterAddress, GuardLink};
 
 /// How often it is looked whether an address that was brought up is still there: the guard takes it away when it is started
 /// or the lease ends, and puts it on again only when it is asked.

@@ -31,6 +31,7 @@ fn failed(error: &dyn std::error::Error) -> Failure {
 }
 
 impl Certificates {
+    /// Loads the certificate of the remote API, if one is configured.
     pub fn new(home: Arc<Home>, identity: Arc<Identity>) -> Self {
         let api = match std::fs::read_to_string(home.api_certificate()) {
             Ok(pem) => Papers::from_pem(&pem).unwrap_or_else(|error| {

@@ -4,6 +4,8 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use guard::boot_id;
+
 /// Configuration of one daemon. Everything that concerns the cluster is in the replicated state instead.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -52,19 +54,14 @@ pub const OS_SEARCH_PATH: [&str; 5] = [
 /// services; it needs no entry in `/etc/passwd`.
 pub const QEMU_USER: (u32, u32) = (64_777, 64_777);
 
-/// How long a request waits for a master before it is refused: longer than an election.
-pub(crate) const MASTER_PATIENCE: Duration = Duration::from_secs(5);
 /// How long the cluster's address may stay up without word from a majority: as long as a lease (protocol, 8).
-pub(crate) fn address_lease(state: &model::State) -> Duration {
+pub fn address_lease(state: &model::State) -> Duration {
     Duration::from_millis(u64::from(state.lease_ms().max(model::LEASE_MS)))
 }
-/// How long a new master waits before it takes the address of an old one that does not answer: the old one's
-/// [`address_lease`], and time for it to act.
-pub(crate) const ADDRESS_SLACK: Duration = Duration::from_millis(700);
 
 impl Config {
     /// Folder of this node's replicas of mirrored disks.
-    pub(crate) fn replicas(&self) -> PathBuf {
+    pub fn replicas(&self) -> PathBuf {
         self.state_dir.join("disks")
     }
 
@@ -92,18 +89,4 @@ impl Config {
             fault_points: crate::fault::directory()?,
         })
     }
-}
-
-/// Identity of this boot: the kernel's, and when the first process was started. The second matters in a container or in
-/// the lab, where a node that is killed and started again is on the same kernel: everything that ran on it is gone all the
-/// same.
-///
-/// # Errors
-/// When `/proc` can't be read.
-pub fn boot_id() -> std::io::Result<String> {
-    let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
-    let stat = std::fs::read_to_string("/proc/1/stat")?;
-    // The second field is the program's name in parentheses and may contain anything; the start time is field 22.
-    let started = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(19)).unwrap_or("0");
-    Ok(format!("{}.{started}", kernel.trim()))
 }

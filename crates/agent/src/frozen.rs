@@ -17,12 +17,12 @@ fn the_files_of_a_state_directory_are_found() {
     let config = crate::Config::new(directory.path().to_owned()).unwrap();
     let relative = |path: std::path::PathBuf| path.strip_prefix(directory.path()).unwrap().to_owned();
     let current = serde_json::json!({
-        "identity": relative(crate::home::identity_dir(directory.path())),
+        "identity": relative(guard::files::identity_dir(directory.path())),
         "store": relative(home.log_dir().join(consensus::FILE_NAME)),
         "replicas": relative(config.replicas()),
         "API certificate": relative(home.api_certificate()),
         "saved log": relative(home.saved_log(7)),
-        "lock": relative(crate::home::lock_file(directory.path())),
+        "lock": relative(guard::files::lock_file(directory.path())),
     });
     frozen::assert_listing_is_kept("node/state-paths.json", &current);
 }

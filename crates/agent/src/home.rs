@@ -4,26 +4,63 @@
 //! nothing. So a crash at any moment leaves a node that is either in or out.
 
 use std::collections::BTreeSet;
-use std::fs::{DirBuilder, File, TryLockError};
+use std::fs::{DirBuilder, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use guard::files::{identity_dir, lease_mark, lock_file, noted_lease, try_lock};
 use model::NodeId;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use rpc::Identity;
 
-use crate::daemon::StartError;
 use crate::secrets::Keyring;
 
 /// The file with [`Home::bootstrap_peers`], one number a line.
 const BOOTSTRAP_PEERS: &str = "bootstrap-peers";
 
+/// Why the state directory or the run directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum StateDirError {
+    /// Another one is there.
+    #[error("another daemon already uses {}; stop it first", .0.display())]
+    InUse(PathBuf),
+    /// A folder or file can't be made or read.
+    #[error("can't {what} {}", .path.display())]
+    Files {
+        /// What was attempted.
+        what: &'static str,
+        /// On which file.
+        path: PathBuf,
+        /// The system's reason.
+        #[source]
+        source: io::Error,
+    },
+    /// The node's identity is damaged.
+    #[error("the node's identity in {} can't be used", .path.display())]
+    Identity {
+        /// Its folder.
+        path: PathBuf,
+        /// Why.
+        #[source]
+        source: rpc::IdentityError,
+    },
+    /// The node is in a cluster, but has nothing of its log.
+    #[error(
+        "this node's copy of the cluster's log is missing from {}, and without it the node must not vote; \
+         remove it from the cluster on the master, move the directory 'identity' out of its state directory and add it \
+         again. Keep the rest of the state directory: it has the replicas of mirrored disks",
+        .0.display()
+    )]
+    LogMissing(PathBuf),
+}
+
 /// The state directory of a node, locked for as long as this lives.
 pub struct Home {
     dir: PathBuf,
-    pub(crate) keyring: Arc<Keyring>,
+    /// The cluster keys that this node has.
+    pub keyring: Arc<Keyring>,
     /// See [`Self::bootstrap_peers`].
     bootstrap_peers: Mutex<Option<BTreeSet<NodeId>>>,
     _lock: File,
@@ -31,7 +68,7 @@ pub struct Home {
 
 impl Home {
     /// Makes the directory where there is none, for root's eyes only, and locks it.
-    pub fn open(dir: &Path) -> Result<Self, StartError> {
+    pub fn open(dir: &Path) -> Result<Self, StateDirError> {
         make_private(dir)?;
         let _lock = lock(dir)?;
         let keyring = Arc::new(Keyring::open(dir).map_err(failed("read", &Keyring::path(dir)))?);
@@ -69,29 +106,29 @@ impl Home {
     }
 
     /// This node's identity. `None`: it is in no cluster, and of what an interrupted `init` or `join` left, nothing counts.
-    pub fn identity(&self) -> Result<Option<Identity>, StartError> {
+    pub fn identity(&self) -> Result<Option<Identity>, StateDirError> {
         let path = self.identity_dir();
-        let identity = Identity::load(&path).map_err(|source| StartError::Identity { path, source })?;
+        let identity = Identity::load(&path).map_err(|source| StateDirError::Identity { path, source })?;
         // A voter without its log has forgotten what it promised: it could elect a master that lacks what is committed.
         // An empty file would be taken for a new store.
         let has_log = std::fs::metadata(self.log_dir().join(consensus::FILE_NAME)).is_ok_and(|file| file.len() > 0);
         if identity.is_some() && !has_log {
-            return Err(StartError::LogMissing(self.log_dir()));
+            return Err(StateDirError::LogMissing(self.log_dir()));
         }
         Ok(identity)
     }
 
     /// Puts the node into a cluster, for good. Its log must be there already.
-    pub fn settle(&self, identity: &Identity) -> Result<(), StartError> {
+    pub fn settle(&self, identity: &Identity) -> Result<(), StateDirError> {
         let path = self.identity_dir();
-        identity.save(&path).map_err(|source| StartError::Identity { path, source })
+        identity.save(&path).map_err(|source| StateDirError::Identity { path, source })
     }
 
     /// Puts a renewed identity in the place of the one that there is. After a crash one of them is there, whole.
-    pub fn renew(&self, identity: &Identity) -> Result<(), StartError> {
+    pub fn renew(&self, identity: &Identity) -> Result<(), StateDirError> {
         let (path, fresh) = (self.identity_dir(), self.dir.join("identity.new"));
         remove(&fresh)?;
-        identity.save(&fresh).map_err(|source| StartError::Identity { path: fresh.clone(), source })?;
+        identity.save(&fresh).map_err(|source| StateDirError::Identity { path: fresh.clone(), source })?;
         renameat2(AT_FDCWD, &fresh, AT_FDCWD, &path, RenameFlags::RENAME_EXCHANGE)
             .map_err(|error| failed("renew", &path)(error.into()))?;
         File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(failed("make durable", &self.dir))?;
@@ -104,7 +141,7 @@ impl Home {
     }
 
     /// Keeps such a certificate; `None`: there is none any more.
-    pub fn keep_api_certificate(&self, pem: Option<&str>) -> Result<(), StartError> {
+    pub fn keep_api_certificate(&self, pem: Option<&str>) -> Result<(), StateDirError> {
         let path = self.api_certificate();
         let Some(pem) = pem else {
             return match std::fs::remove_file(&path) {
@@ -124,7 +161,7 @@ impl Home {
     }
 
     /// Makes the folder of the log.
-    pub fn make_log_dir(&self) -> Result<PathBuf, StartError> {
+    pub fn make_log_dir(&self) -> Result<PathBuf, StateDirError> {
         let path = self.log_dir();
         make_private(&path)?;
         Ok(path)
@@ -146,7 +183,7 @@ impl Home {
     }
 
     /// Sets these; `None`: any member will do.
-    pub fn set_bootstrap_peers(&self, peers: Option<BTreeSet<NodeId>>) -> Result<(), StartError> {
+    pub fn set_bootstrap_peers(&self, peers: Option<BTreeSet<NodeId>>) -> Result<(), StateDirError> {
         let path = self.dir.join(BOOTSTRAP_PEERS);
         let write = |peers: &BTreeSet<NodeId>| {
             let mut file = File::create(&path)?;
@@ -196,7 +233,7 @@ impl Home {
     }
 
     /// Gives the identity up, at once and durably: from now on the node is in no cluster, also after a crash.
-    pub fn renounce(&self) -> Result<(), StartError> {
+    pub fn renounce(&self) -> Result<(), StateDirError> {
         let (path, given_up) = (self.identity_dir(), self.given_up_dir());
         remove(&given_up)?;
         match std::fs::rename(&path, &given_up) {
@@ -207,7 +244,7 @@ impl Home {
     }
 
     /// Removes everything of the cluster.
-    pub fn forget(&self) -> Result<(), StartError> {
+    pub fn forget(&self) -> Result<(), StateDirError> {
         self.renounce()?;
         remove(&self.given_up_dir())?;
         remove(&self.log_dir())?;
@@ -227,80 +264,32 @@ impl Home {
     }
 }
 
-/// Where a node's identity is in its state directory.
-pub fn identity_dir(state_dir: &Path) -> PathBuf {
-    state_dir.join("identity")
-}
-
-/// A file in a node's state directory with the length of the cluster's leases: elections, and how patient a guard is, follow
-/// from it.
-fn lease_mark(state_dir: &Path) -> PathBuf {
-    state_dir.join("lease")
-}
-
-/// How long leases are, milliseconds, as far as the node with this state directory knows.
-pub fn noted_lease(state_dir: &Path) -> u32 {
-    let noted = std::fs::read_to_string(lease_mark(state_dir)).ok().and_then(|text| text.trim().parse().ok());
-    noted.unwrap_or(model::LEASE_MS)
-}
-
 /// A file in a node's state directory that says that the node may be armed.
-pub fn armed_mark(state_dir: &Path) -> PathBuf {
+pub(crate) fn armed_mark(state_dir: &Path) -> PathBuf {
     state_dir.join("armed")
 }
 
 /// A file in a node's state directory with what the node knows of its exemption from the lease.
-pub fn exemption_mark(state_dir: &Path) -> PathBuf {
+pub(crate) fn exemption_mark(state_dir: &Path) -> PathBuf {
     state_dir.join("exemption")
 }
 
-/// The file that is locked where two daemons may not share a folder.
-pub fn lock_file(dir: &Path) -> PathBuf {
-    dir.join("lock")
-}
-
 /// Locks a folder that two daemons may not share.
-pub fn lock(dir: &Path) -> Result<File, StartError> {
+pub fn lock(dir: &Path) -> Result<File, StateDirError> {
     let path = lock_file(dir);
     match try_lock(&path) {
         Ok(Some(file)) => Ok(file),
-        Ok(None) => Err(StartError::InUse(dir.to_owned())),
+        Ok(None) => Err(StateDirError::InUse(dir.to_owned())),
         Err(source) => Err(failed("lock", &path)(source)),
     }
 }
 
-/// Locks a file that is there for that, and writes down who did. `None`: somebody has it.
-pub fn try_lock(path: &Path) -> io::Result<Option<File>> {
-    let mut file = File::options().create(true).truncate(false).write(true).open(path)?;
-    match file.try_lock() {
-        Ok(()) => {}
-        Err(TryLockError::WouldBlock) => return Ok(None),
-        Err(TryLockError::Error(error)) => return Err(error),
-    }
-    file.set_len(0)?;
-    writeln!(file, "{}", std::process::id())?;
-    Ok(Some(file))
-}
-
-/// Who has [locked](try_lock) a file, if somebody has: the process, if it has come to write that down.
-pub fn holder(path: &Path) -> io::Result<Option<Option<i32>>> {
-    let file = match File::options().read(true).write(true).open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        opened => opened?,
-    };
-    match file.try_lock_shared() {
-        Ok(()) => Ok(None),
-        Err(TryLockError::WouldBlock) => Ok(Some(io::read_to_string(file)?.trim().parse().ok())),
-        Err(TryLockError::Error(error)) => Err(error),
-    }
-}
-
 /// A directory that root alone can read; one that is there stays as it is.
-fn make_private(dir: &Path) -> Result<(), StartError> {
+fn make_private(dir: &Path) -> Result<(), StateDirError> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed("create", dir))
 }
 
-fn remove(dir: &Path) -> Result<(), StartError> {
+fn remove(dir: &Path) -> Result<(), StateDirError> {
     match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         outcome => outcome.map_err(failed("remove", dir)),
@@ -308,9 +297,9 @@ fn remove(dir: &Path) -> Result<(), StartError> {
 }
 
 /// Puts an error of the file system into words.
-pub fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StartError {
+pub fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StateDirError {
     let path = path.to_owned();
-    move |source| StartError::Files { what, path, source }
+    move |source| StateDirError::Files { what, path, source }
 }
 
 #[cfg(test)]
@@ -352,21 +341,9 @@ mod tests {
     fn two_daemons_do_not_share_it() {
         let dir = tempfile::tempdir().unwrap();
         let first = Home::open(dir.path()).unwrap();
-        assert!(matches!(Home::open(dir.path()), Err(StartError::InUse(path)) if path == dir.path()));
+        assert!(matches!(Home::open(dir.path()), Err(StateDirError::InUse(path)) if path == dir.path()));
         drop(first);
         Home::open(dir.path()).unwrap();
-    }
-
-    #[test]
-    fn who_has_a_lock_is_known() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = lock_file(dir.path());
-        assert_eq!(holder(&path).unwrap(), None);
-        let file = lock(dir.path()).unwrap();
-        assert_eq!(holder(&path).unwrap(), Some(Some(std::process::id() as i32)));
-        assert!(try_lock(&path).unwrap().is_none());
-        drop(file);
-        assert_eq!(holder(&path).unwrap(), None, "who had it before is nobody");
     }
 
     #[test]
@@ -391,7 +368,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let home = settled(dir.path());
         std::fs::write(home.log_dir().join(consensus::FILE_NAME), "").unwrap();
-        assert!(matches!(home.identity(), Err(StartError::LogMissing(_))));
+        assert!(matches!(home.identity(), Err(StateDirError::LogMissing(_))));
         std::fs::remove_dir_all(home.log_dir()).unwrap();
         let error = home.identity().unwrap_err().to_string();
         assert!(error.contains(&home.log_dir().display().to_string()), "{error}");

@@ -31,12 +31,17 @@ const AGAIN_LATER: Duration = Duration::from_secs(60);
 /// Whose checkpoints they are.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Origin {
+    /// The protected instance.
     pub instance: InstanceId,
+    /// The node that runs it.
     pub owner: NodeLife,
+    /// Its run on that node.
     pub run: RunId,
     /// Its machine as it was started, whatever was configured since.
     pub machine: String,
+    /// Its memory size.
     pub memory_mib: u64,
+    /// Its number of vCPUs.
     pub vcpus: u32,
 }
 
@@ -78,7 +83,7 @@ pub fn lease(state: &State) -> Duration {
 
 /// When the last checkpoint of each run was stored. The hypervisor sends them as long as somebody listens here.
 #[derive(Default)]
-pub struct Protections(Mutex<BTreeMap<RunId, watch::Receiver<Option<Instant>>>>);
+pub(crate) struct Protections(Mutex<BTreeMap<RunId, watch::Receiver<Option<Instant>>>>);
 
 impl Protections {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RunId, watch::Receiver<Option<Instant>>>> {
@@ -154,7 +159,7 @@ impl Member {
     }
 
     /// The backup's end of the stream.
-    pub(crate) async fn back_up(&self, origin: Origin, upgrade: Upgrade) -> Result<(), Fault> {
+    pub async fn back_up(&self, origin: Origin, upgrade: Upgrade) -> Result<(), Fault> {
         let state = self.state();
         let is_meant = |instance: &&Instance| {
             Duty::of(&state, instance, origin.owner.node)

@@ -60,7 +60,7 @@ pub fn run(args: DaemonArgs) -> anyhow::Result<ExitCode> {
     raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(THREADS)
-        .on_thread_start(node::priority::daemon_thread)
+        .on_thread_start(guard::priority::daemon_thread)
         .enable_all()
         .build()
         .context("can't start the daemon's threads")?;
@@ -71,7 +71,7 @@ pub fn run(args: DaemonArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
-    let mut config = node::Config::new(args.state_dir).context("can't find out what this machine is called")?;
+    let mut config = agent::Config::new(args.state_dir).context("can't find out what this machine is called")?;
     let socket = args.run_dir.join("api.sock");
     let rapi =
         api::rapi::Settings { users: api::rapi::users_file(&config.state_dir), open_reads: args.rapi_open_reads };
@@ -91,7 +91,7 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
     let mut interrupt = signal(SignalKind::interrupt()).context("can't listen for signals")?;
 
     let start = async {
-        let daemon = node::start(config).await.context("can't start the daemon")?;
+        let daemon = daemon::start(config).await.context("can't start the daemon")?;
         let api = api::serve_socket(daemon.handle(), &socket).await.context("can't open the API's socket")?;
         let handle = daemon.handle();
         daemon.serve_pages(move || api::rapi::router(handle, rapi));
@@ -100,7 +100,7 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
     let (daemon, api) = start.await.inspect_err(|error| leave(&last_words, &format!("{error:#}")))?;
     // Those of an earlier one.
     let _ = std::fs::remove_file(&last_words);
-    tracing::info!(version = node::VERSION, socket = %socket.display(), "ready");
+    tracing::info!(version = protocol::VERSION, socket = %socket.display(), "ready");
     let code = tokio::select! {
         _ = terminate.recv() => ExitCode::SUCCESS,
         _ = interrupt.recv() => ExitCode::SUCCESS,

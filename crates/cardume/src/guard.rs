@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
-use node::guard::GuardConfig;
+use guard::GuardConfig;
 
 use crate::daemon::DaemonArgs;
 use crate::log::{self, Aside};
@@ -26,7 +26,7 @@ pub struct GuardArgs {
 pub fn run(args: GuardArgs) -> anyhow::Result<ExitCode> {
     let writer = Aside::new();
     log::begin(args.daemon.log_format, writer.clone());
-    node::priority::guard();
+    guard::priority::guard();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -42,7 +42,7 @@ async fn watch(args: GuardArgs) -> anyhow::Result<()> {
     let GuardArgs { daemon, lookout } = args;
     if let Some([until, guard]) = lookout.as_deref() {
         let guard = i32::try_from(*guard).context("that is no process")?;
-        return node::guard::lookout(&daemon.run_dir, Duration::from_millis(*until), guard)
+        return guard::lookout(&daemon.run_dir, Duration::from_millis(*until), guard)
             .await
             .context("can't watch guests until their lease ends");
     }
@@ -54,12 +54,12 @@ async fn watch(args: GuardArgs) -> anyhow::Result<()> {
         words.chain(options.iter().cloned()).chain(more.iter().map(OsString::from)).collect()
     };
     let config = GuardConfig {
-        times: node::guard::times(&daemon.state_dir),
+        times: guard::times(&daemon.state_dir),
         state_dir: daemon.state_dir,
         run_dir: daemon.run_dir,
         daemon: command("daemon", &[]),
         lookout: command("guard", &["--lookout"]),
         watchdog: daemon.watchdog,
     };
-    node::guard::run(config).await.context("can't run the guard")
+    guard::run(config).await.context("can't run the guard")
 }

@@ -45,13 +45,13 @@ pub fn run(args: ShutdownArgs) -> anyhow::Result<ExitCode> {
     log::begin(daemon.log_format, std::io::stderr);
     let evacuation_timeout = seconds("evacuation timeout", &evacuation_timeout, 1200);
     let shutdown_timeout = seconds("shutdown timeout", &shutdown_timeout, 300);
-    let mut config = node::Config::new(daemon.state_dir).context("can't find out which boot this is")?;
+    let mut config = agent::Config::new(daemon.state_dir).context("can't find out which boot this is")?;
     (config.run_dir, config.log_dir, config.qemu) = (daemon.run_dir, daemon.log_dir, daemon.qemu);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("can't start")?;
     let warnings = runtime.block_on(async {
         let timeout = Duration::from_secs((evacuation_timeout + shutdown_timeout).into()) + LEAVE_TIMEOUT;
         let outcome = tokio::time::timeout(timeout, prepare(&config, evacuation_timeout, shutdown_timeout)).await;
-        node::shutdown::kill_protected(&config);
+        agent::kill_protected(&config);
         outcome.context("the daemon has not emptied this node in time")?
     });
     runtime.shutdown_background();
@@ -60,7 +60,7 @@ pub fn run(args: ShutdownArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn prepare(config: &node::Config, timeout: u32, shutdown_timeout: u32) -> anyhow::Result<Vec<String>> {
+async fn prepare(config: &agent::Config, timeout: u32, shutdown_timeout: u32) -> anyhow::Result<Vec<String>> {
     let client = Client::new(config.run_dir.join("api.sock"));
     let mut last_seen = tokio::time::Instant::now();
     loop {
@@ -69,7 +69,7 @@ async fn prepare(config: &node::Config, timeout: u32, shutdown_timeout: u32) -> 
             Err(CallError::NoDaemon { .. }) if last_seen.elapsed() < DAEMON_TIMEOUT => {}
             Err(CallError::NoDaemon { .. }) => {
                 tracing::warn!("the daemon does not run: the guests are stopped without it");
-                return Ok(node::shutdown::without_daemon(config, Duration::from_secs(shutdown_timeout.into())).await?);
+                return Ok(agent::without_daemon(config, Duration::from_secs(shutdown_timeout.into())).await?);
             }
             outcome => return Ok(outcome?),
         }

@@ -3,18 +3,22 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use agent::{Member, now};
 use async_trait::async_trait;
 use consensus::{Committed, ProposeError};
 use mirror::driver::{Authority, outcome_of};
 use mirror::engine::Outcome;
 use model::{Command, Incarnation, KernelDrbd, NodeId, Proposal, Rejection, State, Uuid};
-use rpc::{Fault, FaultKind};
+use rpc::{CallError, Fault, FaultKind, Lane};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::member::{Member, now};
+/// Path on the node port: asks the leader to propose a node's own command.
+pub(crate) const PROPOSE_PATH: &str = "/propose";
+/// Path on the node port: asks the leader for a read index.
+pub(crate) const READ_PATH: &str = "/read";
 
 /// How long one who asks is kept waiting: an election may come in between.
 const PATIENCE: Duration = Duration::from_millis(2500);
@@ -73,7 +77,7 @@ impl Authority for DiskAuthority {
                 propose(&member, &asked).await
             } else {
                 let within = deadline.saturating_duration_since(Instant::now());
-                member.ask_to_propose(leader, &asked, within).await
+                ask_to_propose(&member, leader, &asked, within).await
             };
             match answer {
                 Answer::Accepted => return Outcome::Accepted,
@@ -94,7 +98,7 @@ impl Authority for DiskAuthority {
             let index = if leader == member.id {
                 read_index(&member, within).await
             } else {
-                member.ask_for_read_index(leader, within).await
+                ask_for_read_index(&member, leader, within).await
             };
             if let Some(index) = index {
                 let mut views = member.log.watch();
@@ -113,6 +117,30 @@ impl Authority for DiskAuthority {
     fn drbd_secret(&self, state: &State, kernel: &KernelDrbd) -> Option<Uuid> {
         self.member.upgrade()?.home.keyring.keys().drbd_secret(state, kernel)
     }
+}
+
+/// Asks the leader to propose a command of a disk's primary.
+async fn ask_to_propose(member: &Member, leader: NodeId, asked: &Asked, within: Duration) -> Answer {
+    let Some(address) = member.address_of(leader) else { return Answer::NotLeader };
+    let answer: Result<Answer, CallError> =
+        member.client.call_json(leader.0, address, Lane::Control, PROPOSE_PATH, &member.letter(asked), within).await;
+    match answer {
+        Ok(answer) => answer,
+        Err(error) if error.never_sent() => Answer::NotLeader,
+        Err(error) => {
+            tracing::debug!(%leader, error = crate::chain(&error), "what became of a disk's command is not known");
+            Answer::Unknown
+        }
+    }
+}
+
+/// Asks the leader up to which index the log has everything that is committed by now.
+async fn ask_for_read_index(member: &Member, leader: NodeId, within: Duration) -> Option<u64> {
+    let address = member.address_of(leader)?;
+    let millis = within.as_millis() as u64;
+    let answer: Result<Option<u64>, CallError> =
+        member.client.call_json(leader.0, address, Lane::Control, READ_PATH, &member.letter(millis), within).await;
+    answer.ok().flatten()
 }
 
 /// Who leads, as soon as that is known.

@@ -1,18 +1,15 @@
 //! Making a cluster: `gnt-cluster init`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
-use std::time::Duration;
+use std::net::Ipv4Addr;
 
+use agent::{Config, KeySet, now};
+use master::{PROBE, resolve};
 use model::policy::{OwnPolicy, Policy};
 use model::{Cluster, Command, DiskTemplate, NewNode, Params, Proposal, Timestamp, Uuid, params};
 use protocol::wire::Init;
 use protocol::{ErrorCode, Failure};
 use rpc::{ClusterCa, Identity, NodeKey};
-
-use crate::config::Config;
-use crate::member::now;
-use crate::secrets::KeySet;
 
 /// Defaults of `gnt-cluster init`; Ganeti's where it has one.
 const NETDEV: &str = "br0";
@@ -21,20 +18,6 @@ const MAC_PREFIX: &str = "aa:00:00";
 const FILE_STORAGE_DIR: &str = "/srv/ganeti/file-storage";
 const CANDIDATE_POOL_SIZE: u32 = 10;
 const MAX_RUNNING_JOBS: u32 = 20;
-/// How long a machine on the same network may take to answer. An address that nobody has is silent for longer.
-pub(crate) const PROBE: Duration = Duration::from_millis(300);
-
-/// Looks up the IPv4 address of a name.
-pub async fn resolve(name: &str) -> Result<Ipv4Addr, String> {
-    let found = tokio::net::lookup_host((name, 0)).await.map_err(|error| error.to_string())?;
-    found
-        .filter_map(|address| match address.ip() {
-            IpAddr::V4(address) => Some(address),
-            IpAddr::V6(_) => None,
-        })
-        .next()
-        .ok_or_else(|| "it has no IPv4 address".to_owned())
-}
 
 /// A cluster that is about to be made: what is proposed, and this node's identity in it.
 pub struct Founding {

@@ -1,19 +1,20 @@
 //! The messages between daemons whose types only this crate knows.
 
+use agent::{migration, tolerance};
 use fuzzer::Fuzzer;
 
-use crate::{authority, migration, recovery, tolerance, upgrade};
+use crate::{authority, lives, requests};
 
 fuzzer::tests!(peer_messages);
 
 fn peer_messages(fuzzer: Fuzzer) {
-    fuzzer.messages::<super::Forwarded>("peer-request");
-    fuzzer.messages::<super::Booted>("peer-life");
+    fuzzer.messages::<requests::Forwarded>("peer-request");
+    fuzzer.messages::<lives::Booted>("peer-life");
     fuzzer.messages::<authority::Asked>("peer-propose");
     fuzzer.messages::<ha_controller::Ended>("peer-ended");
-    fuzzer.messages::<recovery::greeting::Greeting>("peer-greet");
+    fuzzer.messages::<agent::greeting::Greeting>("peer-greet");
     fuzzer.messages::<migration::Arrival>("peer-migrate");
     fuzzer.messages::<migration::Frames>("peer-migrate-frames");
     fuzzer.messages::<tolerance::Origin>("peer-checkpoints");
-    fuzzer.messages::<upgrade::report::Report>("peer-report");
+    fuzzer.messages::<agent::report::Report>("peer-report");
 }

@@ -5,12 +5,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
+use agent::{Config, Member, hosts};
 use axum::body::Body;
 use axum::extract::{Request, State as Shared};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Extension, Json, Router};
+use master::{ControlPlane, resolve};
 use model::limits::{Exceeded, JOIN_REQUEST_SIZE};
 use model::{Applied, Command, Level, NewNode, NodeId, State, Uuid};
 use protocol::wire::{API_PORT, Join};
@@ -18,11 +20,6 @@ use protocol::{ErrorCode, Failure};
 use rpc::{Fault, FaultKind, Identity, JoinReply, JoinRequest, JoinToken, NodeKey, PeerAddr, SecretDigest};
 use serde::{Deserialize, Serialize};
 use tower_service::Service as _;
-
-use crate::certificates::hosts;
-use crate::config::Config;
-use crate::founding::resolve;
-use crate::member::Member;
 
 /// How long a machine may take to send its request. Anybody can connect: nobody shall keep a connection by sending slowly.
 const REQUEST_TIME: Duration = Duration::from_secs(10);
@@ -51,7 +48,7 @@ pub struct LetIn {
     pub identity: Identity,
     pub is_witness: bool,
     pub lease_ms: u32,
-    /// See [`crate::home::Home::bootstrap_peers`].
+    /// See [`agent::home::Home::bootstrap_peers`].
     pub candidates: Option<BTreeSet<NodeId>>,
 }
 
@@ -104,12 +101,12 @@ pub type Pages = Arc<OnceLock<LazyLock<Router, MakePages>>>;
 pub type MakePages = Box<dyn FnOnce() -> Router + Send>;
 
 /// The cluster's side of port 5080. A machine that is in no cluster does not open the port.
-pub fn router(member: Arc<Member>, pages: Pages) -> Router {
+pub fn router(control: Arc<ControlPlane>, pages: Pages) -> Router {
     let others = {
-        let member = Arc::clone(&member);
+        let member = Arc::clone(&control.member);
         move |request: Request| async move { serve_pages(&member, &pages, request).await }
     };
-    Router::new().route(rpc::join::JOIN_PATH, post(endpoint)).with_state(member).fallback(others)
+    Router::new().route(rpc::join::JOIN_PATH, post(endpoint)).with_state(control).fallback(others)
 }
 
 /// A witness lets machines in and serves nothing else: it is small, and no user has to be known there.
@@ -136,13 +133,13 @@ async fn serve_pages(member: &Member, pages: &Pages, request: Request) -> Respon
 }
 
 async fn endpoint(
-    Shared(member): Shared<Arc<Member>>,
+    Shared(control): Shared<Arc<ControlPlane>>,
     Extension(PeerAddr(from)): Extension<PeerAddr>,
     body: Body,
 ) -> Response {
     // Guesses are not slowed down: a secret has 128 random bits.
     let outcome = match read(body).await {
-        Ok(request) => admit(&member, request).await,
+        Ok(request) => admit(&control, request).await,
         Err(fault) => Err(fault),
     };
     match outcome {
@@ -166,8 +163,9 @@ async fn read(body: Body) -> Result<JoinRequest, Fault> {
 }
 
 /// The cluster's side, on the master: checks the secret, gives the machine its number and its certificate.
-async fn admit(member: &Arc<Member>, request: JoinRequest) -> Result<JoinReply, Fault> {
-    let Some(office) = member.office.borrow().clone() else {
+async fn admit(control: &ControlPlane, request: JoinRequest) -> Result<JoinReply, Fault> {
+    let member = &control.member;
+    let Some(office) = control.office.borrow().clone() else {
         let state = member.state();
         let master = state.office.map(|office| state.node_name(office.node)).unwrap_or_default();
         return Err(Fault::new(
@@ -194,7 +192,7 @@ async fn admit(member: &Arc<Member>, request: JoinRequest) -> Result<JoinReply, 
             "the cluster is at feature level {}, and this machine's version supports level {supported} only. The token is \
              still valid: install version {} here, then join again",
             state.level,
-            crate::VERSION
+            protocol::VERSION
         );
         return Err(Fault::new(FaultKind::Conflict, text));
     }

@@ -1,60 +1,26 @@
-//! The daemon.
+//! The daemon of a node: its membership in a cluster, and the wiring of the crates `agent` and `master`.
 //!
-//! On every node: its part in the replicated log, and the [agent](agent) that does what the master asks. On the node that
-//! leads: the [office], which runs jobs, holds the cluster's address and chooses the voters. The API reaches all of it
-//! through one [`Handle`](protocol::handle::Handle), which [`start`] returns.
+//! It initializes, joins and leaves a cluster, performs forced recovery, and evacuates the node before a shutdown. While the
+//! node is a member it serves the node port, runs the background tasks of agent and master, and routes clients' requests to the
+//! master. The API reaches all of this through one [`Handle`](protocol::handle::Handle), see [`Daemon::handle`].
 
-mod address;
-mod agent;
-mod archive;
 mod authority;
-mod certificates;
-mod clock;
-mod comparing;
-mod config;
+mod console;
 mod daemon;
-mod disks;
-mod explain;
-pub mod fault;
 mod founding;
 #[cfg(test)]
 mod frozen;
-pub mod guard;
-mod home;
+#[cfg(test)]
+mod fuzz;
 mod joining;
-mod leases;
 mod lives;
-mod member;
-mod migration;
-mod office;
-pub mod priority;
 mod recovery;
 mod requests;
-mod secrets;
-mod settings;
-pub mod shutdown;
+mod service;
+mod shutdown;
 mod ssconf;
-mod tables;
-mod tolerance;
 mod transport;
-mod trees;
-mod upgrade;
-mod users;
 
-pub use config::{Config, OS_SEARCH_PATH, QEMU_USER, boot_id};
-pub use daemon::{Daemon, StartError, start};
+use protocol::chain;
 
-/// Version of this daemon.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// An error and what caused it, in one line: for messages that cross a boundary where sources are lost.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
-}
+pub use self::daemon::{Daemon, StartError, start};

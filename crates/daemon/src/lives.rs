@@ -5,13 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use agent::{Member, now};
 use ha_controller::{Ended, Heard};
-use model::{Life, RunId, State};
+use master::ControlPlane;
+use model::{Applied, Command, Life, NodeId, Proposal, RunId, State};
 use protocol::Failure;
 use rpc::{CallError, Lane};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::member::{Booted, ENDED_PATH, LIFE_PATH, Member};
+/// Path on the node port: a node reports its boot.
+pub(crate) const LIFE_PATH: &str = "/life";
+/// Path on the node port: a node reports that a guest has exited.
+pub(crate) const ENDED_PATH: &str = "/ended";
 
 /// How long it may take to be asked for a new life.
 const LIFE: Duration = Duration::from_secs(3);
@@ -27,6 +33,14 @@ const TELL_AGAIN: Duration = Duration::from_secs(1);
 const NO_MASTER: Duration = Duration::from_millis(100);
 /// How often this node looks for runs of which it missed the end.
 const LOOK: Duration = Duration::from_secs(5);
+
+/// A node's report that it was booted.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Booted {
+    pub boot: String,
+    pub previous: Life,
+    pub runs: Vec<RunId>,
+}
 
 /// Keeps this node's life in the state one of this boot that was not declared dead. Before a new life begins, every guest is
 /// ended that is not this node's any more.
@@ -66,7 +80,7 @@ async fn begin_life(member: &Arc<Member>, state: &State) -> Result<(), Failure> 
     let booted = Booted { boot: member.config.boot.clone(), previous: own.life, runs: member.agent.runs().await };
     let life = match member.log.status().leader {
         None => return Err(Failure::no_master("nobody leads")),
-        Some(leader) if leader == member.id => member.give_life(member.id, booted).await?,
+        Some(leader) if leader == member.id => give_life(member, member.id, booted).await?,
         Some(leader) => {
             let unknown = || Failure::no_master("the leader's address is not known yet");
             let address = member.address_of(leader).ok_or_else(unknown)?;
@@ -81,9 +95,28 @@ async fn begin_life(member: &Arc<Member>, state: &State) -> Result<(), Failure> 
     Ok(())
 }
 
+/// Commits that a node was booted. On the leader.
+pub(crate) async fn give_life(member: &Member, node: NodeId, booted: Booted) -> Result<Life, Failure> {
+    let Booted { boot, previous, runs } = booted;
+    let proposal = Proposal {
+        incarnation: member.incarnation(),
+        office: None,
+        at: now(),
+        commands: vec![Command::JoinNode { node, boot, previous, runs }],
+    };
+    match member.log.propose(proposal).await {
+        Ok(committed) => match committed.applied.as_slice() {
+            [Applied::Life(life)] => Ok(*life),
+            _ => Err(Failure::failed("a boot was recorded, but no life given for it")),
+        },
+        Err(error) => Err(Failure::no_master(error.to_string())),
+    }
+}
+
 /// Tells the master of guests that have ended although the state has them here, again and again until it has heard or the
 /// state has changed.
-pub async fn report_ends(member: Arc<Member>) {
+pub async fn report_ends(control: Arc<ControlPlane>) {
+    let member = Arc::clone(&control.member);
     let mut ends = member.agent.ends();
     let mut pending: BTreeMap<RunId, String> = BTreeMap::new();
     let mut look_at = Instant::now();
@@ -98,7 +131,7 @@ pub async fn report_ends(member: Arc<Member>) {
             tell_at = tell_at.or((!pending.is_empty()).then(Instant::now));
         }
         if tell_at.is_some_and(|at| Instant::now() >= at) {
-            let pause = tell(&member, &mut pending).await;
+            let pause = tell(&control, &mut pending).await;
             tell_at = (!pending.is_empty()).then(|| Instant::now() + pause);
         }
         tokio::select! {
@@ -133,12 +166,13 @@ fn given(member: &Member) -> BTreeSet<RunId> {
 }
 
 /// Tells what is still so; what was heard is done. How long to wait before the rest is told again.
-async fn tell(member: &Arc<Member>, pending: &mut BTreeMap<RunId, String>) -> Duration {
+async fn tell(control: &ControlPlane, pending: &mut BTreeMap<RunId, String>) -> Duration {
+    let member = &control.member;
     let missing = missing(member).await;
     pending.retain(|run, _| missing.contains(run));
     let mut pause = TELL_AGAIN;
     for (run, how) in pending.clone() {
-        match tell_one(member, Ended { run, how }).await {
+        match tell_one(control, Ended { run, how }).await {
             Some(Heard::Seen) => {
                 pending.remove(&run);
             }
@@ -149,10 +183,11 @@ async fn tell(member: &Arc<Member>, pending: &mut BTreeMap<RunId, String>) -> Du
     pause
 }
 
-async fn tell_one(member: &Arc<Member>, ended: Ended) -> Option<Heard> {
+async fn tell_one(control: &ControlPlane, ended: Ended) -> Option<Heard> {
+    let member = &control.member;
     let leader = member.log.status().leader?;
     if leader == member.id {
-        let office = member.office.borrow().clone()?;
+        let office = control.office.borrow().clone()?;
         return Some(office.failover().hear_of_end(member.id, &ended).await);
     }
     let address = member.address_of(leader)?;

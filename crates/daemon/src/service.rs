@@ -3,35 +3,35 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use agent::greeting::{self, Greeting};
+use agent::{AGENT_PATH, KeySet, migration, report, to_fault};
 use async_trait::async_trait;
 use bytes::Bytes;
+use guard::{LEASE_PATH, boottime};
 use ha_controller::Ended;
 use ha_rules::message::{Confirm, Fence, Renew};
+use master::leases::{CONFIRM_PATH, FENCE_PATH, FSYNC_PATH, time_fsync};
+use master::upgrade::{compare, finish};
+use master::uplinks::{self, UPLINK_PATH};
+use master::{ControlPlane, KEYS_PATH, archive};
 use model::NodeId;
 use protocol::agent::Call;
 use rpc::{Envelope, Fault, FaultKind, PeerIdentity, Upgrade};
 
-use super::{
-    AGENT_PATH, CONSOLE_PATH, ENDED_PATH, Forwarded, HANDOVER_PATH, LIFE_PATH, Member, PROPOSE_PATH, READ_PATH,
-    REQUEST_PATH, to_fault,
-};
-use crate::clock::boottime;
-use crate::guard::LEASE_PATH;
-use crate::leases::{CONFIRM_PATH, FENCE_PATH, FSYNC_PATH, time_fsync};
-use crate::office::uplinks::{self, UPLINK_PATH};
-use crate::recovery::greeting::{self, Greeting};
-use crate::secrets::{KEYS_PATH, KeySet};
+use crate::authority;
+use crate::authority::{PROPOSE_PATH, READ_PATH};
+use crate::console::CONSOLE_PATH;
+use crate::lives::{ENDED_PATH, LIFE_PATH, give_life};
+use crate::requests::{Forwarded, HANDOVER_PATH, REQUEST_PATH};
 use crate::transport::RAFT_PATH;
-use crate::upgrade::{compare, finish, report};
-use crate::{archive, authority, migration};
 
 /// The other nodes' side of this node.
-pub struct PeerService(pub Arc<Member>);
+pub struct PeerService(pub Arc<ControlPlane>);
 
 #[async_trait]
 impl rpc::Service for PeerService {
     async fn call(&self, peer: PeerIdentity, path: &str, body: Bytes) -> Result<Bytes, Fault> {
-        let (member, from) = (&self.0, NodeId(peer.node));
+        let (control, member, from) = (&self.0, &self.0.member, NodeId(peer.node));
         match path {
             RAFT_PATH if !member.may_bootstrap(from) => {
                 Err(Fault::new(FaultKind::Unavailable, "this node takes its first log entries from a master candidate"))
@@ -59,18 +59,17 @@ impl rpc::Service for PeerService {
                     Ok(user) => user,
                     Err(refusal) => return rpc::server::to_json(&Err::<(), _>(refusal)),
                 };
-                let member = Arc::clone(member);
-                let work =
-                    async move { rpc::server::to_json(&crate::requests::as_master(&member, request, &user).await) };
+                let control = Arc::clone(control);
+                let work = async move { rpc::server::to_json(&master::as_master(&control, request, &user).await) };
                 rpc::pool::REQUESTS.run(work).await
             }
             LIFE_PATH => {
                 let booted = member.open_letter(&body)?;
-                rpc::server::to_json(&member.give_life(from, booted).await)
+                rpc::server::to_json(&give_life(member, from, booted).await)
             }
             HANDOVER_PATH => {
                 let () = member.open_letter(&body)?;
-                rpc::server::to_json(&crate::office::hand_over(member, from).await)
+                rpc::server::to_json(&control.hand_over(from).await)
             }
             PROPOSE_PATH => {
                 let asked = member.open_letter(&body)?;
@@ -82,24 +81,24 @@ impl rpc::Service for PeerService {
             }
             LEASE_PATH => {
                 let renew: Renew = rpc::server::from_json(&body)?;
-                rpc::server::to_json(&member.lease(from, renew).await?)
+                rpc::server::to_json(&control.lease(from, renew).await?)
             }
             CONFIRM_PATH => {
                 let asked: Confirm = rpc::server::from_json(&body)?;
                 let (own, status) = (member.incarnation(), member.log.status());
-                rpc::server::to_json(&member.voting.confirm(own, &status, &asked, boottime()))
+                rpc::server::to_json(&control.voting.confirm(own, &status, &asked, boottime()))
             }
             FENCE_PATH => {
                 let asked: Fence = rpc::server::from_json(&body)?;
                 let (own, status) = (member.incarnation(), member.log.status());
-                rpc::server::to_json(&member.voting.fence(own, &status, &asked, boottime()))
+                rpc::server::to_json(&control.voting.fence(own, &status, &asked, boottime()))
             }
             rpc::PING_PATH => rpc::server::to_json(&()),
             FSYNC_PATH => rpc::server::to_json(&time_fsync(member).await),
             UPLINK_PATH => rpc::server::to_json(&uplinks::reached(member, member.open_letter(&body)?).await),
             ENDED_PATH => {
                 let ended: Ended = member.open_letter(&body)?;
-                let office = member.office.borrow().clone();
+                let office = control.office.borrow().clone();
                 let heard = match office {
                     Some(office) => Some(office.failover().hear_of_end(from, &ended).await),
                     None => None,
@@ -113,7 +112,7 @@ impl rpc::Service for PeerService {
             report::PATH => rpc::server::to_json(&report::own(member, member.open_letter(&body)?).await),
             compare::STATE_PATH => compare::supply(member, member.open_letter(&body)?).await,
             compare::STATE_PIECE_PATH => compare::supply_piece(member, member.open_letter(&body)?).await,
-            archive::PATH => rpc::server::to_json(&member.archive.find(member.open_letter(&body)?).await),
+            archive::PATH => rpc::server::to_json(&control.archive.find(member.open_letter(&body)?).await),
             finish::STAMP_PATH => {
                 member.check_candidate(from).await?;
                 rpc::server::to_json(&finish::stamp(member, member.open_letter(&body)?).await?)
@@ -123,7 +122,7 @@ impl rpc::Service for PeerService {
     }
 
     async fn stream(&self, peer: PeerIdentity, path: &str, body: Bytes, upgrade: Upgrade) -> Result<(), Fault> {
-        let (member, from) = (&self.0, NodeId(peer.node));
+        let (member, from) = (&self.0.member, NodeId(peer.node));
         match path.starts_with(CONSOLE_PATH) {
             true => member.check_console(from).map_err(to_fault)?,
             false => member.check_server(from)?,
@@ -131,7 +130,7 @@ impl rpc::Service for PeerService {
         if path == migration::PATH {
             return member.arrive(member.open_letter(&body)?, upgrade).await;
         }
-        if path == crate::tolerance::PATH {
+        if path == agent::tolerance::PATH {
             return member.back_up(member.open_letter(&body)?, upgrade).await;
         }
         if path == migration::FRAMES_PATH {

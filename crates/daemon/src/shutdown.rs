@@ -4,10 +4,11 @@
 
 use std::future::ready;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use agent::{Agent, Member};
 use futures::future::join_all;
+use master::ControlPlane;
 use mirror::driver::Authority as _;
 use model::{Command, JobId, JobStatus, Level, NodeId, NodeLife, State};
 use protocol::Failure;
@@ -16,11 +17,8 @@ use protocol::reason::Reason;
 use protocol::wire::{Request, Submit};
 use tokio::time::{Instant, sleep};
 
-use crate::agent::{Agent, needs_daemon, stop_guests};
 use crate::authority::DiskAuthority;
-use crate::config::Config;
-use crate::member::Member;
-use crate::{guard, office, requests};
+use crate::requests;
 
 /// Delay between the announcement and the first migration: servers on one UPS are told to shut down at about the same time.
 const EVACUATION_DELAY: Duration = Duration::from_secs(2);
@@ -34,27 +32,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Of the evacuation's jobs: before those of people, after the watcher's.
 const PRIORITY: i8 = -5;
 
-/// How far the shutdown is. Not durable: a daemon that is started again takes guests again.
-#[derive(Default)]
-pub(crate) struct Progress {
-    /// Held by the one request that is carried out.
-    turn: tokio::sync::Mutex<()>,
-    begun: AtomicBool,
-    refuses_guests: AtomicBool,
-}
-
-impl Progress {
-    /// From then on this daemon does not join again.
-    pub(crate) fn has_begun(&self) -> bool {
-        self.begun.load(Ordering::SeqCst)
-    }
-
-    /// From then on no guest is started here, and none is reported to have ended.
-    pub(crate) fn refuses_guests(&self) -> bool {
-        self.refuses_guests.load(Ordering::SeqCst)
-    }
-}
-
 /// In seconds; see [`Request::PrepareShutdown`].
 pub(crate) struct Timeouts {
     pub cluster: u32,
@@ -64,15 +41,16 @@ pub(crate) struct Timeouts {
 /// Carries out [`Request::PrepareShutdown`].
 pub(crate) async fn prepare(
     agent: Arc<Agent>,
-    member: Option<Arc<Member>>,
+    control: Option<Arc<ControlPlane>>,
     timeouts: Timeouts,
 ) -> Result<Vec<String>, Failure> {
     let guest_timeout = Duration::from_secs(timeouts.guest.into());
-    let Some(member) = member else { return agent.stop_guests(guest_timeout).await };
+    let Some(control) = control else { return agent.stop_guests(guest_timeout).await };
+    let member = &control.member;
     let _turn = member.shutdown.turn.lock().await;
-    member.shutdown.begun.store(true, Ordering::SeqCst);
+    member.shutdown.begin();
     let deadline = Instant::now() + Duration::from_secs(timeouts.cluster.into());
-    let shutdown = Shutdown { member: &member, deadline };
+    let shutdown = Shutdown { control: &control, member, deadline };
     let mut warnings = Vec::new();
 
     tracing::info!("the machine is shutting down: emptying this node");
@@ -81,7 +59,7 @@ pub(crate) async fn prepare(
         Ok(_) => warnings.extend(shutdown.evacuate(timeouts.guest).await.unwrap_or_else(|why| vec![why])),
         Err(why) => warnings.push(format!("The cluster could not be told of this shutdown: {why}")),
     }
-    member.shutdown.refuses_guests.store(true, Ordering::SeqCst);
+    member.shutdown.refuse_guests();
     agent.abort_starts(&member.state(), member.id);
     warnings.extend(agent.stop_guests(guest_timeout).await?);
     if let Ok(life) = announced {
@@ -90,38 +68,12 @@ pub(crate) async fn prepare(
     Ok(warnings)
 }
 
-/// Stops this machine's guests while no daemon runs, and says which.
-///
-/// # Errors
-/// The hypervisors can't be asked, or a guest is still there.
-pub async fn without_daemon(config: &Config, timeout: Duration) -> Result<Vec<String>, Failure> {
-    // Nobody might pause them any more.
-    kill_protected(config);
-    let drivers = Agent::drivers(config).await?;
-    for driver in &drivers {
-        driver.adopt().await.map_err(|error| Failure::failed(crate::chain(&error)))?;
-    }
-    // A guest can't shut down without its disks. On a node that is exempt or not armed it is not among the protected ones.
-    stop_guests(config, &drivers, |guest| if needs_daemon(config, guest) { Duration::ZERO } else { timeout }).await
-}
-
-/// Kills the guests that must not run without a lease. The last step of every shutdown, whatever came of the others.
-pub fn kill_protected(config: &Config) {
-    guard::kill_protected(&config.run_dir, &config.boot);
-}
-
-/// Whether a job is taking an instance off that node, or will.
-pub(crate) fn is_being_emptied(state: &State, node: NodeId) -> bool {
-    let name = state.node_name(node);
-    let mut ops = state.jobs.values().filter(|job| !job.status.is_final()).flat_map(|job| &job.ops);
-    ops.any(|op| op.input["OP_ID"] == "OP_INSTANCE_EVACUATE" && op.input["node_name"] == name.as_str())
-}
-
 fn has_guests(state: &State, node: NodeId) -> bool {
     state.instances.values().any(|it| it.owner.is_some_and(|owner| owner.node == node && !state.is_void(owner)))
 }
 
 struct Shutdown<'a> {
+    control: &'a ControlPlane,
     member: &'a Arc<Member>,
     /// Until then it waits for jobs and for other nodes.
     deadline: Instant,
@@ -132,10 +84,7 @@ impl Shutdown<'_> {
     async fn announce(&self) -> Result<Option<NodeLife>, String> {
         let member = self.member;
         let Some(by) = member.life().filter(|_| member.state().level >= Level::THIRD) else {
-            return self
-                .poll(STEP_TIMEOUT, || ready(requests::has_master(member, &member.state())))
-                .await
-                .map(|()| None);
+            return self.poll(STEP_TIMEOUT, || ready(master::has_master(member, &member.state()))).await.map(|()| None);
         };
         self.commit(Command::NodeStopping { by }, |own| own.stopping).await.map(|()| Some(by))
     }
@@ -151,7 +100,7 @@ impl Shutdown<'_> {
         for opcode in jobs::ops::evacuations(&member.state(), member.id, shutdown_timeout) {
             let reason = vec![Reason::of_user(&format!("shutdown of node {}", member.name()))];
             let submit = Submit { ops: vec![opcode], priority: PRIORITY, reason, ..Submit::default() };
-            let queued = requests::answer(member, Request::Submit(submit), "root").await;
+            let queued = requests::answer(self.control, Request::Submit(submit), "root").await;
             match queued
                 .and_then(|id| serde_json::from_str::<JobId>(id.get()).map_err(|it| Failure::failed(it.to_string())))
             {
@@ -167,7 +116,8 @@ impl Shutdown<'_> {
         let all_ended = || ready(jobs.iter().all(|id| status(id).is_some_and(JobStatus::is_final)));
         if let Err(why) = self.poll(self.remaining(), all_ended).await {
             // Else they would go on after the next boot. Without a master this has no effect.
-            let kills = join_all(jobs.iter().map(|id| requests::answer(member, Request::KillJob { id: *id }, "root")));
+            let kills =
+                join_all(jobs.iter().map(|id| requests::answer(self.control, Request::KillJob { id: *id }, "root")));
             drop(tokio::time::timeout(PING_TIMEOUT, kills).await);
             return Err(format!("This node was not emptied: {why}"));
         }
@@ -206,11 +156,12 @@ impl Shutdown<'_> {
 
     async fn hand_over(&self) -> Result<(), String> {
         let member = self.member;
-        let Some(next) = member.office.borrow().as_ref().and_then(|office| office.successor(&member.state())) else {
+        let Some(next) = self.control.office.borrow().as_ref().and_then(|office| office.successor(&member.state()))
+        else {
             return Ok(());
         };
         let failed = |why: String| format!("The master role was not handed over: {why}");
-        office::hand_over(member, next).await.map_err(|failure| failed(failure.text))?;
+        self.control.hand_over(next).await.map_err(|failure| failed(failure.text))?;
         let has_changed = || ready(member.state().office.is_some_and(|office| office.node != member.id));
         self.poll(STEP_TIMEOUT, has_changed).await.map_err(failed)
     }
@@ -264,11 +215,11 @@ impl Shutdown<'_> {
             // No election is to be expected among nodes that have left.
             let master_timeout = match absent * 2 > voters.len() {
                 true => Duration::ZERO,
-                false => MASTER_TIMEOUT.max(2 * crate::tolerance::lease(&state)),
+                false => MASTER_TIMEOUT.max(2 * agent::tolerance::lease(&state)),
             };
             if holds().await {
                 return Ok(());
-            } else if requests::has_master(self.member, &state) {
+            } else if master::has_master(self.member, &state) {
                 master_seen = Instant::now();
             } else if master_seen.elapsed() >= master_timeout {
                 return Err("there is no master".into());

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use agent::Member;
 use model::{Node, State};
-
-use crate::member::Member;
 
 /// The least time between two looks at the state.
 const LOOK: Duration = Duration::from_millis(500);
@@ -88,7 +87,7 @@ fn files(state: &State) -> Vec<(String, String)> {
         ("offline_nodes", names(|node| node.offline)),
         ("online_nodes", names(|node| !node.offline)),
         ("primary_ip_family", lines([libc::AF_INET])),
-        ("release_version", lines([crate::VERSION])),
+        ("release_version", lines([protocol::VERSION])),
         ("uid_pool", lines(cluster.uid_pool.to_string().split_terminator(", "))),
     ];
     let hypervisors = model::params::HYPERVISORS.iter().map(|(name, _)| {

@@ -4,12 +4,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use agent::Member;
 use async_trait::async_trait;
 use consensus::{RaftReply, RaftRequest, Transport, TransportError};
 use model::NodeId;
 use rpc::{CallError, Client, Lane};
-
-use crate::member::Member;
 
 /// Path of the log's messages on the port between nodes.
 pub const RAFT_PATH: &str = "/raft";

@@ -7,9 +7,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use agent::Config;
+use daemon::{Daemon, StartError};
 use network::netns::NetNs;
 use network::{Netlink, address, bridge, link};
-use node::{Config, Daemon, StartError};
 use protocol::wire::{Init, Join, NodeStatus, Query, Request, Resource};
 use protocol::{ErrorCode, Failure, FailureKind};
 use tempfile::TempDir;
@@ -52,7 +53,7 @@ impl Machine {
 
     async fn start(&self) -> Arc<Daemon> {
         loop {
-            match node::start(self.config()).await {
+            match daemon::start(self.config()).await {
                 Ok(daemon) => return daemon,
                 // The last one's writer is on its way out: a thread of its own, unlike in a process that was killed.
                 Err(StartError::Store(consensus::StoreError::InUse { .. })) => tokio::task::yield_now().await,

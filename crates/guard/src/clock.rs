@@ -9,6 +9,20 @@ pub fn boottime() -> Now {
     clock_gettime(ClockId::CLOCK_BOOTTIME).map(Now::from).unwrap_or_default()
 }
 
+/// Identity of this boot: the kernel's, and when the first process was started. The second matters in a container or in
+/// the lab, where a node that is killed and started again is on the same kernel: everything that ran on it is gone all the
+/// same.
+///
+/// # Errors
+/// When `/proc` can't be read.
+pub fn boot_id() -> std::io::Result<String> {
+    let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+    let stat = std::fs::read_to_string("/proc/1/stat")?;
+    // The second field is the program's name in parentheses and may contain anything; the start time is field 22.
+    let started = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(19)).unwrap_or("0");
+    Ok(format!("{}.{started}", kernel.trim()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

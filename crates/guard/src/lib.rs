@@ -1,11 +1,20 @@
-//! The guard: a small process beside the daemon that asks for the node's lease and stops guests when it runs out
-//! (protocol, section 8), and the daemon's connection to it.
+//! The guard: a small process beside the daemon that renews the node's lease and pauses protected guests when it expires
+//! (protocol, section 8); and [`GuardLink`], the daemon's connection to it.
 //!
-//! The guard decides nothing by itself: that is [`ha_rules::guard::Guard`], and here is what carries it out. It has no part in
-//! disks, its memory is locked, and one task does everything, so that whatever hangs on the node the guests that it watches
-//! are stopped in time.
+//! The process owns the lease, the list of watched guests, the hardware watchdog, and the daemon, which it starts and restarts.
+//!
+//! One task does all the work ([`run`]). It waits for its timer, a message of the daemon, an answer of the master or the exit of
+//! a guest, passes that to [`ha_rules::guard::Guard`], which takes every decision, and executes the effects.
+//!
+//! Invariants:
+//! - A protected guest runs only while the lease is valid. The guard does no I/O on guests' disks, locks its memory and has
+//!   real-time priority, so that it pauses guests in time whatever else hangs on the node.
+//! - The lease is renewed only while the daemon responds (L9).
+//! - The lease is enforced while the guard restarts, too: by [`lookout()`] and by [`GuardLink`]. The next guard reads the list
+//!   of watched guests from the run directory.
 
-mod attend;
+mod clock;
+pub mod files;
 #[cfg(test)]
 mod frozen;
 #[cfg(test)]
@@ -13,6 +22,7 @@ mod fuzz;
 mod guests;
 mod link;
 mod lookout;
+pub mod priority;
 mod process;
 mod renewals;
 mod server;
@@ -25,14 +35,16 @@ mod wire;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use attend::attend;
+use protocol::chain;
+
+pub use clock::{boot_id, boottime};
 pub use ha_rules::Times;
 pub use link::{GuardError, GuardLink};
 pub use lookout::lookout;
 pub use process::{GuardConfig, GuardStartError, run};
-pub(crate) use renewals::LEASE_PATH;
-pub(crate) use shutdown::{kill_paused, kill_protected};
-pub(crate) use wire::ClusterAddress;
+pub use renewals::LEASE_PATH;
+pub use shutdown::{kill_paused, kill_protected};
+pub use wire::{ClusterAddress, Surroundings};
 
 /// The guard's socket in the run directory.
 const SOCKET: &str = "guard.sock";
@@ -43,5 +55,5 @@ const LOCK: &str = "guard.lock";
 
 /// The times by which the guard of a node begins: those of its cluster's leases, as its daemon has noted their length.
 pub fn times(state_dir: &std::path::Path) -> Times {
-    Times::for_lease(std::time::Duration::from_millis(crate::home::noted_lease(state_dir).into()))
+    Times::for_lease(std::time::Duration::from_millis(crate::files::noted_lease(state_dir).into()))
 }

@@ -138,7 +138,7 @@ impl GuardLink {
     }
 
     /// Tells the guard whom to ask.
-    pub(crate) fn surround(&self, around: Surroundings) {
+    pub fn surround(&self, around: Surroundings) {
         self.around.send_if_modified(|told| {
             let changed = *told != around;
             *told = around;
@@ -166,7 +166,7 @@ impl GuardLink {
     ///
     /// # Errors
     /// See [`GuardError`]: it is not to be put on then.
-    pub(crate) async fn put_address_on(&self, term: u64, address: ClusterAddress) -> Result<(), GuardError> {
+    pub async fn put_address_on(&self, term: u64, address: ClusterAddress) -> Result<(), GuardError> {
         let answer = self.request(&mut self.lock(), |number| ToGuard::PutAddressOn { number, term, address })?;
         answered(answer).await
     }
@@ -185,7 +185,7 @@ impl GuardLink {
     }
 
     /// The same without waiting, where something of it is news: for runs that go on whatever the guard says.
-    pub(crate) fn know(self: &Arc<Self>, run: RunId, carrier: Option<Carrier>, protection: Protection) {
+    pub fn know(self: &Arc<Self>, run: RunId, carrier: Option<Carrier>, protection: Protection) {
         let watched = Watched::new(run, carrier, protection);
         let is_news = self.lock().runs.get(&run).is_none_or(|known| known.watched != watched);
         if is_news {
@@ -195,12 +195,12 @@ impl GuardLink {
     }
 
     /// How a run was registered last.
-    pub(crate) fn protection(&self, run: RunId) -> Option<Protection> {
+    pub fn protection(&self, run: RunId) -> Option<Protection> {
         self.lock().runs.get(&run).map(|known| known.watched.protection())
     }
 
     /// Forgets the runs that are not among these and not carried by a process, whose end is seen without being told.
-    pub(crate) fn retain(&self, here: &BTreeSet<RunId>) {
+    pub fn retain(&self, here: &BTreeSet<RunId>) {
         let mut known = self.lock();
         let without = |it: &Run| it.grip.as_ref().is_none_or(|grip| grip.process().is_none());
         let is_over = |(run, it): &(&RunId, &Run)| without(it) && !here.contains(run);

@@ -17,7 +17,7 @@ use super::timer::Alarm;
 use super::watchdog::Watchdog;
 use super::{LOCK, RUNS};
 use crate::clock::boottime;
-use crate::home;
+use crate::files;
 
 /// How often it is looked whether the next guard is there.
 const LOOK: Duration = Duration::from_millis(20);
@@ -38,20 +38,20 @@ pub(super) fn start(command: &[OsString], until: Now) -> std::io::Result<u32> {
 pub async fn lookout(run_dir: &Path, until: Now, guard: i32) -> std::io::Result<()> {
     let alarm = Alarm::new()?;
     // Handles first: what has its number by then may be another process.
-    let left = LeftBehind::read(&run_dir.join(RUNS), &crate::config::boot_id()?);
+    let left = LeftBehind::read(&run_dir.join(RUNS), &crate::clock::boot_id()?);
     let protected = left.runs.into_iter().filter(|watched| watched.protected);
     let guests: Vec<_> = protected.filter_map(|it| Some((it.run, it.carrier?.open().ok()??))).collect();
     let lock = run_dir.join(LOCK);
     let mut watchdog = left.watchdog.map(Watchdog::new);
     loop {
-        if home::holder(&lock)?.flatten().is_some_and(|holder| holder != guard) {
+        if files::holder(&lock)?.flatten().is_some_and(|holder| holder != guard) {
             // The next guard feeds the watchdog.
             return Ok(());
         }
         let now = boottime();
         if now >= until {
             // With the lock: no new guard lets go on what is stopped after that.
-            let locked = home::try_lock(&lock)?;
+            let locked = files::try_lock(&lock)?;
             for (run, grip) in &guests {
                 if let Err(error) = grip.stop() {
                     tracing::error!(%run, %error, "a guest can't be stopped");

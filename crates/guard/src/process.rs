@@ -26,7 +26,7 @@ use super::watchdog::Watchdog;
 use super::wire::{ClusterAddress, Standing, ToDaemon, ToGuard, Watched};
 use super::{LOCK, RUNS, SOCKET, lookout, server};
 use crate::clock::boottime;
-use crate::home;
+use crate::files;
 
 /// How long the daemon may take for an orderly end.
 const LAST_WORDS: Duration = Duration::from_secs(8);
@@ -107,13 +107,13 @@ pub async fn run(config: GuardConfig) -> Result<(), GuardStartError> {
     let (sender, inbox) = mpsc::unbounded_channel();
     rehearse(config.times);
     let runs = config.run_dir.join(RUNS);
-    let boot = crate::config::boot_id()?;
+    let boot = crate::clock::boot_id()?;
     let left = LeftBehind::read(&runs, &boot);
     let mut process = Process {
         machine: Guard::new(config.times, boottime()),
         guests: Guests::new(runs, boot, config.watchdog.clone(), sender.clone()),
         watchdog: config.watchdog.clone().map(Watchdog::new),
-        renewals: Renewals::new(home::identity_dir(&config.state_dir), sender.clone()),
+        renewals: Renewals::new(files::identity_dir(&config.state_dir), sender.clone()),
         daemon: Supervisor::new(config.daemon.clone(), config.run_dir.clone()),
         connection: None,
         until: Now::ZERO,
@@ -140,7 +140,7 @@ pub async fn run(config: GuardConfig) -> Result<(), GuardStartError> {
 async fn lock(config: &GuardConfig) -> Result<File, GuardStartError> {
     let give_up = Instant::now() + PREDECESSOR;
     loop {
-        match home::try_lock(&config.run_dir.join(LOCK)) {
+        match files::try_lock(&config.run_dir.join(LOCK)) {
             Ok(Some(lock)) => return Ok(lock),
             Ok(None) if Instant::now() >= give_up => return Err(GuardStartError::InUse(config.run_dir.clone())),
             Ok(None) => tokio::time::sleep(Duration::from_millis(20)).await,

@@ -13,7 +13,7 @@ use super::process::Input;
 use super::wire::Surroundings;
 
 /// Where the master answers a [`Renew`], on the port between nodes.
-pub(crate) const LEASE_PATH: &str = "/lease";
+pub const LEASE_PATH: &str = "/lease";
 
 /// Asks over the port between nodes, as the node that the state directory says this is.
 pub(super) struct Renewals {

@@ -11,12 +11,12 @@ use super::RUNS;
 use super::guests::LeftBehind;
 
 /// Kills the protected guests that are paused. Works without guard and daemon.
-pub(crate) fn kill_paused(run_dir: &Path, boot: &str) {
+pub fn kill_paused(run_dir: &Path, boot: &str) {
     kill(run_dir, boot, Carrier::is_still);
 }
 
 /// Kills all protected guests: one that still runs would be paused when the guard has ended.
-pub(crate) fn kill_protected(run_dir: &Path, boot: &str) {
+pub fn kill_protected(run_dir: &Path, boot: &str) {
     kill(run_dir, boot, |_| true);
 }
 

@@ -13,7 +13,7 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::home;
+use crate::files;
 
 /// A daemon that has run this long was well: the next one is started without delay.
 const WELL: Duration = Duration::from_secs(10);
@@ -123,9 +123,9 @@ impl Supervisor {
 
     /// The daemon that has the run directory, if there is one.
     fn living(&self) -> Option<Daemon> {
-        let lock = home::lock_file(&self.run_dir);
+        let lock = files::lock_file(&self.run_dir);
         let again = || Daemon::None { start: Instant::now() + LOOK };
-        let holder = match home::holder(&lock) {
+        let holder = match files::holder(&lock) {
             Ok(holder) => holder?,
             Err(error) => {
                 tracing::error!(error = crate::chain(&error), "it can't be told whether a daemon lives");
@@ -134,7 +134,7 @@ impl Supervisor {
         };
         // Still held after it was opened: so this is its holder, and not somebody who got its number.
         match holder.map(Pidfd::open) {
-            Some(Ok(process)) if matches!(home::holder(&lock), Ok(Some(still)) if still == holder) => {
+            Some(Ok(process)) if matches!(files::holder(&lock), Ok(Some(still)) if still == holder) => {
                 tracing::info!(pid = holder, "a daemon lives already; it is taken over");
                 Some(Daemon::Adopted { process, since: Instant::now() })
             }

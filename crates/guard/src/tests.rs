@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use super::wire::Surroundings;
 use super::{GuardConfig, GuardLink, LOCK, RUNS};
-use crate::home;
+use crate::files;
 
 /// A bound for what has to happen at once: only a fault makes a test wait for its end.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -79,7 +79,7 @@ fn command(role: &str, dir: &Path) -> Vec<std::ffi::OsString> {
     let role = format!("{ROLE}={role}");
     let dir = format!("{DIR}={}", dir.display());
     let program = std::env::current_exe().unwrap().into_os_string();
-    let test = "guard::tests::another_process";
+    let test = "tests::another_process";
     [&"/usr/bin/env".into(), &role.into(), &dir.into(), &program, &test.into(), &"--exact".into()]
         .into_iter()
         .cloned()
@@ -88,7 +88,7 @@ fn command(role: &str, dir: &Path) -> Vec<std::ffi::OsString> {
 
 async fn daemon(dir: &Path) {
     let run_dir = dir.join("run");
-    let _lock = home::lock(&run_dir).unwrap();
+    let _lock = files::try_lock(&files::lock_file(&run_dir)).unwrap().unwrap();
     let orders: Orders = serde_json::from_slice(&std::fs::read(dir.join("orders")).unwrap()).unwrap();
     let link = GuardLink::start(&run_dir, Times::default());
     link.surround(Surroundings { nodes: BTreeMap::from([(MASTER, orders.master)]), ..Surroundings::default() });
@@ -173,7 +173,7 @@ impl Node {
             let certificate = ca.sign_csr(&key.csr_pem("node").unwrap(), cluster, number.0).unwrap();
             key.into_identity(&certificate, &ca.cert_pem()).unwrap()
         };
-        identity(NODE).save(&home::identity_dir(&dir.path().join("state"))).unwrap();
+        identity(NODE).save(&files::identity_dir(&dir.path().join("state"))).unwrap();
         let master = Arc::new(Master {
             mood: watch::Sender::new(Mood::Grants(BTreeSet::from([PROTECTED]))),
             granted: watch::Sender::new(0),
@@ -245,10 +245,10 @@ impl Node {
 
     /// Another daemon than that one lives.
     async fn daemon_other_than(&self, before: Option<i32>) -> i32 {
-        let lock = home::lock_file(&self.run_dir());
+        let lock = files::lock_file(&self.run_dir());
         let mut found = None;
         until("there is another daemon", || {
-            found = home::holder(&lock).unwrap().flatten();
+            found = files::holder(&lock).unwrap().flatten();
             found.is_some() && found != before
         })
         .await;
@@ -284,7 +284,7 @@ impl Drop for Node {
             let _ = child.kill();
             let _ = child.wait();
         }
-        if let Ok(Some(Some(daemon))) = home::holder(&home::lock_file(&self.run_dir())) {
+        if let Ok(Some(Some(daemon))) = files::holder(&files::lock_file(&self.run_dir())) {
             signal(daemon, Signal::SIGKILL);
         }
     }
@@ -399,7 +399,7 @@ async fn a_guard_that_is_ended_on_purpose_leaves_guests_to_the_end_of_their_leas
     let mut node = Node::start().await;
     signal(node.guard(), Signal::SIGTERM);
     assert!(node.guard_ends().await.success());
-    assert_eq!(home::holder(&home::lock_file(&node.run_dir())).unwrap(), None, "the daemon has ended, too");
+    assert_eq!(files::holder(&files::lock_file(&node.run_dir())).unwrap(), None, "the daemon has ended, too");
     node.stops(PROTECTED).await;
     node.start_guard();
     node.settles().await;
@@ -411,7 +411,7 @@ async fn two_guards_do_not_watch_the_same_node() {
     let first = node.guard.take().unwrap();
     node.start_guard();
     assert!(!node.guard_ends().await.success());
-    let holder = home::holder(&node.run_dir().join(LOCK)).unwrap();
+    let holder = files::holder(&node.run_dir().join(LOCK)).unwrap();
     assert_eq!(holder, Some(Some(first.id() as i32)));
     node.guard = Some(first);
 }

@@ -131,7 +131,7 @@ impl Watched {
 
 /// The guard's way to the master, and what it may have to take off the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Surroundings {
+pub struct Surroundings {
     /// The nodes that may be master, with their ports for other nodes.
     pub nodes: BTreeMap<NodeId, SocketAddr>,
     /// The same on the secondary network, for those that have one. Guards before version 0.3.0 ignore it.
@@ -146,7 +146,8 @@ pub(crate) struct Surroundings {
 
 /// The cluster's address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClusterAddress {
+pub struct ClusterAddress {
+    /// The master IP.
     pub address: Ipv4Addr,
     /// Length of its prefix.
     pub netmask: u8,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ha_rules::Now;
+use ha_rules::{Now, STRICT_VOTERS};
 use jobs::CallError;
 use model::{Command, Exemption, NodeId, State};
 use protocol::Failure;
@@ -19,8 +19,6 @@ const GET_READY: Duration = Duration::from_secs(10);
 const HEAR: Duration = Duration::from_secs(2);
 /// Pause before a node is asked again that did not get ready.
 const AGAIN: Duration = Duration::from_secs(2);
-/// Voters without whom nobody can be declared dead.
-pub const STRICT_VOTERS: usize = 3;
 
 impl Failover<'_> {
     /// Arms what can be armed, and disarms what must not be, until it is dropped.

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use ha_rules::STRICT_VOTERS;
 use jobs::CallError;
 use model::{Level, NodeId};
 use protocol::agent::Call;
 
-use crate::{Failover, STRICT_VOTERS, lock};
+use crate::{Failover, lock};
 
 /// How often the voters are probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

@@ -29,7 +29,6 @@ use placement::Host;
 use protocol::{Failure, Opcode};
 use tokio::sync::mpsc::UnboundedReceiver;
 
-pub use arming::STRICT_VOTERS;
 pub use fencing::FENCE_PATIENCE;
 pub use lives::Sentence;
 pub use master::{Master, Votes};

@@ -12,6 +12,7 @@ pub mod guard;
 pub mod message;
 mod mutant;
 pub mod restart;
+mod standing;
 pub mod suspicion;
 pub mod takeover;
 #[cfg(test)]
@@ -20,9 +21,13 @@ pub mod times;
 pub mod uplink;
 pub mod voter;
 
+/// Voters without whom nobody can be declared dead.
+pub const STRICT_VOTERS: usize = 3;
+
 /// Time since the boot of this node, sleep included.
 pub type Now = std::time::Duration;
 
 #[cfg(feature = "mutants")]
 pub use mutant::Mutant;
+pub use standing::standing_warning;
 pub use times::Times;

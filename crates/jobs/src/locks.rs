@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use model::{JobId, NodeId};
+pub use protocol::locks::{LockRow, Mode};
 
 /// What can be locked, by level as in Ganeti.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,26 +37,6 @@ impl fmt::Display for Lock {
             Lock::Network(name) => write!(f, "network/{name}"),
         }
     }
-}
-
-/// How a lock is held.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
-    /// Together with others.
-    Shared,
-    /// Alone.
-    Exclusive,
-}
-
-/// A lock that somebody holds or waits for.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LockRow {
-    /// How it is held; `None`: it is free, and those who wait for it wait for others too.
-    pub mode: Option<Mode>,
-    /// By whom.
-    pub owners: Vec<JobId>,
-    /// Who waits for it, in the order in which they get it.
-    pub pending: Vec<(Mode, JobId)>,
 }
 
 /// A set of locks that an opcode needs.

@@ -71,8 +71,8 @@ pub fn job(instance: &Instance) -> serde_json::Result<NewJob> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tables::testing::{self, MADE};
     use model::{Comparison, JobId, JobStatus, ParamValue};
+    use query::testing::{self, MADE};
 
     fn days(number: u64) -> Timestamp {
         Timestamp(MADE.0 + number * DAY + 1)

@@ -1,24 +1,24 @@
-//! Answers requests: here, or on the master.
+//! The master's answers to clients' requests.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use consensus::{ReadError, StateFault};
-use ha_controller::STRICT_VOTERS;
+use agent::{Member, address_lease, names};
+use consensus::ReadError;
+use ha_rules::STRICT_VOTERS;
 use model::limits::JOB_OPCODES;
 use model::{Applied, Command, Job, JobId, JobStatus, NewJob, NodeId, State};
 use protocol::agent::{Call, Reply};
 use protocol::handle::{Answer, to_answer};
-use protocol::wire::{NodeStatus, Query, Request, Resource, Submit};
+use protocol::wire::{Query, Request, Resource, Submit};
 use protocol::{ErrorCode, Failure};
+use query::tables::{self, Asked, Live};
+use query::{explain, trees};
 use tokio::time::Instant;
 
-use crate::config::{MASTER_PATIENCE, address_lease};
-use crate::explain::{self, Known};
-use crate::member::{Member, names};
+use crate::ControlPlane;
+use crate::explain::{asked, at_hand};
 use crate::office::Office;
-use crate::tables::{self, Asked, Live};
-use crate::{trees, upgrade};
 
 /// How long a node may take to tell what it runs, before a listing goes on without it.
 const LOOK: Duration = Duration::from_millis(900);
@@ -30,97 +30,10 @@ const RETRY: Duration = Duration::from_millis(100);
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
 /// How long nodes may take to be armed, before the answer is that they are asked.
 const FOLLOW: Duration = Duration::from_secs(5);
-/// How long a change of master may take altogether.
-const FAILOVER: Duration = Duration::from_secs(15);
-
-/// Answers a request that came to this member.
-pub async fn answer(member: &Arc<Member>, request: Request, user: &str) -> Result<Answer, Failure> {
-    if let Request::Submit(submit) | Request::Try(submit) = &request {
-        jobs::ops::check_submitted(&member.state(), &submit.ops)?;
-    }
-    match request {
-        Request::Status => to_answer(&status(member)),
-        Request::MasterFailover => master_failover(member).await.map(|()| Answer::default()),
-        Request::UpgradeStatus => {
-            let reports = upgrade::report::collect(member, 0).await;
-            to_answer(&upgrade::status::status(&member.state(), &member.log.status().configurations, &reports))
-        }
-        // Below that level there are no cluster users, and the master may not understand these requests.
-        Request::Credential { .. } if member.state().level < model::Level::FOURTH => Ok(Answer::default()),
-        Request::Users | Request::ChangeUser { .. } => {
-            member.state().require(model::Level::FOURTH, "Keeping users in the cluster")?;
-            ask_master(member, &request, user).await
-        }
-        request => ask_master(member, &request, user).await,
-    }
-}
-
-/// Answers on the master, wherever that is. While it is being replaced this waits, as long as nothing was sent.
-async fn ask_master(member: &Arc<Member>, request: &Request, user: &str) -> Result<Answer, Failure> {
-    let within = match request {
-        Request::Job { wait, .. } => MASTER_PATIENCE + patience(*wait),
-        _ => MASTER_PATIENCE * 6,
-    };
-    let deadline = Instant::now() + MASTER_PATIENCE;
-    loop {
-        let leader = find_master(member, deadline).await?;
-        if leader == member.id {
-            return as_master(member, request.clone(), user).await;
-        }
-        if let Some(outcome) = member.forward(leader, request, user, within).await {
-            return outcome;
-        }
-        if Instant::now() >= deadline {
-            return Err(no_master(member));
-        }
-        tokio::time::sleep(RETRY).await;
-    }
-}
 
 /// How long a client waits that asks for so many seconds.
-fn patience(seconds: u32) -> Duration {
+pub fn patience(seconds: u32) -> Duration {
     Duration::from_secs(u64::from(seconds)).min(LONGEST_WAIT)
-}
-
-/// Waits for a master, for a while.
-async fn find_master(member: &Arc<Member>, deadline: Instant) -> Result<NodeId, Failure> {
-    let mut statuses = member.log.watch_status();
-    let mut offices = member.office.subscribe();
-    // Who leads is known before the log has told whether that node may be master.
-    let mut views = member.log.watch_configuration();
-    loop {
-        let status = statuses.borrow_and_update().clone();
-        if member.is_leaving() {
-            return Err(Failure::not_a_cluster());
-        }
-        if let Some(reason) = status.failed {
-            return Err(Failure::no_master(format!("This node's copy of the configuration can't be used: {reason}")));
-        }
-        if let Some(fault @ StateFault::Newer(_)) = &*member.log.watch_fault().borrow() {
-            return Err(Failure::no_master(format!("No master: {fault}")));
-        }
-        let in_office = offices.borrow_and_update().is_some();
-        match status.leader {
-            Some(leader) if leader == member.id && in_office => return Ok(leader),
-            Some(leader)
-                if leader != member.id
-                    && member.state().nodes.get(&leader).is_some_and(|node| node.may_be_master()) =>
-            {
-                return Ok(leader);
-            }
-            _ => {}
-        }
-        let news = async {
-            tokio::select! {
-                _ = statuses.changed() => {}
-                _ = offices.changed() => {}
-                Ok(()) = views.changed() => {}
-            }
-        };
-        if tokio::time::timeout_at(deadline, news).await.is_err() {
-            return Err(no_master(member));
-        }
-    }
 }
 
 /// The refusal where there is no master, or none that a majority follows. Nothing was changed.
@@ -175,64 +88,10 @@ pub fn has_master(member: &Member, state: &State) -> bool {
     in_office && followed
 }
 
-/// What this node is.
-pub fn status(member: &Member) -> NodeStatus {
-    let state = member.state();
-    let log = member.log.status();
-    NodeStatus {
-        version: crate::VERSION.into(),
-        node: Some(member.name()),
-        cluster: state.cluster.as_ref().map(|cluster| cluster.name.clone()),
-        master: state.office.map(|office| state.node_name(office.node)),
-        has_master: has_master(member, &state),
-        incarnation: state.incarnation.n,
-        term: state.office.map_or(0, |office| office.term),
-        voters: names(&state, &log.voters),
-    }
-}
-
-/// Makes this node the master.
-async fn master_failover(member: &Arc<Member>) -> Result<(), Failure> {
-    let state = member.state();
-    let name = member.name();
-    let own = state.nodes.get(&member.id).ok_or_else(|| Failure::unknown("Node", &name))?;
-    if !own.may_be_master() {
-        return Err(no_candidate(&state));
-    }
-    if own.maintenance.is_some() {
-        let text =
-            format!("The master was not changed: end the maintenance first ('cardume node maintenance off {name}')");
-        return Err(Failure::refused(ErrorCode::WrongState, text));
-    }
-    if let Some(fault) = &*member.log.watch_fault().borrow() {
-        return Err(Failure::refused(ErrorCode::WrongState, format!("The master was not changed: {fault}")));
-    }
-    let leader = find_master(member, Instant::now() + MASTER_PATIENCE).await?;
-    if leader == member.id {
-        confirmed(member).await?;
-        return Err(Failure::refused(
-            ErrorCode::WrongInput,
-            format!(
-                "This commands must be run on the node where you want the new master to be. {name} is already the master"
-            ),
-        ));
-    }
-    let deadline = Instant::now() + FAILOVER;
-    let mut offices = member.office.subscribe();
-    member.ask_for_handover(leader, FAILOVER).await.unwrap_or_else(|| Err(no_master(member)))?;
-    match tokio::time::timeout_at(deadline, offices.wait_for(Option::is_some)).await {
-        Ok(Ok(_)) => Ok(()),
-        _ => Err(Failure::failed(format!(
-            "'{}' handed over, but this node is not in office after {} s; see 'gnt-cluster getmaster'",
-            state.node_name(leader),
-            FAILOVER.as_secs()
-        ))),
-    }
-}
-
 /// Answers on the node that is the master.
-pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Result<Answer, Failure> {
-    let Some(office) = member.office.borrow().clone() else {
+pub async fn as_master(control: &ControlPlane, request: Request, user: &str) -> Result<Answer, Failure> {
+    let member = &control.member;
+    let Some(office) = control.office.borrow().clone() else {
         return Err(Failure::no_master(format!("'{}' is not the master any more; try again", member.name())));
     };
     // Again, for the node that passed it on may be of an older version.
@@ -241,7 +100,7 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
         Request::Submit(submit) => to_answer(&queue(&office, submit, user, false).await?),
         Request::Try(submit) => to_answer(&queue(&office, submit, user, true).await?),
         Request::Job { id, after, status, wait } => {
-            let mut job = follow(member, id, after, status, patience(wait)).await?;
+            let mut job = follow(control, id, after, status, patience(wait)).await?;
             jobs::visibility::conceal(&mut job, user);
             jobs::visibility::decrypt_join_token(&mut job, &|text| member.decrypt(text).ok());
             to_answer(&job)
@@ -270,7 +129,7 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
             let status = member.log.status();
             to_answer(&trees::cluster_info(&state, &status.voters, &member.config.os_search_path))
         }
-        Request::ClusterSettings => to_answer(&crate::settings::of_cluster(&*confirmed(member).await?)),
+        Request::ClusterSettings => to_answer(&query::settings::of_cluster(&*confirmed(member).await?)),
         Request::NodeInfo { names } => {
             let state = confirmed(member).await?;
             let named = (!names.is_empty()).then(|| names.clone());
@@ -293,21 +152,21 @@ pub async fn as_master(member: &Arc<Member>, request: Request, user: &str) -> Re
         }
         Request::Why { name } => {
             let state = confirmed(member).await?;
-            to_answer(&explain::why(&state, &Known::asked(&office, &state).await, &name)?)
+            to_answer(&explain::why(&state, &asked(&office, &state).await, &name)?)
         }
         Request::HaBound => {
             let state = confirmed(member).await?;
-            let known = Known::asked(&office, &state).await;
+            let known = asked(&office, &state).await;
             rpc::aside(move || to_answer(&explain::bounds(&state, &known))).await
         }
         Request::HaPlan { names } => {
             let state = confirmed(member).await?;
-            let known = Known::asked(&office, &state).await;
+            let known = asked(&office, &state).await;
             rpc::aside(move || to_answer(&explain::plans(&state, &known, &names)?)).await
         }
         Request::HaStatus => {
             let state = confirmed(member).await?;
-            to_answer(&explain::status(&state, &Known::at_hand(&office, &state)))
+            to_answer(&explain::status(&state, &at_hand(&office, &state)))
         }
         Request::HaFence { node, fence } => office.set_fence(&node, fence).await.map(|_| Answer::default()),
         Request::Users => {
@@ -367,7 +226,7 @@ async fn switch_ha(member: &Arc<Member>, office: &Office, on: bool) -> Result<()
 }
 
 /// The state, after a majority has confirmed that it is the newest.
-async fn confirmed(member: &Arc<Member>) -> Result<Arc<State>, Failure> {
+pub async fn confirmed(member: &Arc<Member>) -> Result<Arc<State>, Failure> {
     let deadline = Instant::now() + CONFIRM;
     loop {
         match member.log.read_barrier(deadline.saturating_duration_since(Instant::now())).await {
@@ -413,13 +272,13 @@ async fn queue(office: &Arc<Office>, submit: Submit, user: &str, is_dry: bool) -
 
 /// Waits for news of a job.
 async fn follow(
-    member: &Arc<Member>,
+    control: &ControlPlane,
     id: JobId,
     after: u64,
     known: Option<JobStatus>,
     wait: Duration,
 ) -> Result<Job, Failure> {
-    let mut views = member.log.watch();
+    let mut views = control.member.log.watch();
     let deadline = Instant::now() + wait;
     let cut = |mut job: Job| {
         job.ops.iter_mut().for_each(|op| op.log.retain(|line| line.serial > after));
@@ -428,7 +287,7 @@ async fn follow(
     loop {
         let state = Arc::clone(&views.borrow_and_update().state);
         let Some(job) = state.jobs.get(&id) else {
-            return crate::archive::find(member, id).await.map(cut).ok_or_else(|| Failure::unknown("Job", id));
+            return crate::archive::find(control, id).await.map(cut).ok_or_else(|| Failure::unknown("Job", id));
         };
         let news = job.log_serial > after || known != Some(job.status) || job.status.is_final();
         if news || tokio::time::timeout_at(deadline, views.changed()).await.is_err() {

@@ -11,6 +11,7 @@ pub mod filter;
 pub mod format;
 pub mod handle;
 mod limits;
+pub mod locks;
 pub mod op;
 pub mod reason;
 mod submission;
@@ -18,6 +19,9 @@ pub mod upgrade;
 pub mod users;
 pub mod wire;
 
-pub use failure::{ErrorCode, Failure, FailureKind};
+pub use failure::{ErrorCode, Failure, FailureKind, chain};
 pub use limits::check_fields;
 pub use op::Opcode;
+
+/// Version of this daemon.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,69 +1,15 @@
 //! How mirrored disks are, put together from what their nodes say.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-use jobs::CallError;
-use model::{Disk, DiskId, Instance, Mirror, NodeId, State};
-use protocol::Failure;
-use protocol::agent::{Call, Reply};
+use model::{Disk, Instance, Mirror, NodeId, State};
 use protocol::disks::{DiskReport, NodeReplica, ReplicaReport};
 
-use crate::office::Office;
-
-/// How long a node may take to say how its replicas are, before the report goes on without it.
-const LOOK: Duration = Duration::from_millis(1500);
-
 /// What one node says, or why it says nothing.
-type Said = Result<Vec<ReplicaReport>, String>;
+pub type Said = Result<Vec<ReplicaReport>, String>;
 
-/// The mirrored disks of these instances, or of all.
-pub async fn reports(office: &Office, state: &State, names: &[String]) -> Result<Vec<DiskReport>, Failure> {
-    let mut instances: Vec<&Instance> = if names.is_empty() {
-        state.instances.values().collect()
-    } else {
-        let by_name: BTreeMap<_, _> = state.instances.values().map(|instance| (&instance.name, instance)).collect();
-        let find = |name| by_name.get(name).copied().ok_or_else(|| Failure::unknown("Instance", name));
-        names.iter().map(find).collect::<Result<_, _>>()?
-    };
-    instances.sort_by(|one, other| one.name.cmp(&other.name));
-    instances.dedup_by_key(|instance| instance.id);
-    let mirrors: Vec<(&Instance, usize, &Disk, &Mirror)> = instances
-        .into_iter()
-        .flat_map(|instance| (0..).zip(&instance.disks).map(move |(index, disk)| (instance, index, disk)))
-        .filter_map(|(instance, index, disk)| Some((instance, index, disk, disk.mirror.as_ref()?)))
-        .collect();
-    let disks: Vec<DiskId> = mirrors.iter().map(|(_, _, disk, _)| disk.id).collect();
-    let nodes = mirrors.iter().flat_map(|(.., mirror)| mirror.replicas.values()).map(|replica| replica.node);
-    let nodes: BTreeSet<NodeId> = nodes.collect();
-    let asked = nodes.into_iter().map(|node| {
-        let call = Call::Replicas { disks: disks.clone() };
-        async move { (node, ask(office, state, node, call).await) }
-    });
-    let said: BTreeMap<NodeId, Said> = futures::future::join_all(asked).await.into_iter().collect();
-    let report = |(instance, index, disk, mirror): (&Instance, usize, &Disk, &Mirror)| {
-        report(state, &said, instance, index, disk, mirror)
-    };
-    Ok(mirrors.into_iter().map(report).collect())
-}
-
-async fn ask(office: &Office, state: &State, node: NodeId, call: Call) -> Said {
-    if state.nodes.get(&node).is_some_and(|node| node.offline) {
-        return Err("the node is marked offline".into());
-    }
-    if state.nodes.get(&node).is_some_and(|node| node.dead) {
-        return Err("the node was declared dead".into());
-    }
-    match office.ask(node, call, LOOK).await {
-        Ok(Reply::Replicas(replicas)) => Ok(replicas),
-        Ok(_) => Err("the node gave an answer to something else".into()),
-        Err(CallError::Failed(failure)) => Err(failure.text),
-        Err(CallError::Deposed) => Err("this node is no longer the master".into()),
-        Err(CallError::Unreachable(why)) => Err(format!("the node does not answer: {why}")),
-    }
-}
-
-fn report(
+/// The report on one mirrored disk of an instance.
+pub fn report(
     state: &State,
     said: &BTreeMap<NodeId, Said>,
     instance: &Instance,
@@ -107,6 +53,8 @@ fn report(
 
 #[cfg(test)]
 mod tests {
+    use model::DiskId;
+
     use super::*;
     use crate::tables::testing;
 

@@ -33,7 +33,7 @@ pub fn of_cluster(state: &State) -> Value {
         "mtime": timestamp(cluster.mtime),
         "serial_no": cluster.serial_no,
         "master": state.office.map(|office| state.node_name(office.node)),
-        "software_version": crate::VERSION,
+        "software_version": protocol::VERSION,
         "os_api_version": OS_API,
         "architecture": [format!("{}bit", usize::BITS), std::env::consts::ARCH],
         "tags": cluster.tags,

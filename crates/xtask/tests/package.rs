@@ -189,8 +189,8 @@ fn lab_simulator_and_packaging_are_not_in_the_product() {
 #[test]
 fn a_build_without_the_tests_has_no_fault_points() {
     let programs = compiled(&["cardume", "cardume-lab"]);
-    let node = named(&programs, "node").unwrap();
-    assert!(!node.contains("fault-points"), "{node}");
+    let agent = named(&programs, "agent").unwrap();
+    assert!(!agent.contains("fault-points"), "{agent}");
 }
 
 /// `make deb` builds the programs together with `xtask`. A feature that only `xtask` asks for would compile them again.

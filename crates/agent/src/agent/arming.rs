@@ -22,7 +22,7 @@ use super::{Agent, mirror_failed, run_number};
 const STORE: Duration = Duration::from_secs(5);
 
 /// Whether this node has said that it is ready to be armed. Durable: it has to be so also after a crash.
-pub(crate) struct Arming {
+pub struct Arming {
     mark: PathBuf,
     ready: watch::Sender<Option<Ready>>,
     strict: watch::Sender<bool>,
@@ -144,7 +144,7 @@ impl Agent {
         let guard = &self.guard;
         let refused = |text: &str| Err(Failure::refused(ErrorCode::WrongState, text));
         if !guard.connected() {
-            return refused(&crate::guard::GuardError::NotConnected.to_string());
+            return refused(&guard::GuardError::NotConnected.to_string());
         }
         if !guard.holds() {
             return refused("this node's guard has no lease yet");

@@ -103,7 +103,7 @@ impl Agent {
     }
 
     /// Tells the NBD server which run a QEMU belongs to. Xen's disks are opened by the daemon itself.
-    pub(crate) fn run_of_process(&self) -> RunOfProcess {
+    pub fn run_of_process(&self) -> RunOfProcess {
         let run_dir = self.config.run_dir.join("kvm");
         RunOfProcess::new(move |pid| super::run_number(&hypervisor::run_of_process(&run_dir, pid)?))
     }

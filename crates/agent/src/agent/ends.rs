@@ -11,7 +11,7 @@ use super::{Agent, hypervisor_failed, run_number};
 
 impl Agent {
     /// Runs that end from now on, and how: one sentence without a full stop. Some may be missed.
-    pub(crate) fn ends(&self) -> mpsc::UnboundedReceiver<(RunId, String)> {
+    pub fn ends(&self) -> mpsc::UnboundedReceiver<(RunId, String)> {
         let (sender, ends) = mpsc::unbounded_channel();
         for driver in self.hypervisors.values() {
             let (mut events, sender) = (driver.events(), sender.clone());
@@ -38,7 +38,7 @@ impl Agent {
     }
 
     /// Ends guests that would wait for their disks for ever, and says which and why: one sentence without a full stop.
-    pub(crate) async fn end_stranded(&self) -> Vec<(RunId, String)> {
+    pub async fn end_stranded(&self) -> Vec<(RunId, String)> {
         let Ok(keeper) = self.keeper() else { return Vec::new() };
         let stranded = keeper.stranded().await;
         if !stranded.is_empty()
@@ -55,7 +55,7 @@ impl Agent {
 
     /// Ends runs that the hypervisors have, without asking the guests: those of which `over` says so, by the instance's name and
     /// the run.
-    pub(crate) async fn end_runs(&self, state: &State, over: impl Fn(&str, RunId) -> bool) -> Result<(), Failure> {
+    pub async fn end_runs(&self, state: &State, over: impl Fn(&str, RunId) -> bool) -> Result<(), Failure> {
         for driver in self.hypervisors.values() {
             for running in driver.list().await {
                 let Some(run) = run_number(&running.run) else { continue };

@@ -8,7 +8,7 @@ use model::{NodeId, State};
 use tokio::sync::{Mutex, watch};
 
 /// The newest [`Mark`] that this node has seen, in memory and in a file.
-pub(crate) struct OwnExemption {
+pub struct OwnExemption {
     path: PathBuf,
     record: Mutex<Record>,
     exempt: watch::Sender<bool>,

@@ -50,14 +50,14 @@ impl Agent {
             cpu_sockets: info.cpu_sockets,
             boot: self.config.boot.clone(),
             time: crate::member::now().0,
-            version: crate::VERSION.into(),
+            version: protocol::VERSION.into(),
             accelerator: format!("{} ({})", info.accelerator.kind, info.accelerator.why),
             instances,
             inventory: None,
         })
     }
 
-    /// What this node's log once had and the cluster's has not; see [`crate::recovery`].
+    /// What this node's log once had and the cluster's has not (protocol, section 11).
     fn surplus_files(&self) -> Vec<std::path::PathBuf> {
         let entries = std::fs::read_dir(&self.config.state_dir).into_iter().flatten().flatten();
         let beyond = |name: &str| name.starts_with("log.") && name.ends_with(".beyond");

@@ -245,7 +245,7 @@ mod tests {
     use model::{Life, Migration, NodeId, NodeLife, RunId, Uuid};
 
     use super::Standing;
-    use crate::tables::testing;
+    use query::testing;
 
     #[test]
     fn a_guest_goes_on_at_its_source_only_when_nothing_is_to_move_it() {

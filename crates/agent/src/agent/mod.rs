@@ -32,6 +32,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use guard::GuardLink;
 use hypervisor::{ConsoleStream, Fake, FakeConfig, Hypervisor, LiveState, Qemu, QemuConfig, Xen, XenConfig};
 use mirror::keeper::{Keeper, KeeperError};
 use model::RunId;
@@ -41,22 +42,24 @@ use storage::DiskSpec;
 
 use crate::address::AddressKeeper;
 use crate::config::Config;
-use crate::guard::GuardLink;
 use crate::migration::Sends;
 use arming::Arming;
 use disks::Attached;
 use exports::Task;
 use guests::{Over, Turns};
-pub(crate) use shutdown::{needs_daemon, stop_guests};
+pub use shutdown::{Progress, kill_protected, without_daemon};
 
 /// What this node can do.
 pub struct Agent {
     pub(crate) config: Arc<Config>,
-    pub(crate) address: AddressKeeper,
+    /// Adds and removes the master IP.
+    pub address: AddressKeeper,
     /// The connection to this node's guard, which has the lease.
-    pub(crate) guard: Arc<GuardLink>,
-    pub(crate) arming: Arc<Arming>,
-    pub(crate) exemption: exemption::OwnExemption,
+    pub guard: Arc<GuardLink>,
+    /// Whether this node is armed for automatic failover.
+    pub arming: Arc<Arming>,
+    /// This node's exemption from the lease.
+    pub exemption: exemption::OwnExemption,
     hypervisors: BTreeMap<&'static str, Arc<dyn Hypervisor>>,
     /// The driver `kvm` among them.
     qemu: Arc<Qemu>,
@@ -338,7 +341,8 @@ impl Agent {
         keeper.ok_or_else(|| Failure::failed("this node has no mirrored disks now: it is in no cluster"))
     }
 
-    pub(crate) fn hypervisor(&self, name: &str) -> Result<&Arc<dyn Hypervisor>, Failure> {
+    /// The driver with that name.
+    pub fn hypervisor(&self, name: &str) -> Result<&Arc<dyn Hypervisor>, Failure> {
         self.hypervisors.get(name).ok_or_else(|| {
             Failure::failed(if model::params::hypervisor(name).is_some() {
                 format!("node '{}' does not run Xen, which hypervisor '{name}' needs", self.config.host_name)

@@ -1,6 +1,7 @@
 //! Ending all guests of this node without the cluster, because its machine is shutting down.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -15,23 +16,74 @@ use crate::config::Config;
 /// How often guests that are shutting down are checked for having been paused by the guard.
 const PAUSED_INTERVAL: Duration = Duration::from_millis(200);
 
+/// How far the shutdown is. Not durable: a daemon that is started again takes guests again.
+#[derive(Default)]
+pub struct Progress {
+    /// Held by the one request that is carried out.
+    pub turn: tokio::sync::Mutex<()>,
+    begun: AtomicBool,
+    refuses_guests: AtomicBool,
+}
+
+impl Progress {
+    /// Records that the shutdown has begun.
+    pub fn begin(&self) {
+        self.begun.store(true, Ordering::SeqCst);
+    }
+
+    /// Records that the evacuation is over and the remaining guests are being stopped.
+    pub fn refuse_guests(&self) {
+        self.refuses_guests.store(true, Ordering::SeqCst);
+    }
+
+    /// From then on this daemon does not join again.
+    pub fn has_begun(&self) -> bool {
+        self.begun.load(Ordering::SeqCst)
+    }
+
+    /// From then on no guest is started here, and none is reported to have ended.
+    pub fn refuses_guests(&self) -> bool {
+        self.refuses_guests.load(Ordering::SeqCst)
+    }
+}
+
+/// Stops this machine's guests while no daemon runs, and says which.
+///
+/// # Errors
+/// The hypervisors can't be asked, or a guest is still there.
+pub async fn without_daemon(config: &Config, timeout: Duration) -> Result<Vec<String>, Failure> {
+    // Nobody might pause them any more.
+    kill_protected(config);
+    let drivers = Agent::drivers(config).await?;
+    for driver in &drivers {
+        driver.adopt().await.map_err(|error| Failure::failed(crate::chain(&error)))?;
+    }
+    // A guest can't shut down without its disks. On a node that is exempt or not armed it is not among the protected ones.
+    stop_guests(config, &drivers, |guest| if needs_daemon(config, guest) { Duration::ZERO } else { timeout }).await
+}
+
+/// Kills the guests that must not run without a lease. The last step of every shutdown, whatever came of the others.
+pub fn kill_protected(config: &Config) {
+    guard::kill_protected(&config.run_dir, &config.boot);
+}
+
 impl Agent {
     /// Makes the starts fail that are under way for the runs that the state gives to this node.
-    pub(crate) fn abort_starts(&self, state: &State, node: NodeId) {
+    pub fn abort_starts(&self, state: &State, node: NodeId) {
         for instance in state.instances.values().filter(|it| it.owner.is_some_and(|owner| owner.node == node)) {
             instance.run.into_iter().for_each(|run| self.over.note(instance.id, run));
         }
     }
 
     /// See [`stop_guests`].
-    pub(crate) async fn stop_guests(&self, timeout: Duration) -> Result<Vec<String>, Failure> {
+    pub async fn stop_guests(&self, timeout: Duration) -> Result<Vec<String>, Failure> {
         let drivers: Vec<_> = self.hypervisors.values().cloned().collect();
         stop_guests(&self.config, &drivers, |_| timeout).await
     }
 }
 
 /// Whether a guest has a disk that the daemon serves. Needs no daemon.
-pub(crate) fn needs_daemon(config: &Config, guest: &Running) -> bool {
+fn needs_daemon(config: &Config, guest: &Running) -> bool {
     let hardware = run_number(&guest.run).and_then(|run| super::machine::hardware(config).get::<Hardware>(run));
     let is_served = |disk: DiskId| mirror::keeper::has_replica(&config.replicas(), disk);
     hardware.is_some_and(|hardware| hardware.disks.iter().any(|disk| is_served(disk.id)))
@@ -42,7 +94,7 @@ pub(crate) fn needs_daemon(config: &Config, guest: &Running) -> bool {
 ///
 /// # Errors
 /// A guest is still there.
-pub(crate) async fn stop_guests(
+async fn stop_guests(
     config: &Config,
     drivers: &[Arc<dyn Hypervisor>],
     timeout: impl Fn(&Running) -> Duration,
@@ -56,7 +108,7 @@ pub(crate) async fn stop_guests(
     }
     let kills = async {
         loop {
-            crate::guard::kill_paused(&config.run_dir, &config.boot);
+            guard::kill_paused(&config.run_dir, &config.boot);
             tokio::time::sleep(PAUSED_INTERVAL).await;
         }
     };

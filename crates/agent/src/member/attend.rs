@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use guard::{ClusterAddress, Surroundings};
 use model::{Life, State, Uuid};
 
-use super::wire::{ClusterAddress, Surroundings};
 use crate::member::Member;
 
 /// How often the hypervisors are looked at while the state stays as it is.

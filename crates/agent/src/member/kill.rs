@@ -38,7 +38,7 @@ fn is_power_cycle(call: &Call) -> bool {
 
 impl Member {
     /// Carries out a call, unless its job is killed first.
-    pub(super) async fn carry_out_for(&self, job: Option<u64>, call: Call) -> Result<Reply, Failure> {
+    pub async fn carry_out_for(&self, job: Option<u64>, call: Call) -> Result<Reply, Failure> {
         let Some(job) = job.map(JobId).filter(|_| is_abortable(&call)) else {
             return self.carry_out(call).await;
         };

@@ -1,90 +1,59 @@
 //! A node that is part of a cluster: its place in the log, its port, its agent.
 
-#[cfg(test)]
-mod frozen;
-#[cfg(test)]
-mod fuzz;
+pub(crate) mod attend;
+pub mod greeting;
 mod kill;
 mod orders;
+pub mod report;
 mod senders;
-mod service;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use consensus::Log;
-use ha_rules::message::Renew;
-use model::{Applied, Command, Incarnation, Life, NodeId, NodeLife, Proposal, RunId, State, Timestamp};
+use model::{Incarnation, NodeId, NodeLife, State, Timestamp};
 use protocol::agent::{Call, Reply};
-use protocol::wire::Request;
 use protocol::{ErrorCode, Failure};
 use rpc::{CallError, Client, Envelope, Fault, FaultKind, Gate, Identity, Lane, PeerIdentity};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-pub use self::service::PeerService;
+use self::greeting::{Greeting, Relation};
+use self::report::Reporter;
 use crate::agent::Agent;
-use crate::authority::{Answer, Asked};
 use crate::certificates::Certificates;
-use crate::clock::boottime;
 use crate::config::Config;
 use crate::home::Home;
-use crate::leases::Voting;
-use crate::office::Office;
-use crate::recovery::greeting::{Greeting, Relation};
 use crate::secrets::CaSigner;
-use crate::upgrade::report::Reporter;
 
 /// Paths on the port between nodes.
-pub(crate) const AGENT_PATH: &str = "/agent";
-const REQUEST_PATH: &str = "/request";
-pub(crate) const LIFE_PATH: &str = "/life";
-pub(crate) const ENDED_PATH: &str = "/ended";
-const HANDOVER_PATH: &str = "/handover";
-const CONSOLE_PATH: &str = "/console";
-const PROPOSE_PATH: &str = "/propose";
-const READ_PATH: &str = "/read";
-
-/// How long a console may take to open.
-const OPEN: Duration = Duration::from_secs(5);
-
-/// A request that another node passes on to the master.
-#[derive(Debug, Serialize, Deserialize)]
-struct Forwarded {
-    request: Request,
-    user: String,
-}
-
-/// A node's report that it was booted.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Booted {
-    pub boot: String,
-    pub previous: Life,
-    pub runs: Vec<RunId>,
-}
+pub const AGENT_PATH: &str = "/agent";
 
 /// A node in a cluster.
 pub struct Member {
+    /// This node's id.
     pub id: NodeId,
+    /// The daemon's configuration.
     pub config: Arc<Config>,
-    pub(crate) home: Arc<Home>,
+    /// The state directory.
+    pub home: Arc<Home>,
+    /// This node's TLS identity.
     pub identity: Arc<Identity>,
+    /// The certificates that this node presents.
     pub certificates: Certificates,
-    pub(crate) signer: Arc<CaSigner>,
+    /// Signs log entries with the key of the CA.
+    pub signer: Arc<CaSigner>,
+    /// The Raft log and the replicated state.
     pub log: Arc<dyn Log>,
+    /// Calls other nodes.
     pub client: Client,
+    /// Manages guests, disks and NICs on this node.
     pub agent: Arc<Agent>,
-    /// What the master does here, while this node is in office.
-    pub office: watch::Sender<Option<Arc<Office>>>,
-    /// This process as a voter about leases.
-    pub(crate) voting: Voting,
-    pub(crate) reporter: Reporter,
-    pub(crate) archive: Arc<crate::archive::Archive>,
+    /// The cached state hash and the last repair, for [`report`].
+    pub reporter: Reporter,
     /// How far the shutdown of this machine is.
-    pub(crate) shutdown: crate::shutdown::Progress,
+    pub shutdown: crate::agent::Progress,
     gate: Mutex<Gate>,
     /// Set when this node has to forget the cluster.
     leave: watch::Sender<bool>,
@@ -95,6 +64,7 @@ pub struct Member {
 }
 
 impl Member {
+    /// Bundles the handles of a node whose Raft log has been started.
     pub fn new(
         config: Arc<Config>,
         home: Arc<Home>,
@@ -107,15 +77,12 @@ impl Member {
             id: NodeId(identity.node_id()),
             config,
             certificates: Certificates::new(Arc::clone(&home), Arc::clone(&identity)),
-            archive: crate::archive::Archive::new(&home.job_archive_dir()),
             signer: Arc::new(CaSigner::new(Arc::clone(&home.keyring), Arc::clone(&identity))),
             home,
             identity,
             log,
             client,
             agent,
-            office: watch::Sender::new(None),
-            voting: Voting::new(boottime()),
             reporter: Reporter::default(),
             shutdown: Default::default(),
             gate: Mutex::default(),
@@ -125,6 +92,7 @@ impl Member {
         })
     }
 
+    /// The replicated state, as far as this node has applied it.
     pub fn state(&self) -> Arc<State> {
         self.log.state()
     }
@@ -270,7 +238,7 @@ impl Member {
     }
 
     /// What this node asks of another that is no order: with the incarnation and the office that it knows of.
-    pub(crate) fn letter<T>(&self, payload: T) -> Envelope<T> {
+    pub fn letter<T>(&self, payload: T) -> Envelope<T> {
         let state = self.state();
         let term = state.office.map_or(0, |office| office.term);
         Envelope { inc: state.incarnation, term, job: None, payload }
@@ -278,7 +246,7 @@ impl Member {
 
     /// Reads a [letter](Self::letter). One of another incarnation is refused; an older term is not, because who asks may
     /// simply not have heard of the newest master yet.
-    fn open_letter<T: serde::de::DeserializeOwned>(&self, body: &[u8]) -> Result<T, Fault> {
+    pub fn open_letter<T: serde::de::DeserializeOwned>(&self, body: &[u8]) -> Result<T, Fault> {
         let letter: Envelope<T> = rpc::server::from_json(body)?;
         let own = self.incarnation();
         if letter.inc != own {
@@ -290,145 +258,7 @@ impl Member {
         Ok(letter.payload)
     }
 
-    /// Passes a request on to the node that leads. `None`: it could not be reached, and nothing was sent.
-    pub async fn forward(
-        &self,
-        leader: NodeId,
-        request: &Request,
-        user: &str,
-        within: Duration,
-    ) -> Option<Result<protocol::handle::Answer, Failure>> {
-        let address = self.address_of(leader)?;
-        let forwarded = self.letter(Forwarded { request: request.clone(), user: user.to_owned() });
-        let answer: Result<Result<protocol::handle::Answer, Failure>, CallError> =
-            self.client.call_json(leader.0, address, Lane::Control, REQUEST_PATH, &forwarded, within).await;
-        match answer {
-            Ok(outcome) => Some(outcome),
-            Err(error) if error.never_sent() => None,
-            Err(CallError::Refused { fault, .. }) => Some(Err(Failure::no_master(fault.message))),
-            Err(error) => Some(Err(Failure::in_doubt(format!(
-                "The master '{}' did not answer; whether the request was carried out is not known: {}",
-                self.state().node_name(leader),
-                crate::chain(&error)
-            )))),
-        }
-    }
-
-    /// Asks the node that leads to hand over to this one. `None`: it could not be reached, and nothing was sent.
-    pub async fn ask_for_handover(&self, leader: NodeId, within: Duration) -> Option<Result<(), Failure>> {
-        let address = self.address_of(leader)?;
-        let answer: Result<Result<(), Failure>, CallError> =
-            self.client.call_json(leader.0, address, Lane::Control, HANDOVER_PATH, &self.letter(()), within).await;
-        match answer {
-            Ok(outcome) => Some(outcome),
-            Err(error) if error.never_sent() => None,
-            Err(error) => {
-                let name = self.state().node_name(leader);
-                Some(Err(Failure::failed(format!("The master '{name}' did not hand over: {}", crate::chain(&error)))))
-            }
-        }
-    }
-
-    /// Asks the leader to propose a command of a disk's primary.
-    pub(crate) async fn ask_to_propose(&self, leader: NodeId, asked: &Asked, within: Duration) -> Answer {
-        let Some(address) = self.address_of(leader) else { return Answer::NotLeader };
-        let answer: Result<Answer, CallError> =
-            self.client.call_json(leader.0, address, Lane::Control, PROPOSE_PATH, &self.letter(asked), within).await;
-        match answer {
-            Ok(answer) => answer,
-            Err(error) if error.never_sent() => Answer::NotLeader,
-            Err(error) => {
-                tracing::debug!(%leader, error = crate::chain(&error), "what became of a disk's command is not known");
-                Answer::Unknown
-            }
-        }
-    }
-
-    /// Asks the leader up to which index the log has everything that is committed by now.
-    pub(crate) async fn ask_for_read_index(&self, leader: NodeId, within: Duration) -> Option<u64> {
-        let address = self.address_of(leader)?;
-        let millis = within.as_millis() as u64;
-        let answer: Result<Option<u64>, CallError> =
-            self.client.call_json(leader.0, address, Lane::Control, READ_PATH, &self.letter(millis), within).await;
-        answer.ok().flatten()
-    }
-
-    /// Opens a console on the node that runs the instance.
-    pub async fn console(&self, instance: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
-        let state = self.state();
-        let found = state.instance_by_name(instance).ok_or_else(|| Failure::unknown("Instance", instance))?;
-        let not_running = || {
-            Failure::refused(ErrorCode::WrongState, format!("Instance {instance} is not running, can't get console"))
-        };
-        let run = found.run.ok_or_else(not_running)?;
-        if found.primary == self.id {
-            return Ok(Box::new(self.agent.console(&found.hypervisor, instance, run).await?));
-        }
-        let address = self.address_of(found.primary).ok_or_else(not_running)?;
-        let path = format!("{CONSOLE_PATH}/{instance}");
-        match self.client.open_stream(found.primary.0, address, Lane::Bulk, &path, Bytes::new(), OPEN).await {
-            Ok(stream) => Ok(Box::new(stream)),
-            Err(CallError::Refused { fault, .. }) => Err(from_fault(fault)),
-            Err(error) => Err(Failure::failed(format!(
-                "Node '{}' does not answer: {}",
-                state.node_name(found.primary),
-                crate::chain(&error)
-            ))),
-        }
-    }
-
-    /// Answers a guard that asks for its node's lease.
-    async fn lease(&self, peer: NodeId, renew: Renew) -> Result<ha_rules::message::Answer, Fault> {
-        if renew.node != peer {
-            let text = format!("node {peer} can't ask for the lease of node {}", renew.node);
-            return Err(Fault::new(FaultKind::Conflict, text));
-        }
-        if renew.inc != self.incarnation() {
-            let text = "the lease is asked for in another incarnation of the cluster";
-            return Err(Fault::new(FaultKind::Stale, text));
-        }
-        let office = self.office.borrow().clone();
-        Ok(match (office, self.log.status().leader) {
-            (Some(office), _) => {
-                if !office.heed_watchdog(&renew).await {
-                    return Ok(ha_rules::message::Answer::NotYet);
-                }
-                office.desk.renew(renew).await
-            }
-            (None, leader) if leader == Some(self.id) => ha_rules::message::Answer::NotYet,
-            (None, leader) => ha_rules::message::Answer::NotMaster(leader),
-        })
-    }
-
-    /// Takes note of when this node gets a vote, for as long as the log goes on.
-    pub async fn watch_vote(self: Arc<Self>) {
-        let mut statuses = self.log.watch_status();
-        loop {
-            self.voting.look(&statuses.borrow_and_update(), boottime());
-            if statuses.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-
-    /// Commits that a node was booted. On the leader.
-    pub(crate) async fn give_life(&self, node: NodeId, booted: Booted) -> Result<Life, Failure> {
-        let Booted { boot, previous, runs } = booted;
-        let proposal = Proposal {
-            incarnation: self.incarnation(),
-            office: None,
-            at: now(),
-            commands: vec![Command::JoinNode { node, boot, previous, runs }],
-        };
-        match self.log.propose(proposal).await {
-            Ok(committed) => match committed.applied.as_slice() {
-                [Applied::Life(life)] => Ok(*life),
-                _ => Err(Failure::failed("a boot was recorded, but no life given for it")),
-            },
-            Err(error) => Err(Failure::no_master(error.to_string())),
-        }
-    }
-
+    /// The incarnation of the cluster that this node is in.
     pub fn incarnation(&self) -> Incarnation {
         self.state().incarnation
     }
@@ -447,13 +277,9 @@ fn is_admitted(state: &State, node: NodeId) -> bool {
 }
 
 /// Carries a failure through a fault and back.
-pub(crate) fn to_fault(failure: Failure) -> Fault {
+pub fn to_fault(failure: Failure) -> Fault {
     let detail = serde_json::to_value(&failure).unwrap_or_default();
     Fault::new(FaultKind::Conflict, failure.text).with_detail(detail)
-}
-
-fn from_fault(fault: Fault) -> Failure {
-    serde_json::from_value(fault.detail).unwrap_or_else(|_| Failure::failed(fault.message))
 }
 
 /// The time, for records.
@@ -469,6 +295,8 @@ pub fn names(state: &State, ids: &BTreeSet<NodeId>) -> BTreeSet<String> {
 
 #[cfg(test)]
 mod tests {
+    use model::Life;
+
     use super::*;
 
     #[test]

@@ -26,6 +26,7 @@ const FIRST_RELEASE: &str = "0.1.0";
 /// A member's answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
+    /// The version of its daemon.
     pub version: String,
     /// The highest feature level that its build supports.
     pub supported: Level,
@@ -33,6 +34,7 @@ pub struct Report {
     pub stamped: Level,
     /// Its newest checkpoint.
     pub checkpoint: Option<Checkpoint>,
+    /// Why its state cannot be used, if so.
     pub fault: Option<StateFault>,
     /// Index of the checkpoint at which this daemon last repaired its state.
     pub repaired: Option<u64>,
@@ -47,11 +49,11 @@ pub struct Reporter {
     /// The state that was hashed last. Locked while a hash is computed, so that one is computed for all who ask.
     hashed: Mutex<Option<(Arc<State>, StateHash)>>,
     /// See [`Report::repaired`].
-    pub(super) repaired: Mutex<Option<u64>>,
+    pub repaired: Mutex<Option<u64>>,
 }
 
 /// This member's newest checkpoint.
-pub(super) async fn checkpoint(member: &Member) -> Option<Checkpoint> {
+pub async fn checkpoint(member: &Member) -> Option<Checkpoint> {
     let view = member.log.watch_checkpoint().borrow().clone()?;
     let mut hashed = member.reporter.hashed.lock().await;
     if hashed.as_ref().is_none_or(|(state, _)| !Arc::ptr_eq(state, &view.state)) {
@@ -70,12 +72,12 @@ pub async fn own(member: &Member, index: u64) -> Report {
     let checkpoint = checkpoint(member).await;
     let fault = member.log.watch_fault().borrow().clone();
     let repaired = *member.reporter.repaired.lock().await;
-    let version = crate::VERSION.into();
+    let version = protocol::VERSION.into();
     Report { version, supported: Level::MAX, stamped: member.log.stamped(), checkpoint, fault, repaired }
 }
 
 /// Asks a member, which may be this one.
-pub(super) async fn ask(member: &Member, node: NodeId, index: u64) -> Result<Report, String> {
+pub async fn ask(member: &Member, node: NodeId, index: u64) -> Result<Report, String> {
     if node == member.id {
         return Ok(own(member, index).await);
     }

@@ -40,7 +40,7 @@ fn not_from_a_witness(state: &State) -> Failure {
 
 impl Member {
     /// Whether `peer` may supply this node's first state. Until it has one, the node can't check signatures.
-    pub(super) fn may_bootstrap(&self, peer: NodeId) -> bool {
+    pub fn may_bootstrap(&self, peer: NodeId) -> bool {
         self.home.bootstrap_peers().is_none_or(|peers| peers.contains(&peer))
     }
 
@@ -50,7 +50,7 @@ impl Member {
     }
 
     /// Lets an order through if it comes from the master.
-    pub(super) async fn check_order<T>(&self, peer: NodeId, order: &Envelope<T>) -> Result<(), Fault> {
+    pub async fn check_order<T>(&self, peer: NodeId, order: &Envelope<T>) -> Result<(), Fault> {
         let entitles = |state: &State| match state.nodes.contains_key(&self.id) {
             true => may_order(state, peer, (order.inc, order.term)),
             // It is joining, or was removed.
@@ -66,7 +66,7 @@ impl Member {
     }
 
     /// Lets a call through that only a master candidate makes.
-    pub(super) async fn check_candidate(&self, peer: NodeId) -> Result<(), Fault> {
+    pub async fn check_candidate(&self, peer: NodeId) -> Result<(), Fault> {
         match self.is_entitled(|state| state.nodes.get(&peer).is_some_and(|node| node.master_candidate)).await {
             true => Ok(()),
             false => Err(self.forbid(peer, "this call is accepted only from a master candidate")),
@@ -74,7 +74,7 @@ impl Member {
     }
 
     /// Lets a call through that only a server makes.
-    pub(super) fn check_server(&self, peer: NodeId) -> Result<(), Fault> {
+    pub fn check_server(&self, peer: NodeId) -> Result<(), Fault> {
         match self.state().nodes.get(&peer).is_some_and(|node| !node.is_witness()) {
             true => Ok(()),
             false => Err(self.forbid(peer, "this call is accepted only from a server")),
@@ -82,13 +82,13 @@ impl Member {
     }
 
     /// Lets a peer open a console.
-    pub(super) fn check_console(&self, peer: NodeId) -> Result<(), Failure> {
+    pub fn check_console(&self, peer: NodeId) -> Result<(), Failure> {
         let state = self.state();
         if may_administer(&state, peer) { Ok(()) } else { Err(not_from_a_witness(&state)) }
     }
 
     /// The user in whose name a forwarded request is answered. A witness can't vouch for one.
-    pub(super) fn forwarded_user(&self, peer: NodeId, request: &Request, user: String) -> Result<String, Failure> {
+    pub fn forwarded_user(&self, peer: NodeId, request: &Request, user: String) -> Result<String, Failure> {
         let state = self.state();
         if may_administer(&state, peer) {
             Ok(user)

@@ -22,9 +22,9 @@ use tokio::io::AsyncReadExt;
 
 use crate::agent::run_name;
 use crate::member::Member;
-pub use record::{Record, Records};
+pub(crate) use record::{Record, Records};
 use sending::{Order, Way};
-pub use sending::{Sends, judged};
+pub(crate) use sending::{Sends, judged};
 
 /// Where memory comes in.
 pub const PATH: &str = "/migrate";
@@ -55,7 +55,7 @@ pub struct Frames {
 }
 
 /// What is to be sent where.
-pub struct Shipment {
+pub(crate) struct Shipment {
     pub hypervisor: String,
     pub instance: String,
     pub run: RunId,
@@ -115,7 +115,7 @@ impl Member {
     }
 
     /// The destination's end: lets the memory in, until it is all here or its sender is gone.
-    pub(crate) async fn arrive(&self, arrival: Arrival, upgrade: Upgrade) -> Result<(), Fault> {
+    pub async fn arrive(&self, arrival: Arrival, upgrade: Upgrade) -> Result<(), Fault> {
         let Arrival { hypervisor, run } = arrival;
         let driver = self.agent.hypervisor(&hypervisor).map_err(crate::member::to_fault)?;
         let name = run_name(run);
@@ -134,7 +134,7 @@ impl Member {
 impl Member {
     /// The destination's end of the other stream: lets the guest's frames come as soon as the source says that it stands
     /// still, which is before its last memory is here. The master orders it later, in any case.
-    pub(crate) async fn await_frames(&self, frames: Option<Frames>, upgrade: Upgrade) -> Result<(), Fault> {
+    pub async fn await_frames(&self, frames: Option<Frames>, upgrade: Upgrade) -> Result<(), Fault> {
         let Some(Frames { id, run }) = frames else { return Ok(()) };
         let Ok(mut stream) = upgrade.accept().await else { return Ok(()) };
         if matches!(stream.read(&mut [0]).await, Ok(1))

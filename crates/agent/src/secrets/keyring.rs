@@ -29,10 +29,10 @@ struct Key {
 
 /// Cluster keys, as they are stored and sent.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct KeySet(BTreeMap<Uuid, Key>);
+pub struct KeySet(BTreeMap<Uuid, Key>);
 
 /// The keys that this node has. None is removed while the node is in the cluster: an old job may hold what it encrypted.
-pub(crate) struct Keyring {
+pub struct Keyring {
     path: PathBuf,
     keys: RwLock<Arc<KeySet>>,
     /// Held while the file is written. Readers don't wait for that.

@@ -9,7 +9,7 @@ use rpc::{ClusterCa, Identity};
 use super::Keyring;
 
 /// Signs with the CA that a state names.
-pub(crate) struct CaSigner {
+pub struct CaSigner {
     keyring: Arc<Keyring>,
     identity: Arc<Identity>,
     /// The CA that was last decrypted, and from what: it is needed for each log entry.
@@ -17,6 +17,7 @@ pub(crate) struct CaSigner {
 }
 
 impl CaSigner {
+    /// A signer that decrypts the key of the CA with this node's cluster keys.
     pub fn new(keyring: Arc<Keyring>, identity: Arc<Identity>) -> Self {
         Self { keyring, identity, last: Mutex::default() }
     }

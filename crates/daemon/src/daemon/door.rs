@@ -20,14 +20,14 @@ impl Handle for Door {
     async fn call(&self, request: Request, user: &str) -> Result<Answer, Failure> {
         let daemon = &self.0;
         daemon.settled().await;
-        let member = daemon.member().await;
+        let control = daemon.control().await;
         if let Request::PrepareShutdown { timeout, shutdown_timeout } = request {
             let timeouts = crate::shutdown::Timeouts { cluster: timeout, guest: shutdown_timeout };
             // In a task of its own: it must not stop half-way if the client goes away.
-            let task = tokio::spawn(crate::shutdown::prepare(Arc::clone(&daemon.agent), member, timeouts));
+            let task = tokio::spawn(crate::shutdown::prepare(Arc::clone(&daemon.agent), control, timeouts));
             return to_answer(&task.await.map_err(|error| Failure::failed(error.to_string()))??);
         }
-        if member.is_none()
+        if control.is_none()
             && let Some(apart) = &*daemon.apart.lock().await
         {
             return match request {
@@ -35,17 +35,17 @@ impl Handle for Door {
                 _ => Err(Failure::no_master(apart.why.clone())),
             };
         }
-        match (&request, member) {
-            (Request::Recover { off, commit }, Some(member)) => {
-                to_answer(&daemon.recover(&member, off, *commit).await?)
+        match (&request, control) {
+            (Request::Recover { off, commit }, Some(control)) => {
+                to_answer(&daemon.recover(&control.member, off, *commit).await?)
             }
             (Request::Join(join), _) => daemon.unless_ending(daemon.join(join)).await.map(|()| Answer::default()),
-            (Request::Init(_), Some(member)) if !member.is_leaving() => Err(already_initialised()),
+            (Request::Init(_), Some(control)) if !control.member.is_leaving() => Err(already_initialised()),
             (Request::Init(init), _) => daemon.unless_ending(daemon.init(init)).await.map(|()| Answer::default()),
-            (_, Some(member)) => requests::answer(&member, request, user).await,
+            (_, Some(control)) => requests::answer(&control, request, user).await,
             (Request::Status, None) => {
                 let outside = NodeStatus {
-                    version: crate::VERSION.into(),
+                    version: protocol::VERSION.into(),
                     node: None,
                     cluster: None,
                     master: None,
@@ -70,7 +70,7 @@ impl Handle for Door {
 
     async fn console(&self, instance: &str, _user: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
         match self.0.member().await {
-            Some(member) => member.console(instance).await,
+            Some(member) => crate::console::console(&member, instance).await,
             None => Err(Failure::not_a_cluster()),
         }
     }

@@ -51,8 +51,8 @@ impl Daemon {
         // Only now: with an identity the node is in the cluster for good.
         self.home.settle(&identity)?;
         self.enter(identity, (log, client)).await?;
-        let member = self.member().await.ok_or_else(|| StartError::Founding("it was left at once".into()))?;
-        let mut offices = member.office.subscribe();
+        let control = self.control().await.ok_or_else(|| StartError::Founding("it was left at once".into()))?;
+        let mut offices = control.office.subscribe();
         match tokio::time::timeout(Duration::from_secs(10), offices.wait_for(Option::is_some)).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err(StartError::Founding("this node did not get into office".into())),
@@ -84,7 +84,7 @@ impl Daemon {
         if let Some(member) = self.member().await {
             self.leave(&member).await?;
         }
-        self.home.forget()
+        Ok(self.home.forget()?)
     }
 
     pub(super) async fn join(self: &Arc<Self>, join: &Join) -> Result<(), Failure> {

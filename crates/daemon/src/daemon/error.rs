@@ -1,45 +1,17 @@
 //! What keeps a daemon from starting.
 
 use std::io;
-use std::path::PathBuf;
 
+use agent::home::StateDirError;
 use mirror::keeper::KeeperError;
 use protocol::Failure;
 
 /// Why the daemon does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Another one is there.
-    #[error("another daemon already uses {}; stop it first", .0.display())]
-    InUse(PathBuf),
-    /// A folder or file can't be made or read.
-    #[error("can't {what} {}", .path.display())]
-    Files {
-        /// What was attempted.
-        what: &'static str,
-        /// On which file.
-        path: PathBuf,
-        /// The system's reason.
-        #[source]
-        source: io::Error,
-    },
-    /// The node's identity is damaged.
-    #[error("the node's identity in {} can't be used", .path.display())]
-    Identity {
-        /// Its folder.
-        path: PathBuf,
-        /// Why.
-        #[source]
-        source: rpc::IdentityError,
-    },
-    /// The node is in a cluster, but has nothing of its log.
-    #[error(
-        "this node's copy of the cluster's log is missing from {}, and without it the node must not vote; \
-         remove it from the cluster on the master, move the directory 'identity' out of its state directory and add it \
-         again. Keep the rest of the state directory: it has the replicas of mirrored disks",
-        .0.display()
-    )]
-    LogMissing(PathBuf),
+    /// The state directory or the run directory cannot be used.
+    #[error(transparent)]
+    StateDir(#[from] StateDirError),
     /// The store of the replicated log is damaged, or belongs to something else.
     #[error(transparent)]
     Store(#[from] consensus::StoreError),

@@ -3,6 +3,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use agent::greeting::{Greeting, greet_all};
+use agent::{Member, home, now};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use model::{NodeId, State, Uuid};
@@ -12,11 +14,8 @@ use rpc::{Client, Identity};
 use tokio::sync::watch;
 
 use super::{Apart, Daemon, StartError};
-use crate::member::{Member, now};
-use crate::recovery::greeting::{Greeting, greet_all};
 use crate::recovery::look;
 use crate::recovery::rejoin::{self, Verdict};
-use crate::{home, requests};
 
 /// How long other nodes may take to say in which incarnation of the cluster they are.
 const GREETING: Duration = Duration::from_millis(700);
@@ -40,7 +39,7 @@ impl Daemon {
             // The only voter needs nobody to become master, and after a boot would start its guests anew: it asks for longer.
             let was_off = held.state.nodes.get(&id).is_some_and(|node| node.boot != self.config.boot);
             let patience =
-                if was_off && held.voters.len() == 1 { crate::tolerance::lease(&held.state) } else { Duration::ZERO };
+                if was_off && held.voters.len() == 1 { agent::tolerance::lease(&held.state) } else { Duration::ZERO };
             let begun = tokio::time::Instant::now();
             let answers = loop {
                 let answers =
@@ -112,7 +111,7 @@ impl Daemon {
         tracing::error!(why, "this node is kept out of its cluster");
         let state = &held.state;
         let status = NodeStatus {
-            version: crate::VERSION.into(),
+            version: protocol::VERSION.into(),
             node: Some(state.node_name(NodeId(identity.node_id()))),
             cluster: state.cluster.as_ref().map(|cluster| cluster.name.clone()),
             master: state.office.map(|office| state.node_name(office.node)),
@@ -128,13 +127,13 @@ impl Daemon {
     async fn overtaken(self: &Arc<Self>, member: &Arc<Member>, met: (NodeId, Greeting)) -> Result<(), StartError> {
         let _changing = self.changing.lock().await;
         let status = member.log.status();
-        if status.voters.len() > 1 && requests::has_master(member, &member.state()) {
+        if status.voters.len() > 1 && master::has_master(member, &member.state()) {
             // A majority that lives is not dissolved by an operator's word elsewhere: who is right is for him to say.
             member.stands_apart(met.0);
             return Ok(());
         }
         let _between = Between::new(&self.between);
-        let left = self.phase.write().await.take_if(|inside| Arc::ptr_eq(&inside.member, member));
+        let left = self.phase.write().await.take_if(|inside| Arc::ptr_eq(&inside.control.member, member));
         let Some(inside) = left else { return Ok(()) };
         let own = Greeting::of(member);
         let state = member.state();
@@ -195,10 +194,11 @@ impl Daemon {
         }
         let incarnation = recovered?;
         found.incarnation = Some(incarnation);
-        let Some(member) = self.member().await else {
+        let Some(control) = self.control().await else {
             return Err(Failure::failed("this node has left its cluster at once"));
         };
-        let mut offices = member.office.subscribe();
+        let member = &control.member;
+        let mut offices = control.office.subscribe();
         match tokio::time::timeout(OFFICE, offices.wait_for(Option::is_some)).await {
             Ok(Ok(_)) => {}
             _ => {

@@ -12,8 +12,11 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
+use agent::home::{self, Home};
+use agent::{Agent, CaSigner, Config, Member, is_destroyed};
 use consensus::Log;
 use futures::FutureExt as _;
+use master::ControlPlane;
 use mirror::keeper::{Keeper, KeeperConfig, KeeperError};
 use model::NodeId;
 use protocol::Failure;
@@ -26,13 +29,9 @@ use tokio::task::JoinSet;
 use self::door::Door;
 pub use self::error::StartError;
 use self::incarnation::watch_incarnation;
-use crate::agent::Agent;
 use crate::authority::DiskAuthority;
-use crate::config::Config;
-use crate::home::{self, Home};
 use crate::joining;
-use crate::member::{Member, PeerService, is_destroyed};
-use crate::secrets::CaSigner;
+use crate::service::PeerService;
 use crate::transport::Wire;
 
 /// How long an answer that is under way may take to leave before this node forgets the cluster.
@@ -68,7 +67,7 @@ struct Apart {
 
 /// In a cluster.
 struct Inside {
-    member: Arc<Member>,
+    control: Arc<ControlPlane>,
     server: Server,
     api: TlsServer,
     /// Mirrored disks; a witness has none.
@@ -148,7 +147,7 @@ impl Daemon {
         match opened.await {
             Ok(store) => {
                 let store = store?;
-                store.on_writer(crate::priority::daemon_thread);
+                store.on_writer(guard::priority::daemon_thread);
                 Ok(store)
             }
             Err(error) => std::panic::resume_unwind(error.into_panic()),
@@ -189,6 +188,7 @@ impl Daemon {
             client,
             Arc::clone(&self.agent),
         );
+        let control = ControlPlane::new(Arc::clone(&member));
         let admit = {
             let member = Arc::clone(&member);
             Arc::new(move |peer: &rpc::PeerIdentity| member.admits(peer))
@@ -201,11 +201,11 @@ impl Daemon {
         self.agent.set_keeper(keeper.clone()).await;
         let ports = async {
             let here = |port| SocketAddr::from((self.config.listen, port));
-            let service = Arc::new(PeerService(Arc::clone(&member)));
+            let service = Arc::new(PeerService(Arc::clone(&control)));
             let server = Server::bind(here(self.config.node_port), &identity, admit, service).await?;
             let listener = rpc::serve::bind(here(self.config.api_port)).await?;
             let tls = rpc::join::join_server_config(&identity, &member.certificates.api)?;
-            let router = joining::router(Arc::clone(&member), Arc::clone(&self.pages));
+            let router = joining::router(Arc::clone(&control), Arc::clone(&self.pages));
             Ok((server, rpc::serve_tls(listener, tls, router).map_err(StartError::Serve)?))
         };
         let (server, api) = match ports.await {
@@ -216,24 +216,24 @@ impl Daemon {
             }
         };
         let mut duties = JoinSet::new();
-        duties.spawn(self.essential("informing the guard", crate::guard::attend(Arc::clone(&member))));
-        duties.spawn(self.essential("sending checkpoints", crate::tolerance::protect(Arc::clone(&member))));
-        duties.spawn(self.essential("resuming guests", crate::agent::upkeep::run(Arc::clone(&member))));
-        duties.spawn(self.essential("archiving jobs", crate::archive::write_finished_jobs(Arc::clone(&member))));
+        duties.spawn(self.essential("informing the guard", agent::attend(Arc::clone(&member))));
+        duties.spawn(self.essential("sending checkpoints", agent::tolerance::protect(Arc::clone(&member))));
+        duties.spawn(self.essential("resuming guests", agent::run_upkeep(Arc::clone(&member))));
+        duties.spawn(self.essential("archiving jobs", master::archive::write_finished_jobs(Arc::clone(&control))));
         duties.spawn(crate::ssconf::keep(Arc::clone(&member)));
-        duties.spawn(self.essential("leading", crate::office::lead(Arc::clone(&member))));
+        duties.spawn(self.essential("leading", master::lead(Arc::clone(&control))));
         duties.spawn(self.essential("reporting this boot", crate::lives::report_boot(Arc::clone(&member))));
-        duties.spawn(self.essential("reporting guests that end", crate::lives::report_ends(Arc::clone(&member))));
-        duties.spawn(self.essential("following the lease", crate::leases::follow_length(Arc::clone(&member))));
+        duties.spawn(self.essential("reporting guests that end", crate::lives::report_ends(Arc::clone(&control))));
+        duties.spawn(self.essential("following the lease", master::leases::follow_length(Arc::clone(&member))));
         duties.spawn(self.essential("following addresses", crate::transport::follow_routes(Arc::clone(&member))));
-        duties.spawn(self.essential("minding its vote", Arc::clone(&member).watch_vote()));
-        let check_state = crate::upgrade::compare::check_own_state(Arc::clone(&member));
+        duties.spawn(self.essential("minding its vote", Arc::clone(&control).watch_vote()));
+        let check_state = master::upgrade::compare::check_own_state(Arc::clone(&control));
         duties.spawn(self.essential("comparing its state", check_state));
         duties.spawn(watch_log(Arc::clone(&member), self.failed.clone()));
         let mut watchers = JoinSet::new();
         watchers.spawn(watch_membership(Arc::downgrade(self), Arc::clone(&member)));
         watchers.spawn(watch_incarnation(Arc::downgrade(self), Arc::clone(&member)));
-        *self.phase.write().await = Some(Inside { member, server, api, keeper, duties, watchers });
+        *self.phase.write().await = Some(Inside { control, server, api, keeper, duties, watchers });
         Ok(())
     }
 
@@ -249,7 +249,7 @@ impl Daemon {
             user: Some(self.config.qemu_user),
             runs: self.agent.run_of_process(),
             engine: mirror::engine::Config::default(),
-            lease: mirror::driver::Lease::new(self.agent.guard.lease(), crate::clock::boottime),
+            lease: mirror::driver::Lease::new(self.agent.guard.lease(), guard::boottime),
             strict: self.agent.arming.strict(),
             exempt: self.agent.exemption.watch(),
         };
@@ -272,14 +272,14 @@ impl Daemon {
     /// Leaves the cluster of that membership, unless that was done meanwhile, and forgets it. What runs goes on running; the
     /// cluster saw to that before.
     async fn leave(&self, member: &Arc<Member>) -> Result<(), StartError> {
-        let left = self.phase.write().await.take_if(|inside| Arc::ptr_eq(&inside.member, member));
+        let left = self.phase.write().await.take_if(|inside| Arc::ptr_eq(&inside.control.member, member));
         let Some(inside) = left else { return Ok(()) };
         self.stop(inside).await;
         let forgotten = self.home.forget();
         self.agent.arming.read();
         self.agent.exemption.forget().await;
         self.agent.guard.identify(None);
-        forgotten
+        Ok(forgotten?)
     }
 
     /// Ends the daemon in good order: what is under way is given up, the cluster's address dropped, the log closed. Guests go
@@ -307,7 +307,7 @@ impl Daemon {
         }
         inside.server.shutdown().await;
         inside.api.shutdown().await;
-        inside.member.log.shutdown().await;
+        inside.control.member.log.shutdown().await;
     }
 
     /// Carries out a change of the phase, unless the daemon is to end.
@@ -320,8 +320,12 @@ impl Daemon {
         }
     }
 
+    async fn control(&self) -> Option<Arc<ControlPlane>> {
+        self.phase.read().await.as_ref().map(|inside| Arc::clone(&inside.control))
+    }
+
     async fn member(&self) -> Option<Arc<Member>> {
-        self.phase.read().await.as_ref().map(|inside| Arc::clone(&inside.member))
+        self.phase.read().await.as_ref().map(|inside| Arc::clone(&inside.control.member))
     }
 }
 

@@ -5,15 +5,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use agent::Member;
 use model::{Disk, Instance, Mirror, NodeId, State};
 use protocol::agent::{Call, Reply};
 use protocol::disks::ReplicaReport;
 use protocol::wire::Recovery;
 use protocol::{ErrorCode, Failure};
 use tokio::net::TcpStream;
-
-use crate::member::Member;
-use crate::requests;
 
 /// How long another machine may take to answer.
 const ANSWER: Duration = Duration::from_secs(1);
@@ -26,7 +24,7 @@ pub async fn look(member: &Arc<Member>) -> Result<Recovery, Failure> {
     let state = member.state();
     let own = state.nodes.get(&member.id).ok_or_else(|| Failure::unknown("Node", member.name()))?;
     if !own.may_be_master() {
-        return Err(requests::no_candidate(&state));
+        return Err(master::no_candidate(&state));
     }
     if !member.signer.has_key(&state) {
         return Err(Failure::refused(
@@ -34,7 +32,7 @@ pub async fn look(member: &Arc<Member>) -> Result<Recovery, Failure> {
             format!("Nothing was changed: {}", consensus::RecoverError::NoKey),
         ));
     }
-    if requests::is_master(member) {
+    if master::is_master(member) {
         return Err(Failure::refused(
             ErrorCode::WrongInput,
             format!(
@@ -172,7 +170,7 @@ fn risk(state: &State, me: NodeId, disk: &Disk, mirror: &Mirror, replicas: &[Rep
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tables::testing;
+    use query::testing;
 
     fn found(answering: &[&str]) -> Recovery {
         Recovery {

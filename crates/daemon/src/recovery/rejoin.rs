@@ -5,12 +5,11 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use agent::Agent;
+use agent::greeting::{Greeting, Relation};
 use consensus::Surplus;
 use hypervisor::Carrier;
 use model::{ForkPoint, Incarnation, NodeId, State, params};
-
-use super::greeting::{Greeting, Relation};
-use crate::agent::Agent;
 
 /// What a member does that looks at the others' incarnations.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,7 +126,7 @@ mod tests {
     use model::Uuid;
 
     use super::*;
-    use crate::tables::testing;
+    use query::testing;
 
     fn inc(n: u64) -> Incarnation {
         Incarnation { n, id: Uuid::from_u128(u128::from(n)) }

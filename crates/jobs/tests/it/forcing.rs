@@ -286,7 +286,7 @@ fn the_warning_stands_as_long_as_an_operator_would_be_needed() {
     let of = |change: &dyn Fn(&mut State)| {
         let mut state = State::clone(&whole);
         change(&mut state);
-        jobs::standing_warning(&state)
+        ha_rules::standing_warning(&state)
     };
     let without_witness = |state: &mut State| state.nodes.retain(|node, _| node.0 <= 2);
     assert_eq!(of(&|_| ()), None);

@@ -161,7 +161,7 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tables::testing;
+    use query::testing;
 
     fn job(id: u64) -> Job {
         Job { id: JobId(id), ..testing::cluster().jobs[&JobId(1)].clone() }

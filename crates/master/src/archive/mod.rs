@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use agent::now;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use model::{Command, Job, JobId, Level, State};
@@ -20,7 +21,7 @@ use protocol::Failure;
 use rpc::Lane;
 
 use self::files::{Key, Series, Writer};
-use crate::member::{Member, now};
+use crate::ControlPlane;
 use crate::office::Office;
 
 /// Path on the port between nodes, from feature level 4 on. The request has a job's id, the answer the job or `null`.
@@ -51,7 +52,7 @@ struct Open {
 }
 
 impl Archive {
-    pub fn new(dir: &Path) -> Arc<Self> {
+    pub(crate) fn new(dir: &Path) -> Arc<Self> {
         let series = |dir, files| Series { dir, file_size: FILE_SIZE, files };
         Arc::new(Self { series: [series(dir.to_owned(), 64), series(dir.join("queries"), 4)], open: Mutex::default() })
     }
@@ -98,20 +99,22 @@ impl Archive {
 
 /// Runs `work` on a thread of its own. It does not wait for a turn among the listings, which readers can keep busy.
 async fn with_archive<T: Default + Send + 'static>(
-    member: &Member,
+    archive: &Arc<Archive>,
+    state: Arc<State>,
     work: impl FnOnce(&Archive, &State) -> T + Send + 'static,
 ) -> T {
-    let (archive, state) = (Arc::clone(&member.archive), member.state());
+    let archive = Arc::clone(archive);
     tokio::task::spawn_blocking(move || work(&archive, &state)).await.unwrap_or_default()
 }
 
 /// Every member's task.
-pub async fn write_finished_jobs(member: Arc<Member>) {
+pub async fn write_finished_jobs(control: Arc<ControlPlane>) {
+    let member = &control.member;
     let mut views = member.log.watch();
     loop {
         views.mark_unchanged();
         if keeps_archive(&member.state(), member.id) && !member.is_leaving() {
-            with_archive(&member, |archive, state| archive.write(state, false)).await;
+            with_archive(&control.archive, member.state(), |archive, state| archive.write(state, false)).await;
         }
         tokio::time::sleep(WRITE_INTERVAL).await;
         if views.changed().await.is_err() {
@@ -125,12 +128,13 @@ fn keeps_archive(state: &State, node: model::NodeId) -> bool {
 }
 
 /// A job that has left the state: from this node's archive, or else from that of a master candidate.
-pub async fn find(member: &Member, id: JobId) -> Option<Job> {
+pub(crate) async fn find(control: &ControlPlane, id: JobId) -> Option<Job> {
+    let member = &*control.member;
     let state = member.state();
     if id.0 > state.last_job {
         return None;
     }
-    let own = member.archive.find(id).await;
+    let own = control.archive.find(id).await;
     if own.is_some() || state.level < Level::FOURTH {
         return own;
     }
@@ -156,7 +160,7 @@ impl Office {
     /// Takes old jobs out of the state, which would grow for ever.
     pub(crate) async fn archive_periodically(&self) {
         loop {
-            let due = with_archive(&self.member, |archive, state| {
+            let due = with_archive(&self.archive, self.member.state(), |archive, state| {
                 let due = due::due(state, now());
                 if !due.is_empty() {
                     archive.write(state, true);
@@ -183,7 +187,7 @@ impl Office {
             // The other nodes have to see it finished first.
             let age = Duration::from_micros(now().0.abs_diff(end.0));
             tokio::time::sleep((3 * WRITE_INTERVAL).saturating_sub(age)).await;
-            with_archive(&self.member, |archive, state| archive.write(state, true)).await;
+            with_archive(&self.archive, self.member.state(), |archive, state| archive.write(state, true)).await;
         }
         self.submit(vec![Command::ArchiveJob { job }]).await.map(drop)
     }

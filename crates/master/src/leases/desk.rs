@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use agent::Member;
+use guard::boottime;
 use ha_controller::{Sentence, runs_of};
 use ha_rules::grants::{Effect, Event, Grants, Standing};
 use ha_rules::message::{Answer, Confirm, Fence, Fenced, Grant, Renew};
@@ -14,9 +16,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use super::{CONFIRM_PATH, Doubts, FENCE_PATH};
-use crate::clock::boottime;
-use crate::member::Member;
+use super::{CONFIRM_PATH, Doubts, FENCE_PATH, Voting};
 
 /// Words that may wait at the desk. More come only if nobody sits there.
 const INBOX: usize = 1024;
@@ -32,6 +32,8 @@ pub struct Desk {
     incarnation: Incarnation,
     term: u64,
     grants: Mutex<Grants>,
+    /// The master's own vote.
+    voting: Arc<Voting>,
     inbox: mpsc::Sender<Word>,
 }
 
@@ -40,10 +42,10 @@ pub struct Inbox(mpsc::Receiver<Word>);
 
 impl Desk {
     /// Of the master of `term`, which has just taken office.
-    pub fn new(times: Times, incarnation: Incarnation, term: u64) -> (Self, Inbox) {
+    pub fn new(times: Times, incarnation: Incarnation, term: u64, voting: Arc<Voting>) -> (Self, Inbox) {
         let (inbox, words) = mpsc::channel(INBOX);
         let grants = Mutex::new(Grants::new(times, incarnation, boottime()));
-        (Self { incarnation, term, grants, inbox }, Inbox(words))
+        (Self { incarnation, term, grants, voting, inbox }, Inbox(words))
     }
 
     /// The times of this cluster's leases.
@@ -238,7 +240,7 @@ impl Desk {
         let all: BTreeSet<NodeId> = voters.iter().flatten().copied().collect();
         for voter in all {
             if voter == member.id {
-                if member.voting.confirm(member.incarnation(), &member.log.status(), &confirm, boottime()) {
+                if self.voting.confirm(member.incarnation(), &member.log.status(), &confirm, boottime()) {
                     self.tell(Event::Confirmed { voter, round });
                 }
                 continue;
@@ -261,7 +263,7 @@ impl Desk {
         };
         for voter in voters.iter().copied() {
             if voter == member.id {
-                let own = member.voting.fence(member.incarnation(), &member.log.status(), &fence, boottime());
+                let own = self.voting.fence(member.incarnation(), &member.log.status(), &fence, boottime());
                 own.into_iter().flat_map(|own| fenced(voter, own)).for_each(|event| self.tell(event));
                 continue;
             }

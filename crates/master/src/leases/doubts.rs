@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use guard::boottime;
 use ha_rules::grants::Standing;
 use ha_rules::suspicion::{Effect, Event, LEVEL, Suspicion};
 use ha_rules::{Now, Times};
 use model::{Life, NodeId};
 use tokio::sync::mpsc;
-
-use crate::clock::boottime;
 
 /// Where Linux says how long processes have waited for a processor. Kernels without it count as idle ones.
 const PRESSURE: &str = "/proc/pressure/cpu";

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use agent::Member;
 use futures::future::join_all;
 use ha_rules::Times;
 use jobs::{Latencies, Latency};
@@ -13,7 +14,6 @@ use model::{Command, NodeId};
 use rpc::Lane;
 use tokio::time::Instant;
 
-use crate::member::Member;
 use crate::office::{Office, TICK};
 
 /// Path of the question how long a node's fsync takes; answered in microseconds, or with an error's text.

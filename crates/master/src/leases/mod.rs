@@ -8,10 +8,10 @@ mod doubts;
 mod length;
 mod voting;
 
-pub use desk::{Desk, Inbox};
-pub use doubts::Doubts;
+pub(crate) use desk::{Desk, Inbox};
+pub(crate) use doubts::Doubts;
 pub use length::{FSYNC_PATH, follow_length, time_fsync};
-pub use voting::Voting;
+pub(crate) use voting::Voting;
 
 /// Path of the master's question whether it is deposed: [`ha_rules::message::Confirm`], answered by a bool.
 pub const CONFIRM_PATH: &str = "/confirm";

@@ -2,16 +2,20 @@
 
 use std::time::Duration;
 
+use agent::address_lease;
 use model::{Command, NodeId, State};
 use protocol::Failure;
 use protocol::agent::Call;
 use tokio::time::Instant;
 
-use crate::config::{ADDRESS_SLACK, address_lease};
 use crate::office::{Office, TICK};
 
 /// How long the old master may take to drop the cluster's address.
 const DROP_ADDRESS: Duration = Duration::from_secs(1);
+
+/// How long a new master waits before it takes the address of an old one that does not answer: the old one's
+/// [`address_lease`], and time for it to act.
+const ADDRESS_SLACK: Duration = Duration::from_millis(700);
 
 impl Office {
     /// Keeps the cluster's address on this node for as long as a majority follows it.

@@ -7,20 +7,22 @@
 mod address;
 mod fences;
 mod successor;
-pub(crate) mod uplinks;
+pub mod uplinks;
+mod welcome;
 mod world;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use agent::{Member, names, now};
 use consensus::{Committed, ProposeError};
-use ha_controller::{Failover, STRICT_VOTERS};
-use ha_rules::Times;
-use jobs::locks::LockRow;
+use ha_controller::Failover;
+use ha_rules::{STRICT_VOTERS, Times};
 use jobs::{Runner, World};
 use model::{Applied, ClusterChange, Command, HaSettings, Incarnation, JobId, NodeId, Proposal, State, voters};
 use protocol::agent::{Call, Reply};
+use protocol::locks::LockRow;
 use protocol::wire::ExemptAfter;
 use protocol::{ErrorCode, Failure};
 use rpc::Envelope;
@@ -29,9 +31,9 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::comparing;
+use crate::archive::Archive;
 use crate::leases::{Desk, Doubts, Inbox};
-use crate::member::{Member, names, now};
+use crate::{ControlPlane, comparing};
 
 /// How often the master looks after what no event announces.
 pub(crate) const TICK: Duration = Duration::from_millis(250);
@@ -47,11 +49,12 @@ const SLOW_LOG: Duration = Duration::from_secs(1);
 const AT_LEAST: Duration = Duration::from_secs(20);
 
 /// A thread for jobs and one for failover: the work of both grows with the cluster.
-static MASTER: Pool = Pool::new("master", 2, crate::priority::daemon_thread);
+static MASTER: Pool = Pool::new("master", 2, guard::priority::daemon_thread);
 
 /// One term in office.
 pub struct Office {
     pub(crate) member: Arc<Member>,
+    pub(crate) archive: Arc<Archive>,
     incarnation: Incarnation,
     pub(crate) term: u64,
     /// The office is about to be given up: the address is not taken again. Locked while it is brought up, so that it can't
@@ -70,7 +73,8 @@ pub struct Office {
 }
 
 /// Takes office whenever this node leads, and leaves it when it does not any more.
-pub async fn lead(member: Arc<Member>) {
+pub async fn lead(control: Arc<ControlPlane>) {
+    let member = Arc::clone(&control.member);
     let mut statuses = member.log.watch_status();
     // A daemon that was killed as master may have left the address behind.
     drop_address(&member).await;
@@ -85,8 +89,7 @@ pub async fn lead(member: Arc<Member>) {
         };
         if leads {
             let is_fit = faults.borrow_and_update().is_none() && resigned != Some(term);
-            let duty =
-                async { if is_fit { serve(Arc::clone(&member), term).await } else { stand_down(&member).await } };
+            let duty = async { if is_fit { serve(&control, term).await } else { stand_down(&member).await } };
             let closed = tokio::select! {
                 () = duty => false,
                 ended = statuses.wait_for(|status| !status.is_leader || status.term != term) => ended.is_err(),
@@ -135,7 +138,7 @@ async fn drop_address(member: &Member) {
 }
 
 /// The end of a term, however it comes.
-struct Term<'a>(&'a Member);
+struct Term<'a>(&'a ControlPlane);
 
 impl Drop for Term<'_> {
     fn drop(&mut self) {
@@ -144,15 +147,16 @@ impl Drop for Term<'_> {
 }
 
 /// One term, from taking office to its end, which comes by being dropped.
-async fn serve(member: Arc<Member>, term: u64) {
-    let Some((office, inbox)) = take(&member, term).await else {
+async fn serve(control: &ControlPlane, term: u64) {
+    let member = Arc::clone(&control.member);
+    let Some((office, inbox)) = take(control, term).await else {
         // Leads, but may not be master, or there is no cluster: a caretaker.
         tokio::time::sleep(TICK).await;
         return;
     };
     tracing::info!(term, "in office as master");
-    member.office.send_replace(Some(Arc::clone(&office)));
-    let _term = Term(&member);
+    control.office.send_replace(Some(Arc::clone(&office)));
+    let _term = Term(control);
     let runner = Runner::new(Arc::clone(&office) as Arc<dyn World>);
     // The runner has the office; the other way round it must not keep it alive.
     let _ = office.runner.set(Arc::downgrade(&runner));
@@ -187,12 +191,13 @@ async fn serve(member: Arc<Member>, term: u64) {
         office.watch_uplinks(),
         office.leave_slow_log(),
         office.hand_over_for_maintenance(),
-        crate::recovery::welcome::welcome(&member),
+        welcome::welcome(&member),
         bugs
     );
 }
 
-async fn take(member: &Arc<Member>, term: u64) -> Option<(Arc<Office>, Inbox)> {
+async fn take(control: &ControlPlane, term: u64) -> Option<(Arc<Office>, Inbox)> {
+    let member = &control.member;
     if let Err(error) = member.log.read_barrier(Duration::from_secs(2)).await {
         tracing::debug!(%error, "not in office yet");
         return None;
@@ -225,9 +230,10 @@ async fn take(member: &Arc<Member>, term: u64) -> Option<(Arc<Office>, Inbox)> {
         }
     }
     let commit = begun.elapsed();
-    let (desk, inbox) = Desk::new(Times::of(&member.state()), incarnation, term);
+    let (desk, inbox) = Desk::new(Times::of(&member.state()), incarnation, term, Arc::clone(&control.voting));
     let office = Office {
         member: Arc::clone(member),
+        archive: Arc::clone(&control.archive),
         incarnation,
         term,
         leaving: Mutex::default(),
@@ -240,34 +246,13 @@ async fn take(member: &Arc<Member>, term: u64) -> Option<(Arc<Office>, Inbox)> {
     Some((Arc::new(office), inbox))
 }
 
-/// Gives up leadership in favour of another node. Called on the node that leads.
-pub async fn hand_over(member: &Arc<Member>, to: NodeId) -> Result<(), Failure> {
-    let Some(office) = member.office.borrow().clone() else {
-        return Err(Failure::no_master("this node is not the master any more; try again"));
-    };
-    let state = member.state();
-    let Some(node) = state.nodes.get(&to) else {
-        return Err(Failure::unknown("Node", to));
-    };
-    if !node.may_be_master() {
-        return Err(Failure::refused(ErrorCode::WrongState, format!("Node '{}' is not a master candidate", node.name)));
-    }
-    *office.leaving.lock().await = true;
-    let outcome = office.step_down(to).await;
-    if let Err(failure) = &outcome {
-        tracing::warn!(failure = failure.text, "the office was not handed over");
-        *office.leaving.lock().await = false;
-    }
-    outcome
-}
-
 impl Office {
     pub(crate) fn log(&self) -> &dyn consensus::Log {
         &*self.member.log
     }
 
     /// What it does by itself to keep instances running.
-    pub(crate) fn failover(&self) -> Failover<'_> {
+    pub fn failover(&self) -> Failover<'_> {
         Failover { master: self, memory: &self.memory }
     }
 
@@ -307,6 +292,27 @@ impl Office {
     /// What its jobs have locked and wait for.
     pub(crate) fn lock_rows(&self) -> Vec<(String, LockRow)> {
         self.runner.get().and_then(Weak::upgrade).map_or_else(Vec::new, |runner| runner.lock_rows())
+    }
+
+    /// Gives up leadership in favour of another node.
+    pub(crate) async fn hand_over(&self, to: NodeId) -> Result<(), Failure> {
+        let state = self.member.state();
+        let Some(node) = state.nodes.get(&to) else {
+            return Err(Failure::unknown("Node", to));
+        };
+        if !node.may_be_master() {
+            return Err(Failure::refused(
+                ErrorCode::WrongState,
+                format!("Node '{}' is not a master candidate", node.name),
+            ));
+        }
+        *self.leaving.lock().await = true;
+        let outcome = self.step_down(to).await;
+        if let Err(failure) = &outcome {
+            tracing::warn!(failure = failure.text, "the office was not handed over");
+            *self.leaving.lock().await = false;
+        }
+        outcome
     }
 
     async fn step_down(&self, to: NodeId) -> Result<(), Failure> {
@@ -360,7 +366,7 @@ impl Office {
                 to = state.node_name(*next),
                 "writes to the log are slow; another node becomes master"
             );
-            if let Err(failure) = hand_over(&self.member, *next).await {
+            if let Err(failure) = self.hand_over(*next).await {
                 tracing::warn!(%failure, "the office is kept");
                 since = Instant::now();
             }
@@ -368,7 +374,7 @@ impl Office {
     }
 
     /// Ends the cluster, which has this node only.
-    pub async fn destroy(&self) -> Result<(), Failure> {
+    pub(crate) async fn destroy(&self) -> Result<(), Failure> {
         let state = self.member.state();
         if let Some(job) = state.jobs.values().find(|job| !job.status.is_final()) {
             return Err(Failure::refused(
@@ -517,7 +523,7 @@ impl Office {
     }
 
     /// Asks a node something that belongs to no job.
-    pub async fn ask(&self, node: NodeId, call: Call, within: Duration) -> Result<Reply, jobs::CallError> {
+    pub(crate) async fn ask(&self, node: NodeId, call: Call, within: Duration) -> Result<Reply, jobs::CallError> {
         match self.member.address_of(node) {
             Some(address) => self.member.ask(node, address, self.order(call, None), within).await,
             None => Err(jobs::CallError::Unreachable("it is no longer in the cluster".into())),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use model::{Node, NodeId, State};
 
-use super::{Office, hand_over};
+use super::Office;
 
 /// How often a master in maintenance checks whether it can hand over.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -13,7 +13,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 impl Office {
     /// The best other node that can be master now: one in service before others, then a voter.
-    pub(crate) fn successor(&self, state: &State) -> Option<NodeId> {
+    pub fn successor(&self, state: &State) -> Option<NodeId> {
         let voters = self.log().status().voters;
         let is_able = |(id, node): &(&NodeId, &Node)| {
             **id != self.member.id && node.may_be_master() && !node.dead && !node.stopping && self.desk.is_served(**id)
@@ -28,15 +28,22 @@ impl Office {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let (state, own) = (self.member.state(), self.member.id);
             let in_maintenance = |id| state.nodes.get(&id).is_some_and(|node| node.maintenance.is_some());
-            if !in_maintenance(own) || crate::shutdown::is_being_emptied(&state, own) {
+            if !in_maintenance(own) || is_being_emptied(&state, own) {
                 continue;
             }
             if let Some(next) = self.successor(&state).filter(|next| !in_maintenance(*next))
-                && let Err(failure) = hand_over(&self.member, next).await
+                && let Err(failure) = self.hand_over(next).await
             {
                 tracing::warn!(%failure, "this node is in maintenance, but stays master");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
+}
+
+/// Whether a job is taking an instance off that node, or will.
+fn is_being_emptied(state: &State, node: NodeId) -> bool {
+    let name = state.node_name(node);
+    let mut ops = state.jobs.values().filter(|job| !job.status.is_final()).flat_map(|job| &job.ops);
+    ops.any(|op| op.input["OP_ID"] == "OP_INSTANCE_EVACUATE" && op.input["node_name"] == name.as_str())
 }

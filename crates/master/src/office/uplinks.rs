@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use agent::Member;
 use futures::future::join_all;
+use guard::boottime;
 use ha_rules::uplink::{Probes, Uplinks};
 use model::{Command, InstanceId, NewJob, NodeId, State};
 use protocol::op::InstanceMigrate;
 use protocol::{Failure, Opcode};
 use rpc::Lane;
 
-use super::{Office, hand_over};
-use crate::clock::boottime;
-use crate::member::Member;
+use super::Office;
 
 /// Path of the question which of some nodes a node reaches on the primary network.
-pub(crate) const UPLINK_PATH: &str = "/uplink";
+pub const UPLINK_PATH: &str = "/uplink";
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 const USER: &str = "uplink";
 
 /// Those of the nodes that answer at their primary addresses.
-pub(crate) async fn reached(member: &Member, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+pub async fn reached(member: &Member, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let probe = |node: NodeId| async move {
         member.client.answers_at(node.0, member.address_of(node)?, PROBE_TIMEOUT).await.then_some(node)
     };
@@ -48,7 +48,7 @@ impl Office {
             if let Some(to) = moves.master {
                 tracing::warn!(to = state.node_name(to), "this node has lost its uplink; another one becomes master");
                 // A failure is logged there, and it is tried again.
-                let _ = hand_over(&self.member, to).await;
+                let _ = self.hand_over(to).await;
             }
         }
     }

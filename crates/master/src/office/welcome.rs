@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use agent::Member;
+use agent::greeting::{Greeting, Relation, greet};
 use consensus::NodeInfo;
 use model::{Life, NodeId};
-
-use super::greeting::{Greeting, Relation, greet};
-use crate::member::Member;
 
 /// How often it is looked for them.
 const PERIOD: Duration = Duration::from_secs(1);

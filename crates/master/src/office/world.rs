@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use agent::now;
 use async_trait::async_trait;
 use consensus::NodeInfo;
 use ha_controller::{Master, Votes};
@@ -15,7 +16,6 @@ use rpc::JoinToken;
 use tokio::time::Instant;
 
 use super::{MEMBERSHIP, Office};
-use crate::member::now;
 
 /// Delay before a node that has joined is called again.
 const JOIN_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -58,21 +58,21 @@ impl World for Office {
     async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, jobs::ProposeError> {
         let folder = self.member.config.fault_points.as_ref();
         let name = commands.first().map_or("nothing", command_name);
-        crate::fault::point(folder, || format!("master.{name}.before")).await;
+        agent::fault::point(folder, || format!("master.{name}.before")).await;
         let outcome = self.propose_now(commands).await;
-        crate::fault::point(folder, || format!("master.{name}.after")).await;
+        agent::fault::point(folder, || format!("master.{name}.after")).await;
         outcome
     }
 
     async fn call(&self, node: NodeId, call: Call, job: JobId, deadline: Duration) -> Result<Reply, jobs::CallError> {
         let folder = self.member.config.fault_points.as_ref();
         let name = call.name();
-        crate::fault::point(folder, || format!("master.{name}.before")).await;
+        agent::fault::point(folder, || format!("master.{name}.before")).await;
         let outcome = match self.member.address_of(node) {
             Some(address) => self.member.ask(node, address, self.order(call, Some(job)), deadline).await,
             None => Err(jobs::CallError::Unreachable("it is no longer in the cluster".into())),
         };
-        crate::fault::point(folder, || format!("master.{name}.after")).await;
+        agent::fault::point(folder, || format!("master.{name}.after")).await;
         outcome
     }
 
@@ -111,7 +111,7 @@ impl World for Office {
     }
 
     async fn resolve(&self, name: &str) -> Result<Ipv4Addr, String> {
-        crate::founding::resolve(name).await
+        crate::lookup::resolve(name).await
     }
 
     fn applied_index(&self) -> u64 {
@@ -155,7 +155,7 @@ impl World for Office {
             return Err("it is no longer in the cluster".into());
         };
         let ca = self.member.signer.authority(&state).map_err(|failure| failure.text)?;
-        let hosts = crate::certificates::hosts(&named.name, named.primary_ip, cluster);
+        let hosts = agent::hosts(&named.name, named.primary_ip, cluster);
         ca.sign_csr_for(request, cluster.uuid, node.0, &hosts).map_err(|error| crate::chain(&error))
     }
 
@@ -182,7 +182,7 @@ impl World for Office {
 
     async fn answers(&self, address: Ipv4Addr, port: u16) -> bool {
         let connect = tokio::net::TcpStream::connect((address, port));
-        matches!(tokio::time::timeout(crate::founding::PROBE, connect).await, Ok(Ok(_)))
+        matches!(tokio::time::timeout(crate::lookup::PROBE, connect).await, Ok(Ok(_)))
     }
 
     async fn is_at(&self, node: NodeId, address: Ipv4Addr) -> bool {
@@ -192,7 +192,7 @@ impl World for Office {
         let client = rpc::Client::new(Arc::clone(&member.identity));
         let ping = self.order(Call::Ping, None);
         let answer: Result<serde_json::Value, _> =
-            client.call_json(node.0, address, rpc::Lane::Control, crate::member::AGENT_PATH, &ping, timeout).await;
+            client.call_json(node.0, address, rpc::Lane::Control, agent::AGENT_PATH, &ping, timeout).await;
         answer.is_ok()
     }
 
@@ -239,6 +239,6 @@ impl Master for Office {
     }
 
     fn uptime(&self) -> ha_rules::Now {
-        crate::clock::boottime()
+        guard::boottime()
     }
 }

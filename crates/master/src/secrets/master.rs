@@ -4,18 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use agent::KeySet;
 use model::secret::{Ciphertext, digest, was_exposed};
-use model::{Command, Keys, Level, Life, Node, NodeId, Rejection, Secret, State, Uuid};
+use model::{Command, Keys, Level, Life, Node, NodeId, Secret, State, Uuid};
 use protocol::Failure;
 use rpc::Lane;
 use tokio::time::Instant;
 
-use super::KeySet;
-use crate::member::Member;
 use crate::office::Office;
 
 /// Path on the port between nodes. The request is an order with a [`KeySet`].
-pub(crate) const KEYS_PATH: &str = "/keys";
+pub const KEYS_PATH: &str = "/keys";
 
 /// How long a node may take to store keys.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,43 +24,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RESEND_INTERVAL: Duration = Duration::from_secs(60);
 /// Bytes of secrets in one log entry, but for the last one.
 const BATCH_BYTES: usize = 64 << 10;
-
-impl Member {
-    /// Stores keys that the master has made or sent.
-    pub(crate) async fn store_keys(&self, keys: KeySet) -> Result<(), Failure> {
-        let keyring = Arc::clone(&self.home.keyring);
-        let stored = tokio::task::spawn_blocking(move || keyring.add(keys)).await;
-        let stored = stored.unwrap_or_else(|error| Err(std::io::Error::other(error)));
-        stored.map_err(|error| Failure::failed(format!("the cluster key can't be stored: {error}")))
-    }
-
-    /// Decrypts a secret of the state.
-    pub(crate) fn decrypt(&self, text: &str) -> Result<String, Failure> {
-        self.home.keyring.keys().decrypt(text)
-    }
-
-    /// Encrypts the secrets in commands that are about to be proposed.
-    pub(crate) fn encrypt_secrets(&self, commands: &mut [Command]) -> Result<(), Rejection> {
-        let secrets = commands.iter_mut().flat_map(Command::secrets_mut);
-        for secret in secrets.filter(|secret| Ciphertext::parse(secret).is_none()) {
-            *secret = self.encrypt(secret).map_err(|failure| Rejection::State(failure.text))?;
-        }
-        Ok(())
-    }
-
-    /// Encrypts a new secret. Below feature level 4 it stays as it is.
-    pub(crate) fn encrypt(&self, text: &str) -> Result<String, Failure> {
-        let state = self.state();
-        match &state.keys {
-            Some(keys) => self.home.keyring.keys().encrypt(keys.encryption, text, false),
-            None if state.level < Level::FOURTH => Ok(text.to_owned()),
-            None => Err(Failure::failed(
-                "The cluster key has not reached all servers yet. Nothing was changed; start those that are down, or mark \
-                 them offline",
-            )),
-        }
-    }
-}
 
 /// The nodes that get keys from the master.
 pub(super) fn recipients(state: &State, master: NodeId) -> impl Iterator<Item = (NodeId, &Node)> {

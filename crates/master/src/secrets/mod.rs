@@ -3,14 +3,10 @@
 //! A *cluster key* encrypts the secrets in the replicated state, among them the key of the CA, which signs the log. It is
 //! never in the log: the master sends it to the master candidates, who keep it in their state directory.
 
-mod keyring;
 mod master;
 mod report;
-mod signer;
 
-pub(crate) use keyring::{KeySet, Keyring};
-pub(crate) use master::KEYS_PATH;
-pub(crate) use signer::CaSigner;
+pub use master::KEYS_PATH;
 
 /// Refuses a user's command with a secret that looks encrypted: the master would decrypt it, and pass it to a program.
 pub(crate) fn refuse_ciphertext(command: &mut model::Command) -> Result<(), protocol::Failure> {

@@ -72,7 +72,7 @@ mod tests {
     fn what_a_witness_may_know_is_named_until_it_is_replaced() {
         let encrypted = |was_exposed| Ciphertext { key: Uuid::nil(), was_exposed, data: "AAAA" }.to_string();
         let texts = |was_exposed: bool, verifying: &[&str]| {
-            let mut state = crate::tables::testing::cluster();
+            let mut state = query::testing::cluster();
             let verifying = verifying.iter().map(ToString::to_string).collect();
             state.keys = Some(Keys { encryption: Uuid::nil(), drbd: Some(Uuid::nil()), verifying });
             state.cluster.as_mut().unwrap().ca_key = encrypted(was_exposed);

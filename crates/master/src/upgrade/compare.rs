@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use agent::Member;
+use agent::report::{self, Reports};
 use bytes::Bytes;
 use consensus::{Checkpoint, StateFault, StateHash};
 use futures::StreamExt as _;
@@ -17,8 +19,7 @@ use model::{Command, Happening, Level, NodeId, State};
 use protocol::Failure;
 use rpc::{Fault, FaultKind, Lane};
 
-use super::report::{self, Reports};
-use crate::member::Member;
+use crate::ControlPlane;
 use crate::office::Office;
 
 /// Path on the port between nodes. The request has the index of a checkpoint, the answer the state there.
@@ -35,11 +36,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const STATE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Every member's task: checks its state at each checkpoint, also at the last one that it applied before a restart.
-pub async fn check_own_state(member: Arc<Member>) {
-    let mut checkpoints = member.log.watch_checkpoint();
+pub async fn check_own_state(control: Arc<ControlPlane>) {
+    let mut checkpoints = control.member.log.watch_checkpoint();
     loop {
         checkpoints.mark_unchanged();
-        let settled = check(&member).await.unwrap_or_else(|error| {
+        let settled = check(&control).await.unwrap_or_else(|error| {
             tracing::warn!(error, "this node's state is not repaired yet");
             false
         });
@@ -51,7 +52,8 @@ pub async fn check_own_state(member: Arc<Member>) {
 }
 
 /// Returns whether nothing is left to do until the next checkpoint.
-async fn check(member: &Member) -> Result<bool, String> {
+async fn check(control: &ControlPlane) -> Result<bool, String> {
+    let member = &*control.member;
     let diverged = || match member.log.watch_fault().borrow().clone() {
         Some(StateFault::Diverged(majority)) => Some(majority),
         _ => None,
@@ -65,7 +67,7 @@ async fn check(member: &Member) -> Result<bool, String> {
         }
     }
     match diverged() {
-        Some(majority) => repair(member, &majority).await.map(|()| true),
+        Some(majority) => repair(control, &majority).await.map(|()| true),
         None => Ok(!undecided),
     }
 }
@@ -86,9 +88,10 @@ async fn majority_at(member: &Member, index: u64) -> Option<Checkpoint> {
     None
 }
 
-async fn repair(member: &Member, majority: &Checkpoint) -> Result<(), String> {
+async fn repair(control: &ControlPlane, majority: &Checkpoint) -> Result<(), String> {
+    let member = &*control.member;
     // The master's term ends because of the fault. Its jobs must not see the state change under them.
-    drop(member.office.subscribe().wait_for(Option::is_none).await);
+    drop(control.office.subscribe().wait_for(Option::is_none).await);
     let mut failures = Vec::new();
     for node in member.log.status().voters.into_iter().filter(|node| *node != member.id) {
         let name = member.state().node_name(node);

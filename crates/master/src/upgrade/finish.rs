@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use agent::Member;
 use model::{Command, Level, NodeId};
 use protocol::{ErrorCode, Failure};
 use rpc::{Fault, FaultKind, Lane};
 
 use super::status::status;
-use crate::member::Member;
 use crate::office::Office;
 
 /// Path on the port between nodes. The request has the level that the member is to stamp its store with.

@@ -1,8 +1,7 @@
 //! Rolling upgrades: the cluster's feature level, and the comparison of the members' states (protocol, section 15).
 //!
-//! Both rest on one question that any member may put to any other, answered by a [`report::Report`].
+//! Both rest on one question that any member may put to any other, answered by a [`agent::report::Report`].
 
-pub(crate) mod compare;
-pub(crate) mod finish;
-pub(crate) mod report;
-pub(crate) mod status;
+pub mod compare;
+pub mod finish;
+pub mod status;

@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use agent::report::{Report, Reports};
 use consensus::{Checkpoint, StateFault};
 use model::{Level, NodeId, State};
 use protocol::agent::Problem;
 use protocol::upgrade::{NodeUpgrade, StateCheck, UpgradeStatus};
-
-use super::report::{Report, Reports};
 
 /// How many jobs a message names.
 const NAMED_JOBS: usize = 5;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ha_controller::STRICT_VOTERS;
+use ha_rules::STRICT_VOTERS;
 use ha_rules::bound::Bound;
 use ha_rules::takeover::Choice;
 use model::{AdminState, Happening, Instance, NodeId, Record, State};

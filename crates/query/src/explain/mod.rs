@@ -21,51 +21,26 @@ use protocol::agent::Facts;
 pub use ha::{bounds, plans, status};
 pub use why::why;
 
-use crate::office::Office;
-
-/// How long a node may take to tell what it runs, before it counts as one that does not answer.
-const LOOK: Duration = Duration::from_millis(900);
-
 /// What the master knows besides the state.
 #[derive(Default)]
 pub struct Known {
     /// What nodes have and run. One that is not in it did not answer.
-    facts: BTreeMap<NodeId, Facts>,
+    pub facts: BTreeMap<NodeId, Facts>,
     /// What nodes have room for, as they told last.
-    rooms: BTreeMap<NodeId, Host>,
+    pub rooms: BTreeMap<NodeId, Host>,
     /// How long ago the newest round began that could have granted a node its lease.
-    ages: BTreeMap<NodeId, Duration>,
+    pub ages: BTreeMap<NodeId, Duration>,
     /// How much of its grace period a node has left.
-    grace: BTreeMap<NodeId, Duration>,
+    pub grace: BTreeMap<NodeId, Duration>,
     /// Why nodes are not armed.
-    unarmed: BTreeMap<NodeId, String>,
+    pub unarmed: BTreeMap<NodeId, String>,
     /// Who votes.
-    voters: BTreeSet<NodeId>,
+    pub voters: BTreeSet<NodeId>,
     /// The times of leases.
-    times: Times,
+    pub times: Times,
 }
 
 impl Known {
-    /// What is known at once.
-    pub fn at_hand(office: &Office, state: &State) -> Self {
-        let nodes = || state.nodes.keys().copied();
-        Self {
-            facts: BTreeMap::new(),
-            rooms: office.failover().memory.rooms(),
-            ages: nodes().filter_map(|id| Some((id, office.desk.age(id)?))).collect(),
-            grace: nodes().map(|id| (id, office.desk.grace_left(id))).collect(),
-            unarmed: nodes().filter_map(|id| Some((id, office.failover().memory.why_unarmed(id)?))).collect(),
-            voters: office.log().status().voters,
-            times: office.desk.times(),
-        }
-    }
-
-    /// Also what the nodes have and run at this moment. If one does not answer, that costs [`LOOK`].
-    pub async fn asked(office: &Office, state: &State) -> Self {
-        let facts = office.failover().refresh_rooms(state, LOOK).await.into_iter().collect();
-        Self { facts, ..Self::at_hand(office, state) }
-    }
-
     /// Why a node is not armed: one sentence without a full stop.
     fn why_unarmed(&self, state: &State, node: NodeId) -> String {
         if !state.cluster.as_ref().is_some_and(|cluster| cluster.ha) {

@@ -1,7 +1,7 @@
 //! Locks of jobs, rules for the queue, and exported instances.
 
-use jobs::locks::{LockRow, Mode};
 use model::{JobFilter, State, Uuid};
+use protocol::locks::{LockRow, Mode};
 use protocol::wire::{Cell, CellState};
 use serde_json::{Value, json};
 

@@ -13,21 +13,21 @@ mod network;
 mod node;
 mod os;
 mod select;
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jobs::locks::LockRow;
 use model::limits::{TABLE_SIZE, json_size};
 use model::{NodeId, State};
 use protocol::agent::{Facts, SystemInfo};
+use protocol::locks::LockRow;
 use protocol::wire::{Cell, CellState, Field, Query, Resource, Table};
 use protocol::{ErrorCode, Failure, fields};
 
-pub use instance::{Runs, Sighting, all as instances};
-pub use node::{Instances, all as nodes};
-pub use select::select;
+pub(crate) use instance::{Runs, Sighting, all as instances};
+pub(crate) use node::{Instances, all as nodes};
+pub(crate) use select::select;
 
 /// What a node said.
 #[derive(Clone, Debug, PartialEq)]

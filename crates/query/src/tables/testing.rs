@@ -1,6 +1,7 @@
 //! A small cluster for tests: node01 is the master, node02 a candidate, node03 a witness, node04 marked offline; vm1 runs on
 //! node01, vm3 on node02; vm2 (stopped) and vm10 (being made) are node01's;
 //! vm5 (stopped) is mirrored, from node01 to node02. vm2 is in the IP network "lan".
+#![allow(clippy::unwrap_used, clippy::expect_used)] // Only tests use it.
 
 use std::net::Ipv4Addr;
 
@@ -257,7 +258,7 @@ pub fn live(state: &State) -> Live {
     Live {
         facts: [1, 2].map(|node| (NodeId(node), facts(node))).into(),
         exports: [(NodeId(1), vec!["vm7".to_owned()])].into(),
-        locks: vec![("cluster/BGL".into(), jobs::locks::LockRow::default())],
+        locks: vec![("cluster/BGL".into(), protocol::locks::LockRow::default())],
         systems: [1, 2].map(|node| (NodeId(node), Asked::Answer(vec![busybox.clone()]))).into(),
     }
 }

@@ -98,7 +98,7 @@ fn availability(state: &State, voters: &BTreeSet<NodeId>) -> Tree {
     let voting: Vec<String> = voters.iter().map(|id| state.node_name(*id)).collect();
     let witnesses = state.nodes.values().filter(|node| node.is_witness()).map(|node| node.name.as_str());
     let owner = state.address_owner.map_or_else(|| "(none)".to_owned(), |id| state.node_name(id));
-    let failover = match jobs::standing_warning(state) {
+    let failover = match ha_rules::standing_warning(state) {
         Some(why) => format!("no; {why}"),
         None if voters.len() < 3 => "no; fewer than three nodes vote".to_owned(),
         None => "yes".to_owned(),

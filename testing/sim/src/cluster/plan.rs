@@ -98,7 +98,7 @@ impl Plan {
 
     /// Whether the nodes are armed at the beginning.
     pub(crate) fn is_armed(&self) -> bool {
-        self.ha && self.kinds.len() >= ha_controller::STRICT_VOTERS
+        self.ha && self.kinds.len() >= ha_rules::STRICT_VOTERS
     }
 
     #[cfg(feature = "mutants")]

@@ -7,6 +7,7 @@ mod together;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ha_rules::standing_warning;
 use model::{Applied, DiskTemplate, JobId, NodeId, Params, Provision, State, params};
 use protocol::agent::{Call, Facts, FailedHook, Problem, Reply, VerifyRequest};
 use protocol::disks::ReplicaReport;
@@ -19,7 +20,6 @@ use crate::context::{Context, Halt};
 use crate::hooks;
 use crate::ops::common::spare;
 use crate::ops::common::spec::{disks, spec};
-use crate::standing::standing_warning;
 use crate::world::CallError;
 
 /// How long a node may take to look at itself.

@@ -17,7 +17,7 @@ const RESUME_INTERVAL: Duration = Duration::from_secs(2);
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs while this node is a member.
-pub(crate) async fn run(member: Arc<Member>) {
+pub async fn run(member: Arc<Member>) {
     tokio::join!(resume_guests(&member), cap_logs(&member));
 }
 

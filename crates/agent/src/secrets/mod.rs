@@ -1,0 +1,51 @@
+//! This node's copy of the cluster keys, and encryption and signing with them (protocol, section 16).
+
+mod keyring;
+mod signer;
+
+use std::sync::Arc;
+
+use model::secret::Ciphertext;
+use model::{Command, Level, Rejection};
+use protocol::Failure;
+
+pub use self::keyring::{KeySet, Keyring};
+pub use self::signer::CaSigner;
+use crate::member::Member;
+
+impl Member {
+    /// Stores keys that the master has made or sent.
+    pub async fn store_keys(&self, keys: KeySet) -> Result<(), Failure> {
+        let keyring = Arc::clone(&self.home.keyring);
+        let stored = tokio::task::spawn_blocking(move || keyring.add(keys)).await;
+        let stored = stored.unwrap_or_else(|error| Err(std::io::Error::other(error)));
+        stored.map_err(|error| Failure::failed(format!("the cluster key can't be stored: {error}")))
+    }
+
+    /// Decrypts a secret of the state.
+    pub fn decrypt(&self, text: &str) -> Result<String, Failure> {
+        self.home.keyring.keys().decrypt(text)
+    }
+
+    /// Encrypts the secrets in commands that are about to be proposed.
+    pub fn encrypt_secrets(&self, commands: &mut [Command]) -> Result<(), Rejection> {
+        let secrets = commands.iter_mut().flat_map(Command::secrets_mut);
+        for secret in secrets.filter(|secret| Ciphertext::parse(secret).is_none()) {
+            *secret = self.encrypt(secret).map_err(|failure| Rejection::State(failure.text))?;
+        }
+        Ok(())
+    }
+
+    /// Encrypts a new secret. Below feature level 4 it stays as it is.
+    pub fn encrypt(&self, text: &str) -> Result<String, Failure> {
+        let state = self.state();
+        match &state.keys {
+            Some(keys) => self.home.keyring.keys().encrypt(keys.encryption, text, false),
+            None if state.level < Level::FOURTH => Ok(text.to_owned()),
+            None => Err(Failure::failed(
+                "The cluster key has not reached all servers yet. Nothing was changed; start those that are down, or mark \
+                 them offline",
+            )),
+        }
+    }
+}

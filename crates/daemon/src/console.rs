@@ -1,0 +1,41 @@
+//! Opens the console of an instance for a client of this node.
+
+use std::time::Duration;
+
+use agent::Member;
+use bytes::Bytes;
+use protocol::{ErrorCode, Failure};
+use rpc::{CallError, Fault, Lane};
+
+/// Path on the node port: a console stream; the instance's name follows.
+pub(crate) const CONSOLE_PATH: &str = "/console";
+
+/// How long a console may take to open.
+const OPEN: Duration = Duration::from_secs(5);
+
+/// Opens a console on the node that runs the instance.
+pub async fn console(member: &Member, instance: &str) -> Result<Box<dyn protocol::handle::Console>, Failure> {
+    let state = member.state();
+    let found = state.instance_by_name(instance).ok_or_else(|| Failure::unknown("Instance", instance))?;
+    let not_running =
+        || Failure::refused(ErrorCode::WrongState, format!("Instance {instance} is not running, can't get console"));
+    let run = found.run.ok_or_else(not_running)?;
+    if found.primary == member.id {
+        return Ok(Box::new(member.agent.console(&found.hypervisor, instance, run).await?));
+    }
+    let address = member.address_of(found.primary).ok_or_else(not_running)?;
+    let path = format!("{CONSOLE_PATH}/{instance}");
+    match member.client.open_stream(found.primary.0, address, Lane::Bulk, &path, Bytes::new(), OPEN).await {
+        Ok(stream) => Ok(Box::new(stream)),
+        Err(CallError::Refused { fault, .. }) => Err(from_fault(fault)),
+        Err(error) => Err(Failure::failed(format!(
+            "Node '{}' does not answer: {}",
+            state.node_name(found.primary),
+            crate::chain(&error)
+        ))),
+    }
+}
+
+fn from_fault(fault: Fault) -> Failure {
+    serde_json::from_value(fault.detail).unwrap_or_else(|_| Failure::failed(fault.message))
+}

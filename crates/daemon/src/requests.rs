@@ -1,0 +1,216 @@
+//! Routes clients' requests: answers them on this node, or forwards them to the master.
+
+use std::time::Duration;
+
+use agent::{Member, names, report};
+use consensus::StateFault;
+use master::{ControlPlane, as_master, has_master, no_candidate, no_master, patience, upgrade};
+use model::NodeId;
+use protocol::handle::{Answer, to_answer};
+use protocol::wire::{NodeStatus, Request};
+use protocol::{ErrorCode, Failure};
+use rpc::{CallError, Lane};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+/// Path on the node port: a request that is forwarded to the master.
+pub(crate) const REQUEST_PATH: &str = "/request";
+/// Path on the node port: asks the master to transfer its role to the caller.
+pub(crate) const HANDOVER_PATH: &str = "/handover";
+
+/// How long a request waits for a master before it is refused: longer than an election.
+const MASTER_PATIENCE: Duration = Duration::from_secs(5);
+/// Delay before a master that could not be reached is tried again.
+const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long a change of master may take altogether.
+const FAILOVER: Duration = Duration::from_secs(15);
+
+/// A request that another node passes on to the master.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Forwarded {
+    pub request: Request,
+    pub user: String,
+}
+
+/// Answers a request that came to this member.
+pub async fn answer(control: &ControlPlane, request: Request, user: &str) -> Result<Answer, Failure> {
+    let member = &control.member;
+    if let Request::Submit(submit) | Request::Try(submit) = &request {
+        jobs::ops::check_submitted(&member.state(), &submit.ops)?;
+    }
+    match request {
+        Request::Status => to_answer(&status(member)),
+        Request::MasterFailover => master_failover(control).await.map(|()| Answer::default()),
+        Request::UpgradeStatus => {
+            let reports = report::collect(member, 0).await;
+            to_answer(&upgrade::status::status(&member.state(), &member.log.status().configurations, &reports))
+        }
+        // Below that level there are no cluster users, and the master may not understand these requests.
+        Request::Credential { .. } if member.state().level < model::Level::FOURTH => Ok(Answer::default()),
+        Request::Users | Request::ChangeUser { .. } => {
+            member.state().require(model::Level::FOURTH, "Keeping users in the cluster")?;
+            ask_master(control, &request, user).await
+        }
+        request => ask_master(control, &request, user).await,
+    }
+}
+
+/// Answers on the master, wherever that is. While it is being replaced this waits, as long as nothing was sent.
+async fn ask_master(control: &ControlPlane, request: &Request, user: &str) -> Result<Answer, Failure> {
+    let member = &control.member;
+    let within = match request {
+        Request::Job { wait, .. } => MASTER_PATIENCE + patience(*wait),
+        _ => MASTER_PATIENCE * 6,
+    };
+    let deadline = Instant::now() + MASTER_PATIENCE;
+    loop {
+        let leader = find_master(control, deadline).await?;
+        if leader == member.id {
+            return as_master(control, request.clone(), user).await;
+        }
+        if let Some(outcome) = forward(member, leader, request, user, within).await {
+            return outcome;
+        }
+        if Instant::now() >= deadline {
+            return Err(no_master(member));
+        }
+        tokio::time::sleep(FORWARD_RETRY_DELAY).await;
+    }
+}
+
+/// Waits for a master, for a while.
+async fn find_master(control: &ControlPlane, deadline: Instant) -> Result<NodeId, Failure> {
+    let member = &control.member;
+    let mut statuses = member.log.watch_status();
+    let mut offices = control.office.subscribe();
+    // Who leads is known before the log has told whether that node may be master.
+    let mut views = member.log.watch_configuration();
+    loop {
+        let status = statuses.borrow_and_update().clone();
+        if member.is_leaving() {
+            return Err(Failure::not_a_cluster());
+        }
+        if let Some(reason) = status.failed {
+            return Err(Failure::no_master(format!("This node's copy of the configuration can't be used: {reason}")));
+        }
+        if let Some(fault @ StateFault::Newer(_)) = &*member.log.watch_fault().borrow() {
+            return Err(Failure::no_master(format!("No master: {fault}")));
+        }
+        let in_office = offices.borrow_and_update().is_some();
+        match status.leader {
+            Some(leader) if leader == member.id && in_office => return Ok(leader),
+            Some(leader)
+                if leader != member.id
+                    && member.state().nodes.get(&leader).is_some_and(|node| node.may_be_master()) =>
+            {
+                return Ok(leader);
+            }
+            _ => {}
+        }
+        let news = async {
+            tokio::select! {
+                _ = statuses.changed() => {}
+                _ = offices.changed() => {}
+                Ok(()) = views.changed() => {}
+            }
+        };
+        if tokio::time::timeout_at(deadline, news).await.is_err() {
+            return Err(no_master(member));
+        }
+    }
+}
+
+/// What this node is.
+fn status(member: &Member) -> NodeStatus {
+    let state = member.state();
+    let log = member.log.status();
+    NodeStatus {
+        version: protocol::VERSION.into(),
+        node: Some(member.name()),
+        cluster: state.cluster.as_ref().map(|cluster| cluster.name.clone()),
+        master: state.office.map(|office| state.node_name(office.node)),
+        has_master: has_master(member, &state),
+        incarnation: state.incarnation.n,
+        term: state.office.map_or(0, |office| office.term),
+        voters: names(&state, &log.voters),
+    }
+}
+
+/// Makes this node the master.
+async fn master_failover(control: &ControlPlane) -> Result<(), Failure> {
+    let member = &control.member;
+    let state = member.state();
+    let name = member.name();
+    let own = state.nodes.get(&member.id).ok_or_else(|| Failure::unknown("Node", &name))?;
+    if !own.may_be_master() {
+        return Err(no_candidate(&state));
+    }
+    if own.maintenance.is_some() {
+        let text =
+            format!("The master was not changed: end the maintenance first ('cardume node maintenance off {name}')");
+        return Err(Failure::refused(ErrorCode::WrongState, text));
+    }
+    if let Some(fault) = &*member.log.watch_fault().borrow() {
+        return Err(Failure::refused(ErrorCode::WrongState, format!("The master was not changed: {fault}")));
+    }
+    let leader = find_master(control, Instant::now() + MASTER_PATIENCE).await?;
+    if leader == member.id {
+        master::confirmed(member).await?;
+        return Err(Failure::refused(
+            ErrorCode::WrongInput,
+            format!(
+                "This commands must be run on the node where you want the new master to be. {name} is already the master"
+            ),
+        ));
+    }
+    let deadline = Instant::now() + FAILOVER;
+    let mut offices = control.office.subscribe();
+    ask_for_handover(member, leader, FAILOVER).await.unwrap_or_else(|| Err(no_master(member)))?;
+    match tokio::time::timeout_at(deadline, offices.wait_for(Option::is_some)).await {
+        Ok(Ok(_)) => Ok(()),
+        _ => Err(Failure::failed(format!(
+            "'{}' handed over, but this node is not in office after {} s; see 'gnt-cluster getmaster'",
+            state.node_name(leader),
+            FAILOVER.as_secs()
+        ))),
+    }
+}
+
+/// Passes a request on to the node that leads. `None`: it could not be reached, and nothing was sent.
+async fn forward(
+    member: &Member,
+    leader: NodeId,
+    request: &Request,
+    user: &str,
+    within: Duration,
+) -> Option<Result<Answer, Failure>> {
+    let address = member.address_of(leader)?;
+    let forwarded = member.letter(Forwarded { request: request.clone(), user: user.to_owned() });
+    let answer: Result<Result<Answer, Failure>, CallError> =
+        member.client.call_json(leader.0, address, Lane::Control, REQUEST_PATH, &forwarded, within).await;
+    match answer {
+        Ok(outcome) => Some(outcome),
+        Err(error) if error.never_sent() => None,
+        Err(CallError::Refused { fault, .. }) => Some(Err(Failure::no_master(fault.message))),
+        Err(error) => Some(Err(Failure::in_doubt(format!(
+            "The master '{}' did not answer; whether the request was carried out is not known: {}",
+            member.state().node_name(leader),
+            crate::chain(&error)
+        )))),
+    }
+}
+
+/// Asks the node that leads to hand over to this one. `None`: it could not be reached, and nothing was sent.
+async fn ask_for_handover(member: &Member, leader: NodeId, within: Duration) -> Option<Result<(), Failure>> {
+    let address = member.address_of(leader)?;
+    let answer: Result<Result<(), Failure>, CallError> =
+        member.client.call_json(leader.0, address, Lane::Control, HANDOVER_PATH, &member.letter(()), within).await;
+    match answer {
+        Ok(outcome) => Some(outcome),
+        Err(error) if error.never_sent() => None,
+        Err(error) => {
+            let name = member.state().node_name(leader);
+            Some(Err(Failure::failed(format!("The master '{name}' did not hand over: {}", crate::chain(&error)))))
+        }
+    }
+}

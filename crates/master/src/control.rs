@@ -1,0 +1,77 @@
+//! This node's part in the master role, across master terms.
+
+use std::sync::Arc;
+
+use agent::Member;
+use guard::boottime;
+use ha_rules::message::Renew;
+use model::NodeId;
+use protocol::Failure;
+use rpc::{Fault, FaultKind};
+use tokio::sync::watch;
+
+use crate::archive::Archive;
+use crate::leases::Voting;
+use crate::office::Office;
+
+/// A [`Member`] together with what it keeps for the master role. Every member has one, a witness too.
+pub struct ControlPlane {
+    /// The handles of this node.
+    pub member: Arc<Member>,
+    /// What the master does here, while this node is in office.
+    pub office: watch::Sender<Option<Arc<Office>>>,
+    /// This process as a voter about leases.
+    pub voting: Arc<Voting>,
+    /// This node's archive of finished jobs.
+    pub archive: Arc<Archive>,
+}
+
+impl ControlPlane {
+    /// Starts as a follower; [`lead`](crate::lead) makes the node master when it wins an election.
+    pub fn new(member: Arc<Member>) -> Arc<Self> {
+        let archive = Archive::new(&member.home.job_archive_dir());
+        Arc::new(Self { member, office: watch::Sender::new(None), voting: Arc::new(Voting::new(boottime())), archive })
+    }
+
+    /// Transfers the master role to another node.
+    pub async fn hand_over(&self, to: NodeId) -> Result<(), Failure> {
+        let Some(office) = self.office.borrow().clone() else {
+            return Err(Failure::no_master("this node is not the master any more; try again"));
+        };
+        office.hand_over(to).await
+    }
+
+    /// Answers a guard that asks for its node's lease.
+    pub async fn lease(&self, peer: NodeId, renew: Renew) -> Result<ha_rules::message::Answer, Fault> {
+        if renew.node != peer {
+            let text = format!("node {peer} can't ask for the lease of node {}", renew.node);
+            return Err(Fault::new(FaultKind::Conflict, text));
+        }
+        if renew.inc != self.member.incarnation() {
+            let text = "the lease is asked for in another incarnation of the cluster";
+            return Err(Fault::new(FaultKind::Stale, text));
+        }
+        let office = self.office.borrow().clone();
+        Ok(match (office, self.member.log.status().leader) {
+            (Some(office), _) => {
+                if !office.heed_watchdog(&renew).await {
+                    return Ok(ha_rules::message::Answer::NotYet);
+                }
+                office.desk.renew(renew).await
+            }
+            (None, leader) if leader == Some(self.member.id) => ha_rules::message::Answer::NotYet,
+            (None, leader) => ha_rules::message::Answer::NotMaster(leader),
+        })
+    }
+
+    /// Takes note of when this node gets a vote, for as long as the log goes on.
+    pub async fn watch_vote(self: Arc<Self>) {
+        let mut statuses = self.member.log.watch_status();
+        loop {
+            self.voting.look(&statuses.borrow_and_update(), boottime());
+            if statuses.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! Name resolution and probing of addresses, for a new cluster or a new node.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+/// How long a machine on the same network may take to answer. An address that nobody has is silent for longer.
+pub const PROBE: Duration = Duration::from_millis(300);
+
+/// Looks up the IPv4 address of a name.
+pub async fn resolve(name: &str) -> Result<Ipv4Addr, String> {
+    let found = tokio::net::lookup_host((name, 0)).await.map_err(|error| error.to_string())?;
+    found
+        .filter_map(|address| match address.ip() {
+            IpAddr::V4(address) => Some(address),
+            IpAddr::V6(_) => None,
+        })
+        .next()
+        .ok_or_else(|| "it has no IPv4 address".to_owned())
+}
