@@ -70,7 +70,7 @@ fn job(id: JobId) -> Job {
         input: json!({"OP_ID": "OP_TEST_DELAY"}),
         summary: "TEST_DELAY(0)".into(),
         status: JobStatus::Success,
-        log: Vec::new(),
+        log: Default::default(),
         steps: Default::default(),
         result: json!("done"),
         start: None,
@@ -79,7 +79,7 @@ fn job(id: JobId) -> Job {
     };
     Job {
         id,
-        ops: vec![op],
+        ops: vec![op].into(),
         status: JobStatus::Success,
         priority: 0,
         depends: Vec::new(),

@@ -115,11 +115,10 @@ fn write_log(session: &mut Session, job: &Job, after: u64, quiet: bool) -> Resul
 
 /// The job as it is now, with the whole log: each reply has only the new lines.
 fn merged(before: Job, mut now: Job) -> Job {
-    for (op, before) in now.ops.iter_mut().zip(before.ops) {
+    for (op, before) in now.ops.iter_mut().zip(&before.ops) {
         let known = before.log.last().map_or(0, |line| line.serial);
-        let new = std::mem::take(&mut op.log);
-        op.log = before.log;
-        op.log.extend(new.into_iter().filter(|line| line.serial > known));
+        let new = std::mem::replace(&mut op.log, before.log.clone());
+        new.iter().filter(|line| line.serial > known).for_each(|line| op.log.push(line.clone()));
     }
     now
 }

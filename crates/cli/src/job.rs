@@ -441,13 +441,15 @@ mod tests {
                     at: at(700_000),
                     kind: LogKind::Message,
                     message: "* removing".into(),
-                }],
+                }]
+                .into(),
                 steps: BTreeMap::new(),
                 result: Value::Null,
                 start: Some(at(590_204)),
                 exec: Some(at(600_000)),
                 end: Some(at(1_796_842)),
-            }],
+            }]
+            .into(),
             status: JobStatus::Success,
             priority: 0,
             depends: vec![],

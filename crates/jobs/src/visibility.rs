@@ -46,7 +46,7 @@ pub fn conceal(job: &mut Job, user: &str) {
 
 /// Decrypts the token in the messages of a job that adds a node. A witness that could read it could join as that node.
 pub fn decrypt_join_token(job: &mut Job, decrypt: &dyn Fn(&str) -> Option<String>) {
-    for line in job.ops.iter_mut().filter(|op| id(op) == NODE_ADD).flat_map(|op| &mut op.log) {
+    for line in job.ops.iter_mut().filter(|op| id(op) == NODE_ADD).flat_map(|op| op.log.iter_mut()) {
         let Some(rest) = line.message.strip_prefix(JOIN_LINE) else { continue };
         let (token, address) = rest.split_once(' ').unwrap_or((rest, ""));
         if let Some(token) = decrypt(token) {

@@ -106,7 +106,9 @@ fn check_record(id: JobId, changes: &[JobChange], state: &State) -> Result<(), R
     if !changes.iter().any(begins) {
         return Ok(());
     }
-    limits::JOB_RECORD_SIZE.check(json_size(job)).map_err(invalid("The record of the job"))
+    // Only the opcodes that have changed since the last check are serialized.
+    let size = json_size(&Job { ops: Default::default(), ..job.clone() }) + job.ops.content_size();
+    limits::JOB_RECORD_SIZE.check(size).map_err(invalid("The record of the job"))
 }
 
 fn is_query<'a>(user: &str, mut inputs: impl Iterator<Item = &'a Value>) -> bool {

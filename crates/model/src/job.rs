@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::ids::{JobId, Timestamp};
+use crate::shared::SharedList;
 
 /// How many unfinished jobs the queue takes. A constant of the state machine, because all nodes must agree on it.
 pub const MAX_QUEUED_JOBS: usize = 5000;
@@ -108,7 +109,7 @@ pub struct Op {
     /// Its state.
     pub status: OpStatus,
     /// What it told the administrator.
-    pub log: Vec<LogEntry>,
+    pub log: SharedList<LogEntry>,
     /// Its steps, by name.
     pub steps: BTreeMap<String, Step>,
     /// Result of a success; `[class, [text, code]]` of an error, as in Ganeti.
@@ -127,7 +128,7 @@ pub struct Job {
     /// Its number.
     pub id: JobId,
     /// Its opcodes, done one after the other.
-    pub ops: Vec<Op>,
+    pub ops: SharedList<Op>,
     /// Its state.
     pub status: JobStatus,
     /// −20 (first) to 19 (last).

@@ -3,10 +3,14 @@
 //! Readers hold the state while the log goes on, and a batch of commands needs a state to go back to. So it is copied for most
 //! entries of the log, with thousands of jobs and instances of which an entry changes one.
 
+mod list;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+pub use self::list::{Iter, SharedList};
 
 /// A page with more values is split.
 const PAGE: usize = 64;
@@ -25,6 +29,12 @@ impl<V: Clone> Slot<V> {
         let slot = Arc::make_mut(this);
         slot.size.take();
         &mut slot.value
+    }
+}
+
+impl<V: Serialize> Slot<V> {
+    fn size(&self) -> usize {
+        *self.size.get_or_init(|| crate::limits::json_size(&self.value))
     }
 }
 
@@ -118,7 +128,7 @@ impl<K, V: Serialize> SharedMap<K, V> {
     /// Each value with the size of its JSON. A value is measured once after each change.
     pub fn sizes(&self) -> impl Iterator<Item = (&V, usize)> {
         let slots = self.pages.iter().flat_map(|page| page.values());
-        slots.map(|slot| (&slot.value, *slot.size.get_or_init(|| crate::limits::json_size(&slot.value))))
+        slots.map(|slot| (&slot.value, slot.size()))
     }
 
     /// The sum of [`Self::sizes`].

@@ -151,7 +151,7 @@ pub async fn submit(asker: &Asker, ops: Vec<Opcode>, common: &mut Parameters, aw
         }
         found = job(asker, id, found.log_serial, Some(found.status), left).await?;
     }
-    let result = found.ops.into_iter().next_back().map(|op| op.result).unwrap_or_default();
+    let result = found.ops.last().map(|op| op.result.clone()).unwrap_or_default();
     match found.status {
         JobStatus::Success => Ok(result),
         _ => Err(Failure::from_result(&result).into()),

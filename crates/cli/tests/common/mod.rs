@@ -229,7 +229,7 @@ pub fn at(seconds: u64) -> Timestamp {
 
 /// A job with one opcode: lines are (serial, text), one a second.
 pub fn job(id: u64, status: JobStatus, lines: &[(u64, &str)], result: Value) -> Reply {
-    let log: Vec<_> = lines
+    let log: model::shared::SharedList<_> = lines
         .iter()
         .map(|(serial, text)| LogEntry {
             serial: *serial,
@@ -252,7 +252,7 @@ pub fn job(id: u64, status: JobStatus, lines: &[(u64, &str)], result: Value) -> 
     };
     let job = Job {
         id: JobId(id),
-        ops: vec![op],
+        ops: vec![op].into(),
         status,
         priority: 0,
         depends: vec![],

@@ -41,7 +41,7 @@ impl State {
                 input: input.clone(),
                 summary: summary.clone(),
                 status: JobStatus::Queued,
-                log: Vec::new(),
+                log: Default::default(),
                 steps: Default::default(),
                 result: serde_json::Value::Null,
                 start: None,
@@ -79,7 +79,7 @@ impl State {
         if job.status.is_final() {
             return Err(Rejection::State(format!("Job {id} has ended already ({})", job.status.word())));
         }
-        // On a copy, so that the record is taken as a whole or not at all; a job is small.
+        // Works on a copy, so that all changes apply or none. The copy shares the unchanged opcodes and log lines.
         let mut next = job.clone();
         for change in changes {
             next.record(change, before, at)?;

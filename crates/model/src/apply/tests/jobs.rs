@@ -102,6 +102,16 @@ fn a_step_that_is_done_without_a_result_is_done_after_a_snapshot_too() {
 }
 
 #[test]
+fn a_record_copies_neither_other_opcodes_nor_earlier_log_lines() {
+    let before = after(vec![record(3, vec![log("first")])]);
+    let mut state = before.clone();
+    run(&mut state, vec![record(3, vec![log("second")])]).unwrap();
+    let [old, new] = [&before, &state].map(|state| &state.jobs[&JobId(3)].ops);
+    assert_eq!(new[0].log.len(), old[0].log.len() + 1);
+    assert!(std::ptr::eq(&old[1], &new[1]) && std::ptr::eq(&old[0].log[0], &new[0].log[0]));
+}
+
+#[test]
 fn a_committed_step_keeps_what_its_batch_did() {
     let own = Command::Own { instance: VM2, node: NodeId(2) };
     let state = after(vec![own, submit(1), record(3, vec![committed("own")])]);

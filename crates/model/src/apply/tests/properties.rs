@@ -275,7 +275,7 @@ fn check_step(before: &State, after: &State, commands: &[Command]) {
         for (was, is) in old.ops.iter().zip(&new.ops) {
             assert!(rank(was.status) <= rank(is.status), "an opcode of job {id} went back");
             assert!(!was.status.is_final() || was == is, "an opcode of job {id} changed after its end");
-            assert!(is.log.starts_with(&was.log), "a log of job {id} lost a line");
+            assert!(is.log.iter().take(was.log.len()).eq(&was.log), "a log of job {id} lost a line");
             for (name, step) in was.steps.iter().filter(|(_, step)| step.done.is_some()) {
                 assert_eq!(is.steps.get(name), Some(step), "step '{name}' of job {id} was done again");
             }
@@ -343,7 +343,7 @@ fn check_state(state: &State) {
         let mut ascending = serials.clone();
         ascending.sort_unstable();
         assert_eq!(ascending, (1..=job.log_serial).collect::<Vec<_>>(), "serials of job {}", job.id);
-        assert!(job.ops.iter().all(|op| op.log.windows(2).all(|pair| pair[0].serial < pair[1].serial)));
+        assert!(job.ops.iter().all(|op| op.log.iter().is_sorted_by(|a, b| a.serial < b.serial)));
     }
     if let Some(office) = state.office
         && let Some(node) = state.nodes.get(&office.node)
