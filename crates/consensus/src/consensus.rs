@@ -82,7 +82,8 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
     pub async fn start(store: Store, config: Config, transport: Arc<dyn Transport>) -> Result<Arc<Self>, StartError> {
         let settings = config.to_openraft().map_err(|error| StartError::Config(error.to_string()))?;
         let failed = |reason: String| StartError::Store { path: store.path().display().to_string(), reason };
-        let machine = Machine::restore(store.clone()).map_err(|error| failed(error.to_string()))?;
+        let machine = Machine::restore(store.clone(), config.clone(), Arc::clone(&transport))
+            .map_err(|error| failed(error.to_string()))?;
         let (view, configuration) = (machine.watch(), machine.watch_configuration());
         let (checkpoint, signed) = (machine.watch_checkpoint(), machine.watch_signed());
         let (publish, status) = watch::channel(Status::default());
@@ -93,7 +94,7 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
             status: status.clone(),
             timers: Arc::clone(&timers),
         };
-        let log = LogStore::new(store.clone(), Arc::clone(&timers));
+        let log = LogStore::new(store.clone(), Arc::clone(&timers), Arc::clone(&transport));
         let raft: RaftOf<Rt> = Raft::new(store.owner().0, Arc::new(settings), network(), log, machine)
             .await
             .map_err(|error| failed(error.to_string()))?;
@@ -118,6 +119,13 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
             pending,
             serial,
         }))
+    }
+
+    /// Appends an entry as it is, unchecked and unsigned, as a hostile leader could. Returns whether it was committed.
+    #[cfg(feature = "testing")]
+    pub async fn append_unchecked(&self, json: &str) -> bool {
+        let Ok(request) = serde_json::from_str::<Request>(json) else { return false };
+        matches!(Rt::timeout(self.timers.config().propose_timeout, self.raft.client_write(request)).await, Ok(Ok(_)))
     }
 
     /// Refuses a write on a leader that no majority answers, so that its outcome is known. One that was elected a moment ago,

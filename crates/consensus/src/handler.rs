@@ -47,7 +47,9 @@ pub(crate) async fn answer<Rt: AsyncRuntime>(
         && let Some(signer) = store.signer().filter(|_| !is_candidate && store.stamped() >= Level::FOURTH).cloned()
     {
         let snapshot = machine::view(meta.0.last_log_id, Arc::clone(state));
-        let check = move || match signing::is_signed(&*signer, &snapshot) {
+        let [accepts_all, refuses_all] =
+            [Mutant::UnsignedSnapshotInstalled, Mutant::SignedSnapshotRefused].map(|rule| timers.config().lacks(rule));
+        let check = move || match accepts_all || (!refuses_all && signing::is_signed(&*signer, &snapshot)) {
             true => Ok(()),
             false => Err("the snapshot is not signed by a master candidate".to_owned()),
         };

@@ -1,4 +1,7 @@
 //! The state machine: applies committed proposals to [`model::State`] and publishes the result.
+//!
+//! Copying, changing and dropping a state take time that grows with the cluster. [`Applier`] does all three, and runs through
+//! [`Transport::offload`], once for each batch. It locks the published view only to swap it, since heartbeats read that view.
 
 use std::cmp::Ordering;
 use std::io;
@@ -13,30 +16,47 @@ use openraft::{AsyncRuntime, EntryPayload, OptionalSend};
 use tokio::sync::watch;
 
 use crate::checkpoint::{RepairError, StateFault};
+use crate::config::Config;
 use crate::log::View;
+use crate::mutant::Mutant;
 use crate::recover::replay;
 use crate::store::{SavedSnapshot, Store};
-use crate::types::{LogId, Request, Response, SnapshotMeta, StoredMembership, Types, configures};
+use crate::transport::{Transport, offload};
+use crate::types::{Entry, LogId, Request, Response, SnapshotMeta, StoredMembership, Types, configures};
 
 /// The state and where in the log it stands. Only the last snapshot of it is on disk: at start the log is applied again.
 pub(crate) struct Machine<Rt> {
     store: Store,
+    transport: Arc<dyn Transport>,
+    applier: Arc<Applier>,
+    position: Position,
+    kept: Kept,
+    runtime: PhantomData<fn() -> Rt>,
+}
+
+/// Computes states and publishes them.
+struct Applier {
+    store: Store,
+    config: Config,
     /// Owner of the state.
     view: watch::Sender<View>,
     /// The view after the last batch that was not only about jobs.
     configuration: watch::Sender<View>,
     /// The view at the newest checkpoint.
     checkpoint: watch::Sender<Option<View>>,
-    /// Where in the log that checkpoint is, and the members there.
-    at_checkpoint: (Option<LogId>, StoredMembership),
     /// A snapshot that was signed and is not written yet. While entries are signed no other snapshot is made.
     signed: watch::Sender<Option<SavedSnapshot>>,
+}
+
+/// How far the log has been applied.
+#[derive(Default)]
+struct Position {
+    /// Log ID and membership at the newest checkpoint.
+    at_checkpoint: (Option<LogId>, StoredMembership),
     /// Set by an entry that this build can't apply. It and all later ones are skipped, so `last` stays before it.
     halted: bool,
     last: Option<LogId>,
     membership: StoredMembership,
-    kept: Kept,
-    runtime: PhantomData<fn() -> Rt>,
 }
 
 /// The snapshot that is on disk. A leader asks for it again and again while a member that needs it is away.
@@ -50,15 +70,21 @@ impl Kept {
 
     /// Writes a snapshot, unless the one that is kept `stays`. Decided and queued under one lock: a builder runs beside the
     /// state machine, and must not overwrite what was installed or repaired meanwhile.
-    async fn save(&self, store: &Store, snapshot: &SavedSnapshot, stays: fn(Ordering) -> bool) -> io::Result<()> {
-        let written = {
+    async fn save(
+        &self,
+        store: &Store,
+        transport: &dyn Transport,
+        snapshot: &SavedSnapshot,
+        stays: fn(Ordering) -> bool,
+    ) -> io::Result<()> {
+        let (old, written) = {
             let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             if kept.as_ref().is_some_and(|kept| stays(kept.last.cmp(&snapshot.last))) {
                 return Ok(());
             }
-            *kept = Some(snapshot.clone());
-            store.write_snapshot(snapshot.clone())
+            (kept.replace(snapshot.clone()), store.write_snapshot(snapshot.clone()))
         };
+        transport.offload(Box::new(move || drop(old)));
         written.await
     }
 }
@@ -66,80 +92,147 @@ impl Kept {
 /// A view of the state that a snapshot is made from.
 pub(crate) struct Builder<Rt> {
     store: Store,
+    transport: Arc<dyn Transport>,
     snapshot: SavedSnapshot,
     kept: Kept,
     runtime: PhantomData<fn() -> Rt>,
 }
 
-impl<Rt: AsyncRuntime> Machine<Rt> {
-    /// The state as of the last snapshot.
-    pub(crate) fn restore(store: Store) -> io::Result<Self> {
-        let saved = store.read_snapshot()?;
-        let machine = Self {
-            store,
-            view: watch::Sender::new(View::default()),
-            configuration: watch::Sender::new(View::default()),
-            checkpoint: watch::Sender::new(None),
-            at_checkpoint: Default::default(),
-            signed: watch::Sender::new(None),
-            halted: false,
-            last: None,
-            membership: StoredMembership::default(),
-            kept: Kept(Arc::new(Mutex::new(saved.clone()))),
-            runtime: PhantomData,
-        };
-        Ok(machine.replaced_by(saved.unwrap_or_default()))
-    }
-
-    fn replaced_by(mut self, saved: SavedSnapshot) -> Self {
-        self.replace(saved);
-        self
-    }
-
-    fn replace(&mut self, saved: SavedSnapshot) {
+impl Applier {
+    fn replace(&self, position: &mut Position, saved: SavedSnapshot) {
         let SavedSnapshot { last, membership, mut state } = saved;
         if state.signed.signature.is_some() {
             Arc::make_mut(&mut state).signed.signature = None;
         }
-        self.last = last;
-        self.membership = membership;
+        (position.last, position.membership) = (last, membership);
         self.store.saw_level(state.level);
         let view = view(last, state);
         self.view.send_replace(view.clone());
         self.configuration.send_replace(view);
     }
 
+    /// Applies a batch to a copy of the state, and publishes the result. Returns a response for each entry.
+    fn apply(&self, position: &mut Position, entries: Vec<Entry>) -> Vec<Response> {
+        let configured = entries.iter().any(configures);
+        let mut view = self.view.borrow().clone();
+        let mut checkpoint = self.checkpoint.borrow().clone();
+        let mut has_new_checkpoint = false;
+        let mut responses = Vec::with_capacity(entries.len());
+        for entry in entries {
+            let mut is_checkpoint = false;
+            let outcome = match entry.payload {
+                _ if position.halted => None,
+                EntryPayload::Blank => Some(Ok(Vec::new())),
+                EntryPayload::Normal(request) => {
+                    let state = Arc::make_mut(&mut view.state);
+                    let applied = apply_request(state, entry.log_id.index, &request, &self.config);
+                    if let (Ok(Ok(_)), Ok(proposal)) = (&applied, request.proposal()) {
+                        is_checkpoint = proposal.commands.is_empty();
+                        if let Some(snapshot) = signed_snapshot(proposal, checkpoint.as_ref(), &position.at_checkpoint)
+                        {
+                            self.signed.send_replace(Some(snapshot));
+                        }
+                    }
+                    applied.map_err(|fault| self.store.raise_fault(fault)).ok()
+                }
+                EntryPayload::Membership(membership) => {
+                    position.membership = StoredMembership::new(Some(entry.log_id), membership);
+                    Some(Ok(Vec::new()))
+                }
+            };
+            position.halted = outcome.is_none();
+            if !position.halted {
+                position.last = Some(entry.log_id);
+                view.index = entry.log_id.index;
+                view.term = entry.log_id.committed_leader_id().term;
+            }
+            if is_checkpoint {
+                position.at_checkpoint = (position.last, position.membership.clone());
+                (checkpoint, has_new_checkpoint) = (Some(view.clone()), true);
+            }
+            responses.push(Response(outcome));
+        }
+        let configuration = configured.then(|| view.clone());
+        // A reader of the view finds its checkpoint, and vice versa. The old values are dropped after the lock is released.
+        self.view.send_modify(|published| {
+            std::mem::swap(published, &mut view);
+            if has_new_checkpoint {
+                checkpoint = self.checkpoint.send_replace(checkpoint.take());
+            }
+        });
+        if let Some(view) = configuration {
+            self.configuration.send_replace(view);
+        }
+        responses
+    }
+}
+
+impl<Rt: AsyncRuntime> Machine<Rt> {
+    /// The state as of the last snapshot.
+    pub(crate) fn restore(store: Store, config: Config, transport: Arc<dyn Transport>) -> io::Result<Self> {
+        let saved = store.read_snapshot()?;
+        let applier = Arc::new(Applier {
+            store: store.clone(),
+            config,
+            view: watch::Sender::new(View::default()),
+            configuration: watch::Sender::new(View::default()),
+            checkpoint: watch::Sender::new(None),
+            signed: watch::Sender::new(None),
+        });
+        let (mut position, kept) = (Position::default(), Kept(Arc::new(Mutex::new(saved.clone()))));
+        applier.replace(&mut position, saved.unwrap_or_default());
+        Ok(Self { store, transport, applier, position, kept, runtime: PhantomData })
+    }
+
+    /// Runs `work` off the threads that carry heartbeats. If it panics, this member applies no further entry.
+    async fn with_applier<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&Applier, &mut Position) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let halted = Position { halted: true, ..Position::default() };
+        let (applier, mut position) = (Arc::clone(&self.applier), std::mem::replace(&mut self.position, halted));
+        let done = offload(&*self.transport, move || Ok((work(&applier, &mut position), position)));
+        let (result, position) = done.await.map_err(io::Error::other)?;
+        self.position = position;
+        Ok(result)
+    }
+
     /// Follows the state.
     pub(crate) fn watch(&self) -> watch::Receiver<View> {
-        self.view.subscribe()
+        self.applier.view.subscribe()
     }
 
     /// Follows the state, but for its jobs.
     pub(crate) fn watch_configuration(&self) -> watch::Receiver<View> {
-        self.configuration.subscribe()
+        self.applier.configuration.subscribe()
     }
 
     /// Follows the state at checkpoints.
     pub(crate) fn watch_checkpoint(&self) -> watch::Receiver<Option<View>> {
-        self.checkpoint.subscribe()
+        self.applier.checkpoint.subscribe()
     }
 
     /// Follows the signed snapshot that waits to be written.
     pub(crate) fn watch_signed(&self) -> watch::Receiver<Option<SavedSnapshot>> {
-        self.signed.subscribe()
+        self.applier.signed.subscribe()
     }
 
     /// See [`crate::Log::repair`].
     pub(crate) async fn repair(&mut self, index: u64, state: Arc<State>) -> Result<(), RepairError> {
-        let applied = self.view.borrow().index;
-        let later = if index < applied { self.store.entries(index + 1..applied + 1)? } else { Vec::new() };
-        if self.halted || index + later.len() as u64 != applied {
-            return Err(RepairError::Entries { index, applied });
-        }
-        let (repaired, _, _) = replay(Arc::clone(&state), self.membership.clone(), &later);
+        let applied = self.applier.view.borrow().index;
+        let (store, base) = (self.store.clone(), Arc::clone(&state));
+        let (halted, membership) = (self.position.halted, self.position.membership.clone());
+        let recompute = move || {
+            let later = if index < applied { store.entries(index + 1..applied + 1)? } else { Vec::new() };
+            if halted || index + later.len() as u64 != applied {
+                return Err(RepairError::Entries { index, applied });
+            }
+            Ok(replay(base, membership, &later).0)
+        };
+        let repaired = offload(&*self.transport, move || Ok(recompute())).await.map_err(io::Error::other)??;
         self.install(SavedSnapshot { state: Arc::new(repaired), ..self.saved() }).await?;
         // A later checkpoint was taken of the wrong state.
-        self.checkpoint.send_modify(|checkpoint| {
+        self.applier.checkpoint.send_modify(|checkpoint| {
             *checkpoint = checkpoint.take().filter(|view| view.index == index).map(|view| View { state, ..view });
         });
         Ok(self.store.set_diverged(None).await?)
@@ -147,23 +240,23 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
 
     async fn install(&mut self, saved: SavedSnapshot) -> io::Result<()> {
         self.store.stamp(saved.state.level).await?;
-        self.kept.save(&self.store, &saved, |_| false).await?;
-        self.replace(saved);
+        self.kept.save(&self.store, &*self.transport, &saved, |_| false).await?;
+        self.with_applier(|applier, position| applier.replace(position, saved)).await?;
         self.follow_incarnation().await
     }
 
     fn saved(&self) -> SavedSnapshot {
         SavedSnapshot {
-            last: self.last,
-            membership: self.membership.clone(),
-            state: Arc::clone(&self.view.borrow().state),
+            last: self.position.last,
+            membership: self.position.membership.clone(),
+            state: Arc::clone(&self.applier.view.borrow().state),
         }
     }
 
     /// Follows the state into a new incarnation (`init`, forced recovery). Durable before anybody is told about the
     /// entry that did it, so that this node never again speaks in an older one.
     async fn follow_incarnation(&self) -> io::Result<()> {
-        let incarnation = self.view.borrow().state.incarnation;
+        let incarnation = self.applier.view.borrow().state.incarnation;
         if incarnation.n > self.store.incarnation().n {
             self.store.set_incarnation(incarnation).await?;
         }
@@ -179,9 +272,10 @@ pub(crate) fn apply_request(
     state: &mut State,
     index: u64,
     request: &Request,
+    config: &Config,
 ) -> Result<Result<Vec<Applied>, Rejection>, StateFault> {
     // First, or a forged entry that can't be parsed would stop this member.
-    if let Err(rejection) = crate::signing::admit(state, request.json()) {
+    if let Err(rejection) = crate::signing::admit(state, request.json(), config) {
         return Ok(Err(rejection));
     }
     let proposal = request.proposal();
@@ -217,78 +311,46 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for Machine<Rt> {
     type SnapshotBuilder = Builder<Rt>;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        Ok((self.last, self.membership.clone()))
+        Ok((self.position.last, self.position.membership.clone()))
     }
 
     async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<Types<Rt>>>> + Unpin + OptionalSend,
     {
-        let batch: Vec<_> = entries.try_collect().await?;
-        let mut answers = Vec::with_capacity(batch.len());
-        let configured = batch.iter().any(|(entry, _)| configures(entry));
-        self.view.send_modify(|view| {
-            for (entry, responder) in batch {
-                let mut is_checkpoint = false;
-                let outcome = match entry.payload {
-                    _ if self.halted => None,
-                    EntryPayload::Blank => Some(Ok(Vec::new())),
-                    EntryPayload::Normal(request) => {
-                        let applied = apply_request(Arc::make_mut(&mut view.state), entry.log_id.index, &request);
-                        if let (Ok(Ok(_)), Ok(proposal)) = (&applied, request.proposal()) {
-                            is_checkpoint = proposal.commands.is_empty();
-                            if let Some(snapshot) =
-                                signed_snapshot(proposal, self.checkpoint.borrow().as_ref(), &self.at_checkpoint)
-                            {
-                                self.signed.send_replace(Some(snapshot));
-                            }
-                        }
-                        applied.map_err(|fault| self.store.raise_fault(fault)).ok()
-                    }
-                    EntryPayload::Membership(membership) => {
-                        self.membership = StoredMembership::new(Some(entry.log_id), membership);
-                        Some(Ok(Vec::new()))
-                    }
-                };
-                self.halted = outcome.is_none();
-                if !self.halted {
-                    self.last = Some(entry.log_id);
-                    view.index = entry.log_id.index;
-                    view.term = entry.log_id.committed_leader_id().term;
-                }
-                if is_checkpoint {
-                    self.at_checkpoint = (self.last, self.membership.clone());
-                    self.checkpoint.send_replace(Some(view.clone()));
-                }
-                answers.extend(responder.map(|responder| (responder, Response(outcome))));
-            }
-        });
-        if configured {
-            let view = self.view.borrow().clone();
-            self.configuration.send_replace(view);
-        }
-        let level = self.view.borrow().state.level;
+        let (entries, responders): (Vec<_>, Vec<_>) = entries.try_collect().await?;
+        let responses = self.with_applier(|applier, position| applier.apply(position, entries)).await?;
+        let level = self.applier.view.borrow().state.level;
         self.store.stamp(level).await?;
         self.store.saw_level(level);
         self.follow_incarnation().await?;
         // After publishing: who is answered reads his own change.
-        for (responder, response) in answers {
-            responder.send(response);
+        for (responder, response) in responders.into_iter().zip(responses) {
+            if let Some(responder) = responder {
+                responder.send(response);
+            }
         }
         Ok(())
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<Rt>> {
-        if self.view.borrow().state.is_authenticated() && !force {
-            let snapshot = self.signed.send_replace(None)?;
+        let needs_signature = !force && !self.applier.config.lacks(Mutant::SnapshotMadeUnsigned);
+        if needs_signature && self.applier.view.borrow().state.is_authenticated() {
+            let snapshot = self.applier.signed.send_replace(None)?;
             return Some(Builder { snapshot, ..self.get_snapshot_builder().await });
         }
         // The entries that were skipped must stay in the log, for the newer version to apply.
-        if self.halted && !force { None } else { Some(self.get_snapshot_builder().await) }
+        if self.position.halted && !force { None } else { Some(self.get_snapshot_builder().await) }
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder<Rt> {
-        Builder { store: self.store.clone(), snapshot: self.saved(), kept: self.kept.clone(), runtime: PhantomData }
+        Builder {
+            store: self.store.clone(),
+            transport: Arc::clone(&self.transport),
+            snapshot: self.saved(),
+            kept: self.kept.clone(),
+            runtime: PhantomData,
+        }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, state: Arc<State>) -> io::Result<()> {
@@ -304,7 +366,7 @@ impl<Rt: AsyncRuntime> RaftSnapshotBuilder<Types<Rt>> for Builder<Rt> {
     type SnapshotData = Arc<State>;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types<Rt>, Arc<State>>> {
-        self.kept.save(&self.store, &self.snapshot, Ordering::is_ge).await?;
+        self.kept.save(&self.store, &*self.transport, &self.snapshot, Ordering::is_ge).await?;
         Ok(snapshot::<Rt>(self.snapshot.clone()))
     }
 }

@@ -9,4 +9,16 @@ pub enum Mutant {
     PreVoteWhileVoting,
     /// V3: the answer to a heartbeat waits for pending writes.
     HeartbeatWaitsForFlush,
+    /// A3: an entry without a signature is applied.
+    UnsignedEntryApplied,
+    /// A3: any signature is accepted on an entry.
+    SignatureNotVerified,
+    /// A3: the position of a signed entry is not compared with that of the last one.
+    ReplayedEntryApplied,
+    /// A4: a snapshot from a witness is installed without a valid signature.
+    UnsignedSnapshotInstalled,
+    /// A4: every snapshot from a witness is refused, even a signed one.
+    SignedSnapshotRefused,
+    /// A4: members also make snapshots that no master candidate has signed.
+    SnapshotMadeUnsigned,
 }

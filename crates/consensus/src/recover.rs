@@ -13,6 +13,7 @@ use openraft::vote::RaftLeaderId as _;
 use serde::Serialize;
 
 use crate::checkpoint::StateFault;
+use crate::config::Config;
 use crate::log::NodeInfo;
 use crate::machine::apply_request;
 use crate::signing::Signer;
@@ -241,7 +242,7 @@ pub(crate) fn replay(
             EntryPayload::Blank => {}
             // A rejected one changed nothing then, and changes nothing now.
             EntryPayload::Normal(request) => {
-                if let Err(fault) = apply_request(&mut state, entry.log_id.index, request) {
+                if let Err(fault) = apply_request(&mut state, entry.log_id.index, request, &Config::default()) {
                     return (state, membership, Some(fault));
                 }
             }

@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::checkpoint::StateHash;
+use crate::config::Config;
 use crate::log::View;
+use crate::mutant::Mutant;
 
 /// A member's access to the key of the cluster CA. Signatures are ECDSA P-256 with SHA-256, in DER.
 pub trait Signer: Send + Sync {
@@ -59,12 +61,17 @@ impl<'a> Envelope<'a> {
 
 /// Checks an entry before it is applied, and records its position. That happens also if its commands are then rejected:
 /// else it could be replayed when they would be accepted.
-pub(crate) fn admit(state: &mut State, entry: &str) -> Result<(), Rejection> {
+pub(crate) fn admit(state: &mut State, entry: &str, config: &Config) -> Result<(), Rejection> {
     let Some(keys) = state.keys.as_ref().filter(|_| state.is_authenticated()) else { return Ok(()) };
-    let envelope = Envelope::parse(entry).ok_or(Rejection::Unsigned)?;
+    let Some(envelope) = Envelope::parse(entry) else {
+        return if config.lacks(Mutant::UnsignedEntryApplied) { Ok(()) } else { Err(Rejection::Unsigned) };
+    };
     let position = (envelope.term, envelope.serial);
     let keys = keys.verifying.iter().filter_map(|key| STANDARD.decode(key).ok());
-    if position <= state.signed.last || !verify(keys, &envelope.message(), &envelope.signature) {
+    let is_new = position > state.signed.last || config.lacks(Mutant::ReplayedEntryApplied);
+    let is_authentic =
+        || verify(keys, &envelope.message(), &envelope.signature) || config.lacks(Mutant::SignatureNotVerified);
+    if !is_new || !is_authentic() {
         return Err(Rejection::Unsigned);
     }
     state.signed.last = position;
@@ -123,7 +130,7 @@ mod tests {
             let [key, entry] = ["public_key", "entry"].map(|name| sample[name].as_str().unwrap().to_owned());
             let keys = model::Keys { encryption: model::Uuid::nil(), drbd: None, verifying: [key].into() };
             let (mut state, json) = (State { keys: Some(keys), ..State::default() }, entry);
-            admit(&mut state, &json).unwrap();
+            admit(&mut state, &json, &Config::default()).unwrap();
             assert_eq!(state.signed.last, (3, 7));
             assert_eq!(serde_json::to_string(&Envelope::parse(&json).unwrap()).unwrap(), json);
         }
@@ -153,7 +160,7 @@ mod tests {
             ("of the next leader", signed((3, 1)), true),
         ] {
             let before = state.clone();
-            assert_eq!(admit(&mut state, &entry).is_ok(), is_admitted, "{why}");
+            assert_eq!(admit(&mut state, &entry, &Config::default()).is_ok(), is_admitted, "{why}");
             assert_eq!(state != before, is_admitted, "{why}");
         }
     }
@@ -167,7 +174,9 @@ mod tests {
         let signed = Envelope::parse(&entry).unwrap().message();
         fuzzer.text(&[&entry], |text| {
             let mut state = State { keys: Some(keys.clone()), ..State::default() };
-            admit(&mut state, text).inspect(|()| assert_eq!(Envelope::parse(text).unwrap().message(), signed)).is_ok()
+            admit(&mut state, text, &Config::default())
+                .inspect(|()| assert_eq!(Envelope::parse(text).unwrap().message(), signed))
+                .is_ok()
         });
     }
 }

@@ -50,6 +50,12 @@ impl Pool {
         self.handle().spawn(within(Handle::current(), future))
     }
 
+    /// Runs blocking work on a further thread of this pool. It waits neither for the pool's futures nor for the blocking
+    /// threads of the caller's runtime.
+    pub fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) {
+        drop(self.handle().spawn_blocking(work));
+    }
+
     /// Runs a future, and cancels it if the caller is dropped.
     ///
     /// # Panics

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 use std::io;
-use std::ops::RangeBounds;
+use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -11,17 +11,37 @@ use openraft::{AsyncRuntime, OptionalSend};
 use super::{Op, Store};
 use crate::election::Timers;
 use crate::pieces::PIECE_SIZE;
+use crate::transport::{Transport, offload};
 use crate::types::{Entry, LogId, Types, Vote, configures, size};
 
 /// [`Store`] on a runtime.
 pub(crate) struct LogStore<Rt: AsyncRuntime> {
     store: Store,
     timers: Arc<Timers<Rt>>,
+    transport: Arc<dyn Transport>,
 }
 
 impl<Rt: AsyncRuntime> LogStore<Rt> {
-    pub(crate) fn new(store: Store, timers: Arc<Timers<Rt>>) -> Self {
-        Self { store, timers }
+    pub(crate) fn new(store: Store, timers: Arc<Timers<Rt>>, transport: Arc<dyn Transport>) -> Self {
+        Self { store, timers, transport }
+    }
+
+    /// Reads entries from `start` on. The newest are in memory; older ones are read from the file and parsed, which is
+    /// offloaded.
+    async fn read(
+        &self,
+        start: Bound<u64>,
+        read: impl FnOnce(&Store) -> io::Result<Vec<Entry>> + Send + 'static,
+    ) -> io::Result<Vec<Entry>> {
+        let is_in_memory = {
+            let memory = self.store.memory();
+            matches!(start, Bound::Included(index) if memory.pending.contains_key(&index) || memory.recent.contains_key(&index))
+        };
+        if is_in_memory {
+            return read(&self.store);
+        }
+        let store = self.store.clone();
+        offload(&*self.transport, move || Ok(read(&store))).await.map_err(io::Error::other)?
     }
 }
 
@@ -30,11 +50,13 @@ impl<Rt: AsyncRuntime> RaftLogReader<Types<Rt>> for LogStore<Rt> {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        self.store.entries(range)
+        let range = (range.start_bound().cloned(), range.end_bound().cloned());
+        self.read(range.0, move |store| store.entries(range)).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.store.entries(start..self.store.batch_end(start, end, PIECE_SIZE)?)
+        self.read(Bound::Included(start), move |store| store.entries(start..store.batch_end(start, end, PIECE_SIZE)?))
+            .await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -51,7 +73,7 @@ impl<Rt: AsyncRuntime> RaftLogStorage<Types<Rt>> for LogStore<Rt> {
     }
 
     async fn get_log_reader(&mut self) -> Self {
-        Self::new(self.store.clone(), Arc::clone(&self.timers))
+        Self::new(self.store.clone(), Arc::clone(&self.timers), Arc::clone(&self.transport))
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {

@@ -11,6 +11,22 @@ use tempfile::TempDir;
 use super::*;
 use crate::machine::Machine;
 use crate::types::Types;
+use crate::{RaftReply, RaftRequest, Transport, TransportError};
+
+struct NoPeers;
+
+#[async_trait::async_trait]
+impl Transport for NoPeers {
+    async fn send(
+        &self,
+        _: NodeId,
+        _: &str,
+        _: RaftRequest,
+        _: std::time::Duration,
+    ) -> Result<RaftReply, TransportError> {
+        Err(TransportError::Timeout)
+    }
+}
 
 struct Builder;
 
@@ -20,8 +36,9 @@ impl StoreBuilder<Types<TokioRuntime>, LogStore<TokioRuntime>, Machine<TokioRunt
     ) -> Result<(TempDir, LogStore<TokioRuntime>, Machine<TokioRuntime>), StorageError<Types<TokioRuntime>>> {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), NodeId(0), None).unwrap();
-        let machine = Machine::restore(store.clone()).unwrap();
-        Ok((dir, LogStore::new(store, crate::election::Timers::new(crate::Config::default())), machine))
+        let transport = std::sync::Arc::new(NoPeers);
+        let machine = Machine::restore(store.clone(), crate::Config::default(), transport.clone()).unwrap();
+        Ok((dir, LogStore::new(store, crate::election::Timers::new(crate::Config::default()), transport), machine))
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use consensus::{
-    Committed, Config, Log, ProposeError, RaftReply, RaftRequest, Status, Store, Transport, TransportError,
+    Committed, Config, Log, ProposeError, RaftReply, RaftRequest, Status, Store, Task, Transport, TransportError,
 };
 use model::{Applied, Command, JobId, NodeId, Proposal, Timestamp};
 
@@ -33,6 +33,8 @@ pub struct Net {
     pub edit: Mutex<Option<Edit>>,
     /// Larger requests are lost.
     pub largest: Mutex<Option<usize>>,
+    /// The work that these nodes offload is not run, but sent to the test.
+    pub intercepted: Mutex<BTreeMap<NodeId, tokio::sync::mpsc::UnboundedSender<Task>>>,
 }
 
 impl Net {
@@ -94,6 +96,13 @@ impl Transport for Line {
             return Err(TransportError::Timeout);
         }
         Ok(self.net.carry(to, &reply))
+    }
+
+    fn offload(&self, work: Task) {
+        match self.net.intercepted.lock().unwrap().get(&self.from) {
+            Some(test) => test.send(work).unwrap(),
+            None => drop(tokio::task::spawn_blocking(work)),
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use consensus::{Config, Log};
-use model::{Command, Level, NewJob};
+use model::{Command, Level, NewJob, NodeId};
 use serde_json::{Value, json};
 
 use crate::fixture::*;
@@ -39,7 +39,7 @@ async fn whatever_is_accepted_is_read_back_by_a_learner_and_after_a_restart() {
         propose(&leader, nested(57)).await.unwrap();
     }
     let learner = lab.start(2).await;
-    leader.add_learner(model::NodeId(2), info(2), LONG).await.unwrap();
+    leader.add_learner(NodeId(2), info(2), LONG).await.unwrap();
     let view = leader.view();
     until_applied(&learner, view.index).await;
     assert_eq!(learner.state(), view.state);
@@ -55,7 +55,7 @@ async fn a_member_that_is_behind_gets_entries_in_small_batches() {
     let leader = lab.found().await;
     submit_a_megabyte(&leader).await;
     let learner = lab.start(2).await;
-    leader.add_learner(model::NodeId(2), info(2), LONG).await.unwrap();
+    leader.add_learner(NodeId(2), info(2), LONG).await.unwrap();
     until_applied(&learner, leader.view().index).await;
     assert_eq!(learner.state(), leader.state());
 }
@@ -69,7 +69,34 @@ async fn a_log_of_few_large_entries_is_purged_and_the_snapshot_travels_in_pieces
     propose(&leader, job_with("x".repeat(500_000).into())).await.unwrap();
     submit_a_megabyte(&leader).await;
     let learner = lab.start(2).await;
-    leader.add_learner(model::NodeId(2), info(2), LONG).await.unwrap();
+    leader.add_learner(NodeId(2), info(2), LONG).await.unwrap();
     until_applied(&learner, leader.view().index).await;
     assert_eq!(learner.state(), leader.state());
+}
+
+/// With two voters, each commit and each read barrier needs an answer from node 2.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_answers_heartbeats_while_it_applies_entries() {
+    let lab = Lab::with(Config::for_lease(10_000));
+    let logs = lab.voters(2).await;
+    until_applied(&logs[1], logs[0].view().index).await;
+    let (sender, mut offloaded) = tokio::sync::mpsc::unbounded_channel();
+    lab.net.intercepted.lock().unwrap().insert(NodeId(2), sender);
+    submit(&logs[0], "first").await.unwrap();
+    let work = tokio::select! {
+        work = offloaded.recv() => work.unwrap(),
+        () = until_applied(&logs[1], logs[0].view().index) => panic!("the entry was applied on the runtime"),
+    };
+    logs[0].read_barrier(LONG).await.unwrap();
+    submit(&logs[0], "second").await.unwrap();
+    assert!(users(&logs[1]).is_empty());
+
+    lab.net.intercepted.lock().unwrap().clear();
+    work();
+    assert_eq!(users(&logs[1])[0], "first");
+    while let Some(work) = offloaded.recv().await {
+        work();
+    }
+    until_applied(&logs[1], logs[0].view().index).await;
+    assert_eq!(users(&logs[1]), ["first", "second"]);
 }

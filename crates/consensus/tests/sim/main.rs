@@ -12,6 +12,7 @@
 mod common;
 mod oracle;
 mod slow;
+mod witness;
 mod world;
 
 use std::ops::Range;

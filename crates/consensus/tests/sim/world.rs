@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use consensus::testing::Disk;
-use consensus::{Config, Consensus, Log, ProposeError, RaftReply, RaftRequest, Store, Task, Transport, TransportError};
+use consensus::{
+    Config, Consensus, Log, ProposeError, RaftReply, RaftRequest, Signer, Store, Task, Transport, TransportError,
+};
 use model::{Applied, Command, NodeId, Proposal, Timestamp, Uuid};
 use openraft_rt::{AsyncRuntime as _, Instant as _};
 use openraft_rt_sim::{SimInstant, SimRuntime as Rt};
@@ -20,13 +22,13 @@ use crate::oracle::Oracle;
 const NODES: u64 = 3;
 const STEPS: u64 = 250;
 /// Bound for what must happen once everything is healed.
-const CONVERGE: Duration = Duration::from_secs(20);
+pub const CONVERGE: Duration = Duration::from_secs(20);
 
 fn chance(percent: u32) -> bool {
     Rt::thread_rng().random_range(0..100) < percent
 }
 
-fn any(range: std::ops::RangeInclusive<u64>) -> u64 {
+pub fn any(range: std::ops::RangeInclusive<u64>) -> u64 {
     Rt::thread_rng().random_range(range)
 }
 
@@ -43,7 +45,7 @@ pub struct Outcome {
 }
 
 struct Member {
-    log: Arc<dyn Log>,
+    log: Arc<Consensus<Rt>>,
     /// Whether its node has power.
     alive: Arc<AtomicBool>,
 }
@@ -60,6 +62,9 @@ struct Inner {
     /// Messages are never lost, and hardly late.
     lan: bool,
     witness: Option<u64>,
+    signers: BTreeMap<u64, Arc<dyn Signer>>,
+    /// How many pieces of snapshots the witness has delivered.
+    snapshots_from_witness: usize,
     /// What a write takes on the nodes whose disks are slow.
     fsync: BTreeMap<u64, Duration>,
     oracle: Oracle,
@@ -117,6 +122,9 @@ impl Transport for Line {
                     again.handle(from, request).await;
                 }));
             }
+            if request.kind() == "snapshot" && self.world.inner().witness == Some(self.from) {
+                self.world.inner().snapshots_from_witness += 1;
+            }
             let reply = member.handle(NodeId(self.from), request).await;
             self.travel().await;
             if !self.passes(to.0, self.from) {
@@ -131,6 +139,23 @@ impl Transport for Line {
 impl World {
     pub fn on_lan(witness: u64, mutant: Option<consensus::Mutant>) -> Self {
         Self(Arc::new(Mutex::new(Inner { lan: true, witness: Some(witness), mutant, ..Inner::default() })))
+    }
+
+    /// Two servers and a witness that sign with these keys, on a network that loses and duplicates messages.
+    pub fn with_signers(
+        witness: u64,
+        signers: BTreeMap<u64, Arc<dyn Signer>>,
+        mutant: Option<consensus::Mutant>,
+    ) -> Self {
+        Self(Arc::new(Mutex::new(Inner { witness: Some(witness), signers, mutant, ..Inner::default() })))
+    }
+
+    pub fn snapshots_from_witness(&self) -> usize {
+        self.inner().snapshots_from_witness
+    }
+
+    pub fn member(&self, node: u64) -> Arc<Consensus<Rt>> {
+        Arc::clone(&self.inner().members[&node].log)
     }
 
     pub fn slow_down(&self, node: u64, fsync: Duration) {
@@ -156,15 +181,15 @@ impl World {
         self.0.lock().unwrap()
     }
 
-    fn log(&self, node: u64) -> Option<Arc<dyn Log>> {
-        self.inner().members.get(&node).map(|member| Arc::clone(&member.log))
+    pub fn log(&self, node: u64) -> Option<Arc<dyn Log>> {
+        self.inner().members.get(&node).map(|member| Arc::clone(&member.log) as _)
     }
 
     pub fn logs(&self) -> Vec<(u64, Arc<dyn Log>)> {
-        self.inner().members.iter().map(|(node, member)| (*node, Arc::clone(&member.log))).collect()
+        self.inner().members.iter().map(|(node, member)| (*node, Arc::clone(&member.log) as _)).collect()
     }
 
-    async fn start(&self, node: u64) {
+    pub async fn start(&self, node: u64) {
         let alive = Arc::new(AtomicBool::new(true));
         let disk = self.inner().disks.entry(node).or_default().clone();
         let (powered, world) = (Arc::clone(&alive), self.clone());
@@ -178,17 +203,20 @@ impl World {
             }));
         });
         let store = Store::on_backend(disk.open(), writer, NodeId(node), None).unwrap();
+        if let Some(signer) = self.inner().signers.get(&node) {
+            store.set_signer(Arc::clone(signer));
+        }
         let caretaker = self.inner().witness == Some(node);
         let mutant = self.inner().mutant;
         let config = Config { caretaker, mutant, snapshot_every: 25, keep_entries: 5, ..Config::default() };
         let line = Line { world: self.clone(), from: node, alive: Arc::clone(&alive) };
-        let log: Arc<dyn Log> = Consensus::<Rt>::start(store, config, Arc::new(line)).await.unwrap();
-        self.observe(node, &log, &alive);
+        let log = Consensus::<Rt>::start(store, config, Arc::new(line)).await.unwrap();
+        self.observe(node, &*log, &alive);
         self.inner().members.insert(node, Member { log, alive });
     }
 
     /// Shows the oracle every state and status that a member publishes.
-    fn observe(&self, node: u64, log: &Arc<dyn Log>, alive: &Arc<AtomicBool>) {
+    fn observe(&self, node: u64, log: &dyn Log, alive: &Arc<AtomicBool>) {
         let (world, mut views, powered) = (self.clone(), log.watch(), Arc::clone(alive));
         drop(Rt::spawn(async move {
             let mut before = 0;
@@ -215,7 +243,7 @@ impl World {
     }
 
     /// The power of a node fails.
-    fn crash(&self, node: u64) {
+    pub fn crash(&self, node: u64) {
         let mut inner = self.inner();
         let Some(member) = inner.members.remove(&node) else { return };
         member.alive.store(false, Ordering::Relaxed);
@@ -319,7 +347,7 @@ impl World {
         Rt::sleep(Duration::from_millis(any(5..=80))).await;
     }
 
-    fn check(&self) {
+    pub fn check(&self) {
         let violations = std::mem::take(&mut self.inner().oracle.violations);
         assert!(violations.is_empty(), "{violations:#?}");
     }
@@ -361,7 +389,7 @@ impl World {
     }
 }
 
-async fn propose(log: &Arc<dyn Log>, command: Command) -> Result<(u64, Applied), ProposeError> {
+pub async fn propose(log: &Arc<dyn Log>, command: Command) -> Result<(u64, Applied), ProposeError> {
     let state = log.state();
     let office = Some(state.office.map_or(0, |office| office.term));
     let (incarnation, at) = (state.incarnation, Timestamp(1));
@@ -378,7 +406,7 @@ pub async fn submit(log: &Arc<dyn Log>, user: &str) -> Result<(u64, model::JobId
 }
 
 /// As a new master does.
-async fn take_office(log: &Arc<dyn Log>, node: u64) {
+pub async fn take_office(log: &Arc<dyn Log>, node: u64) {
     let status = log.status();
     let held = log.state().office.is_some_and(|office| office.node.0 == node && office.term == status.term);
     if status.is_leader && !held {
@@ -399,8 +427,9 @@ pub async fn found(world: &World) {
     take_office(&one, 1).await;
     for node in 2..=NODES {
         let token = Uuid::from_u128(0x1000 + u128::from(node));
-        let permit =
-            Command::AddToken { id: token, secret_sha256: String::new(), node: new_node(node), expires: Timestamp(9) };
+        let is_server = world.inner().witness != Some(node);
+        let new = model::NewNode { master_capable: is_server, vm_capable: is_server, ..new_node(node) };
+        let permit = Command::AddToken { id: token, secret_sha256: String::new(), node: new, expires: Timestamp(9) };
         propose(&one, permit).await.unwrap();
         propose(&one, Command::AddNode { token }).await.unwrap();
         one.add_learner(NodeId(node), info(node), CONVERGE).await.unwrap();
