@@ -1,4 +1,8 @@
 //! `cardume bench input`: how the daemon's CPU time and peak memory grow with the size of a request.
+//!
+//! Both have a part that does not depend on the size: for memory it is negative, since the allocator first reuses what it has
+//! freed before. A ratio of two measurements therefore says little. The table shows the cost of each unit that was added since
+//! the previous size instead. It is constant where growth is linear, and triples from row to row where growth is quadratic.
 
 use std::fs;
 use std::process::ExitCode;
@@ -19,26 +23,36 @@ use crate::{Api, Config, Lab, Node, Part};
 /// A request is repeated until the daemon has used this much: the kernel counts in hundredths of a second.
 const MEASURED_CPU: Duration = Duration::from_millis(500);
 
-/// A kind of input. Its first size is the usual one, and each further one is ten times as large.
+/// Peak memory is the median of this many runs, each in a new daemon.
+const MEMORY_RUNS: usize = 3;
+/// A smaller difference between two peaks is within the noise of thread stacks, arenas and the kernel's RSS counters.
+const MEMORY_RESOLUTION_KIB: u64 = 512;
+
+/// A kind of input.
 struct Kind {
     name: &'static str,
-    sizes: &'static [usize],
+    /// A tenth, a third and all of about the most that the limits allow.
+    sizes: [usize; 3],
+    /// Instances in the cluster; `None` if that is the size. Does not decrease within [`KINDS`].
+    instances: Option<u32>,
     /// Sends a request of some size so many times, and waits for what it causes.
     send: fn(&Node, usize, usize) -> anyhow::Result<()>,
 }
 
 const KINDS: [Kind; 7] = [
-    Kind { name: "parameters of a refused opcode", sizes: &[10, 100], send: refused_parameters },
-    Kind { name: "fields of a query", sizes: &[20, 200], send: query_fields },
-    Kind { name: "terms of a filter", sizes: &[9, 90, 900, 9000], send: filter_terms },
-    Kind { name: "opcodes of a job", sizes: &[3, 30, 300], send: job_opcodes },
-    Kind { name: "tags added and removed", sizes: &[10, 100, 1000], send: tags },
-    Kind { name: "ranges of user ids", sizes: &[10, 100, 1000, 10_000], send: uid_ranges },
-    Kind { name: INSTANCES, sizes: &[100, 1000], send: listing },
+    Kind {
+        name: "parameters of a refused opcode",
+        sizes: [12, 40, 120],
+        instances: Some(100),
+        send: refused_parameters,
+    },
+    Kind { name: "terms of a filter", sizes: [900, 3000, 9000], instances: Some(100), send: filter_terms },
+    Kind { name: "opcodes of a job", sizes: [30, 100, 300], instances: Some(100), send: job_opcodes },
+    Kind { name: "tags added and removed", sizes: [400, 1300, 4000], instances: Some(100), send: tags },
+    Kind { name: "ranges of user ids", sizes: [1000, 3300, 10_000], instances: Some(100), send: uid_ranges },
+    Kind { name: "fields of a query", sizes: [25, 80, 250], instances: Some(500), send: query_fields },
+    Kind { name: "instances in a listing", sizes: [500, 1600, 5000], instances: None, send: listing },
 ];
-
-/// The one kind whose size is that of the cluster. The others are measured with its first size.
-const INSTANCES: &str = "instances in a listing";
 
 #[derive(Serialize)]
 struct Row {
@@ -46,6 +60,8 @@ struct Row {
     size: usize,
     cpu_ms: f64,
     peak_kib: u64,
+    /// The peak of each run, in ascending order.
+    peaks_kib: Vec<u64>,
 }
 
 pub(super) fn run(args: &InputArgs) -> anyhow::Result<ExitCode> {
@@ -57,8 +73,8 @@ pub(super) fn run(args: &InputArgs) -> anyhow::Result<ExitCode> {
     ensure!(user.status.success(), "no user of the remote API: {}", user.stderr);
     let (mut rows, mut instances) = (Vec::new(), 0);
     for kind in &KINDS {
-        for &size in kind.sizes {
-            let wanted = if kind.name == INSTANCES { size as u32 } else { 100 };
+        for size in kind.sizes {
+            let wanted = kind.instances.unwrap_or(size as u32);
             let creations =
                 (instances + 1..=wanted).map(|number| creation(number, 1)).collect::<Result<Vec<_>, _>>()?;
             creations.chunks(20).try_for_each(|batch| each_of(&node, batch).map(drop))?;
@@ -78,53 +94,68 @@ pub(super) fn run(args: &InputArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn measure(node: &Node, kind: &Kind, size: usize) -> anyhow::Result<Row> {
-    // A new daemon has no freed memory of larger requests to use again.
-    node.exec(["gnt-job", "autoarchive", "all"])?;
-    restart(node)?;
-    (kind.send)(node, kind.sizes[0], 1)?;
+    let mut peaks_kib = (0..MEMORY_RUNS).map(|_| peak_growth_kib(node, kind, size)).collect::<Result<Vec<_>, _>>()?;
+    peaks_kib.sort_unstable();
     let pid = node.daemon_pid()?.context("there is no daemon")?;
-    // Sets the peak to what the process has now.
-    fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
-    let (base, begun) = (peak_kib(pid)?, node.usage_of(&Part::Daemon)?.cpu);
-    (kind.send)(node, size, 1)?;
-    let (peak_kib, mut sent) = (peak_kib(pid)?.saturating_sub(base), 1);
+    let (begun, mut sent) = (node.usage_of(&Part::Daemon)?.cpu, 1);
+    (kind.send)(node, size, sent)?;
     loop {
         let cpu = node.usage_of(&Part::Daemon)?.cpu - begun;
         if cpu >= MEASURED_CPU {
             ensure!(node.daemon_pid()? == Some(pid), "the daemon was replaced");
-            return Ok(Row { input: kind.name, size, cpu_ms: cpu.as_secs_f64() * 1000.0 / sent as f64, peak_kib });
+            let cpu_ms = cpu.as_secs_f64() * 1000.0 / sent as f64;
+            return Ok(Row { input: kind.name, size, cpu_ms, peak_kib: peaks_kib[MEMORY_RUNS / 2], peaks_kib });
         }
         (kind.send)(node, size, sent)?;
         sent *= 2;
     }
 }
 
+/// How much one request raises the peak RSS of a new daemon, without the pages of its program.
+fn peak_growth_kib(node: &Node, kind: &Kind, size: usize) -> anyhow::Result<u64> {
+    // A new daemon has no freed memory of larger requests to use again.
+    node.exec(["gnt-job", "autoarchive", "all"])?;
+    restart(node)?;
+    // Starts the threads that such a request needs.
+    (kind.send)(node, 1, 1)?;
+    let pid = node.daemon_pid()?.context("there is no daemon")?;
+    // Sets the peak to what the process has now.
+    fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
+    let base = peak_kib(pid)?;
+    (kind.send)(node, size, 1)?;
+    Ok(peak_kib(pid)?.saturating_sub(base))
+}
+
+/// The peak RSS, less the resident pages of files.
 fn peak_kib(pid: i32) -> anyhow::Result<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let value = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
+    let kib = |name| status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
+    let value = kib("VmHWM:").zip(kib("RssFile:")).map(|(peak, files): (u64, u64)| peak.saturating_sub(files));
     value.context("the kernel tells no peak of memory")
 }
 
 /// Each row beside the one before it, if that is of the same kind.
 fn table(rows: &[Row]) -> String {
-    let mut lines = vec![["Input", "Size", "CPU time", "Ratio", "Peak memory", "Ratio"].map(str::to_owned)];
+    let header = ["Input", "Size", "CPU time", "Per added unit", "Peak memory", "Range", "Per added unit"];
+    let mut lines = vec![header.map(str::to_owned)];
     for (index, row) in rows.iter().enumerate() {
         let before = rows[..index].last().filter(|before| before.input == row.input);
-        let ratio = |of: fn(&Row) -> f64| {
-            before
-                .filter(|before| of(before) > 0.0)
-                .map_or("-".into(), |before| format!("{:.1}x", of(row) / of(before)))
+        let per_unit = |before: &Row, of: fn(&Row) -> f64| (of(row) - of(before)) / (row.size - before.size) as f64;
+        let memory = |before: &Row| match row.peak_kib < before.peak_kib + MEMORY_RESOLUTION_KIB {
+            true => "within noise".into(),
+            false => format!("{:.2} KiB", per_unit(before, |row| row.peak_kib as f64)),
         };
         lines.push([
             row.input.into(),
             row.size.to_string(),
             format!("{:.1} ms", row.cpu_ms),
-            ratio(|row| row.cpu_ms),
+            before.map_or("-".into(), |before| format!("{:.1} µs", per_unit(before, |row| row.cpu_ms * 1000.0))),
             format!("+{} KiB", row.peak_kib),
-            ratio(|row| row.peak_kib as f64),
+            format!("{} to {}", row.peaks_kib[0], row.peaks_kib[MEMORY_RUNS - 1]),
+            before.map_or("-".into(), memory),
         ]);
     }
-    columns(&lines, 1..=5)
+    columns(&lines, 1..=6)
 }
 
 /// Asks the remote API so many times on one connection. Each answer has to have this status.
@@ -145,7 +176,7 @@ fn jobs(node: &Node, ops: Value, times: usize) -> anyhow::Result<()> {
 }
 
 fn refused_parameters(node: &Node, size: usize, times: usize) -> anyhow::Result<()> {
-    let parameters: Map<_, _> = (0..size).map(|index| (format!("k{index}"), json!(vec![0; 100]))).collect();
+    let parameters: Map<_, _> = (0..size).map(|index| (format!("k{index}"), json!(vec![0; 800]))).collect();
     remote(node, "GET", "/2/nodes/node01/storage", &parameters.into(), times, "400")
 }
 
@@ -160,8 +191,10 @@ fn filter_terms(node: &Node, size: usize, times: usize) -> anyhow::Result<()> {
     remote(node, "PUT", "/2/query/instance", &json!({"fields": ["name"], "qfilter": filter}), times, "200")
 }
 
-fn listing(node: &Node, _instances: usize, times: usize) -> anyhow::Result<()> {
-    remote(node, "GET", "/2/instances?bulk=1", &Value::Null, times, "200")
+fn listing(node: &Node, instances: usize, times: usize) -> anyhow::Result<()> {
+    // The warm-up must be small, so it lists the one node.
+    let path = if instances == 1 { "/2/nodes?bulk=1" } else { "/2/instances?bulk=1" };
+    remote(node, "GET", path, &Value::Null, times, "200")
 }
 
 fn job_opcodes(node: &Node, size: usize, times: usize) -> anyhow::Result<()> {
