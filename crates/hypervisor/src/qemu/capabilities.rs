@@ -101,7 +101,7 @@ fn socket_pair() -> io::Result<(UnixStream, (OwnedFd, OwnedFd))> {
     Ok((UnixStream::from_std(ours)?, (its.try_clone()?.into(), its.into())))
 }
 
-fn understand(version: Value, machines: Value) -> serde_json::Result<Capabilities> {
+pub(super) fn understand(version: Value, machines: Value) -> serde_json::Result<Capabilities> {
     let version: Version = serde_json::from_value(version)?;
     let machines: Vec<Machine> = serde_json::from_value(machines)?;
     let pc = machines.into_iter().find(|machine| machine.alias.as_deref() == Some("pc"));

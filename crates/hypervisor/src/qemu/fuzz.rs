@@ -1,16 +1,24 @@
 //! What QEMU says over QMP. A guest that has broken into its QEMU chooses it.
 
+use std::collections::HashMap;
+use std::time::Duration;
+
 use fuzzer::{Corpus, Fuzzer};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixStream;
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
 
-use super::qmp::Qmp;
+use super::qmp::server::Server;
+use super::qmp::{Qmp, QmpEvent};
+use super::run::Run;
 use super::rundir::Record;
-use super::status::Status;
+use super::status::{Status, stop_reason};
+use super::{capabilities, offer};
+use crate::machine::{DiskBus, DiskSource, DiskSpec, Plug};
+use crate::migration::{MigrateOptions, MigrationProgress};
 
-fuzzer::tests!(qmp_messages, run_records);
+fuzzer::tests!(qmp_messages, event_sequences, host_replies, device_replies, migration_replies, run_records);
 
 /// Each message comes after a greeting, while a command waits for its answer.
 fn qmp_messages(fuzzer: Fuzzer) {
@@ -38,9 +46,150 @@ fn qmp_messages(fuzzer: Fuzzer) {
             drop(qemu);
             qmp.closed().await;
         };
-        tokio::join!(qmp.execute("query-status", Value::Null, std::time::Duration::from_secs(3600)), speak).0.is_ok()
+        tokio::join!(qmp.execute("query-status", Value::Null, Duration::from_secs(3600)), speak).0.is_ok()
     };
     fuzzer.times(2).json(&corpus, |message| runtime.block_on(converse(message)));
+}
+
+fn event_sequences(fuzzer: Fuzzer) {
+    let migration = |status| json!({"event": "MIGRATION", "data": {"status": status}});
+    let corpus = Corpus::new(vec![
+        json!([{"event": "RESUME"}, migration("active"), {"event": "STOP"}, migration("completed"), migration("failed")]),
+        json!([
+            {"event": "BALLOON_CHANGE", "data": {"actual": 134_217_728}},
+            {"event": "BLOCK_IO_ERROR", "data": {"action": "stop", "node-name": "disk0", "reason": "No space"}},
+            {"event": "RESET", "data": {"guest": true}},
+            {"event": "GUEST_PANICKED"},
+            {"event": "SHUTDOWN", "data": {"reason": "guest-panic"}},
+        ]),
+    ]);
+    fuzzer.json(&corpus, |text| {
+        let Ok(events) = serde_json::from_str::<Vec<QmpEvent>>(text) else { return false };
+        for initial in ["running", "inmigrate", "postmigrate"] {
+            let status = Status::new("vm1", "run-1", broadcast::Sender::new(16));
+            status.answered(0, initial, "none");
+            events.iter().for_each(|event| status.take(event));
+            stop_reason(status.shutdown().as_deref(), false, None);
+        }
+        true
+    });
+}
+
+/// Runs `operations` against a mock QEMU. `script` maps each command to its successive replies, which are mutated.
+fn fuzz_replies(fuzzer: Fuzzer, script: Value, operations: impl AsyncFn(&Run) -> bool) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let run_script = async |script: &Value| {
+        let root = tempfile::tempdir().unwrap();
+        let (run, listener) = super::run::tests::run_of(root.path(), std::process::id()).await;
+        tokio::select! {
+            never = reply(Server::accept(&listener).await, script) => never,
+            succeeded = operations(&run) => succeeded,
+        }
+    };
+    assert!(runtime.block_on(run_script(&script)), "the unchanged script fails");
+    fuzzer.json(&Corpus::new(vec![script]), |text| {
+        serde_json::from_str(text).is_ok_and(|script: Value| runtime.block_on(run_script(&script)))
+    });
+}
+
+/// The mock QEMU. Once the replies to a command are used up, it answers so that every polling loop ends.
+async fn reply(mut server: Server, script: &Value) -> ! {
+    server.greet().await;
+    let mut counts = HashMap::<String, usize>::new();
+    loop {
+        let request = server.hear().await;
+        let command = request["execute"].as_str().unwrap();
+        let index = *counts.entry(command.into()).and_modify(|count| *count += 1).or_default();
+        let scripted = script[command].get(index).filter(|_| index < 20);
+        // Saves the delay between two polls.
+        if command == "query-migrate" && !counts.contains_key("query-status") {
+            server.say(json!({"event": "MIGRATION", "data": {"status": "active"}})).await;
+        }
+        let message = match command {
+            "device_del" | "netdev_del" => {
+                json!({"error": {"class": "DeviceNotFound", "desc": ""}, "id": request["id"]})
+            }
+            _ => json!({"return": scripted.unwrap_or(&json!({"status": "completed"})), "id": request["id"]}),
+        };
+        server.say(message).await;
+    }
+}
+
+/// The version, the machine types and the CPU models.
+fn host_replies(fuzzer: Fuzzer) {
+    let machines = json!([{"name": "pc-i440fx-9.2"}, {"name": "pc-i440fx-10.0", "alias": "pc"}]);
+    let expansion = json!({"model": {"name": "base", "props": {"lm": true, "avx": false}}});
+    let script = json!({
+        "query-version": [{"qemu": {"major": 10, "minor": 0, "micro": 2}, "package": "Debian"}],
+        "query-machines": [machines, machines],
+        "query-cpu-definitions": [[
+            {"name": "Westmere-v1", "unavailable-features": [], "deprecated": false},
+            {"name": "EPYC-v4", "unavailable-features": ["sha-ni"]},
+        ]],
+        "query-cpu-model-expansion": [expansion, expansion],
+    });
+    fuzz_replies(fuzzer, script, async |run| {
+        let query = async |command| run.execute(command, Duration::MAX).await.unwrap();
+        let capabilities = capabilities::understand(query("query-version").await, query("query-machines").await);
+        let offer = offer::ask(run.qmp(), false).await;
+        offer.is_ok_and(|offer| offer.pc_versions().len() > offer.models.len()) && capabilities.is_ok()
+    });
+}
+
+/// Hotplug, resizing and the balloon.
+fn device_replies(fuzzer: Fuzzer) {
+    let cpu = |socket| json!({"type": "qemu64-x86_64-cpu", "props": {"socket-id": socket, "core-id": 0}});
+    let nodes = json!([{"node-name": "disk0-100"}, {"node-name": "cdrom0"}]);
+    let script = json!({
+        "query-hotpluggable-cpus": [[cpu(1), cpu(0)]],
+        "query-named-block-nodes": [nodes, nodes, nodes, nodes],
+        "query-fdsets": [[{"fdset-id": 1, "fds": [{"fd": 9, "opaque": "disk0"}]}]],
+        "add-fd": [{"fdset-id": 1, "fd": 9}],
+        "query-balloon": [{"actual": 134_217_728}],
+    });
+    let image = tempfile::NamedTempFile::new().unwrap();
+    let disk = |source| DiskSpec { id: "disk0".into(), slot: 4, source, read_only: false };
+    let file = disk(DiskSource::File { path: image.path().into(), direct: false, aio: Default::default() });
+    let nbd = disk(DiskSource::Nbd { socket: "nbd.sock".into(), export: "disk0".into(), reconnect_delay_s: 1 });
+    fuzz_replies(fuzzer.times(2), script, async |run| {
+        run.status.ballooned(&run.execute("query-balloon", Duration::MAX).await.unwrap());
+        let results = [
+            run.plug(Plug::Cpu(0)).await,
+            run.plug(Plug::Cdrom(0, None)).await,
+            run.plug(Plug::Disk(&file, DiskBus::default())).await,
+            run.resize_disk(&nbd, 1 << 20).await,
+            run.unplug("disk0").await,
+        ];
+        results.iter().all(Result::is_ok)
+    });
+}
+
+/// A migration that stalls until its downtime is raised and it is cancelled, and completes nevertheless.
+fn migration_replies(fuzzer: Fuzzer) {
+    let round = |number: u64| {
+        let ram = json!({
+            "transferred": number << 30, "remaining": 1 << 30, "total": 1 << 30, "dirty-pages-rate": 9000,
+            "dirty-sync-count": number, "page-size": 4096,
+        });
+        json!({"status": "active", "total-time": number * 1000, "cpu-throttle-percentage": 99, "ram": ram})
+    };
+    let end = json!({"status": "completed", "total-time": 9000, "downtime": 20, "setup-time": 3, "error-desc": "none"});
+    let script = json!({
+        "query-migrate-capabilities": [[{"capability": "events", "state": false}]],
+        "query-migrate": (1..=6).map(round).chain([end]).collect::<Value>(),
+        "query-status": [{"status": "postmigrate", "running": false}],
+    });
+    let options = MigrateOptions {
+        max_bandwidth: None,
+        downtime_limit: Duration::from_secs(1),
+        max_downtime: Duration::from_secs(2),
+        throttle: true,
+        timeout: Duration::from_secs(3600),
+    };
+    fuzz_replies(fuzzer.times(2), script, async |run| {
+        let stream = std::fs::File::open("/dev/null").unwrap().into();
+        run.migrate_out(stream, &options, &watch::Sender::new(MigrationProgress::default())).await.is_ok()
+    });
 }
 
 fn run_records(fuzzer: Fuzzer) {

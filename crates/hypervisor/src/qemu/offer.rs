@@ -85,7 +85,7 @@ impl Inner {
     }
 }
 
-async fn ask(qmp: Qmp, kvm: bool) -> std::result::Result<Offer, QmpError> {
+pub(super) async fn ask(qmp: Qmp, kvm: bool) -> std::result::Result<Offer, QmpError> {
     let all = qmp.execute("query-cpu-definitions", Value::Null, START_PATIENCE).await?;
     let all: Vec<Model> = serde_json::from_value(all).map_err(|error| QmpError::Lost {
         instance: "(none)".into(),

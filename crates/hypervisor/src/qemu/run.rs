@@ -296,7 +296,7 @@ async fn serve(stream: UnixStream, hub: Arc<Hub>, mut typed: mpsc::Receiver<Vec<
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::LiveState;
     use crate::qemu::qmp::server::Server;
@@ -319,7 +319,7 @@ mod tests {
     }
 
     /// A run of that process, and the socket of its monitor.
-    async fn run_of(root: &std::path::Path, pid: u32) -> (Run, tokio::net::UnixListener) {
+    pub async fn run_of(root: &std::path::Path, pid: u32) -> (Run, tokio::net::UnixListener) {
         let dir = RunDir::of(root, "r1");
         dir.create().unwrap();
         let listener = dir.listen(QMP).unwrap();
