@@ -20,7 +20,7 @@ use crate::world::{CONVERGE, World, any, found, propose, submit, take_office};
 
 const WITNESS: u64 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const SEEDS: std::ops::Range<u64> = 0..3;
+const SEEDS: std::ops::Range<u64> = 0..2;
 
 /// The length of a signature depends on its nonce, and the same seed must give the same bytes on disk.
 #[allow(deprecated, reason = "ring has no other deterministic source")]

@@ -53,7 +53,7 @@ mod tests {
             let at = Timestamp(NOW.0 - hours * 3600 * 1_000_000);
             let job = Job {
                 id: JobId(id),
-                ops: Vec::new(),
+                ops: Default::default(),
                 status,
                 priority: 0,
                 depends: Vec::new(),
