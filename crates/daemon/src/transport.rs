@@ -15,7 +15,7 @@ pub const RAFT_PATH: &str = "/raft";
 
 /// Applies log entries and encodes snapshots. The runtime's blocking threads may all be waiting for a hung disk, and the entry
 /// that outdates its replica must still be applied.
-static RAFT_WORK: rpc::pool::Pool = rpc::pool::Pool::new("raft-work", 1, crate::priority::daemon_thread);
+static RAFT_WORK: rpc::pool::Pool = rpc::pool::Pool::new("raft-work", 1, guard::priority::daemon_thread);
 
 /// Sends through the mutually authenticated connections between nodes.
 pub struct Wire {
