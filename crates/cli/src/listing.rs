@@ -2,10 +2,10 @@
 
 use clap::Args;
 use jiff::tz::TimeZone;
-use protocol::fields;
 use protocol::filter::{self, Filter};
 use protocol::format::{TableOptions, table, tree, unknown_fields};
 use protocol::wire::{Cell, CellState, Field, FieldKind, Query, Request, Resource, Table, Tree};
+use query::fields;
 use serde_json::{Map, Value};
 
 use crate::error::{EXIT_UNKNOWN_FIELD, Error};

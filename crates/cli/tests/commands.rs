@@ -7,10 +7,12 @@ mod common;
 use std::io::Cursor;
 use std::sync::{Arc, Mutex};
 
-use common::{FakeDaemon, Person, Reply, alone, run, session};
 use protocol::wire::{Cell, CellState, NodeStatus, Request, Resource, Table, Tree};
-use protocol::{ErrorCode, Failure, Opcode, fields};
+use protocol::{ErrorCode, Failure, Opcode};
+use query::fields;
 use serde_json::{Value, json};
+
+use common::{FakeDaemon, Person, Reply, alone, run, session};
 
 fn table(what: Resource, names: &[&str], data: Vec<Vec<Cell>>) -> Reply {
     let table = Table { fields: names.iter().map(|name| fields::column(what, name)).collect(), data };

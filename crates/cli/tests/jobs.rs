@@ -21,7 +21,7 @@ fn ok(value: Value) -> Reply {
 
 fn named(names: &[&str]) -> Reply {
     let fields =
-        ["name", "pnode", "snodes"].map(|name| protocol::fields::column(protocol::wire::Resource::Instance, name));
+        ["name", "pnode", "snodes"].map(|name| query::fields::column(protocol::wire::Resource::Instance, name));
     let rows: Vec<Value> = names.iter().map(|name| json!([[0, name], [0, "node1"], [0, ["node2"]]])).collect();
     ok(json!({"fields": fields, "data": rows}))
 }

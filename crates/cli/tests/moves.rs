@@ -35,7 +35,7 @@ fn opcode(line: &[&str]) -> Opcode {
 
 /// The answer about a node: the instances whose primary or secondary node it is.
 fn node(primary: &[&str], secondary: &[&str]) -> Reply {
-    let fields = ["pinst_list", "sinst_list"].map(|name| protocol::fields::column(Resource::Node, name));
+    let fields = ["pinst_list", "sinst_list"].map(|name| query::fields::column(Resource::Node, name));
     ok(json!({"fields": fields, "data": [[[0, primary], [0, secondary]]]}))
 }
 

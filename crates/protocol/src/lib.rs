@@ -6,7 +6,6 @@
 pub mod agent;
 pub mod disks;
 pub mod failure;
-pub mod fields;
 pub mod filter;
 pub mod format;
 pub mod handle;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::StatusCode;
-use protocol::fields;
 use protocol::filter::Filter;
 use protocol::handle::{Answer, to_answer};
 use protocol::wire::{Cell, CellState, Query, Request, Resource, Table};
+use query::fields;
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};

@@ -3,7 +3,8 @@
 use protocol::disks::{DiskComparison, DiskReport};
 use protocol::op::DEFINITIONS;
 use protocol::wire::{self, Request, Resource};
-use protocol::{Failure, Opcode, fields};
+use protocol::{Failure, Opcode};
+use query::fields;
 use serde_json::{Map, Value, json};
 
 #[test]

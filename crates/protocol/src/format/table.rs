@@ -111,16 +111,17 @@ pub fn table(table: &Table, options: &TableOptions) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fields;
-    use crate::wire::Resource;
+    use crate::wire::FieldKind::{Bool, Number, Other, Text, Timestamp, Unit, Unknown};
     use serde_json::json;
 
     fn options() -> TableOptions {
         TableOptions { headers: true, separator: None, units: None, verbose: false, zone: TimeZone::UTC }
     }
 
-    fn columns(what: Resource, names: &[&str]) -> Vec<Field> {
-        names.iter().map(|name| fields::column(what, name)).collect()
+    fn columns(all: &[(&str, &str, FieldKind)]) -> Vec<Field> {
+        all.iter()
+            .map(|&(name, title, kind)| Field { name: name.into(), title: title.into(), kind, doc: String::new() })
+            .collect()
     }
 
     fn instances() -> Table {
@@ -129,7 +130,14 @@ mod tests {
             vec![text(name), text("kvm"), text("busybox+default"), text(node), text(status), memory]
         };
         Table {
-            fields: columns(Resource::Instance, &["name", "hypervisor", "os", "pnode", "status", "oper_ram"]),
+            fields: columns(&[
+                ("name", "Instance", Text),
+                ("hypervisor", "Hypervisor", Text),
+                ("os", "OS", Text),
+                ("pnode", "Primary_node", Text),
+                ("status", "Status", Text),
+                ("oper_ram", "Memory", Unit),
+            ]),
             data: vec![
                 row("vm1", "node01", "running", Cell::value(512)),
                 row("vm2.example.com", "node01", "ADMIN_down", Cell::empty(CellState::Unavailable)),
@@ -160,7 +168,7 @@ vm4             kvm        busybox+default node2        ERROR_nodeoffline      *
     #[test]
     fn the_last_column_is_not_padded_and_numbers_stand_to_the_right() {
         let jobs = Table {
-            fields: columns(Resource::Job, &["id", "status", "summary"]),
+            fields: columns(&[("id", "ID", Number), ("status", "Status", Text), ("summary", "Summary", Other)]),
             data: vec![
                 vec![Cell::value(1), Cell::value("success"), Cell::value(json!(["CLUSTER_VERIFY"]))],
                 vec![Cell::value(103), Cell::value("error"), Cell::value(json!(["NODE_ADD(a)", "NODE_ADD(b)"]))],
@@ -175,7 +183,7 @@ vm4             kvm        busybox+default node2        ERROR_nodeoffline      *
     #[test]
     fn an_unknown_column_is_named() {
         let asked = Table {
-            fields: columns(Resource::Instance, &["nosuchfield"]),
+            fields: columns(&[("nosuchfield", "nosuchfield", Unknown)]),
             data: vec![vec![Cell::empty(CellState::Unknown)]],
         };
         assert_eq!(unknown_fields(&asked), ["nosuchfield"]);
@@ -186,11 +194,18 @@ vm4             kvm        busybox+default node2        ERROR_nodeoffline      *
     #[test]
     fn truth_values_times_and_lists() {
         let node = Table {
-            fields: columns(Resource::Node, &["master", "ctime", "pinst_list"]),
+            fields: columns(&[
+                ("master", "IsMaster", Bool),
+                ("ctime", "CTime", Timestamp),
+                ("pinst_list", "PriInstances", Other),
+            ]),
             data: vec![vec![Cell::value(true), Cell::value(1700000000.25), Cell::value(json!(["a", "b"]))]],
         };
         assert_eq!(table(&node, &TableOptions { headers: false, ..options() }), "Y 2023-11-14 22:13:20 a,b\n");
-        let job = Table { fields: columns(Resource::Job, &["start_ts"]), data: vec![vec![Cell::value(1700000000.25)]] };
+        let job = Table {
+            fields: columns(&[("start_ts", "Start", Timestamp)]),
+            data: vec![vec![Cell::value(1700000000.25)]],
+        };
         assert_eq!(table(&job, &options()), "Start\n2023-11-14 22:13:20.250000\n");
     }
 

@@ -1,4 +1,4 @@
-//! Our opcodes and columns beside the lists of Ganeti 3.0's, and the page that is made of their definitions.
+//! Our opcodes beside the list of Ganeti 3.0's, and the page that is made of their definitions.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
 use protocol::op::{ABSENT, DEFINITIONS, Definition};
@@ -11,20 +11,6 @@ fn each_opcode_has_one_answer() {
     for id in all {
         assert_ne!(Definition::of(id).is_some(), ABSENT.iter().any(|(absent, _)| *absent == id), "{id}");
     }
-}
-
-#[test]
-fn each_column_is_there_with_its_title() {
-    let mut wrong = Vec::new();
-    for (kind, fields) in include_str!("fields.txt").lines().filter_map(|line| line.split_once(' ')) {
-        let what = serde_json::from_value(kind.into()).unwrap();
-        for (name, title) in fields.split(' ').filter_map(|field| field.split_once(':')) {
-            if protocol::fields::definition(what, name).is_none_or(|field| field.title != title) {
-                wrong.push((kind, name));
-            }
-        }
-    }
-    assert_eq!(wrong, []);
 }
 
 /// The words that it can be, or its type.

@@ -2,52 +2,126 @@
 
 use model::{DiskTemplate, Group, GroupId, State};
 use protocol::format::natural_cmp;
-use protocol::wire::{Cell, CellState, timestamp};
+use protocol::wire::FieldKind::{Bool, Number, Other, Text, Timestamp};
+use protocol::wire::{Cell, timestamp};
 use serde_json::{Map, Value, json};
 
-use super::{dictionary, list};
+use super::{dictionary, list, parameter};
+use crate::fields::{self, FieldDef, def, no_value};
 
 /// All groups, by name.
 pub fn all(state: &State) -> Vec<(String, (GroupId, &Group))> {
     state.groups.iter().map(|(id, group)| (group.name.clone(), (*id, group))).collect()
 }
 
+type Getter = fn(&State, GroupId, &Group) -> Cell;
+
+fn nodes(state: &State, id: GroupId) -> Vec<&str> {
+    sorted(state.nodes.values().filter(|node| node.group == id).map(|node| node.name.as_str()))
+}
+
+fn instances(state: &State, id: GroupId) -> Vec<&str> {
+    let here = state.instances.values().filter(|instance| state.group_of(instance.primary) == Some(id));
+    sorted(here.map(|instance| instance.name.as_str()))
+}
+
+fn ndparams(state: &State, group: &Group) -> model::Params {
+    state.filled_ndparams(None, &group.ndparams)
+}
+
+/// The fields of a node group, ordered by name.
+pub const FIELDS: &[FieldDef<Getter>] = &[
+    def(
+        "alloc_policy",
+        "AllocPolicy",
+        Text,
+        "Whether new instances go there: preferred, last_resort or unallocable",
+        |_, _, group| Cell::value(group.alloc_policy.word()),
+    ),
+    def("ctime", "CTime", Timestamp, "When it was made", |_, _, group| Cell::value(timestamp(group.ctime))),
+    def(
+        "custom_diskparams",
+        "CustomDiskParameters",
+        Other,
+        "Parameters of disk templates that differ from the cluster's",
+        |_, _, group| {
+            Cell::value(
+                group
+                    .diskparams
+                    .iter()
+                    .map(|(it, params)| (it.name().to_owned(), json!(params)))
+                    .collect::<Map<_, _>>(),
+            )
+        },
+    ),
+    def(
+        "custom_ipolicy",
+        "CustomInstancePolicy",
+        Other,
+        "Parts of the instance policy that differ from the cluster's",
+        |_, _, group| Cell::value(json!(group.ipolicy)),
+    ),
+    def("custom_ndparams", "CustomNDParams", Other, "Node parameters that differ from the cluster's", |_, _, group| {
+        dictionary(&group.ndparams)
+    }),
+    def("diskparams", "DiskParameters", Other, "Parameters of disk templates that hold", |state, id, _| {
+        let filled = |template: DiskTemplate| json!(state.filled_diskparams(template, Some(id)));
+        let all = DiskTemplate::ALL.into_iter().map(|it| (it.name().to_owned(), filled(it)));
+        Cell::value(all.collect::<Map<String, Value>>())
+    }),
+    def("ipolicy", "InstancePolicy", Other, "The instance policy that holds", |state, id, _| {
+        Cell::value(json!(state.policy(Some(id))))
+    }),
+    def("mtime", "MTime", Timestamp, "When it was last changed", |_, _, group| Cell::value(timestamp(group.mtime))),
+    def("name", "Group", Text, "Its name", |_, _, group| Cell::value(group.name.as_str())),
+    no_value("ndp/cpu_speed", "ndp/cpu_speed", Number),
+    no_value("ndp/exclusive_storage", "ExclusiveStorage", Bool),
+    def(
+        "ndp/memory_percent",
+        "MemoryPercent",
+        Number,
+        "Percent of a node's memory that may be promised to guests",
+        |state, _, group| parameter(&ndparams(state, group), "memory_percent"),
+    ),
+    def(
+        "ndp/oob_program",
+        "OutOfBandProgram",
+        Other,
+        "Program that switches a node from outside",
+        |state, _, group| parameter(&ndparams(state, group), "oob_program"),
+    ),
+    no_value("ndp/ovs", "OpenvSwitch", Bool),
+    no_value("ndp/ovs_link", "OpenvSwitchLink", Other),
+    no_value("ndp/ovs_name", "OpenvSwitchName", Other),
+    def("ndp/spindle_count", "SpindleCount", Number, "Devices for disks in a node", |state, _, group| {
+        parameter(&ndparams(state, group), "spindle_count")
+    }),
+    no_value("ndp/ssh_port", "ndp/ssh_port", Number),
+    def("ndparams", "NDParams", Other, "Node parameters that hold", |state, _, group| {
+        dictionary(&ndparams(state, group))
+    }),
+    def("node_cnt", "Nodes", Number, "Number of its nodes", |state, id, _| Cell::value(nodes(state, id).len())),
+    def("node_list", "NodeList", Other, "Its nodes", |state, id, _| list(nodes(state, id))),
+    def(
+        "pinst_cnt",
+        "Instances",
+        Number,
+        "Number of instances that have one of its nodes as primary node",
+        |state, id, _| Cell::value(instances(state, id).len()),
+    ),
+    def("pinst_list", "InstanceList", Other, "Instances that have one of its nodes as primary node", |state, id, _| {
+        list(instances(state, id))
+    }),
+    def("serial_no", "SerialNo", Number, "Grows with each change of its configuration", |_, _, group| {
+        Cell::value(group.serial_no)
+    }),
+    def("tags", "Tags", Other, "Its tags", |_, _, group| list(group.tags.iter().map(String::as_str))),
+    def("uuid", "UUID", Text, "Its identity, never given again", |_, id, _| Cell::value(id.to_string())),
+];
+
 /// One cell.
 pub fn cell(state: &State, id: GroupId, group: &Group, field: &str) -> Cell {
-    let nodes = || sorted(state.nodes.values().filter(|node| node.group == id).map(|node| node.name.as_str()));
-    let instances = || {
-        let here = state.instances.values().filter(|instance| state.group_of(instance.primary) == Some(id));
-        sorted(here.map(|instance| instance.name.as_str()))
-    };
-    match field {
-        "name" => Cell::value(group.name.as_str()),
-        "uuid" => Cell::value(id.to_string()),
-        "alloc_policy" => Cell::value(group.alloc_policy.word()),
-        "node_cnt" => Cell::value(nodes().len()),
-        "node_list" => list(nodes()),
-        "pinst_cnt" => Cell::value(instances().len()),
-        "pinst_list" => list(instances()),
-        "ndparams" => dictionary(&state.filled_ndparams(None, &group.ndparams)),
-        "ndp/memory_percent" | "ndp/oob_program" | "ndp/spindle_count" => {
-            super::parameter(&state.filled_ndparams(None, &group.ndparams), field)
-        }
-        "custom_ndparams" => dictionary(&group.ndparams),
-        "custom_diskparams" => Cell::value(
-            group.diskparams.iter().map(|(it, params)| (it.name().to_owned(), json!(params))).collect::<Map<_, _>>(),
-        ),
-        "diskparams" => {
-            let filled = |template: DiskTemplate| json!(state.filled_diskparams(template, Some(id)));
-            let all = DiskTemplate::ALL.into_iter().map(|it| (it.name().to_owned(), filled(it)));
-            Cell::value(all.collect::<Map<String, Value>>())
-        }
-        "custom_ipolicy" => Cell::value(json!(group.ipolicy)),
-        "ipolicy" => Cell::value(json!(state.policy(Some(id)))),
-        "tags" => list(group.tags.iter().map(String::as_str)),
-        "ctime" => Cell::value(timestamp(group.ctime)),
-        "mtime" => Cell::value(timestamp(group.mtime)),
-        "serial_no" => Cell::value(group.serial_no),
-        _ => Cell::empty(CellState::Unknown),
-    }
+    fields::cell(FIELDS, field, |get| get(state, id, group))
 }
 
 /// Names in natural order.

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use model::{AdminState, Disk, Instance, Nic, NodeId, State};
 use protocol::agent::LiveInstance;
+use protocol::wire::FieldKind::{Bool, Number, Other, Text, Timestamp, Unit};
 use protocol::wire::{Cell, CellState, timestamp};
 use serde_json::{Value, json};
 
-use super::{Asked, Live, dictionary, list, optional};
+use super::{Asked, Live, dictionary, list, optional, parameter};
+use crate::fields::{self, FieldDef, Source, def, live, no_value};
 
 /// All instances, by name.
 pub fn all(state: &State) -> Vec<(String, &Instance)> {
@@ -17,11 +19,6 @@ pub fn all(state: &State) -> Vec<(String, &Instance)> {
 /// The nodes that may have its guest.
 pub fn homes(instance: &Instance) -> impl Iterator<Item = NodeId> + '_ {
     std::iter::once(instance.primary).chain(instance.secondaries.iter().copied())
-}
-
-/// Whether only the node of an instance knows what that column shows.
-pub fn is_live(field: &str) -> bool {
-    matches!(field, "status" | "console" | "oper_state" | "oper_ram" | "oper_vcpus")
 }
 
 /// What the hypervisors have, by the name of the instance.
@@ -114,83 +111,230 @@ impl<'a> Sighting<'a> {
     }
 }
 
+/// An instance, with what its getters need.
+pub struct Row<'a> {
+    state: &'a State,
+    instance: &'a Instance,
+}
+
+impl Row<'_> {
+    fn backend(&self, name: &str) -> Cell {
+        parameter(&self.state.filled_beparams(&self.instance.beparams), name)
+    }
+
+    fn nics(&self, value: NicValue) -> Cell {
+        list(self.instance.nics.iter().map(|nic| value(self.state, self.instance, nic)))
+    }
+
+    fn first_nic(&self, value: NicValue) -> Cell {
+        let first = self.instance.nics.first().map(|nic| value(self.state, self.instance, nic));
+        optional(first.filter(|value| !value.is_null()))
+    }
+
+    fn disks(&self, value: fn(&Disk) -> Value) -> Cell {
+        list(self.instance.disks.iter().map(value))
+    }
+
+    fn size(&self, index: usize) -> Cell {
+        optional(self.instance.disks.get(index).map(|disk| disk.size_mib))
+    }
+
+    fn group_name(&self, node: NodeId) -> Option<&str> {
+        Some(&self.state.groups.get(&self.state.group_of(node)?)?.name)
+    }
+}
+
+type Getter = fn(&Row<'_>) -> Cell;
+type LiveGetter = fn(&Row<'_>, Sighting<'_>) -> Cell;
+
+/// The fields of an instance, ordered by name.
+pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
+    def("admin_state", "InstanceState", Text, "What the administrator wants: up, down or offline", |row| {
+        Cell::value(row.instance.want.word())
+    }),
+    no_value("admin_state_source", "InstanceStateSource", Text),
+    def("admin_up", "Autostart", Bool, "Whether the administrator wants it to run", |row| {
+        Cell::value(row.instance.want == AdminState::Up)
+    }),
+    def(
+        "be/always_failover",
+        "be/always_failover",
+        Bool,
+        "Whether it is stopped and started instead of migrated",
+        |row| row.backend("always_failover"),
+    ),
+    def("be/auto_balance", "Auto_balance", Bool, "Whether memory is kept free for it", |row| {
+        row.backend("auto_balance")
+    }),
+    def("be/maxmem", "ConfigMaxMem", Unit, "Most memory, as configured", |row| row.backend("maxmem")),
+    def("be/memory", "ConfigMaxMem", Unit, "Most memory, as configured (older name of be/maxmem)", |row| {
+        row.backend("maxmem")
+    }),
+    def("be/minmem", "ConfigMinMem", Unit, "Least memory, as configured", |row| row.backend("minmem")),
+    def(
+        "be/spindle_use",
+        "be/spindle_use",
+        Number,
+        "How much of a node's disk activity it is expected to take",
+        |row| row.backend("spindle_use"),
+    ),
+    def("be/vcpus", "ConfigVCPUs", Number, "Virtual CPUs, as configured", |row| row.backend("vcpus")),
+    def("beparams", "BackendParameters", Other, "Back-end parameters that hold, defaults included", |row| {
+        dictionary(&row.state.filled_beparams(&row.instance.beparams))
+    }),
+    def("bridge", "NicBridge/0", Text, "Bridge of the first network interface", |row| row.first_nic(link)),
+    live("console", "Console", Other, "How to get to its console, while it runs", |row, sighting| {
+        sighting.cell(|_| console(&row.instance.name, &row.state.node_name(row.instance.primary)))
+    }),
+    def("ctime", "CTime", Timestamp, "When it was made", |row| Cell::value(timestamp(row.instance.ctime))),
+    def(
+        "custom_beparams",
+        "CustomBackendParameters",
+        Other,
+        "Back-end parameters that differ from the cluster's",
+        |row| dictionary(&row.instance.beparams),
+    ),
+    def(
+        "custom_hvparams",
+        "CustomHypervisorParameters",
+        Other,
+        "Hypervisor parameters that differ from the cluster's",
+        |row| dictionary(&row.instance.hvparams),
+    ),
+    def(
+        "custom_nicparams",
+        "CustomNicParameters",
+        Other,
+        "Parameters of each network interface that differ from the cluster's",
+        |row| row.nics(|_, _, nic| json!(nic.params)),
+    ),
+    def(
+        "custom_osparams",
+        "CustomOpSysParameters",
+        Other,
+        "Parameters of the operating system that are its own",
+        |row| dictionary(&row.instance.osparams),
+    ),
+    def("disk.count", "Disks", Number, "Number of disks", |row| Cell::value(row.instance.disks.len())),
+    def("disk.names", "Disk_names", Other, "Name of each disk", |row| row.disks(|disk| json!(disk.name))),
+    def("disk.sizes", "Disk_sizes", Other, "Size of each disk, in MiB", |row| {
+        list(row.instance.disks.iter().map(|disk| disk.size_mib))
+    }),
+    no_value("disk.spindles", "Disk_spindles", Other),
+    def("disk.uuids", "Disk_UUIDs", Other, "Identity of each disk", |row| row.disks(|disk| json!(disk.id))),
+    def("disk_template", "Disk_template", Text, "How its disks are stored", |row| {
+        Cell::value(row.instance.disk_template.name())
+    }),
+    def("disk_usage", "DiskUsage", Unit, "Space that its disks may take on each of its nodes", |row| {
+        Cell::value(row.instance.disks.iter().map(|disk| disk.size_mib).sum::<u64>())
+    }),
+    def(
+        "disks_active",
+        "DisksActive",
+        Bool,
+        "Whether its disks are in use: by the guest, or shown on its primary node",
+        |row| Cell::value(!row.instance.disks.is_empty() && row.instance.run.is_some()),
+    ),
+    def("forthcoming", "Forthcoming", Bool, "Whether it is only planned; there is no such thing here", |_| {
+        Cell::value(false)
+    }),
+    def("hvparams", "HypervisorParameters", Other, "Hypervisor parameters that hold, defaults included", |row| {
+        dictionary(&row.state.hvparams_of(row.instance, &row.instance.hvparams))
+    }),
+    def("hypervisor", "Hypervisor", Text, "Hypervisor that runs it", |row| {
+        Cell::value(row.instance.hypervisor.as_str())
+    }),
+    def("ip", "NicIP/0", Text, "Address of the first network interface", |row| row.first_nic(ip)),
+    def("mac", "NicMAC/0", Text, "Hardware address of the first network interface", |row| row.first_nic(mac)),
+    def("mtime", "MTime", Timestamp, "When its configuration was last changed", |row| {
+        Cell::value(timestamp(row.instance.mtime))
+    }),
+    def("name", "Instance", Text, "Its name", |row| Cell::value(row.instance.name.as_str())),
+    def("network_port", "Network_port", Other, "Port of its graphical console, where it has one", |row| {
+        row.instance.network_port.map_or(Cell::empty(CellState::Unavailable), Cell::value)
+    }),
+    def("nic.bridges", "NIC_bridges", Other, "Bridge of each network interface", |row| row.nics(link)),
+    def("nic.count", "NICs", Number, "Number of network interfaces", |row| Cell::value(row.instance.nics.len())),
+    def("nic.ips", "NIC_IPs", Other, "Address of each network interface", |row| row.nics(ip)),
+    def("nic.links", "NIC_links", Other, "Bridge of each network interface", |row| row.nics(link)),
+    def("nic.macs", "NIC_MACs", Other, "Hardware address of each network interface", |row| row.nics(mac)),
+    def("nic.modes", "NIC_modes", Other, "Mode of each network interface", |row| row.nics(mode)),
+    def("nic.names", "NIC_Names", Other, "Name of each network interface", |row| row.nics(|_, _, nic| json!(nic.name))),
+    def("nic.networks", "NIC_networks", Other, "Identity of the IP network of each network interface", |row| {
+        row.nics(|_, _, nic| json!(nic.network))
+    }),
+    def("nic.networks.names", "NIC_networks_names", Other, "Name of the IP network of each network interface", |row| {
+        row.nics(network)
+    }),
+    def("nic.uuids", "NIC_UUIDs", Other, "Identity of each network interface", |row| {
+        row.nics(|_, _, nic| json!(nic.uuid))
+    }),
+    def("nic.vlans", "NIC_VLANs", Other, "VLAN of each network interface", |row| {
+        row.nics(|state, instance, nic| json!(state.nicparams_of(instance, nic).get("vlan")))
+    }),
+    def("nic_link", "NicLink/0", Text, "Bridge of the first network interface", |row| row.first_nic(link)),
+    def("nic_mode", "NicMode/0", Text, "Mode of the first network interface", |row| row.first_nic(mode)),
+    def("nic_network", "NicNetwork/0", Text, "IP network of the first network interface", |row| row.first_nic(network)),
+    live("oper_ram", "Memory", Unit, "Memory that it has now, as its hypervisor says", |_, sighting| {
+        sighting.cell(|run| run.memory_now_mib().into())
+    }),
+    live("oper_state", "Running", Bool, "Whether it runs now, as its hypervisor says", |_, sighting| {
+        sighting.run().map_or_else(Cell::empty, |run| Cell::value(run.is_some()))
+    }),
+    live("oper_vcpus", "VCPUs", Number, "Virtual CPUs that it has now, as its hypervisor says", |_, sighting| {
+        sighting.cell(|run| run.vcpus.into())
+    }),
+    def("os", "OS", Text, "Operating system and its variant", |row| Cell::value(row.instance.os.as_str())),
+    def("osparams", "OpSysParameters", Other, "Parameters of the operating system that hold", |row| {
+        dictionary(&row.state.osparams_of(row.instance))
+    }),
+    def("pnode", "Primary_node", Text, "Node that has it, running or not", |row| {
+        Cell::value(row.state.node_name(row.instance.primary))
+    }),
+    def("pnode.group", "PrimaryNodeGroup", Text, "Group of its primary node", |row| {
+        optional(row.group_name(row.instance.primary))
+    }),
+    def("pnode.group.uuid", "PrimaryNodeGroupUUID", Text, "Identity of the group of its primary node", |row| {
+        optional(row.state.group_of(row.instance.primary).map(|id| id.to_string()))
+    }),
+    def("sda_size", "Disk/0", Unit, "Size of the first disk", |row| row.size(0)),
+    def("sdb_size", "Disk/1", Unit, "Size of the second disk", |row| row.size(1)),
+    def("serial_no", "SerialNo", Number, "Grows with each change of its configuration", |row| {
+        Cell::value(row.instance.serial_no)
+    }),
+    def("snodes", "Secondary_Nodes", Other, "Nodes that hold further replicas of its disks", |row| {
+        list(row.instance.secondaries.iter().map(|id| row.state.node_name(*id)))
+    }),
+    def("snodes.group", "SecondaryNodesGroups", Other, "Groups of the nodes that hold further replicas", |row| {
+        list(row.instance.secondaries.iter().filter_map(|node| row.group_name(*node)))
+    }),
+    def("snodes.group.uuid", "SecondaryNodesGroupsUUID", Other, "Identities of these groups", |row| {
+        list(row.instance.secondaries.iter().filter_map(|node| Some(row.state.group_of(*node)?.to_string())))
+    }),
+    live(
+        "status",
+        "Status",
+        Text,
+        "What is wanted and what is so: running, ADMIN_down or ADMIN_offline where both agree; ERROR_down or ERROR_up where \
+         they don't; ERROR_ioerror while it is paused for a disk error; \
+         ERROR_wrongnode, ERROR_nodedown or ERROR_nodeoffline where its node is the matter",
+        |row, sighting| Cell::value(sighting.status(row.instance.want)),
+    ),
+    def("tags", "Tags", Other, "Its tags", |row| list(row.instance.tags.iter().map(String::as_str))),
+    def("uuid", "UUID", Text, "Its identity, never given again", |row| Cell::value(row.instance.id.to_string())),
+    def("vcpus", "ConfigVCPUs", Number, "Virtual CPUs, as configured (older name of be/vcpus)", |row| {
+        row.backend("vcpus")
+    }),
+];
+
 /// One cell.
 pub fn cell(state: &State, live: &Live, runs: &Runs<'_>, instance: &Instance, field: &str) -> Cell {
-    let sighting = || runs.sight(state, live, instance);
-    let backend = |name: &str| optional(state.filled_beparams(&instance.beparams).get(name).map(|value| json!(value)));
-    let nics = |value: NicValue| list(instance.nics.iter().map(|nic| value(state, instance, nic)));
-    let first_nic = |value: NicValue| {
-        optional(instance.nics.first().map(|nic| value(state, instance, nic)).filter(|value| !value.is_null()))
-    };
-    let disks = |value: fn(&Disk) -> Value| list(instance.disks.iter().map(value));
-    let size = |index: usize| optional(instance.disks.get(index).map(|disk| disk.size_mib));
-    let group = |node: NodeId| state.nodes.get(&node).map(|node| node.group);
-    let group_name = |node: NodeId| group(node).and_then(|id| state.groups.get(&id)).map(|group| group.name.as_str());
-    match field {
-        "name" => Cell::value(instance.name.as_str()),
-        "uuid" => Cell::value(instance.id.to_string()),
-        "status" => Cell::value(sighting().status(instance.want)),
-        "oper_state" => match sighting().run() {
-            Ok(run) => Cell::value(run.is_some()),
-            Err(state) => Cell::empty(state),
-        },
-        "oper_ram" => sighting().cell(|run| run.memory_now_mib().into()),
-        "oper_vcpus" => sighting().cell(|run| run.vcpus.into()),
-        "console" => sighting().cell(|_| console(&instance.name, &state.node_name(instance.primary))),
-        "admin_state" => Cell::value(instance.want.word()),
-        "admin_up" => Cell::value(instance.want == AdminState::Up),
-        "hypervisor" => Cell::value(instance.hypervisor.as_str()),
-        "os" => Cell::value(instance.os.as_str()),
-        "pnode" => Cell::value(state.node_name(instance.primary)),
-        "pnode.group" => optional(group_name(instance.primary)),
-        "pnode.group.uuid" => optional(group(instance.primary).map(|id| id.to_string())),
-        "snodes.group" => list(instance.secondaries.iter().filter_map(|node| group_name(*node))),
-        "snodes.group.uuid" => list(instance.secondaries.iter().filter_map(|node| Some(group(*node)?.to_string()))),
-        "forthcoming" => Cell::value(false),
-        "osparams" => dictionary(&state.osparams_of(instance)),
-        "custom_osparams" => dictionary(&instance.osparams),
-        "snodes" => list(instance.secondaries.iter().map(|id| state.node_name(*id))),
-        "be/maxmem" | "be/memory" => backend("maxmem"),
-        "be/minmem" => backend("minmem"),
-        "be/vcpus" | "vcpus" => backend("vcpus"),
-        "be/always_failover" => backend("always_failover"),
-        "be/auto_balance" => backend("auto_balance"),
-        "be/spindle_use" => backend("spindle_use"),
-        "beparams" => dictionary(&state.filled_beparams(&instance.beparams)),
-        "custom_beparams" => dictionary(&instance.beparams),
-        "hvparams" => dictionary(&state.hvparams_of(instance, &instance.hvparams)),
-        "custom_hvparams" => dictionary(&instance.hvparams),
-        "disk_template" => Cell::value(instance.disk_template.name()),
-        "disk.count" => Cell::value(instance.disks.len()),
-        "disk.sizes" => list(instance.disks.iter().map(|disk| disk.size_mib)),
-        "disk.names" => disks(|disk| json!(disk.name)),
-        "disk.uuids" => disks(|disk| json!(disk.id)),
-        "sda_size" => size(0),
-        "sdb_size" => size(1),
-        "disk_usage" => Cell::value(instance.disks.iter().map(|disk| disk.size_mib).sum::<u64>()),
-        "disks_active" => Cell::value(!instance.disks.is_empty() && instance.run.is_some()),
-        "nic.count" => Cell::value(instance.nics.len()),
-        "mac" => first_nic(mac),
-        "nic.macs" => nics(mac),
-        "ip" => first_nic(ip),
-        "nic.ips" => nics(ip),
-        "bridge" | "nic_link" => first_nic(link),
-        "nic.links" | "nic.bridges" => nics(link),
-        "nic.vlans" => nics(|state, instance, nic| json!(state.nicparams_of(instance, nic).get("vlan"))),
-        "nic.names" => nics(|_, _, nic| json!(nic.name)),
-        "nic.uuids" => nics(|_, _, nic| json!(nic.uuid)),
-        "nic.networks" => nics(|_, _, nic| json!(nic.network)),
-        "nic.networks.names" => nics(network),
-        "nic_network" => first_nic(network),
-        "custom_nicparams" => nics(|_, _, nic| json!(nic.params)),
-        "nic_mode" => first_nic(mode),
-        "nic.modes" => nics(mode),
-        "network_port" => instance.network_port.map_or(Cell::empty(CellState::Unavailable), Cell::value),
-        "tags" => list(instance.tags.iter().map(String::as_str)),
-        "ctime" => Cell::value(timestamp(instance.ctime)),
-        "mtime" => Cell::value(timestamp(instance.mtime)),
-        "serial_no" => Cell::value(instance.serial_no),
-        _ => protocol::fields::part_of(field).map_or(Cell::empty(CellState::Unknown), |(whole, key)| {
+    let row = Row { state, instance };
+    match fields::source(FIELDS, field) {
+        Some(Source::State(get)) => get(&row),
+        Some(Source::Live(get)) => get(&row, runs.sight(state, live, instance)),
+        Some(Source::NoValue) => Cell::empty(CellState::Unavailable),
+        None => fields::part_of(field).map_or(Cell::empty(CellState::Unknown), |(whole, key)| {
             let Cell(_, whole) = cell(state, live, runs, instance, whole);
             optional(whole.pointer(&format!("/{key}")).filter(|value| !value.is_null()).cloned())
         }),

@@ -1,42 +1,67 @@
 //! Jobs.
 
 use model::{Job, Op, State, Timestamp};
-use protocol::wire::{Cell, CellState, timestamp};
+use protocol::wire::FieldKind::{self, Bool, Number, Other, Text};
+use protocol::wire::{Cell, timestamp};
 use serde_json::json;
 
 use super::{list, optional};
+use crate::fields::{self, FieldDef, def};
 
 /// All jobs, by number.
 pub fn all(state: &State) -> Vec<(String, &Job)> {
     state.jobs.values().map(|job| (job.id.to_string(), job)).collect()
 }
 
+type Getter = fn(&Job) -> Cell;
+
+fn time(at: Option<Timestamp>) -> Cell {
+    optional(at.map(timestamp))
+}
+
+/// A cell with one value for each opcode.
+fn ops(job: &Job, value: fn(&Op) -> serde_json::Value) -> Cell {
+    list(job.ops.iter().map(value))
+}
+
+/// The fields of a job, ordered by name.
+pub const FIELDS: &[FieldDef<Getter>] = &[
+    def("archived", "Archived", Bool, "Whether it was taken out of the queue; such jobs are not listed", |_| {
+        Cell::value(false)
+    }),
+    def("end_ts", "End", FieldKind::Timestamp, "When it ended", |job| time(job.end)),
+    def("id", "ID", Number, "Its number", |job| Cell::value(job.id.0)),
+    def("opend", "OpCode_end", Other, "When each opcode ended", |job| ops(job, |op| json!(op.end.map(timestamp)))),
+    def("opexec", "OpCode_exec", Other, "When each opcode had its locks", |job| {
+        ops(job, |op| json!(op.exec.map(timestamp)))
+    }),
+    def("oplog", "OpCode_log", Other, "What each opcode has told: number, time, kind, text", |job| {
+        ops(job, |op| {
+            op.log.iter().map(|line| json!([line.serial, timestamp(line.at), line.kind, line.message])).collect()
+        })
+    }),
+    def("oppriority", "OpCode_prio", Other, "Priority of each opcode", |job| {
+        list(job.ops.iter().map(|_| job.priority))
+    }),
+    def("opresult", "OpCode_result", Other, "Result of each opcode", |job| ops(job, |op| op.result.clone())),
+    def("ops", "OpCodes", Other, "Its opcodes, with their parameters", |job| ops(job, |op| op.input.clone())),
+    def("opstart", "OpCode_start", Other, "When each opcode was taken from the queue", |job| {
+        ops(job, |op| json!(op.start.map(timestamp)))
+    }),
+    def("opstatus", "OpCode_status", Other, "State of each opcode", |job| ops(job, |op| op.status.word().into())),
+    def("priority", "Priority", Number, "-20 (first) to 19 (last)", |job| Cell::value(job.priority)),
+    def("received_ts", "Received", FieldKind::Timestamp, "When it was submitted", |job| time(Some(job.received))),
+    def("start_ts", "Start", FieldKind::Timestamp, "When it was taken from the queue", |job| time(job.start)),
+    def("status", "Status", Text, "queued, waiting, canceling, running, canceled, success or error", |job| {
+        Cell::value(job.status.word())
+    }),
+    def("summary", "Summary", Other, "One line for each opcode", |job| ops(job, |op| op.summary.as_str().into())),
+    def("user", "User", Text, "Who asked for it", |job| Cell::value(job.user.as_str())),
+];
+
 /// One cell.
 pub fn cell(job: &Job, field: &str) -> Cell {
-    let time = |at: Option<Timestamp>| optional(at.map(timestamp));
-    let ops = |value: fn(&Op) -> serde_json::Value| list(job.ops.iter().map(value));
-    match field {
-        "id" => Cell::value(job.id.0),
-        "status" => Cell::value(job.status.word()),
-        "summary" => ops(|op| op.summary.as_str().into()),
-        "priority" => Cell::value(job.priority),
-        "user" => Cell::value(job.user.as_str()),
-        "received_ts" => time(Some(job.received)),
-        "start_ts" => time(job.start),
-        "end_ts" => time(job.end),
-        "ops" => ops(|op| op.input.clone()),
-        "opstatus" => ops(|op| op.status.word().into()),
-        "archived" => Cell::value(false),
-        "opstart" => ops(|op| json!(op.start.map(timestamp))),
-        "opexec" => ops(|op| json!(op.exec.map(timestamp))),
-        "opend" => ops(|op| json!(op.end.map(timestamp))),
-        "oppriority" => list(job.ops.iter().map(|_| job.priority)),
-        "oplog" => ops(|op| {
-            op.log.iter().map(|line| json!([line.serial, timestamp(line.at), line.kind, line.message])).collect()
-        }),
-        "opresult" => ops(|op| op.result.clone()),
-        _ => Cell::empty(CellState::Unknown),
-    }
+    fields::cell(FIELDS, field, |get| get(job))
 }
 
 #[cfg(test)]
@@ -44,7 +69,7 @@ mod tests {
     use super::super::{Live, table, testing};
     use super::*;
     use protocol::Failure;
-    use protocol::wire::{Query, Resource};
+    use protocol::wire::{CellState, Query, Resource};
 
     fn list_of(fields: &[&str], names: Option<&[&str]>) -> Result<Vec<Vec<Cell>>, Failure> {
         let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();

@@ -2,10 +2,12 @@
 
 use model::{JobFilter, State, Uuid};
 use protocol::locks::{LockRow, Mode};
-use protocol::wire::{Cell, CellState};
+use protocol::wire::Cell;
+use protocol::wire::FieldKind::{Number, Other, Text};
 use serde_json::{Value, json};
 
 use super::{Live, list, optional};
+use crate::fields::{self, FieldDef, def};
 
 /// All locks that somebody holds or waits for, by name.
 pub fn all(live: &Live) -> Vec<(String, &(String, LockRow))> {
@@ -19,15 +21,21 @@ fn word(mode: Mode) -> &'static str {
     }
 }
 
+type Getter = fn(&str, &LockRow) -> Cell;
+
+/// The fields of a lock, ordered by name.
+pub const FIELDS: &[FieldDef<Getter>] = &[
+    def("mode", "Mode", Other, "How it is held: exclusive or shared", |_, row| optional(row.mode.map(word))),
+    def("name", "Name", Text, "Its name", |name, _| Cell::value(name)),
+    def("owner", "Owner", Other, "Jobs that hold it", |_, row| list(row.owners.iter().map(|job| job.0))),
+    def("pending", "Pending", Other, "Jobs that wait for it, in the order in which they get it", |_, row| {
+        list(row.pending.iter().map(|(mode, job)| json!([word(*mode), job])))
+    }),
+];
+
 /// One cell of a lock.
 pub fn cell((name, row): &&(String, LockRow), field: &str) -> Cell {
-    match field {
-        "name" => Cell::value(name.as_str()),
-        "mode" => optional(row.mode.map(word)),
-        "owner" => list(row.owners.iter().map(|job| job.0)),
-        "pending" => list(row.pending.iter().map(|(mode, job)| json!([word(*mode), job]))),
-        _ => Cell::empty(CellState::Unknown),
-    }
+    fields::cell(FIELDS, field, |get| get(name, row))
 }
 
 /// All rules, by identity.
@@ -35,17 +43,29 @@ pub fn filters(state: &State) -> Vec<(String, (Uuid, &JobFilter))> {
     state.filters.iter().map(|(id, filter)| (id.to_string(), (*id, filter))).collect()
 }
 
+type FilterGetter = fn(Uuid, &JobFilter) -> Cell;
+
+/// The fields of a job filter, ordered by name.
+pub const FILTER_FIELDS: &[FieldDef<FilterGetter>] = &[
+    def("action", "Action", Other, "What becomes of a job that it is about", |_, filter| {
+        Cell::value(Value::from(filter.action))
+    }),
+    def("predicates", "Predicates", Other, "What has to hold of a job", |_, filter| {
+        Cell::value(filter.predicates.clone())
+    }),
+    def("priority", "Priority", Number, "Lower ones are asked first", |_, filter| Cell::value(filter.priority)),
+    def("reason_trail", "ReasonTrail", Other, "Why there is this rule", |_, filter| {
+        Cell::value(filter.reason_trail.clone())
+    }),
+    def("uuid", "UUID", Text, "Its identity", |id, _| Cell::value(id.to_string())),
+    def("watermark", "Watermark", Number, "Number of the newest job when it was made", |_, filter| {
+        Cell::value(filter.watermark.0)
+    }),
+];
+
 /// One cell of a rule.
 pub fn filter_cell((id, filter): &(Uuid, &JobFilter), field: &str) -> Cell {
-    match field {
-        "uuid" => Cell::value(id.to_string()),
-        "watermark" => Cell::value(filter.watermark.0),
-        "priority" => Cell::value(filter.priority),
-        "predicates" => Cell::value(filter.predicates.clone()),
-        "action" => Cell::value(Value::from(filter.action)),
-        "reason_trail" => Cell::value(filter.reason_trail.clone()),
-        _ => Cell::empty(CellState::Unknown),
-    }
+    fields::cell(FILTER_FIELDS, field, |get| get(*id, filter))
 }
 
 /// All exports, by name.
@@ -57,11 +77,15 @@ pub fn exports(state: &State, live: &Live) -> Vec<(String, (String, String))> {
     live.exports.iter().flat_map(of_node).collect()
 }
 
+type ExportGetter = fn(&str, &str) -> Cell;
+
+/// The fields of an export, ordered by name.
+pub const EXPORT_FIELDS: &[FieldDef<ExportGetter>] = &[
+    def("export", "Export", Text, "Name of the exported instance", |_, name| Cell::value(name)),
+    def("node", "Node", Text, "Node that has the export", |node, _| Cell::value(node)),
+];
+
 /// One cell of an export.
 pub fn export_cell((node, name): &(String, String), field: &str) -> Cell {
-    match field {
-        "node" => Cell::value(node.as_str()),
-        "export" => Cell::value(name.as_str()),
-        _ => Cell::empty(CellState::Unknown),
-    }
+    fields::cell(EXPORT_FIELDS, field, |get| get(node, name))
 }

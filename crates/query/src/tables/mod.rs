@@ -4,14 +4,14 @@
 //! them together; so a list of names disturbs nobody, and one node that does not answer costs a list no more than its own
 //! cells.
 
-mod cluster;
-mod group;
-mod instance;
-mod job;
-mod lock;
-mod network;
-mod node;
-mod os;
+pub(crate) mod cluster;
+pub(crate) mod group;
+pub(crate) mod instance;
+pub(crate) mod job;
+pub(crate) mod lock;
+pub(crate) mod network;
+pub(crate) mod node;
+pub(crate) mod os;
 mod select;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -23,7 +23,9 @@ use model::{NodeId, State};
 use protocol::agent::{Facts, SystemInfo};
 use protocol::locks::LockRow;
 use protocol::wire::{Cell, CellState, Field, Query, Resource, Table};
-use protocol::{ErrorCode, Failure, fields};
+use protocol::{ErrorCode, Failure};
+
+use crate::fields;
 
 pub(crate) use instance::{Runs, Sighting, all as instances};
 pub(crate) use node::{Instances, all as nodes};
@@ -82,10 +84,10 @@ pub struct Needs {
 
 /// What a query needs to know from nodes; nothing, if the state has it all.
 pub fn needs(query: &Query) -> Needs {
-    let any = |live: fn(&str) -> bool| query.fields.iter().any(|field| live(field));
+    let names = &query.fields;
     match query.what {
-        Resource::Instance => Needs { facts: any(instance::is_live), ..Needs::default() },
-        Resource::Node => Needs { facts: any(node::is_live), ..Needs::default() },
+        Resource::Instance => Needs { facts: fields::any_live(instance::FIELDS, names), ..Needs::default() },
+        Resource::Node => Needs { facts: fields::any_live(node::FIELDS, names), ..Needs::default() },
         Resource::Job | Resource::Group | Resource::Network | Resource::Lock | Resource::Filter | Resource::Cluster => {
             Needs::default()
         }
@@ -160,7 +162,6 @@ fn rows<T>(query: &Query, chosen: Vec<T>, cell: impl Fn(&T, &str) -> Cell) -> Re
     let columns: Vec<_> = query.fields.iter().map(|name| fields::definition(query.what, name)).collect();
     let cell = |object, column: &Option<Field>| match column {
         None => Cell::empty(CellState::Unknown),
-        Some(field) if field.doc == fields::NO_VALUE => Cell::empty(CellState::Unavailable),
         Some(field) => cell(object, &field.name),
     };
     let mut size = 0;
@@ -187,8 +188,8 @@ fn dictionary(params: &model::Params) -> Cell {
 }
 
 /// A cell with one of them: `ndp/spindle_count`.
-fn parameter(params: &model::Params, field: &str) -> Cell {
-    optional(field.split_once('/').and_then(|(_, name)| params.get(name)).map(|value| serde_json::json!(value)))
+fn parameter(params: &model::Params, name: &str) -> Cell {
+    optional(params.get(name).map(|value| serde_json::json!(value)))
 }
 
 /// A cell with names.

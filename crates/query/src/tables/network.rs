@@ -2,11 +2,13 @@
 
 use model::network::Network;
 use model::{Instance, NetworkId, State};
-use protocol::wire::{Cell, CellState, timestamp};
+use protocol::wire::FieldKind::{Number, Other, Text, Timestamp};
+use protocol::wire::{Cell, timestamp};
 use serde_json::json;
 
 use super::group::sorted;
 use super::{list, optional};
+use crate::fields::{self, FieldDef, def};
 
 /// All IP networks, by name.
 pub fn all(state: &State) -> Vec<(String, (NetworkId, &Network))> {
@@ -21,42 +23,73 @@ fn map(state: &State, id: NetworkId, network: &Network) -> String {
     addresses.map(|address| if taken(address) { 'X' } else { '.' }).collect()
 }
 
+type Getter = fn(&State, NetworkId, &Network) -> Cell;
+
+fn instances(state: &State, id: NetworkId) -> Vec<&str> {
+    let inside = |instance: &&Instance| instance.nics.iter().any(|nic| nic.network == Some(id));
+    sorted(state.instances.values().filter(inside).map(|instance| instance.name.as_str()))
+}
+
+/// The fields of an IP network, ordered by name.
+pub const FIELDS: &[FieldDef<Getter>] = &[
+    def("ctime", "CTime", Timestamp, "When it was made", |_, _, network| Cell::value(timestamp(network.ctime))),
+    def("external_reservations", "ExternalReservations", Text, "Addresses that others use", |_, _, network| {
+        Cell::value(network.settings.reserved.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
+    }),
+    def("free_count", "FreeCount", Number, "Number of addresses that are free", |state, id, network| {
+        Cell::value(map(state, id, network).matches('.').count())
+    }),
+    def("gateway", "Gateway", Other, "Address of its router", |_, _, network| {
+        optional(network.settings.gateway.map(|address| address.to_string()))
+    }),
+    def("gateway6", "IPv6Gateway", Other, "IPv6 address of its router", |_, _, network| {
+        optional(network.settings.gateway6.map(|address| address.to_string()))
+    }),
+    def("group_cnt", "NodeGroups", Number, "Number of groups that it is connected to", |_, _, network| {
+        Cell::value(network.groups.len())
+    }),
+    def(
+        "group_list",
+        "GroupList",
+        Other,
+        "Groups that it is connected to, with mode, link and VLAN of interfaces there",
+        |state, _, network| {
+            list(network.groups.iter().filter_map(|(group, params)| {
+                let filled = state.filled_nicparams(params);
+                let name = &state.groups.get(group)?.name;
+                Some(json!([name, filled.get("mode"), filled.get("link"), filled.get("vlan")]))
+            }))
+        },
+    ),
+    def("inst_cnt", "Instances", Number, "Number of instances that are in it", |state, id, _| {
+        Cell::value(instances(state, id).len())
+    }),
+    def("inst_list", "InstanceList", Other, "Instances that are in it", |state, id, _| list(instances(state, id))),
+    def("mac_prefix", "MacPrefix", Other, "First three octets of the hardware addresses in it", |_, _, network| {
+        optional(network.settings.mac_prefix.clone())
+    }),
+    def("map", "Map", Text, "Its addresses in order: X is taken, a dot is free", |state, id, network| {
+        Cell::value(map(state, id, network))
+    }),
+    def("mtime", "MTime", Timestamp, "When it was last changed", |_, _, network| Cell::value(timestamp(network.mtime))),
+    def("name", "Network", Text, "Its name", |_, _, network| Cell::value(network.name.as_str())),
+    def("network", "Subnet", Text, "Its addresses", |_, _, network| optional(network.subnet.map(String::from))),
+    def("network6", "IPv6Subnet", Other, "The IPv6 network beside it", |_, _, network| {
+        optional(network.settings.network6.clone())
+    }),
+    def("reserved_count", "ReservedCount", Number, "Number of addresses that are taken", |state, id, network| {
+        Cell::value(map(state, id, network).matches('X').count())
+    }),
+    def("serial_no", "SerialNo", Number, "Grows with each change of its configuration", |_, _, network| {
+        Cell::value(network.serial_no)
+    }),
+    def("tags", "Tags", Other, "Its tags", |_, _, network| list(network.tags.iter().map(String::as_str))),
+    def("uuid", "UUID", Text, "Its identity, never given again", |_, id, _| Cell::value(id.to_string())),
+];
+
 /// One cell.
 pub fn cell(state: &State, id: NetworkId, network: &Network, field: &str) -> Cell {
-    let settings = &network.settings;
-    let instances = || {
-        let inside = |instance: &&Instance| instance.nics.iter().any(|nic| nic.network == Some(id));
-        sorted(state.instances.values().filter(inside).map(|instance| instance.name.as_str()))
-    };
-    let count = |char| map(state, id, network).chars().filter(|it| *it == char).count();
-    match field {
-        "name" => Cell::value(network.name.as_str()),
-        "uuid" => Cell::value(id.to_string()),
-        "network" => optional(network.subnet.map(String::from)),
-        "gateway" => optional(settings.gateway.map(|address| address.to_string())),
-        "network6" => optional(settings.network6.clone()),
-        "gateway6" => optional(settings.gateway6.map(|address| address.to_string())),
-        "mac_prefix" => optional(settings.mac_prefix.clone()),
-        "external_reservations" => {
-            Cell::value(settings.reserved.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
-        }
-        "map" => Cell::value(map(state, id, network)),
-        "free_count" => Cell::value(count('.')),
-        "reserved_count" => Cell::value(count('X')),
-        "group_cnt" => Cell::value(network.groups.len()),
-        "group_list" => list(network.groups.iter().filter_map(|(group, params)| {
-            let filled = state.filled_nicparams(params);
-            let name = &state.groups.get(group)?.name;
-            Some(json!([name, filled.get("mode"), filled.get("link"), filled.get("vlan")]))
-        })),
-        "inst_cnt" => Cell::value(instances().len()),
-        "inst_list" => list(instances()),
-        "tags" => list(network.tags.iter().map(String::as_str)),
-        "ctime" => Cell::value(timestamp(network.ctime)),
-        "mtime" => Cell::value(timestamp(network.mtime)),
-        "serial_no" => Cell::value(network.serial_no),
-        _ => Cell::empty(CellState::Unknown),
-    }
+    fields::cell(FIELDS, field, |get| get(state, id, network))
 }
 
 #[cfg(test)]

@@ -5,22 +5,16 @@ use std::collections::BTreeMap;
 use model::{Node, NodeId, NodeRole, State};
 use protocol::agent::Facts;
 use protocol::format::natural_cmp;
+use protocol::wire::FieldKind::{Bool, Number, Other, Text, Timestamp, Unit};
 use protocol::wire::{Cell, CellState, timestamp};
 use serde_json::Value;
 
-use super::{Asked, Live, dictionary, list, optional};
+use super::{Asked, Live, dictionary, list, optional, parameter};
+use crate::fields::{self, FieldDef, Source, def, live, no_value};
 
 /// All nodes, by name.
 pub fn all(state: &State) -> Vec<(String, (NodeId, &Node))> {
     state.nodes.iter().map(|(id, node)| (node.name.clone(), (*id, node))).collect()
-}
-
-/// Whether only the node itself knows what that column shows.
-pub fn is_live(field: &str) -> bool {
-    matches!(
-        field,
-        "bootid" | "cnodes" | "cnos" | "csockets" | "ctotal" | "dfree" | "dtotal" | "mfree" | "mnode" | "mtotal"
-    )
 }
 
 /// Which instances each node has: by primary node, and by further replicas. Names are in natural order.
@@ -65,54 +59,131 @@ fn space(facts: &Facts) -> (u64, u64) {
     }
 }
 
+/// A node, with what its getters need.
+pub struct Row<'a> {
+    state: &'a State,
+    instances: &'a Instances<'a>,
+    id: NodeId,
+    node: &'a Node,
+}
+
+impl Row<'_> {
+    fn ndparams(&self) -> model::Params {
+        self.state.filled_ndparams(Some(self.node.group), &self.node.ndparams)
+    }
+}
+
+type Getter = fn(&Row<'_>) -> Cell;
+type LiveGetter = fn(&Row<'_>, &Facts) -> Value;
+
+/// The fields of a node, ordered by name.
+pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
+    live("bootid", "BootID", Text, "Identity of the present boot of its kernel", |_, facts| facts.boot.as_str().into()),
+    live("cnodes", "CNodes", Number, "NUMA nodes", |_, facts| facts.cpu_nodes.into()),
+    live("cnos", "CNOs", Number, "Logical processors that the node itself may use", |_, facts| {
+        facts.cpus_of_node.into()
+    }),
+    live("csockets", "CSockets", Number, "Sockets of processors", |_, facts| facts.cpu_sockets.into()),
+    def("ctime", "CTime", Timestamp, "When it was added", |row| Cell::value(timestamp(row.node.ctime))),
+    live("ctotal", "CTotal", Number, "Logical processors", |_, facts| facts.cpus.into()),
+    def("custom_ndparams", "CustomNodeParameters", Other, "Node parameters that are its own", |row| {
+        dictionary(&row.node.ndparams)
+    }),
+    live("dfree", "DFree", Unit, "Space that is free for disks", |_, facts| space(facts).1.into()),
+    no_value("disk_state", "DiskState", Other),
+    def("drained", "Drained", Bool, "Whether it takes no new instances", |row| Cell::value(row.node.drained)),
+    live("dtotal", "DTotal", Unit, "Space for disks, free or not", |_, facts| space(facts).0.into()),
+    def("group", "Group", Text, "Its group", |row| {
+        optional(row.state.groups.get(&row.node.group).map(|group| group.name.as_str()))
+    }),
+    def("group.uuid", "GroupUUID", Text, "Identity of its group", |row| Cell::value(row.node.group.to_string())),
+    no_value("hv_state", "HypervisorState", Other),
+    def("maintenance", "Maintenance", Bool, "Whether it is in maintenance", |row| {
+        Cell::value(row.node.maintenance.is_some())
+    }),
+    def("master", "IsMaster", Bool, "Whether it is the master", |row| {
+        Cell::value(row.state.role(row.id) == Some(NodeRole::Master))
+    }),
+    def("master_candidate", "MasterC", Bool, "Whether it may become master now", |row| {
+        Cell::value(row.node.master_candidate)
+    }),
+    def("master_capable", "MasterCapable", Bool, "Whether it may be a master candidate", |row| {
+        Cell::value(row.node.master_capable)
+    }),
+    live("mfree", "MFree", Unit, "Memory that is free for instances", |row, facts| {
+        facts.host().memory.free_mib(row.state, row.id, None).into()
+    }),
+    live("mnode", "MNode", Unit, "Memory that the node itself uses", |_, facts| facts.memory_node_mib.into()),
+    def("mtime", "MTime", Timestamp, "When its configuration was last changed", |row| {
+        Cell::value(timestamp(row.node.mtime))
+    }),
+    live("mtotal", "MTotal", Unit, "Memory of the machine", |_, facts| facts.memory_total_mib.into()),
+    def("name", "Node", Text, "Its name", |row| Cell::value(row.node.name.as_str())),
+    no_value("ndp/cpu_speed", "ndp/cpu_speed", Number),
+    no_value("ndp/exclusive_storage", "ExclusiveStorage", Bool),
+    def(
+        "ndp/memory_percent",
+        "MemoryPercent",
+        Number,
+        "Percent of a node's memory that may be promised to guests",
+        |row| parameter(&row.ndparams(), "memory_percent"),
+    ),
+    def("ndp/oob_program", "OutOfBandProgram", Other, "Program that switches a node from outside", |row| {
+        parameter(&row.ndparams(), "oob_program")
+    }),
+    no_value("ndp/ovs", "OpenvSwitch", Bool),
+    no_value("ndp/ovs_link", "OpenvSwitchLink", Other),
+    no_value("ndp/ovs_name", "OpenvSwitchName", Other),
+    def("ndp/spindle_count", "SpindleCount", Number, "Devices for disks in a node", |row| {
+        parameter(&row.ndparams(), "spindle_count")
+    }),
+    no_value("ndp/ssh_port", "ndp/ssh_port", Number),
+    def("ndparams", "NodeParameters", Other, "Node parameters that hold", |row| dictionary(&row.ndparams())),
+    def("offline", "Offline", Bool, "Whether it is marked as away", |row| Cell::value(row.node.offline)),
+    def("pinst_cnt", "Pinst", Number, "Number of instances that have it as primary node", |row| {
+        Cell::value(row.instances.primary(row.id).len())
+    }),
+    def("pinst_list", "PriInstances", Other, "Instances that have it as primary node", |row| {
+        list(row.instances.primary(row.id).iter().copied())
+    }),
+    def("pip", "PrimaryIP", Text, "Its address", |row| Cell::value(row.node.primary_ip.to_string())),
+    def("powered", "Powered", Bool, "Whether it is thought to be switched on", |row| Cell::value(row.node.powered)),
+    def("role", "Role", Text, "M: master, C: master candidate, R: regular, D: drained, O: offline", |row| {
+        optional(row.state.role(row.id).map(|role| role.letter().to_string()))
+    }),
+    def("serial_no", "SerialNo", Number, "Grows with each change of its configuration", |row| {
+        Cell::value(row.node.serial_no)
+    }),
+    def("sinst_cnt", "Sinst", Number, "Number of instances that have a further replica here", |row| {
+        Cell::value(row.instances.secondary(row.id).len())
+    }),
+    def("sinst_list", "SecInstances", Other, "Instances that have a further replica here", |row| {
+        list(row.instances.secondary(row.id).iter().copied())
+    }),
+    def("sip", "SecondaryIP", Text, "Its address for replication", |row| {
+        Cell::value(row.node.secondary_ip.to_string())
+    }),
+    no_value("spfree", "SpFree", Number),
+    no_value("sptotal", "SpTotal", Number),
+    def("tags", "Tags", Other, "Its tags", |row| list(row.node.tags.iter().map(String::as_str))),
+    def("uuid", "UUID", Text, "Its identity, never given again", |row| Cell::value(row.node.uuid.to_string())),
+    def("vm_capable", "VMCapable", Bool, "Whether it may run instances", |row| Cell::value(row.node.vm_capable)),
+];
+
 /// One cell.
 pub fn cell(state: &State, live: &Live, instances: &Instances<'_>, id: NodeId, node: &Node, field: &str) -> Cell {
-    let fact = |value: &dyn Fn(&Facts) -> Value| match live.facts(state, id) {
-        Asked::Offline => Cell::empty(CellState::Offline),
-        // What a node without instances has is of no interest to them.
-        _ if !node.vm_capable => Cell::empty(CellState::Unavailable),
-        Asked::NoAnswer => Cell::empty(CellState::NoData),
-        Asked::Answer(facts) => Cell::value(value(facts)),
-    };
-    let ndparams = || state.filled_ndparams(Some(node.group), &node.ndparams);
-    match field {
-        "name" => Cell::value(node.name.as_str()),
-        "uuid" => Cell::value(node.uuid.to_string()),
-        "pip" => Cell::value(node.primary_ip.to_string()),
-        "sip" => Cell::value(node.secondary_ip.to_string()),
-        "group" => optional(state.groups.get(&node.group).map(|group| group.name.as_str())),
-        "group.uuid" => Cell::value(node.group.to_string()),
-        "ndparams" => dictionary(&ndparams()),
-        "ndp/memory_percent" | "ndp/oob_program" | "ndp/spindle_count" => super::parameter(&ndparams(), field),
-        "custom_ndparams" => dictionary(&node.ndparams),
-        "role" => optional(state.role(id).map(|role| role.letter().to_string())),
-        "master" => Cell::value(state.role(id) == Some(NodeRole::Master)),
-        "master_candidate" => Cell::value(node.master_candidate),
-        "master_capable" => Cell::value(node.master_capable),
-        "vm_capable" => Cell::value(node.vm_capable),
-        "offline" => Cell::value(node.offline),
-        "drained" => Cell::value(node.drained),
-        "maintenance" => Cell::value(node.maintenance.is_some()),
-        "powered" => Cell::value(node.powered),
-        "pinst_cnt" => Cell::value(instances.primary(id).len()),
-        "pinst_list" => list(instances.primary(id).iter().copied()),
-        "sinst_cnt" => Cell::value(instances.secondary(id).len()),
-        "sinst_list" => list(instances.secondary(id).iter().copied()),
-        "bootid" => fact(&|facts| facts.boot.as_str().into()),
-        "ctotal" => fact(&|facts| facts.cpus.into()),
-        "cnodes" => fact(&|facts| facts.cpu_nodes.into()),
-        "csockets" => fact(&|facts| facts.cpu_sockets.into()),
-        "cnos" => fact(&|facts| facts.cpus_of_node.into()),
-        "dtotal" => fact(&|facts| space(facts).0.into()),
-        "dfree" => fact(&|facts| space(facts).1.into()),
-        "mtotal" => fact(&|facts| facts.memory_total_mib.into()),
-        "mnode" => fact(&|facts| facts.memory_node_mib.into()),
-        "mfree" => fact(&|facts| facts.host().memory.free_mib(state, id, None).into()),
-        "tags" => list(node.tags.iter().map(String::as_str)),
-        "ctime" => Cell::value(timestamp(node.ctime)),
-        "mtime" => Cell::value(timestamp(node.mtime)),
-        "serial_no" => Cell::value(node.serial_no),
-        _ => Cell::empty(CellState::Unknown),
+    let row = Row { state, instances, id, node };
+    match fields::source(FIELDS, field) {
+        Some(Source::State(get)) => get(&row),
+        Some(Source::Live(get)) => match live.facts(state, id) {
+            Asked::Offline => Cell::empty(CellState::Offline),
+            // What a node without instances has is of no interest to them.
+            _ if !node.vm_capable => Cell::empty(CellState::Unavailable),
+            Asked::NoAnswer => Cell::empty(CellState::NoData),
+            Asked::Answer(facts) => Cell::value(get(&row, facts)),
+        },
+        Some(Source::NoValue) => Cell::empty(CellState::Unavailable),
+        None => Cell::empty(CellState::Unknown),
     }
 }
 

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{NodeId, OsSettings, Params, State};
 use protocol::agent::SystemInfo;
-use protocol::wire::{Cell, CellState, Query};
+use protocol::wire::FieldKind::{Bool, Other, Text};
+use protocol::wire::{Cell, Query};
 use serde_json::json;
 
 use super::{Asked, Live, dictionary, list};
+use crate::fields::{self, FieldDef, def};
 
 /// An operating system, as the cluster has it.
 #[derive(Clone, Debug, PartialEq)]
@@ -87,25 +89,45 @@ fn common<T: Clone + PartialEq>(systems: &[&SystemInfo], part: fn(&SystemInfo) -
     part(first).iter().filter(|item| rest.iter().all(|other| part(other).contains(item))).cloned().collect()
 }
 
+type Getter = fn(&System) -> Cell;
+
+/// The fields of an OS, ordered by name.
+pub const FIELDS: &[FieldDef<Getter>] = &[
+    def("api_versions", "ApiVersions", Other, "Versions of the OS interface that it offers on every node", |system| {
+        list(system.api_versions.iter().copied())
+    }),
+    def("blacklisted", "Blacklisted", Bool, "Whether new instances may not have it", |system| {
+        Cell::value(system.settings.blacklisted)
+    }),
+    def("hidden", "Hidden", Bool, "Whether it is left out of lists", |system| Cell::value(system.settings.hidden)),
+    def("name", "Name", Text, "Its name", |system| Cell::value(system.name.as_str())),
+    def(
+        "node_status",
+        "NodeStatus",
+        Other,
+        "Of each node whether it can be used there, and its folder or why not",
+        |system| list(system.nodes.iter().map(|(node, valid, text)| json!([node, valid, text]))),
+    ),
+    def("os_hvp", "OsHypervisorParams", Other, "Parameters of hypervisors that are set for its instances", |system| {
+        let of = |(name, params): (&String, &Params)| (name.clone(), dictionary(params).1);
+        Cell::value(serde_json::Value::Object(system.settings.hvparams.iter().map(of).collect()))
+    }),
+    def("osparams", "OsParameters", Other, "Parameters for its scripts that are set for the cluster", |system| {
+        dictionary(&system.settings.osparams)
+    }),
+    def("parameters", "Parameters", Other, "Parameters that its scripts take, with what they mean", |system| {
+        list(system.parameters.iter().map(|(name, help)| vec![name.as_str(), help.as_str()]))
+    }),
+    def("trusted", "Trusted", Bool, "Whether its scripts run on the node itself; all do", |_| Cell::value(true)),
+    def("valid", "Valid", Bool, "Whether every node that runs instances has it, complete", |system| {
+        Cell::value(system.valid)
+    }),
+    def("variants", "Variants", Other, "Its variants", |system| list(system.variants.iter().map(String::as_str))),
+];
+
 /// One cell.
 pub fn cell(system: &System, field: &str) -> Cell {
-    match field {
-        "name" => Cell::value(system.name.as_str()),
-        "node_status" => list(system.nodes.iter().map(|(node, valid, text)| json!([node, valid, text]))),
-        "os_hvp" => {
-            let of = |(name, params): (&String, &Params)| (name.clone(), dictionary(params).1);
-            Cell::value(serde_json::Value::Object(system.settings.hvparams.iter().map(of).collect()))
-        }
-        "osparams" => dictionary(&system.settings.osparams),
-        "trusted" => Cell::value(true),
-        "valid" => Cell::value(system.valid),
-        "hidden" => Cell::value(system.settings.hidden),
-        "blacklisted" => Cell::value(system.settings.blacklisted),
-        "variants" => list(system.variants.iter().map(String::as_str)),
-        "api_versions" => list(system.api_versions.iter().copied()),
-        "parameters" => list(system.parameters.iter().map(|(name, help)| vec![name.as_str(), help.as_str()])),
-        _ => Cell::empty(CellState::Unknown),
-    }
+    fields::cell(FIELDS, field, |get| get(system))
 }
 
 #[cfg(test)]
