@@ -1,48 +1,35 @@
-//! A check, for tests, that text is YAML of the plain kind that `info` commands write: block mappings and block lists with
-//! plain values on one line.
+//! Checks, for tests, that a YAML parser reads the output of `info` commands as it was meant.
 
-/// Checks each line; the text of the first one that a YAML parser would refuse or read otherwise is in the message.
+use protocol::format::tree;
+use protocol::wire::Tree;
+use saphyr_parser::{Event, Parser, Span};
+
+/// Parses the text and writes it again. A value that the parser takes for a comment, an alias or a quoted string differs then.
 pub fn check(text: &str) {
-    // Indentation of the mappings and lists that are open, and whether the last key had a value on its line.
-    let mut open: Vec<usize> = vec![0];
-    let mut may_nest = true;
-    for line in text.lines() {
-        let mut rest = line.trim_start_matches(' ');
-        let mut column = line.len() - rest.len();
-        let deepest = open.last().copied().unwrap_or(0);
-        if column > deepest {
-            assert!(may_nest, "deeper than a value can be: {line:?}");
-        } else {
-            while open.last().is_some_and(|level| *level > column) {
-                open.pop();
-            }
-            assert_eq!(open.last(), Some(&column), "no level is open at this column: {line:?}");
-        }
-        let mut is_item = false;
-        while let Some(item) = rest.strip_prefix("- ") {
-            open_at(&mut open, column);
-            (rest, column, is_item) = (item, column + 2, true);
-        }
-        open_at(&mut open, column);
-        let (key, value) = match rest.split_once(": ") {
-            Some((key, value)) => (Some(key), value),
-            None => (None, rest),
-        };
-        assert!(key.is_some() || is_item, "neither a key nor an item: {line:?}");
-        for text in key.into_iter().chain([value]) {
-            assert!(!text.contains(": ") && !text.ends_with(':'), "a second key: {line:?}");
-            assert!(!text.contains(" #") && text == text.trim(), "a comment or a space: {line:?}");
-            let flow = text.starts_with('[') && text.ends_with(']');
-            let indicators = "-?:,[]{}#&*!|>'\"%@`";
-            assert!(flow || !text.starts_with(|first| indicators.contains(first)), "an indicator: {line:?}");
-        }
-        may_nest = key.is_some() && value.is_empty();
-    }
+    let events = Parser::new_from_str(text).map(|event| event.unwrap_or_else(|error| panic!("{error}:\n{text}")));
+    // Skips the starts of the stream and of the document.
+    let parsed = read(text, &mut events.collect::<Vec<_>>().into_iter().skip(2)).unwrap();
+    assert!(!matches!(parsed, Tree::Text(_)), "neither a mapping nor a list:\n{text}");
+    assert_eq!(tree(&parsed), text);
 }
 
-fn open_at(open: &mut Vec<usize>, column: usize) {
-    if open.last().is_none_or(|level| *level < column) {
-        open.push(column);
+/// Reads the next node; `None` at the end of a mapping or a list.
+fn read<'a>(text: &str, events: &mut impl Iterator<Item = (Event<'a>, Span)>) -> Option<Tree> {
+    let (event, span) = events.next()?;
+    let mut nodes = std::iter::from_fn(|| read(text, events));
+    match event {
+        Event::Scalar(value, ..) => Some(Tree::text(value)),
+        Event::SequenceStart(..) => {
+            let items = nodes.collect();
+            let source: String = text.chars().skip(span.start.index()).take_while(|it| *it != '\n').collect();
+            // A list on one line is a single value of the tree.
+            Some(if source.starts_with('[') { Tree::Text(source) } else { Tree::List(items) })
+        }
+        Event::MappingStart(..) => Some(Tree::map(std::iter::from_fn(|| match nodes.next()? {
+            Tree::Text(key) => Some((key, nodes.next()?)),
+            key => panic!("a key is no scalar: {key:?}"),
+        }))),
+        _ => None,
     }
 }
 
