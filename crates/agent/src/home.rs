@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use guard::files::{identity_dir, lease_mark, lock_file, noted_lease, try_lock};
+use fsutil::{Durability, atomic_write};
 use model::NodeId;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use rpc::Identity;
@@ -131,7 +132,7 @@ impl Home {
         identity.save(&fresh).map_err(|source| StateDirError::Identity { path: fresh.clone(), source })?;
         renameat2(AT_FDCWD, &fresh, AT_FDCWD, &path, RenameFlags::RENAME_EXCHANGE)
             .map_err(|error| failed("renew", &path)(error.into()))?;
-        File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(failed("make durable", &self.dir))?;
+        fsutil::sync_dir(&self.dir).map_err(failed("make durable", &self.dir))?;
         remove(&fresh)
     }
 
@@ -150,14 +151,7 @@ impl Home {
             };
         };
         make_private(&self.dir.join("rapi"))?;
-        let fresh = path.with_extension("new");
-        let write = || {
-            let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
-            file.write_all(pem.as_bytes())?;
-            file.sync_all()?;
-            std::fs::rename(&fresh, &path)
-        };
-        write().map_err(failed("write", &path))
+        atomic_write(&path, pem, 0o600, Durability::Durable).map_err(failed("write", &path))
     }
 
     /// Makes the folder of the log.
@@ -240,7 +234,7 @@ impl Home {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             outcome => outcome.map_err(failed("give up", &path))?,
         }
-        File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(failed("make durable", &self.dir))
+        fsutil::sync_dir(&self.dir).map_err(failed("make durable", &self.dir))
     }
 
     /// Removes everything of the cluster.

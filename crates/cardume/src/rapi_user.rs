@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail};
 use api::rapi::{Role, parse, users_file, with_user};
 use clap::{Args, ValueEnum};
+use fsutil::{Durability, atomic_write};
 
 /// Options of `cardume rapi-user`.
 #[derive(Args)]
@@ -77,11 +78,5 @@ pub fn run(args: RapiUserArgs) -> anyhow::Result<ExitCode> {
 fn write(file: &Path, text: &str) -> io::Result<()> {
     let folder = file.parent().unwrap_or(Path::new("."));
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    let new = file.with_extension("new");
-    let _ = std::fs::remove_file(&new);
-    let mut written = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
-    written.write_all(text.as_bytes())?;
-    written.sync_all()?;
-    std::fs::rename(&new, file)?;
-    File::open(folder)?.sync_all()
+    atomic_write(file, text, 0o600, Durability::Durable)
 }

@@ -163,7 +163,7 @@ async fn discard_store(
     let copy = || {
         std::fs::copy(store.path(), keep)?;
         File::open(keep)?.sync_all()?;
-        keep.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+        fsutil::sync_parent(keep)
     };
     copy().map_err(|source| RecoverError::Io { path: keep.display().to_string(), source })?;
     store.write(Op::Discard(into)).await.map_err(failed_at(store))?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use agent::Member;
+use fsutil::{Durability, atomic_write};
 use model::{Node, State};
 
 /// The least time between two looks at the state.
@@ -47,9 +48,7 @@ pub async fn keep(member: Arc<Member>) {
 
 fn write(folder: &Path, key: &str, text: &str) -> io::Result<()> {
     fs::create_dir_all(folder)?;
-    let new = folder.join(".new");
-    fs::write(&new, text)?;
-    fs::rename(new, folder.join(format!("ssconf_{key}")))
+    atomic_write(&folder.join(format!("ssconf_{key}")), text, 0o644, Durability::Volatile)
 }
 
 fn lines<T: std::fmt::Display>(items: impl IntoIterator<Item = T>) -> String {

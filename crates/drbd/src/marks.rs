@@ -4,6 +4,7 @@ use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use fsutil::{Durability, atomic_write};
 use model::{DiskId, ReplicaId, Version};
 
 use super::Place;
@@ -38,12 +39,7 @@ impl Place {
 
 /// Writes a small file, durably, as a whole.
 pub(super) fn write(path: &Path, text: &str) -> std::io::Result<()> {
-    let new = path.with_extension("tmp");
-    let mut file = fs::File::create(&new)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&new, path)?;
-    path.parent().map_or(Ok(()), |folder| fs::File::open(folder)?.sync_all())
+    atomic_write(path, text, 0o644, Durability::Durable)
 }
 
 /// Notes a new replica, and where its data are.

@@ -4,6 +4,7 @@
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
+use fsutil::{Durability, atomic_write};
 use model::{DiskId, KernelDrbd};
 use tokio::process::Command;
 
@@ -77,9 +78,7 @@ impl Resource {
 
     /// Writes its configuration. Whoever reads it in the same moment has the one before.
     pub fn configure(&self, config: &Config) -> std::io::Result<()> {
-        let new = self.file.with_extension("new");
-        std::fs::write(&new, config.text(self.disk))?;
-        std::fs::rename(&new, &self.file)
+        atomic_write(&self.file, config.text(self.disk), 0o600, Durability::Volatile)
     }
 
     /// Runs `drbdadm` on it.

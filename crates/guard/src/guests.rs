@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use fsutil::{Durability, atomic_write};
 use hypervisor::{Carrier, Grip};
 use model::RunId;
 use serde::{Deserialize, Serialize};
@@ -207,11 +208,9 @@ impl Guests {
         let runs = self.guests.values().map(|guest| guest.watched.clone()).collect();
         let (boot, around) = (self.boot.clone(), self.around.clone());
         let left = LeftBehind { boot, identity: self.identity, around, runs, watchdog: self.watchdog.clone() };
-        let fresh = self.path.with_extension("new");
         let saved = serde_json::to_vec(&left)
             .map_err(io::Error::from)
-            .and_then(|text| std::fs::write(&fresh, text))
-            .and_then(|()| std::fs::rename(&fresh, &self.path));
+            .and_then(|text| atomic_write(&self.path, text, 0o644, Durability::Volatile));
         if let Err(error) = saved {
             tracing::error!(%error, path = %self.path.display(), "what is watched can't be written down");
         }

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use fsutil::{Durability, atomic_write};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -89,7 +90,5 @@ pub(crate) fn optional(path: &Path) -> io::Result<Option<String>> {
 
 /// Writes a file as a whole or not at all. The directory doesn't outlive the machine's boot, so no fsync.
 pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let new = path.with_extension("new");
-    fs::write(&new, text)?;
-    fs::rename(&new, path)
+    atomic_write(path, text, 0o644, Durability::Volatile)
 }

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use fsutil::{Durability, atomic_write};
 use ha_rules::guard::Protection;
 use hypervisor::Carrier;
 use model::{Instance, NodeId, ParamValue, RunId, State};
@@ -100,14 +101,11 @@ impl Arming {
         if self.get() >= Some(ready) {
             return Ok(());
         }
-        let fresh = self.mark.with_extension("new");
-        let mut file = std::fs::File::create(&fresh)?;
-        if let Ready::Since(incarnation, disarmings) = ready {
-            writeln!(file, "{incarnation} {disarmings}")?;
-        }
-        file.sync_all()?;
-        std::fs::rename(&fresh, &self.mark)?;
-        sync_directory(&self.mark)?;
+        let text = match ready {
+            Ready::Since(incarnation, disarmings) => format!("{incarnation} {disarmings}\n"),
+            _ => String::new(),
+        };
+        atomic_write(&self.mark, text, 0o644, Durability::Durable)?;
         self.set(Some(ready));
         Ok(())
     }
@@ -125,13 +123,6 @@ impl Arming {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             outcome => outcome,
         }
-    }
-}
-
-pub(super) fn sync_directory(path: &std::path::Path) -> io::Result<()> {
-    match path.parent() {
-        Some(folder) => std::fs::File::open(folder)?.sync_all(),
-        None => Ok(()),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use fsutil::{Durability, atomic_write};
 use ha_rules::exemption::Mark;
 use model::{NodeId, State};
 use tokio::sync::{Mutex, watch};
@@ -82,12 +83,7 @@ fn parse(text: &str) -> Option<Mark> {
 }
 
 fn store(path: &Path, mark: Mark) -> io::Result<()> {
-    let temporary = path.with_extension("new");
-    let mut file = std::fs::File::create(&temporary)?;
-    writeln!(file, "{} {} {}", mark.incarnation, mark.serial, mark.exempt)?;
-    file.sync_all()?;
-    std::fs::rename(&temporary, path)?;
-    super::arming::sync_directory(path)
+    atomic_write(path, format!("{} {} {}\n", mark.incarnation, mark.serial, mark.exempt), 0o644, Durability::Durable)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use fsutil::{Durability, atomic_write};
 use model::DiskId;
 use protocol::Failure;
 use protocol::agent::EXPORTS;
@@ -32,14 +33,8 @@ fn finish(root: &Path, name: &str, config: &str, keep: &[DiskId]) -> io::Result<
     if let Some(gone) = keep.iter().find(|disk| !files.iter().any(|file| file.starts_with(&disk.to_string()))) {
         return Err(io::Error::other(format!("disk {gone} of the export is gone")));
     }
-    let new = folder.join(format!("{CONFIG}.new"));
-    let mut file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-    // It may have private OS parameters, and an older version may have left the file.
-    file.set_permissions(fs::Permissions::from_mode(0o600))?;
-    file.write_all(config.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&new, folder.join(CONFIG))?;
-    fs::File::open(&folder)?.sync_all()?;
+    // It may contain private OS parameters.
+    atomic_write(&folder.join(CONFIG), config, 0o600, Durability::Durable)?;
     for entry in fs::read_dir(&folder)? {
         let entry = entry?;
         let file = entry.file_name().to_string_lossy().into_owned();

@@ -8,6 +8,7 @@ use std::io::{self, Seek as _, SeekFrom};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use fsutil::{Durability, atomic_write};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, Flock, FlockArg, fallocate};
 use protocol::Failure;
@@ -97,9 +98,7 @@ impl Zeroing {
     }
 
     fn store(&self, offset: u64) -> io::Result<()> {
-        let new = self.progress.with_extension("new");
-        fs::write(&new, offset.to_string())?;
-        fs::rename(new, &self.progress)
+        atomic_write(&self.progress, offset.to_string(), 0o644, Durability::Volatile)
     }
 
     async fn blocking<T: Send + 'static>(

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use fsutil::{Durability, atomic_write};
 use model::{RunId, Uuid};
 use serde::{Deserialize, Serialize};
 
@@ -37,9 +38,7 @@ impl Records {
     /// Makes a run's record, whole or not at all.
     pub fn write(&self, run: RunId, record: impl Serialize) -> io::Result<()> {
         std::fs::create_dir_all(&self.0)?;
-        let new = self.0.join(format!("{run}.new"));
-        std::fs::write(&new, serde_json::to_vec(&record)?)?;
-        std::fs::rename(new, self.path(run))
+        atomic_write(&self.path(run), serde_json::to_vec(&record)?, 0o644, Durability::Volatile)
     }
 
     /// Forgets a run.

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use fsutil::{Durability, atomic_write};
 use model::secret::Ciphertext;
 use model::{KernelDrbd, Secret, State, Uuid};
 use protocol::Failure;
@@ -130,12 +131,7 @@ impl Keyring {
         if keys == *old {
             return Ok(());
         }
-        let temporary = self.path.with_extension("new");
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        file.write_all(&serde_json::to_vec(&keys)?)?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, &self.path)?;
-        self.path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())?;
+        atomic_write(&self.path, serde_json::to_vec(&keys)?, 0o600, Durability::Durable)?;
         *self.keys.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys);
         Ok(())
     }

@@ -12,6 +12,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 use std::{fmt, fs, io};
 
+use fsutil::{Durability, atomic_write};
 use serde::{Deserialize, Serialize};
 
 use self::kvm::ProbeError;
@@ -95,9 +96,7 @@ pub fn remembered(file: &Path, has_guests: bool) -> Accelerator {
 }
 
 fn remember(file: &Path, found: &Accelerator) -> io::Result<()> {
-    let new = file.with_extension("new");
-    fs::write(&new, serde_json::to_vec(found)?)?;
-    fs::rename(new, file)
+    atomic_write(file, serde_json::to_vec(found)?, 0o644, Durability::Volatile)
 }
 
 /// Probes. Blocks for a few seconds at most, whatever the kernel does.

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
+use fsutil::{Durability, atomic_write};
 use tokio::sync::{broadcast, mpsc, watch};
 
 use self::migrate::{Sending, wrong_state};
@@ -104,11 +105,9 @@ impl Fake {
 
     fn write(&self, running: &Running) -> Result<()> {
         let path = self.file(&running.run);
-        let new = path.with_extension("new");
         let text = serde_json::to_string(running).map_err(io::Error::from);
         text.and_then(|text| fs::create_dir_all(&self.config.run_dir).map(|()| text))
-            .and_then(|text| fs::write(&new, text))
-            .and_then(|()| fs::rename(&new, &path))
+            .and_then(|text| atomic_write(&path, text, 0o644, Durability::Volatile))
             .map_err(Error::io(format!("write {}", path.display())))
     }
 

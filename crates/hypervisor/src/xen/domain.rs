@@ -13,6 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use fsutil::{Durability, atomic_write};
 use serde::{Deserialize, Serialize};
 
 use super::disks;
@@ -78,9 +79,7 @@ impl Domain {
 
     /// The run has a new domain, which is paused. Returns when it is held if the run is.
     pub(super) fn set_id(&self, id: DomainId) -> io::Result<()> {
-        let new = self.domain.join("domain.new");
-        fs::write(&new, format!("{id}\n"))?;
-        fs::rename(&new, self.domain.join(DOMAIN))?;
+        atomic_write(&self.domain.join(DOMAIN), format!("{id}\n"), 0o644, Durability::Volatile)?;
         self.settle(&Xen)
     }
 

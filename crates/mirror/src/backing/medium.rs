@@ -58,7 +58,7 @@ pub(super) fn create(path: &Path, size: u64, space: Space) -> Result<(), Backing
             sys::reserve_within(&file, Range::new(0, size))?;
         }
         file.sync_all()?;
-        sys::sync_directory(path)
+        fsutil::sync_parent(path)
     };
     let made = fill();
     made.map_err(|source| {
@@ -72,7 +72,7 @@ pub(super) fn create(path: &Path, size: u64, space: Space) -> Result<(), Backing
 pub(super) fn remove(path: &Path) -> Result<(), BackingError> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other.and_then(|()| sys::sync_directory(path)).map_err(|e| BackingError::io("remove", path, e)),
+        other => other.and_then(|()| fsutil::sync_parent(path)).map_err(|e| BackingError::io("remove", path, e)),
     }
 }
 

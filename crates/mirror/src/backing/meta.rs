@@ -69,7 +69,7 @@ impl Meta {
             // No other meta file is replaced, should one have appeared meanwhile.
             std::fs::hard_link(&fresh, path)?;
             std::fs::remove_file(&fresh)?;
-            sys::sync_directory(path)
+            fsutil::sync_parent(path)
         };
         make().map_err(|source| {
             let _ = std::fs::remove_file(&fresh);

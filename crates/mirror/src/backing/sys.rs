@@ -148,15 +148,6 @@ pub(super) fn next_data(file: &File, from: u64, end: u64) -> io::Result<Option<R
     Ok(Some(Range::new(data, hole.min(end).saturating_sub(data))))
 }
 
-/// Makes the names in the directory of `path` durable.
-pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
-    let directory = match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    };
-    File::open(directory)?.sync_all()
-}
-
 /// Memory that begins at a multiple of [`PAGE`], as direct I/O needs it.
 pub(super) struct Aligned {
     memory: Vec<u8>,

@@ -129,7 +129,7 @@ fn point(link: &Path, device: &Path) -> io::Result<()> {
         fs::remove_file(link)?;
     }
     std::os::unix::fs::symlink(device, link)?;
-    link.parent().map_or(Ok(()), |folder| fs::File::open(folder)?.sync_all())
+    fsutil::sync_parent(link)
 }
 
 /// Makes a folder, durably.
@@ -137,7 +137,7 @@ async fn make_folder(path: PathBuf) -> Result<(), KeeperError> {
     let folder = path.clone();
     let make = move || {
         fs::DirBuilder::new().recursive(true).mode(0o750).create(&folder)?;
-        folder.parent().map_or(Ok(()), |parent| fs::File::open(parent)?.sync_all())
+        fsutil::sync_parent(folder)
     };
     joined(spawn_blocking(make).await).map_err(|source| KeeperError::Folder { attempt: "make", path, source })
 }

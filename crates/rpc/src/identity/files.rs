@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use fsutil::{Durability, atomic_write, sync_dir};
+
 use super::{Identity, IdentityError, encoding, read_key};
 
 const KEY: &str = "node.key";
@@ -38,7 +40,7 @@ impl Identity {
             (CERT, encoding::pem("CERTIFICATE", &self.leaf), 0o644),
         ] {
             let path = dir.join(name);
-            replace(dir, &path, pem.as_bytes(), mode).map_err(context("write", &path))?;
+            atomic_write(&path, pem, mode, Durability::Durable).map_err(context("write", &path))?;
         }
         Ok(())
     }
@@ -74,23 +76,4 @@ impl Identity {
 
 fn damaged(path: PathBuf) -> impl FnOnce(IdentityError) -> IdentityError {
     |source| IdentityError::Damaged { path, source: Box::new(source) }
-}
-
-/// Puts a file in the place of what may be there, so that after a crash there is either the old one or the new one, whole.
-fn replace(dir: &Path, path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let fresh = path.with_extension("new");
-    match fs::remove_file(&fresh) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-        _ => {}
-    }
-    // create_new: the mode counts only for a file that is made here, and nobody may have put one in place before.
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&fresh)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&fresh, path)?;
-    sync_dir(dir)
-}
-
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
 }
