@@ -5,8 +5,10 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc};
 use std::thread;
+
+use parking_lot::{Mutex};
 
 /// Bytes of a block: what direct I/O is aligned to.
 const BLOCK: usize = 4096;
@@ -33,7 +35,7 @@ pub fn run(path: &Path, listen: &str) -> Result<(), String> {
     thread::spawn(move || {
         for number in 1.. {
             let outcome = file.step(number);
-            let mut told = of_worker.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut told = of_worker.lock();
             match outcome {
                 Ok(()) => told.0 = number,
                 // What comes after an error proves nothing any more.
@@ -48,7 +50,7 @@ pub fn run(path: &Path, listen: &str) -> Result<(), String> {
         let Ok(mut stream) = stream else { continue };
         let Ok(input) = stream.try_clone() else { continue };
         for _ in BufReader::new(input).lines().map_while(Result::ok) {
-            let (number, how) = told.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let (number, how) = told.lock().clone();
             if writeln!(stream, "{number} {how}").is_err() {
                 break;
             }

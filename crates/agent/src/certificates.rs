@@ -2,11 +2,12 @@
 
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use model::{Cluster, Timestamp, Uuid};
+use parking_lot::Mutex;
 use protocol::Failure;
 use protocol::agent::{FilePart, Problem};
 use rpc::{Identity, IdentityError, NodeKey, Papers};
@@ -74,13 +75,13 @@ impl Certificates {
             Ok((key.csr_pem(name)?, key))
         };
         let (request, key) = made().map_err(|error| failed(&error))?;
-        *self.key.lock().unwrap_or_else(PoisonError::into_inner) = Some(key);
+        *self.key.lock() = Some(key);
         Ok(request)
     }
 
     /// Takes the certificate that came of the last request, for all connections from now on.
     pub fn take(&self, certificate: &str) -> Result<(), Failure> {
-        let key = self.key.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = self.key.lock();
         let Some(key) = &*key else {
             return Err(Failure::failed("the daemon was restarted since it asked for a certificate"));
         };
@@ -93,7 +94,7 @@ impl Certificates {
     /// Accepts certificates of this CA from now on; `only`: and of no other.
     pub fn trust(&self, authority: &str, only: bool) -> Result<(), Failure> {
         // Also keeps `take` from changing the files meanwhile.
-        let _key = self.key.lock().unwrap_or_else(PoisonError::into_inner);
+        let _key = self.key.lock();
         let current = self.home.identity().map_err(|error| failed(&error))?.ok_or_else(Failure::not_a_cluster)?;
         let kept = if only { String::new() } else { current.ca_pem() };
         self.install(&current.trusting(&(kept + authority)).map_err(|error| failed(&error))?)?;

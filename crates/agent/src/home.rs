@@ -8,12 +8,13 @@ use std::fs::{DirBuilder, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use guard::files::{identity_dir, lease_mark, lock_file, noted_lease, try_lock};
 use fsutil::{Durability, atomic_write};
 use model::NodeId;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use parking_lot::Mutex;
 use rpc::Identity;
 
 use crate::secrets::Keyring;
@@ -173,7 +174,7 @@ impl Home {
 
     /// The nodes from which this one takes its first log entries, while it has none with which to check signatures.
     pub fn bootstrap_peers(&self) -> Option<BTreeSet<NodeId>> {
-        self.bootstrap_peers.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.bootstrap_peers.lock().clone()
     }
 
     /// Sets these; `None`: any member will do.
@@ -188,7 +189,7 @@ impl Home {
             Err(error) if peers.is_some() || error.kind() != io::ErrorKind::NotFound => {
                 return Err(failed("write", &path)(error));
             }
-            _ => *self.bootstrap_peers.lock().unwrap_or_else(PoisonError::into_inner) = peers,
+            _ => *self.bootstrap_peers.lock() = peers,
         }
         Ok(())
     }

@@ -4,11 +4,12 @@
 //! migration, a takeover, a reboot, or the return of its backup.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hypervisor::{CheckpointOptions, LiveState, Running};
 use model::{Instance, InstanceId, NodeId, NodeLife, RunId, State};
+use parking_lot::{Mutex, MutexGuard};
 use rpc::{Fault, FaultKind, Lane, Upgrade};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -87,7 +88,7 @@ pub(crate) struct Protections(Mutex<BTreeMap<RunId, watch::Receiver<Option<Insta
 
 impl Protections {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RunId, watch::Receiver<Option<Instant>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// How old the checkpoint is that the run's backup has; `None` while none are being stored.

@@ -1,13 +1,14 @@
 //! Limits on the rate and number of each user's requests (`docs/reference/input-limits.md`).
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::{Body, Bytes};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use model::limits::{CONCURRENT_REQUESTS, Exceeded, REQUEST_RATE};
+use parking_lot::Mutex;
 use protocol::handle::Answer;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -45,7 +46,7 @@ pub(crate) struct Pass {
 impl Throttle {
     /// Lets a request of `user` in, or names the limit that it exceeds.
     pub(crate) fn admit(&self, user: &str, now: Instant) -> Result<Pass, Exceeded> {
-        let mut users = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = self.0.lock();
         if users.by_name.len() >= users.prune_at {
             users.by_name.retain(|_, usage| usage.busy_until > now || Arc::strong_count(&usage.listings) > 1);
             users.prune_at = 2 * users.by_name.len() + 64;
@@ -120,6 +121,6 @@ mod tests {
         for second in 0..1000 {
             drop(throttle.admit(&second.to_string(), start + Duration::from_secs(second)).unwrap());
         }
-        assert!(throttle.0.lock().unwrap().by_name.len() < 100);
+        assert!(throttle.0.lock().by_name.len() < 100);
     }
 }

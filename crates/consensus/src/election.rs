@@ -5,7 +5,7 @@
 //! switched off and these take their place. They decide only when an election begins: no safety rests on them.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -13,6 +13,7 @@ use futures::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::VoteRequest;
 use openraft::{AsyncRuntime, Instant as _, RaftMetrics, ServerState};
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt as _;
 
 use crate::config::Config;
@@ -49,7 +50,7 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner<Rt>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn config(&self) -> Config {

@@ -6,13 +6,14 @@
 use std::cmp::Ordering;
 use std::io;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::{Stream, TryStreamExt as _};
 use model::{Applied, Command, Level, Proposal, Rejection, State};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{AsyncRuntime, EntryPayload, OptionalSend};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::checkpoint::{RepairError, StateFault};
@@ -65,7 +66,7 @@ struct Kept(Arc<Mutex<Option<SavedSnapshot>>>);
 
 impl Kept {
     fn get(&self) -> Option<SavedSnapshot> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     /// Writes a snapshot, unless the one that is kept `stays`. Decided and queued under one lock: a builder runs beside the
@@ -78,7 +79,7 @@ impl Kept {
         stays: fn(Ordering) -> bool,
     ) -> io::Result<()> {
         let (old, written) = {
-            let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut kept = self.0.lock();
             if kept.as_ref().is_some_and(|kept| stays(kept.last.cmp(&snapshot.last))) {
                 return Ok(());
             }

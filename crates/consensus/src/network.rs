@@ -1,6 +1,6 @@
 //! openraft's network on top of a [`Transport`]: addresses, incarnations, deadlines.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use model::{Level, NodeId, State};
@@ -12,6 +12,7 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{AsyncRuntime, Instant as _, OptionalSend};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::config::WRITE_TIMEOUT;
@@ -122,7 +123,7 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
                 Err(self.refused(format!("it answers in incarnation {}", reply.incarnation.n)))
             }
             body => {
-                self.refused.lock().unwrap_or_else(PoisonError::into_inner).take();
+                self.refused.lock().take();
                 Ok(body)
             }
         }
@@ -193,7 +194,7 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
     }
 
     fn refused(&self, reason: String) -> Failure<Rt> {
-        let mut last = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.refused.lock();
         if last.as_deref() != Some(&reason) {
             tracing::warn!(node = %self.to, address = self.address, "no Raft messages are exchanged with it: {reason}");
         }

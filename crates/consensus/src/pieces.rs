@@ -4,9 +4,8 @@
 //! the result as if it had come in one message. Each reply says how much has arrived, so a transfer continues after a lost
 //! or repeated piece, and starts again after a restart of the receiver.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use model::limits::SNAPSHOT_SIZE;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::format::Own;
@@ -66,7 +65,7 @@ pub(crate) struct Incoming(Mutex<(String, String)>);
 
 impl Incoming {
     fn lock(&self) -> MutexGuard<'_, (String, String)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Frees what an unfinished transfer has left.

@@ -1,8 +1,9 @@
 //! For simulations: a disk that may lose, at a crash, any part of what was not synced.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use redb::StorageBackend;
 
 /// Atomic unit of a write.
@@ -33,7 +34,7 @@ pub struct Handle {
 
 impl Disk {
     fn medium(&self) -> MutexGuard<'_, Medium> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Opens it; until the next crash or restart.

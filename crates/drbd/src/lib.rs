@@ -22,11 +22,12 @@ mod seen;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use model::{DiskId, NodeId, ReplicaId, State};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
@@ -79,7 +80,7 @@ pub(crate) struct Place {
 
 impl Place {
     fn removed(&self) -> MutexGuard<'_, BTreeSet<ReplicaId>> {
-        self.removed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.removed.lock()
     }
 }
 
@@ -117,7 +118,7 @@ pub fn start(config: &KeeperConfig, authority: Arc<dyn Authority>) -> Result<Arc
     let mut tasks = JoinSet::new();
     tasks.spawn(follow(drbd.place.clone(), drbd.disks.clone()));
     tasks.spawn(answer(listener, drbd.place.clone()));
-    *drbd.tasks.lock().unwrap_or_else(PoisonError::into_inner) = tasks;
+    *drbd.tasks.lock() = tasks;
     Ok(drbd)
 }
 
@@ -168,7 +169,7 @@ impl KernelDriver for Drbd {
     }
 
     async fn shutdown(&self) {
-        let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
         let disks = self.disks.borrow().clone();
         for disk in disks.values() {

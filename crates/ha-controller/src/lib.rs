@@ -20,11 +20,11 @@ mod tests;
 mod watching;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use jobs::ProposeError;
 use jobs::locks::Lock;
 use model::{AdminState, Applied, Command, Happening, Instance, InstanceId, NodeId, NodeLife, Provision, RunId, State};
+use parking_lot::{Mutex, MutexGuard};
 use placement::Host;
 use protocol::{Failure, Opcode};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -118,7 +118,7 @@ impl Memory {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// Whether an instance is one that should run now.

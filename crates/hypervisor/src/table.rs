@@ -1,8 +1,9 @@
 //! Which runs there are. An instance has at most one here, also while it starts.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// What a driver knows of a live run.
@@ -57,7 +58,7 @@ pub(crate) enum Claim<R> {
 
 impl<R: Entry> Table<R> {
     fn slots(&self) -> MutexGuard<'_, BTreeMap<String, Slot<R>>> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock()
     }
 
     /// Asks for the right to start a run. Waits if just this run is being started by somebody else.

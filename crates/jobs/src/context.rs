@@ -2,10 +2,11 @@
 
 use std::future::Future;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use model::{Applied, Command, Job, JobChange, JobId, Life, NodeId, Op, State, Timestamp, Uuid};
+use parking_lot::Mutex;
 use protocol::agent::{Call, Reply};
 use protocol::reason::{Reason, TRAIL};
 use protocol::{ErrorCode, Failure, Opcode};
@@ -298,7 +299,7 @@ impl Context {
     /// Looks for a line among those of earlier runs, after the last one that was found. A repetition says fewer of them
     /// where it leaves out what is done, so lines in between are passed over.
     fn was_said(&self, message: &str) -> bool {
-        let mut earlier = self.earlier.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut earlier = self.earlier.lock();
         let earlier = earlier.get_or_insert_with(|| {
             let lines = self.with_op(|op| op.log.iter().map(|line| line.message.clone()).collect());
             Earlier { lines: lines.unwrap_or_default(), passed: 0 }

@@ -2,9 +2,9 @@
 //! memory free. A reservation ends with its opcode; by then the replicated state has the instance on that node.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use model::{JobId, NodeId, State};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The reservations of one master.
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub struct Locked<'a>(MutexGuard<'a, Vec<Reservation>>);
 impl Reservations {
     /// Locks them. `state` is called afterwards, so that it shows whatever an ended reservation was for.
     pub fn lock<S: AsRef<State>>(&self, state: impl FnOnce() -> S) -> (Locked<'_>, S) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let state = state();
         all.retain(|it| {
             let job = state.as_ref().jobs.get(&it.job).filter(|job| !job.status.is_final());

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use model::{JobChange, JobEnd, JobId, JobStatus, State};
+use parking_lot::{Mutex, MutexGuard};
 use protocol::{Failure, Opcode};
 use tokio::sync::oneshot;
 
@@ -133,7 +134,7 @@ impl Runner {
 
     fn locks(&self) -> MutexGuard<'_, Locks> {
         // The table is consistent between any two statements, so a panic elsewhere does not spoil it.
-        self.locks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.locks.lock()
     }
 
     /// The first opcode of a job that has not ended, with its locks asked for; `None` if there is none.

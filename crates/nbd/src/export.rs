@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use model::RunId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::peer::RunOfProcess;
@@ -134,7 +135,7 @@ impl ExportTable {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Export>>> {
-        self.exports.lock().unwrap_or_else(PoisonError::into_inner)
+        self.exports.lock()
     }
 }
 

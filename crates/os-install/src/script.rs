@@ -9,7 +9,6 @@ use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
@@ -19,6 +18,7 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::{Pid, getpid, getppid};
+use parking_lot::{Mutex, MutexGuard};
 
 /// How far a script's run is. Its process group is only signalled while its number can't have been given to another.
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ pub(crate) struct Control(Mutex<Phase>);
 
 impl Control {
     fn phase(&self) -> MutexGuard<'_, Phase> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Kills the script with all its group, or keeps it from being started.

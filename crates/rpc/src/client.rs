@@ -8,7 +8,7 @@ use std::collections::hash_map::Entry;
 use std::error::Error as StdError;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue, UPGRADE};
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use model::limits::{Exceeded, PEER_MESSAGE_SIZE};
+use parking_lot::Mutex;
 use rustls::{AlertDescription, CertificateError, ClientConfig, OtherError};
 use rustls_pki_types::ServerName;
 use serde::Serialize;
@@ -114,7 +115,7 @@ impl Client {
         self.routes().replace(nodes);
     }
 
-    pub(crate) fn routes(&self) -> std::sync::MutexGuard<'_, Routes> {
+    pub(crate) fn routes(&self) -> parking_lot::MutexGuard<'_, Routes> {
         lock(&self.0.routes)
     }
 
@@ -462,6 +463,6 @@ fn about_certificate(alert: AlertDescription) -> bool {
     )
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> parking_lot::MutexGuard<'_, T> {
+    mutex.lock()
 }

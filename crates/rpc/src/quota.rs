@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use model::limits::Limit;
+use parking_lot::Mutex;
 
 /// Shortest time between two log lines of one kind that a client can cause.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -26,7 +27,7 @@ impl LogThrottle {
     }
 
     fn pass_at(&self, now: Instant) -> Option<u64> {
-        let (last, suppressed) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (last, suppressed) = &mut *self.0.lock();
         if last.is_some_and(|last| now < last + LOG_INTERVAL) {
             *suppressed += 1;
             return None;
@@ -66,7 +67,7 @@ impl Quota {
 
     /// `None` if the connection has to be closed; that is logged.
     pub fn admit(&self, address: IpAddr) -> Option<Permit> {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         let of_address = counts.by_address.get(&address).map_or(1, |open| open + 1);
         let Err(exceeded) = self.per_address.check(of_address).and(self.total.check(counts.total + 1)) else {
             counts.total += 1;
@@ -83,7 +84,7 @@ impl Quota {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         counts.total -= 1;
         match counts.by_address.get_mut(&self.address) {
             Some(open) if *open > 1 => *open -= 1,
@@ -109,7 +110,7 @@ mod tests {
         open.remove(0);
         assert!(admit(1).is_some());
         drop(open);
-        let counts = quota.counts.lock().unwrap();
+        let counts = quota.counts.lock();
         assert_eq!((counts.total, counts.by_address.len()), (0, 0));
     }
 

@@ -1,7 +1,8 @@
 //! Work that blocks, away from the threads that must not.
 
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::error::{Error, Result};
 
@@ -31,7 +32,7 @@ where
     F: FnOnce() -> Result<T> + Send + 'static,
 {
     blocking(path, move || {
-        let _one = CHANGES.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = CHANGES.lock();
         work()
     })
     .await

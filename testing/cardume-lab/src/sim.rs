@@ -2,12 +2,12 @@
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use parking_lot::Mutex;
 use sim::cluster::{MOST_NODES, Plan};
 use sim::disaster::{ALL, Disaster};
 
@@ -184,7 +184,7 @@ fn all(runs: &Runs, command: &str, run: impl Fn(u64) -> Outcome + Sync) -> anyho
                     }
                     let seed = runs.from + number;
                     let outcome = run(seed);
-                    let mut done = done.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+                    let mut done = done.lock();
                     let (sum, failed, count) = &mut *done;
                     *count += 1;
                     match outcome {
@@ -202,7 +202,7 @@ fn all(runs: &Runs, command: &str, run: impl Fn(u64) -> Outcome + Sync) -> anyho
     if progress {
         eprint!("\r\x1b[K");
     }
-    let (sum, mut failed, _) = done.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let (sum, mut failed, _) = done.into_inner();
     failed.sort();
     let text = if runs.json {
         json(runs, &sum, &failed, begun.elapsed())

@@ -6,9 +6,11 @@ mod runs;
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::exec::Running;
 use crate::{Error, Node};
@@ -59,7 +61,7 @@ struct Seen {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock()
     }
 }
 
@@ -98,7 +100,7 @@ impl Continuity {
                     seen: format!("{} answers before", seen.answers.len()),
                 });
             }
-            seen = self.shared.news.wait_timeout(seen, left).unwrap_or_else(PoisonError::into_inner).0;
+            self.shared.news.wait_for(&mut seen, left);
         }
         Ok(())
     }

@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use fsutil::{Durability, atomic_write};
 use ha_rules::guard::Protection;
 use hypervisor::Carrier;
 use model::{Instance, NodeId, ParamValue, RunId, State};
+use parking_lot::Mutex;
 use protocol::{ErrorCode, Failure};
 use tokio::sync::watch;
 
@@ -97,7 +97,7 @@ impl Arming {
 
     /// Stores it, then makes it so. Blocking.
     fn store(&self, ready: Ready) -> io::Result<()> {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.changing.lock();
         if self.get() >= Some(ready) {
             return Ok(());
         }
@@ -113,7 +113,7 @@ impl Arming {
     /// Ends it if the node was disarmed since it got ready: news of an earlier disarming may come at any time.
     /// What can't be removed ends it all the same; after a restart it would be read again, and be ended again.
     fn end(&self, now: Ready) -> io::Result<()> {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.changing.lock();
         if self.get().is_none_or(|since| since == Ready::Unknown || since >= now) {
             return Ok(());
         }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use hypervisor::{Backup, MachineSpec, Running};
 use model::{DiskId, InstanceId, State};
+use parking_lot::{Mutex, MutexGuard};
 use protocol::Failure;
 use protocol::agent::InstanceSpec;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -41,7 +41,7 @@ pub(crate) struct Backups(Mutex<BTreeMap<InstanceId, Kept>>);
 
 impl Backups {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Kept>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Forgets those from which nothing will go on here.

@@ -1,11 +1,12 @@
 //! Starting and stopping guests on this node.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hypervisor::{LiveState, Shutdown};
 use model::{InstanceId, RunId, State};
+use parking_lot::{Mutex, MutexGuard};
 use protocol::Failure;
 use protocol::agent::{DiskRef, Hardware, InstanceSpec, Stopped};
 use tokio::sync::OwnedMutexGuard;
@@ -22,7 +23,7 @@ pub(super) struct Over(Mutex<BTreeMap<InstanceId, RunId>>);
 
 impl Over {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, RunId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn note(&self, id: InstanceId, run: RunId) {
@@ -50,7 +51,7 @@ impl Turns {
     /// Waits for those who came before.
     pub(super) async fn take(&self, run: RunId) -> OwnedMutexGuard<()> {
         let turn = {
-            let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut turns = self.0.lock();
             turns.retain(|_, turn| Arc::strong_count(turn) > 1);
             Arc::clone(turns.entry(run).or_default())
         };
@@ -109,7 +110,7 @@ impl Agent {
     }
 
     fn standbys(&self) -> MutexGuard<'_, BTreeMap<RunId, String>> {
-        self.standbys.lock().unwrap_or_else(PoisonError::into_inner)
+        self.standbys.lock()
     }
 
     /// Whether runs were made in advance that have not been let go on here.
@@ -242,6 +243,6 @@ pub(super) mod tests {
         drop(first);
         drop(second.await);
         drop(turns.take(RunId(1)).await);
-        assert_eq!(turns.0.lock().unwrap().len(), 1, "what is done is forgotten");
+        assert_eq!(turns.0.lock().len(), 1, "what is done is forgotten");
     }
 }

@@ -29,13 +29,14 @@ mod zeroing;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use guard::GuardLink;
 use hypervisor::{ConsoleStream, Fake, FakeConfig, Hypervisor, LiveState, Qemu, QemuConfig, Xen, XenConfig};
 use mirror::keeper::{Keeper, KeeperError};
 use model::RunId;
+use parking_lot::Mutex;
 use protocol::agent::{Call, DiskRef, Facts, Reply, StorageUnit};
 use protocol::{ErrorCode, Failure};
 use storage::DiskSpec;
@@ -333,11 +334,11 @@ impl Agent {
     /// disks is cut off.
     pub async fn set_keeper(&self, keeper: Option<Arc<Keeper>>) {
         self.attached.lock().await.clear();
-        *self.keeper.lock().unwrap_or_else(PoisonError::into_inner) = keeper;
+        *self.keeper.lock() = keeper;
     }
 
     fn keeper(&self) -> Result<Arc<Keeper>, Failure> {
-        let keeper = self.keeper.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let keeper = self.keeper.lock().clone();
         keeper.ok_or_else(|| Failure::failed("this node has no mirrored disks now: it is in no cluster"))
     }
 

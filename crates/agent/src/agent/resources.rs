@@ -2,10 +2,11 @@
 //! one gets what they said last.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hypervisor::NodeInfo;
+use parking_lot::Mutex;
 use protocol::Failure;
 use storage::Space;
 
@@ -57,7 +58,7 @@ impl<T: Clone + Send + 'static> Recent<T> {
         look: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Result<T, Failure> {
         let before = || {
-            let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let last = self.last.lock().clone();
             last.filter(|(asked, _)| soon && asked == of).map(|(_, last)| last)
         };
         let turn = self.turn.clone().try_lock_owned();
@@ -68,7 +69,7 @@ impl<T: Clone + Send + 'static> Recent<T> {
         let mut looking = tokio::spawn(async move {
             let _turn = turn;
             let found = look.await?;
-            *noted.lock().unwrap_or_else(PoisonError::into_inner) = Some((asked, found.clone()));
+            *noted.lock() = Some((asked, found.clone()));
             Ok(found)
         });
         let found = match tokio::time::timeout(SOON, &mut looking).await {

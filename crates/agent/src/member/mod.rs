@@ -9,11 +9,12 @@ mod senders;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::Log;
 use model::{Incarnation, NodeId, NodeLife, State, Timestamp};
+use parking_lot::Mutex;
 use protocol::agent::{Call, Reply};
 use protocol::{ErrorCode, Failure};
 use rpc::{CallError, Client, Envelope, Fault, FaultKind, Gate, Identity, Lane, PeerIdentity};
@@ -155,7 +156,7 @@ impl Member {
 
     /// Notes that another node went on apart from this one, and neither yields by itself.
     pub fn stands_apart(&self, peer: NodeId) {
-        let first = self.apart.lock().unwrap_or_else(PoisonError::into_inner).insert(peer);
+        let first = self.apart.lock().insert(peer);
         if first {
             let name = self.state().node_name(peer);
             tracing::error!(name, "went on apart from this node, by 'master-failover --no-voting'");
@@ -165,7 +166,7 @@ impl Member {
     /// What an operator has to decide about other nodes.
     pub fn conflicts(&self) -> Vec<String> {
         let state = self.state();
-        let apart = self.apart.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let apart = self.apart.lock().clone();
         let text = |node: NodeId| {
             format!(
                 "node '{0}' went on apart from node '{1}', by 'master-failover --no-voting' while others lived. They refuse each other. \

@@ -1,6 +1,5 @@
 //! The master's orders, and what this node makes sure of before its agent gets one.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use ha_controller::runs_of;
@@ -22,7 +21,7 @@ impl Member {
     /// counts after a restart of the daemon.
     pub(super) fn pass<T>(&self, order: &Envelope<T>) -> Result<(), rpc::Stale> {
         let state = self.state();
-        let mut gate = self.gate.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut gate = self.gate.lock();
         if let Some(office) = state.office {
             // Refused where an order of somebody newer than the state has come already.
             let _ = gate.check(&state.incarnation, office.term);

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use hypervisor::{Hypervisor, LiveState, MigrateOptions, Migrated, MigrationProgress};
 use model::{RunId, Uuid};
+use parking_lot::{Mutex, MutexGuard};
 use protocol::agent::Sending;
 use protocol::op::MigrationMode;
 use protocol::{ErrorCode, Failure};
@@ -109,7 +110,7 @@ fn is_active(sending: &Sending) -> bool {
 
 impl Sends {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RunId, Arc<Entry>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The sending of a run by that migration, if this daemon knows of it.

@@ -5,13 +5,14 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use fsutil::{Durability, atomic_write};
 use model::secret::Ciphertext;
 use model::{KernelDrbd, Secret, State, Uuid};
+use parking_lot::{Mutex, RwLock};
 use protocol::Failure;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
@@ -116,12 +117,12 @@ impl Keyring {
     }
 
     pub fn keys(&self) -> Arc<KeySet> {
-        Arc::clone(&self.keys.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.keys.read())
     }
 
     /// Adds keys, durably, before they can be used. Blocks.
     pub fn add(&self, new: KeySet) -> io::Result<()> {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.lock();
         let old = self.keys();
         let mut keys = KeySet::clone(&old);
         for (id, key) in new.0 {
@@ -132,14 +133,14 @@ impl Keyring {
             return Ok(());
         }
         atomic_write(&self.path, serde_json::to_vec(&keys)?, 0o600, Durability::Durable)?;
-        *self.keys.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys);
+        *self.keys.write() = Arc::new(keys);
         Ok(())
     }
 
     /// Removes all keys.
     pub fn clear(&self) -> io::Result<()> {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        *self.keys.write().unwrap_or_else(PoisonError::into_inner) = Arc::default();
+        let _writing = self.writing.lock();
+        *self.keys.write() = Arc::default();
         match std::fs::remove_file(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),

@@ -1,8 +1,9 @@
 //! The cluster CA on a node that can decrypt its key.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use model::State;
+use parking_lot::Mutex;
 use protocol::Failure;
 use rpc::{ClusterCa, Identity};
 
@@ -25,7 +26,7 @@ impl CaSigner {
     /// The CA, with its private key.
     pub fn authority(&self, state: &State) -> Result<Arc<ClusterCa>, Failure> {
         let stored = &state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?.ca_key;
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         if let Some((_, ca)) = last.as_ref().filter(|(from, _)| from == stored) {
             return Ok(Arc::clone(ca));
         }

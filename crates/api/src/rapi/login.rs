@@ -8,7 +8,7 @@ use std::fs::Metadata;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::http::header::AUTHORIZATION;
@@ -17,6 +17,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use model::limits::USER_NAME_LENGTH;
 use model::limits::{Exceeded, INPUT_FILE_SIZE, WRONG_LOGINS};
+use parking_lot::{Mutex, MutexGuard};
 use protocol::Failure;
 use protocol::handle::Handle;
 use protocol::users::{Claim, Credential, TOKEN_PREFIX, hex};
@@ -99,7 +100,7 @@ fn stamp(file: &Metadata) -> Stamp {
 
 /// A lock whose data is consistent between any two statements, so that a panic elsewhere does not spoil it.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 impl Gate {

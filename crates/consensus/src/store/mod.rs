@@ -15,9 +15,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use model::{Incarnation, Level, NodeId, State};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -256,12 +257,11 @@ impl Store {
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {
-        // A poisoned lock means that a thread died between two assignments; the values are still whole.
-        self.shared.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.memory.lock()
     }
 
     fn database(&self) -> io::Result<Arc<Database>> {
-        let db = self.shared.db.read().unwrap_or_else(PoisonError::into_inner);
+        let db = self.shared.db.read();
         db.clone().ok_or_else(|| io::Error::other(format!("{} is closed", self.shared.path.display())))
     }
 

@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use model::{Incarnation, Level};
+use parking_lot::{Mutex, MutexGuard};
 use redb::{Durability, ReadableTable as _, WriteTransaction};
 use serde::Serialize;
 
@@ -79,7 +80,7 @@ pub(super) fn thread() -> io::Result<Executor> {
 
 impl Queue {
     fn pace(&self) -> MutexGuard<'_, (Option<Instant>, Duration)> {
-        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pace.lock()
     }
 }
 
@@ -101,7 +102,7 @@ impl Store {
             std::mem::take(&mut memory.committed_is_new).then_some(memory.committed)
         };
         let first = {
-            let mut waiting = self.shared.queue.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = self.shared.queue.waiting.lock();
             let first = waiting.is_empty();
             if let Some(committed) = committed {
                 waiting.push_back((Op::Committed(committed), Box::new(|_| {})));
@@ -117,11 +118,11 @@ impl Store {
 }
 
 fn drain(shared: &Arc<Shared>) {
-    let batch = std::mem::take(&mut *shared.queue.waiting.lock().unwrap_or_else(PoisonError::into_inner));
+    let batch = std::mem::take(&mut *shared.queue.waiting.lock());
     let (ops, done): (Vec<Op>, Vec<Done>) = batch.into_iter().unzip();
     let begun = Instant::now();
     shared.queue.pace().0 = Some(begun);
-    let failed = shared.queue.failed.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let failed = shared.queue.failed.lock().clone();
     let result = match failed {
         Some(reason) => Err(io::Error::other(reason)),
         None => commit(shared, &ops),
@@ -130,7 +131,7 @@ fn drain(shared: &Arc<Shared>) {
     match &result {
         Ok(()) => forget_pending(shared, &ops),
         Err(error) => {
-            let mut failed = shared.queue.failed.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut failed = shared.queue.failed.lock();
             failed.get_or_insert_with(|| {
                 tracing::error!(path = %shared.path.display(), %error, "can't write; consensus stops on this node");
                 error.to_string()
@@ -138,7 +139,7 @@ fn drain(shared: &Arc<Shared>) {
         }
     }
     if ops.iter().any(|op| matches!(op, Op::Close)) {
-        shared.db.write().unwrap_or_else(PoisonError::into_inner).take();
+        shared.db.write().take();
     }
     for done in done {
         done(result.as_ref().map(|_| ()).map_err(|error| io::Error::new(error.kind(), error.to_string())));
@@ -161,7 +162,7 @@ fn commit(shared: &Arc<Shared>, ops: &[Op]) -> io::Result<()> {
 
 /// What is on disk is not pending any more, and what has left the disk is not recent.
 fn forget_pending(shared: &Arc<Shared>, ops: &[Op]) {
-    let mut memory = shared.memory.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut memory = shared.memory.lock();
     for op in ops {
         let entries = match op {
             Op::Append(entries) => entries,

@@ -11,11 +11,12 @@ use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use fsutil::{Durability, atomic_write};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{broadcast, mpsc, watch};
 
 use self::migrate::{Sending, wrong_state};
@@ -90,7 +91,7 @@ impl Fake {
     }
 
     fn guests(&self) -> MutexGuard<'_, BTreeMap<String, Guest>> {
-        self.guests.lock().unwrap_or_else(PoisonError::into_inner)
+        self.guests.lock()
     }
 
     fn running(&self, run: &str) -> Result<Running> {

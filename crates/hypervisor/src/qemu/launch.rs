@@ -9,10 +9,10 @@ use std::io::Write as _;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
+use parking_lot::Mutex;
 
 use super::QemuConfig;
 use super::capabilities::{Capabilities, spawn_error};
@@ -102,10 +102,9 @@ pub(super) fn launch(
     rotate(&path)?;
     let output = append(&path)?;
     let log = StartLog::from_now(path);
-    let choosing =
-        matches!(spec.qemu.user, QemuUser::Pool(_)).then(|| CHOOSING.lock().unwrap_or_else(PoisonError::into_inner));
+    let choosing = matches!(spec.qemu.user, QemuUser::Pool(_)).then(|| CHOOSING.lock());
     let identity = identity(config, spec, accelerator.kind)?;
-    let launching = LAUNCHING.read().unwrap_or_else(PoisonError::into_inner);
+    let launching = LAUNCHING.read();
     let pid = spawn(&config.binary, &record.arguments, output, inherit, identity)
         .map_err(|source| spawn_error(&config.binary, source))?;
     drop(choosing);

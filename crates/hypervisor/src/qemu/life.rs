@@ -1,6 +1,6 @@
 //! How runs come up, are looked after, are adopted and end.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use serde_json::Value;
 use tokio::net::UnixStream;
@@ -32,7 +32,7 @@ pub(super) enum Found {
 
 impl Inner {
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         // Those that have ended take no room.
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task);

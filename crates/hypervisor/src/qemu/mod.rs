@@ -22,10 +22,11 @@ mod status;
 
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use tokio::sync::{OnceCell, broadcast, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -100,7 +101,7 @@ struct Inner {
 
 impl Drop for Qemu {
     fn drop(&mut self) {
-        self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
+        self.inner.tasks.lock().abort_all();
     }
 }
 
@@ -342,7 +343,7 @@ impl Hypervisor for Qemu {
         } else if !nix::unistd::geteuid().is_root() {
             problems.push(format!("only root can start QEMU as user {}", config.uid));
         }
-        problems.extend(self.inner.unadopted.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        problems.extend(self.inner.unadopted.lock().clone());
         problems
     }
 
@@ -369,7 +370,7 @@ impl Hypervisor for Qemu {
                     let problem =
                         format!("the run in {} could not be taken over: {}", dir.path().display(), with_causes(&error));
                     tracing::error!("{problem}");
-                    self.inner.unadopted.lock().unwrap_or_else(PoisonError::into_inner).push(problem);
+                    self.inner.unadopted.lock().push(problem);
                 }
             }
         }

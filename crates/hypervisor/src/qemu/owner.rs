@@ -1,7 +1,8 @@
 //! Which run a process belongs to. Read from the run directories, so it holds for guests that another daemon started.
 
 use std::path::Path;
-use std::sync::{PoisonError, RwLock};
+
+use parking_lot::RwLock;
 
 use super::rundir::RunDir;
 use crate::process::ProcessId;
@@ -20,7 +21,7 @@ pub fn run_of_process(run_dir: &Path, pid: i32) -> Option<String> {
     };
     find().or_else(|| {
         // QEMU may connect to its disks before its pid is written.
-        drop(LAUNCHING.write().unwrap_or_else(PoisonError::into_inner));
+        drop(LAUNCHING.write());
         find()
     })
 }
@@ -53,7 +54,7 @@ mod tests {
     fn a_process_whose_pid_is_being_written_is_waited_for() {
         let runs = tempfile::tempdir().unwrap();
         std::thread::scope(|scope| {
-            let launching = LAUNCHING.read().unwrap();
+            let launching = LAUNCHING.read();
             let asking = scope.spawn(|| run_of_process(runs.path(), me().pid));
             // A writer that waits keeps further readers out.
             while !asking.is_finished() && LAUNCHING.try_read().is_ok() {

@@ -4,9 +4,8 @@
 //! apart from how far the migration is: QEMU stops the guest for the switch, which is nobody's pause, and starts it
 //! again if that fails.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use nix::sys::wait::WaitStatus;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{broadcast, watch};
 
 use super::qmp::QmpEvent;
@@ -85,7 +84,7 @@ impl Status {
     }
 
     fn live(&self) -> MutexGuard<'_, Live> {
-        self.live.lock().unwrap_or_else(PoisonError::into_inner)
+        self.live.lock()
     }
 
     /// The run's state.

@@ -20,10 +20,11 @@ mod xl;
 
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use tokio::sync::{broadcast, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -97,13 +98,13 @@ struct Inner {
 
 impl Drop for Xen {
     fn drop(&mut self) {
-        self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
+        self.inner.tasks.lock().abort_all();
     }
 }
 
 impl Inner {
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         // Those that have ended take no room.
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task);
@@ -407,7 +408,7 @@ impl Hypervisor for Xen {
                 problems.push(with_causes(&error));
             }
         }
-        problems.extend(self.inner.unadopted.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        problems.extend(self.inner.unadopted.lock().clone());
         problems
     }
 
@@ -434,7 +435,7 @@ impl Hypervisor for Xen {
                     let problem =
                         format!("the run in {} could not be taken over: {}", dir.path().display(), with_causes(&error));
                     tracing::error!("{problem}");
-                    self.inner.unadopted.lock().unwrap_or_else(PoisonError::into_inner).push(problem);
+                    self.inner.unadopted.lock().push(problem);
                 }
             }
         }

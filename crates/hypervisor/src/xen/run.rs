@@ -1,10 +1,11 @@
 //! A live run: its domain, its console, and what is known of both.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
@@ -131,7 +132,7 @@ impl Run {
 
     /// Does something beside the run, as long as this daemon looks after it.
     pub fn until_dropped(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(task);
+        self.tasks.lock().spawn(task);
     }
 
     /// Ends its checkpoints, and there are none while the result lives. A guest is asked to suspend itself in the same place as
@@ -154,7 +155,7 @@ impl Run {
     }
 
     fn locked(&self) -> MutexGuard<'_, Option<Moving>> {
-        self.moving.lock().unwrap_or_else(PoisonError::into_inner)
+        self.moving.lock()
     }
 
     /// Its part in a migration.

@@ -10,13 +10,14 @@ mod files;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use agent::now;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use model::{Command, Job, JobId, Level, State};
+use parking_lot::Mutex;
 use protocol::Failure;
 use rpc::Lane;
 
@@ -59,7 +60,7 @@ impl Archive {
 
     /// Writes the finished jobs of a state. A failure is only logged: the queue must stay bounded with a full disk too.
     fn write(&self, state: &State, sync: bool) {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         let outcome = self.try_write(&mut open, state, sync);
         if let Some(error) = outcome.as_ref().err().filter(|_| !open.failing) {
             tracing::warn!(%error, dir = %self.series[0].dir.display(), "can't write finished jobs to the archive");

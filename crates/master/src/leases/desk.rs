@@ -1,7 +1,7 @@
 //! The master's leases: where guards ask, and what it asks of voters for them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use agent::Member;
@@ -11,6 +11,7 @@ use ha_rules::grants::{Effect, Event, Grants, Standing};
 use ha_rules::message::{Answer, Confirm, Fence, Fenced, Grant, Renew};
 use ha_rules::{Now, Times};
 use model::{Incarnation, Life, NodeId, NodeLife, State};
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
@@ -118,7 +119,7 @@ impl Desk {
     }
 
     fn grants(&self) -> MutexGuard<'_, Grants> {
-        self.grants.lock().unwrap_or_else(PoisonError::into_inner)
+        self.grants.lock()
     }
 
     /// Sits at the desk until the log is closed, or nobody takes sentences any more. What is to be declared dead goes to

@@ -1,12 +1,11 @@
 //! A voter's answers about leases.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use consensus::Status;
 use ha_rules::Now;
 use ha_rules::message::{Confirm, Fence, Fenced};
 use ha_rules::voter::Voter;
 use model::Incarnation;
+use parking_lot::{Mutex, MutexGuard};
 
 /// This process as a voter.
 ///
@@ -48,7 +47,7 @@ impl Voting {
     }
 
     fn current(&self, status: &Status, now: Now) -> MutexGuard<'_, Inner> {
-        let mut inner = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.0.lock();
         let votes = status.voters.contains(&status.id);
         if votes && !inner.votes {
             inner.voter = Voter::new(now);

@@ -1,7 +1,6 @@
 //! Digests of ranges, to compare replicas.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use ring::digest::SHA256;
 
 use crate::wire::{Content, Digest};
@@ -20,7 +19,7 @@ pub(super) fn digest(content: &Content, len: u64) -> Digest {
 /// Holes are compared in ranges of the same length, one after the other.
 fn of_zeroes(len: u64) -> Digest {
     static LAST: Mutex<Option<(u64, Digest)>> = Mutex::new(None);
-    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = LAST.lock();
     match *last {
         Some((known, digest)) if known == len => digest,
         _ => {

@@ -5,10 +5,10 @@ use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::fcntl::Flock;
+use parking_lot::Mutex;
 
 use super::error::BackingError;
 use super::sys::{self, Aligned, PAGE};
@@ -157,7 +157,7 @@ impl Medium {
             buffer.as_mut_slice().copy_from_slice(data);
             return self.file.write_all_at(buffer.as_slice(), offset);
         }
-        let _one = self.part.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = self.part.lock();
         let mut buffer = self.read_aligned(outer)?;
         let start = (offset - outer.offset) as usize;
         buffer.as_mut_slice()[start..start + data.len()].copy_from_slice(data);

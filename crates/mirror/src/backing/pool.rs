@@ -2,9 +2,10 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use super::Limits;
@@ -116,7 +117,7 @@ impl Pool {
     where
         F: FnOnce(&mut Meta) -> io::Result<()> + Send + 'static,
     {
-        let locked = move |pool: &Pool| io(&mut pool.meta.lock().unwrap_or_else(PoisonError::into_inner));
+        let locked = move |pool: &Pool| io(&mut pool.meta.lock());
         self.run(attempt, Part::Meta, true, locked).await
     }
 

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use model::{Node, NodeId, State, limits};
+use parking_lot::Mutex;
 use rpc::{Identity, PeerIdentity, Quota};
 use rustls::{ClientConfig, ServerConfig};
 use tokio::net::{TcpListener, TcpStream};
@@ -57,7 +58,7 @@ impl Connector {
     }
 
     fn config(&self, node: NodeId) -> Result<Arc<ClientConfig>, rpc::tls::TlsError> {
-        let mut configs = self.configs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut configs = self.configs.lock();
         if let Some(config) = configs.get(&node) {
             return Ok(config.clone());
         }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use model::{DiskId, RunId};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::KeeperError;
 use nbd::device::Device;
@@ -72,7 +73,7 @@ impl Exports {
     }
 
     fn ended(&self) -> MutexGuard<'_, BTreeMap<DiskId, RunId>> {
-        self.ended.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ended.lock()
     }
 }
 

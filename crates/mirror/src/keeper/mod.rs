@@ -18,10 +18,11 @@ pub mod views;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use model::{DiskId, NodeId, ReplicaId, RunId, State};
+use parking_lot::Mutex;
 use rpc::Identity;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, broadcast, watch};
@@ -466,7 +467,7 @@ impl Keeper {
     /// Ends in good order: secondaries leave their links, primaries leave theirs as they are. Guests that run are
     /// disconnected without an answer, and connect again to the next daemon.
     pub async fn shutdown(&self) {
-        let server = self.server.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let server = self.server.lock().take();
         if let Some(server) = server {
             server.close().await;
         }
@@ -556,8 +557,8 @@ impl Shared {
         taken
     }
 
-    fn removed(&self) -> std::sync::MutexGuard<'_, BTreeSet<ReplicaId>> {
-        self.removed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn removed(&self) -> parking_lot::MutexGuard<'_, BTreeSet<ReplicaId>> {
+        self.removed.lock()
     }
 
     fn me(&self, state: &State) -> Option<model::NodeLife> {

@@ -1,7 +1,8 @@
 //! What is presented in TLS handshakes. It can be exchanged while connections are open and ports are listened on.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -42,7 +43,7 @@ impl Papers {
     /// From now on these are presented, by all clones.
     pub fn exchange(&self, for_these: &Self) {
         let new = for_these.current();
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = new;
+        *self.0.write() = new;
     }
 
     /// When the first of the certificates ends, in seconds since 1970; `None` if there is none.
@@ -53,7 +54,7 @@ impl Papers {
     }
 
     pub(crate) fn current(&self) -> Option<Arc<CertifiedKey>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 }
 

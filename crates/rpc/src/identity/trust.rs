@@ -1,8 +1,9 @@
 //! The CAs whose certificates a node accepts: one, and two or more while the cluster CA is replaced. They can be changed while
 //! ports are listened on; connections that are open stay.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -64,12 +65,12 @@ impl Trust {
     }
 
     pub fn current(&self) -> Arc<Authorities> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.read())
     }
 
     pub fn replace(&self, by: &Self) {
         let new = by.current();
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = new;
+        *self.0.write() = new;
     }
 }
 

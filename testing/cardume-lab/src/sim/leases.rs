@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use clap::Args;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sim::leases::{Cpu, LEASE_MS, LEVEL, LEVELS, Plan, Ready, Tally};
 
@@ -58,14 +58,14 @@ fn run(what: &Leases, losses: &[u64], deaths: bool) -> (Vec<Case>, f64) {
                     let seed = what.seed + number % what.hours;
                     let plan = Plan { seed, micros: HOUR, loss, cpu, lease_ms: what.lease, deaths };
                     let tally = sim::leases::run(plan);
-                    let mut cases = cases.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut cases = cases.lock();
                     cases[index].tally = cases[index].tally.and(tally);
                 }
             });
         }
     });
     let speed = what.hours as f64 * plans.len() as f64 * 60.0 / begun.elapsed().as_secs_f64().max(0.001);
-    (cases.into_inner().unwrap_or_else(PoisonError::into_inner), speed)
+    (cases.into_inner(), speed)
 }
 
 /// What all tables have as JSON.

@@ -10,13 +10,14 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, DirEntryExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use fuser::{FileAttr, FileType, INodeNo};
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags, FallocateFlags, fallocate};
 use nix::sys::statvfs::{Statvfs, fstatvfs};
 use nix::unistd::{Whence, linkat, lseek};
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -96,7 +97,7 @@ impl Inode {
     }
 
     fn unsynced(&self) -> MutexGuard<'_, Unsynced> {
-        self.unsynced.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unsynced.lock()
     }
 
     fn attributes(&self, number: INodeNo) -> io::Result<FileAttr> {
@@ -164,7 +165,7 @@ impl Disk {
     }
 
     fn inodes(&self) -> MutexGuard<'_, BTreeMap<INodeNo, Known>> {
-        self.inodes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inodes.lock()
     }
 
     fn inode(&self, number: INodeNo) -> io::Result<Arc<Inode>> {

@@ -2,10 +2,10 @@
 
 use std::fmt;
 use std::io;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use nix::errno::Errno;
+use parking_lot::{Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use serde::{Deserialize, Serialize};
 
 use super::disk::Purpose;
@@ -93,16 +93,15 @@ impl Condition {
     /// Lets an operation on a file begin after as long as it has to wait, unless it is to fail.
     pub fn begin(&self, kind: Kind, purpose: Purpose) -> io::Result<Running<'_>> {
         let fault = |now: &Now| kind(&now.faults.hit(purpose));
-        let now = self.now();
+        let mut now = self.now();
         let first = fault(&now);
         if let Some(DiskFault::Slow(by)) = first {
             // A loss of power, or another fault, is not to wait for the end of this one.
             let lasts = |now: &mut Now| now.power && fault(now) == first;
-            drop(self.changed.wait_timeout_while(now, by, lasts).unwrap_or_else(PoisonError::into_inner));
-        } else {
-            drop(now);
+            self.changed.wait_while_for(&mut now, lasts, by);
         }
-        let running = self.running.read().unwrap_or_else(PoisonError::into_inner);
+        drop(now);
+        let running = self.running.read();
         let now = self.now();
         if now.power && fault(&now) != Some(DiskFault::Fails) { Ok(running) } else { Err(Errno::EIO.into()) }
     }
@@ -121,11 +120,11 @@ impl Condition {
     pub fn power_off<T>(&self, then: impl FnOnce() -> T) -> T {
         self.now().power = false;
         self.changed.notify_all();
-        let _alone = self.running.write().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.running.write();
         then()
     }
 
     fn now(&self) -> MutexGuard<'_, Now> {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner)
+        self.now.lock()
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use fuser::{
@@ -14,6 +14,7 @@ use fuser::{
 };
 use nix::fcntl::FallocateFlags;
 use nix::unistd::Whence;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::disk::{Disk, Listed, Purpose};
 
@@ -42,7 +43,7 @@ impl Mounted {
     }
 
     fn listings(&self) -> MutexGuard<'_, BTreeMap<FileHandle, Vec<Listed>>> {
-        self.listings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.listings.lock()
     }
 }
 

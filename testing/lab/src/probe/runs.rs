@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::parts::{guest, has_begun, namespace};
 use crate::process::Process;
@@ -63,7 +65,7 @@ struct Shared {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Runs> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock()
     }
 }
 
@@ -107,7 +109,7 @@ impl RunWatch {
                 let seen = seen.changes.iter().map(|change| format!("{change:?}\n")).collect();
                 return Err(Error::Timeout { what: what.to_owned(), node: "the lab".to_owned(), after: timeout, seen });
             }
-            seen = self.shared.news.wait_timeout(seen, left).unwrap_or_else(PoisonError::into_inner).0;
+            self.shared.news.wait_for(&mut seen, left);
         }
     }
 

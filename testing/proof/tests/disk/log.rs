@@ -2,13 +2,13 @@
 //! once each, and the world has only their numbers. What is asked twice is looked up.
 
 use std::collections::HashMap;
-use std::sync::{PoisonError, RwLock};
 
 use model::testing::{DISK, INSTANCE, mirrored, rid};
 use model::{
     AdminState, Applied, Command, Epoch, Evidence, History, Life, NodeId, NodeLife, Proposal, Rejection, ReplicaId,
     State, Timestamp, Uuid, Version,
 };
+use parking_lot::RwLock;
 
 use crate::set::Set;
 use crate::world::NODES;
@@ -114,18 +114,18 @@ impl Log {
         must(Command::TakeOffice { node: node_id(replicas), term: 2 });
         must(Command::Own { instance: INSTANCE, node: node_id(0) });
         let log = Self { replicas, no_cas, known: RwLock::default() };
-        let first = log.known.write().unwrap_or_else(PoisonError::into_inner).keep(state, replicas);
+        let first = log.known.write().keep(state, replicas);
         (log, first)
     }
 
     /// What comes of a command in that state.
     pub fn apply(&self, at: Record, ask: Ask) -> Answer {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.read();
         if let Some(answer) = known.answers.get(&(at.number, ask)) {
             return *answer;
         }
         drop(known);
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.write();
         let mut state = known.states[at.number as usize].clone();
         let (term, commands) = self.commands(&state, at, ask);
         let answer = match propose(&mut state, term, commands) {

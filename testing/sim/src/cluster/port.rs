@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -11,6 +11,7 @@ use ha_controller::{Master, Votes};
 use ha_rules::Now;
 use jobs::{CallError, ProposeError};
 use model::{Applied, Command, JobId, Life, NodeId, State, Timestamp, Uuid};
+use parking_lot::{Mutex, MutexGuard};
 use protocol::agent::{Call, Reply};
 
 /// Why operations fail that no simulated operator asks for.
@@ -65,7 +66,7 @@ impl Port {
 
     /// What passes through it.
     pub fn traffic(&self) -> MutexGuard<'_, Traffic> {
-        self.traffic.lock().unwrap_or_else(PoisonError::into_inner)
+        self.traffic.lock()
     }
 
     async fn want<T>(&self, want: impl FnOnce(Sender<T>) -> Want) -> Option<T> {

@@ -5,9 +5,10 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use super::stream::{self, END, Frame, PAGE, Part, Reader};
@@ -110,7 +111,7 @@ impl<M: Send + 'static> Backup<M> {
     ) -> io::Result<()> {
         let shared = Arc::clone(&self.0);
         blocking(move || {
-            let mut place = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut place = shared.lock();
             let mut checkpoint = place.take().ok_or_else(|| io::Error::other("the checkpoint was taken"))?;
             change(&mut checkpoint)?;
             *place = Some(checkpoint);
@@ -121,7 +122,7 @@ impl<M: Send + 'static> Backup<M> {
 
     /// The last complete checkpoint, its age, and how the disks were then. No later one is received.
     pub async fn take(self) -> Option<(Checkpoint<M>, Duration, M)> {
-        let taken = blocking(move || Ok(self.0.lock().unwrap_or_else(PoisonError::into_inner).take()));
+        let taken = blocking(move || Ok(self.0.lock().take()));
         let mut checkpoint = taken.await.ok()??;
         let (at, disks) = checkpoint.complete.take()?;
         Some((checkpoint, at.elapsed(), disks))
