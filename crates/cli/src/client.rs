@@ -18,6 +18,7 @@ use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
 use hyper::{Method, StatusCode};
 use hyper_util::rt::TokioIo;
 use model::{Job, JobId, JobStatus};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use protocol::wire::{CALL_PATH, CONSOLE_PATH, CONSOLE_PROTOCOL, LAST_WORDS, Request, SOCKET, Submit};
 use protocol::{Failure, FailureKind};
 use serde::de::DeserializeOwned;
@@ -202,14 +203,8 @@ fn reply<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<T, Call
 
 /// Escapes what can't stand in a path.
 fn escape(name: &str) -> String {
-    let mut escaped = String::with_capacity(name.len());
-    for byte in name.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => escaped.push(char::from(byte)),
-            byte => escaped.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    escaped
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(name, RESERVED).to_string()
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! `cardume token`: API tokens for the remote API.
 
 use clap::{Args, Parser, Subcommand};
+use data_encoding::HEXLOWER;
 use model::user::UserChange;
-use protocol::users::{TOKEN_PREFIX, hex};
+use protocol::users::TOKEN_PREFIX;
 use protocol::wire::{Cell, CellState, FieldKind, timestamp};
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
@@ -79,8 +80,8 @@ async fn create(session: &mut Session, args: CreateArgs) -> Result<u8, Error> {
     // Made here, so that the daemon sees only its hash.
     let mut random = [0; 32];
     SystemRandom::new().fill(&mut random).map_err(|_| Error::message("The system gives no random numbers"))?;
-    let token = format!("{TOKEN_PREFIX}{}", hex(&random));
-    let sha256 = hex(digest(&SHA256, token.as_bytes()).as_ref());
+    let token = format!("{TOKEN_PREFIX}{}", HEXLOWER.encode(&random));
+    let sha256 = HEXLOWER.encode(digest(&SHA256, token.as_bytes()).as_ref());
     let change =
         UserChange::CreateToken { name: name.clone(), sha256, max_role: args.role.map(Into::into), lifetime_s };
     user::change(session, &user, change).await?;

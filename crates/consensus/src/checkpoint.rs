@@ -21,7 +21,7 @@ impl StateHash {
     /// The state can't be written as JSON.
     pub fn of(state: &State) -> serde_json::Result<Self> {
         let digest = ring::digest::digest(&ring::digest::SHA256, &serde_json::to_vec(state)?);
-        Ok(Self(digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()))
+        Ok(Self(data_encoding::HEXLOWER.encode(digest.as_ref())))
     }
 }
 

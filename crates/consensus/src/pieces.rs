@@ -44,7 +44,7 @@ impl Outgoing {
     pub(crate) fn new(snapshot: &RequestBody) -> Result<Self, String> {
         let text = serde_json::to_string(snapshot).map_err(|error| error.to_string())?;
         let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
-        Ok(Self { digest: digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect(), text })
+        Ok(Self { digest: data_encoding::HEXLOWER.encode(digest.as_ref()), text })
     }
 
     pub(crate) fn size(&self) -> usize {

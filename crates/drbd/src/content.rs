@@ -29,12 +29,7 @@ pub(super) fn digests(device: &Path, size: u64, chunk: u64) -> io::Result<Vec<St
             hash.update(&piece[..want]);
             at += want as u64;
         }
-        let mut text = String::with_capacity(64);
-        for byte in hash.finish().as_ref() {
-            // A string takes everything.
-            let _ = write!(text, "{byte:02x}");
-        }
-        digests.push(text);
+        digests.push(data_encoding::HEXLOWER.encode(hash.finish().as_ref()));
     }
     Ok(digests)
 }

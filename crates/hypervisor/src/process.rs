@@ -1,5 +1,5 @@
 //! Processes, named so that a later one with the same number is never taken for them.
-#![allow(unsafe_code)] // pidfd_open and pidfd_send_signal have no wrapper in nix; tokio wants a promise to watch one.
+#![allow(unsafe_code)] // Registering a descriptor with tokio is unsafe.
 
 use std::fmt;
 use std::io;
@@ -9,6 +9,7 @@ use std::str::FromStr;
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
+use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -124,13 +125,8 @@ impl Pidfd {
     /// # Errors
     /// `ESRCH` if there is none, others as the system gives them.
     pub fn open(pid: i32) -> io::Result<Pidfd> {
-        // SAFETY: the call takes two integers and no memory.
-        let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, libc::PIDFD_NONBLOCK) };
-        if fd < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // SAFETY: the kernel just gave this descriptor to us alone; it fits, as descriptors are ints.
-        let fd = unsafe { OwnedFd::from_raw_fd(fd as i32) };
+        let pid = Pid::from_raw(pid.max(0)).ok_or(Errno::EINVAL)?;
+        let fd = pidfd_open(pid, PidfdFlags::NONBLOCK)?;
         // SAFETY: an OwnedFd gives the same descriptor for its whole life, and keeps it open.
         let fd = unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }?;
         Ok(Pidfd(fd))
@@ -141,18 +137,9 @@ impl Pidfd {
     /// # Errors
     /// Those of the system, such as `EPERM`.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
-        // SAFETY: the call takes integers and a null pointer, which means "no further information".
-        let done = unsafe {
-            libc::syscall(
-                libc::SYS_pidfd_send_signal,
-                self.0.as_raw_fd(),
-                signal as libc::c_int,
-                std::ptr::null::<libc::siginfo_t>(),
-                0,
-            )
-        };
-        match Errno::result(done) {
-            Ok(_) | Err(Errno::ESRCH) => Ok(()),
+        let signal = rustix::process::Signal::from_named_raw(signal as i32).ok_or(io::ErrorKind::InvalidInput)?;
+        match pidfd_send_signal(self.0.get_ref(), signal) {
+            Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
             Err(errno) => Err(errno.into()),
         }
     }

@@ -9,11 +9,6 @@ pub const PASSWORD_HASH_PREFIX: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
 /// How an API token begins; 64 hexadecimal digits follow. It is thus longer than any name of a user or token.
 pub const TOKEN_PREFIX: &str = "cardume_api_";
 
-/// Bytes in lower-case hexadecimal.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Reply to [`Request::Users`](crate::wire::Request::Users). Has no secrets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct UserReport {

@@ -13,6 +13,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
+use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
 
 /// A descriptor of a process: it never comes to mean another one.
 #[derive(Debug)]
@@ -20,21 +21,15 @@ pub(crate) struct PidFd(OwnedFd);
 
 impl PidFd {
     pub fn open(pid: i32) -> io::Result<PidFd> {
-        // SAFETY: pidfd_open takes two integers and returns a new descriptor, which nobody else owns.
-        let fd = Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
-        // SAFETY: as above.
-        Ok(PidFd(unsafe { OwnedFd::from_raw_fd(fd as i32) }))
+        let pid = Pid::from_raw(pid.max(0)).ok_or(Errno::EINVAL)?;
+        Ok(PidFd(pidfd_open(pid, PidfdFlags::empty())?))
     }
 
     /// Sends a signal. A process that has ended already is no error.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
-        let no_info: *const libc::siginfo_t = std::ptr::null();
-        // SAFETY: the descriptor is open, and no siginfo is passed.
-        let result = Errno::result(unsafe {
-            libc::syscall(libc::SYS_pidfd_send_signal, self.0.as_raw_fd(), signal as i32, no_info, 0)
-        });
-        match result {
-            Ok(_) | Err(Errno::ESRCH) => Ok(()),
+        let signal = rustix::process::Signal::from_named_raw(signal as i32).ok_or(io::ErrorKind::InvalidInput)?;
+        match pidfd_send_signal(&self.0, signal) {
+            Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }

@@ -15,12 +15,13 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use data_encoding::HEXLOWER;
 use model::limits::USER_NAME_LENGTH;
 use model::limits::{Exceeded, INPUT_FILE_SIZE, WRONG_LOGINS};
 use parking_lot::{Mutex, MutexGuard};
 use protocol::Failure;
 use protocol::handle::Handle;
-use protocol::users::{Claim, Credential, TOKEN_PREFIX, hex};
+use protocol::users::{Claim, Credential, TOKEN_PREFIX};
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use ring::rand::SystemRandom;
@@ -136,7 +137,7 @@ impl Gate {
     }
 
     async fn by_token(&self, token: &str, from: Option<IpAddr>) -> Result<Login, Problem> {
-        let claim = Claim::Token(hex(digest(&SHA256, token.as_bytes()).as_ref()));
+        let claim = Claim::Token(HEXLOWER.encode(digest(&SHA256, token.as_bytes()).as_ref()));
         let found = match token.starts_with(TOKEN_PREFIX) {
             true => self.daemon.credential(claim).await.map_err(unavailable)?,
             false => None,

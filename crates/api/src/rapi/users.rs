@@ -214,14 +214,7 @@ fn secret(password: &str) -> Result<Secret, String> {
 }
 
 fn hexadecimal(text: &str) -> Option<[u8; 16]> {
-    let mut bytes = [0; 16];
-    if text.len() != 32 || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return None;
-    }
-    for (index, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).ok()?;
-    }
-    Some(bytes)
+    data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?.try_into().ok()
 }
 
 fn is_name(name: &str) -> bool {
@@ -256,7 +249,7 @@ mod tests {
 
     #[test]
     fn ganetis_file_and_ours_are_read() {
-        let hash: String = ha1("carol", "pw").iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash: String = data_encoding::HEXLOWER.encode(&ha1("carol", "pw"));
         let text = format!(
             "# Ganeti's\nalice pw\nbob {{cleartext}}pw write\n\n  carol {{HA1}}{hash} read,write\ndave pw operate\neve pw read\n"
         );

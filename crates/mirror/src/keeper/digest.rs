@@ -13,11 +13,7 @@ pub(super) async fn digests(backing: &Backing, chunk: u64) -> Result<Vec<String>
     while at < size {
         let len = chunk.min(size - at);
         let digest = backing.digest(Range::new(at, len)).await?;
-        digests.push(digest.iter().fold(String::with_capacity(64), |mut text, byte| {
-            // A string takes everything.
-            let _ = write!(text, "{byte:02x}");
-            text
-        }));
+        digests.push(data_encoding::HEXLOWER.encode(&digest));
         at += len;
     }
     Ok(digests)
