@@ -36,7 +36,7 @@ const EDGE_TEXTS: [&str; 26] = [
 /// Makes choices and mutations that are the same for the same seed.
 #[derive(Debug)]
 pub struct Mutator {
-    state: u64,
+    rng: seeded::Rng,
     /// About the most bytes that one mutation adds.
     pub growth: usize,
 }
@@ -44,15 +44,12 @@ pub struct Mutator {
 impl Mutator {
     /// The choices of a seed.
     pub fn new(seed: u64) -> Self {
-        Self { state: seed, growth: 128 << 10 }
+        Self { rng: seeded::Rng::new(seed), growth: 128 << 10 }
     }
 
     /// The next number (SplitMix64).
     pub fn number(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.state ^ (self.state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.rng.next_u64()
     }
 
     /// A number below `end`, which is not 0.

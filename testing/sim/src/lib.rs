@@ -16,7 +16,6 @@ pub mod leases;
 mod medium;
 mod oracle;
 mod records;
-mod rng;
 #[cfg(test)]
 mod testing;
 mod trace;

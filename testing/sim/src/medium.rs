@@ -2,8 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mirror::wire::{Content, Range};
-
-use crate::rng::Rng;
+use seeded::Rng;
 
 /// Bytes of a unit: half a block of the bitmap, so that two units share one.
 pub const UNIT: u64 = 2048;

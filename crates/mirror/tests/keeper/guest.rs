@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use nbd::device::{Device, IoRefusal};
+use seeded::Rng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -17,28 +18,12 @@ const WORKERS: u64 = 4;
 /// Sectors of each worker's part.
 const PART: u64 = 4096;
 
-/// A source of numbers whose start is printed.
-pub struct Rng(u64);
-
-impl Rng {
-    /// From `MIRROR_SEED` if that is set, else from the clock.
-    pub fn new(test: &str) -> Self {
-        let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as u64;
-        let seed = std::env::var("MIRROR_SEED").map_or(clock, |seed| seed.parse().unwrap());
-        println!("{test}: MIRROR_SEED={seed}");
-        Self(seed | 1)
-    }
-
-    pub fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0.wrapping_mul(0x2545_F491_4F6C_DD1D)
-    }
-
-    pub fn below(&mut self, bound: u64) -> u64 {
-        (self.next() >> 16) % bound
-    }
+/// Returns a generator seeded from `MIRROR_SEED` or the clock, and prints the seed.
+pub fn seeded_rng(test: &str) -> Rng {
+    let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as u64;
+    let seed = std::env::var("MIRROR_SEED").map_or(clock, |seed| seed.parse().unwrap());
+    println!("{test}: MIRROR_SEED={seed}");
+    Rng::new(seed)
 }
 
 pub struct Guest {
@@ -65,7 +50,7 @@ impl Guest {
         for (number, part) in self.parts.iter().enumerate() {
             let worker = Worker {
                 number: number as u64,
-                rng: Rng(rng.next() | 1),
+                rng: Rng::new(rng.next_u64()),
                 part: part.clone(),
                 device: self.device.subscribe(),
                 done: self.done.clone(),
@@ -167,11 +152,11 @@ struct Worker {
 impl Worker {
     async fn work(mut self, going: watch::Receiver<bool>) {
         while *going.borrow() {
-            let first = self.rng.below(PART - 64);
-            let count = 1 + self.rng.below(64);
+            let first = self.rng.range(0, PART - 64);
+            let count = 1 + self.rng.range(0, 64);
             let (from, len) = (first as usize * SECTOR, count as usize * SECTOR);
             let offset = (self.number * PART + first) * SECTOR as u64;
-            match self.rng.below(20) {
+            match self.rng.range(0, 20) {
                 0 => {
                     self.ask(Op::Flush).await;
                 }
@@ -184,7 +169,7 @@ impl Worker {
                     same(&read, &self.part.lock().unwrap()[from..from + len], offset);
                 }
                 kind => {
-                    let stamp = self.rng.next() | 1;
+                    let stamp = self.rng.next_u64() | 1;
                     let data: Bytes = (0..count)
                         .flat_map(|sector| {
                             [stamp, offset + sector, !stamp, 7].map(u64::to_le_bytes).concat().repeat(16)

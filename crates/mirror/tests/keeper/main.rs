@@ -18,7 +18,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use guest::{Guest, Rng, same};
+use guest::{Guest, same, seeded_rng};
 use lab::{Lab, PATIENCE, TestDisk, identity, patient};
 use mirror::engine::Config;
 use mirror::keeper::{Connection, DiskState, Export, KeeperError, NewReplica, Role};
@@ -26,6 +26,7 @@ use mirror::wire::Frame;
 use model::{Applied, Command, DiskId, Evidence, MirrorMode, NodeId, ReplicaId, RunId, State, Uuid, Version};
 use nbd::device::{Device, IoRefusal};
 use rpc::ClusterCa;
+use seeded::Rng;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 fn uri(export: &Export) -> String {
@@ -188,7 +189,7 @@ async fn compare(lab: &Lab, disk: &TestDisk, guest: &mut Guest, device: &Arc<dyn
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_daemon_comes_back_and_nothing_acknowledged_is_lost() {
-    let mut rng = Rng::new("killed");
+    let mut rng = seeded_rng("killed");
     let lab = Lab::new(2, patient()).await;
     let (disk, run, mut guest) = busy(&lab, &mut rng).await;
 
@@ -216,7 +217,7 @@ async fn a_killed_daemon_comes_back_and_nothing_acknowledged_is_lost() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_its_peer_the_primary_goes_on_and_only_what_it_wrote_meanwhile_is_copied() {
-    let mut rng = Rng::new("away");
+    let mut rng = seeded_rng("away");
     let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..patient() }).await;
     let disk = lab.add_disk(&[1, 2], 64).await;
     let (run, _) = lab.own(&disk, 1).await;
@@ -264,7 +265,7 @@ async fn compare_all(lab: &Lab, disk: &TestDisk, guest: &mut Guest, device: &Arc
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_boot_of_the_secondary_is_outdated_and_brought_in_sync_again() {
-    let mut rng = Rng::new("boot");
+    let mut rng = seeded_rng("boot");
     let lab = Lab::new(2, Config { t_out_strict_ms: 200, ..patient() }).await;
     let (disk, run, mut guest) = busy(&lab, &mut rng).await;
     lab.kill(2).await;
@@ -284,7 +285,7 @@ async fn planned_failovers_back_and_forth_under_load() {
 }
 
 async fn fail_over(rounds: usize) {
-    let mut rng = Rng::new("failover");
+    let mut rng = seeded_rng("failover");
     let lab = Lab::new(2, patient()).await;
     let (disk, mut run, mut guest) = busy(&lab, &mut rng).await;
     let (mut here, mut there) = (1, 2);
@@ -320,7 +321,7 @@ async fn prepare(lab: &Lab, disk: &TestDisk, to: usize) -> (Uuid, RunId, Export)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handover_moves_the_right_to_write_and_nothing_else() {
-    let mut rng = Rng::new("handover");
+    let mut rng = seeded_rng("handover");
     let lab = Lab::new(2, patient()).await;
     let (disk, mut run, mut guest) = busy(&lab, &mut rng).await;
     let (mut here, mut there) = (1, 2);
@@ -367,7 +368,7 @@ async fn a_handover_moves_the_right_to_write_and_nothing_else() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cancelled_migration_goes_on_at_the_source_also_after_a_restart_of_its_daemon() {
-    let mut rng = Rng::new("cancel");
+    let mut rng = seeded_rng("cancel");
     let lab = Lab::new(2, patient()).await;
     let (disk, run, mut guest) = busy(&lab, &mut rng).await;
     for restart in [false, true] {
@@ -538,7 +539,7 @@ async fn a_replica_that_cannot_be_opened_leaves_the_others_alone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_grows_while_it_is_in_use() {
-    let mut rng = Rng::new("grow");
+    let mut rng = seeded_rng("grow");
     let lab = Lab::new(2, patient()).await;
     let (disk, run, mut guest) = busy(&lab, &mut rng).await;
     for node in [1, 2] {
@@ -559,7 +560,7 @@ async fn a_disk_grows_while_it_is_in_use() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_is_replaced_by_an_empty_one_on_another_node_while_the_disk_is_in_use() {
-    let mut rng = Rng::new("replaced");
+    let mut rng = seeded_rng("replaced");
     // Nobody is outdated by the clock.
     let lab = Lab::new(3, Config { t_out_strict_ms: 600_000, ..patient() }).await;
     let (mut disk, run, mut guest) = busy(&lab, &mut rng).await;
@@ -609,7 +610,7 @@ async fn a_replica_is_replaced_by_an_empty_one_on_another_node_while_the_disk_is
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_replicas_through_random_restarts() {
-    let mut rng = Rng::new("restarts");
+    let mut rng = seeded_rng("restarts");
     let lab = Lab::new(3, Config { t_out_strict_ms: 150, t_flap_ms: 0, ..patient() }).await;
     let disk = lab.add_disk(&[1, 2, 3], 16).await;
     let (mut run, _) = lab.own(&disk, 1).await;
@@ -617,14 +618,14 @@ async fn three_replicas_through_random_restarts() {
     let mut guest = Guest::new(&mut rng);
     guest.attach(lab.keeper(1).device(disk.disk, run).unwrap());
     for step in 0..12 {
-        guest.gets_on(1 + rng.below(40)).await;
-        let node = 1 + rng.below(3) as usize;
-        let what = rng.below(6);
+        guest.gets_on(1 + rng.range(0, 40)).await;
+        let node = 1 + rng.range(0, 3) as usize;
+        let what = rng.range(0, 6);
         println!("step {step}: {what} on node {node}, served by {here}");
         match what {
             0..3 => {
                 lab.kill(node).await;
-                if rng.below(2) == 0 && node != here {
+                if rng.range(0, 2) == 0 && node != here {
                     lab.log.until("it is outdated", |state| !disk.mirror(state).is_member(disk.replica(node))).await;
                 }
                 lab.start(node).await;

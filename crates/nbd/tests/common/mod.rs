@@ -194,13 +194,5 @@ pub async fn outcome(program: &str, arguments: &[&str]) -> Output {
 
 /// Bytes that look random and are always the same.
 pub fn noise(len: usize, seed: u64) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    (0..len)
-        .map(|_| {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            (state >> 24) as u8
-        })
-        .collect()
+    seeded::Rng::new(seed).bytes(len)
 }

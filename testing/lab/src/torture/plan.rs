@@ -3,7 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::{Cable, Cut, DiskFault, DiskFaults, Random};
+use seeded::Rng;
+
+use crate::{Cable, Cut, DiskFault, DiskFaults};
 
 /// How long a fault lasts, at least and at the most: from what nobody should notice to well beyond a takeover.
 const LASTS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
@@ -206,7 +208,7 @@ const COMPOSED: [Kind; 7] =
 /// Rounds without an end, the same for the same seed.
 #[derive(Debug)]
 pub struct Plan {
-    dice: Random,
+    dice: Rng,
     left: Vec<Kind>,
     /// How often all kinds have come, or are coming.
     cycles: u32,
@@ -214,7 +216,7 @@ pub struct Plan {
 
 impl Plan {
     pub fn new(seed: u64) -> Plan {
-        Plan { dice: Random::new(seed), left: Vec::new(), cycles: 0 }
+        Plan { dice: Rng::new(seed), left: Vec::new(), cycles: 0 }
     }
 
     /// The next one.
@@ -257,17 +259,17 @@ impl Plan {
 }
 
 /// The master is gone, or its daemon.
-fn death(dice: &mut Random) -> Blow {
+fn death(dice: &mut Rng) -> Blow {
     let power = Blow::Power(torn(dice));
     dice.one_of([power, power, Blow::Crash(Target::Daemon), Blow::Crash(Target::Both)])
 }
 
-fn torn(dice: &mut Random) -> Option<u64> {
+fn torn(dice: &mut Rng) -> Option<u64> {
     let seed = dice.below(1 << 30) as u64;
     dice.one_of([Some(seed), Some(seed), None])
 }
 
-fn strike(dice: &mut Random, place: Place, blow: Blow) -> Strike {
+fn strike(dice: &mut Rng, place: Place, blow: Blow) -> Strike {
     // Half of them are short.
     let most = dice.one_of([LASTS.1 / 5, LASTS.1]);
     let lasts = dice.between(LASTS.0, most);
@@ -278,7 +280,7 @@ fn strike(dice: &mut Random, place: Place, blow: Blow) -> Strike {
     Strike { place, blow, after: Duration::ZERO, lasts }
 }
 
-fn of_kind(dice: &mut Random, kind: Kind, place: Place) -> Strike {
+fn of_kind(dice: &mut Rng, kind: Kind, place: Place) -> Strike {
     let one = dice.one_of([Cable::Public, Cable::Replication]);
     let any = dice.one_of([Cable::Public, Cable::Replication, Cable::Both]);
     let replicas = dice.one_of([true, false]);
@@ -312,7 +314,7 @@ fn of_kind(dice: &mut Random, kind: Kind, place: Place) -> Strike {
 }
 
 /// Reads, writes, syncs, or all of them.
-fn operations(dice: &mut Random, fault: Option<DiskFault>, only_replicas: bool) -> DiskFaults {
+fn operations(dice: &mut Rng, fault: Option<DiskFault>, only_replicas: bool) -> DiskFaults {
     let good = DiskFaults { only_replicas, ..DiskFaults::default() };
     dice.one_of([
         DiskFaults { read: fault, ..good },
@@ -323,7 +325,7 @@ fn operations(dice: &mut Random, fault: Option<DiskFault>, only_replicas: bool) 
 }
 
 /// Two faults that overlap, or come soon after each other, on two nodes.
-fn two(dice: &mut Random) -> Vec<Strike> {
+fn two(dice: &mut Rng) -> Vec<Strike> {
     let kinds = [dice.one_of(SINGLE), dice.one_of(SINGLE)];
     let places = dice.one_of([
         [Place::Home, Place::Peer],
@@ -351,7 +353,7 @@ fn two(dice: &mut Random) -> Vec<Strike> {
 }
 
 /// The switches are gone. Their ports come back within a second or two of each other.
-fn total_cut(dice: &mut Random, long: bool) -> Vec<Strike> {
+fn total_cut(dice: &mut Rng, long: bool) -> Vec<Strike> {
     let (least, most) = TOTAL_CUT[usize::from(!long)];
     let (lasts, spread) = (dice.between(least, most), Duration::from_secs(if long { 2 } else { 0 }));
     let cut = |place| Strike {
@@ -364,7 +366,7 @@ fn total_cut(dice: &mut Random, long: bool) -> Vec<Strike> {
 }
 
 /// The witness needs up to a second for an fsync, and the master dies: an election needs the slow vote.
-fn slow_witness(dice: &mut Random) -> Vec<Strike> {
+fn slow_witness(dice: &mut Rng) -> Vec<Strike> {
     let delay = dice.between(Duration::from_millis(200), Duration::from_secs(1));
     let sync = Some(DiskFault::Slow(Duration::from_millis(delay.as_millis() as u64)));
     let (blow, second) = (Blow::Disk(DiskFaults { sync, ..DiskFaults::default() }), Duration::from_secs(1));
@@ -375,7 +377,7 @@ fn slow_witness(dice: &mut Random) -> Vec<Strike> {
 }
 
 /// The witness and a server are lost, one well after the other. The server that is left has no majority for a while.
-fn two_losses(dice: &mut Random, witness_first: bool) -> Vec<Strike> {
+fn two_losses(dice: &mut Rng, witness_first: bool) -> Vec<Strike> {
     let power = Blow::Power(torn(dice));
     let server = (dice.one_of([Place::Home, Place::Peer]), dice.one_of([power, Blow::Reboot]));
     let witness = (Place::Witness, dice.one_of([Blow::Power(None), Blow::Cable(Cable::Both, Cut::Both)]));

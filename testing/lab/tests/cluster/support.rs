@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use lab::probe::{History, in_console, missing, work};
-use lab::{Api, Config, Emulated, Guests, Lab, LabLock, Node, Output, Random};
+use lab::{Api, Config, Emulated, Guests, Lab, LabLock, Node, Output};
 use protocol::disks::DiskReport;
 use protocol::wire::Request;
+use seeded::Rng;
 
 /// How long anything may take that has to happen.
 pub const PATIENCE: Duration = Duration::from_secs(180);
@@ -398,8 +399,8 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// Chance from the seed in `CARDUME_TEST_SEED`, or a fixed one.
-pub fn dice() -> Random {
-    Random::new(seed())
+pub fn dice() -> Rng {
+    Rng::new(seed())
 }
 
 /// The seed in `CARDUME_TEST_SEED`, or a fixed one.

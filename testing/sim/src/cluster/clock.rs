@@ -1,8 +1,7 @@
 //! The clocks of nodes: they began at different times, and their rates err.
 
 use ha_rules::Now;
-
-use crate::rng::Rng;
+use seeded::Rng;
 
 /// A node's clock.
 #[derive(Clone, Copy, Debug)]

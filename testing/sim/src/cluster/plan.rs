@@ -1,8 +1,7 @@
 //! What one run is.
 
 use model::HaSettings;
-
-use crate::rng::Rng;
+use seeded::Rng;
 
 /// What one run is.
 #[derive(Clone, Debug)]
@@ -61,7 +60,7 @@ pub const MOST_NODES: usize = 9;
 impl Plan {
     /// The cluster that a seed stands for: mostly the small ones that most people have.
     pub fn new(seed: u64) -> Self {
-        let mut rng = Rng::new(!seed);
+        let mut rng = Rng::scrambled(!seed);
         let nodes = match rng.range(0, 10) {
             0..2 => 2,
             2..7 => 3,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ha_rules::{Now, Times};
 use mirror::engine::{IoId, ProposalId, Superblock};
 use model::{JobId, JobStatus, Life, Rejection, RunId, State};
+use seeded::Rng;
 
 use crate::cluster::clock::Clock;
 use crate::cluster::daemon::Message;
@@ -17,7 +18,6 @@ use crate::cluster::node::{Disks, Input, Machine, Role, Signal};
 use crate::cluster::plan::Plan;
 use crate::cluster::raft::Raft;
 use crate::medium::UNIT;
-use crate::rng::Rng;
 
 /// Units of a disk: eight blocks of the bitmap.
 pub const UNITS: usize = 16;
@@ -147,7 +147,7 @@ impl World {
     /// # Errors
     /// What is wrong with the plan.
     pub fn new(plan: Plan) -> Result<Self, String> {
-        let mut rng = Rng::new(plan.seed);
+        let mut rng = Rng::scrambled(plan.seed);
         let size = UNITS as u64 * UNIT;
         let times = Times::default();
         let (group, state) = match plan.consensus {

@@ -3,11 +3,11 @@
 
 use mirror::engine::{Event, Notice, RoleStatus};
 use model::{Applied, Command, NodeLife, RunId, Uuid};
+use seeded::Rng;
 
 use crate::disk::guest;
 use crate::disk::log::{DISK, INSTANCE, boot_name, index, node_id};
 use crate::disk::world::{Ev, World};
-use crate::rng::Rng;
 
 /// What is going on on purpose.
 #[derive(Clone, Debug, PartialEq)]

@@ -8,6 +8,7 @@ use mirror::engine::{
 };
 use mirror::wire::Frame;
 use model::{Epoch, NodeLife, Rejection, ReplicaId, Version};
+use seeded::Rng;
 
 use crate::disk::agent::Agent;
 use crate::disk::guest::Guest;
@@ -17,7 +18,6 @@ use crate::disk::node::{Node, Pending};
 use crate::disk::{Plan, Tally, invariants};
 use crate::medium::{Medium, UNIT};
 use crate::oracle::Oracle;
-use crate::rng::Rng;
 use crate::trace::brief;
 
 /// Units of the disk: eight blocks of the bitmap.
@@ -90,7 +90,7 @@ pub struct World {
 
 impl World {
     pub fn new(plan: Plan) -> Result<Self, Rejection> {
-        let mut rng = Rng::new(plan.seed);
+        let mut rng = Rng::scrambled(plan.seed);
         let oracle = Oracle::new(UNITS);
         let mut log = Log::new(plan.replicas, oracle.size(), plan.mode)?;
         log.no_cas = plan.lacks_cas();

@@ -6,11 +6,11 @@ use ha_rules::suspicion::{Effect, Event, Suspicion};
 use ha_rules::voter::Voter;
 use ha_rules::{Now, guard::Guard};
 use model::NodeId;
+use seeded::Rng;
 
 use crate::cluster::members::{index, node_id};
 use crate::leases::world::{Ev, WITNESS, World};
 use crate::leases::{Cpu, LEVELS};
-use crate::rng::Rng;
 
 /// Time from one death to the next, microseconds.
 const APART: (u64, u64) = (120_000_000, 480_000_000);

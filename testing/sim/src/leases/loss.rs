@@ -1,6 +1,6 @@
 //! How late packets and processes are.
 
-use crate::rng::Rng;
+use seeded::Rng;
 
 /// First timeout after which TCP sends a packet again, microseconds. Each one after that is twice as long.
 const AGAIN: u64 = 200_000;
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn a_lost_packet_comes_after_its_timeouts() {
-        let mut rng = Rng::new(1);
+        let mut rng = Rng::scrambled(1);
         let delays: Vec<u64> = (0..10_000).filter_map(|_| delay(&mut rng, 10)).map(|delay| delay / 100_000).collect();
         let share = |late: u64| delays.iter().filter(|delay| **delay == late).count();
         assert!((8_800..9_200).contains(&share(0)), "{}", share(0));
@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn waits_have_a_long_tail() {
-        let mut rng = Rng::new(1);
+        let mut rng = Rng::scrambled(1);
         let waits: Vec<u64> = (0..100_000).map(|_| wait(&mut rng) / 1000).collect();
         let longer = |than: u64| waits.iter().filter(|wait| **wait >= than).count();
         assert_eq!(longer(20), 100_000);

@@ -10,6 +10,7 @@ use ha_rules::suspicion;
 use ha_rules::voter::Voter;
 use ha_rules::{Now, Times};
 use model::{Incarnation, Life, NodeId, RunId, Uuid};
+use seeded::Rng;
 
 use crate::cluster::clock::Clock;
 use crate::cluster::members::{index, node_id};
@@ -18,7 +19,6 @@ use crate::leases::deaths::Doubts;
 use crate::leases::loss::{Scheduled, delay};
 use crate::leases::raft::{Member, Word};
 use crate::leases::{Cpu, Plan, Tally};
-use crate::rng::Rng;
 
 /// The node that only votes.
 pub const WITNESS: usize = 2;
@@ -135,7 +135,7 @@ fn incarnation() -> Incarnation {
 impl World {
     /// At the beginning: all nodes have joined, and nobody is master.
     pub fn new(plan: Plan) -> Self {
-        let mut rng = Rng::new(plan.seed);
+        let mut rng = Rng::scrambled(plan.seed);
         let times = Times::for_lease(Duration::from_millis(u64::from(plan.lease_ms)));
         let (busy, stolen) = match plan.cpu {
             Cpu::Free => (0, 0),

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use lab::probe::Continuity;
 use lab::torture::STEPS;
-use lab::{DiskFault, DiskFaults, Random};
+use lab::{DiskFault, DiskFaults};
 use protocol::disks::DiskReport;
+use seeded::Rng;
 
 use crate::migration::{self, wait_for_recovery};
 use crate::support::*;
@@ -60,7 +61,7 @@ fn after_a_loss_of_power_the_guest_has_all_that_it_acknowledged() {
         let nodes = [vec![home.as_str()], vec![peer], vec![&home, peer], vec![peer, &home]];
         let hit = &nodes[dice.below(nodes.len())];
         println!("--- loss {number} of {losses}: {hit:?}, vm1 on {home}, {meanwhile:?}");
-        let lose = |dice: &mut Random| {
+        let lose = |dice: &mut Rng| {
             for node in hit {
                 cluster.kill_torn(node, dice.below(1 << 30) as u64).unwrap();
             }
