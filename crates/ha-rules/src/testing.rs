@@ -3,6 +3,7 @@
 
 use std::net::Ipv4Addr;
 
+use model::testing;
 use model::{
     AdminState, Applied, Cluster, Command, Disk, DiskAccess, DiskId, DiskTemplate, Instance, InstanceId, Life, Mirror,
     MirrorMode, NewNode, NodeId, ParamValue, Proposal, Provision, ReplicaId, State, Timestamp, Uuid,
@@ -19,61 +20,21 @@ pub fn run_at(state: &mut State, at: Timestamp, command: Command) -> Applied {
 }
 
 fn new_node(number: u8) -> NewNode {
-    NewNode {
-        name: format!("node{number:02}"),
-        uuid: Uuid::from_u128(number.into()),
-        primary_ip: Ipv4Addr::new(10, 0, 0, number),
-        secondary_ip: Ipv4Addr::new(10, 1, 0, number),
-        group: None,
-        master_capable: number < 4,
-        vm_capable: number < 4,
-    }
+    NewNode { master_capable: number < 4, vm_capable: number < 4, ..testing::new_node(number) }
 }
 
 pub fn cluster() -> State {
     let cluster = Cluster {
-        name: "cluster01".into(),
-        uuid: Uuid::from_u128(0xc1),
-        ctime: Timestamp(0),
-        mtime: Timestamp(0),
-        serial_no: 0,
-        address: Ipv4Addr::new(10, 0, 0, 20),
-        netmask: 32,
-        netdev: "br0".into(),
-        mac_prefix: "aa:00:00".into(),
-        uid_pool: Default::default(),
         hypervisors: vec!["fake".into()],
-        hvparams: Default::default(),
-        beparams: Default::default(),
-        nicparams: Default::default(),
-        diskparams: Default::default(),
-        ndparams: Default::default(),
-        ipolicy: Default::default(),
         disk_templates: DiskTemplate::ALL.into(),
         file_storage_dir: "/srv".into(),
-        shared_file_storage_dir: String::new(),
-        volume_group: String::new(),
-        candidate_pool_size: 10,
-        max_running_jobs: 20,
-        tags: Default::default(),
-        os: Default::default(),
-        drained: false,
-        ha: true,
-        lease_ms: model::LEASE_MS,
-        ca_certificate: String::new(),
-        ca_key: String::new(),
+        ..testing::new_cluster()
     };
     let mut state = State::default();
-    let (incarnation, group) = (Uuid::from_u128(0x11), Uuid::from_u128(0x9));
-    run(&mut state, Command::Init { cluster: Box::new(cluster), incarnation, group, node: new_node(1) });
+    run(&mut state, testing::init(cluster, new_node(1)));
     run(&mut state, Command::TakeOffice { node: NodeId(1), term: 1 });
     for number in 2..=4 {
-        let token = Uuid::from_u128(0x1000);
-        let node = new_node(number);
-        let (secret_sha256, expires) = (String::new(), Timestamp(u64::MAX));
-        run(&mut state, Command::AddToken { id: token, secret_sha256, node, expires });
-        run(&mut state, Command::AddNode { token });
-        run(&mut state, Command::DropToken { id: token });
+        testing::run(&mut state, testing::add_node(new_node(number))).unwrap();
     }
     for number in 1..=4 {
         boot(&mut state, number, "first");

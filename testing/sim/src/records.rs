@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use model::testing;
 use model::{
     AdminState, Cluster, Disk, DiskAccess, DiskId, DiskTemplate, Instance, InstanceId, Mirror, NewNode, NodeId,
     Provision, Timestamp, Uuid,
@@ -10,36 +11,9 @@ use model::{
 /// The cluster's own.
 pub fn cluster() -> Cluster {
     Cluster {
-        name: "cluster01".into(),
-        uuid: Uuid::from_u128(0xc1),
-        ctime: Timestamp(0),
-        mtime: Timestamp(0),
-        serial_no: 0,
         address: Ipv4Addr::new(10, 0, 0, 100),
-        netmask: 32,
-        netdev: "br0".into(),
-        mac_prefix: "aa:00:00".into(),
-        uid_pool: Default::default(),
-        hypervisors: vec!["kvm".into()],
-        hvparams: Default::default(),
-        beparams: Default::default(),
-        nicparams: Default::default(),
-        diskparams: Default::default(),
-        ndparams: Default::default(),
-        ipolicy: Default::default(),
         disk_templates: vec![DiskTemplate::Drbd],
-        file_storage_dir: "/srv/ganeti/file-storage".into(),
-        shared_file_storage_dir: String::new(),
-        volume_group: String::new(),
-        candidate_pool_size: 10,
-        max_running_jobs: 20,
-        tags: Default::default(),
-        os: Default::default(),
-        drained: false,
-        ha: true,
-        lease_ms: model::LEASE_MS,
-        ca_certificate: String::new(),
-        ca_key: String::new(),
+        ..testing::new_cluster()
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use model::testing;
 use model::{
     Applied, Cluster, Command, Disk, DiskId, DiskTemplate, Instance, Job, JobId, JobStatus, Life, NewJob, NewNode,
     NodeChange, NodeId, NodeLife, Proposal, Provision, Rejection, ReplicaId, State, Timestamp, Uuid,
@@ -195,36 +196,10 @@ fn new_node(number: u64) -> NewNode {
 
 fn new_cluster() -> Cluster {
     Cluster {
-        name: "cluster01".into(),
-        uuid: Uuid::from_u128(0xc1),
-        ctime: Timestamp(0),
-        mtime: Timestamp(0),
-        serial_no: 0,
-        address: Ipv4Addr::new(10, 0, 0, 20),
-        netmask: 32,
-        netdev: "br0".into(),
-        mac_prefix: "aa:00:00".into(),
-        uid_pool: Default::default(),
         hypervisors: vec!["fake".into()],
-        hvparams: Default::default(),
-        beparams: Default::default(),
-        nicparams: Default::default(),
-        diskparams: Default::default(),
-        ndparams: Default::default(),
-        ipolicy: Default::default(),
         disk_templates: DiskTemplate::ALL.to_vec(),
         file_storage_dir: "/srv/file-storage".into(),
-        shared_file_storage_dir: String::new(),
-        volume_group: String::new(),
-        candidate_pool_size: 10,
-        max_running_jobs: 20,
-        tags: Default::default(),
-        os: Default::default(),
-        drained: false,
-        ha: true,
-        lease_ms: model::LEASE_MS,
-        ca_certificate: String::new(),
-        ca_key: String::new(),
+        ..testing::new_cluster()
     }
 }
 
@@ -256,18 +231,9 @@ impl Lab {
             idle: Notify::new(),
             gate: Notify::new(),
         };
-        lab.apply(vec![Command::Init {
-            cluster: Box::new(new_cluster()),
-            incarnation: Uuid::from_u128(0x11),
-            group: Uuid::from_u128(0x9),
-            node: new_node(1),
-        }])
-        .unwrap();
+        lab.apply(vec![testing::init(new_cluster(), new_node(1))]).unwrap();
         for number in 2..=4 {
-            let token = Uuid::from_u128(0x7000);
-            let node = new_node(number);
-            let add = Command::AddToken { id: token, secret_sha256: String::new(), node, expires: Timestamp(u64::MAX) };
-            lab.apply(vec![add, Command::AddNode { token }, Command::DropToken { id: token }]).unwrap();
+            lab.apply(testing::add_node(new_node(number))).unwrap();
         }
         let change = NodeChange { master_candidate: Some(false), ..NodeChange::default() };
         lab.apply(vec![Command::ModifyNode { node: NodeId(4), change }]).unwrap();

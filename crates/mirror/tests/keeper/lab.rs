@@ -12,6 +12,7 @@ use mirror::driver::{Authority, Lease, outcome_of};
 use mirror::engine::{Config, Outcome};
 use mirror::keeper::{Export, Keeper, KeeperConfig, NewReplica, ReplicaStatus};
 use mirror::wire::{self, Channel, Frame, Hello, Link};
+use model::testing;
 use model::*;
 use rpc::{ClusterCa, Identity, NodeKey};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -203,22 +204,16 @@ impl Lab {
 
     fn found(&self) {
         let node = |number: u64| NewNode {
-            name: format!("node{number:02}"),
-            uuid: Uuid::from_u128(number.into()),
             primary_ip: self.network.address(number),
             secondary_ip: self.network.address(number),
-            group: None,
-            master_capable: true,
-            vm_capable: true,
+            ..testing::new_node(number as u8)
         };
-        let cluster = Box::new(cluster(self.cluster));
-        let init = Command::Init { cluster, incarnation: Uuid::new_v4(), group: Uuid::from_u128(9), node: node(1) };
-        self.log.run(vec![init]);
+        let cluster =
+            Cluster { uuid: self.cluster, disk_templates: vec![DiskTemplate::Drbd], ..testing::new_cluster() };
+        self.log.run(vec![testing::init(cluster, node(1))]);
         self.log.run(vec![Command::TakeOffice { node: NodeId(1), term: 1 }]);
         for number in 2..=self.nodes.len() as u64 {
-            let (token, expires) = (Uuid::from_u128(number.into()), Timestamp(u64::MAX));
-            let add = Command::AddToken { id: token, secret_sha256: String::new(), node: node(number), expires };
-            self.log.run(vec![add, Command::AddNode { token }, Command::DropToken { id: token }]);
+            self.log.run(testing::add_node(node(number)));
         }
     }
 
@@ -497,41 +492,6 @@ pub fn identity(ca: &ClusterCa, cluster: Uuid, number: u64) -> Identity {
     let key = NodeKey::generate().unwrap();
     let certificate = ca.sign_csr(&key.csr_pem("node").unwrap(), cluster, number).unwrap();
     key.into_identity(&certificate, &ca.cert_pem()).unwrap()
-}
-
-fn cluster(uuid: Uuid) -> Cluster {
-    Cluster {
-        name: "lab".into(),
-        uuid,
-        ctime: Timestamp(0),
-        mtime: Timestamp(0),
-        serial_no: 0,
-        address: Ipv4Addr::new(10, 0, 0, 20),
-        netmask: 32,
-        netdev: "br0".into(),
-        mac_prefix: "aa:00:00".into(),
-        uid_pool: Default::default(),
-        hypervisors: vec!["fake".into()],
-        hvparams: Default::default(),
-        beparams: Default::default(),
-        nicparams: Default::default(),
-        diskparams: Default::default(),
-        ndparams: Default::default(),
-        ipolicy: Default::default(),
-        disk_templates: vec![DiskTemplate::Drbd],
-        file_storage_dir: "/srv".into(),
-        shared_file_storage_dir: String::new(),
-        volume_group: String::new(),
-        candidate_pool_size: 10,
-        max_running_jobs: 20,
-        tags: Default::default(),
-        os: Default::default(),
-        drained: false,
-        ha: true,
-        lease_ms: model::LEASE_MS,
-        ca_certificate: String::new(),
-        ca_key: String::new(),
-    }
 }
 
 fn instance(disk: &TestDisk, nodes: &[usize], mirror: Mirror, size_mib: u64) -> Instance {

@@ -71,6 +71,18 @@ pub fn new_cluster() -> Cluster {
     }
 }
 
+/// Returns the command that creates `cluster` with `node` as its first node.
+pub fn init(cluster: Cluster, node: NewNode) -> Command {
+    Command::Init { cluster: Box::new(cluster), incarnation: Uuid::from_u128(0x11), group: Uuid::from_u128(0x9), node }
+}
+
+/// Returns the commands that add `node` to a cluster.
+pub fn add_node(node: NewNode) -> Vec<Command> {
+    let token = Uuid::from_u128(0x1000);
+    let add = Command::AddToken { id: token, secret_sha256: String::new(), node, expires: Timestamp(u64::MAX) };
+    vec![add, Command::AddNode { token }, Command::DropToken { id: token }]
+}
+
 /// Proposes in the state's own incarnation and office.
 pub fn run(state: &mut State, commands: Vec<Command>) -> Result<Vec<Applied>, Rejection> {
     let proposal = Proposal {
@@ -85,21 +97,13 @@ pub fn run(state: &mut State, commands: Vec<Command>) -> Result<Vec<Applied>, Re
 /// A cluster of nodes given as letters: `c` candidate, `w` witness, `r` regular. The first is the master in term 1.
 pub fn cluster_of(nodes: &str) -> State {
     let mut state = State::default();
-    let init = Command::Init {
-        cluster: Box::new(new_cluster()),
-        incarnation: Uuid::from_u128(0x11),
-        group: Uuid::from_u128(0x9),
-        node: new_node(1),
-    };
-    run(&mut state, vec![init]).unwrap();
+    run(&mut state, vec![init(new_cluster(), new_node(1))]).unwrap();
     run(&mut state, vec![Command::TakeOffice { node: NodeId(1), term: 1 }]).unwrap();
     for (index, kind) in nodes.chars().enumerate().skip(1) {
         let mut node = new_node(index as u8 + 1);
         node.master_capable = kind != 'w';
         node.vm_capable = kind != 'w';
-        let token = Uuid::from_u128(0x1000 + index as u128);
-        let add = Command::AddToken { id: token, secret_sha256: String::new(), node, expires: Timestamp(u64::MAX) };
-        run(&mut state, vec![add, Command::AddNode { token }, Command::DropToken { id: token }]).unwrap();
+        run(&mut state, add_node(node)).unwrap();
     }
     for (index, _) in nodes.chars().enumerate().filter(|(_, kind)| *kind == 'r') {
         let node = NodeId(index as u64 + 1);

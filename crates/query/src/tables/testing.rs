@@ -5,6 +5,7 @@
 
 use std::net::Ipv4Addr;
 
+use model::testing;
 use model::{
     AdminState, Applied, Cluster, Command, Disk, DiskAccess, DiskId, DiskTemplate, Instance, InstanceId, JobId, Life,
     Mirror, MirrorMode, NewJob, NewNode, Nic, NodeChange, NodeId, ParamValue, Params, Proposal, Provision, ReplicaId,
@@ -26,15 +27,7 @@ fn run(state: &mut State, command: Command) -> Applied {
 }
 
 fn new_node(number: u8, candidate: bool) -> NewNode {
-    NewNode {
-        name: format!("node{number:02}"),
-        uuid: Uuid::from_u128(u128::from(number)),
-        primary_ip: Ipv4Addr::new(10, 0, 0, 4 + number),
-        secondary_ip: Ipv4Addr::new(10, 1, 0, 4 + number),
-        group: None,
-        master_capable: candidate,
-        vm_capable: candidate,
-    }
+    NewNode { master_capable: candidate, vm_capable: candidate, ..testing::new_node(number) }
 }
 
 fn memory(mib: i64) -> Params {
@@ -97,48 +90,20 @@ pub fn replica(node: u8) -> ReplicaId {
 pub fn cluster() -> State {
     let mut state = State::default();
     let cluster = Cluster {
-        name: "cluster01".into(),
-        uuid: Uuid::from_u128(0xc1),
         ctime: MADE,
         mtime: MADE,
         serial_no: 1,
-        address: Ipv4Addr::new(10, 0, 0, 20),
-        netmask: 32,
-        netdev: "br0".into(),
-        mac_prefix: "aa:00:00".into(),
-        uid_pool: Default::default(),
-        hypervisors: vec!["kvm".into()],
-        hvparams: Default::default(),
-        beparams: Default::default(),
-        nicparams: Default::default(),
-        diskparams: Default::default(),
-        ndparams: Default::default(),
-        ipolicy: Default::default(),
-        disk_templates: vec![DiskTemplate::File, DiskTemplate::Diskless],
-        file_storage_dir: "/srv/ganeti/file-storage".into(),
-        shared_file_storage_dir: String::new(),
-        volume_group: String::new(),
-        candidate_pool_size: 10,
-        max_running_jobs: 20,
-        tags: Default::default(),
-        os: Default::default(),
-        drained: false,
-        ha: true,
-        lease_ms: model::LEASE_MS,
         ca_certificate: "the certificate".into(),
         ca_key: "the key".into(),
+        ..testing::new_cluster()
     };
-    let (incarnation, group) = (Uuid::from_u128(0x11), Uuid::from_u128(0x9));
-    let node = new_node(1, true);
-    run(&mut state, Command::Init { cluster: Box::new(cluster), incarnation, group, node });
+    run(&mut state, testing::init(cluster, new_node(1, true)));
     run(&mut state, Command::TakeOffice { node: NodeId(1), term: 7 });
     run(&mut state, Command::SetAddressOwner(Some(NodeId(1))));
     for number in 2..=4 {
-        let id = Uuid::from_u128(0x1000 + u128::from(number));
-        let node = new_node(number, number != 3);
-        run(&mut state, Command::AddToken { id, secret_sha256: String::new(), node, expires: Timestamp(u64::MAX) });
-        run(&mut state, Command::AddNode { token: id });
-        run(&mut state, Command::DropToken { id });
+        for command in testing::add_node(new_node(number, number != 3)) {
+            run(&mut state, command);
+        }
     }
     for number in 1..=3 {
         let boot = format!("boot{number}");

@@ -93,21 +93,12 @@ pub fn founding<E>(
     mut run: impl FnMut(Vec<Command>) -> Result<(), E>,
 ) -> Result<(), E> {
     let new_node = |node| records::new_node(node, !is_witness(plan, node));
-    let (incarnation, group) = (Uuid::from_u128(0x11), Uuid::from_u128(0x9));
-    run(vec![Command::Init {
-        cluster: Box::new(Cluster { ha: plan.ha, ..records::cluster() }),
-        incarnation,
-        group,
-        node: new_node(0),
-    }])?;
+    run(vec![model::testing::init(Cluster { ha: plan.ha, ..records::cluster() }, new_node(0))])?;
     run(vec![Command::TakeOffice { node: node_id(0), term }])?;
     run(vec![Command::SetLevel { level: model::Level::MAX, stamped: [node_id(0)].into() }])?;
     run(vec![Command::SetHa(plan.settings)])?;
     for node in 1..plan.kinds.len() {
-        let token = Uuid::from_u128(0x7000 + node as u128);
-        let (node, expires) = (new_node(node), Timestamp(9));
-        let add = Command::AddToken { id: token, secret_sha256: String::new(), node, expires };
-        run(vec![add, Command::AddNode { token }])?;
+        run(model::testing::add_node(new_node(node)))?;
     }
     for node in 0..plan.kinds.len() {
         let (id, boot) = (node_id(node), boot_name(node, 0));

@@ -42,18 +42,12 @@ impl Log {
     /// A cluster of `nodes` nodes and one instance with one disk, which has a replica on each.
     pub fn new(nodes: usize, size: u64, mode: MirrorMode) -> Result<Self, Rejection> {
         let mut log = Self { state: State::default(), handed_over: Vec::new(), cancelled: Vec::new(), no_cas: false };
-        log.apply(Command::Init {
-            cluster: Box::new(records::cluster()),
-            incarnation: Uuid::from_u128(0x11),
-            group: Uuid::from_u128(9),
-            node: records::new_node(0, true),
-        })?;
+        log.apply(model::testing::init(records::cluster(), records::new_node(0, true)))?;
         log.apply(Command::TakeOffice { node: node_id(0), term: 1 })?;
         for node in 1..nodes {
-            let token = Uuid::from_u128(0x7000 + node as u128);
-            let (node, expires) = (records::new_node(node, true), Timestamp(9));
-            log.apply(Command::AddToken { id: token, secret_sha256: String::new(), node, expires })?;
-            log.apply(Command::AddNode { token })?;
+            for command in model::testing::add_node(records::new_node(node, true)) {
+                log.apply(command)?;
+            }
         }
         for node in 0..nodes {
             let life = log.join(node, boot_name(node, 0), Vec::new());
