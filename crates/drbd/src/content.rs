@@ -1,6 +1,5 @@
 //! What is on a replica's block device, to compare it with the other one.
 
-use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::OpenOptionsExt as _;

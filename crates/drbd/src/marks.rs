@@ -1,7 +1,6 @@
 //! What a node writes down about its replica of a disk, beside what DRBD knows: small files that outlive a loss of power.
 
 use std::fs;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use fsutil::{Durability, atomic_write};

@@ -1,8 +1,6 @@
 //! A small cluster for tests: node01 to node03 may run guests, node03 is the master, node04 the witness; all have joined
 //! and are armed.
 
-use std::net::Ipv4Addr;
-
 use model::testing;
 use model::{
     AdminState, Applied, Cluster, Command, Disk, DiskAccess, DiskId, DiskTemplate, Instance, InstanceId, Life, Mirror,

@@ -5,7 +5,7 @@
 //! all runs on them are protected, whatever its copy of the log says, until the log says that it was disarmed since.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write as _};
+use std::io::{self};
 use std::path::PathBuf;
 use std::time::Duration;
 

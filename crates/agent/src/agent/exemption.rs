@@ -1,6 +1,6 @@
 //! This node's own record of its exemption from the lease (protocol, E3).
 
-use std::io::{self, Write as _};
+use std::io::{self};
 use std::path::{Path, PathBuf};
 
 use fsutil::{Durability, atomic_write};

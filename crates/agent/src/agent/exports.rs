@@ -1,8 +1,7 @@
 //! Exported instances on this node: a folder each, with `config.json` beside the disks.
 
 use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::io::{self};
 use std::path::{Path, PathBuf};
 
 use fsutil::{Durability, atomic_write};

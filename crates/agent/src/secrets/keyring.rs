@@ -1,7 +1,6 @@
 //! A node's cluster keys, and the encryption of secrets with them.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};

@@ -1,17 +1,10 @@
 //! What both test binaries propose.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
-
 use consensus::NodeInfo;
-use model::testing;
-use model::{Cluster, Command, DiskTemplate, NewJob, NewNode, Timestamp, Uuid};
+use model::{Command, NewJob, NewNode, testing};
 
 pub fn info(node: u64) -> NodeInfo {
-    NodeInfo { address: format!("node{node:02}:5081") }
-}
-
-pub fn new_node(node: u64) -> NewNode {
+    { addrnode{node:02}:508ew_node(node: u64) -> NewNode {
     testing::new_node(node as u8)
 }
 

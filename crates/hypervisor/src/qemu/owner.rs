@@ -57,7 +57,7 @@ mod tests {
             let launching = LAUNCHING.read();
             let asking = scope.spawn(|| run_of_process(runs.path(), me().pid));
             // A writer that waits keeps further readers out.
-            while !asking.is_finished() && LAUNCHING.try_read().is_ok() {
+            while !asking.is_finished() && LAUNCHING.try_read().is_some() {
                 std::thread::yield_now();
             }
             note(runs.path(), "run-1", &me());

@@ -1,7 +1,5 @@
 //! Digests of a replica's data, to compare it with others.
 
-use std::fmt::Write as _;
-
 use crate::backing::{Backing, BackingError};
 use crate::wire::Range;
 

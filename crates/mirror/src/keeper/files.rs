@@ -137,7 +137,7 @@ async fn make_folder(path: PathBuf) -> Result<(), KeeperError> {
     let folder = path.clone();
     let make = move || {
         fs::DirBuilder::new().recursive(true).mode(0o750).create(&folder)?;
-        fsutil::sync_parent(folder)
+        fsutil::sync_parent(&folder)
     };
     joined(spawn_blocking(make).await).map_err(|source| KeeperError::Folder { attempt: "make", path, source })
 }

@@ -1,7 +1,7 @@
 //! An identity on disk: `node.key` (mode 0600), `ca.crt` and `node.crt` in one directory, which QEMU can also read from.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
+use std::fs::{self, DirBuilder};
+use std::io::{self};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
