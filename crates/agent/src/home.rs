@@ -10,8 +10,8 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use guard::files::{identity_dir, lease_mark, lock_file, noted_lease, try_lock};
 use fsutil::{Durability, atomic_write};
+use guard::files::{identity_dir, lease_mark, lock_file, noted_lease, try_lock};
 use model::NodeId;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use parking_lot::Mutex;

@@ -4,7 +4,10 @@ use consensus::NodeInfo;
 use model::{Command, NewJob, NewNode, testing};
 
 pub fn info(node: u64) -> NodeInfo {
-    { addrnode{node:02}:508ew_node(node: u64) -> NewNode {
+    NodeInfo { address: format!("node{node:02}:5081") }
+}
+
+pub fn new_node(node: u64) -> NewNode {
     testing::new_node(node as u8)
 }
 
