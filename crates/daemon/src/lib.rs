@@ -24,3 +24,6 @@ mod transport;
 use protocol::chain;
 
 pub use self::daemon::{Daemon, StartError, start};
+
+/// Threads for work that grows with the replicated state: applying log entries, snapshots, and the tasks that scan all instances.
+static STATE_POOL: rpc::pool::Pool = rpc::pool::Pool::new("state", 2, guard::priority::daemon_thread);

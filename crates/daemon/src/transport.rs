@@ -13,10 +13,6 @@ use rpc::{CallError, Client, Lane};
 /// Path of the log's messages on the port between nodes.
 pub const RAFT_PATH: &str = "/raft";
 
-/// Applies log entries and encodes snapshots. The runtime's blocking threads may all be waiting for a hung disk, and the entry
-/// that outdates its replica must still be applied.
-static RAFT_WORK: rpc::pool::Pool = rpc::pool::Pool::new("raft-work", 1, guard::priority::daemon_thread);
-
 /// Sends through the mutually authenticated connections between nodes.
 pub struct Wire {
     pub client: Client,
@@ -53,7 +49,9 @@ impl Transport for Wire {
     }
 
     fn offload(&self, work: consensus::Task) {
-        RAFT_WORK.spawn_blocking(work);
+        // The runtime's blocking threads may all be waiting for a hung disk, and the entry that outdates its replica must
+        // still be applied.
+        crate::STATE_POOL.spawn_blocking(work);
     }
 }
 

@@ -50,6 +50,15 @@ impl Pool {
         self.handle().spawn(within(Handle::current(), future))
     }
 
+    /// Runs a future as one of `tasks`.
+    pub fn spawn_in<T: Send + 'static>(
+        &self,
+        tasks: &mut JoinSet<T>,
+        future: impl Future<Output = T> + Send + 'static,
+    ) {
+        tasks.spawn_on(within(Handle::current(), future), &self.handle());
+    }
+
     /// Runs blocking work on a further thread of this pool. It waits neither for the pool's futures nor for the blocking
     /// threads of the caller's runtime.
     pub fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) {
@@ -62,7 +71,7 @@ impl Pool {
     /// If the future does.
     pub async fn run<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> T {
         let mut task = JoinSet::new();
-        task.spawn_on(within(Handle::current(), future), &self.handle());
+        self.spawn_in(&mut task, future);
         match task.join_next().await.map(|ended| ended.map_err(tokio::task::JoinError::try_into_panic)) {
             Some(Ok(result)) => result,
             Some(Err(Ok(panic))) => std::panic::resume_unwind(panic),

@@ -216,11 +216,16 @@ impl Daemon {
             }
         };
         let mut duties = JoinSet::new();
-        duties.spawn(self.essential("informing the guard", agent::attend(Arc::clone(&member))));
-        duties.spawn(self.essential("sending checkpoints", agent::tolerance::protect(Arc::clone(&member))));
-        duties.spawn(self.essential("resuming guests", agent::run_upkeep(Arc::clone(&member))));
+        crate::STATE_POOL
+            .spawn_in(&mut duties, self.essential("informing the guard", agent::attend(Arc::clone(&member))));
+        crate::STATE_POOL.spawn_in(
+            &mut duties,
+            self.essential("sending checkpoints", agent::tolerance::protect(Arc::clone(&member))),
+        );
+        crate::STATE_POOL
+            .spawn_in(&mut duties, self.essential("resuming guests", agent::run_upkeep(Arc::clone(&member))));
         duties.spawn(self.essential("archiving jobs", master::archive::write_finished_jobs(Arc::clone(&control))));
-        duties.spawn(crate::ssconf::keep(Arc::clone(&member)));
+        crate::STATE_POOL.spawn_in(&mut duties, crate::ssconf::keep(Arc::clone(&member)));
         duties.spawn(self.essential("leading", master::lead(Arc::clone(&control))));
         duties.spawn(self.essential("reporting this boot", crate::lives::report_boot(Arc::clone(&member))));
         duties.spawn(self.essential("reporting guests that end", crate::lives::report_ends(Arc::clone(&control))));
