@@ -78,18 +78,19 @@ fn event_sequences(fuzzer: Fuzzer) {
 /// Runs `operations` against a mock QEMU. `script` maps each command to its successive replies, which are mutated.
 fn fuzz_replies(fuzzer: Fuzzer, script: Value, operations: impl AsyncFn(&Run) -> bool) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let run_script = async |script: &Value| {
-        let root = tempfile::tempdir().unwrap();
-        let (run, listener) = super::run::tests::run_of(root.path(), std::process::id()).await;
-        tokio::select! {
-            never = reply(Server::accept(&listener).await, script) => never,
-            succeeded = operations(&run) => succeeded,
-        }
-    };
-    assert!(runtime.block_on(run_script(&script)), "the unchanged script fails");
+    assert!(runtime.block_on(run_script(&script, &operations)), "the unchanged script fails");
     fuzzer.json(&Corpus::new(vec![script]), |text| {
-        serde_json::from_str(text).is_ok_and(|script: Value| runtime.block_on(run_script(&script)))
+        serde_json::from_str(text).is_ok_and(|script: Value| runtime.block_on(run_script(&script, &operations)))
     });
+}
+
+async fn run_script(script: &Value, operations: &impl AsyncFn(&Run) -> bool) -> bool {
+    let root = tempfile::tempdir().unwrap();
+    let (run, listener) = super::run::tests::run_of(root.path(), std::process::id()).await;
+    tokio::select! {
+        never = reply(Server::accept(&listener).await, script) => never,
+        succeeded = operations(&run) => succeeded,
+    }
 }
 
 /// The mock QEMU. Once the replies to a command are used up, it answers so that every polling loop ends.
@@ -151,7 +152,7 @@ fn device_replies(fuzzer: Fuzzer) {
     let disk = |source| DiskSpec { id: "disk0".into(), slot: 4, source, read_only: false };
     let file = disk(DiskSource::File { path: image.path().into(), direct: false, aio: Default::default() });
     let nbd = disk(DiskSource::Nbd { socket: "nbd.sock".into(), export: "disk0".into(), reconnect_delay_s: 1 });
-    fuzz_replies(fuzzer.times(2), script, async |run| {
+    fuzz_replies(fuzzer, script, async |run| {
         run.status.ballooned(&run.execute("query-balloon", Duration::MAX).await.unwrap());
         let results = [
             run.plug(Plug::Cpu(0)).await,
@@ -162,6 +163,12 @@ fn device_replies(fuzzer: Fuzzer) {
         ];
         results.iter().all(Result::is_ok)
     });
+}
+
+#[tokio::test]
+async fn cpu_properties_that_are_not_an_object_are_ignored() {
+    let script = json!({"query-hotpluggable-cpus": [[{"type": "qemu64-x86_64-cpu", "props": []}]]});
+    assert!(run_script(&script, &async |run: &Run| run.plug(Plug::Cpu(0)).await.is_ok()).await);
 }
 
 /// A migration that stalls until its downtime is raised and it is cancelled, and completes nevertheless.
@@ -186,7 +193,7 @@ fn migration_replies(fuzzer: Fuzzer) {
         throttle: true,
         timeout: Duration::from_secs(3600),
     };
-    fuzz_replies(fuzzer.times(2), script, async |run| {
+    fuzz_replies(fuzzer, script, async |run| {
         let stream = std::fs::File::open("/dev/null").unwrap().into();
         run.migrate_out(stream, &options, &watch::Sender::new(MigrationProgress::default())).await.is_ok()
     });

@@ -65,7 +65,8 @@ impl Run {
                 if place.get("qom-path").is_some() {
                     return Ok(());
                 }
-                let mut device = place["props"].clone();
+                // Assigning to a member of anything but an object would panic.
+                let mut device = Value::Object(place["props"].as_object().cloned().unwrap_or_default());
                 (device["driver"], device["id"]) = (place["type"].clone(), format!("cpu{index}").into());
                 device
             }
