@@ -7,7 +7,7 @@ use ha_rules::{Now, STRICT_VOTERS};
 use jobs::CallError;
 use model::{Command, Exemption, NodeId, State};
 use protocol::Failure;
-use protocol::agent::Call;
+use protocol::agent::calls;
 
 use crate::{Failover, lock};
 
@@ -88,7 +88,7 @@ impl Failover<'_> {
         if !self.master.is_served(id) {
             return Err(not_asked("its guard does not ask for the node's lease; 'cardume guard' has to run there"));
         }
-        match self.master.ask(id, Call::Arm, GET_READY).await {
+        match self.master.request(id, calls::Arm, GET_READY).await {
             Ok(_) => {}
             Err(CallError::Failed(failure)) => return Err(Unarmed { text: failure.text, asked: true }),
             Err(CallError::Unreachable(why)) => {
@@ -117,8 +117,10 @@ impl Failover<'_> {
         }
         self.submit(armed.iter().map(|node| Command::Disarm { node: *node }).collect()).await?;
         tracing::info!(nodes = armed.len(), "disarmed: nobody is declared dead without an operator any more");
-        let told =
-            armed.into_iter().filter(|id| state.live(*id).is_some()).map(|id| self.master.ask(id, Call::Disarm, HEAR));
+        let told = armed
+            .into_iter()
+            .filter(|id| state.live(*id).is_some())
+            .map(|id| self.master.request(id, calls::Disarm, HEAR));
         for outcome in futures::future::join_all(told).await {
             if let Err(error) = outcome {
                 // It reads it in the state; until then its disks are stricter than they have to be.

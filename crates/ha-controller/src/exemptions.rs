@@ -8,7 +8,7 @@ use futures::future::join_all;
 use ha_rules::STRICT_VOTERS;
 use jobs::CallError;
 use model::{Level, NodeId};
-use protocol::agent::Call;
+use protocol::agent::calls;
 
 use crate::{Failover, lock};
 
@@ -37,13 +37,13 @@ impl Failover<'_> {
     /// A voter that only the master can't reach can still be part of a majority without the master, so the others are asked.
     async fn unreachable_voters(&self, timeout: Duration) -> Vec<NodeId> {
         let voters = self.master.quorum().voters;
-        let answers = join_all(voters.iter().map(|id| self.master.ask(*id, Call::Ping, timeout))).await;
+        let answers = join_all(voters.iter().map(|id| self.master.request(*id, calls::Ping, timeout))).await;
         let is_silent = |(_, answer): &(NodeId, _)| matches!(answer, Err(CallError::Unreachable(_)));
         let (silent, reached): (Vec<_>, Vec<_>) = voters.into_iter().zip(answers).partition(is_silent);
         let master = self.master.state().office.map(|office| office.node);
         let others: Vec<NodeId> = reached.into_iter().map(|(id, _)| id).filter(|id| Some(*id) != master).collect();
         let confirm = |(node, _): (NodeId, _)| {
-            let asked = others.iter().map(move |by| self.master.ask(*by, Call::Probe { node }, timeout * 2));
+            let asked = others.iter().map(move |by| self.master.request(*by, calls::Probe { node }, timeout * 2));
             async move { join_all(asked).await.iter().all(Result::is_err).then_some(node) }
         };
         join_all(silent.into_iter().map(confirm)).await.into_iter().flatten().collect()

@@ -9,7 +9,7 @@ use futures::stream::FuturesUnordered;
 use ha_rules::Now;
 use jobs::CallError;
 use model::{Command, Evidence, Fence, Instance, Life, Node, NodeId, State};
-use protocol::agent::{Call, FenceAction, Reply};
+use protocol::agent::{FenceAction, calls};
 
 use crate::starting::Starts;
 use crate::{Failover, Sentence, should_run};
@@ -131,9 +131,8 @@ impl<'a> Failover<'a> {
     /// # Errors
     /// Why that is not known.
     pub async fn fence(&self, by: NodeId, fence: Fence, action: FenceAction) -> Result<bool, String> {
-        match self.master.ask(by, Call::Fence { fence, action }, FENCE_PATIENCE + Duration::from_secs(5)).await {
-            Ok(Reply::Powered(on)) => Ok(on),
-            Ok(_) => Err("no answer that could be understood".into()),
+        match self.master.request(by, calls::Fence { fence, action }, FENCE_PATIENCE + Duration::from_secs(5)).await {
+            Ok(on) => Ok(on),
             Err(CallError::Failed(failure)) => Err(failure.text),
             Err(CallError::Unreachable(why)) => Err(format!("the node that should ask does not answer: {why}")),
             Err(CallError::Deposed) => Err("another node is the master now".into()),

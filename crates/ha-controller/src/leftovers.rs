@@ -61,7 +61,7 @@ impl Failover<'_> {
             // Only what a migration or a preparation can have left; anything else is for an operator.
             if matches!(stray.state.as_str(), "incoming" | "paused" | "post-migrate") && self.is_free(&state, instance)
             {
-                let ended = self.master.ask(node, jobs::ops::stop_call(instance, stray.run, 0, false), STOP).await;
+                let ended = self.master.request(node, jobs::ops::stop_call(instance, stray.run, 0, false), STOP).await;
                 tracing::info!(instance = instance.name, run = %stray.run, ?ended, "a process was left over");
             }
         }

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use ha_rules::Now;
 use jobs::CallError;
 use model::{Life, NodeId};
-use protocol::agent::{Call, Reply};
+use protocol::agent::{Call, NodeRpc, Reply};
 
 /// One term in office: what jobs get of it, and its leases.
 #[async_trait]
@@ -31,6 +31,18 @@ pub trait Master: jobs::World {
 
     /// A clock that is never set.
     fn uptime(&self) -> Now;
+}
+
+impl dyn Master + '_ {
+    /// As [`Master::ask`], with the response type of the RPC.
+    pub(crate) async fn request<R: NodeRpc>(
+        &self,
+        node: NodeId,
+        call: R,
+        timeout: Duration,
+    ) -> Result<R::Response, CallError> {
+        jobs::decode_reply::<R>(self.ask(node, call.into(), timeout).await)
+    }
 }
 
 /// The voters of the log.

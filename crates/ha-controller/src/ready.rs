@@ -10,7 +10,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use ha_rules::suspicion::Effect;
 use model::{Applied, Command, Disk, Instance, InstanceId, NodeId, Params, State};
-use protocol::agent::Call;
+use protocol::agent::calls;
 use tokio::sync::mpsc;
 
 use crate::starting::{AT_ONCE, Given, Starts};
@@ -81,7 +81,7 @@ impl<'a> Failover<'a> {
                 state.instances.get(&given.instance).filter(|it| it.standby.is_some_and(|it| it.run == given.run));
             let Some(instance) = standby else { return };
             let spec = Box::new(jobs::ops::spec(&state, instance, &Params::new(), &Params::new()));
-            if let Err(error) = self.master.ask(given.node, Call::StandBy { spec, run: given.run }, MAKE).await {
+            if let Err(error) = self.master.request(given.node, calls::StandBy { spec, run: given.run }, MAKE).await {
                 tracing::debug!(instance = instance.name, ?error, "its successor could not be made in advance");
             }
         };

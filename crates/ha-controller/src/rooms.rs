@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use model::{NodeId, State};
 use placement::{Host, Need};
-use protocol::agent::{Call, Facts, Reply};
+use protocol::agent::{Facts, calls};
 
 use crate::{Failover, lock};
 
@@ -57,8 +57,8 @@ impl Failover<'_> {
     }
 
     /// Asks a node and remembers its answer. Without one, what it had last is a better guess than nothing.
-    async fn ask_host(&self, node: NodeId, call: Call, within: Duration) -> Option<Facts> {
-        let Ok(Reply::Facts(facts)) = self.master.ask(node, call, within).await else { return None };
+    async fn ask_host(&self, node: NodeId, call: calls::Facts, within: Duration) -> Option<Facts> {
+        let facts = self.master.request(node, call, within).await.ok()?;
         let mut host = facts.host();
         let mut known = lock(&self.memory.rooms);
         let earlier = known.get(&node).and_then(|host: &Host| host.inventory.as_ref());
@@ -78,7 +78,7 @@ fn hosts(state: &State) -> impl Iterator<Item = NodeId> {
 }
 
 /// The question for everything that any instance needs.
-fn survey(state: &State) -> Call {
+fn survey(state: &State) -> calls::Facts {
     let needs: BTreeSet<Need> = state.instances.values().flat_map(|it| placement::needs_of(state, it)).collect();
-    Call::facts_soon(state).asking(needs.into_iter().collect(), false)
+    calls::Facts::quick(state).with_survey(needs.into_iter().collect(), false)
 }

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use jobs::CallError;
 use jobs::ops::cdroms;
 use model::{Applied, Command, DiskTemplate, Happening, Instance, InstanceId, NodeId, Params, RunId, State};
-use protocol::agent::Call;
+use protocol::agent::calls;
 
 use crate::{Failover, Memory, lock};
 
@@ -158,11 +158,11 @@ impl<'a> Failover<'a> {
             let state = self.master.state();
             let Some(instance) = still(&state, given) else { return Outcome::Over };
             let spec = Box::new(jobs::ops::spec(&state, instance, &Params::new(), &Params::new()));
-            let call = Call::Start { spec, run: given.run, paused: false };
+            let call = calls::Start { spec, run: given.run, paused: false };
             let within = if state.tolerance(instance).is_some() { REVIVE } else { START };
             let answer = tokio::select! {
                 biased;
-                answer = self.master.ask(given.node, call, within) => answer,
+                answer = self.master.request(given.node, call, within) => answer,
                 // Its node has died, too: an answer will never come.
                 () = self.no_longer(given) => return Outcome::Over,
             };
@@ -190,7 +190,7 @@ impl<'a> Failover<'a> {
         let Some(instance) = still(&state, given) else { return };
         let spec = jobs::ops::spec(&state, instance, &Params::new(), &Params::new());
         let Some(question) = cdroms::question(&spec, given.run) else { return };
-        let Ok(answer) = self.master.ask(given.node, question, cdroms::HARDWARE_TIMEOUT).await else { return };
+        let Ok(answer) = self.master.request(given.node, question, cdroms::HARDWARE_TIMEOUT).await else { return };
         let mut missing = cdroms::left_out(&spec, given.node, given.run, &answer);
         missing.retain(|what| what.since() <= state.level);
         self.note(missing).await;
@@ -213,7 +213,7 @@ impl<'a> Failover<'a> {
             let stop = jobs::ops::stop_call(instance, given.run, 0, true);
             let answer = tokio::select! {
                 biased;
-                answer = self.master.ask(given.node, stop, STOP) => answer,
+                answer = self.master.request(given.node, stop, STOP) => answer,
                 () = self.no_longer(given) => return false,
             };
             match answer {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ha_rules::restart::{Verdict, judge};
 use model::{Command, Happening, Instance, InstanceId, NewJob, NodeId, RunId, State};
 use protocol::Opcode;
-use protocol::agent::{Call, Reply};
+use protocol::agent::calls;
 use protocol::op::InstanceRestart;
 use serde::{Deserialize, Serialize};
 
@@ -173,12 +173,12 @@ impl Failover<'_> {
         let at = |it: &Instance| it.owner.map_or(it.primary, |owner| owner.node);
         let online = |id: &NodeId| state.live(*id).is_some() && state.nodes.get(id).is_some_and(|node| !node.offline);
         let nodes: BTreeSet<NodeId> = candidates.iter().map(|it| at(it)).filter(online).collect();
-        let call = Call::facts_soon(&state);
+        let call = calls::Facts::quick(&state);
         let asked = nodes.into_iter().map(|id| {
             let call = call.clone();
             async move {
-                match self.master.ask(id, call, LOOK).await {
-                    Ok(Reply::Facts(facts)) => Some((id, facts.instances.iter().map(|live| live.run).collect())),
+                match self.master.request(id, call, LOOK).await {
+                    Ok(facts) => Some((id, facts.instances.iter().map(|live| live.run).collect())),
                     _ => None,
                 }
             }

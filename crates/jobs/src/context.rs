@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use model::{Applied, Command, Job, JobChange, JobId, Life, NodeId, Op, State, Timestamp, Uuid};
 use parking_lot::Mutex;
-use protocol::agent::{Call, Reply};
+use protocol::agent::{Call, NodeRpc, Reply};
 use protocol::reason::{Reason, TRAIL};
 use protocol::{ErrorCode, Failure, Opcode};
 use serde::Serialize;
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::entry::Entry;
 use crate::reservations::{Locked, Reservation, Reservations};
-use crate::world::{CallError, ProposeError, World};
+use crate::world::{CallError, ProposeError, World, decode_reply};
 
 /// How long an operation goes on asking a node that does not answer. A daemon that is started again is back in a second.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -325,7 +325,7 @@ impl Context {
     ///
     /// # Errors
     /// [`Halt::Failed`] with the node's own failure, or saying that the node does not answer.
-    pub async fn call(&self, node: NodeId, call: Call) -> Result<Reply, Halt> {
+    pub async fn call<R: NodeRpc>(&self, node: NodeId, call: R) -> Result<R::Response, Halt> {
         self.call_within(node, call, CALL_DEADLINE).await
     }
 
@@ -333,7 +333,12 @@ impl Context {
     ///
     /// # Errors
     /// As [`Self::call`].
-    pub async fn call_within(&self, node: NodeId, call: Call, deadline: Duration) -> Result<Reply, Halt> {
+    pub async fn call_within<R: NodeRpc>(
+        &self,
+        node: NodeId,
+        call: R,
+        deadline: Duration,
+    ) -> Result<R::Response, Halt> {
         match self.ask(node, call, deadline).await {
             Err(CallError::Failed(failure)) if failure == killed(self.job) => Err(self.end_by_request().await),
             answer => self.answered(node, answer),
@@ -382,7 +387,12 @@ impl Context {
     ///
     /// # Errors
     /// As [`Self::call`] and [`Self::unless_killed`].
-    pub async fn call_to_its_end(&self, node: NodeId, call: Call, deadline: Duration) -> Result<Reply, Halt> {
+    pub async fn call_to_its_end<R: NodeRpc>(
+        &self,
+        node: NodeId,
+        call: R,
+        deadline: Duration,
+    ) -> Result<R::Response, Halt> {
         let answer = self.call_within(node, call, deadline).await?;
         match self.is_to_end(&self.state()) {
             true => Err(self.end_by_request().await),
@@ -418,12 +428,17 @@ impl Context {
     ///
     /// # Errors
     /// As [`Self::call`].
-    pub async fn call_briefly(&self, node: NodeId, call: Call, deadline: Duration) -> Result<Reply, Halt> {
+    pub async fn call_briefly<R: NodeRpc>(
+        &self,
+        node: NodeId,
+        call: R,
+        deadline: Duration,
+    ) -> Result<R::Response, Halt> {
         let answer = self.ask_briefly(node, call, deadline).await;
         self.answered(node, answer)
     }
 
-    fn answered(&self, node: NodeId, answer: Result<Reply, CallError>) -> Result<Reply, Halt> {
+    fn answered<T>(&self, node: NodeId, answer: Result<T, CallError>) -> Result<T, Halt> {
         match answer {
             Ok(reply) => Ok(reply),
             Err(CallError::Failed(failure)) => Err(Halt::Failed(failure)),
@@ -442,7 +457,7 @@ impl Context {
     ///
     /// # Errors
     /// As [`World::call`]; the node was asked again and again before it counts as one that can't be reached.
-    pub async fn ask(&self, node: NodeId, call: Call, deadline: Duration) -> Result<Reply, CallError> {
+    pub async fn ask<R: NodeRpc>(&self, node: NodeId, call: R, deadline: Duration) -> Result<R::Response, CallError> {
         self.ask_for(node, call, deadline, PATIENCE).await
     }
 
@@ -450,12 +465,27 @@ impl Context {
     ///
     /// # Errors
     /// As [`Self::ask`].
-    pub async fn ask_briefly(&self, node: NodeId, call: Call, deadline: Duration) -> Result<Reply, CallError> {
+    pub async fn ask_briefly<R: NodeRpc>(
+        &self,
+        node: NodeId,
+        call: R,
+        deadline: Duration,
+    ) -> Result<R::Response, CallError> {
         self.ask_for(node, call, deadline, BRIEFLY).await
     }
 
     /// As [`Self::ask`], for as long as `patience` lasts.
-    pub(crate) async fn ask_for(
+    pub(crate) async fn ask_for<R: NodeRpc>(
+        &self,
+        node: NodeId,
+        call: R,
+        deadline: Duration,
+        patience: Duration,
+    ) -> Result<R::Response, CallError> {
+        decode_reply::<R>(self.call_with_retries(node, call.into(), deadline, patience).await)
+    }
+
+    async fn call_with_retries(
         &self,
         node: NodeId,
         call: Call,
@@ -518,8 +548,13 @@ impl Context {
     ///
     /// # Errors
     /// As [`World::call`].
-    pub async fn call_once(&self, node: NodeId, call: Call, deadline: Duration) -> Result<Reply, CallError> {
-        self.world.call(node, call, self.job, deadline).await
+    pub async fn call_once<R: NodeRpc>(
+        &self,
+        node: NodeId,
+        call: R,
+        deadline: Duration,
+    ) -> Result<R::Response, CallError> {
+        decode_reply::<R>(self.world.call(node, call.into(), self.job, deadline).await)
     }
 
     /// Looks a name up.

@@ -25,4 +25,4 @@ pub use entry::Entry;
 pub use latency::{Latencies, Latency};
 pub use runner::Runner;
 pub use threshold::DRY_RUN;
-pub use world::{Authority, CallError, ProposeError, Quorum, World};
+pub use world::{Authority, CallError, ProposeError, Quorum, World, decode_reply};

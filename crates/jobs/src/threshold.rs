@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use model::{Applied, Command, JobChange, JobId, NodeId, State, Timestamp, Uuid};
-use protocol::agent::{Call, Problem, Reply};
+use protocol::agent::{Call, Effect, Problem, Reply};
 use protocol::{Failure, Opcode};
 use serde_json::Value;
 use tokio::sync::OnceCell;
@@ -94,25 +94,6 @@ fn is_record(command: &Command) -> bool {
     }
 }
 
-/// Whether a node that is asked this stays as it is.
-fn is_look(call: &Call) -> bool {
-    matches!(
-        call,
-        Call::Ping
-            | Call::Facts { .. }
-            | Call::MeasureVolume { .. }
-            | Call::ResolvePaths { .. }
-            | Call::PhysicalVolumes { .. }
-            | Call::Systems
-            | Call::Verify(_)
-            | Call::CheckInstance { .. }
-            | Call::Replicas { .. }
-            | Call::StoredReplicas { .. }
-            | Call::LookAtRun { .. }
-            | Call::CaughtUp { .. }
-    )
-}
-
 #[async_trait]
 impl World for Threshold {
     fn state(&self) -> Arc<State> {
@@ -132,7 +113,7 @@ impl World for Threshold {
     }
 
     async fn call(&self, node: NodeId, call: Call, job: JobId, deadline: Duration) -> Result<Reply, CallError> {
-        let allowed = if is_look(&call) { Ok(!self.is_over()) } else { self.is_free().await };
+        let allowed = if call.effect() == Effect::ReadOnly { Ok(!self.is_over()) } else { self.is_free().await };
         match allowed {
             Ok(true) => self.world.call(node, call, job, deadline).await,
             _ => Err(CallError::Deposed),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use model::{Applied, Command, JobId, NodeId, Rejection, Secret, State, Timestamp, Uuid};
 use protocol::Failure;
-use protocol::agent::{Call, Problem, Reply};
+use protocol::agent::{Call, NodeRpc, Problem, Reply};
 use serde::{Deserialize, Serialize};
 
 /// Why a proposal has no result.
@@ -28,6 +28,14 @@ pub enum CallError {
     Unreachable(String),
     /// The node knows of a newer master: this one has been replaced.
     Deposed,
+}
+
+/// Converts the outcome of a call to the response type of its RPC.
+///
+/// # Errors
+/// The call's own error, or [`CallError::Failed`] for a reply of another type.
+pub fn decode_reply<R: NodeRpc>(outcome: Result<Reply, CallError>) -> Result<R::Response, CallError> {
+    R::decode(outcome?).map_err(CallError::Failed)
 }
 
 /// What only the master knows of votes and leases.

@@ -308,7 +308,7 @@ async fn look(office: &Office, state: &State, query: &Query) -> Live {
             if !online(id) {
                 return (*id, Asked::Offline);
             }
-            match office.ask(*id, Call::facts_soon(state), LOOK).await {
+            match office.ask(*id, protocol::agent::calls::Facts::quick(state).into(), LOOK).await {
                 Ok(Reply::Facts(facts)) => (*id, Asked::Answer(*facts)),
                 _ => (*id, Asked::NoAnswer),
             }

@@ -111,7 +111,7 @@ pub async fn restricted(config: &Config, name: &str) -> Result<Reply, Failure> {
     check_program(&path)?;
     let run = remote::output(&mut program(&path)).await;
     let (code, text) = run.map_err(|error| Failure::failed(format!("'{name}' can't be run: {error}")))?;
-    Ok(Reply::Output { code, text })
+    Ok(Reply::Output(protocol::agent::Output { code, text }))
 }
 
 /// See [`protocol::agent::Call::OutOfBand`].
@@ -124,9 +124,10 @@ pub async fn out_of_band(path: &Path, arguments: [&str; 2], seconds: u16) -> Res
     let output = async { remote::wait_with_output(command.spawn()?).await };
     let ended = tokio::time::timeout(Duration::from_secs(seconds.into()), output).await;
     match ended.map_err(|_| failed(format!("has not ended within {seconds} s")))? {
-        Ok(output) if output.status.success() => {
-            Ok(Reply::Output { code: Some(0), text: String::from_utf8_lossy(&output.stdout).into_owned() })
-        }
+        Ok(output) if output.status.success() => Ok(Reply::Output(protocol::agent::Output {
+            code: Some(0),
+            text: String::from_utf8_lossy(&output.stdout).into_owned(),
+        })),
         Ok(output) => {
             Err(failed(format!("{}: {:.500}", output.status, String::from_utf8_lossy(&output.stderr).trim())))
         }

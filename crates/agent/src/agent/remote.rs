@@ -28,7 +28,7 @@ pub async fn command(line: &str) -> Result<Reply, Failure> {
     // Both streams in the order in which they are written.
     command.arg("-c").arg(format!("exec 2>&1\n{line}"));
     match output(&mut command).await {
-        Ok((code, text)) => Ok(Reply::Output { code, text }),
+        Ok((code, text)) => Ok(Reply::Output(protocol::agent::Output { code, text })),
         Err(error) => Err(Failure::failed(format!("The command can't be run: {error}"))),
     }
 }
@@ -174,7 +174,7 @@ mod tests {
     #[tokio::test]
     async fn a_command_tells_how_it_ended_and_what_it_wrote() {
         let done = command("echo one; echo two >&2; exit 3").await.unwrap();
-        assert_eq!(done, Reply::Output { code: Some(3), text: "one\ntwo\n".into() });
+        assert_eq!(done, Reply::Output(protocol::agent::Output { code: Some(3), text: "one\ntwo\n".into() }));
         let Reply::Output { code, text } = command("head -c 200000 /dev/zero | tr '\\0' x").await.unwrap() else {
             panic!()
         };

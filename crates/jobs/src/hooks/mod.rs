@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::{Instance, InstanceId, NodeId};
-use protocol::agent::{Call, FailedHook, HookPhase, Reply, Variables};
+use protocol::agent::{FailedHook, HookPhase, Variables, calls};
 use protocol::{Failure, Opcode};
 use serde_json::Value;
 
@@ -180,14 +180,13 @@ async fn run(
         let mut variables = variables.clone();
         let role = if Some(*id) == master { "master" } else { "not_master" };
         variables.insert("GANETI_IS_MASTER".into(), role.into());
-        let call = Call::RunHooks { names: names.clone(), phase, variables };
+        let call = calls::RunHooks { names: names.clone(), phase, variables };
         async { (state.node_name(*id), ctx.ask_for(*id, call, LONGEST, Duration::ZERO).await) }
     }));
     let mut failed = Vec::new();
     for (node, answer) in ctx.unless_killed(answers).await? {
         match answer {
-            Ok(Reply::Hooks(hooks)) => failed.extend(hooks.into_iter().map(|hook| (node.clone(), hook))),
-            Ok(other) => return Err(ops::unexpected(&other)),
+            Ok(hooks) => failed.extend(hooks.into_iter().map(|hook| (node.clone(), hook))),
             Err(CallError::Deposed) => return Err(Halt::Interrupted),
             Err(CallError::Unreachable(why)) | Err(CallError::Failed(Failure { text: why, .. })) => {
                 ctx.warn(format!("Could not run {} hooks on node {node}: {why}", phase.word())).await?;

@@ -16,7 +16,7 @@ pub use self::common::spec::spec;
 pub use self::disk::replicas::spelled_out;
 pub use self::instance::create::planned;
 pub use self::instance::migrate::unsettled;
-pub use self::instance::{cdroms, current_run, stop_call, unexpected};
+pub use self::instance::{cdroms, current_run, stop_call};
 
 use model::{Command, NodeId, Proposal, Rejection, State};
 use protocol::{ErrorCode, Failure, Opcode};

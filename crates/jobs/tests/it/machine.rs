@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{DiskId, DiskTemplate, InstanceId, NodeId, RunId, State};
 use protocol::Failure;
 use protocol::agent::{
-    Call, DiskRef, EXPORTS, Facts, FailedHook, FenceAction, FilePart, LiveInstance, Problem, Reply, Stopped,
+    Call, DiskRef, EXPORTS, Facts, FailedHook, FenceAction, FilePart, LiveInstance, Output, Problem, Reply, Stopped,
     SystemScript, Variables,
 };
 
@@ -225,8 +225,10 @@ impl Machine {
                 *trusted = if *only { authority.clone() } else { format!("{trusted}+{authority}") };
             }
             Call::TakeApiCertificate { file } => self.files.extend(file.clone().map(|file| ("/api".into(), file.data))),
-            Call::RunRestricted { command } => return Ok(Reply::Output { code: Some(0), text: command.clone() }),
-            Call::RunCommand { command } => return Ok(Reply::Output { code: Some(0), text: command.clone() }),
+            Call::RunRestricted { command } => {
+                return Ok(Reply::Output(Output { code: Some(0), text: command.clone() }));
+            }
+            Call::RunCommand { command } => return Ok(Reply::Output(Output { code: Some(0), text: command.clone() })),
             Call::ReadFile { path, offset } => {
                 let content = self.file(path).ok_or_else(|| Failure::failed(format!("{path} is missing")))?;
                 // Four characters are three bytes.

@@ -72,12 +72,12 @@ fn lose(lab: &Arc<Lab>, machine: u64) {
     });
 }
 
-fn export(target: &str) -> Opcode {
+pub fn export(target: &str) -> Opcode {
     let op = serde_json::json!({"OP_ID": "OP_BACKUP_EXPORT", "instance_name": "vm1", "target_node": target});
     serde_json::from_value(op).unwrap()
 }
 
-fn import(name: &str, nodes: [&str; 2], template: &str) -> Opcode {
+pub fn import(name: &str, nodes: [&str; 2], template: &str) -> Opcode {
     let op = serde_json::json!({
         "OP_ID": "OP_INSTANCE_CREATE", "mode": "import", "src_path": "vm1", "instance_name": name, "pnode": nodes[0],
         "snode": (template == "drbd").then_some(nodes[1]), "disk_template": template, "name_check": false, "start": false,

@@ -8,6 +8,7 @@ use serde_json::json;
 use crate::lab::Lab;
 use crate::machine::Machine;
 use crate::operations::*;
+use crate::systems::{export, import};
 
 /// The state without its jobs.
 fn configuration(state: &State) -> State {
@@ -67,5 +68,23 @@ fn a_dry_run_says_what_would_be_refused() {
     let id = submit_dry(&lab, &created("vm1", false));
     lab.take_office(1).settle();
     assert_eq!(lab.outcome(id).unwrap_err().code, Some(ErrorCode::AlreadyExists));
+    lab.check();
+}
+
+#[test]
+fn a_dry_run_of_an_import_reads_the_export_and_runs_the_checks() {
+    let lab = Lab::new();
+    lab.run(created("vm1", false)).unwrap();
+    lab.run(export("node01")).unwrap();
+    let dry_run = |name| {
+        let id = submit_dry(&lab, &import(name, ["node02", "node04"], "file"));
+        lab.take_office(1).settle();
+        lab.outcome(id).map_err(|failure| failure.code)
+    };
+    let before = machines(&lab);
+    assert_eq!(dry_run("vm1"), Err(Some(ErrorCode::AlreadyExists)));
+    assert_eq!(dry_run("vm2"), Ok(json!(null)));
+    assert!(lab.instance("vm2").is_none());
+    assert_eq!(machines(&lab), before);
     lab.check();
 }

@@ -239,6 +239,15 @@ pub struct StoredReplica {
     pub size_mib: u64,
 }
 
+/// The result of a program that a node has run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Output {
+    /// Its exit code; `None`: a signal ended it.
+    pub code: Option<i32>,
+    /// What it wrote, to both streams; the beginning of it if it was long.
+    pub text: String,
+}
+
 /// A node's answer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -254,12 +263,7 @@ pub enum Reply {
     /// See [`Call::RunHooks`]: those that failed.
     Hooks(Vec<FailedHook>),
     /// See [`Call::RunCommand`] and [`Call::RunRestricted`].
-    Output {
-        /// Its exit code; `None`: a signal ended it.
-        code: Option<i32>,
-        /// What it wrote, to both streams; the beginning of it if it was long.
-        text: String,
-    },
+    Output(Output),
     /// See [`Call::ReadFile`].
     File(FilePart),
     /// See [`Call::RequestCertificate`]: PEM.

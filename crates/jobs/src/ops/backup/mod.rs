@@ -7,7 +7,7 @@ use model::private_params::PrivateParams;
 use model::{
     AdminState, Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NodeId, RunId, State,
 };
-use protocol::agent::{Call, DiskRef, EXPORTS, Reply, SystemScript};
+use protocol::agent::{DiskRef, EXPORTS, SystemScript, calls};
 use protocol::op::{
     BackupExport, BackupRemove, DiskRequest, InstanceCreate, InstanceRemove, InstanceShutdown, InstanceStartup,
     NicRequest,
@@ -188,7 +188,7 @@ async fn copy(ctx: &Context, op: &BackupExport, plan: &Plan) -> Result<(), Halt>
     }
     for disk in &plan.exported.disks {
         let step = format!("disk-{}", disk.index);
-        ctx.step(&step, || async { ctx.call(plan.from, Call::CreateDisk(disk.clone())).await.map(drop) }).await?;
+        ctx.step(&step, || ctx.call(plan.from, calls::CreateDisk(disk.clone()))).await?;
     }
     let of_instance = disks(&ctx.state(), find_id(&ctx.state(), plan.id)?);
     let pairs = of_instance.into_iter().zip(plan.exported.disks.clone());
@@ -205,10 +205,10 @@ async fn copy_disks(ctx: &Context, id: InstanceId, node: NodeId, pairs: Vec<(Dis
     for (from, to) in pairs {
         ctx.say(format!("* copying disk/{}...", from.index)).await?;
         let step = format!("copy-{}", from.index);
-        let call = Call::CopyDisk { from: Box::new(from), to: Box::new(to), run: run.unwrap_or(RunId(0)) };
+        let call = calls::CopyDisk { from: Box::new(from), to: Box::new(to), run: run.unwrap_or(RunId(0)) };
         ctx.step(&step, || async {
             attachment::check_still(ctx, id, run)?;
-            ctx.call_to_its_end(node, call, COPY).await.map(drop)
+            ctx.call_to_its_end(node, call, COPY).await
         })
         .await?;
     }
@@ -247,13 +247,13 @@ async fn deliver(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let writer = if is_there { plan.from } else { plan.to };
     let config = config(ctx, &plan.exported)?;
     let keep = copies.iter().map(|disk| disk.disk.id).collect();
-    let finish = Call::FinishExport { name: name.clone(), config, keep };
-    ctx.step(FINISH, || async { ctx.call(writer, finish).await.map(drop) }).await?;
+    let finish = calls::FinishExport { name: name.clone(), config, keep };
+    ctx.step(FINISH, || ctx.call(writer, finish)).await?;
     // The copies on the instance's node go too. An older export elsewhere would be taken for this one when it is imported.
     for (id, shares) in sharing {
         let removed = match shares {
             Ok(true) => continue,
-            Ok(false) => ctx.call(id, Call::RemoveExport { name: name.clone() }).await.map(drop),
+            Ok(false) => ctx.call(id, calls::RemoveExport { name: name.clone() }).await.map(drop),
             Err(failure) => Err(failure.into()),
         };
         match removed {
@@ -286,10 +286,8 @@ pub async fn private_params(ctx: &Context, node: NodeId, exported: &Exported) ->
         return Ok(PrivateParams::new());
     }
     let name = &exported.instance.name;
-    let read = match ctx.call(node, Call::ReadExport { name: name.clone() }).await? {
-        Reply::Export(config) => config.and_then(|config| serde_json::from_str::<Value>(&config).ok()),
-        other => return Err(instance::unexpected(&other)),
-    };
+    let config = ctx.call(node, calls::ReadExport { name: name.clone() }).await?;
+    let read = config.and_then(|config| serde_json::from_str::<Value>(&config).ok());
     // Without serde's message, which would quote the value.
     let params = read.and_then(|config| PrivateParams::deserialize(&config[PRIVATE]).ok());
     let params =
@@ -316,22 +314,17 @@ async fn may_be_finished(ctx: &Context, plan: &Plan) -> Result<bool, Halt> {
 /// Whether the export that a node has of an instance consists of the same disks as this one.
 async fn has_export(ctx: &Context, node: NodeId, exported: &Exported) -> Result<bool, Halt> {
     let name = &exported.instance.name;
-    match ctx.call(node, Call::ReadExport { name: name.clone() }).await? {
-        Reply::Export(None) => Ok(false),
-        Reply::Export(Some(config)) => Ok(Exported::parse(name, &config).is_ok_and(|it| it.disks == exported.disks)),
-        other => Err(instance::unexpected(&other)),
-    }
+    let config = ctx.call(node, calls::ReadExport { name: name.clone() }).await?;
+    Ok(config.is_some_and(|config| Exported::parse(name, &config).is_ok_and(|it| it.disks == exported.disks)))
 }
 
 /// Copies disks of an export from one node to another.
 async fn send(ctx: &Context, from: NodeId, to: NodeId, copies: &[DiskRef]) -> Result<(), Halt> {
     for disk in copies {
         ctx.step(&format!("send-{}", disk.index), || async {
-            ctx.call(to, Call::CreateDisk(disk.clone())).await?;
-            let path = match ctx.call(from, Call::AttachDisks { disks: vec![disk.clone()], run: None }).await? {
-                Reply::Paths(paths) => paths.into_iter().next().unwrap_or_default(),
-                other => return Err(instance::unexpected(&other)),
-            };
+            ctx.call(to, calls::CreateDisk(disk.clone())).await?;
+            let paths = ctx.call(from, calls::AttachDisks { disks: vec![disk.clone()], run: None }).await?;
+            let path = paths.into_iter().next().unwrap_or_default();
             match remote::transfer(ctx, from, &[to], &path).await?.into_iter().next().flatten() {
                 Some(why) => Err(Failure::failed(format!("disk {} could not be sent: {why}", disk.index)).into()),
                 None => Ok(()),
@@ -344,7 +337,7 @@ async fn send(ctx: &Context, from: NodeId, to: NodeId, copies: &[DiskRef]) -> Re
 
 async fn remove_copies(ctx: &Context, node: NodeId, copies: &[DiskRef]) -> Result<(), Halt> {
     for disk in copies {
-        match ctx.call(node, Call::RemoveDisk(disk.clone())).await {
+        match ctx.call(node, calls::RemoveDisk(disk.clone())).await {
             Err(Halt::Failed(failure)) => {
                 let name = ctx.state().node_name(node);
                 ctx.warn(format!("A copy of disk {} is left on node '{name}': {}", disk.index, failure.text)).await?;
@@ -362,9 +355,8 @@ pub async fn remove(ctx: &Context, op: BackupRemove) -> Result<Value, Halt> {
     let state = ctx.state();
     let mut found = false;
     for (id, node) in state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead) {
-        match ctx.call(*id, Call::RemoveExport { name: op.instance_name.clone() }).await {
-            Ok(Reply::Removed(removed)) => found |= removed,
-            Ok(other) => return Err(instance::unexpected(&other)),
+        match ctx.call(*id, calls::RemoveExport { name: op.instance_name.clone() }).await {
+            Ok(removed) => found |= removed,
             Err(Halt::Failed(failure)) => {
                 ctx.warn(format!("Could not look for exports on node '{}': {}", node.name, failure.text)).await?;
             }
@@ -396,10 +388,9 @@ pub async fn source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Expor
         }
     };
     for node in nodes {
-        match ctx.call(node, Call::ReadExport { name: name.clone() }).await {
-            Ok(Reply::Export(Some(config))) => return Ok((node, Exported::parse(&name, &config)?)),
-            Ok(Reply::Export(None)) => {}
-            Ok(other) => return Err(instance::unexpected(&other)),
+        match ctx.call(node, calls::ReadExport { name: name.clone() }).await {
+            Ok(Some(config)) => return Ok((node, Exported::parse(&name, &config)?)),
+            Ok(None) => {}
             Err(Halt::Failed(_)) if op.src_node.is_none() => {}
             Err(halt) => return Err(halt),
         }

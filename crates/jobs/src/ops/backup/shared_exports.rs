@@ -9,10 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::join_all;
 use model::NodeId;
 use protocol::Failure;
-use protocol::agent::{Call, Reply};
+use protocol::agent::calls;
 
 use crate::context::{Context, Halt};
-use crate::ops::instance::unexpected;
 
 /// For each of `others`, whether it sees what `writer` puts into its export directory, or why that is not known.
 ///
@@ -28,19 +27,18 @@ pub async fn probe(
         return Ok(found);
     }
     let name = format!("probe-{}-{}-{purpose}", ctx.job(), ctx.op());
-    let marker = Call::FinishExport { name: name.clone(), config: "{}".into(), keep: Vec::new() };
+    let marker = calls::FinishExport { name: name.clone(), config: "{}".into(), keep: Vec::new() };
     let asked = async {
         ctx.call(writer, marker).await?;
-        Ok::<_, Halt>(join_all(others.iter().map(|id| ctx.call(*id, Call::ReadExport { name: name.clone() }))).await)
+        Ok::<_, Halt>(join_all(others.iter().map(|id| ctx.call(*id, calls::ReadExport { name: name.clone() }))).await)
     };
     let answers = asked.await;
-    let removed = ctx.call(writer, Call::RemoveExport { name }).await;
+    let removed = ctx.call(writer, calls::RemoveExport { name }).await;
     let answers = answers?;
     removed?;
     for (id, answer) in others.into_iter().zip(answers) {
         let sees = match answer {
-            Ok(Reply::Export(config)) => Ok(config.is_some()),
-            Ok(other) => return Err(unexpected(&other)),
+            Ok(config) => Ok(config.is_some()),
             Err(Halt::Failed(failure)) => Err(failure),
             Err(halt) => return Err(halt),
         };

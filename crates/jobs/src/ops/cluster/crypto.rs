@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use model::NodeId;
-use protocol::agent::{Call, FilePart, Reply};
+use protocol::agent::{FilePart, calls};
 use protocol::op::{ApiCertificate, ClusterRenewCrypto};
 use serde_json::Value;
 
@@ -29,7 +29,7 @@ pub async fn renew(ctx: &Context, op: ClusterRenewCrypto) -> Result<Value, Halt>
         // A witness has no remote API, and must not get its key.
         let gets_it = |node: &NodeId| file.is_none() || ctx.state().nodes.get(node).is_some_and(|it| !it.is_witness());
         for (node, name) in present(ctx).into_iter().filter(|(node, _)| gets_it(node)) {
-            let call = Call::TakeApiCertificate { file: file.clone() };
+            let call = calls::TakeApiCertificate { file: file.clone() };
             match ctx.ask_briefly(node, call, WRITE).await {
                 Ok(_) => {}
                 // It would be refused everywhere.
@@ -69,12 +69,9 @@ pub async fn nodes(ctx: &Context) -> Result<(), Halt> {
 
 /// Gives a node a new key and certificate.
 pub async fn one(ctx: &Context, node: NodeId) -> Result<(), Halt> {
-    let request = match ctx.call_briefly(node, Call::RequestCertificate, WRITE).await? {
-        Reply::Request(request) => request,
-        other => return Err(crate::ops::unexpected(&other)),
-    };
+    let request = ctx.call_briefly(node, calls::RequestCertificate, WRITE).await?;
     let certificate = ctx.world().certify(node, &request).map_err(protocol::Failure::failed)?;
-    ctx.call_briefly(node, Call::TakeCertificate { certificate }, WRITE).await.map(drop)
+    ctx.call_briefly(node, calls::TakeCertificate { certificate }, WRITE).await
 }
 
 /// The nodes that are not known to be away.
@@ -93,10 +90,9 @@ async fn kept(ctx: &Context, name: &str, why: &str) -> Result<(), Halt> {
 
 async fn read(ctx: &Context, source: &str, filename: &str) -> Result<FilePart, Halt> {
     let source = find_node(&ctx.state(), source)?;
-    match ctx.call(source, Call::ReadFile { path: filename.to_owned(), offset: 0 }).await? {
+    match ctx.call(source, calls::ReadFile { path: filename.to_owned(), offset: 0 }).await? {
         // Four characters are three bytes.
-        Reply::File(part) if part.at == 0 && part.data.len() as u64 / 4 * 3 >= part.size => Ok(part),
-        Reply::File(_) => Err(wrong_input(format!("'{filename}' is too long for a certificate")).into()),
-        other => Err(crate::ops::unexpected(&other)),
+        part if part.at == 0 && part.data.len() as u64 / 4 * 3 >= part.size => Ok(part),
+        _ => Err(wrong_input(format!("'{filename}' is too long for a certificate")).into()),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use protocol::agent::Call;
+use protocol::agent::calls;
 use protocol::op::TestDelay;
 use serde_json::Value;
 
@@ -24,7 +24,7 @@ pub async fn delay(ctx: &Context, op: TestDelay) -> Result<Value, Halt> {
             ctx.unless_killed(ctx.world().sleep(duration)).await?;
         }
         let calls = nodes.iter().map(|node| {
-            let call = Call::Delay { millis: duration.as_millis() as u64 };
+            let call = calls::Delay { millis: duration.as_millis() as u64 };
             ctx.call_within(*node, call, duration + Duration::from_secs(10))
         });
         ctx.unless_killed(futures::future::try_join_all(calls)).await??;

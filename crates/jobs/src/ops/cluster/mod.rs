@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use model::private_params::OsScope;
 use model::{ClusterChange, Command, OsSettings, State, UidPool, params};
-use protocol::agent::{Call, Reply};
+use protocol::agent::calls;
 use protocol::op::{ClusterRename, ClusterSetParams, ListAction};
 use protocol::{ErrorCode, Failure};
 use serde_json::Value;
@@ -59,14 +59,13 @@ async fn check(ctx: &Context, op: &ClusterSetParams) -> Result<ClusterChange, Ha
         // Every node that has instances needs one of that name.
         let nodes = state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline);
         for (id, node) in nodes {
-            let call = Call::Facts {
+            let call = calls::Facts {
                 file_storage_dir: "/".into(),
                 volumes: format!("/dev/{group}"),
                 soon: false,
                 survey: None,
             };
-            let there = matches!(ctx.call(*id, call).await?, Reply::Facts(facts) if facts.volumes_total_mib > 0);
-            if !there {
+            if ctx.call(*id, call).await?.volumes_total_mib == 0 {
                 let text = format!("Node '{}' has no volume group '{group}' that can be used", node.name);
                 return Err(crate::ops::wrong_state(text).into());
             }
@@ -186,7 +185,7 @@ pub async fn rename(ctx: &Context, op: ClusterRename) -> Result<Value, Halt> {
         let state = ctx.state();
         let (Some(cluster), Some(office)) = (&state.cluster, state.office) else { return Err(Halt::Interrupted) };
         let (netmask, netdev) = (cluster.netmask, cluster.netdev.clone());
-        ctx.call(office.node, Call::AddressDown { address: old, netmask, netdev }).await?;
+        ctx.call(office.node, calls::AddressDown { address: old, netmask, netdev }).await?;
     }
     // Clients look for the new name in them.
     crypto::nodes(ctx).await?;
@@ -198,7 +197,7 @@ pub async fn redistribute(ctx: &Context) -> Result<Value, Halt> {
     let state = ctx.state();
     let index = ctx.world().applied_index();
     let calls = state.nodes.iter().filter(|(_, node)| !node.offline).map(|(id, node)| async move {
-        (node.name.clone(), ctx.call_once(*id, Call::CaughtUp { index }, CATCH_UP).await)
+        (node.name.clone(), ctx.call_once(*id, calls::CaughtUp { index }, CATCH_UP).await)
     });
     for (name, outcome) in futures::future::join_all(calls).await {
         match outcome {

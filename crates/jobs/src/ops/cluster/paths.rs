@@ -6,13 +6,12 @@ use std::path::Path;
 
 use futures::future::try_join_all;
 use model::{Command, NodeId, ParamValue, Params, State};
-use protocol::agent::{Call, Reply};
+use protocol::agent::calls;
 use protocol::op::{ClusterSetAllowedPaths, ClusterSetParams, InstanceCreate};
 use protocol::{ErrorCode, Failure, Opcode};
 use serde_json::Value;
 
 use crate::context::{Context, Halt};
-use crate::ops::instance::unexpected;
 use crate::ops::wrong_input;
 use crate::visibility::ROOT;
 
@@ -167,9 +166,10 @@ async fn check_given(ctx: &Context, state: &State, Given(mut given): Given) -> R
 /// Refuses a path that symbolic links on a node lead out of the directories.
 async fn check_links(ctx: &Context, state: &State, node: NodeId, given: &[(String, String)]) -> Result<(), Halt> {
     let paths = given.iter().map(|(_, path)| path.as_str()).chain(state.allowed_paths.directories());
-    let reply = ctx.call(node, Call::ResolvePaths { paths: paths.map(str::to_owned).collect() }).await?;
-    let Reply::Paths(resolved) = &reply else { return Err(unexpected(&reply)) };
-    let Some((resolved, directories)) = resolved.split_at_checked(given.len()) else { return Err(unexpected(&reply)) };
+    let resolved = ctx.call(node, calls::ResolvePaths { paths: paths.map(str::to_owned).collect() }).await?;
+    let Some((resolved, directories)) = resolved.split_at_checked(given.len()) else {
+        return Err(protocol::agent::unexpected(&protocol::agent::Reply::Paths(resolved)).into());
+    };
     for ((name, path), resolved) in given.iter().zip(resolved) {
         if !directories.iter().any(|directory| !directory.is_empty() && Path::new(resolved).starts_with(directory)) {
             let how = format!(" once its symbolic links on node '{}' are followed", state.node_name(node));

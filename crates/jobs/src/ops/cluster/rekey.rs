@@ -4,7 +4,7 @@
 //! step all nodes can reach each other, and a job that failed can be run again from its beginning.
 
 use model::{Command, Keys, Level, NodeId, State};
-use protocol::agent::Call;
+use protocol::agent::calls;
 use protocol::{ErrorCode, Failure};
 
 use super::crypto::{self, WRITE};
@@ -28,7 +28,7 @@ pub async fn check(ctx: &Context) -> Result<(), Halt> {
         return Ok(());
     }
     for node in online(&state) {
-        match ctx.call_briefly(node, Call::Ping, WRITE).await {
+        match ctx.call_briefly(node, calls::Ping, WRITE).await {
             Err(Halt::Failed(failure)) => {
                 let text = format!(
                     "Every node must get the new keys, but: {}. Nothing was changed; start node '{}', or mark it offline",
@@ -37,7 +37,7 @@ pub async fn check(ctx: &Context) -> Result<(), Halt> {
                 );
                 return Err(Failure::refused(ErrorCode::WrongState, text).into());
             }
-            outcome => outcome.map(drop)?,
+            outcome => outcome?,
         }
     }
     Ok(())
@@ -90,7 +90,7 @@ async fn replace(ctx: &Context) -> Result<(), Halt> {
 async fn trust(ctx: &Context, step: &str, authority: &str, only: bool) -> Result<(), Halt> {
     let all = || async {
         for node in online(&ctx.state()) {
-            ctx.call_briefly(node, Call::Trust { authority: authority.to_owned(), only }, WRITE).await?;
+            ctx.call_briefly(node, calls::Trust { authority: authority.to_owned(), only }, WRITE).await?;
         }
         Ok(())
     };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::{NodeId, State};
-use protocol::agent::{Call, FilePart, Reply};
+use protocol::agent::{FilePart, Output, calls};
 use protocol::op::{ClusterCopyFile, ClusterRunCommand, RestrictedCommand};
 use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
@@ -67,10 +67,9 @@ pub async fn command(ctx: &Context, op: ClusterRunCommand) -> Result<Value, Halt
     ctx.step("run", || async {
         let mut said = Vec::new();
         for (id, name) in &nodes {
-            let call = Call::RunCommand { command: command.clone() };
+            let call = calls::RunCommand { command: command.clone() };
             said.push(match ctx.unless_killed(ctx.call_once(*id, call, LONGEST)).await? {
-                Ok(Reply::Output { code, text }) => json!([name, code.unwrap_or(-1), text]),
-                Ok(other) => return Err(crate::ops::instance::unexpected(&other)),
+                Ok(Output { code, text }) => json!([name, code.unwrap_or(-1), text]),
                 Err(CallError::Failed(failure)) => json!([name, Value::Null, failure.text]),
                 Err(CallError::Unreachable(why)) => json!([name, Value::Null, why]),
                 Err(CallError::Deposed) => return Err(Halt::Interrupted),
@@ -93,17 +92,16 @@ pub async fn restricted(ctx: &Context, op: RestrictedCommand) -> Result<Value, H
     }
     let command = &op.command;
     ctx.step("run", || async {
-        let call = Call::RunRestricted { command: command.clone() };
+        let call = calls::RunRestricted { command: command.clone() };
         let answers = join_all(nodes.iter().map(|id| ctx.call_once(*id, call.clone(), LONGEST)));
         let answers = ctx.unless_killed(answers).await?;
         let said = answers.into_iter().zip(&op.nodes).map(|(answer, node)| {
             let why = match answer {
-                Ok(Reply::Output { code: Some(0), text }) => return Ok(json!([true, text])),
-                Ok(Reply::Output { code, text }) => {
+                Ok(Output { code: Some(0), text }) => return Ok(json!([true, text])),
+                Ok(Output { code, text }) => {
                     let end = code.map_or_else(|| "was killed".into(), |code| format!("exited with exit code {code}"));
                     format!("{end}; output: {text}")
                 }
-                Ok(other) => return Err(crate::ops::instance::unexpected(&other)),
                 Err(CallError::Failed(Failure { text: why, .. }) | CallError::Unreachable(why)) => why,
                 Err(CallError::Deposed) => return Err(Halt::Interrupted),
             };
@@ -140,21 +138,20 @@ pub async fn transfer(
     let mut failed: Vec<Option<String>> = vec![None; nodes.len()];
     let mut offset = 0;
     loop {
-        let read = ctx.call_within(source, Call::ReadFile { path: path.to_owned(), offset }, PART);
+        let read = ctx.call_within(source, calls::ReadFile { path: path.to_owned(), offset }, PART);
         let part = match ctx.unless_killed(read).await.and_then(|read| read) {
-            Ok(Reply::File(part)) => part,
-            Ok(other) => return Err(crate::ops::instance::unexpected(&other)),
+            Ok(part) => part,
             Err(Halt::Failed(failure)) if offset > 0 => {
                 // An empty part before the end makes a node delete its unfinished copy, and fail.
                 let part = FilePart { at: offset, data: String::new(), size: u64::MAX, mode: 0, uid: 0, gid: 0 };
-                let abort = |copy| Call::WriteFile { path: path.to_owned(), copy, offset, part: part.clone() };
+                let abort = |copy| calls::WriteFile { path: path.to_owned(), copy, offset, part: part.clone() };
                 join_all(nodes.iter().zip(&copies).map(|(id, copy)| ctx.call_once(*id, abort(*copy), PART))).await;
                 return Err(failure.into());
             }
             Err(halt) => return Err(halt),
         };
         let sent = nodes.iter().zip(&copies).zip(&failed).map(|((id, &copy), failed)| {
-            let call = Call::WriteFile { path: path.to_owned(), copy, offset, part: part.clone() };
+            let call = calls::WriteFile { path: path.to_owned(), copy, offset, part: part.clone() };
             async move {
                 match failed {
                     Some(why) => Err(CallError::Unreachable(why.clone())),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::{AdminState, Command, Happening, Instance, NodeId, ParamValue, Provision, RunId, State};
-use protocol::agent::{Call, Reply, Stopped};
+use protocol::agent::{Stopped, calls};
 use protocol::op::{ClusterShutdown, InstanceEvacuate, InstanceFailover, InstanceMigrate, InstanceShutdown};
 use protocol::{Failure, Opcode};
 use serde_json::Value;
@@ -183,15 +183,13 @@ pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<Value, Halt> 
 async fn shut_down(ctx: &Context, instance: &Instance, run: RunId, timeout: u32) -> Result<(), Halt> {
     let (id, name, node) = (instance.id, instance.name.clone(), instance.primary);
     let should_run = instance.want == AdminState::Up && instance.provision == Provision::Ready;
-    let look = Call::LookAtRun { hypervisor: instance.hypervisor.clone(), run };
-    if !should_run && ctx.call(node, look).await? == Reply::Run(None) {
+    let look = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run };
+    if !should_run && ctx.call(node, look).await?.is_none() {
         // No guest: its disks are attached to the host, for a job or an administrator.
         return Ok(());
     }
     let deadline = STOP + Duration::from_secs(timeout.into());
-    if ctx.call_within(node, stop_call(instance, run, timeout, true), deadline).await?
-        == Reply::Stopped(Stopped::Forced)
-    {
+    if ctx.call_within(node, stop_call(instance, run, timeout, true), deadline).await? == Stopped::Forced {
         ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was ended")).await?;
     }
     let note = Command::Note(Box::new(Happening::ShutDown { instance: id, name, node }));

@@ -9,7 +9,9 @@
 
 use model::{Applied, Command, Instance, InstanceId, RunId};
 use protocol::Failure;
-use protocol::agent::{Call, Reply};
+#[cfg(doc)]
+use protocol::agent::Call;
+use protocol::agent::calls;
 
 use super::spec::disks;
 use crate::context::{Context, Halt};
@@ -43,10 +45,7 @@ pub async fn attach(ctx: &Context, id: InstanceId, run: Option<RunId>) -> Result
     let instance = find_id(&state, id)?;
     check_still(ctx, id, run)?;
     let disks = disks(&state, instance);
-    match ctx.call(instance.primary, Call::AttachDisks { disks, run }).await? {
-        Reply::Paths(paths) => Ok(paths),
-        other => Err(crate::ops::instance::unexpected(&other)),
-    }
+    ctx.call(instance.primary, calls::AttachDisks { disks, run }).await
 }
 
 /// Refuses to go on in a run that ended because its node was restarted.
@@ -68,8 +67,8 @@ pub async fn detach(ctx: &Context, id: InstanceId, run: Option<RunId>, force: bo
     if run.is_some() && current_run(&state, instance) != run {
         return Ok(());
     }
-    let call = Call::DetachDisks { disks: disks(&state, instance), run, force };
-    ctx.call_within(instance.primary, call, crate::ops::instance::STOP).await.map(drop)
+    let call = calls::DetachDisks { disks: disks(&state, instance), run, force };
+    ctx.call_within(instance.primary, call, crate::ops::instance::STOP).await
 }
 
 /// The command that gives the right back, if it has not been given back yet.

@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use model::{Instance, Level, NodeId, ParamValue, Params, State};
 use placement::{Demand, Host, Loss, Need, Obstacle, Purpose, Stale, Target};
-use protocol::agent::unmet;
-use protocol::agent::{Call, Facts, Reply};
+use protocol::agent::{Facts, calls, unmet};
 use protocol::{ErrorCode, Failure};
 
 use crate::context::{Context, Halt};
-use crate::ops::instance::unexpected;
 use crate::ops::wrong_state;
 
 /// How long a node may take to look for what an instance needs.
@@ -29,19 +27,12 @@ pub enum Role {
 
 /// What a node has, and which of these needs it does not meet.
 pub async fn survey(ctx: &Context, state: &State, node: NodeId, needs: &[Need]) -> Result<Facts, Halt> {
-    facts_in(ctx.call_briefly(node, Call::facts(state).asking(needs.to_vec(), false), SURVEY_TIMEOUT).await?)
+    Ok(*ctx.call_briefly(node, calls::Facts::new(state).with_survey(needs.to_vec(), false), SURVEY_TIMEOUT).await?)
 }
 
 /// As [`survey`], of a node that the job can't do without: it is waited for longer.
 pub async fn survey_own(ctx: &Context, state: &State, node: NodeId, needs: &[Need]) -> Result<Facts, Halt> {
-    facts_in(ctx.call(node, Call::facts(state).asking(needs.to_vec(), false)).await?)
-}
-
-fn facts_in(reply: Reply) -> Result<Facts, Halt> {
-    match reply {
-        Reply::Facts(facts) => Ok(*facts),
-        other => Err(unexpected(&other)),
-    }
+    Ok(*ctx.call(node, calls::Facts::new(state).with_survey(needs.to_vec(), false)).await?)
 }
 
 /// Refuses a node on which the instance can't run. Otherwise the memory is reserved there until the opcode ends.

@@ -7,12 +7,12 @@ use model::{
     Command, Disk, DiskTemplate, Instance, InstanceId, KernelDrbd, Mirror, MirrorMode, NodeId, ParamValue, ReplicaId,
     State, voters,
 };
-use protocol::agent::{Call, Facts, Reply};
+use protocol::agent::{Facts, calls};
 use protocol::disks::ReplicaReport;
 use protocol::{ErrorCode, Failure};
 
 use crate::context::{Context, Halt};
-use crate::ops::instance::{current_run, unexpected};
+use crate::ops::instance::current_run;
 use crate::ops::{find_node, wrong_input, wrong_state};
 
 /// How often is looked how far a resync is.
@@ -101,10 +101,7 @@ pub fn secondary_node(state: &State, name: Option<&str>, primary: NodeId) -> Res
 
 /// What a node has and runs.
 pub async fn facts(ctx: &Context, state: &State, node: NodeId) -> Result<Facts, Halt> {
-    match ctx.call(node, Call::facts(state)).await? {
-        Reply::Facts(facts) => Ok(*facts),
-        other => Err(unexpected(&other)),
-    }
+    Ok(*ctx.call(node, calls::Facts::new(state)).await?)
 }
 
 /// Refuses what a node has not enough space for, or no place at all.
@@ -250,9 +247,8 @@ pub async fn wait_for_sync(ctx: &Context, id: InstanceId, nodes: &[NodeId]) -> R
 /// What the primary node says of an instance's replicas; nothing, while it does not answer.
 async fn reports(ctx: &Context, instance: &Instance) -> Result<Vec<ReplicaReport>, Halt> {
     let disks = crate::ops::instance::mirrored(instance);
-    match ctx.call(instance.primary, Call::Replicas { disks }).await {
-        Ok(Reply::Replicas(reports)) => Ok(reports),
-        Ok(other) => Err(unexpected(&other)),
+    match ctx.call(instance.primary, calls::Replicas { disks }).await {
+        Ok(reports) => Ok(reports),
         Err(Halt::Failed(_)) => Ok(Vec::new()),
         Err(halt) => Err(halt),
     }

@@ -3,7 +3,7 @@
 use model::private_params::{OsScope, PrivateChanges, PrivateParams, REDACTED, has_private_params, private_values};
 use model::secret::Ciphertext;
 use model::{Command, Instance, Level, ParamValue, Params, State};
-use protocol::agent::{Call, InstanceSpec};
+use protocol::agent::{InstanceSpec, calls};
 use protocol::{Failure, Opcode};
 use serde_json::json;
 
@@ -86,8 +86,8 @@ pub async fn check_system(
     force_variant: bool,
 ) -> Result<(), Halt> {
     let (spec, revealed) = for_scripts(ctx, instance, changes)?;
-    let checked = ctx.call(instance.primary, Call::CheckInstance { spec, install: true, force_variant }).await;
-    checked.map(drop).map_err(|halt| revealed.redact(halt))
+    let checked = ctx.call(instance.primary, calls::CheckInstance { spec, install: true, force_variant }).await;
+    checked.map_err(|halt| revealed.redact(halt))
 }
 
 /// Refuses private parameters that can't be stored safely. Asked on the node that gets the request, because an older master

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use model::{Command, DiskTemplate, Instance, InstanceId};
 use protocol::Failure;
-use protocol::agent::{Call, SystemScript};
+use protocol::agent::{SystemScript, calls};
 
 use super::{attachment, private};
 use crate::context::{Context, Halt};
@@ -30,8 +30,8 @@ pub async fn run(ctx: &Context, instance: &Instance, script: SystemScript) -> Re
     ctx.step("install", || async {
         attachment::check_still(ctx, instance.id, own_run)?;
         let (spec, revealed) = private::for_scripts(ctx, instance, &Default::default())?;
-        let done = ctx.call_to_its_end(instance.primary, Call::InstallSystem { script, spec, run: own_run }, LONGEST);
-        done.await.map(drop).map_err(|halt| revealed.redact(halt))
+        let done = ctx.call_to_its_end(instance.primary, calls::InstallSystem { script, spec, run: own_run }, LONGEST);
+        done.await.map_err(|halt| revealed.redact(halt))
     })
     .await?;
     if let Some(run) = own_run {

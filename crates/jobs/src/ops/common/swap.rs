@@ -3,7 +3,7 @@
 
 use model::{Command, Instance, InstanceChange, InstanceId, NewStorage, NodeId, State};
 use protocol::Failure;
-use protocol::agent::{Call, DiskRef};
+use protocol::agent::{DiskRef, calls};
 use serde::{Deserialize, Serialize};
 
 use super::attachment::check_not_running;
@@ -102,7 +102,7 @@ async fn remove(ctx: &Context, disks: Vec<(DiskRef, Vec<NodeId>)>) -> Result<(),
             let why = match state.nodes.get(&node) {
                 None => continue,
                 Some(it) if it.offline || it.dead => "it is away".to_owned(),
-                Some(_) => match ctx.call_briefly(node, Call::RemoveDisk(disk.clone()), REMOVE).await {
+                Some(_) => match ctx.call_briefly(node, calls::RemoveDisk(disk.clone()), REMOVE).await {
                     Ok(_) => continue,
                     Err(Halt::Failed(failure)) => failure.text,
                     Err(halt) => return Err(halt),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use model::{Instance, NodeId, ParamValue, Params, State};
 use placement::{Demand, Loss, Need, Purpose};
-use protocol::agent::{Call, Facts, InstanceSpec, LiveRun, Reply};
+use protocol::agent::{Facts, InstanceSpec, LiveRun, NodeRpc, calls};
 use protocol::{ErrorCode, Failure};
 
 use super::fit::{self, Role};
@@ -171,27 +171,29 @@ async fn admit(ctx: &Context, demand: &Demand<'_>, spec: InstanceSpec, to: NodeI
     if losses.iter().any(|loss| matches!(loss, Loss::Cdrom(_))) {
         return Ok(());
     }
-    let check = Call::CheckInstance { spec: Box::new(spec), install: false, force_variant: false };
+    let check = calls::CheckInstance { spec: Box::new(spec), install: false, force_variant: false };
     match ctx.call_briefly(to, check, LOOK).await {
         Err(Halt::Failed(failure)) => {
             let (name, node) = (&demand.instance.name, ctx.state().node_name(to));
             let text = format!("Instance '{name}' can't run on target node '{node}': {}", failure.text);
             Err(Failure::refused(ErrorCode::EnvironmentError, text).into())
         }
-        answer => answer.map(drop),
+        answer => answer,
     }
 }
 
 /// What a node has and runs.
 pub async fn facts(ctx: &Context, state: &State, node: NodeId) -> Result<Facts, Halt> {
-    match ctx.call_briefly(node, Call::facts(state), LOOK).await? {
-        Reply::Facts(facts) => Ok(*facts),
-        other => Err(crate::ops::instance::unexpected(&other)),
-    }
+    Ok(*ctx.call_briefly(node, calls::Facts::new(state), LOOK).await?)
 }
 
 /// Asks the node that has an instance. One that does not answer keeps it, and nothing is done.
-pub async fn ask_owner(ctx: &Context, state: &State, instance: &Instance, call: Call) -> Result<Reply, Halt> {
+pub async fn ask_owner<R: NodeRpc>(
+    ctx: &Context,
+    state: &State,
+    instance: &Instance,
+    call: R,
+) -> Result<R::Response, Halt> {
     let node = instance.primary;
     ctx.ask_briefly(node, call, LOOK).await.map_err(|error| match error {
         CallError::Failed(failure) => Halt::Failed(failure),

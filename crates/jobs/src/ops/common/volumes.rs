@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use model::{DiskTemplate, Level, NodeId};
-use protocol::agent::{Call, DiskRef, Reply};
+#[cfg(doc)]
+use protocol::agent::Call;
+use protocol::agent::{DiskRef, NodeRpc, calls};
 
 use crate::context::{Context, Halt};
-use crate::ops::instance::unexpected;
 
 /// How long a call may take besides its zeroing: LVM waits for its locks and for udev, and the device is synced.
 const LVM_TIMEOUT: Duration = Duration::from_secs(300);
@@ -17,7 +18,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub async fn create(ctx: &Context, node: NodeId, disk: &DiskRef) -> Result<(), Halt> {
     let size_mib = disk.disk.size_mib;
     zero(ctx, node, disk, size_mib, size_mib).await?;
-    finish(ctx, node, disk, size_mib, Call::CreateDisk(disk.clone())).await
+    finish(ctx, node, disk, size_mib, calls::CreateDisk(disk.clone())).await
 }
 
 /// [`Call::GrowDisk`] on each node, a step each.
@@ -30,7 +31,7 @@ pub async fn grow(ctx: &Context, nodes: &[NodeId], disk: &DiskRef, size_mib: u64
         }
     }
     for node in nodes {
-        let call = Call::GrowDisk { disk: disk.clone(), size_mib };
+        let call = calls::GrowDisk { disk: disk.clone(), size_mib };
         ctx.step(&step(*node), || finish(ctx, *node, disk, new_mib, call)).await?;
     }
     Ok(())
@@ -41,10 +42,16 @@ fn is_on_volumes(disk: &DiskRef) -> bool {
 }
 
 /// Below level 3 all of the zeroing is in this call. No device is slower than 1 MiB/s.
-async fn finish(ctx: &Context, node: NodeId, disk: &DiskRef, new_mib: u64, call: Call) -> Result<(), Halt> {
+async fn finish(
+    ctx: &Context,
+    node: NodeId,
+    disk: &DiskRef,
+    new_mib: u64,
+    call: impl NodeRpc<Response = ()>,
+) -> Result<(), Halt> {
     match is_on_volumes(disk) {
-        true => ctx.call_within(node, call, LVM_TIMEOUT + Duration::from_secs(new_mib)).await.map(drop),
-        false => ctx.call(node, call).await.map(drop),
+        true => ctx.call_within(node, call, LVM_TIMEOUT + Duration::from_secs(new_mib)).await,
+        false => ctx.call(node, call).await,
     }
 }
 
@@ -57,12 +64,11 @@ async fn zero(ctx: &Context, node: NodeId, disk: &DiskRef, size_mib: u64, new_mi
     // The time and what was left: at the first answer, and at the last line of progress.
     let (mut first, mut told) = (None, None);
     loop {
-        let call = Call::ZeroVolume { disk: disk.clone(), size_mib };
-        let left = match ctx.call_to_its_end(node, call, LVM_TIMEOUT).await? {
-            Reply::Mib(0) => return Ok(()),
-            Reply::Mib(left) => left,
-            other => return Err(unexpected(&other)),
-        };
+        let call = calls::ZeroVolume { disk: disk.clone(), size_mib };
+        let left = ctx.call_to_its_end(node, call, LVM_TIMEOUT).await?;
+        if left == 0 {
+            return Ok(());
+        }
         let now = Duration::from_micros(ctx.now().0);
         let percent = |left: u64| new_mib.saturating_sub(left) * 100 / new_mib.max(1);
         let (began, left_then) = *first.get_or_insert((now, left));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use model::{Command, DiskTemplate, Epoch, Instance, InstanceId, Level, NodeId, RunId, State};
 use protocol::Failure;
-use protocol::agent::{Call, DIGEST_CHUNK, DiskRef, Reply};
+use protocol::agent::{DIGEST_CHUNK, DiskRef, calls};
 use protocol::disks::{DiskComparison, VerifyReport};
 use protocol::op::InstanceVerifyDisks;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::{holders, not_in_sync};
 use crate::ops::common::spec::disks;
-use crate::ops::instance::{current_run, find, find_id, unexpected};
+use crate::ops::instance::{current_run, find, find_id};
 use crate::ops::{find_node, wrong_input, wrong_state};
 
 /// How long a node may take to read a whole disk.
@@ -137,9 +137,10 @@ async fn in_use(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef, repair: 
                 .await?;
             follow(ctx, plan, run, disk).await?;
         }
-        let call =
-            plan.source.map_or(Call::VerifyDisk { disk: id, repair }, |from| Call::RepairDisk { disk: id, from });
-        ctx.call(plan.node, call).await.map(drop)
+        match plan.source {
+            Some(from) => ctx.call(plan.node, calls::RepairDisk { disk: id, from }).await,
+            None => ctx.call(plan.node, calls::VerifyDisk { disk: id, repair }).await,
+        }
     })
     .await?;
     let step = format!("disk-{}", disk.index);
@@ -193,10 +194,7 @@ async fn follow(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef) -> Resul
 /// What the node says of its newest comparison of a disk; `None` if there is none, or it does not serve that run any more.
 async fn look(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef) -> Result<Option<VerifyReport>, Halt> {
     let id = disk.disk.id;
-    let reports = match ctx.call(plan.node, Call::Replicas { disks: vec![id] }).await? {
-        Reply::Replicas(reports) => reports,
-        other => return Err(unexpected(&other)),
-    };
+    let reports = ctx.call(plan.node, calls::Replicas { disks: vec![id] }).await?;
     let report = reports.into_iter().find(|report| report.disk == id && report.serving == Some(run));
     Ok(report.and_then(|report| report.verify))
 }
@@ -248,12 +246,9 @@ async fn digest(ctx: &Context, plan: &Plan, disk: &DiskRef, nodes: &[NodeId]) ->
         Ok(mirror.map(|mirror| mirror.epoch))
     };
     let before = epoch()?;
-    let asked = nodes.iter().map(|node| async {
-        match ctx.unless_killed(ctx.call_within(*node, Call::DigestDisk(disk.clone()), READ)).await?? {
-            Reply::Digests(digests) => Ok(digests),
-            other => Err(unexpected(&other)),
-        }
-    });
+    let asked = nodes
+        .iter()
+        .map(|node| async { ctx.unless_killed(ctx.call_within(*node, calls::DigestDisk(disk.clone()), READ)).await? });
     let digests = futures::future::try_join_all(asked).await?;
     if epoch()? != before {
         let text = format!("Instance '{}' was started while its disks were being compared; try again", disk.instance);

@@ -12,7 +12,7 @@ use model::{
     State,
 };
 use protocol::Failure;
-use protocol::agent::{Call, DiskRef};
+use protocol::agent::{DiskRef, calls};
 use protocol::op::InstanceSetParams;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -137,7 +137,7 @@ async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) ->
     }
     let spec = Box::new(spec(&state, &next, &Params::new(), &Params::new()));
     for node in &nodes {
-        ctx.call(*node, Call::CheckInstance { spec: spec.clone(), install: false, force_variant: false }).await?;
+        ctx.call(*node, calls::CheckInstance { spec: spec.clone(), install: false, force_variant: false }).await?;
     }
     let old = NewStorage {
         template: old,
@@ -171,10 +171,10 @@ async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         ctx.say(format!("* copying disk/{}...", from.index)).await?;
         let step = format!("copy-{}", from.index);
         let node = find_id(&ctx.state(), id)?.primary;
-        let call = Call::CopyDisk { from: Box::new(from.clone()), to: Box::new(to.clone()), run };
+        let call = calls::CopyDisk { from: Box::new(from.clone()), to: Box::new(to.clone()), run };
         ctx.step(&step, || async {
             attachment::check_still(ctx, id, Some(run))?;
-            ctx.call_to_its_end(node, call, COPY).await.map(drop)
+            ctx.call_to_its_end(node, call, COPY).await
         })
         .await?;
     }
@@ -203,7 +203,7 @@ async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
 async fn remove(ctx: &Context, disks: Vec<(DiskRef, Vec<NodeId>)>) -> Result<(), Halt> {
     for (disk, nodes) in disks {
         for node in nodes {
-            match ctx.call(node, Call::RemoveDisk(disk.clone())).await {
+            match ctx.call(node, calls::RemoveDisk(disk.clone())).await {
                 Err(Halt::Failed(failure)) => {
                     let name = ctx.state().node_name(node);
                     let text = format!("Could not remove disk {} on node '{name}': {}", disk.index, failure.text);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use model::{Command, DiskTemplate, Instance, InstanceId, NodeId, RunId, State};
 use protocol::Failure;
-use protocol::agent::Call;
+use protocol::agent::calls;
 use protocol::op::{InstanceActivateDisks, InstanceDeactivateDisks, InstanceGrowDisk};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -85,7 +85,7 @@ async fn show_size(ctx: &Context, id: InstanceId, index: usize) -> Result<Seen, 
         return Ok(Seen::Nobody);
     }
     let disk = disks(&state, instance).into_iter().nth(index).ok_or_else(|| no_disk(instance, index))?;
-    let call = Call::ShowSize { hypervisor: instance.hypervisor.clone(), run, disk };
+    let call = calls::ShowSize { hypervisor: instance.hypervisor.clone(), run, disk };
     match ctx.call_within(instance.primary, call, SHOW).await {
         Ok(_) => Ok(Seen::Guest),
         Err(Halt::Failed(failure)) => Ok(Seen::Later(failure.text)),

@@ -2,7 +2,7 @@
 
 use model::{Disk, DiskId, DiskTemplate, InstanceChange, NewStorage, NodeId, State};
 use protocol::Failure;
-use protocol::agent::{Call, DiskRef, Reply, VerifyRequest};
+use protocol::agent::{DiskRef, VerifyRequest, calls};
 use protocol::op::InstanceRecreateDisks;
 use serde_json::Value;
 
@@ -22,12 +22,8 @@ pub async fn recreate(ctx: &Context, op: InstanceRecreateDisks) -> Result<Value,
 /// Whether a node says that a disk is not there; one that it can't read, or that has another size, is not lost.
 async fn is_lost(ctx: &Context, node: NodeId, disk: &DiskRef) -> Result<bool, Halt> {
     let request = Box::new(VerifyRequest { disks: vec![disk.clone()], ..VerifyRequest::default() });
-    match ctx.call(node, Call::Verify(request)).await? {
-        Reply::Problems(problems) => Ok(problems
-            .iter()
-            .any(|problem| problem.code == "EINSTANCEMISSINGDISK" && problem.text.ends_with("missing"))),
-        other => Err(crate::ops::instance::unexpected(&other)),
-    }
+    let problems = ctx.call(node, calls::Verify(request)).await?;
+    Ok(problems.iter().any(|problem| problem.code == "EINSTANCEMISSINGDISK" && problem.text.ends_with("missing")))
 }
 
 /// Refuses what can't work. The result is the whole plan: a repetition makes the same disks.

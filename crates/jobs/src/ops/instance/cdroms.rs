@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use model::{Command, Happening, Instance, Level, NodeId, ParamValue, Params, RunId, State};
 use placement::CDROMS;
-use protocol::agent::{Call, Device, InstanceSpec, LiveRun, Reply};
+use protocol::agent::{Device, InstanceSpec, LiveRun, calls};
 
 use super::current_run;
 use crate::context::{Context, Halt};
@@ -17,14 +17,14 @@ fn image<'a>(hvparams: &'a Params, drive: &str) -> &'a str {
 }
 
 /// The question to a node that has just started a run with CDs; `None` if it has none.
-pub fn question(spec: &InstanceSpec, run: RunId) -> Option<Call> {
+pub fn question(spec: &InstanceSpec, run: RunId) -> Option<calls::LookAtRun> {
     let has_any = CDROMS.iter().any(|drive| !image(&spec.hvparams, drive).is_empty());
-    has_any.then(|| Call::LookAtRun { hypervisor: spec.hypervisor.clone(), run })
+    has_any.then(|| calls::LookAtRun { hypervisor: spec.hypervisor.clone(), run })
 }
 
 /// Records for the history, one for each CD that the node has left out according to its answer to the [`question`].
-pub fn left_out(spec: &InstanceSpec, node: NodeId, run: RunId, answer: &Reply) -> Vec<Happening> {
-    let Reply::Run(Some(LiveRun { hardware: Some(hardware), .. })) = answer else { return Vec::new() };
+pub fn left_out(spec: &InstanceSpec, node: NodeId, run: RunId, answer: &Option<LiveRun>) -> Vec<Happening> {
+    let Some(LiveRun { hardware: Some(hardware), .. }) = answer else { return Vec::new() };
     let absent = CDROMS.iter().filter(|drive| !hardware.has_drive(drive));
     let paths = absent.map(|drive| image(&spec.hvparams, drive)).filter(|path| !path.is_empty());
     let (instance, name) = (spec.id, &spec.name);
@@ -61,10 +61,10 @@ pub async fn changes(
     let named: Vec<&str> = CDROMS.into_iter().filter(|drive| is_named(drive)).collect();
     let is_possible = !named.is_empty() && next.hypervisor == "kvm" && state.level >= Level::THIRD;
     let Some(run) = current_run(state, next).filter(|_| is_possible) else { return Ok(Vec::new()) };
-    let look = Call::LookAtRun { hypervisor: next.hypervisor.clone(), run };
+    let look = calls::LookAtRun { hypervisor: next.hypervisor.clone(), run };
     let answer = ctx.call_once(next.primary, look, HARDWARE_TIMEOUT).await;
     // Without an answer the change counts from the next start, as any other does.
-    let Ok(Reply::Run(Some(LiveRun { hardware: Some(now), .. }))) = answer else { return Ok(Vec::new()) };
+    let Ok(Some(LiveRun { hardware: Some(now), .. })) = answer else { return Ok(Vec::new()) };
     let wanted = state.hvparams_of(next, &next.hvparams);
     let differs = |drive: &&str| now.has_drive(drive) && image(&now.hvparams, drive) != image(&wanted, drive);
     Ok(named.into_iter().filter(differs).map(|drive| Device::Cdrom(drive.to_owned())).collect())

@@ -8,7 +8,7 @@ use model::{
     Params, Provision, State, Timestamp, params,
 };
 use placement::{Demand, Purpose};
-use protocol::agent::{Call, DiskRef, Reply, SystemScript};
+use protocol::agent::{DiskRef, SystemScript, calls};
 use protocol::format::{Units, size};
 use protocol::op::{CreateMode, DiskRequest, InstanceCreate};
 use protocol::{ErrorCode, Failure};
@@ -105,10 +105,7 @@ async fn measured(
     for disk in &mut op.disks {
         let Some(name) = disk.adopt.clone() else { continue };
         let Some(group) = disk.vg.clone().or_else(|| mirrors::volume_group(state, template)) else { continue };
-        match ctx.call(node, Call::MeasureVolume { volumes: format!("/dev/{group}"), name }).await? {
-            Reply::Mib(size) => disk.size = size,
-            other => return Err(super::unexpected(&other)),
-        }
+        disk.size = ctx.call(node, calls::MeasureVolume { volumes: format!("/dev/{group}"), name }).await?;
     }
     Ok(op)
 }
@@ -171,7 +168,7 @@ async fn undo(ctx: &Context, op: &InstanceCreate, instance: &Instance, failure: 
     for disk in new_disks(&ctx.state(), op, instance) {
         let index = disk.index;
         for node in mirrors::holders(instance, &disk.disk) {
-            match ctx.call(node, Call::RemoveDisk(disk.clone())).await {
+            match ctx.call(node, calls::RemoveDisk(disk.clone())).await {
                 Err(Halt::Failed(why)) => {
                     let name = ctx.state().node_name(node);
                     ctx.warn(format!(
@@ -302,7 +299,7 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
         if node == primary && !op.no_install && !adopts(op) && template != DiskTemplate::Diskless {
             private::check_system(ctx, &instance, &private, op.force_variant).await?;
         } else {
-            let call = Call::CheckInstance { spec: spec.clone(), install: false, force_variant: op.force_variant };
+            let call = calls::CheckInstance { spec: spec.clone(), install: false, force_variant: op.force_variant };
             ctx.call(node, call).await?;
         }
     }

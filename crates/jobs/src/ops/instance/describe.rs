@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use model::{Disk, Instance, Nic, NodeId, State};
-use protocol::agent::{Call, Reply};
+use protocol::agent::calls;
 use protocol::op::InstanceQueryData;
 use serde_json::{Value, json};
 
@@ -30,11 +30,8 @@ pub async fn instances(ctx: &Context, op: InstanceQueryData) -> Result<Value, Ha
 /// `None` if its node does not say.
 async fn runs(ctx: &Context, state: &State, instance: &Instance) -> Option<bool> {
     let Some(run) = current_run(state, instance) else { return Some(false) };
-    match ctx.call_once(instance.primary, Call::LookAtRun { hypervisor: instance.hypervisor.clone(), run }, LOOK).await
-    {
-        Ok(Reply::Run(live)) => Some(live.is_some()),
-        _ => None,
-    }
+    let request = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run };
+    ctx.call_once(instance.primary, request, LOOK).await.ok().map(|live| live.is_some())
 }
 
 fn describe(state: &State, instance: &Instance, runs: Option<bool>) -> Value {

@@ -6,12 +6,12 @@ use model::{
     AdminState, Applied, Command, Evidence, Instance, InstanceChange, InstanceId, NodeId, Params, RunId, State,
 };
 use protocol::Failure;
-use protocol::agent::{Call, Reply, Stopped};
+use protocol::agent::{Stopped, calls};
 use protocol::op::InstanceFailover;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{current_run, find, force, launch, stop_call, unexpected};
+use super::{current_run, find, force, launch, stop_call};
 use crate::context::{Context, Halt};
 use crate::ops::common::target::{check_in_sync, check_room, secondary, silent, target};
 use crate::ops::wrong_state;
@@ -158,7 +158,7 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<Way, Halt> {
     let doubtful = instance.disks.iter().any(|disk| disk.mirror.as_ref().is_some_and(|it| it.doubtful));
     if op.ignore_consistency && doubtful && run.is_none() {
         // Whatever the other one may have: if the node where it lives is there, what that has counts.
-        match ctx.ask_briefly(instance.primary, Call::Ping, LOOK).await {
+        match ctx.ask_briefly(instance.primary, calls::Ping, LOOK).await {
             Ok(_) => return Ok(Way::Forced(force::begin(ctx, &state, instance, instance.primary).await?)),
             Err(CallError::Unreachable(_)) => {}
             Err(CallError::Failed(failure)) => return Err(failure.into()),
@@ -172,11 +172,10 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<Way, Halt> {
     }
     let start = instance.want == AdminState::Up;
     let memory = start.then(|| state.memory_mib(instance));
-    let owner = ctx.ask_briefly(instance.primary, Call::facts_soon(&state), LOOK);
+    let owner = ctx.ask_briefly(instance.primary, calls::Facts::quick(&state), LOOK);
     let (owner, room) = futures::join!(owner, check_room(ctx, &state, instance, to, memory));
     let facts = match owner {
-        Ok(Reply::Facts(facts)) => facts,
-        Ok(other) => return Err(unexpected(&other)),
+        Ok(facts) => facts,
         Err(CallError::Failed(failure)) => return Err(failure.into()),
         Err(CallError::Deposed) => return Err(Halt::Interrupted),
         Err(CallError::Unreachable(_)) if op.ignore_consistency && instance.disk_template.is_anywhere() => {
@@ -266,7 +265,7 @@ async fn stop(ctx: &Context, op: &InstanceFailover, plan: &Plan) -> Result<(), H
     let call = stop_call(instance, run, timeout, true);
     let deadline = STOP + Duration::from_secs(u64::from(timeout));
     match ctx.call_within(plan.from, call, deadline).await {
-        Ok(Reply::Stopped(Stopped::Forced)) => {
+        Ok(Stopped::Forced) => {
             ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was ended")).await
         }
         Ok(_) => Ok(()),

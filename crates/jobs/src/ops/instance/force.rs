@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use model::{AdminState, Command, DiskId, Evidence, Instance, InstanceId, Life, NodeId, Params, State, Version};
 use protocol::Failure;
-use protocol::agent::{Call, Reply};
+use protocol::agent::calls;
 use protocol::disks::ReplicaReport;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::failover::run_of;
-use super::{STOP, find_id, launch, mirrored, stop_call, unexpected};
+use super::{STOP, find_id, launch, mirrored, stop_call};
 use crate::context::{Context, Halt};
 use crate::ops::common::target::check_room;
 use crate::ops::wrong_state;
@@ -39,12 +39,9 @@ pub struct Plan {
 pub async fn begin(ctx: &Context, state: &State, instance: &Instance, to: NodeId) -> Result<Plan, Halt> {
     let start = instance.want == AdminState::Up;
     let memory = start.then(|| state.memory_mib(instance));
-    let asked = ctx.call_briefly(to, Call::Replicas { disks: mirrored(instance) }, LOOK);
+    let asked = ctx.call_briefly(to, calls::Replicas { disks: mirrored(instance) }, LOOK);
     let (asked, room) = futures::join!(asked, check_room(ctx, state, instance, to, memory));
-    let reports = match asked? {
-        Reply::Replicas(reports) => reports,
-        other => return Err(unexpected(&other)),
-    };
+    let reports = asked?;
     room?;
     let plan =
         Plan { id: instance.id, from: instance.primary, to, bases: bases(state, instance, to, &reports)?, start };

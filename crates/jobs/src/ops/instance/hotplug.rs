@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use model::{DiskId, Instance, InstanceId, ParamValue, Params, RunId, State};
-use protocol::agent::{Call, Device, Reply, RunState};
+use protocol::agent::{Device, RunState, calls};
 
 use super::{current_run, find_id};
 use crate::context::{Context, Halt};
@@ -16,9 +16,8 @@ const PATIENCE: Duration = Duration::from_secs(180);
 /// The run of a guest whose disks can be changed under it. One that is paused would let go of none.
 pub async fn guest(ctx: &Context, state: &State, instance: &Instance) -> Result<Option<RunId>, Halt> {
     let Some(run) = current_run(state, instance).filter(|_| instance.hypervisor == "kvm") else { return Ok(None) };
-    let seen = ctx.call(instance.primary, Call::LookAtRun { hypervisor: instance.hypervisor.clone(), run }).await?;
-    Ok(matches!(seen, Reply::Run(Some(live)) if live.hardware.is_some() && live.state == RunState::Running)
-        .then_some(run))
+    let seen = ctx.call(instance.primary, calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run }).await?;
+    Ok(seen.is_some_and(|live| live.hardware.is_some() && live.state == RunState::Running).then_some(run))
 }
 
 /// What a guest can get at once of a change.
@@ -33,7 +32,7 @@ pub fn differences(state: &State, old: &Instance, new: &Instance) -> Vec<Device>
 
 async fn order(ctx: &Context, wanted: &Instance, run: RunId, devices: Vec<Device>) -> Result<(), Halt> {
     let spec = Box::new(spec(&ctx.state(), wanted, &Params::new(), &Params::new()));
-    ctx.call_within(wanted.primary, Call::Hotplug { spec, run, devices }, PATIENCE).await.map(drop)
+    ctx.call_within(wanted.primary, calls::Hotplug { spec, run, devices }, PATIENCE).await
 }
 
 /// Takes disks from a guest that are still configured.

@@ -21,7 +21,9 @@ use model::{
     State, params,
 };
 use protocol::Failure;
-use protocol::agent::{Call, Reply, Stopped};
+#[cfg(doc)]
+use protocol::agent::Call;
+use protocol::agent::{Stopped, calls};
 use protocol::op::{InstanceReboot, InstanceRemove, InstanceShutdown, InstanceStartup, RebootType};
 use serde_json::Value;
 
@@ -75,15 +77,8 @@ pub fn current_run(state: &State, instance: &Instance) -> Option<RunId> {
 
 /// Whether the hypervisor has that run.
 pub async fn is_running(ctx: &Context, instance: &Instance, run: RunId) -> Result<bool, Halt> {
-    match ctx.call(instance.primary, Call::facts(&ctx.state())).await? {
-        Reply::Facts(facts) => Ok(facts.instances.iter().any(|live| live.run == run)),
-        other => Err(unexpected(&other)),
-    }
-}
-
-/// A failure because of an answer that no node should give.
-pub fn unexpected(reply: &Reply) -> Halt {
-    Failure::failed(format!("a node gave an answer that does not fit the question: {reply:?}")).into()
+    let facts = ctx.call(instance.primary, calls::Facts::new(&ctx.state())).await?;
+    Ok(facts.instances.iter().any(|live| live.run == run))
 }
 
 /// Starts an instance: the right to run it is committed first, then the hypervisor is started.
@@ -159,7 +154,7 @@ pub async fn launch(
                 let name = state.node_name(node);
                 return Ok(Some(Failure::failed(format!("node '{name}' was restarted in the meantime"))));
             }
-            let call = Call::Start { spec: spec.clone(), run, paused };
+            let call = calls::Start { spec: spec.clone(), run, paused };
             // The order to stop, below, aborts the start on the node.
             match ctx.unless_killed_and_slow(ctx.call_within(node, call, START)).await.flatten() {
                 Ok(_) => Ok(None),
@@ -192,8 +187,8 @@ pub async fn launch(
 }
 
 /// The end of a run; see [`Call::Stop`].
-pub fn stop_call(instance: &Instance, run: RunId, timeout: u32, release: bool) -> Call {
-    Call::Stop {
+pub fn stop_call(instance: &Instance, run: RunId, timeout: u32, release: bool) -> calls::Stop {
+    calls::Stop {
         hypervisor: instance.hypervisor.clone(),
         instance: instance.name.clone(),
         id: instance.id,
@@ -238,10 +233,7 @@ async fn stop(
     let release = current_run(&state, instance) == Some(run);
     let call = stop_call(instance, run, timeout, release);
     let deadline = STOP + Duration::from_secs(u64::from(timeout));
-    let how = match ctx.call_within(instance.primary, call, deadline).await? {
-        Reply::Stopped(how) => how,
-        other => return Err(unexpected(&other)),
-    };
+    let how = ctx.call_within(instance.primary, call, deadline).await?;
     ctx.commit("stop", vec![Command::Disown { instance: id, run, want }]).await?;
     Ok(Some(how))
 }
@@ -390,7 +382,7 @@ async fn reset(ctx: &Context, id: InstanceId, run: RunId) -> Result<(), Halt> {
     if ctx.is_open("reset") {
         return Err(lost("the master was replaced on the way").into());
     }
-    let call = Call::Reset { hypervisor: instance.hypervisor.clone(), instance: instance.name.clone(), run };
+    let call = calls::Reset { hypervisor: instance.hypervisor.clone(), instance: instance.name.clone(), run };
     ctx.step("reset", || async {
         match ctx.call_once(instance.primary, call, RESET).await {
             Ok(_) => Ok(()),
@@ -409,7 +401,7 @@ async fn check_secondary_answers(ctx: &Context, instance: &Instance, node: NodeI
     let state = ctx.state();
     let why = match state.nodes.get(&node) {
         Some(at) if at.offline => "is marked offline".to_owned(),
-        _ => match ctx.call(node, Call::Ping).await {
+        _ => match ctx.call(node, calls::Ping).await {
             Ok(_) => return Ok(()),
             Err(Halt::Failed(failure)) => format!("can't be asked to remove its disks ({})", failure.text),
             Err(halt) => return Err(halt),
@@ -463,7 +455,7 @@ pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
     for disk in disks(&state, instance) {
         // The primary node's last: as long as it is there, nothing is lost.
         for node in mirrors::holders(instance, &disk.disk).into_iter().rev() {
-            let call = Call::RemoveDisk(disk.clone());
+            let call = calls::RemoveDisk(disk.clone());
             let outcome = match op.ignore_failures && state.nodes.get(&node).is_none_or(|node| node.offline) {
                 true => Err(Failure::failed(format!("node '{}' is offline", state.node_name(node))).into()),
                 false => ctx.call(node, call).await,

@@ -8,7 +8,7 @@ use model::private_params::{OsScope, REDACTED};
 use model::{
     AdminState, Command, Disk, Instance, InstanceChange, InstanceId, Nic, ParamValue, Params, Provision, State,
 };
-use protocol::agent::{Call, Device};
+use protocol::agent::{Device, calls};
 use protocol::op::{InstanceSetParams, ListAction, NicChange};
 use protocol::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
@@ -58,7 +58,7 @@ async fn check_on_nodes(ctx: &Context, state: &State, next: &Instance) -> Result
     let spec = Box::new(spec(state, next, &Params::new(), &Params::new()));
     for node in crate::ops::nodes_of(next) {
         if state.nodes.get(&node).is_some_and(|node| !node.offline && !node.dead) {
-            let check = Call::CheckInstance { spec: spec.clone(), install: false, force_variant: true };
+            let check = calls::CheckInstance { spec: spec.clone(), install: false, force_variant: true };
             match ctx.call_once(node, check, LOOK).await {
                 Ok(_) => {}
                 Err(CallError::Failed(failure)) => return Err(failure.into()),
@@ -87,8 +87,8 @@ async fn balloon(ctx: &Context, name: &str, memory_mib: u64) -> Result<(), Halt>
             format!("Not enough memory on node {node} for instance {name}: needed {more} MiB, available {free} MiB");
         return Err(Failure::refused(ErrorCode::InsufficientResources, text).into());
     }
-    let call = Call::Balloon { hypervisor: instance.hypervisor.clone(), run: live.run, memory_mib };
-    ctx.call(instance.primary, call).await.map(drop)
+    let call = calls::Balloon { hypervisor: instance.hypervisor.clone(), run: live.run, memory_mib };
+    ctx.call(instance.primary, call).await
 }
 
 /// Refuses what an instance can't do as it will be.

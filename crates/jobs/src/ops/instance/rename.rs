@@ -1,7 +1,7 @@
 //! `OP_INSTANCE_RENAME`.
 
 use model::{Command, InstanceChange, NodeId};
-use protocol::agent::{Call, DiskRef, SystemScript};
+use protocol::agent::{DiskRef, SystemScript, calls};
 use protocol::op::InstanceRename;
 use protocol::{ErrorCode, Failure};
 use serde_json::Value;
@@ -19,8 +19,8 @@ const GIVEN_UP: &str = "given-up";
 
 async fn rename_files(ctx: &Context, node: NodeId, files: &[DiskRef], to: &str) -> Result<(), Halt> {
     for disk in files {
-        let call = Call::RenameDisk { disk: disk.clone(), to: to.to_owned() };
-        ctx.step(&format!("disk-{}", disk.index), || async { ctx.call(node, call).await.map(drop) }).await?;
+        let call = calls::RenameDisk { disk: disk.clone(), to: to.to_owned() };
+        ctx.step(&format!("disk-{}", disk.index), || ctx.call(node, call)).await?;
     }
     Ok(())
 }
@@ -68,7 +68,7 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
         };
         if let Some(failure) = failure {
             for disk in files {
-                let back = Call::RenameDisk {
+                let back = calls::RenameDisk {
                     disk: DiskRef { instance: op.new_name.clone(), ..disk },
                     to: instance.name.clone(),
                 };

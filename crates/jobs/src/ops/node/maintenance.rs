@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::{join_all, select};
 use model::{Command, Instance, NodeId, State};
 use protocol::Opcode;
-use protocol::agent::Call;
+use protocol::agent::calls;
 use protocol::op::{InstanceReturn, NodeMaintenance};
 use serde_json::Value;
 
@@ -55,7 +55,7 @@ async fn quorum_problem(ctx: &Context, node: NodeId) -> Option<String> {
     let others = state.nodes.iter().filter(|(id, it)| {
         **id != node && !it.dead && it.why_unavailable().is_none() && (voters.contains(id) || it.may_be_master())
     });
-    let pings = others.map(|(id, _)| async { ctx.call_once(*id, Call::Ping, PING_TIMEOUT).await.ok().map(|_| *id) });
+    let pings = others.map(|(id, _)| async { ctx.call_once(*id, calls::Ping, PING_TIMEOUT).await.ok().map(|_| *id) });
     let present: Vec<NodeId> = join_all(pings).await.into_iter().flatten().collect();
     let votes = present.iter().filter(|id| voters.contains(id)).count();
     // A single vote moves with the master role.

@@ -10,7 +10,7 @@ pub mod storage;
 use std::time::Duration;
 
 use model::{Command, NewNode, NodeChange, NodeId, State, Timestamp, Uuid, params};
-use protocol::agent::Call;
+use protocol::agent::calls;
 use protocol::op::{NodeAdd, NodeSetParams};
 use protocol::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
@@ -160,7 +160,7 @@ async fn settle(ctx: &Context, node: NodeId) -> Result<Result<(), String>, Halt>
     if let Err(why) = ctx.world().enrol(node).await {
         return Ok(Err(why));
     }
-    let call = Call::CaughtUp { index: ctx.world().applied_index() };
+    let call = calls::CaughtUp { index: ctx.world().applied_index() };
     match ctx.call(node, call).await {
         Ok(_) => Ok(Ok(())),
         Err(Halt::Failed(failure)) => Ok(Err(failure.text)),
@@ -228,7 +228,7 @@ async fn plan_change(ctx: &Context, op: &NodeSetParams) -> Result<(NodeId, NodeC
         return Err(wrong_input("The master role can be changed only via master-failover").into());
     }
     if op.offline == Some(false)
-        && let Err(error) = ctx.call_once(node, Call::Ping, Duration::from_secs(2)).await
+        && let Err(error) = ctx.call_once(node, calls::Ping, Duration::from_secs(2)).await
     {
         let why = match error {
             CallError::Deposed => return Err(Halt::Interrupted),

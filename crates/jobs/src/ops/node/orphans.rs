@@ -3,18 +3,15 @@
 use std::collections::BTreeSet;
 
 use model::{DiskTemplate, NodeId, ReplicaId};
-use protocol::agent::{Call, Reply, StoredReplica};
+use protocol::agent::{Call, StoredReplica, calls};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Halt};
-use crate::ops::{find_node, unexpected};
+use crate::ops::find_node;
 
 async fn find(ctx: &Context, node: NodeId) -> Result<Vec<StoredReplica>, Halt> {
     let volumes = ctx.state().cluster.as_ref().map_or_else(String::new, |it| it.folder(DiskTemplate::Plain));
-    let mut stored = match ctx.call(node, Call::StoredReplicas { volumes }).await? {
-        Reply::StoredReplicas(stored) => stored,
-        other => return Err(unexpected(&other)),
-    };
+    let mut stored = ctx.call(node, calls::StoredReplicas { volumes }).await?;
     // Read after the answer: a replica is in the record of its job before it is made, and until an instance has it.
     let state = ctx.state();
     let mirrors = state.instances.values().flat_map(|it| &it.disks).filter_map(|disk| disk.mirror.as_ref());
@@ -55,7 +52,7 @@ pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
         ctx.say(format!("* {} ({} MiB)", orphan.path, orphan.size_mib)).await?;
     }
     for orphan in &orphans {
-        ctx.call(node, Call::RemoveOrphan(orphan.clone())).await?;
+        ctx.call(node, calls::RemoveOrphan(orphan.clone())).await?;
     }
     Ok(json!(orphans))
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use model::{Command, Fence, Node, NodeChange, NodeId};
 use protocol::Failure;
-use protocol::agent::{Call, FenceAction, Reply};
+use protocol::agent::{FenceAction, Output, calls};
 use protocol::op::{NodePowercycle, OobAction, OobCommand};
 use protocol::wire::{Cell, CellState};
 use serde_json::{Value, json};
@@ -18,10 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(100);
 /// Has the master run a node's fence agent. Whether the machine is on then.
 async fn ask(ctx: &Context, fence: &Fence, action: FenceAction) -> Result<bool, Halt> {
     let Some(office) = ctx.state().office else { return Err(Halt::Interrupted) };
-    match ctx.call_within(office.node, Call::Fence { fence: fence.clone(), action }, PATIENCE).await? {
-        Reply::Powered(on) => Ok(on),
-        other => Err(crate::ops::instance::unexpected(&other)),
-    }
+    ctx.call_within(office.node, calls::Fence { fence: fence.clone(), action }, PATIENCE).await
 }
 
 /// The program that switches a node, if it has one.
@@ -33,11 +30,9 @@ pub fn oob_program(state: &model::State, node: NodeId) -> Option<String> {
 async fn run(ctx: &Context, program: String, node: &Node, op: &OobCommand) -> Result<Cell, Halt> {
     let Some(office) = ctx.state().office else { return Err(Halt::Interrupted) };
     let (command, timeout) = (json!(op.command).as_str().unwrap_or_default().to_owned(), op.timeout.unwrap_or(60));
-    let call = Call::OutOfBand { program, command, node: node.name.clone(), timeout };
-    let text = match ctx.call_within(office.node, call, PATIENCE + Duration::from_secs(timeout.into())).await? {
-        Reply::Output { text, .. } => text,
-        other => return Err(crate::ops::instance::unexpected(&other)),
-    };
+    let call = calls::OutOfBand { program, command, node: node.name.clone(), timeout };
+    let Output { text, .. } =
+        ctx.call_within(office.node, call, PATIENCE + Duration::from_secs(timeout.into())).await?;
     let riddle = || Failure::failed(format!("the answer of its oob_program is not understood: {:.200}", text.trim()));
     let said: Value = serde_json::from_str(&text).unwrap_or_default();
     Ok(match op.command {

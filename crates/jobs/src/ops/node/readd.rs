@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use model::{Command, Instance, InstanceChange, Level, Node, NodeChange, NodeId, Provision, State};
-use protocol::agent::Call;
+use protocol::agent::calls;
 use protocol::op::{InstanceReplica, NodeAdd};
 use protocol::{Failure, Opcode};
 use serde_json::Value;
@@ -130,7 +130,7 @@ async fn returning(ctx: &Context, op: &NodeAdd) -> Result<(NodeId, Node, bool), 
     if moves && !op.reinstalled {
         state.require(Level::THIRD, "Changing a node's address").map_err(Failure::from)?;
     }
-    let answers = match ctx.ask_briefly(id, Call::Ping, Duration::from_secs(2)).await {
+    let answers = match ctx.ask_briefly(id, calls::Ping, Duration::from_secs(2)).await {
         Err(CallError::Deposed) => return Err(Halt::Interrupted),
         answer => answer.is_ok(),
     };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use model::{NodeId, State};
 use protocol::Failure;
-use protocol::agent::{Call, Reply, StorageUnit};
+use protocol::agent::{StorageUnit, calls};
 use protocol::op::{NodeModifyStorage, NodeQueryStorage, NodeQueryVols, RepairNodeStorage};
 use serde_json::{Value, json};
 
@@ -39,16 +39,16 @@ async fn units(ctx: &Context, node: NodeId, kind: &str) -> Result<Vec<StorageUni
     let state = ctx.state();
     let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
     let name = if kind == "file" { &cluster.file_storage_dir } else { &cluster.volume_group }.clone();
-    let call = match kind {
-        _ if name.is_empty() => return Ok(Vec::new()),
-        "lvm-pv" => Call::PhysicalVolumes { group: name.clone() },
-        _ => Call::facts_soon(&state),
-    };
-    let (size_mib, free_mib) = match ctx.call_briefly(node, call, LOOK).await? {
-        Reply::Units(units) => return Ok(units),
-        Reply::Facts(facts) if kind == "file" => (facts.disk_total_mib, facts.disk_free_mib),
-        Reply::Facts(facts) => (facts.volumes_total_mib, facts.volumes_free_mib),
-        other => return Err(crate::ops::instance::unexpected(&other)),
+    if name.is_empty() {
+        return Ok(Vec::new());
+    }
+    if kind == "lvm-pv" {
+        return ctx.call_briefly(node, calls::PhysicalVolumes { group: name }, LOOK).await;
+    }
+    let facts = ctx.call_briefly(node, calls::Facts::quick(&state), LOOK).await?;
+    let (size_mib, free_mib) = match kind {
+        "file" => (facts.disk_total_mib, facts.disk_free_mib),
+        _ => (facts.volumes_total_mib, facts.volumes_free_mib),
     };
     Ok(vec![StorageUnit { name, size_mib, free_mib, allocatable: true }])
 }
@@ -99,7 +99,7 @@ pub async fn modify(ctx: &Context, op: NodeModifyStorage) -> Result<Value, Halt>
     };
     let (node, unit) = unit(ctx, &op.node_name, &op.storage_type, &op.name).await?;
     if unit.allocatable != allocatable {
-        ctx.call(node, Call::SetAllocatable { device: unit.name, allocatable }).await?;
+        ctx.call(node, calls::SetAllocatable { device: unit.name, allocatable }).await?;
     }
     Ok(Value::Null)
 }
@@ -107,7 +107,7 @@ pub async fn modify(ctx: &Context, op: NodeModifyStorage) -> Result<Value, Halt>
 pub async fn repair(ctx: &Context, op: RepairNodeStorage) -> Result<Value, Halt> {
     check_kind(&op.storage_type, &["lvm-vg"], "repaired")?;
     let (node, unit) = unit(ctx, &op.node_name, &op.storage_type, &op.name).await?;
-    ctx.call(node, Call::RepairGroup { group: unit.name }).await.map(|_| Value::Null)
+    ctx.call(node, calls::RepairGroup { group: unit.name }).await.map(|_| Value::Null)
 }
 
 /// The disks that are on nodes, as the cluster knows them.

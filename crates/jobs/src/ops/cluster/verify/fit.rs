@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{AdminState, Instance, NodeId, Provision, State};
 use placement::{Demand, Host, Need, Obstacle, Purpose, Target};
-use protocol::agent::{Call, Facts, Problem, Reply};
+use protocol::agent::{Facts, Problem, calls};
 
 use super::{LOOK, Report, gather};
 use crate::context::{Context, Halt};
@@ -21,9 +21,9 @@ pub(super) async fn hosts(ctx: &Context, state: &State, facts: &BTreeMap<NodeId,
     let configured = state.instances.values().flat_map(|instance| placement::needs_of(state, instance));
     let needs: Vec<Need> = running.chain(configured).collect::<BTreeSet<_>>().into_iter().collect();
     let able: Vec<NodeId> = hosts.iter().filter(|(_, host)| host.inventory.is_some()).map(|(id, _)| *id).collect();
-    let call = Call::facts(state).without_volumes().asking(needs, true);
+    let call = calls::Facts::new(state).without_volumes().with_survey(needs, true);
     for (id, answer) in gather(&able, |id| ctx.call_once(id, call.clone(), LOOK)).await {
-        if let Ok(Reply::Facts(facts)) = answer {
+        if let Ok(facts) = answer {
             hosts.insert(id, facts.host());
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ha_rules::standing_warning;
 use model::{Applied, DiskTemplate, JobId, NodeId, Params, Provision, State, params};
-use protocol::agent::{Call, Facts, FailedHook, Problem, Reply, VerifyRequest};
+use protocol::agent::{Facts, FailedHook, Problem, VerifyRequest, calls};
 use protocol::disks::ReplicaReport;
 use protocol::op::{OptionalCheck, Verify, VerifyCluster, VerifyGroup};
 use protocol::{Failure, Opcode};
@@ -188,7 +188,7 @@ pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<Value, Halt> {
 
     report.stage("Verifying configuration file consistency").await?;
     let index = ctx.world().applied_index();
-    let behind = gather(&online, |id| ctx.call_once(id, Call::CaughtUp { index }, Duration::from_secs(5))).await;
+    let behind = gather(&online, |id| ctx.call_once(id, calls::CaughtUp { index }, Duration::from_secs(5))).await;
     for (id, outcome) in &behind {
         if let Err(CallError::Failed(failure)) = outcome {
             let text = format!("its copy of the configuration is behind: {}", failure.text);
@@ -242,10 +242,7 @@ where
 }
 
 async fn facts(ctx: &Context, id: NodeId) -> Result<Facts, CallError> {
-    match ctx.call_once(id, Call::facts_soon(&ctx.state()).asking(Vec::new(), true), LOOK).await? {
-        Reply::Facts(facts) => Ok(*facts),
-        _ => Err(CallError::Unreachable("unable to verify node: no data returned".into())),
-    }
+    Ok(*ctx.call_once(id, calls::Facts::quick(&ctx.state()).with_survey(Vec::new(), true), LOOK).await?)
 }
 
 /// Those of the nodes that hold replicas of mirrored disks.
@@ -257,10 +254,7 @@ fn with_replicas(state: &State, nodes: &[NodeId]) -> Vec<NodeId> {
 }
 
 async fn replicas(ctx: &Context, id: NodeId) -> Result<Vec<ReplicaReport>, CallError> {
-    match ctx.call_once(id, Call::Replicas { disks: Vec::new() }, LOOK).await? {
-        Reply::Replicas(reports) => Ok(reports),
-        _ => Err(CallError::Unreachable("no data returned".into())),
-    }
+    ctx.call_once(id, calls::Replicas { disks: Vec::new() }, LOOK).await
 }
 
 async fn look(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId) -> Result<Vec<Problem>, CallError> {
@@ -300,15 +294,11 @@ async fn look(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId) -> Res
     }
     let peers = peers.iter().filter(|other| **other != id).filter_map(|other| state.nodes.get(other));
     request.peers = peers.map(|node| (node.name.clone(), node.primary_ip)).collect();
-    match ctx.call_once(id, Call::Verify(Box::new(request)), LOOK).await? {
-        Reply::Problems(mut problems) => {
-            for problem in problems.iter_mut().filter(|problem| problem.kind == "node") {
-                problem.name.clone_from(&node.name);
-            }
-            Ok(problems)
-        }
-        _ => Err(CallError::Unreachable("unable to verify node: no data returned".into())),
+    let mut problems = ctx.call_once(id, calls::Verify(Box::new(request)), LOOK).await?;
+    for problem in problems.iter_mut().filter(|problem| problem.kind == "node") {
+        problem.name.clone_from(&node.name);
     }
+    Ok(problems)
 }
 
 fn with_code<'a>(

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use model::{NodeId, State};
-use protocol::agent::{Call, Facts, Reply};
+use protocol::agent::{Facts, calls};
 
 use super::{LOOK, Report, gather};
 use crate::context::Halt;
@@ -19,7 +19,7 @@ pub(super) async fn votes(report: &mut Report<'_>, state: &State, cluster: &str)
     }
     // A voter that takes longer than a lease is of no use to one.
     let lease = Duration::from_millis(state.cluster.as_ref().map_or(0, |it| it.lease_ms.into()));
-    let answers = |id| async move { state.live(id).is_some() && ctx.call_once(id, Call::Ping, lease).await.is_ok() };
+    let answers = |id| async move { state.live(id).is_some() && ctx.call_once(id, calls::Ping, lease).await.is_ok() };
     let silent: Vec<NodeId> =
         gather(&voters, answers).await.into_iter().filter(|(_, ok)| !ok).map(|(id, _)| id).collect();
     let (there, all) = (voters.len() - silent.len(), voters.len());
@@ -84,8 +84,8 @@ pub(super) async fn software(
     }
     let hosts: Vec<NodeId> = versions.iter().map(|(id, _)| *id).filter(|id| state.nodes[id].vm_capable).collect();
     let mut systems: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
-    for (id, answer) in gather(&hosts, |id| ctx.call_once(id, Call::Systems, LOOK)).await {
-        let Ok(Reply::Systems(found)) = answer else { continue };
+    for (id, answer) in gather(&hosts, |id| ctx.call_once(id, calls::Systems, LOOK)).await {
+        let Ok(found) = answer else { continue };
         let own = systems.entry(id).or_default();
         for system in found.into_iter().filter(|system| system.valid) {
             own.extend(system.variants.iter().map(|variant| format!("{}+{variant}", system.name)));

@@ -2,7 +2,7 @@
 
 use model::{DiskTemplate, Instance, MAX_REPLICAS, NodeId, Params, ReplicaId, RunId, State};
 use protocol::Failure;
-use protocol::agent::{Call, DiskRef, Reply};
+use protocol::agent::{DiskRef, calls};
 use protocol::op::{InstanceReplaceDisks, InstanceReplica, ReplaceMode};
 
 use super::Plan;
@@ -12,7 +12,7 @@ use crate::ops::common::place::places;
 use crate::ops::common::policy;
 use crate::ops::common::spec::{disks, spec};
 use crate::ops::disk::check_nodes_online;
-use crate::ops::instance::{check_online, current_run, find, mirrored, unexpected};
+use crate::ops::instance::{check_online, current_run, find, mirrored};
 use crate::ops::{find_node, wrong_input, wrong_state};
 
 /// For one more replica of each disk.
@@ -106,10 +106,7 @@ pub async fn replacement(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Opt
 /// one that is kept aside has writes that somebody may want.
 async fn broken_node(ctx: &Context, state: &State, instance: &Instance) -> Result<Option<NodeId>, Halt> {
     for node in nodes_of(instance) {
-        let reports = match ctx.call(node, Call::Replicas { disks: mirrored(instance) }).await? {
-            Reply::Replicas(reports) => reports,
-            other => return Err(unexpected(&other)),
-        };
+        let reports = ctx.call(node, calls::Replicas { disks: mirrored(instance) }).await?;
         let broken = |(rid, _): (ReplicaId, &model::MirrorReplica)| {
             reports.iter().find(|report| report.replica == rid).is_none_or(|report| report.failed.is_some())
         };
@@ -220,7 +217,7 @@ async fn fresh(ctx: &Context, state: &State, instance: &Instance, node: NodeId) 
     let needed = instance.disks.iter().map(|disk| disk.size_mib).sum();
     check_room(state, node, &facts, DiskTemplate::Drbd, needed)?;
     let spec = Box::new(spec(state, instance, &Params::new(), &Params::new()));
-    ctx.call(node, Call::CheckInstance { spec, install: false, force_variant: false }).await?;
+    ctx.call(node, calls::CheckInstance { spec, install: false, force_variant: false }).await?;
     let free = |mirror: &model::Mirror| {
         (0..).find(|slot| mirror.replicas.values().all(|replica| replica.slot != *slot)).unwrap_or_default()
     };
@@ -255,10 +252,7 @@ async fn plan(
 /// Refuses where the right to the disks was given, but nothing serves them: until they are served, a replica that goes may be
 /// the only one with some of the writes.
 async fn check_served(ctx: &Context, instance: &Instance, run: RunId) -> Result<(), Halt> {
-    let reports = match ctx.call(instance.primary, Call::Replicas { disks: mirrored(instance) }).await? {
-        Reply::Replicas(reports) => reports,
-        other => return Err(unexpected(&other)),
-    };
+    let reports = ctx.call(instance.primary, calls::Replicas { disks: mirrored(instance) }).await?;
     let served = |disk| reports.iter().any(|report| report.disk == disk && report.serving == Some(run));
     match mirrored(instance).into_iter().all(served) {
         true => Ok(()),

@@ -8,7 +8,7 @@ mod split;
 
 use model::{Command, Instance, InstanceId, MirrorReplica, NodeId, ReplicaId, RunId, State, Version};
 use protocol::Failure;
-use protocol::agent::{Call, DiskRef};
+use protocol::agent::{DiskRef, calls};
 use protocol::op::{InstanceReplaceDisks, InstanceReplica};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -215,13 +215,19 @@ fn removed(state: &State, id: InstanceId, going: impl Fn(ReplicaId) -> bool) -> 
 async fn remove_old(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     for (node, rid, disk) in &plan.old {
         let step = format!("remove-{rid}");
-        let call = Call::RemoveDisk(disk.clone());
+        let call = calls::RemoveDisk(disk.clone());
         ctx.step(&step, || remove_storage(ctx, *node, "old", disk.index, call)).await?;
     }
     Ok(())
 }
 
-async fn remove_storage(ctx: &Context, node: NodeId, which: &str, index: usize, call: Call) -> Result<(), Halt> {
+async fn remove_storage(
+    ctx: &Context,
+    node: NodeId,
+    which: &str,
+    index: usize,
+    call: calls::RemoveDisk,
+) -> Result<(), Halt> {
     let state = ctx.state();
     let why = if state.nodes.get(&node).is_none_or(|node| node.offline) {
         "it is offline".to_owned()
@@ -259,7 +265,7 @@ async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     }
     for disk in refs {
         let index = disk.index;
-        remove_storage(ctx, plan.node, "new", index, Call::RemoveDisk(disk)).await?;
+        remove_storage(ctx, plan.node, "new", index, calls::RemoveDisk(disk)).await?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! `gnt-instance replace-disks -s` for disks of the kernel's DRBD: the secondary gives up a history of its own.
 
 use model::{Disk, State};
-use protocol::agent::{Call, Reply};
+use protocol::agent::calls;
 use protocol::op::{InstanceReplaceDisks, ReplaceMode};
 use serde_json::Value;
 
@@ -25,9 +25,8 @@ pub async fn resolve(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Value, 
         check_online(&state, instance)?;
         let node = instance.secondaries.first().copied();
         let node = node.ok_or_else(|| wrong_state(format!("Instance '{}' has no secondary node", instance.name)))?;
-        let reports = ctx.call(node, Call::Replicas { disks: mirrored(instance) }).await?;
-        if !matches!(reports, Reply::Replicas(all) if all.iter().any(|it| it.failed.is_some() || it.generations.is_some()))
-        {
+        let reports = ctx.call(node, calls::Replicas { disks: mirrored(instance) }).await?;
+        if !reports.iter().any(|it| it.failed.is_some() || it.generations.is_some()) {
             return Err(wrong_state(format!(
                 "Instance '{}' has no split brain, and replicas of the kernel's DRBD are replaced for no other reason",
                 instance.name
@@ -40,7 +39,7 @@ pub async fn resolve(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Value, 
     let run = if served { None } else { Some(attach(ctx, id).await?) };
     let joined = async {
         ctx.say(format!(" - INFO: {} gives up what only its replicas hold", ctx.state().node_name(node))).await?;
-        ctx.step("give-up", || async { ctx.call(node, Call::GiveUpHistory { disks }).await.map(drop) }).await?;
+        ctx.step("give-up", || ctx.call(node, calls::GiveUpHistory { disks })).await?;
         ctx.step("sync", || async { wait_for_sync(ctx, id, &[node]).await }).await
     };
     let joined = joined.await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use model::{Command, Params};
-use protocol::agent::{Call, Reply, RunState};
+use protocol::agent::{RunState, calls};
 use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ use super::transfer::Figures;
 use super::{DONE, GIVEN_UP, STAYED, Trip};
 use crate::context::{Context, Halt};
 use crate::ops::instance::failover::run_of;
-use crate::ops::instance::{launch, mirrored, stop_call, unexpected};
+use crate::ops::instance::{launch, mirrored, stop_call};
 use crate::world::CallError;
 
 /// How long a node may take to serve the disks and let the guest go on.
@@ -56,7 +56,7 @@ pub async fn stay(ctx: &Context, trip: &Trip) -> Result<Option<String>, Halt> {
     let state = ctx.state();
     let instance = trip.instance(&state)?;
     let (name, from, to) = (&plan.name, state.node_name(plan.from), state.node_name(plan.to));
-    let stay = Call::Stay {
+    let stay = calls::Stay {
         hypervisor: instance.hypervisor.clone(),
         instance: name.clone(),
         run: plan.run,
@@ -67,7 +67,7 @@ pub async fn stay(ctx: &Context, trip: &Trip) -> Result<Option<String>, Halt> {
     let source = async {
         match owned {
             true => ctx.ask(plan.from, stay, GO_ON).await,
-            false => Ok(Reply::Done),
+            false => Ok(()),
         }
     };
     let destination = ctx.ask_briefly(plan.to, stop_call(instance, trip.to_run, 0, false), STOP);
@@ -144,7 +144,7 @@ async fn go_on(ctx: &Context, trip: &Trip, figures: &Figures) -> Result<Option<F
     let state = ctx.state();
     let instance = trip.instance(&state)?;
     let to = state.node_name(plan.to);
-    let call = Call::Continue {
+    let call = calls::Continue {
         hypervisor: instance.hypervisor.clone(),
         instance: plan.name.clone(),
         run: trip.to_run,
@@ -168,10 +168,9 @@ async fn go_on(ctx: &Context, trip: &Trip, figures: &Figures) -> Result<Option<F
             Err(CallError::Deposed) => return Err(Halt::Interrupted),
         };
         // Its memory is worth some patience, if it is there.
-        let look = Call::LookAtRun { hypervisor: instance.hypervisor.clone(), run: trip.to_run };
+        let look = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run: trip.to_run };
         let there = match ctx.ask(plan.to, look, GO_ON).await {
-            Ok(Reply::Run(live)) => live.is_some_and(|live| live.state != RunState::Ending),
-            Ok(other) => return Err(unexpected(&other)),
+            Ok(live) => live.is_some_and(|live| live.state != RunState::Ending),
             Err(CallError::Failed(_)) => true,
             Err(CallError::Unreachable(why)) => return Err(unreachable(why)),
             Err(CallError::Deposed) => return Err(Halt::Interrupted),
@@ -222,7 +221,7 @@ async fn restart(ctx: &Context, trip: &Trip, failure: Failure) -> Result<(), Hal
 }
 
 /// Why a call came to nothing, if it did.
-fn reason(outcome: Result<Reply, CallError>) -> Result<Option<String>, Halt> {
+fn reason<T>(outcome: Result<T, CallError>) -> Result<Option<String>, Halt> {
     match outcome {
         Ok(_) => Ok(None),
         Err(CallError::Failed(failure)) => Ok(Some(failure.text)),

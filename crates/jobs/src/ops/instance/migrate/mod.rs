@@ -12,7 +12,7 @@ mod transfer;
 use model::{AdminState, Command, Instance, InstanceId, NodeId, ParamValue, RunId, State, Uuid};
 use placement::{Demand, Purpose};
 use protocol::Failure;
-use protocol::agent::{Call, Hardware, Reply, RunState};
+use protocol::agent::{Hardware, RunState, calls};
 use protocol::op::{DEFAULT_SHUTDOWN_TIMEOUT, InstanceFailover, InstanceMigrate};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -155,11 +155,8 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
         _ => return stopped("not running".to_owned()),
     };
     check_in_sync(&state, instance, to)?;
-    let look = Call::LookAtRun { hypervisor: instance.hypervisor.clone(), run };
-    let live = match ask_owner(ctx, &state, instance, look).await? {
-        Reply::Run(live) => live,
-        other => return Err(super::unexpected(&other)),
-    };
+    let look = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run };
+    let live = ask_owner(ctx, &state, instance, look).await?;
     let Some(live) = live.filter(|live| live.state != RunState::Ending) else {
         return stopped("not running".to_owned());
     };

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use model::{Command, ParamValue, Params};
 use protocol::Failure;
-use protocol::agent::{Call, InstanceSpec, Reply, RunState, Sending};
+use protocol::agent::{InstanceSpec, RunState, Sending, calls};
 use protocol::op::MigrationMode;
 use serde::{Deserialize, Serialize};
 
 use super::{HANDOVER, Trip};
 use crate::context::{Context, Halt};
 use crate::ops::common::spec::spec;
-use crate::ops::instance::{mirrored, unexpected};
+use crate::ops::instance::mirrored;
 
 /// How long a hypervisor may take to make a destination, and STP to let its taps forward.
 const RECEIVE: Duration = Duration::from_secs(130);
@@ -54,7 +54,7 @@ pub async fn transfer(ctx: &Context, trip: &Trip, mode: MigrationMode) -> Result
     let (from, to) = (state.node_name(plan.from), state.node_name(plan.to));
     let (hypervisor, name) = (&instance.hypervisor, &plan.name);
 
-    let receive = Call::Receive {
+    let receive = calls::Receive {
         spec: Box::new(as_it_runs(spec(&state, instance, &Params::new(), &Params::new()), trip)),
         run: trip.to_run,
         migration: plan.migration,
@@ -62,7 +62,7 @@ pub async fn transfer(ctx: &Context, trip: &Trip, mode: MigrationMode) -> Result
     };
     let received = ctx.unless_killed(ctx.call_briefly(plan.to, receive, RECEIVE)).await?;
     named(received, || format!("node '{to}' can't receive it"))?;
-    let send = Call::Send {
+    let send = calls::Send {
         hypervisor: hypervisor.clone(),
         instance: name.clone(),
         run: plan.run,
@@ -82,8 +82,8 @@ pub async fn transfer(ctx: &Context, trip: &Trip, mode: MigrationMode) -> Result
     let figures = watch(ctx, trip, hypervisor, named(sending, unsent)?).await?;
 
     let disks = mirrored(instance);
-    let quiesce = Call::Quiesce { migration: plan.migration, disks };
-    let frames = Call::TakeFrames { id: plan.id, run: trip.to_run };
+    let quiesce = calls::Quiesce { migration: plan.migration, disks };
+    let frames = calls::TakeFrames { id: plan.id, run: trip.to_run };
     // The guest stands still from here on.
     let (arrived, quiesced, frames) = futures::join!(
         arrived(ctx, trip, hypervisor),
@@ -119,20 +119,20 @@ fn as_it_runs(mut spec: InstanceSpec, trip: &Trip) -> InstanceSpec {
 }
 
 /// Waits until all of the guest's memory is at the destination.
-async fn watch(ctx: &Context, trip: &Trip, hypervisor: &str, mut sending: Reply) -> Result<Figures, Halt> {
+async fn watch(ctx: &Context, trip: &Trip, hypervisor: &str, mut sending: Sending) -> Result<Figures, Halt> {
     let plan = &trip.plan;
     let mut told = String::new();
     let mut previous = None;
     loop {
         match sending {
-            Reply::Sending(Sending::Complete { total_ms, downtime_ms, bytes, paused }) => {
+            Sending::Complete { total_ms, downtime_ms, bytes, paused } => {
                 return Ok(Figures { total_ms, downtime_ms, bytes, paused });
             }
-            Reply::Sending(Sending::Failed { why }) => {
+            Sending::Failed { why } => {
                 let to = ctx.state().node_name(plan.to);
                 return Err(Failure::failed(format!("the transfer of its memory to node '{to}' failed: {why}")).into());
             }
-            Reply::Sending(Sending::Active { transferred, remaining, total }) => {
+            Sending::Active { transferred, remaining, total } => {
                 let now = ctx.now();
                 if let Some((then, before)) = previous.replace((now, transferred)) {
                     let seconds = Duration::from_micros(now.0.saturating_sub(then.0).max(1)).as_secs_f64();
@@ -148,9 +148,8 @@ async fn watch(ctx: &Context, trip: &Trip, hypervisor: &str, mut sending: Reply)
                     }
                 }
             }
-            other => return Err(unexpected(&other)),
         }
-        let look = Call::LookAtSending {
+        let look = calls::LookAtSending {
             hypervisor: hypervisor.to_owned(),
             run: plan.run,
             migration: plan.migration,
@@ -174,12 +173,11 @@ async fn arrived(ctx: &Context, trip: &Trip, hypervisor: &str) -> Result<(), Hal
     let plan = &trip.plan;
     let to = ctx.state().node_name(plan.to);
     for _ in 0..ARRIVAL.0 {
-        let look = Call::LookAtRun { hypervisor: hypervisor.to_owned(), run: trip.to_run };
+        let look = calls::LookAtRun { hypervisor: hypervisor.to_owned(), run: trip.to_run };
         match ctx.call_briefly(plan.to, look, ANSWER).await? {
-            Reply::Run(Some(live)) if live.state == RunState::Paused => return Ok(()),
-            Reply::Run(Some(live)) if live.state == RunState::Incoming => {}
-            Reply::Run(_) => return Err(Failure::failed(format!("it was lost on its way to node '{to}'")).into()),
-            other => return Err(unexpected(&other)),
+            Some(live) if live.state == RunState::Paused => return Ok(()),
+            Some(live) if live.state == RunState::Incoming => {}
+            _ => return Err(Failure::failed(format!("it was lost on its way to node '{to}'")).into()),
         }
         ctx.world().sleep(ARRIVAL.1).await;
     }

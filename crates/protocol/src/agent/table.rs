@@ -1,0 +1,118 @@
+//! The macros behind the table of node RPCs and their handlers.
+
+/// Generates `Call`, and for each entry a request struct that implements `NodeRpc`. An entry is an enum variant, preceded by
+/// `[wire name, feature level, effect -> variant of Reply(response type)]`.
+macro_rules! node_rpcs {
+    ($(
+        $(#[doc = $doc:literal])*
+        [$wire:literal, $since:ident, $effect:ident -> $reply:ident $(($response:ty))?]
+        $name:ident $(($inner:ty))? $({ $($(#[doc = $field_doc:literal])* $(#[serde $serde:tt])? $field:ident: $type:ty,)* })?,
+    )*) => {
+        /// A request to a node.
+        #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+        #[serde(tag = "do")]
+        pub enum Call {$(
+            $(#[doc = $doc])*
+            #[serde(rename = $wire)]
+            $name $(($inner))? $({ $($(#[doc = $field_doc])* $(#[serde $serde])? $field: $type,)* })?,
+        )*}
+
+        impl Call {
+            /// Its name in messages and for fault points: `create_disk`.
+            pub fn name(&self) -> &'static str {
+                match self { $(Call::$name { .. } => $wire,)* }
+            }
+
+            /// Returns what the table declares about its effect.
+            pub fn effect(&self) -> super::Effect {
+                match self { $(Call::$name { .. } => super::Effect::$effect,)* }
+            }
+
+            /// Returns the feature level that introduced the RPC, regardless of its arguments.
+            pub(super) fn base_level(&self) -> model::Level {
+                match self { $(Call::$name { .. } => model::Level::$since,)* }
+            }
+        }
+
+        $(
+            node_rpcs!(@request $(#[doc = $doc])* $name $(($inner))? $({ $($(#[doc = $field_doc])* $field: $type,)* })?);
+            node_rpcs!(@response $name $reply $($response)?);
+        )*
+    };
+    (@request $(#[$doc:meta])* $name:ident ($inner:ty)) => {
+        $(#[$doc])*
+        #[derive(Clone, Debug)]
+        pub struct $name(pub $inner);
+
+        impl From<$name> for Call {
+            fn from(request: $name) -> Self {
+                Call::$name(request.0)
+            }
+        }
+    };
+    (@request $(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Debug)]
+        pub struct $name { $($(#[$field_doc])* pub $field: $type,)* }
+
+        impl From<$name> for Call {
+            fn from(request: $name) -> Self {
+                Call::$name { $($field: request.$field,)* }
+            }
+        }
+    };
+    (@request $(#[$doc:meta])* $name:ident) => {
+        $(#[$doc])*
+        #[derive(Clone, Debug)]
+        pub struct $name;
+
+        impl From<$name> for Call {
+            fn from(_: $name) -> Self {
+                Call::$name
+            }
+        }
+    };
+    (@response $name:ident Done) => {
+        node_rpcs!(@impl $name, (), (), Reply::Done);
+    };
+    (@response $name:ident $reply:ident $response:ty) => {
+        node_rpcs!(@impl $name, $response, response, Reply::$reply(response));
+    };
+    // `$value` and `$reply` serve both as patterns and as expressions.
+    (@impl $name:ident, $response:ty, $value:tt, $($reply:tt)+) => {
+        impl super::NodeRpc for $name {
+            type Response = $response;
+
+            fn encode($value: $response) -> Reply {
+                $($reply)+
+            }
+
+            fn decode(reply: Reply) -> Result<$response, crate::Failure> {
+                match reply {
+                    $($reply)+ => Ok($value),
+                    other => Err(super::unexpected(&other)),
+                }
+            }
+        }
+    };
+}
+
+pub(super) use node_rpcs;
+
+/// Matches a [`Call`](crate::agent::Call) and evaluates to its [`Reply`](crate::agent::Reply). Each arm names an RPC and must
+/// evaluate to that RPC's response type. The arm after `else` is an ordinary one, for the calls that are handled elsewhere.
+#[macro_export]
+macro_rules! respond {
+    (
+        match $call:ident { $($name:ident $(($inner:pat))? $({ $($fields:tt)* })? => $handler:expr,)* }
+        else $rest:pat => $fallback:expr
+    ) => {
+        match $call {
+            $($crate::agent::Call::$name $(($inner))? $({ $($fields)* })? => {
+                let response = $handler;
+                <$crate::agent::calls::$name as $crate::agent::NodeRpc>::encode(response)
+            })*
+            $rest => $fallback,
+        }
+    };
+}
