@@ -35,6 +35,11 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         let nodes = state.instance_by_name(name).into_iter().flat_map(common::mirrors::nodes_of);
         nodes.map(|id| (Lock::Node(id), Mode::Shared)).collect()
     };
+    // An instance, its nodes, and the nodes that get new replicas or disks.
+    let with_nodes = |name: &str, new: &[String]| -> Wants {
+        let new = new.iter().filter_map(|name| node(name)).map(|lock| (lock, Mode::Shared));
+        homes(name).into_iter().chain(new).chain([(instance(name), Mode::Exclusive)]).collect()
+    };
     match opcode {
         // No disk is to be on its way into the old folder.
         Opcode::ClusterSetParams(op) if op.file_storage_dir.is_some() || op.shared_file_storage_dir.is_some() => {
@@ -114,12 +119,12 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
             wants.insert(instance(&op.new_name), Mode::Exclusive);
             wants.extend(homes(&op.instance_name));
         }
-        Opcode::InstanceReinstall(protocol::op::InstanceReinstall { instance_name: name, .. })
-        | Opcode::InstanceRecreateDisks(protocol::op::InstanceRecreateDisks { instance_name: name, .. })
-        | Opcode::BackupExport(protocol::op::BackupExport { instance_name: name, .. })
-        | Opcode::InstanceMove(protocol::op::InstanceMove { instance_name: name, .. }) => {
-            wants.insert(instance(name), Mode::Exclusive);
-            wants.extend(homes(name));
+        Opcode::InstanceRecreateDisks(op) => wants.extend(with_nodes(&op.instance_name, &op.nodes)),
+        Opcode::InstanceReplaceDisks(op) => wants.extend(with_nodes(&op.instance_name, op.remote_node.as_slice())),
+        Opcode::InstanceAddReplica(protocol::op::InstanceReplica { instance_name: name, node_name: target, .. })
+        | Opcode::BackupExport(protocol::op::BackupExport { instance_name: name, target_node: target, .. })
+        | Opcode::InstanceMove(protocol::op::InstanceMove { instance_name: name, target_node: target, .. }) => {
+            wants.extend(with_nodes(name, std::slice::from_ref(target)));
         }
         // Not while one is being made.
         Opcode::BackupRemove(op) => {
@@ -155,8 +160,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         | Opcode::InstanceEvacuate(protocol::op::InstanceEvacuate { instance_name: name, .. })
         | Opcode::InstanceReturn(protocol::op::InstanceReturn { instance_name: name, .. })
         | Opcode::InstanceRestart(protocol::op::InstanceRestart { instance_name: name, .. })
-        | Opcode::InstanceReplaceDisks(protocol::op::InstanceReplaceDisks { instance_name: name, .. })
-        | Opcode::InstanceAddReplica(protocol::op::InstanceReplica { instance_name: name, .. })
+        | Opcode::InstanceReinstall(protocol::op::InstanceReinstall { instance_name: name, .. })
         | Opcode::InstanceRemoveReplica(protocol::op::InstanceReplica { instance_name: name, .. })
         | Opcode::InstanceGrowDisk(protocol::op::InstanceGrowDisk { instance_name: name, .. })
         | Opcode::InstanceActivateDisks(protocol::op::InstanceActivateDisks { instance_name: name, .. })
@@ -190,16 +194,6 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
             wants.extend(op.on_nodes.iter().filter_map(|name| node(name)).map(|lock| (lock, Mode::Exclusive)));
         }
     }
-    // The nodes of new replicas and disks.
-    let new: Vec<&str> = match opcode {
-        Opcode::InstanceReplaceDisks(op) => op.remote_node.as_deref().into_iter().collect(),
-        Opcode::InstanceAddReplica(op) => vec![&op.node_name],
-        Opcode::InstanceMove(op) => vec![&op.target_node],
-        Opcode::BackupExport(op) => vec![&op.target_node],
-        Opcode::InstanceRecreateDisks(op) => op.nodes.iter().map(String::as_str).collect(),
-        _ => Vec::new(),
-    };
-    wants.extend(new.into_iter().filter_map(node).map(|lock| (lock, Mode::Shared)));
     wants
 }
 
