@@ -6,7 +6,7 @@ use std::time::Duration;
 use jobs::CallError;
 use model::{Disk, DiskId, Instance, Mirror, NodeId, State};
 use protocol::Failure;
-use protocol::agent::{Call, Reply};
+use protocol::agent::calls;
 use protocol::disks::DiskReport;
 use query::disks::{Said, report};
 
@@ -35,7 +35,7 @@ pub async fn reports(office: &Office, state: &State, names: &[String]) -> Result
     let nodes = mirrors.iter().flat_map(|(.., mirror)| mirror.replicas.values()).map(|replica| replica.node);
     let nodes: BTreeSet<NodeId> = nodes.collect();
     let asked = nodes.into_iter().map(|node| {
-        let call = Call::Replicas { disks: disks.clone() };
+        let call = calls::Replicas { disks: disks.clone() };
         async move { (node, ask(office, state, node, call).await) }
     });
     let said: BTreeMap<NodeId, Said> = futures::future::join_all(asked).await.into_iter().collect();
@@ -45,7 +45,7 @@ pub async fn reports(office: &Office, state: &State, names: &[String]) -> Result
     Ok(mirrors.into_iter().map(report).collect())
 }
 
-async fn ask(office: &Office, state: &State, node: NodeId, call: Call) -> Said {
+async fn ask(office: &Office, state: &State, node: NodeId, call: calls::Replicas) -> Said {
     if state.nodes.get(&node).is_some_and(|node| node.offline) {
         return Err("the node is marked offline".into());
     }
@@ -53,8 +53,7 @@ async fn ask(office: &Office, state: &State, node: NodeId, call: Call) -> Said {
         return Err("the node was declared dead".into());
     }
     match office.ask(node, call, LOOK).await {
-        Ok(Reply::Replicas(replicas)) => Ok(replicas),
-        Ok(_) => Err("the node gave an answer to something else".into()),
+        Ok(replicas) => Ok(replicas),
         Err(CallError::Failed(failure)) => Err(failure.text),
         Err(CallError::Deposed) => Err("this node is no longer the master".into()),
         Err(CallError::Unreachable(why)) => Err(format!("the node does not answer: {why}")),

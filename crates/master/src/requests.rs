@@ -8,7 +8,7 @@ use consensus::ReadError;
 use ha_rules::STRICT_VOTERS;
 use model::limits::JOB_OPCODES;
 use model::{Applied, Command, Job, JobId, JobStatus, NewJob, NodeId, State};
-use protocol::agent::{Call, Reply};
+use protocol::agent::calls;
 use protocol::handle::{Answer, to_answer};
 use protocol::wire::{Query, Request, Resource, Submit};
 use protocol::{ErrorCode, Failure};
@@ -308,8 +308,8 @@ async fn look(office: &Office, state: &State, query: &Query) -> Live {
             if !online(id) {
                 return (*id, Asked::Offline);
             }
-            match office.ask(*id, protocol::agent::calls::Facts::quick(state).into(), LOOK).await {
-                Ok(Reply::Facts(facts)) => (*id, Asked::Answer(*facts)),
+            match office.ask(*id, calls::Facts::quick(state), LOOK).await {
+                Ok(facts) => (*id, Asked::Answer(*facts)),
                 _ => (*id, Asked::NoAnswer),
             }
         });
@@ -320,8 +320,8 @@ async fn look(office: &Office, state: &State, query: &Query) -> Live {
             if !online(id) {
                 return (*id, Asked::Offline);
             }
-            match office.ask(*id, Call::Systems, LOOK).await {
-                Ok(Reply::Systems(systems)) => (*id, Asked::Answer(systems)),
+            match office.ask(*id, calls::Systems, LOOK).await {
+                Ok(systems) => (*id, Asked::Answer(systems)),
                 _ => (*id, Asked::NoAnswer),
             }
         });
@@ -329,8 +329,8 @@ async fn look(office: &Office, state: &State, query: &Query) -> Live {
     }
     if needs.exports {
         let asked = nodes.iter().map(|id| async move {
-            match office.ask(*id, Call::Exports, LOOK).await {
-                Ok(Reply::Names(names)) => Some((*id, names)),
+            match office.ask(*id, calls::Exports, LOOK).await {
+                Ok(names) => Some((*id, names)),
                 _ => None,
             }
         });

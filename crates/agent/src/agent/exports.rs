@@ -20,7 +20,7 @@ fn folder(root: &Path, name: &str) -> io::Result<PathBuf> {
     Ok(root.join(name))
 }
 
-fn finish(root: &Path, name: &str, config: &str, keep: &[DiskId]) -> io::Result<()> {
+pub fn finish(root: &Path, name: &str, config: &str, keep: &[DiskId]) -> io::Result<()> {
     let folder = folder(root, name)?;
     // An instance without disks has no folder yet.
     fs::create_dir_all(&folder)?;
@@ -48,7 +48,7 @@ fn finish(root: &Path, name: &str, config: &str, keep: &[DiskId]) -> io::Result<
     Ok(())
 }
 
-fn read(root: &Path, name: &str) -> io::Result<Option<String>> {
+pub fn read(root: &Path, name: &str) -> io::Result<Option<String>> {
     let file = fs::File::open(folder(root, name)?.join(CONFIG));
     match file.and_then(|file| model::limits::INPUT_FILE_SIZE.read_to_string(file)) {
         Ok(text) => Ok(Some(text)),
@@ -57,7 +57,7 @@ fn read(root: &Path, name: &str) -> io::Result<Option<String>> {
     }
 }
 
-fn remove(root: &Path, name: &str) -> io::Result<bool> {
+pub fn remove(root: &Path, name: &str) -> io::Result<bool> {
     match fs::remove_dir_all(folder(root, name)?) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -65,7 +65,7 @@ fn remove(root: &Path, name: &str) -> io::Result<bool> {
     }
 }
 
-fn names(root: &Path) -> io::Result<Vec<String>> {
+pub fn names(root: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(root) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -77,30 +77,9 @@ fn names(root: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// What is done with the exports.
-pub enum Task {
-    /// See [`protocol::agent::Call::FinishExport`].
-    Finish(String, String, Vec<DiskId>),
-    /// See [`protocol::agent::Call::ReadExport`].
-    Read(String),
-    /// See [`protocol::agent::Call::RemoveExport`].
-    Remove(String),
-    /// See [`protocol::agent::Call::Exports`].
-    List,
-}
-
-/// Does it where it may block.
-pub async fn run(task: Task) -> Result<protocol::agent::Reply, Failure> {
-    use protocol::agent::Reply;
-    let work = move || {
-        let root = Path::new(EXPORTS);
-        match task {
-            Task::Finish(name, config, keep) => finish(root, &name, &config, &keep).map(|()| Reply::Done),
-            Task::Read(name) => read(root, &name).map(Reply::Export),
-            Task::Remove(name) => remove(root, &name).map(Reply::Removed),
-            Task::List => names(root).map(Reply::Names),
-        }
-    };
+/// Runs `task` on the export directory, on a thread that may block.
+pub async fn run<T: Send + 'static>(task: impl FnOnce(&Path) -> io::Result<T> + Send + 'static) -> Result<T, Failure> {
+    let work = move || task(Path::new(EXPORTS));
     let done = tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)));
     done.map_err(|error| Failure::failed(format!("The exports in {EXPORTS} can't be worked on: {error}")))
 }

@@ -46,7 +46,6 @@ use crate::config::Config;
 use crate::migration::Sends;
 use arming::Arming;
 use disks::Attached;
-use exports::Task;
 use guests::{Over, Turns};
 pub use shutdown::{Progress, kill_protected, without_daemon};
 
@@ -166,137 +165,120 @@ impl Agent {
 
     /// Does what the master asks. What has to do with the log is the member's.
     pub async fn carry_out(&self, call: Call) -> Result<Reply, Failure> {
-        match call {
-            Call::Ping => Ok(Reply::Done),
-            Call::Facts { file_storage_dir, volumes, soon, survey } => {
-                let inventory = async { Some(self.inventory(survey.as_ref()?, soon).await) };
-                let (facts, inventory) =
-                    tokio::join!(self.facts(Path::new(&file_storage_dir), &volumes, soon), inventory);
-                Ok(Reply::Facts(Box::new(Facts { inventory, ..facts? })))
+        protocol::respond! {
+            match call {
+                Ping => Ok(()),
+                Facts { file_storage_dir, volumes, soon, survey } => {
+                    let inventory = async { Some(self.inventory(survey.as_ref()?, soon).await) };
+                    let (facts, inventory) =
+                        tokio::join!(self.facts(Path::new(&file_storage_dir), &volumes, soon), inventory);
+                    Ok(Box::new(Facts { inventory, ..facts? }))
+                },
+                ResolvePaths { paths } => paths::resolve(paths).await,
+                Systems => self.systems().await,
+                CheckInstance { spec, install, force_variant } => {
+                    self.check_instance(&spec, install, force_variant).await
+                },
+                MeasureVolume { volumes, name } => {
+                    storage::lvm::adoptable(Path::new(&volumes), &name).await.map_err(storage_failed)
+                },
+                CreateDisk(disk) => self.create_disk(&disk).await,
+                RemoveDisk(disk) => self.remove_disk(&disk).await,
+                StoredReplicas { volumes } => self.stored_replicas(&volumes).await,
+                RemoveOrphan(orphan) => self.remove_orphan(&orphan).await,
+                InstallSystem { script, spec, run } => self.run_script(script, &spec, run).await,
+                RenameDisk { disk, to } => {
+                    let (spec, template) = self.disk(&disk)?;
+                    template.rename(&spec, &to).await.map_err(storage_failed)
+                },
+                FinishExport { name, config, keep } => {
+                    exports::run(move |root| exports::finish(root, &name, &config, &keep)).await
+                },
+                ReadExport { name } => exports::run(move |root| exports::read(root, &name)).await,
+                RemoveExport { name } => exports::run(move |root| exports::remove(root, &name)).await,
+                Exports => exports::run(exports::names).await,
+                RunHooks { names, phase, variables } => {
+                    programs::hooks(&self.config, &names, phase, &variables).await
+                },
+                RunRestricted { command } => programs::restricted(&self.config, &command).await,
+                OutOfBand { program, command, node, timeout } => {
+                    programs::out_of_band(program.as_ref(), [&command, &node], timeout).await
+                },
+                PhysicalVolumes { group } => {
+                    let found = storage::lvm::physical_volumes(&group).await.map_err(storage_failed)?;
+                    let unit = |storage::lvm::PhysicalVolume { name, space, allocatable }| StorageUnit {
+                        name,
+                        size_mib: space.total_mib,
+                        free_mib: space.free_mib,
+                        allocatable,
+                    };
+                    Ok(found.into_iter().map(unit).collect())
+                },
+                SetAllocatable { device, allocatable } => {
+                    storage::lvm::set_allocatable(&device, allocatable).await.map_err(storage_failed)
+                },
+                RepairGroup { group } => storage::lvm::repair(&group).await.map_err(storage_failed),
+                RunCommand { command } => remote::command(&command).await,
+                ReadFile { path, offset } => remote::read(path.into(), offset).await,
+                WriteFile { path, copy, offset, part } => remote::write(path.into(), copy, offset, part).await,
+                Start { spec, run, paused } => self.start_guest(&spec, run, paused).await,
+                StandBy { spec, run } => self.stand_by(&spec, run).await,
+                Stop { hypervisor, instance, id, run, timeout, disks, release } => {
+                    self.over.note(id, run);
+                    let how = self.stop_guest(&hypervisor, &instance, run, timeout).await?;
+                    // They are the instance's, not the run's; a later run may be here by now.
+                    let later =
+                        self.hypervisor(&hypervisor)?.list().await.iter().any(|other| other.instance == instance);
+                    if !later {
+                        self.remove_taps(&id.to_string()).await?;
+                    }
+                    self.records().forget(run);
+                    self.hardware().forget(run);
+                    self.end_run(&disks, run, release).await?;
+                    Ok(how)
+                },
+                Reset { hypervisor, run, .. } => {
+                    self.hypervisor(&hypervisor)?.reset(&run_name(run)).await.map_err(hypervisor_failed)
+                },
+                Hotplug { spec, run, devices } => self.hotplug(&spec, run, &devices).await,
+                Balloon { hypervisor, run, memory_mib } => {
+                    self.hypervisor(&hypervisor)?.balloon(&run_name(run), memory_mib).await.map_err(hypervisor_failed)
+                },
+                GiveUpHistory { disks } => {
+                    let keeper = self.keeper()?;
+                    disks.into_iter().try_for_each(|disk| keeper.give_up_in_kernel(disk)).map_err(mirror_failed)
+                },
+                AddressDown { address, netmask, netdev } => self.address.down(address, netmask, &netdev).await,
+                Delay { millis } => {
+                    tokio::time::sleep(Duration::from_millis(millis)).await;
+                    Ok(())
+                },
+                GrowDisk { disk, size_mib } => self.grow_disk(&disk, size_mib).await,
+                ZeroVolume { disk, size_mib } => self.zero_volume(&disk, size_mib).await,
+                ShowSize { hypervisor, run, disk } => self.show_size(&hypervisor, run, &disk).await,
+                AttachDisks { disks, run } => self.attach(&disks, run).await,
+                DetachDisks { disks, run, force } => self.detach(&disks, run, force).await,
+                CopyDisk { from, to, run } => self.copy_disk(&from, &to, run).await,
+                Replicas { disks } => self.replicas(&disks).await,
+                VerifyDisk { disk, repair } => self.keeper()?.verify(disk, repair).await.map_err(mirror_failed),
+                RepairDisk { disk, from } => self.keeper()?.repair_from(disk, from).await.map_err(mirror_failed),
+                DigestDisk(disk) => self.digest_disk(&disk).await,
+                Quiesce { migration, disks } => self.quiesce(migration, &disks).await,
+                LookAtRun { hypervisor, run } => self.look_at_run(&hypervisor, run).await,
+                Receive { spec, run, migration, machine } => self.receive(&spec, run, migration, machine).await,
+                LookAtSending { hypervisor, run, migration, wait_ms } => {
+                    self.look_at_sending(&hypervisor, run, migration, wait_ms).await
+                },
+                TakeFrames { id, run } => self.take_frames(id, run).await,
+                Continue { hypervisor, run, disks, paused, .. } => self.go_on(&hypervisor, run, &disks, paused).await,
+                Stay { hypervisor, run, migration, disks, .. } => {
+                    self.stay(&hypervisor, run, migration, &disks).await
+                },
+                Fence { fence, action } => fencing::run(&fence, action).await,
+                Arm => self.arm().await,
+                Disarm => self.disarm().await,
             }
-            Call::ResolvePaths { paths } => paths::resolve(paths).await.map(Reply::Paths),
-            Call::Systems => self.systems().await.map(Reply::Systems),
-            Call::CheckInstance { spec, install, force_variant } => {
-                self.check_instance(&spec, install, force_variant).await.map(|()| Reply::Done)
-            }
-            Call::MeasureVolume { volumes, name } => {
-                let size = storage::lvm::adoptable(Path::new(&volumes), &name).await;
-                size.map(Reply::Mib).map_err(storage_failed)
-            }
-            Call::CreateDisk(disk) => self.create_disk(&disk).await.map(|()| Reply::Done),
-            Call::RemoveDisk(disk) => self.remove_disk(&disk).await.map(|()| Reply::Done),
-            Call::StoredReplicas { volumes } => self.stored_replicas(&volumes).await.map(Reply::StoredReplicas),
-            Call::RemoveOrphan(orphan) => self.remove_orphan(&orphan).await.map(|()| Reply::Done),
-            Call::InstallSystem { script, spec, run } => {
-                self.run_script(script, &spec, run).await.map(|()| Reply::Done)
-            }
-            Call::RenameDisk { disk, to } => {
-                let (spec, template) = self.disk(&disk)?;
-                template.rename(&spec, &to).await.map(|()| Reply::Done).map_err(storage_failed)
-            }
-            Call::FinishExport { name, config, keep } => exports::run(Task::Finish(name, config, keep)).await,
-            Call::ReadExport { name } => exports::run(Task::Read(name)).await,
-            Call::RemoveExport { name } => exports::run(Task::Remove(name)).await,
-            Call::Exports => exports::run(Task::List).await,
-            Call::RunHooks { names, phase, variables } => {
-                programs::hooks(&self.config, &names, phase, &variables).await.map(Reply::Hooks)
-            }
-            Call::RunRestricted { command } => programs::restricted(&self.config, &command).await,
-            Call::OutOfBand { program, command, node, timeout } => {
-                programs::out_of_band(program.as_ref(), [&command, &node], timeout).await
-            }
-            Call::PhysicalVolumes { group } => {
-                let found = storage::lvm::physical_volumes(&group).await.map_err(storage_failed)?;
-                let unit = |storage::lvm::PhysicalVolume { name, space, allocatable }| StorageUnit {
-                    name,
-                    size_mib: space.total_mib,
-                    free_mib: space.free_mib,
-                    allocatable,
-                };
-                Ok(Reply::Units(found.into_iter().map(unit).collect()))
-            }
-            Call::SetAllocatable { device, allocatable } => {
-                storage::lvm::set_allocatable(&device, allocatable).await.map(|()| Reply::Done).map_err(storage_failed)
-            }
-            Call::RepairGroup { group } => {
-                storage::lvm::repair(&group).await.map(|()| Reply::Done).map_err(storage_failed)
-            }
-            Call::RunCommand { command } => remote::command(&command).await,
-            Call::ReadFile { path, offset } => remote::read(path.into(), offset).await.map(Reply::File),
-            Call::WriteFile { path, copy, offset, part } => {
-                remote::write(path.into(), copy, offset, part).await.map(|()| Reply::Done)
-            }
-            Call::Start { spec, run, paused } => self.start_guest(&spec, run, paused).await.map(|()| Reply::Done),
-            Call::StandBy { spec, run } => self.stand_by(&spec, run).await.map(|()| Reply::Done),
-            Call::Stop { hypervisor, instance, id, run, timeout, disks, release } => {
-                self.over.note(id, run);
-                let how = self.stop_guest(&hypervisor, &instance, run, timeout).await?;
-                // They are the instance's, not the run's; a later run may be here by now.
-                let later = self.hypervisor(&hypervisor)?.list().await.iter().any(|other| other.instance == instance);
-                if !later {
-                    self.remove_taps(&id.to_string()).await?;
-                }
-                self.records().forget(run);
-                self.hardware().forget(run);
-                self.end_run(&disks, run, release).await?;
-                Ok(Reply::Stopped(how))
-            }
-            Call::Reset { hypervisor, run, .. } => {
-                self.hypervisor(&hypervisor)?.reset(&run_name(run)).await.map_err(hypervisor_failed)?;
-                Ok(Reply::Done)
-            }
-            Call::Hotplug { spec, run, devices } => self.hotplug(&spec, run, &devices).await.map(|()| Reply::Done),
-            Call::Balloon { hypervisor, run, memory_mib } => {
-                self.hypervisor(&hypervisor)?.balloon(&run_name(run), memory_mib).await.map_err(hypervisor_failed)?;
-                Ok(Reply::Done)
-            }
-            Call::GiveUpHistory { disks } => {
-                let keeper = self.keeper()?;
-                disks.into_iter().try_for_each(|disk| keeper.give_up_in_kernel(disk)).map_err(mirror_failed)?;
-                Ok(Reply::Done)
-            }
-            Call::AddressDown { address, netmask, netdev } => {
-                self.address.down(address, netmask, &netdev).await.map(|()| Reply::Done)
-            }
-            Call::Delay { millis } => {
-                tokio::time::sleep(Duration::from_millis(millis)).await;
-                Ok(Reply::Done)
-            }
-            Call::GrowDisk { disk, size_mib } => self.grow_disk(&disk, size_mib).await.map(|()| Reply::Done),
-            Call::ZeroVolume { disk, size_mib } => self.zero_volume(&disk, size_mib).await.map(Reply::Mib),
-            Call::ShowSize { hypervisor, run, disk } => {
-                self.show_size(&hypervisor, run, &disk).await.map(|()| Reply::Done)
-            }
-            Call::AttachDisks { disks, run } => self.attach(&disks, run).await.map(Reply::Paths),
-            Call::DetachDisks { disks, run, force } => self.detach(&disks, run, force).await.map(|()| Reply::Done),
-            Call::CopyDisk { from, to, run } => self.copy_disk(&from, &to, run).await.map(|()| Reply::Done),
-            Call::Replicas { disks } => self.replicas(&disks).await.map(Reply::Replicas),
-            Call::VerifyDisk { disk, repair } => {
-                self.keeper()?.verify(disk, repair).await.map_err(mirror_failed)?;
-                Ok(Reply::Done)
-            }
-            Call::RepairDisk { disk, from } => {
-                self.keeper()?.repair_from(disk, from).await.map(|()| Reply::Done).map_err(mirror_failed)
-            }
-            Call::DigestDisk(disk) => self.digest_disk(&disk).await.map(Reply::Digests),
-            Call::Quiesce { migration, disks } => self.quiesce(migration, &disks).await.map(|()| Reply::Done),
-            Call::LookAtRun { hypervisor, run } => self.look_at_run(&hypervisor, run).await.map(Reply::Run),
-            Call::Receive { spec, run, migration, machine } => {
-                self.receive(&spec, run, migration, machine).await.map(|()| Reply::Done)
-            }
-            Call::LookAtSending { hypervisor, run, migration, wait_ms } => {
-                self.look_at_sending(&hypervisor, run, migration, wait_ms).await.map(Reply::Sending)
-            }
-            Call::TakeFrames { id, run } => self.take_frames(id, run).await.map(|()| Reply::Done),
-            Call::Continue { hypervisor, run, disks, paused, .. } => {
-                self.go_on(&hypervisor, run, &disks, paused).await.map(|()| Reply::Done)
-            }
-            Call::Stay { hypervisor, run, migration, disks, .. } => {
-                self.stay(&hypervisor, run, migration, &disks).await.map(|()| Reply::Done)
-            }
-            Call::Fence { fence, action } => fencing::run(&fence, action).await.map(Reply::Powered),
-            Call::Arm => self.arm().await.map(|()| Reply::Done),
-            Call::Disarm => self.disarm().await.map(|()| Reply::Done),
+            else
             // With the connections and the state of the member.
             Call::Send { .. }
             | Call::Verify(_)
@@ -306,7 +288,7 @@ impl Agent {
             | Call::TakeCertificate { .. }
             | Call::Trust { .. }
             | Call::TakeApiCertificate { .. }
-            | Call::Leave => Err(Failure::failed("this is not for the agent")),
+            | Call::Leave => Err(Failure::failed("this is not for the agent"))
         }
     }
 

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use protocol::Failure;
-use protocol::agent::{FailedHook, HookPhase, Reply, Variables};
+use protocol::agent::{FailedHook, HookPhase, Output, Variables};
 use tokio::process::Command;
 
 use super::remote;
@@ -94,7 +94,7 @@ fn program(path: &Path) -> Command {
 }
 
 /// Runs a restricted command, if this node has any.
-pub async fn restricted(config: &Config, name: &str) -> Result<Reply, Failure> {
+pub async fn restricted(config: &Config, name: &str) -> Result<Output, Failure> {
     let Some(dir) = &config.restricted_commands else {
         return Err(Failure::failed(
             "Restricted commands are switched off on this node; CARDUME_RESTRICTED_COMMANDS in /etc/default/cardume names \
@@ -111,11 +111,11 @@ pub async fn restricted(config: &Config, name: &str) -> Result<Reply, Failure> {
     check_program(&path)?;
     let run = remote::output(&mut program(&path)).await;
     let (code, text) = run.map_err(|error| Failure::failed(format!("'{name}' can't be run: {error}")))?;
-    Ok(Reply::Output(protocol::agent::Output { code, text }))
+    Ok(Output { code, text })
 }
 
 /// See [`protocol::agent::Call::OutOfBand`].
-pub async fn out_of_band(path: &Path, arguments: [&str; 2], seconds: u16) -> Result<Reply, Failure> {
+pub async fn out_of_band(path: &Path, arguments: [&str; 2], seconds: u16) -> Result<Output, Failure> {
     check_program(path)?;
     let failed = |why: String| Failure::failed(format!("{}: {why}", path.display()));
     let mut command = Command::new(path);
@@ -124,10 +124,9 @@ pub async fn out_of_band(path: &Path, arguments: [&str; 2], seconds: u16) -> Res
     let output = async { remote::wait_with_output(command.spawn()?).await };
     let ended = tokio::time::timeout(Duration::from_secs(seconds.into()), output).await;
     match ended.map_err(|_| failed(format!("has not ended within {seconds} s")))? {
-        Ok(output) if output.status.success() => Ok(Reply::Output(protocol::agent::Output {
-            code: Some(0),
-            text: String::from_utf8_lossy(&output.stdout).into_owned(),
-        })),
+        Ok(output) if output.status.success() => {
+            Ok(Output { code: Some(0), text: String::from_utf8_lossy(&output.stdout).into_owned() })
+        }
         Ok(output) => {
             Err(failed(format!("{}: {:.500}", output.status, String::from_utf8_lossy(&output.stderr).trim())))
         }

@@ -4,7 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
+use std::process::{self, Stdio};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,7 +13,7 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, Whence, lseek};
 use protocol::Failure;
-use protocol::agent::{FilePart, Reply};
+use protocol::agent::{FilePart, Output};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, Command};
 
@@ -23,12 +23,12 @@ const OUTPUT: usize = 64 << 10;
 const PART: u64 = 768 << 10;
 
 /// Runs a line in a shell.
-pub async fn command(line: &str) -> Result<Reply, Failure> {
+pub async fn command(line: &str) -> Result<Output, Failure> {
     let mut command = Command::new("/bin/sh");
     // Both streams in the order in which they are written.
     command.arg("-c").arg(format!("exec 2>&1\n{line}"));
     match output(&mut command).await {
-        Ok((code, text)) => Ok(Reply::Output(protocol::agent::Output { code, text })),
+        Ok((code, text)) => Ok(Output { code, text }),
         Err(error) => Err(Failure::failed(format!("The command can't be run: {error}"))),
     }
 }
@@ -63,7 +63,7 @@ pub async fn output(command: &mut Command) -> io::Result<(Option<i32>, String)> 
 }
 
 /// Waits for a child that leads a process group, and collects its output. The group is killed if this future is dropped.
-pub async fn wait_with_output(mut child: Child) -> io::Result<Output> {
+pub async fn wait_with_output(mut child: Child) -> io::Result<process::Output> {
     async fn read_all(stream: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
         let mut all = Vec::new();
         if let Some(mut stream) = stream {
@@ -75,7 +75,7 @@ pub async fn wait_with_output(mut child: Child) -> io::Result<Output> {
     let (stdout, stderr) = tokio::try_join!(read_all(child.stdout.take()), read_all(child.stderr.take()))?;
     let status = child.wait().await;
     group.0 = None;
-    Ok(Output { status: status?, stdout, stderr })
+    Ok(process::Output { status: status?, stdout, stderr })
 }
 
 /// A process group.
@@ -174,10 +174,8 @@ mod tests {
     #[tokio::test]
     async fn a_command_tells_how_it_ended_and_what_it_wrote() {
         let done = command("echo one; echo two >&2; exit 3").await.unwrap();
-        assert_eq!(done, Reply::Output(protocol::agent::Output { code: Some(3), text: "one\ntwo\n".into() }));
-        let Reply::Output { code, text } = command("head -c 200000 /dev/zero | tr '\\0' x").await.unwrap() else {
-            panic!()
-        };
+        assert_eq!(done, Output { code: Some(3), text: "one\ntwo\n".into() });
+        let Output { code, text } = command("head -c 200000 /dev/zero | tr '\\0' x").await.unwrap();
         assert_eq!(code, Some(0));
         assert!(text.len() < 70_000 && text.ends_with("is kept)\n"));
     }

@@ -38,37 +38,39 @@ impl Member {
     }
 
     async fn do_now(&self, call: Call) -> Result<Reply, Failure> {
-        match call {
-            Call::Leave => {
-                // Durable before the answer: nobody tells this node a second time.
-                self.home.renounce().map_err(|error| Failure::failed(crate::chain(&error)))?;
-                self.tell_to_leave();
-                Ok(Reply::Done)
+        protocol::respond! {
+            match call {
+                Leave => {
+                    // Durable before the answer: nobody tells this node a second time.
+                    self.home.renounce().map_err(|error| Failure::failed(crate::chain(&error)))?;
+                    self.tell_to_leave();
+                    Ok(())
+                },
+                Verify(request) => {
+                    Ok([self.agent.verify(&request).await?, self.certificates.problems(now())].concat())
+                },
+                Probe { node } => self.probe(node).await,
+                RequestCertificate => self.certificates.request(&self.name()),
+                TakeCertificate { certificate } => self.certificates.take(&certificate),
+                Trust { authority, only } => self.certificates.trust(&authority, only),
+                TakeApiCertificate { file } => self.certificates.take_api(file.as_ref()),
+                CaughtUp { index } => {
+                    let mut view = self.log.watch();
+                    match tokio::time::timeout(CATCH_UP, view.wait_for(|view| view.index >= index)).await {
+                        Ok(Ok(_)) => Ok(()),
+                        Ok(Err(_)) => Err(Failure::failed("the log was closed meanwhile")),
+                        Err(_) => Err(Failure::failed(format!(
+                            "it has not got the newest configuration within {} s",
+                            CATCH_UP.as_secs()
+                        ))),
+                    }
+                },
+                Send { hypervisor, instance, run, migration, to, to_run, mode } => {
+                    let shipment = Shipment { hypervisor, instance, run, migration, to, to_run, mode };
+                    self.send(shipment).await
+                },
             }
-            Call::Verify(request) => {
-                Ok(Reply::Problems([self.agent.verify(&request).await?, self.certificates.problems(now())].concat()))
-            }
-            Call::Probe { node } => self.probe(node).await.map(|()| Reply::Done),
-            Call::RequestCertificate => self.certificates.request(&self.name()).map(Reply::Request),
-            Call::TakeCertificate { certificate } => self.certificates.take(&certificate).map(|()| Reply::Done),
-            Call::Trust { authority, only } => self.certificates.trust(&authority, only).map(|()| Reply::Done),
-            Call::TakeApiCertificate { file } => self.certificates.take_api(file.as_ref()).map(|()| Reply::Done),
-            Call::CaughtUp { index } => {
-                let mut view = self.log.watch();
-                match tokio::time::timeout(CATCH_UP, view.wait_for(|view| view.index >= index)).await {
-                    Ok(Ok(_)) => Ok(Reply::Done),
-                    Ok(Err(_)) => Err(Failure::failed("the log was closed meanwhile")),
-                    Err(_) => Err(Failure::failed(format!(
-                        "it has not got the newest configuration within {} s",
-                        CATCH_UP.as_secs()
-                    ))),
-                }
-            }
-            Call::Send { hypervisor, instance, run, migration, to, to_run, mode } => {
-                let shipment = Shipment { hypervisor, instance, run, migration, to, to_run, mode };
-                self.send(shipment).await.map(Reply::Sending)
-            }
-            call => {
+            else call => {
                 self.check_run(&call).await?;
                 self.may_release(&call).await?;
                 if let Call::Start { spec, .. } | Call::Receive { spec, .. } | Call::StandBy { spec, .. } = &call {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use agent::address_lease;
 use model::{Command, NodeId, State};
 use protocol::Failure;
-use protocol::agent::Call;
+use protocol::agent::calls;
 use tokio::time::Instant;
 
 use crate::office::{Office, TICK};
@@ -84,7 +84,7 @@ impl Office {
             return true;
         }
         let call =
-            Call::AddressDown { address: cluster.address, netmask: cluster.netmask, netdev: cluster.netdev.clone() };
+            calls::AddressDown { address: cluster.address, netmask: cluster.netmask, netdev: cluster.netdev.clone() };
         let mut views = self.log().watch_configuration();
         let dropped = tokio::select! {
             answer = self.ask(old, call, DROP_ADDRESS) => answer.is_ok(),

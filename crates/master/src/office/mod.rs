@@ -21,7 +21,7 @@ use ha_controller::Failover;
 use ha_rules::{STRICT_VOTERS, Times};
 use jobs::{Runner, World};
 use model::{Applied, ClusterChange, Command, HaSettings, Incarnation, JobId, NodeId, Proposal, State, voters};
-use protocol::agent::{Call, Reply};
+use protocol::agent::{Call, NodeRpc};
 use protocol::locks::LockRow;
 use protocol::wire::ExemptAfter;
 use protocol::{ErrorCode, Failure};
@@ -523,11 +523,13 @@ impl Office {
     }
 
     /// Asks a node something that belongs to no job.
-    pub(crate) async fn ask(&self, node: NodeId, call: Call, within: Duration) -> Result<Reply, jobs::CallError> {
-        match self.member.address_of(node) {
-            Some(address) => self.member.ask(node, address, self.order(call, None), within).await,
-            None => Err(jobs::CallError::Unreachable("it is no longer in the cluster".into())),
-        }
+    pub(crate) async fn ask<R: NodeRpc>(
+        &self,
+        node: NodeId,
+        call: R,
+        within: Duration,
+    ) -> Result<R::Response, jobs::CallError> {
+        jobs::decode_reply::<R>(ha_controller::Master::ask(self, node, call.into(), within).await)
     }
 }
 

@@ -218,7 +218,10 @@ impl World for Office {
 #[async_trait]
 impl Master for Office {
     async fn ask(&self, node: NodeId, call: Call, within: Duration) -> Result<Reply, jobs::CallError> {
-        Office::ask(self, node, call, within).await
+        match self.member.address_of(node) {
+            Some(address) => self.member.ask(node, address, self.order(call, None), within).await,
+            None => Err(jobs::CallError::Unreachable("it is no longer in the cluster".into())),
+        }
     }
 
     async fn pardon(&self, node: NodeId, life: Life) {

@@ -99,8 +99,8 @@ macro_rules! node_rpcs {
 
 pub(super) use node_rpcs;
 
-/// Matches a [`Call`](crate::agent::Call) and evaluates to its [`Reply`](crate::agent::Reply). Each arm names an RPC and must
-/// evaluate to that RPC's response type. The arm after `else` is an ordinary one, for the calls that are handled elsewhere.
+/// Matches a [`Call`](crate::agent::Call) and evaluates to `Result<Reply, Failure>`. Each arm names an RPC and must evaluate to
+/// a `Result` of that RPC's response type. The arm after `else` is an ordinary one, for the calls that are handled elsewhere.
 #[macro_export]
 macro_rules! respond {
     (
@@ -109,8 +109,8 @@ macro_rules! respond {
     ) => {
         match $call {
             $($crate::agent::Call::$name $(($inner))? $({ $($fields)* })? => {
-                let response = $handler;
-                <$crate::agent::calls::$name as $crate::agent::NodeRpc>::encode(response)
+                let outcome: Result<_, $crate::Failure> = $handler;
+                outcome.map(<$crate::agent::calls::$name as $crate::agent::NodeRpc>::encode)
             })*
             $rest => $fallback,
         }
