@@ -6,6 +6,7 @@
 mod absent;
 mod kvm;
 mod named;
+mod typed;
 mod vlan;
 mod xen;
 
@@ -19,6 +20,7 @@ use crate::instance::DiskTemplate;
 use crate::level::Level;
 
 pub use kvm::KVM;
+pub use typed::*;
 pub use vlan::Vlans;
 pub use xen::{XEN_HVM, XEN_PVM};
 

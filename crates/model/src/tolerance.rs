@@ -3,7 +3,7 @@
 use crate::disk::Mirror;
 use crate::ids::NodeId;
 use crate::instance::Instance;
-use crate::params::ParamValue;
+use crate::params::{FtWritten, HvParams};
 use crate::state::State;
 
 /// Whatever else is done with a guest waits for its next checkpoint.
@@ -24,22 +24,18 @@ impl State {
     /// `None` unless the instance has `ft=on`.
     pub fn tolerance(&self, instance: &Instance) -> Option<Tolerance> {
         // Asked of every instance, and often: most have a hypervisor without it.
-        crate::params::hypervisor(&instance.hypervisor)?.iter().find(|def| def.name == "ft")?;
-        let params = self.hvparams_of(instance, &instance.hvparams);
-        let despite_writes = params.get("ft_written").and_then(ParamValue::as_text) == Some("resume");
+        crate::params::hypervisor(&instance.hypervisor)?.iter().find(|def| def.name == crate::hv_key!(ft))?;
+        let params = HvParams::decode(&self.hvparams_of(instance, &instance.hvparams));
+        let despite_writes = params.ft_written == FtWritten::Resume;
         // The kernel's DRBD does not tell exactly whether it has written.
         let suits = |mirror: &&Mirror| mirror.kernel.is_none() || despite_writes;
         let can_take_over = |node: &NodeId| {
             let mut mirrors = instance.disks.iter().map(|disk| disk.mirror.as_ref().filter(suits));
             self.live(*node).is_some() && mirrors.all(|mirror| mirror.is_some_and(|it| it.is_member_on(*node)))
         };
-        params.get("ft")?.as_bool()?.then(|| Tolerance {
+        params.ft.then(|| Tolerance {
             backup: instance.secondaries.iter().copied().find(can_take_over),
-            interval_ms: params
-                .get("ft_interval")
-                .and_then(ParamValue::as_int)
-                .map_or(0, i64::unsigned_abs)
-                .min(RAREST_MS),
+            interval_ms: params.ft_interval.min(RAREST_MS),
             despite_writes,
         })
     }

@@ -13,6 +13,7 @@ mod tests;
 
 use std::fmt;
 
+use model::params::{BootOrder, HvParams};
 use model::{Instance, NodeId, Params, State};
 
 pub use cpu::{Qemu, baseline, cpu_model};
@@ -55,8 +56,8 @@ impl<'a> Demand<'a> {
 
     /// Whether it has something else to boot from than a CD.
     fn boots_without_cdrom(&self, state: &State) -> bool {
-        let hvparams = || state.hvparams_of(self.instance, &self.instance.hvparams);
-        let boots = |hv: Params| text(&hv, "kernel_path").is_some() || text(&hv, "boot_order") == Some("network");
+        let hvparams = || HvParams::decode(&state.hvparams_of(self.instance, &self.instance.hvparams));
+        let boots = |hv: HvParams| hv.kernel_path.is_some() || hv.boot_order == BootOrder::Network;
         !self.instance.disks.is_empty() || boots(hvparams())
     }
 }

@@ -1,13 +1,13 @@
 //! What a node must have for an instance. Instances share most of it, so a node is asked about few things.
 
-use model::params::{Vlans, parse_cpus};
-use model::{Disk, DiskTemplate, Instance, ParamValue, Params, Provision, State};
+use model::params::{HvParams, Vlans, parse_cpus};
+use model::{Disk, DiskTemplate, Instance, Params, Provision, State, hv_key};
 use serde::{Deserialize, Serialize};
 
 use crate::text;
 
 /// The parameters that name a CD image, in the order of the drives.
-pub const CDROMS: [&str; 2] = ["cdrom_image_path", "cdrom2_image_path"];
+pub const CDROMS: [&str; 2] = [hv_key!(cdrom_image_path), hv_key!(cdrom2_image_path)];
 
 /// Something that only the node can look for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -64,8 +64,7 @@ pub fn needs<'a>(
     disks: impl IntoIterator<Item = &'a Disk>,
 ) -> Vec<Need> {
     let is_qemu = hypervisor == "kvm";
-    let flag = |name: &str| hv.get(name).and_then(ParamValue::as_bool) == Some(true);
-    let value = |name: &str| text(hv, name).map(str::to_owned);
+    let hv = HvParams::decode(hv);
     let mut needs = vec![Need::Hypervisor(hypervisor.to_owned())];
     needs.extend(disks.into_iter().any(Disk::is_in_kernel).then_some(Need::KernelDrbd));
     for nic in nics.into_iter().filter(|nic| text(nic, "mode") != Some("routed")) {
@@ -73,23 +72,27 @@ pub fn needs<'a>(
         let vlans = vlans.is_some_and(|it| it.untagged.is_some() || !it.tagged.is_empty());
         needs.push(Need::Bridge { name: text(nic, "link").unwrap_or_default().to_owned(), vlans });
     }
-    let file = |name: &str| Some(Need::File { parameter: name.into(), path: value(name)?, unprivileged: is_qemu });
-    if text(hv, "kernel_path").is_some() && !flag("use_bootloader") {
-        needs.extend(["kernel_path", "initrd_path"].into_iter().filter_map(file));
+    let file = |name: &str, path: Option<String>| {
+        Some(Need::File { parameter: name.into(), path: path?, unprivileged: is_qemu })
+    };
+    if hv.kernel_path.is_some() && !hv.use_bootloader {
+        needs.extend(file(hv_key!(kernel_path), hv.kernel_path));
+        needs.extend(file(hv_key!(initrd_path), hv.initrd_path));
     }
-    needs.extend(file("uefi_firmware_path"));
-    let cdrom = |name: &str| Some(Need::Cdrom { parameter: name.into(), path: value(name)?, unprivileged: is_qemu });
-    needs.extend(CDROMS.into_iter().filter_map(cdrom));
-    if text(hv, "vnc_bind_address").is_some() {
-        needs.extend(value("vnc_password_file").map(Need::VncPassword));
-        needs.extend(value("vnc_x509_path").map(Need::Directory));
+    needs.extend(file(hv_key!(uefi_firmware_path), hv.uefi_firmware_path));
+    for (name, path) in CDROMS.into_iter().zip([hv.cdrom_image_path, hv.cdrom2_image_path]) {
+        needs.extend(path.map(|path| Need::Cdrom { parameter: name.into(), path, unprivileged: is_qemu }));
+    }
+    if hv.vnc_bind_address.is_some() {
+        needs.extend(hv.vnc_password_file.map(Need::VncPassword));
+        needs.extend(hv.vnc_x509_path.map(Need::Directory));
     }
     if is_qemu {
-        needs.extend(value("security_domain").map(Need::User));
+        needs.extend(hv.security_domain.map(Need::User));
         // The kernel accepts a mask of which any CPU exists.
-        needs.extend(text(hv, "cpu_mask").and_then(|mask| parse_cpus(mask)?.into_iter().min()).map(Need::HostCpu));
-        needs.extend(value("machine_version").map(Need::Machine));
-        needs.push(Need::CpuType(value("cpu_type").unwrap_or_default()));
+        needs.extend(hv.cpu_mask.and_then(|mask| parse_cpus(&mask)?.into_iter().min()).map(Need::HostCpu));
+        needs.extend(hv.machine_version.map(Need::Machine));
+        needs.push(Need::CpuType(hv.cpu_type.unwrap_or_default()));
     }
     needs
 }

@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use hypervisor::{DiskBus, Hypervisor, MAX_DISKS, MAX_NICS, Plug};
+use model::params::HvParams;
 use model::{DiskId, ParamValue, RunId};
 use network::{link, tap};
 use placement::CDROMS;
@@ -143,15 +144,16 @@ impl Guest<'_> {
         }
         let slot = free_slot(MAX_NICS, |slot| self.now.nics.iter().any(|it| it.slot == slot))?;
         self.note(Some(Slot::Nic(slot)))?;
-        let (new, hv) = (NicRef { slot, ..new.clone() }, &self.now.hvparams);
+        let (new, hv) = (NicRef { slot, ..new.clone() }, &HvParams::decode(&self.now.hvparams));
         let nic = &nics::make(self.wanted, hv, &new).await?;
-        self.plug(Plug::Nic { nic, boots: text(hv, "kernel_path").is_none() }).await?;
+        self.plug(Plug::Nic { nic, boots: hv.kernel_path.is_none() }).await?;
         self.now.nics.push(new);
         Ok(())
     }
 
     async fn disk(&mut self, id: DiskId) -> Result<(), Failure> {
-        let bus = qemu_options(&self.now.hvparams).disk_bus;
+        let hv = HvParams::decode(&self.now.hvparams);
+        let bus = qemu_options(&hv).disk_bus;
         match (self.now.disks.iter().position(|it| it.id == id), self.wanted.disks.iter().find(|it| it.disk.id == id)) {
             (None, None) | (Some(_), Some(_)) => Ok(()),
             _ if bus == DiskBus::Ide => Err(Failure::failed("disks of disk_type=ide can't be plugged in or out")),
@@ -166,7 +168,7 @@ impl Guest<'_> {
                 let new = &DiskRef { slot, ..new.clone() };
                 let source = self.agent.source(new, self.run, Exporting::Serving).await?;
                 self.note(Some(Slot::Disk(slot, id)))?;
-                self.plug(Plug::Disk(&in_machine(new, tuned(&self.now.hvparams, new.template, source)), bus)).await?;
+                self.plug(Plug::Disk(&in_machine(new, tuned(&hv, new.template, source)), bus)).await?;
                 self.now.disks.push(new.into());
                 Ok(())
             }
@@ -174,7 +176,7 @@ impl Guest<'_> {
     }
 
     async fn cpus(&mut self) -> Result<(), Failure> {
-        let (wanted, most) = (number(&self.wanted.beparams, "vcpus"), number(&self.now.hvparams, "cpu_max"));
+        let (wanted, most) = (number(&self.wanted.beparams, "vcpus"), HvParams::decode(&self.now.hvparams).cpu_max);
         if wanted > most {
             return Err(Failure::failed(format!("it was started with cpu_max={most}")));
         }

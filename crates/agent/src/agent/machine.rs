@@ -9,6 +9,7 @@ use hypervisor::{
     Aio, Boot, DiskBus, DiskSource, DiskSpec, MachineSpec, QemuOptions, QemuUser, RebootBehavior, Vnc, VncTls,
     XenOptions,
 };
+use model::params::{BootOrder, DiskAio, DiskCache, DiskType, DomainType, HvParams, OnReboot, SecurityModel};
 use model::{DiskAccess, DiskTemplate, ParamValue, Params, RunId};
 use nix::fcntl::OFlag;
 use placement::CDROMS;
@@ -60,22 +61,22 @@ impl Agent {
     ) -> Result<MachineSpec, Failure> {
         let memory = number(&spec.beparams, "maxmem");
         let vcpus = u32::try_from(number(&spec.beparams, "vcpus")).unwrap_or(1).saturating_sub(spec.added_vcpus);
-        let hv = &spec.hvparams;
+        let hv = &HvParams::decode(&spec.hvparams);
         let mut machine = MachineSpec::new(&spec.name, run_name(run), memory, vcpus, Boot::Disk { order: Vec::new() });
         machine.uuid = Some(spec.id.to_string());
-        machine.cpu_type = text(hv, "cpu_type");
-        machine.machine = text(hv, "machine_version");
-        machine.acpi = flag(hv, "acpi", true);
-        machine.serial = flag(hv, "serial_console", true);
-        machine.localtime = flag(hv, "use_localtime", false);
-        machine.reboot = match text(hv, "reboot_behavior").as_deref() {
-            Some("exit") => RebootBehavior::Exit,
-            _ => RebootBehavior::Reboot,
+        machine.cpu_type = hv.cpu_type.clone();
+        machine.machine = hv.machine_version.clone();
+        machine.acpi = hv.acpi;
+        machine.serial = hv.serial_console;
+        machine.localtime = hv.use_localtime;
+        machine.reboot = match hv.reboot_behavior {
+            OnReboot::Exit => RebootBehavior::Exit,
+            OnReboot::Reboot => RebootBehavior::Reboot,
         };
         machine.cdroms = cdroms(spec);
         machine.vnc = vnc(hv, spec.network_port).map_err(|why| self.invalid(&why))?;
-        machine.extra_args = text(hv, "kvm_extra").unwrap_or_default().split_whitespace().map(str::to_owned).collect();
-        let user = user(spec).map_err(|why| self.invalid(&why))?;
+        machine.extra_args = hv.kvm_extra.clone().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
+        let user = user(spec, hv).map_err(|why| self.invalid(&why))?;
         machine.qemu = QemuOptions { added_vcpus: spec.added_vcpus, user, ..qemu_options(hv) };
         machine.xen = xen_options(hv);
         let sources = spec.disks.iter().map(|disk| self.source(disk, run, how));
@@ -88,12 +89,12 @@ impl Agent {
                 machine.nics.push(nics::make(spec, hv, nic).await?);
             }
         }
-        machine.boot = boot(spec, machine.cdrom_ids(), machine.nics.iter().map(|nic| nic.id.clone()).collect());
+        machine.boot = boot(spec, hv, machine.cdrom_ids(), machine.nics.iter().map(|nic| nic.id.clone()).collect());
         let (disks, nics) = (spec.disks.iter().map(Into::into).collect(), spec.nics.clone());
         self.note_hardware(
             run,
             &Hardware {
-                hvparams: hv.clone(),
+                hvparams: spec.hvparams.clone(),
                 nics,
                 disks,
                 added_vcpus: spec.added_vcpus,
@@ -110,7 +111,7 @@ pub(super) fn is_xen(hypervisor: &str) -> bool {
 }
 
 fn check(spec: &InstanceSpec) -> Result<(), String> {
-    let hv = &spec.hvparams;
+    let hv = &HvParams::decode(&spec.hvparams);
     spec.needs()
         .iter()
         .filter(|need| **need != placement::Need::KernelDrbd)
@@ -119,7 +120,7 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     if (1..number(&spec.beparams, "vcpus")).contains(&max_vcpus) || max_vcpus > 255 {
         return Err(format!("cpu_max={max_vcpus} has to be between its vcpus and 255"));
     }
-    if number(hv, "virtio_net_queues") > 32 {
+    if hv.virtio_net_queues > 32 {
         return Err("virtio_net_queues can be 32 at the most".into());
     }
     let (vcpus, given) = (
@@ -135,9 +136,7 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     if disk_bus == DiskBus::Ide && spec.disks.iter().any(|disk| disk.disk.access == DiskAccess::Ro) {
         return Err("disk_type=ide has no disks that are only read".into());
     }
-    if text(hv, "boot_order").as_deref() == Some("cdrom")
-        && (cdroms(spec).is_empty() || text(hv, "kernel_path").is_some())
-    {
+    if hv.boot_order == BootOrder::Cdrom && (cdroms(spec).is_empty() || hv.kernel_path.is_some()) {
         return Err("boot_order=cdrom needs a cdrom_image_path, and an empty kernel_path".into());
     }
     if spec.hypervisor == "kvm"
@@ -145,23 +144,25 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     {
         return Err(format!("cpu_mask names CPU {cpu}, which is not there"));
     }
-    user(spec)?;
+    user(spec, hv)?;
     vnc(hv, None).map(drop)
 }
 
 /// Whom QEMU is to run as.
-fn user(spec: &InstanceSpec) -> Result<QemuUser, String> {
-    let (hv, pool) = (&spec.hvparams, spec.uid_pool.ranges());
-    let name = match (text(hv, "security_model").as_deref(), text(hv, "security_domain")) {
-        (Some("user"), Some(name)) => name,
-        (Some("user"), None) | (_, Some(_)) => return Err("security_model=user and security_domain go together".into()),
-        (Some("pool"), None) if pool.is_empty() => {
+fn user(spec: &InstanceSpec, hv: &HvParams) -> Result<QemuUser, String> {
+    let pool = spec.uid_pool.ranges();
+    let name = match (hv.security_model, &hv.security_domain) {
+        (SecurityModel::User, Some(name)) => name,
+        (SecurityModel::User, None) | (_, Some(_)) => {
+            return Err("security_model=user and security_domain go together".into());
+        }
+        (SecurityModel::Pool, None) if pool.is_empty() => {
             return Err("security_model=pool needs user ids: 'gnt-cluster modify --uid-pool=4000-4019'".into());
         }
-        (Some("pool"), None) => return Ok(QemuUser::Pool(pool.to_vec())),
-        _ => return Ok(QemuUser::Shared),
+        (SecurityModel::Pool, None) => return Ok(QemuUser::Pool(pool.to_vec())),
+        (SecurityModel::None, None) => return Ok(QemuUser::Shared),
     };
-    match nix::unistd::User::from_name(&name) {
+    match nix::unistd::User::from_name(name) {
         Ok(Some(user)) if user.uid.is_root() => Err("QEMU is never run as root".into()),
         Ok(Some(user)) => Ok(QemuUser::Own(user.uid.as_raw())),
         _ => Err(format!("security_domain: there is no user '{name}'")),
@@ -192,11 +193,11 @@ pub(super) fn vnc_password(path: &str) -> Result<String, String> {
 }
 
 /// What was meant to protect a screen is never passed over.
-fn vnc(hv: &Params, port: Option<u16>) -> Result<Option<Vnc>, String> {
-    let Some(address) = text(hv, "vnc_bind_address") else { return Ok(None) };
+fn vnc(hv: &HvParams, port: Option<u16>) -> Result<Option<Vnc>, String> {
+    let Some(address) = &hv.vnc_bind_address else { return Ok(None) };
     let address: std::net::IpAddr = address.parse().map_err(|_| format!("'{address}' is no vnc_bind_address"))?;
-    let password = text(hv, "vnc_password_file").map(|path| vnc_password(&path));
-    let tls = match (flag(hv, "vnc_tls", false), text(hv, "vnc_x509_path"), flag(hv, "vnc_x509_verify", false)) {
+    let password = hv.vnc_password_file.as_deref().map(vnc_password);
+    let tls = match (hv.vnc_tls, hv.vnc_x509_path.clone(), hv.vnc_x509_verify) {
         (false, None, false) => None,
         (true, None, false) => Some(VncTls::Anonymous),
         (true, Some(folder), verify) if Path::new(&folder).is_dir() => {
@@ -208,35 +209,35 @@ fn vnc(hv: &Params, port: Option<u16>) -> Result<Option<Vnc>, String> {
     Ok(port.map(|port| Vnc { address: (address, port).into(), password, tls }))
 }
 
-pub(super) fn qemu_options(hv: &Params) -> QemuOptions {
-    let with_screen = |usual: &str| text(hv, "vnc_bind_address").map(|_| usual.to_owned());
+pub(super) fn qemu_options(hv: &HvParams) -> QemuOptions {
+    let with_screen = |usual: &str| hv.vnc_bind_address.as_ref().map(|_| usual.to_owned());
     QemuOptions {
-        topology: ["cpu_sockets", "cpu_cores", "cpu_threads"].map(|name| number(hv, name)),
-        max_vcpus: number(hv, "cpu_max"),
+        topology: [hv.cpu_sockets, hv.cpu_cores, hv.cpu_threads],
+        max_vcpus: hv.cpu_max,
         added_vcpus: 0,
-        cpus: text(hv, "cpu_mask").and_then(|mask| model::params::parse_cpus(&mask)).unwrap_or_default(),
+        cpus: hv.cpu_mask.as_deref().and_then(model::params::parse_cpus).unwrap_or_default(),
         user: QemuUser::Shared,
-        disk_bus: match text(hv, "disk_type").as_deref() {
-            Some("ide") => DiskBus::Ide,
-            Some("scsi-hd") => DiskBus::Scsi,
-            _ => DiskBus::Virtio,
+        disk_bus: match hv.disk_type {
+            DiskType::Ide => DiskBus::Ide,
+            DiskType::ScsiHd => DiskBus::Scsi,
+            DiskType::Paravirtual => DiskBus::Virtio,
         },
-        firmware: text(hv, "uefi_firmware_path").map(PathBuf::from),
-        vga: text(hv, "vga").or_else(|| with_screen("std")),
-        pointer: text(hv, "usb_mouse").or_else(|| with_screen("tablet")),
-        keymap: text(hv, "keymap"),
+        firmware: hv.uefi_firmware_path.as_ref().map(PathBuf::from),
+        vga: hv.vga.clone().or_else(|| with_screen("std")),
+        pointer: hv.usb_mouse.clone().or_else(|| with_screen("tablet")),
+        keymap: hv.keymap.clone(),
     }
 }
 
 /// With `disk_cache` and `disk_aio`. A disk that another node may write to is never cached: the cache would not know.
-pub(super) fn tuned(hv: &Params, template: DiskTemplate, mut source: DiskSource) -> DiskSource {
+pub(super) fn tuned(hv: &HvParams, template: DiskTemplate, mut source: DiskSource) -> DiskSource {
     if let DiskSource::File { direct, aio, .. } = &mut source {
         let is_local = matches!(template, DiskTemplate::File | DiskTemplate::Plain);
-        *direct &= !(is_local && text(hv, "disk_cache").as_deref() == Some("writeback"));
-        *aio = match text(hv, "disk_aio").as_deref() {
-            Some("native") if *direct => Aio::Native,
-            Some("io_uring") => Aio::IoUring,
-            _ => Aio::Threads,
+        *direct &= !(is_local && hv.disk_cache == DiskCache::Writeback);
+        *aio = match hv.disk_aio {
+            DiskAio::Native if *direct => Aio::Native,
+            DiskAio::IoUring => Aio::IoUring,
+            DiskAio::Native | DiskAio::Threads => Aio::Threads,
         };
     }
     source
@@ -253,70 +254,64 @@ pub(super) fn in_machine(disk: &DiskRef, source: DiskSource) -> DiskSpec {
 
 /// Where the guest's system comes from. Xen's paravirtualised guests have another name for the console, and look for their
 /// kernel on the disk with a bootloader.
-fn boot(spec: &InstanceSpec, cdroms: Vec<String>, nics: Vec<String>) -> Boot {
-    let hv = &spec.hvparams;
-    match text(hv, "kernel_path").filter(|_| !flag(hv, "use_bootloader", false)) {
+fn boot(spec: &InstanceSpec, hv: &HvParams, cdroms: Vec<String>, nics: Vec<String>) -> Boot {
+    match hv.kernel_path.clone().filter(|_| !hv.use_bootloader) {
         Some(kernel) => {
-            let mut args = vec![format!("root={}", text(hv, "root_path").unwrap_or_default())];
-            if flag(hv, "serial_console", true) {
+            let mut args = vec![format!("root={}", hv.root_path.clone().unwrap_or_default())];
+            if hv.serial_console {
                 let console = if is_xen(&spec.hypervisor) { "hvc0" } else { "ttyS0" };
                 args.push(format!("console={console}"));
             }
-            args.extend(text(hv, "kernel_args"));
+            args.extend(hv.kernel_args.clone());
             Boot::Kernel {
                 kernel: PathBuf::from(kernel),
-                initrd: text(hv, "initrd_path").map(PathBuf::from),
+                initrd: hv.initrd_path.as_ref().map(PathBuf::from),
                 args: args.join(" "),
             }
         }
         None => {
             let disks: Vec<String> = spec.disks.iter().map(|disk| disk_id(disk.slot)).collect();
-            let order = match text(hv, "boot_order").as_deref() {
-                Some("network" | "nc") => [nics, disks].concat(),
-                Some("cdrom") => [cdroms, disks, nics].concat(),
+            let order = match hv.boot_order {
+                BootOrder::Network | BootOrder::NetworkDisk => [nics, disks].concat(),
+                BootOrder::Cdrom => [cdroms, disks, nics].concat(),
                 // Xen's letters say also from what it is never booted.
-                Some("c") => disks,
-                Some("d") => cdroms,
-                Some("cd") => [disks, cdroms].concat(),
-                Some("dc") => [cdroms, disks].concat(),
-                Some("cn") => [disks, nics].concat(),
-                Some("n") => nics,
-                _ => [disks, cdroms, nics].concat(),
+                BootOrder::DiskOnly => disks,
+                BootOrder::CdromOnly => cdroms,
+                BootOrder::DiskCdrom => [disks, cdroms].concat(),
+                BootOrder::CdromDisk => [cdroms, disks].concat(),
+                BootOrder::DiskNetwork => [disks, nics].concat(),
+                BootOrder::NetworkOnly => nics,
+                BootOrder::Disk => [disks, cdroms, nics].concat(),
             };
             Boot::Disk { order }
         }
     }
 }
 
-fn xen_options(hv: &Params) -> XenOptions {
+fn xen_options(hv: &HvParams) -> XenOptions {
     let usual = XenOptions::default();
-    let percent = |name, usual: u32| hv.get(name).map_or(usual, |_| u32::try_from(number(hv, name)).unwrap_or(usual));
     XenOptions {
-        pvh: text(hv, "domain_type").as_deref() == Some("pvh"),
+        pvh: hv.domain_type == DomainType::Pvh,
         bootloader: (
-            text(hv, "bootloader_path").unwrap_or(usual.bootloader.0),
-            text(hv, "bootloader_args").unwrap_or_default(),
+            hv.bootloader_path.clone().unwrap_or(usual.bootloader.0),
+            hv.bootloader_args.clone().unwrap_or_default(),
         ),
-        disk_prefix: text(hv, "blockdev_prefix").unwrap_or(usual.disk_prefix),
-        cpus: text(hv, "cpu_mask").unwrap_or(usual.cpus),
-        cpu_weight: percent("cpu_weight", usual.cpu_weight),
-        cpu_cap: percent("cpu_cap", usual.cpu_cap),
-        hap: flag(hv, "hap", usual.hap),
-        tsc_mode: text(hv, "tsc_mode").unwrap_or(usual.tsc_mode),
-        pae: flag(hv, "pae", usual.pae),
-        viridian: flag(hv, "viridian", usual.viridian),
-        cpuid: text(hv, "cpuid"),
-        vif_script: text(hv, "vif_script").unwrap_or(usual.vif_script),
+        disk_prefix: hv.blockdev_prefix.clone().unwrap_or(usual.disk_prefix),
+        cpus: hv.cpu_mask.clone().unwrap_or(usual.cpus),
+        cpu_weight: hv.cpu_weight.try_into().unwrap_or(usual.cpu_weight),
+        cpu_cap: hv.cpu_cap.try_into().unwrap_or(usual.cpu_cap),
+        hap: hv.hap,
+        tsc_mode: hv.tsc_mode.clone().unwrap_or(usual.tsc_mode),
+        pae: hv.pae,
+        viridian: hv.viridian,
+        cpuid: hv.cpuid.clone(),
+        vif_script: hv.vif_script.clone().unwrap_or(usual.vif_script),
     }
 }
 
 /// A parameter's text; `None` if it is empty or not set.
 pub(super) fn text(params: &Params, name: &str) -> Option<String> {
     params.get(name).and_then(ParamValue::as_text).filter(|text| !text.is_empty()).map(str::to_owned)
-}
-
-fn flag(params: &Params, name: &str, default: bool) -> bool {
-    params.get(name).and_then(ParamValue::as_bool).unwrap_or(default)
 }
 
 pub(super) fn number(params: &Params, name: &str) -> u64 {
@@ -343,9 +338,13 @@ mod tests {
         }
     }
 
+    fn boot_of(spec: &InstanceSpec, cdroms: Vec<String>, nics: Vec<String>) -> Boot {
+        boot(spec, &HvParams::decode(&spec.hvparams), cdroms, nics)
+    }
+
     #[test]
     fn a_guest_boots_from_what_it_has() {
-        let tried = |typed| boot(&kvm(typed), vec!["cdrom0".into()], vec!["nic1".into()]);
+        let tried = |typed| boot_of(&kvm(typed), vec!["cdrom0".into()], vec!["nic1".into()]);
         assert_eq!(tried(""), Boot::Disk { order: vec!["cdrom0".into(), "nic1".into()] });
         assert_eq!(tried("boot_order=network"), Boot::Disk { order: vec!["nic1".into()] });
     }
@@ -388,7 +387,7 @@ mod tests {
     #[test]
     fn only_disks_of_one_node_are_cached() {
         let file = |direct, aio| DiskSource::File { path: "/disk".into(), direct, aio };
-        let hv = kvm("disk_cache=writeback,disk_aio=native").hvparams;
+        let hv = HvParams::decode(&kvm("disk_cache=writeback,disk_aio=native").hvparams);
         assert_eq!(tuned(&hv, DiskTemplate::Plain, file(true, Aio::Threads)), file(false, Aio::Threads));
         for shared in [DiskTemplate::Drbd, DiskTemplate::SharedFile] {
             assert_eq!(tuned(&hv, shared, file(true, Aio::Threads)), file(true, Aio::Native));
@@ -402,13 +401,13 @@ mod tests {
             let given = params::check(params::XEN_PVM, &given.collect()).unwrap();
             InstanceSpec { hypervisor: "xen-pvm".into(), hvparams: params::fill(params::XEN_PVM, &[&given]), ..vm1() }
         };
-        let Boot::Kernel { args, .. } = boot(&given(&[("kernel_path", "/boot/vmlinuz")]), vec![], vec![]) else {
+        let Boot::Kernel { args, .. } = boot_of(&given(&[("kernel_path", "/boot/vmlinuz")]), vec![], vec![]) else {
             panic!()
         };
         assert_eq!(args, "root=/dev/xvda1 console=hvc0 ro");
         let by_loader = given(&[("kernel_path", "/boot/vmlinuz"), ("use_bootloader", "true"), ("domain_type", "pvh")]);
-        assert!(matches!(boot(&by_loader, vec![], vec![]), Boot::Disk { .. }));
-        let options = xen_options(&by_loader.hvparams);
+        assert!(matches!(boot_of(&by_loader, vec![], vec![]), Boot::Disk { .. }));
+        let options = xen_options(&HvParams::decode(&by_loader.hvparams));
         assert_eq!(options, XenOptions { pvh: true, ..XenOptions::default() });
     }
 }

@@ -4,14 +4,14 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use hypervisor::{Hypervisor, LiveState, NicModel, NicPort, NicSpec};
-use model::params::Vlans;
-use model::{InstanceId, Params, RunId};
+use model::params::{HvParams, NicType, Vlans};
+use model::{InstanceId, RunId};
 use network::attachment::{Attachment, MAIN_TABLE};
 use network::{Netlink, bridge, steer, tap};
 use protocol::agent::{Hardware, InstanceSpec, NicRef};
 use protocol::{ErrorCode, Failure};
 
-use super::machine::{is_xen, number, text};
+use super::machine::{is_xen, text};
 use super::{Agent, hypervisor_failed};
 
 /// Where an interface leads.
@@ -67,15 +67,15 @@ pub(super) fn id(slot: u8) -> String {
 }
 
 /// An interface with the node's end of it.
-pub(super) async fn make(spec: &InstanceSpec, hv: &Params, nic: &NicRef) -> Result<NicSpec, Failure> {
+pub(super) async fn make(spec: &InstanceSpec, hv: &HvParams, nic: &NicRef) -> Result<NicSpec, Failure> {
     let (interface, to) = (tap_of(spec.id, nic), attachment(nic)?);
-    let model = match text(hv, "nic_type").as_deref() {
-        Some("rtl8139") => NicModel::Rtl8139,
-        Some("e1000") => NicModel::E1000,
-        _ => NicModel::Virtio,
+    let model = match hv.nic_type {
+        NicType::Rtl8139 => NicModel::Rtl8139,
+        NicType::E1000 => NicModel::E1000,
+        NicType::Paravirtual => NicModel::Virtio,
     };
     let port = if has_taps(spec) {
-        let queues = if model == NicModel::Virtio { number(hv, "virtio_net_queues") } else { 1 };
+        let queues = if model == NicModel::Virtio { hv.virtio_net_queues } else { 1 };
         let device = tap::with_queues(&netlink()?, &interface, &to, &spec.id.to_string(), queues).await;
         NicPort::Tap(device.map_err(network_failed)?.into())
     } else {

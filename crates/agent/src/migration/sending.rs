@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hypervisor::{Hypervisor, LiveState, MigrateOptions, Migrated, MigrationProgress};
+use model::params::{HvParams, MigrationCaps};
 use model::{RunId, Uuid};
 use parking_lot::{Mutex, MutexGuard};
 use protocol::agent::Sending;
@@ -33,15 +34,14 @@ const INSIST: Duration = Duration::from_millis(50);
 
 /// How a guest with these parameters is sent.
 pub fn options(hvparams: &model::Params) -> MigrateOptions {
-    let number = |name| hvparams.get(name)?.as_int().map(i64::unsigned_abs).filter(|number| *number > 0);
-    let millis = |name| number(name).map(|millis| Duration::from_millis(millis).min(LONGEST_DOWNTIME));
-    let downtime_limit = millis("migration_downtime").unwrap_or(DOWNTIME);
+    let hv = HvParams::decode(hvparams);
+    let millis = |millis| (millis > 0).then(|| Duration::from_millis(millis).min(LONGEST_DOWNTIME));
+    let downtime_limit = millis(hv.migration_downtime).unwrap_or(DOWNTIME);
     MigrateOptions {
-        max_bandwidth: number("migration_bandwidth").map(|mib| mib.saturating_mul(1 << 20)),
+        max_bandwidth: (hv.migration_bandwidth > 0).then(|| hv.migration_bandwidth.saturating_mul(1 << 20)),
         downtime_limit,
-        max_downtime: millis("migration_max_downtime").unwrap_or(downtime_limit),
-        throttle: hvparams.get("migration_throttle").and_then(model::ParamValue::as_bool) == Some(true)
-            || hvparams.get("migration_caps").is_some_and(|caps| caps.as_text() == Some("auto-converge")),
+        max_downtime: millis(hv.migration_max_downtime).unwrap_or(downtime_limit),
+        throttle: hv.migration_throttle || hv.migration_caps == MigrationCaps::AutoConverge,
         timeout: MOST,
     }
 }

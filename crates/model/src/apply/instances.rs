@@ -17,7 +17,7 @@ const SCREEN_PORTS: std::ops::Range<u16> = 5900..11_000;
 impl State {
     fn give_network_port(&self, instance: &mut Instance) {
         let defs = crate::params::hypervisor(&instance.hypervisor).unwrap_or_default();
-        if instance.network_port.is_none() && defs.iter().any(|def| def.name == "vnc_bind_address") {
+        if instance.network_port.is_none() && defs.iter().any(|def| def.name == crate::hv_key!(vnc_bind_address)) {
             let taken: BTreeSet<u16> = self.instances.values().filter_map(|other| other.network_port).collect();
             instance.network_port = SCREEN_PORTS.into_iter().find(|port| !taken.contains(port));
         }

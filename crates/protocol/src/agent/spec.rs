@@ -1,6 +1,6 @@
 //! An instance as a node has to know it.
 
-use model::{Disk, DiskAccess, DiskId, DiskTemplate, InstanceId, Params};
+use model::{Disk, DiskAccess, DiskId, DiskTemplate, InstanceId, Params, hv_key};
 use placement::Need;
 use serde::{Deserialize, Serialize};
 
@@ -129,13 +129,14 @@ impl Hardware {
     pub fn needs(&self, machine: &str) -> Vec<Need> {
         let mut hvparams = self.hvparams.clone();
         hvparams.retain(|name, _| !REPLACEABLE.contains(&name.as_str()));
-        hvparams.insert("machine_version".into(), model::ParamValue::Text(machine.into()));
+        hvparams.insert(hv_key!(machine_version).into(), model::ParamValue::Text(machine.into()));
         placement::needs("kvm", &hvparams, self.nics.iter().map(|nic| &nic.params), [])
     }
 }
 
 /// Parameters that name files of which the guest does not see which they are.
-const REPLACEABLE: [&str; 4] = ["kernel_path", "initrd_path", "vnc_password_file", "vnc_x509_path"];
+const REPLACEABLE: [&str; 4] =
+    [hv_key!(kernel_path), hv_key!(initrd_path), hv_key!(vnc_password_file), hv_key!(vnc_x509_path)];
 
 /// A disk that a machine has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -152,7 +152,9 @@ async fn check_given(ctx: &Context, state: &State, Given(mut given): Given) -> R
         return Err(Failure::refused(ErrorCode::WrongInput, text).into());
     }
     // QEMU takes a keymap by its name or its path.
-    given.retain(|(name, value)| PATHS.contains(&name.as_str()) || name == "keymap" && value.contains('/'));
+    given.retain(|(name, value)| {
+        PATHS.contains(&name.as_str()) || name == model::hv_key!(keymap) && value.contains('/')
+    });
     if let Some((name, path)) = given.iter().find(|(_, path)| !state.allowed_paths.contains(path)) {
         return Err(outside(name, path, "").into());
     }

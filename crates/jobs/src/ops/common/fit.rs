@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use model::{Instance, Level, NodeId, ParamValue, Params, State};
+use model::{Instance, Level, NodeId, ParamValue, Params, State, hv_key};
 use placement::{Demand, Host, Loss, Need, Obstacle, Purpose, Stale, Target};
 use protocol::agent::{Facts, calls, unmet};
 use protocol::{ErrorCode, Failure};
@@ -94,7 +94,8 @@ pub async fn pin(ctx: &Context, state: &State, instance: &mut Instance) -> Resul
     let is_open = |name: &str| {
         !instance.hvparams.contains_key(name) && filled.get(name).and_then(ParamValue::as_text) == Some("")
     };
-    let open: Vec<&str> = ["cpu_type", "machine_version"].into_iter().filter(|name| is_open(name)).collect();
+    let open: Vec<&str> =
+        [hv_key!(cpu_type), hv_key!(machine_version)].into_iter().filter(|name| is_open(name)).collect();
     if instance.hypervisor != "kvm" || state.level < Level::THIRD || open.is_empty() {
         return Ok(());
     }
@@ -117,7 +118,7 @@ pub async fn pin(ctx: &Context, state: &State, instance: &mut Instance) -> Resul
         offers.push((node, offer));
     }
     let (cpu_type, machine) = placement::baseline(&offers.iter().filter_map(|(_, it)| it.as_ref()).collect::<Vec<_>>());
-    for (name, value) in [("cpu_type", cpu_type), ("machine_version", machine)] {
+    for (name, value) in [(hv_key!(cpu_type), cpu_type), (hv_key!(machine_version), machine)] {
         if let Some(value) = value.filter(|_| open.contains(&name)) {
             instance.hvparams.insert(name.to_owned(), ParamValue::Text(value));
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use model::{Instance, NodeId, ParamValue, Params, State};
+use model::{Instance, NodeId, ParamValue, Params, State, hv_key};
 use placement::{Demand, Loss, Need, Purpose};
 use protocol::agent::{Facts, InstanceSpec, LiveRun, NodeRpc, calls};
 use protocol::{ErrorCode, Failure};
@@ -148,7 +148,7 @@ pub async fn check_room(
 /// What the destination of a migration needs for a run, with the machine that this has now.
 pub fn needs_of_run(state: &State, instance: &Instance, live: &LiveRun) -> Vec<Need> {
     let mut spec = spec(state, instance, &Params::new(), &Params::new()).with(live.hardware.clone());
-    spec.hvparams.insert("machine_version".into(), ParamValue::Text(live.machine.clone()));
+    spec.hvparams.insert(hv_key!(machine_version).into(), ParamValue::Text(live.machine.clone()));
     let shared = placement::needs_of(state, instance).into_iter().filter(|need| matches!(need, Need::Directory(_)));
     spec.needs().into_iter().chain(shared).collect()
 }

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use model::{DiskId, Instance, InstanceId, ParamValue, Params, RunId, State};
+use model::params::HvParams;
+use model::{DiskId, Instance, InstanceId, Params, RunId, State};
 use protocol::agent::{Device, RunState, calls};
 
 use super::{current_run, find_id};
@@ -25,7 +26,7 @@ pub fn differences(state: &State, old: &Instance, new: &Instance) -> Vec<Device>
     let nics = old.nics.iter().chain(&new.nics).filter(|nic| old.nics.contains(nic) != new.nics.contains(nic));
     let has = |instance: &Instance, id: DiskId| instance.disks.iter().any(|disk| disk.id == id);
     let disks = old.disks.iter().chain(&new.disks).map(|disk| disk.id).filter(|id| has(old, *id) != has(new, *id));
-    let has_room = state.hvparams_of(old, &old.hvparams).get("cpu_max").and_then(ParamValue::as_int) > Some(0);
+    let has_room = HvParams::decode(&state.hvparams_of(old, &old.hvparams)).cpu_max > 0;
     let cpus = (has_room && state.size_of(new).cpus > state.size_of(old).cpus).then_some(Device::Cpus);
     nics.map(|nic| Device::Nic(nic.uuid.to_string())).chain(disks.map(Device::Disk)).chain(cpus).collect()
 }

@@ -1,0 +1,210 @@
+//! Hypervisor parameters as a struct. They are stored and sent as [`Params`]; code that acts on them reads [`HvParams`].
+
+use super::{ParamValue, Params};
+
+/// The type of a field of [`HvParams`].
+trait FieldType: Sized {
+    /// Returns `None` for a value of another kind.
+    fn decode(value: &ParamValue) -> Option<Self>;
+
+    /// The values of a choice; empty for other types.
+    #[cfg(test)]
+    const CHOICES: &[&str] = &[];
+}
+
+impl FieldType for bool {
+    fn decode(value: &ParamValue) -> Option<Self> {
+        value.as_bool()
+    }
+}
+
+impl FieldType for u64 {
+    fn decode(value: &ParamValue) -> Option<Self> {
+        value.as_int()?.try_into().ok()
+    }
+}
+
+/// Text; the empty string is `None`.
+impl FieldType for Option<String> {
+    fn decode(value: &ParamValue) -> Option<Self> {
+        value.as_text().map(|text| (!text.is_empty()).then(|| text.to_owned()))
+    }
+}
+
+/// Generates an enum for each parameter with a fixed set of values. The first variant is the default.
+macro_rules! choices {
+    ($($name:ident { $($variant:ident = $word:literal),+ })*) => {$(
+        /// The values of the field of [`HvParams`] that has this type.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum $name { $(#[doc = concat!("`\"", $word, "\"`")] $variant),+ }
+
+        impl Default for $name {
+            fn default() -> Self {
+                [$(Self::$variant),+][0]
+            }
+        }
+
+        impl FieldType for $name {
+            fn decode(value: &ParamValue) -> Option<Self> {
+                match value.as_text()? {
+                    $($word => Some(Self::$variant),)+
+                    _ => None,
+                }
+            }
+
+            #[cfg(test)]
+            const CHOICES: &[&str] = &[$($word),+];
+        }
+    )*};
+}
+
+choices! {
+    BootOrder {
+        Disk = "disk", Cdrom = "cdrom", Network = "network",
+        DiskOnly = "c", CdromOnly = "d", NetworkOnly = "n",
+        DiskCdrom = "cd", CdromDisk = "dc", DiskNetwork = "cn", NetworkDisk = "nc"
+    }
+    DiskAio { Threads = "threads", Native = "native", IoUring = "io_uring" }
+    DiskCache { Default = "default", None = "none", Writeback = "writeback" }
+    DiskType { Paravirtual = "paravirtual", Ide = "ide", ScsiHd = "scsi-hd" }
+    DomainType { Pv = "pv", Pvh = "pvh" }
+    FtWritten { Boot = "boot", Resume = "resume" }
+    MigrationCaps { None = "", AutoConverge = "auto-converge" }
+    NicType { Paravirtual = "paravirtual", E1000 = "e1000", Rtl8139 = "rtl8139" }
+    OnReboot { Reboot = "reboot", Exit = "exit" }
+    SecurityModel { None = "none", User = "user", Pool = "pool" }
+}
+
+/// Generates [`HvParams`]. A field has the name of its parameter. `= value` is what it holds for a hypervisor without that
+/// parameter, if that is not its type's default.
+macro_rules! hv_params {
+    ($($name:ident: $type:ty $(= $absent:expr)?,)*) => {
+        /// The parameters of all hypervisors. Their meanings and defaults are in [`HYPERVISORS`](super::HYPERVISORS).
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub struct HvParams { $(#[doc = concat!("The parameter `", stringify!($name), "`.")] pub $name: $type,)* }
+
+        impl HvParams {
+            /// Decodes parameters that have been [filled](super::fill).
+            pub fn decode(params: &Params) -> Self {
+                Self {$(
+                    $name: params.get(stringify!($name)).and_then(FieldType::decode)$(.or(Some($absent)))?.unwrap_or_default(),
+                )*}
+            }
+        }
+
+        #[cfg(test)]
+        const FIELDS: &[tests::Field] = &[$(tests::Field {
+            name: stringify!($name),
+            accepts: |value| <$type>::decode(value).is_some(),
+            choices: <$type>::CHOICES,
+        }),*];
+    };
+}
+
+hv_params! {
+    acpi: bool = true,
+    blockdev_prefix: Option<String>,
+    boot_order: BootOrder,
+    bootloader_args: Option<String>,
+    bootloader_path: Option<String>,
+    cdrom2_image_path: Option<String>,
+    cdrom_image_path: Option<String>,
+    cpu_cap: u64,
+    cpu_cores: u64,
+    cpu_mask: Option<String>,
+    cpu_max: u64,
+    cpu_sockets: u64,
+    cpu_threads: u64,
+    cpu_type: Option<String>,
+    cpu_weight: u64 = 256,
+    cpuid: Option<String>,
+    disk_aio: DiskAio,
+    disk_cache: DiskCache,
+    disk_type: DiskType,
+    domain_type: DomainType,
+    ft: bool,
+    ft_interval: u64,
+    ft_written: FtWritten,
+    hap: bool = true,
+    initrd_path: Option<String>,
+    kernel_args: Option<String>,
+    kernel_path: Option<String>,
+    keymap: Option<String>,
+    kvm_extra: Option<String>,
+    machine_version: Option<String>,
+    migration_bandwidth: u64,
+    migration_caps: MigrationCaps,
+    migration_downtime: u64,
+    migration_max_downtime: u64,
+    migration_throttle: bool,
+    nic_type: NicType,
+    pae: bool = true,
+    reboot_behavior: OnReboot,
+    root_path: Option<String>,
+    security_domain: Option<String>,
+    security_model: SecurityModel,
+    serial_console: bool = true,
+    tsc_mode: Option<String>,
+    uefi_firmware_path: Option<String>,
+    usb_mouse: Option<String>,
+    use_bootloader: bool,
+    use_localtime: bool,
+    vga: Option<String>,
+    vif_script: Option<String>,
+    viridian: bool,
+    virtio_net_queues: u64,
+    vnc_bind_address: Option<String>,
+    vnc_password_file: Option<String>,
+    vnc_tls: bool,
+    vnc_x509_path: Option<String>,
+    vnc_x509_verify: bool,
+}
+
+/// The name of a hypervisor parameter as a string, for code that edits or reports [`Params`]. An unknown name does not compile.
+#[macro_export]
+macro_rules! hv_key {
+    ($name:ident) => {{
+        let _ = std::mem::offset_of!($crate::params::HvParams, $name);
+        stringify!($name)
+    }};
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::params::{HYPERVISORS, ParamDef, ParamKind};
+
+    pub struct Field {
+        pub name: &'static str,
+        pub accepts: fn(&ParamValue) -> bool,
+        pub choices: &'static [&'static str],
+    }
+
+    fn definitions() -> impl Iterator<Item = &'static ParamDef> {
+        HYPERVISORS.iter().flat_map(|(_, defs)| *defs)
+    }
+
+    #[test]
+    fn fields_and_parameters_have_the_same_names() {
+        let fields: BTreeSet<_> = FIELDS.iter().map(|field| field.name).collect();
+        let parameters: BTreeSet<_> = definitions().map(|def| def.name).collect();
+        assert_eq!(fields.symmetric_difference(&parameters).collect::<Vec<_>>(), [&""; 0]);
+    }
+
+    #[test]
+    fn a_field_has_the_type_and_the_choices_of_its_parameter() {
+        for field in FIELDS {
+            let mut choices = BTreeSet::new();
+            for def in definitions().filter(|def| def.name == field.name) {
+                assert!((field.accepts)(&def.default_value()), "{}", def.name);
+                if let ParamKind::Choice(words) = def.kind {
+                    choices.extend(words);
+                }
+            }
+            // A choice that is only passed on to the hypervisor is text.
+            assert!(field.choices.is_empty() || choices == field.choices.iter().collect(), "{}", field.name);
+        }
+    }
+}
