@@ -1,9 +1,9 @@
 //! What can go wrong when a guest is run.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::migration::MigrationPhase;
-use crate::qemu::QmpError;
 use crate::state::LiveState;
 
 /// The result of an operation on a hypervisor.
@@ -146,6 +146,44 @@ pub enum Error {
     Interrupted {
         /// The instance's name.
         instance: String,
+    },
+}
+
+/// Why a QMP command failed. Each says for which instance.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum QmpError {
+    /// QEMU answered with an error.
+    #[error("QEMU of instance {instance} refused {command}: {desc} ({class})")]
+    Refused {
+        /// The instance's name.
+        instance: String,
+        /// The command.
+        command: String,
+        /// QEMU's class of error, such as `GenericError` or `CommandNotFound`.
+        class: String,
+        /// QEMU's own words.
+        desc: String,
+    },
+    /// The connection ended before the answer came. Whether the command was carried out is unknown.
+    #[error("lost the connection to QEMU of instance {instance} during {command}: {reason}")]
+    Lost {
+        /// The instance's name.
+        instance: String,
+        /// The command.
+        command: String,
+        /// Why it ended.
+        reason: String,
+    },
+    /// No answer in time. Whether the command was, or will be, carried out is unknown.
+    #[error("QEMU of instance {instance} did not answer {command} within {after:?}")]
+    TimedOut {
+        /// The instance's name.
+        instance: String,
+        /// The command.
+        command: String,
+        /// How long it was waited for.
+        after: Duration,
     },
 }
 

@@ -32,7 +32,7 @@ use tokio::sync::{broadcast, watch};
 pub use accel::{Accelerator, AcceleratorKind};
 pub use carrier::{Carrier, Grip};
 pub use console::ConsoleStream;
-pub use error::{Error, Result};
+pub use error::{Error, QmpError, Result};
 pub use fake::{Fake, FakeConfig};
 pub use logs::cap_logs;
 pub use machine::{
@@ -41,7 +41,7 @@ pub use machine::{
 };
 pub use migration::{CheckpointOptions, MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 pub use process::{Pidfd, ProcessId};
-pub use qemu::{Offer, Qemu, QemuConfig, QmpError, run_of_process};
+pub use qemu::{Offer, Qemu, QemuConfig, run_of_process};
 pub use state::{Adopted, Event, EventKind, Gone, LiveState, NodeInfo, Running, Shutdown, StopReason};
 pub use xen::{Backup, Checkpoint, Domain, Xen, XenConfig};
 

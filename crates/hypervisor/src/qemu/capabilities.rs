@@ -11,8 +11,8 @@ use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::process::Command;
 
-use super::qmp::{Qmp, QmpError};
-use crate::error::{Error, Result};
+use super::qmp::Qmp;
+use crate::error::{Error, QmpError, Result};
 
 /// How long QEMU may take to tell.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -9,9 +9,8 @@ use tokio::time::Instant;
 
 use super::command::{blockdev, disk_device, nic_device, tap_option};
 use super::launch::{open_disk, tap};
-use super::qmp::QmpError;
 use super::run::Run;
-use crate::error::{Error, Result};
+use crate::error::{Error, QmpError, Result};
 use crate::machine::Plug;
 
 /// How long a guest may take to let go of a device.

@@ -14,11 +14,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::convergence::{Action, Convergence, Sample, THROTTLE_STEPS};
-use super::qmp::QmpError;
 use super::run::Run;
 use super::status::is_under_way;
 use super::{COMMAND_PATIENCE, QUIT_PATIENCE};
-use crate::error::{Error, Result};
+use crate::error::{Error, QmpError, Result};
 use crate::migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 use crate::state::{LiveState, StopReason};
 

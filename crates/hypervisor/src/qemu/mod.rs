@@ -38,7 +38,7 @@ use self::run::Run;
 use self::rundir::RunDir;
 use crate::accel::Accelerator;
 use crate::console::ConsoleStream;
-use crate::error::{Error, Result, with_causes};
+use crate::error::{Error, QmpError, Result, with_causes};
 use crate::machine::{DiskSpec, MachineSpec, Plug};
 use crate::migration::{MigrateOptions, Migrated, MigrationProgress};
 use crate::state::{Adopted, Event, LiveState, NodeInfo, Running, Shutdown};
@@ -47,7 +47,6 @@ use crate::{Hypervisor, host, logs};
 
 pub use self::offer::Offer;
 pub use self::owner::run_of_process;
-pub use self::qmp::QmpError;
 
 /// How long QEMU may take until it answers for the first time.
 const START_PATIENCE: Duration = Duration::from_secs(30);

@@ -9,10 +9,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::capabilities::{converse, spawn_error};
-use super::qmp::{Qmp, QmpError};
+use super::qmp::Qmp;
 use super::{Inner, Qemu, START_PATIENCE};
 use crate::accel::AcceleratorKind;
-use crate::error::Result;
+use crate::error::{QmpError, Result};
 
 /// What QEMU offers with this node's CPU and accelerator.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -16,46 +16,10 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 
+use crate::error::QmpError;
+
 /// The longest line that is accepted, in bytes. QEMU runs code of strangers: it must not be able to fill our memory.
 const MAX_LINE: usize = 16 * 1024 * 1024;
-
-/// Why a QMP command failed. Each says for which instance.
-#[derive(Debug, Clone, thiserror::Error)]
-#[non_exhaustive]
-pub enum QmpError {
-    /// QEMU answered with an error.
-    #[error("QEMU of instance {instance} refused {command}: {desc} ({class})")]
-    Refused {
-        /// The instance's name.
-        instance: String,
-        /// The command.
-        command: String,
-        /// QEMU's class of error, such as `GenericError` or `CommandNotFound`.
-        class: String,
-        /// QEMU's own words.
-        desc: String,
-    },
-    /// The connection ended before the answer came. Whether the command was carried out is unknown.
-    #[error("lost the connection to QEMU of instance {instance} during {command}: {reason}")]
-    Lost {
-        /// The instance's name.
-        instance: String,
-        /// The command.
-        command: String,
-        /// Why it ended.
-        reason: String,
-    },
-    /// No answer in time. Whether the command was, or will be, carried out is unknown.
-    #[error("QEMU of instance {instance} did not answer {command} within {after:?}")]
-    TimedOut {
-        /// The instance's name.
-        instance: String,
-        /// The command.
-        command: String,
-        /// How long it was waited for.
-        after: Duration,
-    },
-}
 
 /// Something that QEMU tells unasked.
 #[derive(Debug, Clone, PartialEq, Deserialize)]

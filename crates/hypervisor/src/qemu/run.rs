@@ -14,11 +14,11 @@ use tokio::net::UnixStream;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::AbortHandle;
 
-use super::qmp::{Qmp, QmpError};
+use super::qmp::Qmp;
 use super::rundir::{QMP, Record, RunDir, SERIAL};
 use super::status::{Answer, Status, stop_reason};
 use crate::console::Hub;
-use crate::error::{Error, Result};
+use crate::error::{Error, QmpError, Result};
 use crate::logs::StartLog;
 use crate::process::{Pidfd, ProcessId};
 use crate::state::{Event, EventKind, Running, StopReason};
