@@ -21,7 +21,7 @@ use ha_controller::Failover;
 use ha_rules::{STRICT_VOTERS, Times};
 use jobs::{Runner, World};
 use model::{Applied, ClusterChange, Command, HaSettings, Incarnation, JobId, NodeId, Proposal, State, voters};
-use protocol::agent::{Call, NodeRpc};
+use protocol::agent::NodeRpc;
 use protocol::locks::LockRow;
 use protocol::wire::ExemptAfter;
 use protocol::{ErrorCode, Failure};
