@@ -1,10 +1,10 @@
 #!/bin/sh
-# The package's life on a machine: installed, upgraded, removed, purged. For real, but on a layer above this machine's files
-# that is in memory, and in namespaces that end with this script.
+# Tests the package lifecycle: install, upgrade, remove, purge. Runs the real dpkg on a tmpfs overlay of the host's root
+# file system, in namespaces that disappear when this script exits.
 #
-# usage: unshare --mount --pid --net --uts --fork --kill-child sh life.sh OLD.deb NEW.deb FOLDER
+# usage: unshare --mount --pid --net --uts --fork --kill-child sh life.sh OLD.deb NEW.deb DIR
 #
-# FOLDER is empty, and is so again in the end. All paths are absolute.
+# DIR must be empty and is left empty. All paths are absolute.
 set -eu
 
 if [ "${1:-}" != inside ]; then
@@ -38,18 +38,18 @@ until_ok() {
 	tries=200
 	while ! "$@" >/dev/null 2>&1; do
 		tries=$((tries - 1))
-		[ "$tries" -gt 0 ] || die "in vain: $*"
+		[ "$tries" -gt 0 ] || die "timed out waiting for: $*"
 		sleep 0.1
 	done
 }
 
-package() { dpkg --force-unsafe-io "$@" >/tmp/said 2>&1; }
+package() { dpkg --force-unsafe-io "$@" >/tmp/output 2>&1; }
 
-said() { grep -q "$1" /tmp/said || die "it was not said: '$1', but: $(cat /tmp/said)"; }
+expect_output() { grep -q "$1" /tmp/output || die "expected '$1' in the output: $(cat /tmp/output)"; }
 
 state() { dpkg-query -W -f '${db:Status-Status} ${Version}' cardume 2>/dev/null || true; }
 
-# Nothing of what this machine has of Cardume, and no index of manual pages to make.
+# Start without the host's Cardume installation, and disable updates of the man page index.
 dpkg --purge cardume >/dev/null 2>&1 || true
 rm -rf /var/lib/cardume /var/log/cardume /var/lib/man-db/auto-update
 export DEBIAN_FRONTEND=noninteractive LC_ALL=C
@@ -61,29 +61,29 @@ ip address add 10.99.0.5/24 dev br0
 ip link set br0 up
 
 step 'installed'
-package -i /tmp/old.deb || die "$(cat /tmp/said)"
+package -i /tmp/old.deb || die "$(cat /tmp/output)"
 getent group cardume >/dev/null || die 'there is no group cardume'
 [ -L /etc/systemd/system/multi-user.target.wants/cardume.service ] || die 'the unit is not enabled'
-[ -L /etc/systemd/system/multi-user.target.wants/cardume-guests.service ] || die 'the unit for a shutdown is not enabled'
-[ ! -e /var/lib/cardume ] || die 'the installation has made state'
-gnt-cluster --version | grep -q cardume || die 'gnt-cluster is something else'
+[ -L /etc/systemd/system/multi-user.target.wants/cardume-guests.service ] || die 'the shutdown unit is not enabled'
+[ ! -e /var/lib/cardume ] || die 'the installation created a state directory'
+gnt-cluster --version | grep -q cardume || die 'gnt-cluster is not provided by Cardume'
 cardume sim disaster | grep -q 'To play one' || die 'cardume does not find cardume-lab'
 
-step 'a cluster is made'
-# Another service manager than systemd does this.
+step 'cluster initialized'
+# Start the guard as a service manager other than systemd would.
 cardume guard >/tmp/guard.log 2>&1 &
 guard=$!
 until_ok test -S /run/cardume/api.sock
 gnt-cluster init --enabled-hypervisors=fake --master-netdev=br0 cluster01 || die 'gnt-cluster init failed'
 [ "$(gnt-cluster getmaster)" = node01 ] || die 'this node is not the master'
-[ "$(stat -c %G /run/cardume/api.sock)" = cardume ] || die 'the group can not read the API'
+[ "$(stat -c %G /run/cardume/api.sock)" = cardume ] || die 'the group cannot read the API'
 
-step 'upgraded under it'
+step 'upgraded while running'
 echo '#CARDUME_LISTEN=mine' >>/etc/default/cardume
-package -i /tmp/new.deb || die "$(cat /tmp/said)"
-said 'restart it'
+package -i /tmp/new.deb || die "$(cat /tmp/output)"
+expect_output 'restart it'
 grep -q mine /etc/default/cardume || die 'settings were lost'
-kill -0 "$guard" || die 'the guard was ended'
+kill -0 "$guard" || die 'the guard was stopped'
 kill "$guard"
 wait "$guard" || true
 cardume guard >/tmp/guard.log 2>&1 &
@@ -98,45 +98,45 @@ mkdir -p /run/cardume/kvm/run-1
 printf '{\n  "instance": "vm1",\n  "run": "run-1"\n}\n' >/run/cardume/kvm/run-1/spec.json
 echo "$guest $(cut -d ' ' -f 22 "/proc/$guest/stat") boot" >/run/cardume/kvm/run-1/pid
 before=$(state)
-! package -r cardume || die 'it was removed under a guest'
-said 'NOT REMOVED.*vm1'
+! package -r cardume || die 'it was removed while a guest was running'
+expect_output 'NOT REMOVED.*vm1'
 [ "$(state)" = "$before" ] || die "after a refused removal it is '$(state)'"
-gnt-cluster getmaster >/dev/null || die 'the daemon was ended'
+gnt-cluster getmaster >/dev/null || die 'the daemon was stopped'
 kill "$guest"
 wait "$guest" || true
 
-step 'removed: what the cluster counts on stays'
-package -r cardume || die "$(cat /tmp/said)"
-said 'still a member'
+step 'removed: the state of a member stays'
+package -r cardume || die "$(cat /tmp/output)"
+expect_output 'still a member'
 kill "$guard"
 wait "$guard" || true
-package -P cardume || die "$(cat /tmp/said)"
-said 'KEPT: this node is still a member'
+package -P cardume || die "$(cat /tmp/output)"
+expect_output 'KEPT: this node is still a member'
 [ -e /var/lib/cardume/identity ] || die 'the identity is gone'
 
 step 'purged: disks stay'
-package -i /tmp/new.deb || die "$(cat /tmp/said)"
+package -i /tmp/new.deb || die "$(cat /tmp/output)"
 rm -r /var/lib/cardume/identity
 mkdir -p /var/lib/cardume/disks/1
 echo data >/var/lib/cardume/disks/1/data
-package -P cardume || die "$(cat /tmp/said)"
-said 'KEPT: there are disks'
+package -P cardume || die "$(cat /tmp/output)"
+expect_output 'KEPT: there are instance disks'
 [ -e /var/lib/cardume/disks/1/data ] || die 'a disk is gone'
 
 step 'purged: nothing is left'
-package -i /tmp/new.deb || die "$(cat /tmp/said)"
+package -i /tmp/new.deb || die "$(cat /tmp/output)"
 rm /var/lib/cardume/disks/1/data
-package -P cardume || die "$(cat /tmp/said)"
+package -P cardume || die "$(cat /tmp/output)"
 for path in /var/lib/cardume /var/log/cardume /etc/default/cardume /usr/bin/cardume /usr/bin/cardume-lab \
 	/usr/share/cardume /etc/systemd/system/multi-user.target.wants/cardume*.service; do
 	if [ -e "$path" ] || [ -L "$path" ]; then die "$path is left"; fi
 done
 
-step 'with systemd that may start nothing'
+step 'with systemd, when policy-rc.d forbids starting services'
 mkdir -p /run/systemd/system
 printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
 chmod 755 /usr/sbin/policy-rc.d
-package -i /tmp/old.deb || die "$(cat /tmp/said)"
-package -i /tmp/new.deb || die "$(cat /tmp/said)"
-package -P cardume || die "$(cat /tmp/said)"
+package -i /tmp/old.deb || die "$(cat /tmp/output)"
+package -i /tmp/new.deb || die "$(cat /tmp/output)"
+package -P cardume || die "$(cat /tmp/output)"
 step 'all is well'
