@@ -1,20 +1,20 @@
-# What a newcomer types. The work is in scripts/; every target can be repeated.
+# Entry points; the logic is in scripts/. Every target can be run repeatedly.
 
 .PHONY: help demo test test-long test-emulated build deb check guest setup clean
 
 help:
-	@echo 'make demo          a cluster on this machine, taken through its life; KEEP=1 leaves it running'
-	@echo 'make test          lints, units, simulations, real daemons and guests; CRATE=name runs only that crate'
-	@echo 'make test-long     interruption matrices, soak and torture tests, with a new seed'
-	@echo 'make test-emulated clusters on emulated machines, with Xen, LVM and our package'
-	@echo 'make build         target/release/cardume'
-	@echo 'make deb           the Debian package, target/cardume_VERSION_amd64.deb'
-	@echo 'make check         format, dependencies and lints only'
-	@echo 'make guest         kernel, initramfs and OS definition of the guests, in /var/cache/cardume'
-	@echo 'make setup         only install what is missing on this machine'
-	@echo 'make clean         remove what was built here; not what was installed, nor /var/cache/cardume'
+	@echo 'make demo          run a cluster on this machine through its lifecycle; KEEP=1 leaves it running'
+	@echo 'make test          run lints, unit tests, simulations and lab tests; CRATE=name tests only that crate'
+	@echo 'make test-long     run interruption matrices, soak and torture tests with a random seed'
+	@echo 'make test-emulated test Xen, LVM and the Debian package on emulated machines'
+	@echo 'make build         build target/release/cardume'
+	@echo 'make deb           build the Debian package, target/cardume_VERSION_amd64.deb'
+	@echo 'make check         check formatting, dependencies and lints'
+	@echo 'make guest         build the guest kernel, initramfs and OS definition in /var/cache/cardume'
+	@echo 'make setup         install missing build and test dependencies'
+	@echo 'make clean         remove build output; keeps installed packages and /var/cache/cardume'
 	@echo
-	@echo 'demo, the tests, guest and setup need root; Debian 12 and 13 get what is missing installed.'
+	@echo 'demo, the tests, guest and setup need root. On Debian 12 and 13 they install missing packages.'
 
 demo:
 	@KEEP='$(KEEP)' scripts/demo.sh

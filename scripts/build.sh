@@ -1,5 +1,5 @@
 #!/bin/sh
-# make build: the release programs, target/release/cardume and cardume-lab.
+# make build: builds the release binaries, target/release/cardume and cardume-lab.
 set -eu
 . "$(dirname "$0")/lib.sh"
 "$top/scripts/setup.sh" --build

@@ -1,5 +1,5 @@
 #!/bin/sh
-# make check: format, dependencies and lints, of the workspace, the guest program and the shell scripts.
+# make check: checks formatting, dependencies and lints of the workspace, the guest program and the shell scripts.
 set -eu
 . "$(dirname "$0")/lib.sh"
 find_cargo || die "make check needs cargo $(rust_pin) or newer with rustfmt and clippy: run scripts/setup.sh as root"
@@ -11,10 +11,10 @@ say 'dependencies'
 scripts/dependencies.sh
 say 'lints'
 command -v shellcheck >/dev/null || die 'make check needs shellcheck: run scripts/setup.sh as root'
-# Those named *.sh, and those without an extension that begin like a script.
+# Files named *.sh, and files without an extension that have a shell shebang.
 find .ci crates os scripts testing -type f \( -name '*.sh' -o ! -name '*.*' -exec awk '{ exit !/^#!.*sh$/ }' {} \; \) \
 	-exec shellcheck --external-sources --source-path=SCRIPTDIR {} +
 cargo clippy --quiet --locked --workspace --all-targets -- -D warnings
-# Only a control domain can run these, so they are not among all targets.
+# These tests run only in a Xen dom0, so --all-targets omits them.
 cargo clippy --quiet --locked --workspace --test xen -- -D warnings
 (cd guest && cargo clippy --quiet --locked --all-targets --target-dir target -- -D warnings)

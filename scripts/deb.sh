@@ -1,9 +1,9 @@
 #!/bin/sh
-# make deb: the Debian package, target/cardume_VERSION_amd64.deb.
+# make deb: builds the Debian package, target/cardume_VERSION_amd64.deb.
 set -eu
 . "$(dirname "$0")/lib.sh"
 "$top/scripts/setup.sh" --build
 find_cargo || die "make deb needs cargo $(rust_pin) or newer"
-command -v dpkg-shlibdeps >/dev/null || die "make deb needs dpkg-shlibdeps, of Debian's package dpkg-dev"
+command -v dpkg-shlibdeps >/dev/null || die "make deb needs dpkg-shlibdeps (Debian package dpkg-dev)"
 cd "$top"
 cargo xtask deb

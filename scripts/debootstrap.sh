@@ -1,8 +1,7 @@
 #!/bin/sh
-# Prepares Debian's own OS definitions for the lab: installs the packages ganeti-instance-debootstrap and ganeti-os-noop,
-# and puts beside them, in /var/cache/cardume/debootstrap, what an administrator would give the first: settings, a
-# hook, and a cache. With the cache it needs no network, and the lab's nodes have none. The machine's own settings in
-# /etc stay as they are; the lab's nodes see ours in their place. Does only what is not done yet.
+# Prepares Debian's OS definitions for the lab: installs ganeti-instance-debootstrap and ganeti-os-noop, and puts settings,
+# a hook and a root file system cache for the former into /var/cache/cardume/debootstrap. Lab nodes have no Internet access,
+# so they need the cache. The host's settings in /etc are not changed; lab nodes see ours instead. Idempotent.
 #
 # usage: scripts/debootstrap.sh [--cache-only]     --cache-only installs no definitions: emulated nodes have their own
 set -eu
@@ -10,12 +9,12 @@ set -eu
 need_root 'scripts/debootstrap.sh'
 
 suite=bookworm
-# An init that an emulated guest is done with in seconds (systemd takes three times as long), what listens to the power
-# button, and what the definition expects to find.
+# An init that boots in seconds under emulation (systemd takes three times as long), a power button handler, and ifupdown,
+# which the OS definition expects.
 packages=sysvinit-core,acpi-support-base,ifupdown
 
-place=$cache/debootstrap
-tree=$place/cache/cache-$suite-amd64.tar
+dir=$cache/debootstrap
+tree=$dir/cache/cache-$suite-amd64.tar
 
 if [ "${1:-}" != --cache-only ]; then
 	if [ ! -x /usr/share/ganeti/os/debootstrap/create ] || [ ! -x /usr/share/ganeti/os/noop/create ]; then
@@ -23,15 +22,15 @@ if [ "${1:-}" != --cache-only ]; then
 	fi
 fi
 
-# The stamp names what all of it was made from.
+# The stamp is a hash of the inputs.
 recipe=$(sha256sum "$top/scripts/debootstrap.sh" | cut -d' ' -f1)
-if [ -s "$tree" ] && [ "$(cat "$place/recipe" 2>/dev/null)" = "$recipe" ]; then
+if [ -s "$tree" ] && [ "$(cat "$dir/recipe" 2>/dev/null)" = "$recipe" ]; then
 	exit 0
 fi
 
 command -v debootstrap >/dev/null || die "debootstrap is missing; 'make setup' installs it"
-mkdir -p "$place"
-work=$(mktemp -d "$place/.work.XXXXXX")
+mkdir -p "$dir"
+work=$(mktemp -d "$dir/.work.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 trap 'exit 1' HUP INT TERM
 
@@ -42,11 +41,11 @@ SUITE=$suite
 PARTITION_STYLE=none
 GENERATE_CACHE=no
 CLEAN_CACHE=
-CUSTOMIZE_DIR=$place/hooks
+CUSTOMIZE_DIR=$dir/hooks
 END
 cat >"$work/hooks/address" <<'END'
 #!/bin/sh
-# Gives the guest the address that 'gnt-instance add --net 0:ip=…' names.
+# Configures the IP address given with 'gnt-instance add --net 0:ip=…'.
 [ -n "${NIC_0_IP:-}" ] || exit 0
 cat >>"$TARGET/etc/network/interfaces" <<INTERFACE
 
@@ -58,13 +57,13 @@ END
 chmod 755 "$work/hooks/address"
 
 # --- the cache ----------------------------------------------------------------------------------------
-say "making a small Debian for the lab's guests, with debootstrap"
+say "building a minimal Debian for lab guests with debootstrap"
 mirror=$(debian_mirror)
-# debootstrap does not know what apt knows.
+# debootstrap does not read apt's proxy setting.
 eval "$(apt-config shell proxy Acquire::http::Proxy)"
 [ -z "${proxy:-}" ] || export http_proxy="$proxy"
 export suite packages mirror work
-# In memory, because dpkg syncs every file; what is mounted is gone with the shell that mounted it.
+# Builds on tmpfs because dpkg syncs every file. The mount disappears with the shell's mount namespace.
 if ! unshare --mount --propagation private sh -eu >"$work/log" 2>&1 <<'END'; then
 mount -t tmpfs -o mode=755 tmpfs "$work/root"
 root=$work/root/debian
@@ -78,7 +77,7 @@ END
 fi
 mv "$work/cache/tree" "$work/cache/$(basename "$tree")"
 
-rm -rf "$place/cache" "$place/hooks" "$place/recipe"
-mv "$work/cache" "$work/hooks" "$work/defaults" "$place/"
-echo "$recipe" >"$place/recipe"
-say "the cache of the OS definition debootstrap+default is in $place"
+rm -rf "$dir/cache" "$dir/hooks" "$dir/recipe"
+mv "$work/cache" "$work/hooks" "$work/defaults" "$dir/"
+echo "$recipe" >"$dir/recipe"
+say "the cache of the OS definition debootstrap+default is in $dir"

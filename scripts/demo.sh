@@ -1,5 +1,5 @@
 #!/bin/sh
-# make demo: a cluster on this machine, taken through its life. KEEP=1 leaves it running.
+# make demo: runs a cluster on this machine through its lifecycle. KEEP=1 leaves it running.
 set -eu
 . "$(dirname "$0")/lib.sh"
 "$top/scripts/setup.sh" 'make demo'

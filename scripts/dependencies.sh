@@ -1,6 +1,6 @@
 #!/bin/sh
-# Part of make check: the licences, names and sources of all dependencies against deny.toml, by cargo-deny.
-# It needs no root, and the network only while cargo-deny or a crate is missing.
+# Part of make check: runs cargo-deny to check the licences, names and sources of all dependencies against deny.toml.
+# Does not need root. Needs the network only if cargo-deny or a crate is missing.
 set -eu
 . "$(dirname "$0")/lib.sh"
 find_cargo || die "this needs cargo $(rust_pin) or newer: run scripts/setup.sh as root"
@@ -18,18 +18,18 @@ if ! has_cargo_deny && command -v micromamba >/dev/null; then
 	say "installing conda-forge's cargo-deny $pin in $prefix"
 	rm -rf "$prefix"
 	micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "cargo-deny=$pin" </dev/null ||
-		say 'warning: that failed' >&2
+		say 'warning: micromamba could not install cargo-deny' >&2
 	hash -r
 fi
 if ! has_cargo_deny; then
-	say "building cargo-deny $pin and installing it in $prefix; this takes some minutes"
+	say "building cargo-deny $pin and installing it in $prefix; this takes a few minutes"
 	cargo install --locked --debug --force --version "$pin" --root "$prefix" cargo-deny ||
-		die "cargo-deny can't be installed: see above, or put version $pin or newer on the PATH"
+		die "cannot install cargo-deny: see above, or put version $pin or newer on the PATH"
 	hash -r
 fi
 
 for manifest in Cargo.toml guest/Cargo.toml; do
-	# It reads the crates of all targets, which a build does not download.
+	# cargo-deny reads the crates of all targets, which a build does not download.
 	cargo fetch --quiet --locked --manifest-path "$manifest"
 	cargo-deny --frozen --manifest-path "$manifest" check --config deny.toml licenses bans sources
 done

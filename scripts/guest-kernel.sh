@@ -1,19 +1,18 @@
 #!/bin/sh
 # Puts the lab guests' kernel and initramfs into the cache: vmlinuz and initrd.img.
 #
-# The kernel is Debian's cloud kernel. It is unpacked, never installed: the machine's own /boot stays
-# as it is. ext4 is built in; drivers that are not are modules without a modules.dep, so our
-# initramfs loads them by name, in order.
+# The kernel is Debian's cloud kernel. It is unpacked, not installed, so the host's /boot is not changed.
+# ext4 is built in. Other drivers are modules without a modules.dep, so the initramfs loads them by name, in order.
 set -eu
 . "$(dirname "$0")/lib.sh"
 
-# Order matters: a module comes after those that it needs.
+# Each module must come after its dependencies.
 modules='virtio_ring virtio virtio_pci_legacy_dev virtio_pci_modern_dev virtio_pci virtio_blk
 	failover net_failover virtio_net virtio_balloon button evdev'
 
 kernel_dir=$cache/guest
 
-# The stamp names what the initramfs was made from, so that a change of either makes it anew.
+# The stamp is a hash of the inputs: a change to any of them rebuilds the initramfs.
 recipe=$(cat "$top/scripts/guest-kernel.sh" "$top/scripts/initramfs-init" "$(command -v busybox)" | sha256sum | cut -d' ' -f1)
 if [ -s "$kernel_dir/vmlinuz" ] && [ -s "$kernel_dir/initrd.img" ] &&
 	[ "$(cat "$kernel_dir/recipe" 2>/dev/null)" = "$recipe" ]; then
@@ -30,7 +29,7 @@ unpacked=$kernel_dir/unpacked
 if [ ! -d "$unpacked" ]; then
 	meta=linux-image-cloud-amd64
 	by_hand="unpack the kernel that Debian's $meta depends on into $unpacked (dpkg -x), and run this again"
-	command -v apt-cache >/dev/null || die "there is no apt to download the guests' kernel with: $by_hand"
+	command -v apt-cache >/dev/null || die "cannot download the guest kernel without apt: $by_hand"
 	version=$(LC_ALL=C apt-cache policy "$meta" | awk '$1 == "Candidate:" { print $2 }')
 	case $version in
 	'' | '(none)')
@@ -39,16 +38,16 @@ if [ ! -d "$unpacked" ]; then
 		;;
 	esac
 	case $version in
-	'' | '(none)') die "apt knows no package $meta: $by_hand" ;;
+	'' | '(none)') die "apt cannot find the package $meta: $by_hand" ;;
 	esac
 	package=$(apt-cache show "$meta=$version" |
 		sed -n 's/^Depends:.*\(linux-image-[0-9][^ ,]*\) (= \([^)]*\)).*/\1=\2/p' | head -n 1)
-	[ -n "$package" ] || die "cannot see which kernel $meta $version stands for"
-	say "downloading the guests' kernel, $package"
-	# apt downloads as the user _apt, who must be able to write here.
+	[ -n "$package" ] || die "cannot determine which kernel $meta $version depends on"
+	say "downloading the guest kernel, $package"
+	# apt downloads as the user _apt, which needs write access.
 	mkdir "$work/deb" && chmod 755 "$work" && chmod 777 "$work/deb"
 	if ! (cd "$work/deb" && apt-get -qq download "$package"); then
-		# The lists may be older than the archive.
+		# The package lists may be out of date.
 		apt_update
 		(cd "$work/deb" && apt-get -qq download "$package") || die "cannot download $package"
 	fi
@@ -56,11 +55,11 @@ if [ ! -d "$unpacked" ]; then
 	mv "$work/unpacked" "$unpacked"
 fi
 set -- "$unpacked"/boot/vmlinuz-*
-[ -f "$1" ] || die "$unpacked holds no kernel; remove it and run this again"
+[ -f "$1" ] || die "$unpacked contains no kernel; remove it and run this again"
 vmlinuz=$1
 
 # --- the initramfs ------------------------------------------------------------------------------------
-say "building the guests' initramfs"
+say "building the guest initramfs"
 root=$work/root
 mkdir -p "$root/bin" "$root/dev" "$root/proc" "$root/sys" "$root/root" "$root/modules"
 cp "$(command -v busybox)" "$root/bin/busybox"
@@ -80,7 +79,7 @@ for module in $modules; do
 	echo "$module" >>"$root/modules/order"
 done
 (cd "$root" && find . | LC_ALL=C sort | busybox cpio -o -H newc 2>/dev/null) | gzip -9n >"$work/initrd.img"
-[ -s "$work/initrd.img" ] || die "the initramfs came out empty"
+[ -s "$work/initrd.img" ] || die "the initramfs is empty"
 
 cp "$vmlinuz" "$work/vmlinuz"
 chmod 644 "$work/vmlinuz" "$work/initrd.img"

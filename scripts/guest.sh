@@ -1,13 +1,13 @@
 #!/bin/sh
-# Makes what the lab's guests are made of, in /var/cache/cardume: guest/{vmlinuz,initrd.img} and the OS
-# definition os/busybox with our static program in it. Does only what is not done yet.
+# Builds the files for lab guests in /var/cache/cardume: guest/{vmlinuz,initrd.img} and the OS definition os/busybox,
+# which includes the static cardume-guest. Idempotent.
 set -eu
 . "$(dirname "$0")/lib.sh"
 need_root 'make guest'
 
 "$top/scripts/guest-kernel.sh"
 
-# Put into its place as a whole: a definition in use is never half of this version and half of that.
+# Assembled in a temporary directory and renamed, so that an OS definition in use never mixes two versions.
 mkdir -p "$cache/os"
 work=$(mktemp -d "$cache/os/.busybox.XXXXXX")
 trap 'rm -rf "$work"' EXIT

@@ -1,18 +1,18 @@
 #!/bin/sh
-# Assembles the OS definition 'busybox', with our static program in it, in a new folder.
+# Assembles the OS definition 'busybox', including the static cardume-guest, in a new directory.
 #
 # usage: scripts/os-busybox.sh DIR
 set -eu
 . "$(dirname "$0")/lib.sh"
-find_cargo || die 'there is no cargo that is new enough: run scripts/setup.sh'
+find_cargo || die 'cargo is missing or too old: run scripts/setup.sh'
 
-# Said here and not left to guest/.cargo, which RUSTFLAGS in the environment would override.
+# Set here because RUSTFLAGS in the environment would override guest/.cargo/config.toml.
 target=x86_64-unknown-linux-gnu
 (cd "$top/guest" &&
 	RUSTFLAGS='-C target-feature=+crt-static' cargo build --quiet --locked --release --target $target --target-dir target)
 program=$top/guest/target/$target/release/cardume-guest
 if is_dynamic "$program"; then
-	die "$program is not static, and the guest has no libraries"
+	die "$program is not statically linked, and the guest has no shared libraries"
 fi
 mkdir -p "$1"
 cp -R "$top/os/busybox/." "$1/"

@@ -1,6 +1,6 @@
 #!/bin/sh
-# make test-emulated: clusters on emulated machines with Debian, LVM, KVM and Xen, on which our package is installed. The
-# program is the release build: these machines are slow. CARDUME_BIN names another one; arguments go to nextest.
+# make test-emulated: tests the Debian package on emulated machines with LVM, KVM and Xen. Uses the release build because
+# these machines are slow; CARDUME_BIN selects another binary. Arguments go to nextest.
 set -eu
 . "$(dirname "$0")/lib.sh"
 . "$top/scripts/test-lib.sh"

@@ -1,23 +1,23 @@
-# What the test scripts share; sourced after lib.sh, never run.
+# Functions shared by the test scripts; source this file after lib.sh.
 # shellcheck shell=sh disable=SC2154 # lib.sh sets $top
 
 # usage: prepare_tests TARGET
-# Installs what every tier needs, and changes to the clone.
+# Installs what every tier needs and changes to the repository root.
 prepare_tests() {
 	"$top/scripts/setup.sh" "$1"
-	find_cargo || die 'there is no cargo that is new enough: run scripts/setup.sh'
+	find_cargo || die 'cargo is missing or too old: run scripts/setup.sh'
 	cd "$top" || exit
 	if ! cargo nextest show-config version >/dev/null 2>&1; then
 		version=$(sed -n 's/^nextest-version = "\(.*\)"$/\1/p' .config/nextest.toml)
 		say "building and installing cargo-nextest $version, the test runner"
 		cargo install --locked --debug --version "$version" cargo-nextest
 	fi
-	# Instances that run nothing have this OS definition.
+	# The OS definition for test instances without a guest OS.
 	[ -x /usr/share/ganeti/os/noop/create ] || install_packages ganeti-os-noop
 	scripts/guest.sh
 }
 
-# Always the whole workspace: a part of it has other features, and would be compiled again. With the tests come the programs
+# Always builds the whole workspace: a subset would enable different features and recompile. This also builds the binaries
 # that the lab starts.
 build_tests() {
 	say 'building the tests'
@@ -35,11 +35,11 @@ run_tests() {
 	status=0
 	cargo nextest run --cargo-quiet --locked --workspace --profile "$profile" "$@" || status=$?
 	if [ -f "$times" ]; then
-		say "the slowest tests; $times has them all"
+		say "slowest tests (all timings are in $times)"
 		sed -n 's/^ *<testcase name="\([^"]*\)" classname="\([^"]*\)".* time="\([0-9.]*\)".*/\3 \2 \1/p' "$times" |
 			LC_ALL=C sort -rn | LC_ALL=C awk 'NR <= 10 { printf "%9.1f s  %s %s\n", $1, $2, $3 }'
 	fi
-	# Only a complete run that passed has to have run every command.
+	# Check command coverage only after a complete, successful run.
 	if [ "$status" = 0 ] && [ $# = 0 ]; then
 		scripts/compatibility.sh "$profile" "$CARDUME_TEST_COMMAND_LOG" || status=$?
 	fi

@@ -1,5 +1,5 @@
 #!/bin/sh
-# make test-long: the tests in a module 'long' (docs/internals/testing.md), with a new seed unless CARDUME_TEST_SEED gives one.
+# make test-long: runs the tests in modules named 'long' (docs/internals/testing.md). CARDUME_TEST_SEED defaults to a random seed.
 #
 # usage: scripts/test-long.sh [NEXTEST_ARGUMENT...]
 set -eu
@@ -8,7 +8,7 @@ set -eu
 prepare_tests 'make test-long'
 scripts/debootstrap.sh
 if [ -z "${CARDUME_RELEASED_BIN:-}" ]; then
-	# Not in a pipe, which would hide its failure.
+	# Not in a pipeline, which would hide a failure.
 	released=$(scripts/released.sh)
 	CARDUME_RELEASED_BIN=$(echo "$released" | tail -n 1)
 fi

@@ -1,7 +1,7 @@
 #!/bin/sh
-# make test: lints, then every test that belongs to no other tier (docs/internals/testing.md).
+# make test: runs the lints, then every test that belongs to no other tier (docs/internals/testing.md).
 #
-# usage: scripts/test.sh [NEXTEST_ARGUMENT...]     with arguments, only the tests that they select, and no lints
+# usage: scripts/test.sh [NEXTEST_ARGUMENT...]     with arguments, runs only the selected tests and no lints
 set -eu
 . "$(dirname "$0")/lib.sh"
 . "$top/scripts/test-lib.sh"
@@ -17,7 +17,7 @@ scripts/check.sh
 say 'tests of the guest program'
 (cd guest && cargo test --quiet --locked --target-dir target)
 build_tests
-say 'examples in the documentation'
+say 'doc tests'
 cargo test --quiet --locked --workspace --doc >target/doc-tests.log 2>&1 || {
 	cat target/doc-tests.log
 	exit 1

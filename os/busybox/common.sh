@@ -1,4 +1,4 @@
-# What the scripts of this OS definition share; sourced, never run.
+# Functions shared by the scripts of this OS definition; source this file.
 # shellcheck shell=sh
 
 PATH=/usr/sbin:/usr/bin:/sbin:/bin
@@ -9,17 +9,17 @@ die() {
 	exit 1
 }
 
-# The variable named $1 must be set and not empty.
+# Fails if the variable named $1 is unset or empty.
 need() {
-	eval "[ -n \"\${$1:-}\" ]" || die "the environment has no $1"
+	eval "[ -n \"\${$1:-}\" ]" || die "environment variable $1 is not set"
 }
 
-# The value of the variable NIC_$1_$2, or nothing.
+# Prints the value of NIC_$1_$2, if set.
 nic() {
 	eval "echo \"\${NIC_$1_$2:-}\""
 }
 
-# Writes hostname and hosts of the instance $2 into the directory $1.
+# Writes the files hostname and hosts for instance $2 into directory $1.
 write_names() {
 	case $2 in
 	*[!A-Za-z0-9.-]*) die "'$2' is not a host name" ;;
@@ -31,7 +31,7 @@ write_names() {
 	} >"$1/hosts"
 }
 
-# The netmask of a network with a prefix of $1 bits; of the usual /24 when none is given.
+# Prints the netmask for prefix length $1 (default: 24).
 netmask() {
 	bits=${1:-24}
 	mask=
@@ -56,7 +56,7 @@ write_interfaces() {
 		echo "auto eth$n"
 		case $ip in
 		'')
-			# No address was given to it: bring the link up, so that one can be set from inside.
+			# No address: bring the link up, so that the guest can configure one.
 			echo "iface eth$n inet manual"
 			echo "	up ip link set eth$n up"
 			;;

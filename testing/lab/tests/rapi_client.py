@@ -1,7 +1,7 @@
-"""Calls every method of Ganeti's own client (Debian's python3-ganeti-rapi) on a cluster, and compares what came of it.
+"""Calls every method of Ganeti's client (Debian's python3-ganeti-rapi) on a cluster and checks the results.
 
-Expects two nodes and a witness, of which node02 has a fence agent; one instance, 'lost', whose disk is gone; a job in DELAY
-that does not end; a user in RAPI_USER and RAPI_PASSWORD; and the cluster's certificate in CA. In the end node02 is off.
+Expects two nodes and a witness, with a fence agent for node02; one instance, 'lost', whose disk is missing; the ID of an endless
+job in DELAY; a user in RAPI_USER and RAPI_PASSWORD; and the cluster's certificate in CA. Leaves node02 powered off.
 """
 
 import os
@@ -20,7 +20,7 @@ called = set()
 
 
 class Client(GanetiRapiClient):
-    """Remembers which methods were called."""
+    """Records which methods were called."""
 
     def __getattribute__(self, name):
         if name in methods:
@@ -33,7 +33,7 @@ def connect(host, password=os.environ["RAPI_PASSWORD"]):
     return Client(host, username=os.environ["RAPI_USER"], password=password, curl_config_fn=config)
 
 
-# Not the master: what it is asked goes on to that.
+# Not the master: node02 forwards the requests.
 rapi = connect("node02")
 
 
@@ -42,14 +42,14 @@ def same(found, wanted):
 
 
 def done(job):
-    """Follows a job to its end, which has to be good, and those that it submits; returns its results."""
+    """Waits for a job, and the jobs that it submits, to succeed; returns its results."""
     assert isinstance(job, int), job
     info, serial = None, None
     while info is None or info[0] not in ("success", "error", "canceled"):
-        news = rapi.WaitForJobChange(job, ["status"], info, serial)
-        if news is not None:
-            info = news["job_info"]
-            serial = max([serial or 0] + [entry[0] for entry in news["log_entries"]])
+        change = rapi.WaitForJobChange(job, ["status"], info, serial)
+        if change is not None:
+            info = change["job_info"]
+            serial = max([serial or 0] + [entry[0] for entry in change["log_entries"]])
     status = rapi.GetJobStatus(job)
     assert status["status"] == "success", status
     for result in status["opresult"]:
@@ -60,18 +60,18 @@ def done(job):
     return status["opresult"]
 
 
-def failed(words, job):
-    """Follows a job to its end, which has to be that failure."""
+def failed(message, job):
+    """Waits for a job to fail with the given message."""
     assert not rapi.WaitForJobCompletion(job)
     status = rapi.GetJobStatus(job)
-    assert words in str(status["opresult"]), status
+    assert message in str(status["opresult"]), status
 
 
-def refused(code, words, method, *args, **kwargs):
+def refused(code, message, method, *args, **kwargs):
     try:
         answer = getattr(rapi, method)(*args, **kwargs)
     except GanetiApiError as error:
-        assert error.code == code and words in str(error), f"{method}: {error.code} {error}"
+        assert error.code == code and message in str(error), f"{method}: {error.code} {error}"
     else:
         raise AssertionError(f"{method} was not refused, but answered {answer!r}: update this test")
 
@@ -80,10 +80,10 @@ def instance():
     return rapi.GetInstance("vm1")
 
 
-# Whoever waits for news of a job that has none hears so after 10 seconds.
-silence = []
+# Waiting for a change of an idle job returns None after 10 seconds.
+idle_results = []
 listener = threading.Thread(
-    target=lambda: silence.append(connect("node02").WaitForJobChange(DELAY, ["status"], ["running"], None))
+    target=lambda: idle_results.append(connect("node02").WaitForJobChange(DELAY, ["status"], ["running"], None))
 )
 listener.start()
 
@@ -93,7 +93,7 @@ same(len(rapi.GetFeatures()), 4)
 info = rapi.GetInfo()
 same((info["name"], info["master"], info["default_hypervisor"]), ("cluster01", "node01", "fake"))
 same(connect("cluster01").GetInfo(), info)
-# The machine may have others.
+# The host may have other OS definitions.
 same("busybox+default" in rapi.GetOperatingSystems(), True)
 reasoned = rapi.RedistributeConfig(reason="a test")
 done(reasoned)
@@ -102,7 +102,7 @@ done(rapi.ModifyCluster(diskparams={"drbd": {"sparse": True}}))
 same(rapi.GetInfo()["diskparams"]["drbd"]["sparse"], True)
 same(rapi.GetClusterTags(), [])
 
-# --- a disk that is gone ------------------------------------------------------------------------------
+# --- a missing disk -----------------------------------------------------------------------------------
 done(rapi.RecreateInstanceDisks("lost", disks=[0]))
 failed("is still there on node 'node01'", rapi.RecreateInstanceDisks("lost", disks=[0]))
 done(rapi.DeleteInstance("lost"))
@@ -147,9 +147,9 @@ done(rapi.DeactivateInstanceDisks("vm1"))
 done(rapi.StartupInstance("vm1"))
 same(instance()["status"], "running")
 done(rapi.ReplaceInstanceDisks("vm1", mode="replace_on_secondary"))
-home = instance()["pnode"]
+primary = instance()["pnode"]
 same(len(done(rapi.ReplaceInstanceDisks("vm1", mode="replace_on_primary"))), 3)
-same((instance()["pnode"], instance()["status"]), (home, "running"))
+same((instance()["pnode"], instance()["status"]), (primary, "running"))
 
 # --- jobs ---------------------------------------------------------------------------------------------
 assert {made, DELAY} <= set(rapi.GetJobs())
@@ -197,7 +197,7 @@ for kind, name in [("Cluster", ()), ("Instance", ("vm1",)), ("Node", ("node01",)
     done(getattr(rapi, f"Delete{kind}Tags")(*name, ["blue"]))
     same(tags(*name), ["red"])
 
-# --- more of instances --------------------------------------------------------------------------------
+# --- more instance operations -------------------------------------------------------------------------
 [several] = done(rapi.InstancesMultiAlloc([
     rapi.InstanceAllocation("create", "vm2", "diskless", [], [], os="busybox+default", pnode="node01", no_install=True)
 ]))
@@ -236,7 +236,7 @@ done(rapi.DisconnectNetwork("net", "default"))
 done(rapi.DeleteNetwork("net"))
 same(rapi.GetNetworks(), [])
 
-# --- rules for the queue ------------------------------------------------------------------------------
+# --- job filters --------------------------------------------------------------------------------------
 same(rapi.GetFilters(), [])
 rule = rapi.AddFilter(1, [["jobid", [">", "id", 0]]], "ACCEPT")
 same(rapi.GetFilters(), [rule])
@@ -248,15 +248,15 @@ same(rapi.GetFilters(), [])
 # --- storage ------------------------------------------------------------------------------------------
 [[[place, size]]] = done(rapi.GetNodeStorageUnits("node01", "file", "name,size"))
 assert place.startswith("/") and size > 0, (place, size)
-# These nodes have no LVM; those of machines.rs have.
+# These nodes have no LVM; those in machines.rs do.
 failed("'sda' is not among", rapi.ModifyNodeStorageUnits("node01", "lvm-pv", "sda", allocatable=True))
 failed("'vg' is not among", rapi.RepairNodeStorageUnits("node01", "lvm-vg", "vg"))
 
-# --- the end ------------------------------------------------------------------------------------------
+# --- cleanup ------------------------------------------------------------------------------------------
 done(rapi.DeleteInstance("vm1", shutdown_timeout=5))
 same(rapi.GetInstances(), [])
 listener.join()
-same(silence, [None])
+same(idle_results, [None])
 
 rapi = connect("node02", "wrong")
 refused(401, "name or password is wrong", "GetInfo")

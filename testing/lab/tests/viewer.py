@@ -1,4 +1,4 @@
-"""usage: viewer.py PORT PASSWORD [certified]. Logs in to a screen on node01 by VeNCrypt (RFC 6143 within TLS), and says its name."""
+"""usage: viewer.py PORT PASSWORD [certified]. Logs in to a VNC console on node01 with VeNCrypt (RFC 6143 in TLS); prints its name."""
 
 import socket
 import ssl
@@ -14,7 +14,7 @@ def read(count):
     return b"".join(server.recv(1) for _ in range(count))
 
 
-# It offers one way in, and no weaker one beside it.
+# The server must offer exactly one security type, with no weaker alternative.
 for offer, answer in [
     (b"RFB 003.008\n", b"RFB 003.008\n"),
     (b"\1" + VENCRYPT, VENCRYPT),
@@ -29,7 +29,7 @@ if certified:
     tls.load_cert_chain("/run/screen/server-cert.pem", "/run/screen/server-key.pem")
 server = tls.wrap_socket(server, server_hostname="node01")
 
-# DES, with the bits of each byte of the key reversed; three times the same key is one DES.
+# DES with the bits of each key byte reversed; 3DES with three equal keys is single DES.
 key = bytes(int(f"{byte:08b}"[::-1], 2) for byte in password.encode().ljust(8, b"\0"))
 server.sendall(subprocess.check_output(["openssl", "enc", "-des-ede3", "-nopad", "-K", key.hex() * 3], input=read(16)))
 if read(4) == bytes(4):

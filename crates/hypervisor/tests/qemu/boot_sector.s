@@ -1,5 +1,5 @@
-# A guest in one sector. Each timer tick (18.2 a second) it prints a counter of four hexadecimal digits on the serial
-# port and looks for a key and for the ACPI power button. q and the button power it off, r resets it, others it echoes.
+# A guest in one sector. On each timer tick (18.2 per second) it prints a four-digit hexadecimal counter on the serial
+# port and polls for a key and the ACPI power button. q and the button power off, r resets, other keys are echoed.
 #
 # as --32 -o boot_sector.o boot_sector.s && objcopy -O binary boot_sector.o /dev/stdout | xxd -i   (the bytes in lab.rs)
     .code16

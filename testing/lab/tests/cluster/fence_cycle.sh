@@ -1,3 +1,3 @@
 #!/bin/sh
-# A fence agent that takes 'reboot', and nothing else. The lab's outlets can only be switched off: the test starts the node.
+# A fence agent that supports only 'reboot'. The lab's PDU can only power off, so the test starts the node again.
 sed -n '/^port=/p; s/^action=reboot$/action=off/p' | fence_lab

@@ -1,5 +1,5 @@
 #!/bin/bash
-# QEMU as on an older server: asked what it offers, it denies AES and the machine types after 7.1. Guests run in the real one.
+# Imitates QEMU on an older server: capability probes report no AES and no machine types after 7.1. Guests run unchanged.
 real=/usr/bin/qemu-system-x86_64
 [[ " $* " == *" -machine none "* ]] || exec "$real" "$@"
 exec "$real" "$@" > >(/usr/bin/python3 -uc '

@@ -1,5 +1,5 @@
 #!/bin/sh
-# An oob_program that notes what it is asked for.
+# An oob_program that records the requested power state.
 case $1 in
 power-status) if [ -e "/run/$2.off" ]; then echo '{"powered": false}'; else echo '{"powered": true}'; fi ;;
 power-off) touch "/run/$2.off" && printf 'port=%s\naction=off\n' "$2" | @FENCE@ ;;

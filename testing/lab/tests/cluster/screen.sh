@@ -1,4 +1,4 @@
-# What a node needs to show a guest's screen over TLS, and a CD with nothing on it.
+# Creates the certificates and password for a VNC console over TLS, and an empty CD image.
 # shellcheck shell=sh
 set -e
 mkdir /run/screen

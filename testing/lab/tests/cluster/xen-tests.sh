@@ -1,4 +1,4 @@
-# Runs the tests of the driver for Xen on an emulated node. Their guest is the lab's initramfs, ending in a shell.
+# Runs the Xen driver's tests on an emulated node. Their guest is the lab's initramfs, with a shell as init.
 # shellcheck shell=sh
 set -e
 guest=/var/cache/cardume/guest

@@ -1,9 +1,9 @@
 #!/bin/sh
-# Builds what emulated nodes boot: vmlinux, xen, initrd.img, root.ext4, and for Xen guests guest/{vmlinux,initrd.img}.
+# Builds the image of emulated nodes: vmlinux, xen, initrd.img, root.ext4, and guest/{vmlinux,initrd.img} for Xen guests.
 #
-# usage: build.sh DIR     DIR has this recipe's other files; the results are put there
+# usage: build.sh DIR     DIR contains the recipe's other files and receives the output
 #
-# No loop devices, no mounts, nothing installed: packages are unpacked, and mke2fs makes the file system from a folder.
+# Uses no loop devices or mounts and installs nothing on the host: packages are unpacked, and mke2fs copies a directory.
 set -eu
 dir=$1
 here=$(cd "$(dirname "$0")" && pwd)
@@ -27,8 +27,8 @@ trap 'exit 1' HUP INT TERM
 chmod 755 "$work"
 
 # --- packages -----------------------------------------------------------------------------------------
-# The nodes are plain Debian 12 on any machine: its Xen can migrate guests here. They get their packages from where this
-# machine has its own, without backports.
+# Nodes run plain Debian 12 on every host, because its Xen can migrate guests under emulation. Packages come from the
+# host's mirrors, without backports.
 source=$work/sources.list
 # shellcheck disable=SC2016 # apt's variables
 apt-get indextargets --format '$(REPO_URI) $(CODENAME)' 2>/dev/null |
@@ -40,18 +40,18 @@ packages=$packages,dropbear-bin,socat,e2fsprogs,fdisk,kpartx,python3-minimal,fio
 packages=$packages,lvm2,thin-provisioning-tools,drbd-utils,nbd-client
 packages=$packages,ganeti-instance-debootstrap
 packages=$packages,qemu-system-x86,qemu-utils,xen-utils-4.17,xen-utils-common,xenstore-utils,qemu-system-xen
-say 'installing Debian into a folder for the emulated nodes: a minute or two'
+say 'installing Debian into a directory for the emulated nodes; this takes a minute or two'
 mmdebstrap --quiet --mode=root --variant=minbase --format=directory --include="$packages" \
 	--aptopt='Apt::Install-Recommends "false"' --aptopt='APT::Sandbox::User "root"' --aptopt='Acquire::Languages "none"' \
 	--dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/doc/*' \
 	--dpkgopt='path-exclude=/usr/share/locale/*' --dpkgopt='force-unsafe-io' --skip=cleanup/apt/lists \
 	$suite "$work/root" "$source" >"$work/log" 2>&1 || {
 	tail -n 20 "$work/log" >&2
-	die "Debian's packages are not to be had, from: $(cat "$source")"
+	die "cannot install Debian's packages from: $(cat "$source")"
 }
 root=$work/root
 
-# A program that was built on Debian 13 needs its C library. It replaces the older one, in dpkg's records too.
+# A binary built on Debian 13 needs that release's libc. Replace the older one, also in dpkg's database.
 libc=$(dpkg-query -W -f '${Version}' libc6:amd64)
 if dpkg --compare-versions "${libc%%-*}" gt "$(dpkg-query --admindir="$root/var/lib/dpkg" -W -f '${Version}' libc6)"; then
 	dpkg -L libc6:amd64 | sed -En 's,^(/usr)?/(lib/x86_64-linux-gnu/[^/]*\.so[^/]*)$,\2,p' |
@@ -59,38 +59,38 @@ if dpkg --compare-versions "${libc%%-*}" gt "$(dpkg-query --admindir="$root/var/
 	sed -i "/^Package: libc6\$/,/^\$/s/^Version: .*/Version: $libc/" "$root/var/lib/dpkg/status"
 fi
 
-# A program of apt, with the nodes' package lists.
-nodes() { LC_ALL=C "$@" -o Dir="$root" -o Dir::State::status="$root/var/lib/dpkg/status" -o APT::Sandbox::User=root; }
+# Runs an apt command with the nodes' package lists.
+node_apt() { LC_ALL=C "$@" -o Dir="$root" -o Dir::State::status="$root/var/lib/dpkg/status" -o APT::Sandbox::User=root; }
 
-# The kernel and the hypervisor are only unpacked. Of Xen the oldest version that apt has: the one of Debian's security
-# suite is built without shadow paging, and without that no guest can be migrated on a machine without hardware help.
+# The kernel and Xen are only unpacked. Use the oldest Xen available: the one in Debian's security suite is built without
+# shadow paging, which migration needs on a machine without hardware-assisted paging.
 mkdir "$work/deb" "$work/kernel" "$work/xen"
-kernel=$(nodes apt-cache depends linux-image-amd64 | sed -n 's/^ *Depends: *\(linux-image-[0-9].*\)$/\1/p' | head -n 1)
-[ -n "$kernel" ] || die 'apt knows no package linux-image-amd64'
-xen=$(nodes apt-cache madison xen-hypervisor-4.17-amd64 | cut -d'|' -f2 | tr -d ' ' | sort -V | head -n 1)
-[ -n "$xen" ] || die 'apt knows no package xen-hypervisor-4.17-amd64'
+kernel=$(node_apt apt-cache depends linux-image-amd64 | sed -n 's/^ *Depends: *\(linux-image-[0-9].*\)$/\1/p' | head -n 1)
+[ -n "$kernel" ] || die 'apt cannot find the package linux-image-amd64'
+xen=$(node_apt apt-cache madison xen-hypervisor-4.17-amd64 | cut -d'|' -f2 | tr -d ' ' | sort -V | head -n 1)
+[ -n "$xen" ] || die 'apt cannot find the package xen-hypervisor-4.17-amd64'
 say "unpacking $kernel and Xen $xen"
-(cd "$work/deb" && nodes apt-get -qq download "$kernel" "xen-hypervisor-4.17-amd64=$xen") ||
-	die "$kernel or Xen $xen can't be downloaded"
+(cd "$work/deb" && node_apt apt-get -qq download "$kernel" "xen-hypervisor-4.17-amd64=$xen") ||
+	die "cannot download $kernel or Xen $xen"
 dpkg -x "$work"/deb/linux-image-*.deb "$work/kernel"
 dpkg -x "$work"/deb/xen-hypervisor-*.deb "$work/xen"
 grep -q '^CONFIG_SHADOW_PAGING=y' "$work"/xen/boot/*.config ||
 	die "Xen $xen is built without shadow paging: is Debian's main suite among apt's sources?"
 
 # --- kernel -------------------------------------------------------------------------------------------
-# Unpacked here once: an emulated processor would need a minute for it. What is compressed begins with xz's signature.
+# Decompress the kernel here: an emulated CPU would need a minute. The payload starts at the xz signature.
 set -- "$work"/kernel/boot/vmlinuz-*
 version=${1##*/vmlinuz-}
 begin=$(LC_ALL=C grep -aobP '\xfd7zXZ\x00' "$1" | head -n 1 | cut -d: -f1)
 [ -n "$begin" ] || die "$1 is not compressed with xz"
-# What follows the compressed part is not xz's, and it says so.
+# xz may fail on the data that follows the payload.
 tail -c "+$((begin + 1))" "$1" | xz -dc --single-stream >"$work/vmlinux" 2>/dev/null || [ -s "$work/vmlinux" ]
-[ "$(head -c 4 "$work/vmlinux" | tail -c 3)" = ELF ] || die "$1 holds no ELF kernel"
+[ "$(head -c 4 "$work/vmlinux" | tail -c 3)" = ELF ] || die "$1 contains no ELF kernel"
 zcat "$work"/xen/boot/xen-4.17-amd64.gz >"$work/xen.bin"
 
 # --- modules ------------------------------------------------------------------------------------------
 depmod -b "$work/kernel" "$version"
-# The files of these modules and of those that they need, in the order in which they load.
+# Prints the files of the given modules and their dependencies, in load order.
 closure() {
 	for module in "$@"; do
 		modprobe -d "$work/kernel" -S "$version" --show-depends --ignore-install "$module" 2>/dev/null |
@@ -107,7 +107,7 @@ done
 cp "$work"/kernel/lib/modules/"$version"/modules.order "$work"/kernel/lib/modules/"$version"/modules.builtin* "$modules/"
 depmod -b "$root" "$version"
 
-# An initramfs with these modules: initramfs NAME MODULE...
+# Builds an initramfs. usage: initramfs NAME MODULE...
 initramfs() {
 	name=$1
 	shift
@@ -121,26 +121,26 @@ initramfs() {
 		basename "$file" .ko >>"$tree/modules/order"
 	done
 	(cd "$tree" && find . | LC_ALL=C sort | busybox cpio -o -H newc 2>/dev/null) >"$work/$name"
-	[ -s "$work/$name" ] || die "$name came out empty"
+	[ -s "$work/$name" ] || die "$name is empty"
 }
 initramfs initrd.img virtio_pci virtio_blk ext4
 initramfs guest.img virtio_pci virtio_blk virtio_net xen-blkfront xen-netfront ext4
 
 # --- the nodes' file system ---------------------------------------------------------------------------
-say "making the nodes' file system"
+say "creating the nodes' file system"
 install -m 755 "$here/lab-node" "$root/usr/sbin/lab-node"
 mkdir -p "$root/etc/systemd/system/multi-user.target.wants" "$root/root/.ssh" "$root/etc/dropbear" "$root/srv" "$root/lab"
 for unit in lab-node.service lab-guard.service; do
 	install -m 644 "$here/$unit" "$root/etc/systemd/system/$unit"
 	ln -sf "../$unit" "$root/etc/systemd/system/multi-user.target.wants/$unit"
 done
-# What would look for hardware that is not there, or want a network of its own.
+# Mask units that would wait for missing hardware or need their own network.
 for unit in systemd-networkd.service systemd-resolved.service systemd-timesyncd.service apt-daily.timer \
 	apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub_all.timer e2scrub_reap.service fstrim.timer \
 	systemd-networkd-wait-online.service xen.service xendomains.service drbd.service lvm2-monitor.service; do
 	ln -sf /dev/null "$root/etc/systemd/system/$unit"
 done
-# Only the lab's own network reaches these nodes, and only this key opens them.
+# The nodes are reachable only from the lab's network, and only with this key.
 rm -f "$work/key" "$work/key.pub"
 ssh-keygen -q -t ed25519 -N '' -C cardume-lab -f "$work/key"
 cp "$work/key.pub" "$root/root/.ssh/authorized_keys"
@@ -148,13 +148,13 @@ chmod 700 "$root/root/.ssh"
 chmod 600 "$root/root/.ssh/authorized_keys"
 chroot "$root" dropbearkey -t ed25519 -f /etc/dropbear/dropbear_ed25519_host_key >/dev/null 2>&1
 sed -i 's/^root:[^:]*:/root:*:/' "$root/etc/shadow"
-# One of the two kinds of nodes has no udev to wait for.
+# Nodes without systemd have no udev for LVM to wait for.
 sed -i -e 's/^\([[:space:]]*\)#* *\(udev_sync\|udev_rules\|obtain_device_list_from_udev\|use_devicesfile\|event_activation\|monitoring\) *=.*/\1\2 = 0/' \
 	"$root/etc/lvm/lvm.conf"
 mkdir -p "$root/var/cache/cardume"
 rm -rf "$root"/var/cache/apt/* "$root"/var/lib/apt/lists/*
 truncate -s 3G "$work/root.ext4"
-# With a journal: these machines lose their power, and nothing checks the file system when they boot.
+# With a journal: these machines lose power, and no fsck runs at boot.
 mke2fs -q -t ext4 -L node -O ^metadata_csum -E lazy_itable_init=1 -d "$root" "$work/root.ext4"
 
 mkdir -p "$dir/guest"

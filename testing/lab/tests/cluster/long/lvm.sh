@@ -1,6 +1,6 @@
 #!/bin/sh
-# Stands in for LVM's programs, under their names: a volume of the group "shm" is a sparse file on the node's disk that can
-# be slowed, and /dev/shm/NAME is a link to it. Like a real one it is not empty: each 256th MiB begins with old data.
+# Fake LVM commands, selected by program name. A volume of group "shm" is a sparse file on the node's throttleable disk,
+# and /dev/shm/NAME links to it. Like a real volume it is not zeroed: every 256th MiB starts with stale data.
 set -eu
 store=/var/lib/cardume/volumes
 mkdir -p $store
