@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use model::{Applied, Command, Job, JobChange, JobId, Life, NodeId, Op, State, Timestamp, Uuid};
 use parking_lot::Mutex;
-use protocol::agent::{Call, NodeRpc, Reply};
+use protocol::agent::{Call, CallError, KILL_DELAY, NodeRpc, Reply, killed};
 use protocol::reason::{Reason, TRAIL};
 use protocol::{ErrorCode, Failure, Opcode};
 use serde::Serialize;
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::entry::Entry;
 use crate::reservations::{Locked, Reservation, Reservations};
-use crate::world::{CallError, ProposeError, World, decode_reply};
+use crate::world::{ProposeError, World, decode_reply};
 
 /// How long an operation goes on asking a node that does not answer. A daemon that is started again is back in a second.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -27,16 +27,8 @@ const BRIEFLY: Duration = Duration::from_secs(5);
 /// [`Context::unless_killed`] and [`Context::call_to_its_end`].
 const CALL_DEADLINE: Duration = Duration::from_secs(30);
 
-/// How long work may go on after `gnt-job cancel --kill` that is usually quick, and better finished than undone.
-pub const KILL_DELAY: Duration = Duration::from_secs(1);
-
 /// Name of the step that records that an operation was told to end.
 const KILLED: &str = "killed";
-
-/// The failure of a job that `gnt-job cancel --kill` has ended; also a node's answer to a call that it has aborted for that.
-pub fn killed(job: JobId) -> Failure {
-    Failure::failed(format!("Job {job} was ended by request"))
-}
 
 /// Why an operation does not go on.
 #[derive(Clone, Debug)]

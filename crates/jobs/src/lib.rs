@@ -20,9 +20,10 @@ mod threshold;
 pub mod visibility;
 mod world;
 
-pub use context::{Context, Halt, KILL_DELAY, killed};
+pub use context::{Context, Halt};
 pub use entry::Entry;
 pub use latency::{Latencies, Latency};
+pub use protocol::agent::{CallError, killed};
 pub use runner::Runner;
 pub use threshold::DRY_RUN;
-pub use world::{Authority, CallError, ProposeError, Quorum, World, decode_reply};
+pub use world::{Authority, ProposeError, Quorum, World, decode_reply};

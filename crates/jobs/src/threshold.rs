@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use model::{Applied, Command, JobChange, JobId, NodeId, State, Timestamp, Uuid};
-use protocol::agent::{Call, Effect, Problem, Reply};
+use protocol::agent::{Call, CallError, Effect, Problem, Reply};
 use protocol::{Failure, Opcode};
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
 use crate::context::{Context, Halt};
 use crate::hooks::Hooks;
-use crate::world::{CallError, ProposeError, Quorum, World};
+use crate::world::{ProposeError, Quorum, World};
 
 /// The parameter of an opcode that asks for a dry run.
 pub const DRY_RUN: &str = "dry_run";

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use model::{Applied, Command, JobId, NodeId, Rejection, Secret, State, Timestamp, Uuid};
 use protocol::Failure;
-use protocol::agent::{Call, NodeRpc, Problem, Reply};
+use protocol::agent::{Call, CallError, NodeRpc, Problem, Reply};
 use serde::{Deserialize, Serialize};
 
 /// Why a proposal has no result.
@@ -17,17 +17,6 @@ pub enum ProposeError {
     /// This node is not the master in office any more, or the outcome is unknown. The job stops here without a word; the
     /// next master finds out from the record.
     Interrupted,
-}
-
-/// Why a call to a node has no answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CallError {
-    /// The node did it, or tried, and reports this failure.
-    Failed(Failure),
-    /// The node can't be reached, or the answer was lost: it is not known whether the call was carried out.
-    Unreachable(String),
-    /// The node knows of a newer master: this one has been replaced.
-    Deposed,
 }
 
 /// Converts the outcome of a call to the response type of its RPC.

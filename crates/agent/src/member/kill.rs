@@ -55,7 +55,7 @@ impl Member {
             self.killed(job).await;
             // The change is committed, and a guest that cooperates should get it.
             if matches!(call, Call::Hotplug { .. }) {
-                tokio::time::sleep(jobs::KILL_DELAY).await;
+                tokio::time::sleep(protocol::agent::KILL_DELAY).await;
             }
         };
         tokio::select! {
@@ -86,7 +86,7 @@ impl Member {
         {
             tracing::warn!(instance = spec.name, %failure, "its routes could not be set");
         }
-        Err(jobs::killed(job))
+        Err(protocol::agent::killed(job))
     }
 
     async fn killed(&self, job: JobId) {

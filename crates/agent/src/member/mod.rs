@@ -210,31 +210,35 @@ impl Member {
         address: SocketAddr,
         mut order: Envelope<Call>,
         within: Duration,
-    ) -> Result<Reply, jobs::CallError> {
+    ) -> Result<Reply, protocol::agent::CallError> {
         let allowed = self.state().require(order.payload.since(), format_args!("The call '{}'", order.payload.name()));
-        allowed.map_err(|rejection| jobs::CallError::Failed(rejection.into()))?;
+        allowed.map_err(|rejection| protocol::agent::CallError::Failed(rejection.into()))?;
         if let Call::Fence { fence, .. } = &mut order.payload {
             if !self.state().trusts(node) {
-                return Err(jobs::CallError::Failed(Failure::failed("a witness does not run fence agents")));
+                return Err(protocol::agent::CallError::Failed(Failure::failed("a witness does not run fence agents")));
             }
             for value in fence.secrets_mut() {
-                *value = self.decrypt(value).map_err(jobs::CallError::Failed)?;
+                *value = self.decrypt(value).map_err(protocol::agent::CallError::Failed)?;
             }
         }
         if node == self.id {
-            self.pass(&order).map_err(|_| jobs::CallError::Deposed)?;
+            self.pass(&order).map_err(|_| protocol::agent::CallError::Deposed)?;
             let carried_out = self.carry_out_for(order.job, order.payload);
             return match tokio::time::timeout(within, carried_out).await {
-                Ok(outcome) => outcome.map_err(jobs::CallError::Failed),
-                Err(_) => Err(jobs::CallError::Unreachable(format!("no answer within {} s", within.as_secs()))),
+                Ok(outcome) => outcome.map_err(protocol::agent::CallError::Failed),
+                Err(_) => {
+                    Err(protocol::agent::CallError::Unreachable(format!("no answer within {} s", within.as_secs())))
+                }
             };
         }
         let answer: Result<Result<Reply, Failure>, CallError> =
             self.client.call_json(node.0, address, Lane::Control, AGENT_PATH, &order, within).await;
         match answer {
-            Ok(outcome) => outcome.map_err(jobs::CallError::Failed),
-            Err(CallError::Refused { fault, .. }) if fault.kind == FaultKind::Stale => Err(jobs::CallError::Deposed),
-            Err(error) => Err(jobs::CallError::Unreachable(crate::chain(&error))),
+            Ok(outcome) => outcome.map_err(protocol::agent::CallError::Failed),
+            Err(CallError::Refused { fault, .. }) if fault.kind == FaultKind::Stale => {
+                Err(protocol::agent::CallError::Deposed)
+            }
+            Err(error) => Err(protocol::agent::CallError::Unreachable(crate::chain(&error))),
         }
     }
 

@@ -14,9 +14,9 @@ use protocol::{Failure, Opcode};
 use serde_json::Value;
 
 use self::variables::variables;
+use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops;
-use crate::world::CallError;
 
 /// How long a node may take for the hooks of one phase.
 const LONGEST: Duration = Duration::from_secs(3600);

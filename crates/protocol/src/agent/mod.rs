@@ -7,7 +7,9 @@ mod reply;
 mod spec;
 mod table;
 
-use model::{DiskTemplate, State};
+use std::time::Duration;
+
+use model::{DiskTemplate, JobId, State};
 
 pub use self::arguments::*;
 pub use self::calls::Call;
@@ -37,6 +39,25 @@ pub enum Effect {
     ReadOnly,
     /// It may change something. The pre hooks run before an operation's first such call, and a dry run ends there.
     Mutating,
+}
+
+/// Why a call to a node has no answer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CallError {
+    /// The node did it, or tried, and reports this failure.
+    Failed(Failure),
+    /// The node can't be reached, or the answer was lost: it is not known whether the call was carried out.
+    Unreachable(String),
+    /// The node knows of a newer master: this one has been replaced.
+    Deposed,
+}
+
+/// How long work may go on after `gnt-job cancel --kill` that is usually quick, and better finished than undone.
+pub const KILL_DELAY: Duration = Duration::from_secs(1);
+
+/// The failure of a job that `gnt-job cancel --kill` has ended; also a node's answer to a call that it has aborted for that.
+pub fn killed(job: JobId) -> Failure {
+    Failure::failed(format!("Job {job} was ended by request"))
 }
 
 /// A failure because of an answer that no node should give.

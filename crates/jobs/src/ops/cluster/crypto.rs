@@ -9,9 +9,9 @@ use protocol::op::{ApiCertificate, ClusterRenewCrypto};
 use serde_json::Value;
 
 use super::rekey;
+use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::{find_node, wrong_input};
-use crate::world::CallError;
 
 /// How long a node may take to write its certificate.
 pub const WRITE: Duration = Duration::from_secs(20);

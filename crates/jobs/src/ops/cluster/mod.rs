@@ -20,13 +20,13 @@ use protocol::op::{ClusterRename, ClusterSetParams, ListAction};
 use protocol::{ErrorCode, Failure};
 use serde_json::Value;
 
+use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::common::{policy, private};
 use crate::ops::instance::create::check_memory_bounds;
 use crate::ops::instance::modify::{checked, overlay};
 use crate::ops::network::checked_mac_prefix;
 use crate::ops::wrong_input;
-use crate::world::CallError;
 
 /// How long a node may take to catch up with the log.
 const CATCH_UP: Duration = Duration::from_secs(30);

@@ -10,10 +10,10 @@ use protocol::op::{ClusterCopyFile, ClusterRunCommand, RestrictedCommand};
 use protocol::{ErrorCode, Failure};
 use serde_json::{Value, json};
 
+use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::group::find_group;
 use crate::ops::{find_node, wrong_input};
-use crate::world::CallError;
 
 /// How long a command may run.
 const LONGEST: Duration = Duration::from_secs(3600);

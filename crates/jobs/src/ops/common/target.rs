@@ -10,10 +10,10 @@ use protocol::{ErrorCode, Failure};
 use super::fit::{self, Role};
 use super::policy;
 use super::spec::spec;
+use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::instance::check_online;
 use crate::ops::{find_node, wrong_input, wrong_state};
-use crate::world::CallError;
 
 /// How long a node may take to look whether it could run an instance.
 const LOOK: Duration = Duration::from_secs(30);

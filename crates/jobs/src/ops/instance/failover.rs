@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{current_run, find, force, launch, stop_call};
+use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::common::target::{check_in_sync, check_room, secondary, silent, target};
 use crate::ops::wrong_state;
-use crate::world::CallError;
 
 /// How long a node may take to say what it runs.
 const LOOK: Duration = Duration::from_secs(30);

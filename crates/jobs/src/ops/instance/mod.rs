@@ -27,11 +27,11 @@ use protocol::agent::{Stopped, calls};
 use protocol::op::{InstanceReboot, InstanceRemove, InstanceShutdown, InstanceStartup, RebootType};
 use serde_json::Value;
 
+use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::common::spec::{disks, spec};
 use crate::ops::common::{attachment, fit, mirrors};
 use crate::ops::{wrong_input, wrong_state};
-use crate::world::CallError;
 
 /// How long a hypervisor may take to start an instance. Xen may take two minutes, and says why then.
 const START: Duration = Duration::from_secs(150);

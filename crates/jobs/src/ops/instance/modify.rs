@@ -17,13 +17,13 @@ use serde_json::{Value, json};
 use super::create::check_memory_bounds;
 use super::nics::{checked_ip, checked_mac, nic_network, nic_params, plan_nics};
 use super::{current_run, find, hotplug};
+use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::common::spec::spec;
 use crate::ops::common::swap::{self, swap};
 use crate::ops::common::{policy, private};
 use crate::ops::disk::disk_list;
 use crate::ops::{wrong_input, wrong_state};
-use crate::world::CallError;
 
 /// How long a node may take to look at a change.
 const LOOK: Duration = Duration::from_secs(10);

@@ -16,10 +16,10 @@ use protocol::{ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::instance::modify::{checked, in_words};
 use crate::ops::{find_node, wrong_input, wrong_state};
-use crate::world::CallError;
 
 /// How long a join token is good for.
 const TOKEN_LIFE: Duration = Duration::from_secs(300);

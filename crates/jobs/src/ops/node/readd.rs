@@ -11,10 +11,10 @@ use serde_json::Value;
 
 use super::maintenance::wait_for_join;
 use super::{admit, evacuate, remove};
+use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::{commit_on_newest, nodes_of};
 use crate::ops::{find_node, wrong_input, wrong_state};
-use crate::world::CallError;
 
 /// A node that still knows the cluster only loses its marks. One that was reinstalled has forgotten how it voted, so it must
 /// not come back under its old number: it is removed, and joins with what was set for it.

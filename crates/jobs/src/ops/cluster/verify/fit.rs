@@ -7,9 +7,9 @@ use placement::{Demand, Host, Need, Obstacle, Purpose, Target};
 use protocol::agent::{Facts, Problem, calls};
 
 use super::{LOOK, Report, gather};
+use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::nodes_of;
-use crate::world::CallError;
 
 type Hosts = BTreeMap<NodeId, Host>;
 

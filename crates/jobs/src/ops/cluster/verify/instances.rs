@@ -7,9 +7,9 @@ use protocol::agent::{Facts, Problem};
 use protocol::disks::ReplicaReport;
 
 use super::Report;
+use crate::CallError;
 use crate::context::Halt;
 use crate::ops::common::policy;
-use crate::world::CallError;
 
 pub(super) async fn instance_status(
     report: &mut Report<'_>,

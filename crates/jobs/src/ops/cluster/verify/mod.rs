@@ -16,11 +16,11 @@ use protocol::{Failure, Opcode};
 use serde_json::{Value, json};
 
 use self::instances::{instance_status, mirror_status};
+use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::hooks;
 use crate::ops::common::spare;
 use crate::ops::common::spec::{disks, spec};
-use crate::world::CallError;
 
 /// How long a node may take to look at itself.
 const LOOK: Duration = Duration::from_secs(20);

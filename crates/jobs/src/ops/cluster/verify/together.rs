@@ -8,7 +8,7 @@ use protocol::agent::{Facts, calls};
 
 use super::{LOOK, Report, gather};
 use crate::context::Halt;
-use crate::world::{CallError, Quorum};
+use crate::{CallError, Quorum};
 
 /// Whether the cluster would survive the next loss. That a node is lost is an error of its own, so these only warn.
 pub(super) async fn votes(report: &mut Report<'_>, state: &State, cluster: &str) -> Result<(), Halt> {

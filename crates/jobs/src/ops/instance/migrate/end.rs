@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use super::transfer::Figures;
 use super::{DONE, GIVEN_UP, STAYED, Trip};
+use crate::CallError;
 use crate::context::{Context, Halt};
 use crate::ops::instance::failover::run_of;
 use crate::ops::instance::{launch, mirrored, stop_call};
-use crate::world::CallError;
 
 /// How long a node may take to serve the disks and let the guest go on.
 const GO_ON: Duration = Duration::from_secs(30);
