@@ -22,10 +22,10 @@ const DEFAULT_LISTEN: &str = "0.0.0.0:7000";
 const DEFAULT_WORK: &str = "/var/lib/cardume/work";
 const DEFAULT_WORK_LISTEN: &str = "0.0.0.0:7001";
 
-const USAGE: &str = "\
-usage: cardume-guest serve [JOURNAL [ADDRESS:PORT]]   answer boot id and counter on TCP
-       cardume-guest check [JOURNAL]                  read the journal back and say whether it is whole
-       cardume-guest work [FILE [ADDRESS:PORT]]       write and read without a pause, tell on TCP
+const USAGE: &str =
+    "usage: cardume-guest serve [JOURNAL [ADDRESS:PORT]]   serve the boot id and a durable counter over TCP
+       cardume-guest check [JOURNAL]                  check the journal for missing records
+       cardume-guest work [FILE [ADDRESS:PORT]]       write and verify blocks, report over TCP
        cardume-guest powerd                           power off when the power button is pressed";
 
 fn main() -> ExitCode {

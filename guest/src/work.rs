@@ -5,10 +5,10 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::{Arc};
+use std::sync::Arc;
 use std::thread;
 
-use parking_lot::{Mutex};
+use parking_lot::Mutex;
 
 /// Bytes of a block: what direct I/O is aligned to.
 const BLOCK: usize = 4096;
@@ -29,7 +29,7 @@ const DIRECT: i32 = 0o40000;
 pub fn run(path: &Path, listen: &str) -> Result<(), String> {
     let mut file = WorkFile::create(path).map_err(|e| format!("{}: {e}", path.display()))?;
     let listener = TcpListener::bind(listen).map_err(|e| format!("{listen}: {e}"))?;
-    println!("cardume-guest: working, told on {listen}");
+    println!("cardume-guest: workload running, status on {listen}");
     let told = Arc::new(Mutex::new((0, "ok".to_owned())));
     let of_worker = Arc::clone(&told);
     thread::spawn(move || {

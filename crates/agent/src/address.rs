@@ -53,9 +53,10 @@ impl AddressKeeper {
         }
         if guard.connected() || !alone {
             let address = ClusterAddress { address: at, netmask, netdev: netdev.to_owned() };
-            guard.put_address_on(term, address).await.map_err(|error| {
-                Failure::failed(format!("The cluster's address {at} can't be put on this node: {error}"))
-            })?;
+            guard
+                .put_address_on(term, address)
+                .await
+                .map_err(|error| Failure::failed(format!("Cannot add the master IP {at} to this node: {error}")))?;
         } else {
             address::add(&net, netdev, at, netmask).await.map_err(failed)?;
         }

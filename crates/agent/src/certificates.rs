@@ -42,7 +42,7 @@ impl Certificates {
             }),
             Err(error) => {
                 if error.kind() != ErrorKind::NotFound {
-                    tracing::error!(path = %home.api_certificate().display(), %error, "can't be read");
+                    tracing::error!(path = %home.api_certificate().display(), %error, "cannot read the remote API's certificate");
                 }
                 Papers::default()
             }

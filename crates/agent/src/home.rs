@@ -50,9 +50,9 @@ pub enum StateDirError {
     },
     /// The node is in a cluster, but has nothing of its log.
     #[error(
-        "this node's copy of the cluster's log is missing from {}, and without it the node must not vote; \
-         remove it from the cluster on the master, move the directory 'identity' out of its state directory and add it \
-         again. Keep the rest of the state directory: it has the replicas of mirrored disks",
+        "this node's copy of the cluster's Raft log is missing from {}, so the node must not vote. Remove the node \
+         from the cluster on the master, move the directory 'identity' out of its state directory, and add it again. \
+         Keep the rest of the state directory: it holds the replicas of mirrored disks",
         .0.display()
     )]
     LogMissing(PathBuf),
@@ -133,7 +133,7 @@ impl Home {
         identity.save(&fresh).map_err(|source| StateDirError::Identity { path: fresh.clone(), source })?;
         renameat2(AT_FDCWD, &fresh, AT_FDCWD, &path, RenameFlags::RENAME_EXCHANGE)
             .map_err(|error| failed("renew", &path)(error.into()))?;
-        fsutil::sync_dir(&self.dir).map_err(failed("make durable", &self.dir))?;
+        fsutil::sync_dir(&self.dir).map_err(failed("sync", &self.dir))?;
         remove(&fresh)
     }
 
@@ -208,7 +208,7 @@ impl Home {
             _ => Ok(()),
         };
         if let Err(error) = outcome {
-            tracing::warn!(%error, path = %path.display(), "this node's part in elections is not noted");
+            tracing::warn!(%error, path = %path.display(), "cannot record whether this node is a witness");
         }
     }
 
@@ -223,7 +223,7 @@ impl Home {
             return;
         }
         if let Err(error) = std::fs::write(lease_mark(&self.dir), format!("{lease_ms}\n")) {
-            tracing::warn!(%error, path = %lease_mark(&self.dir).display(), "the length of leases is not noted");
+            tracing::warn!(%error, path = %lease_mark(&self.dir).display(), "cannot record the lease duration");
         }
     }
 
@@ -233,9 +233,9 @@ impl Home {
         remove(&given_up)?;
         match std::fs::rename(&path, &given_up) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            outcome => outcome.map_err(failed("give up", &path))?,
+            outcome => outcome.map_err(failed("remove", &path))?,
         }
-        fsutil::sync_dir(&self.dir).map_err(failed("make durable", &self.dir))
+        fsutil::sync_dir(&self.dir).map_err(failed("sync", &self.dir))
     }
 
     /// Removes everything of the cluster.

@@ -131,7 +131,7 @@ impl Member {
             let sent = self.send_checkpoints(&duty).await;
             pause = if sent.is_ok() || begun.elapsed() > AGAIN_LATER { AGAIN } else { AGAIN_LATER.min(pause * 2) };
             if let Err(why) = sent {
-                tracing::warn!(instance = duty.name, why, "has no checkpoints for now");
+                tracing::warn!(instance = duty.name, why, "checkpoints are interrupted; retrying");
             }
             tokio::time::sleep(pause).await;
         }
@@ -146,7 +146,7 @@ impl Member {
         let origin = Origin { instance: duty.instance, owner: duty.owner, run: duty.run, machine, memory_mib, vcpus };
         let origin = serde_json::to_vec(&self.letter(origin)).map_err(|error| chain(&error))?;
         // The network for disks carries memory too.
-        let address = self.state().nodes.get(&node).ok_or("its backup has left the cluster")?.secondary_ip;
+        let address = self.state().nodes.get(&node).ok_or("its backup node has left the cluster")?.secondary_ip;
         let address = (address, self.config.node_port).into();
         let stream = self.client.open_stream(node.0, address, Lane::Bulk, PATH, origin.into(), duty.options.silence);
         let stream = stream.await.map_err(|error| chain(&error))?;
@@ -167,7 +167,8 @@ impl Member {
                 .is_some_and(|it| (it.run, it.backup.node) == (origin.run, self.id))
         };
         let Some(instance) = state.instances.get(&origin.instance).filter(is_meant) else {
-            let text = format!("node '{}' does not know itself as the backup of run {}", self.name(), origin.run);
+            let text =
+                format!("node '{}' is not the backup node of run {} according to its state", self.name(), origin.run);
             return Err(Fault::new(FaultKind::Conflict, text));
         };
         let (name, disks): (_, Vec<_>) = (instance.name.clone(), instance.disks.iter().map(|disk| disk.id).collect());
@@ -175,7 +176,7 @@ impl Member {
         if let Ok(stream) = upgrade.accept().await
             && let Err(error) = self.agent.keep_checkpoints(origin, &disks, stream).await
         {
-            tracing::info!(instance = name, %error, "no more checkpoints of it are stored here");
+            tracing::info!(instance = name, %error, "stopped receiving checkpoints");
         }
         Ok(())
     }

@@ -25,7 +25,10 @@ impl Caller {
         if self.may_change || !changes {
             return Ok(());
         }
-        let text = format!("User '{}' may look but not change anything ({what}); run this as root", self.name);
+        let text = format!(
+            "User '{}' has read-only access, which does not allow this request ({what}). Run it as root",
+            self.name
+        );
         Err(Refusal::new(StatusCode::FORBIDDEN, Failure::refused(ErrorCode::WrongState, text)))
     }
 }
@@ -35,7 +38,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Refusal> {
         parts.extensions.get::<Caller>().cloned().ok_or_else(|| {
-            let text = "It is not known who asks; authenticate first";
+            let text = "The request is not authenticated";
             Refusal::new(StatusCode::UNAUTHORIZED, Failure::refused(ErrorCode::WrongState, text))
         })
     }
@@ -67,7 +70,7 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::Disks { .. } => "disks".into(),
         Request::Recover { off, commit } => {
             let without = if off.is_empty() { String::new() } else { format!(" without {}", off.join(", ")) };
-            format!("{}{without}", if *commit { "recover" } else { "look at recovering" })
+            format!("{}{without}", if *commit { "recover" } else { "check recovery" })
         }
         Request::Why { name } => format!("why {name}"),
         Request::HaBound => "ha bound".into(),
@@ -106,8 +109,7 @@ pub(crate) fn conceal(request: &Request, reply: Answer) -> Result<Answer, Failur
 
 /// Reads the daemon's reply.
 pub(crate) fn read<'a, T: serde::Deserialize<'a>>(reply: &'a Answer) -> Result<T, Failure> {
-    serde_json::from_str(reply.get())
-        .map_err(|why| Failure::failed(format!("The daemon's answer is not understood: {why}")))
+    serde_json::from_str(reply.get()).map_err(|why| Failure::failed(format!("Cannot parse the daemon's reply: {why}")))
 }
 
 #[cfg(test)]

@@ -52,9 +52,8 @@ async fn call(
     let mut pass = admit(&throttle, &caller)?;
     let work = async move {
         let body = read_body(body, if caller.may_change { REQUEST_SIZE } else { READ_REQUEST_SIZE }).await?;
-        let request: Request = serde_json::from_slice(&body).map_err(|error| {
-            Refusal::not_understood(StatusCode::BAD_REQUEST, format!("The request is not understood: {error}"))
-        })?;
+        let request: Request = serde_json::from_slice(&body)
+            .map_err(|error| Refusal::not_understood(StatusCode::BAD_REQUEST, format!("Invalid request: {error}")))?;
         if let Some(pass) = pass.as_mut().filter(|_| !matches!(request, Request::Job { .. } | Request::Status)) {
             pass.begin_listing().await;
         }
@@ -102,8 +101,10 @@ pub(crate) async fn answer(handle: Arc<dyn Handle>, caller: Caller, request: Req
             match rpc::pool::REQUESTS.spawn(async move { handle.call(request, &name).await }).await {
                 Ok(result) => result.map_err(Refusal::from),
                 Err(error) => {
-                    tracing::error!(%error, request = what, "ended in a bug");
-                    Err(Refusal::from(Failure::failed("The daemon failed on the way; its log says more")))
+                    tracing::error!(%error, request = what, "the request handler panicked");
+                    Err(Refusal::from(Failure::failed(
+                        "Internal error while handling the request. See the daemon log for details",
+                    )))
                 }
             }
         }
@@ -143,7 +144,7 @@ async fn console(
     let upgrade =
         if asks_for_console(request.headers()) { request.extensions_mut().remove::<OnUpgrade>() } else { None };
     let Some(upgrade) = upgrade else {
-        let text = format!("A console needs an upgrade of the connection to '{CONSOLE_PROTOCOL}'");
+        let text = format!("A console requires a connection upgrade to '{CONSOLE_PROTOCOL}'");
         return Err(Refusal::not_understood(StatusCode::UPGRADE_REQUIRED, text));
     };
     let console = handle.console(&instance, &caller.name).await.inspect_err(|failure| {
@@ -174,10 +175,10 @@ async fn connect(upgrade: OnUpgrade, console: Box<dyn Console>) -> std::io::Resu
 }
 
 async fn no_such_path(request: HttpRequest) -> Refusal {
-    Refusal::not_understood(StatusCode::NOT_FOUND, format!("There is nothing at '{}'", request.uri().path()))
+    Refusal::not_understood(StatusCode::NOT_FOUND, format!("No such path: '{}'", request.uri().path()))
 }
 
 async fn wrong_method(request: HttpRequest) -> Refusal {
-    let text = format!("'{}' does not take the method {}", request.uri().path(), request.method());
+    let text = format!("'{}' does not support the method {}", request.uri().path(), request.method());
     Refusal::not_understood(StatusCode::METHOD_NOT_ALLOWED, text)
 }

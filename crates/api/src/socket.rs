@@ -35,13 +35,13 @@ const BACKLOG: u32 = 128;
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
     /// Another process is there.
-    #[error("another daemon already answers on {}; stop it first", path.display())]
+    #[error("another daemon is already listening on {}; stop it first", path.display())]
     Taken {
         /// The socket.
         path: PathBuf,
     },
     /// Something else has the name.
-    #[error("{} is there and is not a socket; move it away", path.display())]
+    #[error("{} exists and is not a socket; remove it or move it away", path.display())]
     NotASocket {
         /// The file.
         path: PathBuf,
@@ -67,7 +67,7 @@ fn cannot(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ApiErr
 /// A served socket. When it is dropped, the socket goes and no more connections are taken; what was asked before is still
 /// answered.
 #[derive(Debug)]
-#[must_use = "the socket goes when this is dropped"]
+#[must_use = "dropping the server removes the socket"]
 pub struct Server {
     path: PathBuf,
     /// Device and inode of our socket: by the time that we go, another daemon may have put its own there.
@@ -80,7 +80,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         let ours = std::fs::symlink_metadata(&self.path).is_ok_and(|found| (found.dev(), found.ino()) == self.identity);
         if ours && let Err(error) = std::fs::remove_file(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "the API's socket can't be removed");
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove the API socket");
         }
     }
 }
@@ -97,7 +97,7 @@ pub async fn serve_socket(handle: Arc<dyn Handle>, path: &Path) -> Result<Server
     make_room(path).await?;
     let listener = listen(path).map_err(cannot("listen on", path))?;
     drop(lock);
-    let found = std::fs::symlink_metadata(path).map_err(cannot("look at", path))?;
+    let found = std::fs::symlink_metadata(path).map_err(cannot("stat", path))?;
     let (running, ended) = oneshot::channel();
     // From here on the socket is removed also if something fails.
     let server = Server { path: path.to_owned(), identity: (found.dev(), found.ino()), _running: running };
@@ -108,7 +108,7 @@ pub async fn serve_socket(handle: Arc<dyn Handle>, path: &Path) -> Result<Server
     tokio::spawn(async move {
         let end = async { drop(ended.await) };
         if let Err(error) = axum::serve(listener, service).with_graceful_shutdown(end).await {
-            tracing::error!(%error, "the API's socket is not served any more");
+            tracing::error!(%error, "the API server stopped");
         }
     });
     Ok(server)
@@ -119,11 +119,11 @@ pub async fn serve_socket(handle: Arc<dyn Handle>, path: &Path) -> Result<Server
 fn lock_folder(path: &Path) -> Result<Flock<File>, ApiError> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let made = DirBuilder::new().recursive(true).mode(0o755).create(folder);
-    made.map_err(cannot("make the folder", folder))?;
-    let opened = File::open(folder).map_err(cannot("open the folder", folder))?;
+    made.map_err(cannot("create the directory", folder))?;
+    let opened = File::open(folder).map_err(cannot("open the directory", folder))?;
     Flock::lock(opened, FlockArg::LockExclusiveNonblock).map_err(|(_, error)| match error {
         Errno::EWOULDBLOCK => ApiError::Taken { path: path.to_owned() },
-        error => cannot("lock the folder", folder)(error.into()),
+        error => cannot("lock the directory", folder)(error.into()),
     })
 }
 
@@ -131,16 +131,16 @@ fn lock_folder(path: &Path) -> Result<Flock<File>, ApiError> {
 async fn make_room(path: &Path) -> Result<(), ApiError> {
     match std::fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(cannot("look at", path)(error)),
+        Err(error) => return Err(cannot("stat", path)(error)),
         Ok(found) if !found.file_type().is_socket() => return Err(ApiError::NotASocket { path: path.to_owned() }),
         Ok(_) => {}
     }
     match UnixStream::connect(path).await {
         Ok(_) => Err(ApiError::Taken { path: path.to_owned() }),
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            std::fs::remove_file(path).map_err(cannot("remove the abandoned socket", path))
+            std::fs::remove_file(path).map_err(cannot("remove the stale socket", path))
         }
-        Err(error) => Err(cannot("find out who is behind", path)(error)),
+        Err(error) => Err(cannot("check for a listener on", path)(error)),
     }
 }
 
@@ -156,10 +156,10 @@ fn listen(path: &Path) -> io::Result<UnixListener> {
 fn open_to_group(path: &Path) -> Result<(), ApiError> {
     match Group::from_name(GROUP) {
         Ok(Some(group)) => {
-            chown(path, None, Some(group.gid)).map_err(io::Error::from).map_err(cannot("give to the group", path))?;
+            chown(path, None, Some(group.gid)).map_err(io::Error::from).map_err(cannot("set the group of", path))?;
         }
         Ok(None) => {}
-        Err(error) => tracing::warn!(%error, "it can't be found out whether there is a group '{GROUP}'"),
+        Err(error) => tracing::warn!(%error, "cannot look up the group '{GROUP}'"),
     }
     std::fs::set_permissions(path, Permissions::from_mode(0o660)).map_err(cannot("set the mode of", path))
 }
@@ -195,7 +195,7 @@ impl Connected<IncomingStream<'_, UnixListener>> for Connection {
         let caller = match stream.io().peer_cred() {
             Ok(peer) => local_caller(peer.uid(), geteuid().as_raw()),
             Err(error) => {
-                tracing::warn!(%error, "the kernel does not say who is connected");
+                tracing::warn!(%error, "cannot read the peer credentials of an API connection");
                 Caller { name: "unknown".into(), may_change: false }
             }
         };

@@ -161,7 +161,7 @@ async fn what_is_not_understood_is_refused() {
         assert_eq!((found, failure.code), (status, Some(ErrorCode::WrongInput)));
         assert!(failure.text.contains(part), "{}", failure.text);
     };
-    refused(post(CALL_PATH, "{"), 400, "not understood").await;
+    refused(post(CALL_PATH, "{"), 400, "Invalid request").await;
     refused(post(CALL_PATH, r#"{"call": "no_such_call"}"#), 400, "no_such_call").await;
     refused(post(CALL_PATH, "[".repeat(100_000)), 400, "'json-depth'").await;
     refused(post("/cardume/1/nosuch", ""), 404, "/cardume/1/nosuch").await;
@@ -302,7 +302,7 @@ async fn a_second_daemon_is_refused_and_does_no_harm() {
     let path = socket(&daemon.folder);
     let error = serve_also(&path).await.err().unwrap();
     assert!(matches!(error, ApiError::Taken { .. }));
-    assert_eq!(error.to_string(), format!("another daemon already answers on {}; stop it first", path.display()));
+    assert_eq!(error.to_string(), format!("another daemon is already listening on {}; stop it first", path.display()));
     assert_eq!(call(&daemon.folder, &Request::Status).await.0, 200);
 }
 
@@ -325,7 +325,7 @@ async fn something_else_in_the_sockets_place_is_left_alone() {
     assert_eq!(std::fs::read(&path).unwrap(), b"precious");
     // nor can a socket be made below a file
     let error = serve_also(&path.join("api.sock")).await.err().unwrap();
-    assert!(error.to_string().starts_with("cannot make the folder "), "{error}");
+    assert!(error.to_string().starts_with("cannot create the directory "), "{error}");
 }
 
 /// The routes alone on a socket, for a caller who was found out in some other way, or not at all.
@@ -351,7 +351,7 @@ async fn who_may_look_is_kept_from_everything_else() {
     for (status, body) in [change, console] {
         let failure: Failure = serde_json::from_value(body).unwrap();
         assert_eq!((status, failure.code), (403, Some(ErrorCode::WrongState)));
-        assert!(failure.text.starts_with("User 'uid:1000' may look but not change anything"), "{}", failure.text);
+        assert!(failure.text.starts_with("User 'uid:1000' has read-only access"), "{}", failure.text);
     }
     // nothing of it has reached the daemon
     assert!(did.try_recv().is_err());

@@ -71,7 +71,7 @@ pub fn run(args: DaemonArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
-    let mut config = agent::Config::new(args.state_dir).context("can't find out what this machine is called")?;
+    let mut config = agent::Config::new(args.state_dir).context("can't determine this machine's host name")?;
     let socket = args.run_dir.join("api.sock");
     let rapi =
         api::rapi::Settings { users: api::rapi::users_file(&config.state_dir), open_reads: args.rapi_open_reads };
@@ -105,12 +105,12 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
         _ = terminate.recv() => ExitCode::SUCCESS,
         _ = interrupt.recv() => ExitCode::SUCCESS,
         reason = daemon.failed() => {
-            tracing::error!(reason, "this daemon can't go on");
+            tracing::error!(reason, "the daemon has failed and exits");
             leave(&last_words, &reason);
             ExitCode::FAILURE
         }
     };
-    tracing::info!("ending; guests go on running");
+    tracing::info!("exiting; guests keep running");
     drop(api);
     daemon.shutdown().await;
     Ok(code)
@@ -119,7 +119,7 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
 /// Tells who asks in vain why this daemon has ended.
 fn leave(file: &Path, reason: &str) {
     if let Err(error) = std::fs::write(file, format!("{reason}\n")) {
-        tracing::warn!(file = %file.display(), %error, "can't write there why");
+        tracing::warn!(file = %file.display(), %error, "can't save the reason for exiting");
     }
 }
 
@@ -128,6 +128,6 @@ fn raise_file_limit() {
     if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE)
         && let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, most, most)
     {
-        tracing::warn!(%error, "the limit of open files stays as it was");
+        tracing::warn!(%error, "can't raise the limit of open files");
     }
 }

@@ -41,10 +41,10 @@ pub fn run(args: GuardArgs) -> anyhow::Result<ExitCode> {
 async fn watch(args: GuardArgs) -> anyhow::Result<()> {
     let GuardArgs { daemon, lookout } = args;
     if let Some([until, guard]) = lookout.as_deref() {
-        let guard = i32::try_from(*guard).context("that is no process")?;
+        let guard = i32::try_from(*guard).context("the guard's process ID is invalid")?;
         return guard::lookout(&daemon.run_dir, Duration::from_millis(*until), guard)
             .await
-            .context("can't watch guests until their lease ends");
+            .context("can't watch guests until their lease expires");
     }
     // Now: when the daemon is started anew the file may be another one, of a newer version, under the same name.
     let program = std::env::current_exe().context("can't find this program's file")?;

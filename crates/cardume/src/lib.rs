@@ -30,16 +30,15 @@ struct Cardume {
     command: Command,
 }
 
-const EXAMPLES: &str = "\
-Examples:
-  cardume guard --state-dir /var/lib/cardume    run this node's guard and daemon (systemd does it)
-  gnt-cluster init cluster01                    make a cluster with this node as its first
-  gnt-node add node02                           add a node: prints what to type there
-  gnt-instance add --help                       how to make a virtual machine
-  cardume disk status --watch                   how mirrored disks are, as it changes
-  cardume why vm1                               what happened to a virtual machine, and on what evidence
-  cardume ha plan                               where everything goes if a node dies now
-  cardume lab up                                a whole cluster on this machine, to try things";
+const EXAMPLES: &str = "Examples:
+  cardume guard --state-dir /var/lib/cardume    run this node's guard and daemon (systemd does this)
+  gnt-cluster init cluster01                    create a cluster with this node as master
+  gnt-node add node02                           add a node; prints the command to run on it
+  gnt-instance add --help                       how to create a virtual machine
+  cardume disk status --watch                   follow the state of mirrored disks
+  cardume why vm1                               explain what happened to a virtual machine
+  cardume ha plan                               show where instances go if a node dies now
+  cardume lab up                                start a test cluster on this machine";
 
 #[derive(Subcommand)]
 enum Command {

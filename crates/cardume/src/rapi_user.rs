@@ -69,7 +69,7 @@ pub fn run(args: RapiUserArgs) -> anyhow::Result<ExitCode> {
     write(&file, &text).with_context(|| format!("can't write {}", file.display()))?;
     println!("'{name}' can log in on port 5080 of this node, with the role '{}'", role.word());
     println!(
-        "Other nodes have files of their own. 'cardume user add' makes a user for all nodes, who takes precedence"
+        "Each node has its own users file. 'cardume user add' creates a user for all nodes, which takes precedence"
     );
     Ok(ExitCode::SUCCESS)
 }

@@ -45,7 +45,7 @@ pub fn run(args: ShutdownArgs) -> anyhow::Result<ExitCode> {
     log::begin(daemon.log_format, std::io::stderr);
     let evacuation_timeout = seconds("evacuation timeout", &evacuation_timeout, 1200);
     let shutdown_timeout = seconds("shutdown timeout", &shutdown_timeout, 300);
-    let mut config = agent::Config::new(daemon.state_dir).context("can't find out which boot this is")?;
+    let mut config = agent::Config::new(daemon.state_dir).context("can't determine this machine's boot ID")?;
     (config.run_dir, config.log_dir, config.qemu) = (daemon.run_dir, daemon.log_dir, daemon.qemu);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("can't start")?;
     let warnings = runtime.block_on(async {
@@ -68,7 +68,7 @@ async fn prepare(config: &agent::Config, timeout: u32, shutdown_timeout: u32) ->
             Err(CallError::Lost(_)) => last_seen = tokio::time::Instant::now(),
             Err(CallError::NoDaemon { .. }) if last_seen.elapsed() < DAEMON_TIMEOUT => {}
             Err(CallError::NoDaemon { .. }) => {
-                tracing::warn!("the daemon does not run: the guests are stopped without it");
+                tracing::warn!("the daemon is not running; stopping the guests without it");
                 return Ok(agent::without_daemon(config, Duration::from_secs(shutdown_timeout.into())).await?);
             }
             outcome => return Ok(outcome?),

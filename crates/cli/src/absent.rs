@@ -2,26 +2,22 @@
 
 /// Tool, command, sentence.
 pub(crate) const ABSENT: &[(&str, &str, &str)] = &[
-    (
-        "gnt-cluster",
-        "activate-master-ip",
-        "The cluster's address is always up on the master, so there is nothing to activate",
-    ),
+    ("gnt-cluster", "activate-master-ip", "The master IP is always up on the master, so there is nothing to activate"),
     (
         "gnt-cluster",
         "deactivate-master-ip",
-        "The cluster's address follows the master by itself and can't be taken down while there is one",
+        "The master IP follows the master automatically and can't be taken down while there is one",
     ),
     (
         "gnt-cluster",
         "repair-disk-sizes",
-        "The sizes of disks are part of what the nodes agree on, so there is nothing to repair; 'gnt-cluster verify' compares \
-         them with what is on the nodes",
+        "Disk sizes are part of the replicated configuration, so there is nothing to repair; 'gnt-cluster verify' \
+         compares them with the actual sizes",
     ),
     (
         "gnt-debug",
         "iallocator",
-        "There are no allocator programs: the cluster itself chooses nodes where 'gnt-instance add' names none",
+        "There are no external allocators: the cluster chooses the nodes if 'gnt-instance add' names none",
     ),
     ("gnt-debug", "metad", "There is no metadata daemon"),
     (

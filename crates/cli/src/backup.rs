@@ -23,13 +23,15 @@ pub(crate) struct Tool {
 pub(crate) enum Command {
     /// Copies an instance's disks and configuration into a folder of a node
     #[command(
-        after_help = "It is stopped while its disks are copied, and an older export of it is replaced. The folder is \
-        /srv/ganeti/export.\n\nEXAMPLES\n  gnt-backup export -n node02 vm1"
+        after_help = "The instance is stopped while its disks are copied. Exports are stored in /srv/ganeti/export; an older \
+             export of the instance is replaced.\n\nEXAMPLES\n  gnt-backup export -n node02 vm1"
     )]
     Export(ExportArgs),
     /// Makes an instance from an export
-    #[command(after_help = "What is left out is as it was when the instance was exported.\n\nEXAMPLES\n  \
-        gnt-backup import -n node01 vm1\n  gnt-backup import --src-dir=vm1 -t drbd -n node01:node02 vm1copy")]
+    #[command(
+        after_help = "Omitted settings are taken from the export.\n\nEXAMPLES\n  gnt-backup import -n node01 vm1\n  gnt-backup \
+         import --src-dir=vm1 -t drbd -n node01:node02 vm1copy"
+    )]
     Import(Box<ImportArgs>),
     /// Lists the exports
     List(ExportsArgs),

@@ -53,8 +53,8 @@ pub enum CallError {
     },
     /// The connection broke. Whether the request was carried out is unknown.
     #[error(
-        "The connection to the Cardume daemon broke before it replied; what was asked for may have been done \
-         ('gnt-job list' shows jobs)"
+        "The connection to the Cardume daemon broke before it replied. The request may have been executed; check with \
+         'gnt-job list'"
     )]
     Lost(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The daemon refuses.
@@ -183,7 +183,7 @@ impl Client {
 fn no_daemon(source: &io::Error, why: Option<&str>) -> String {
     match why {
         None => format!("({source}); start it with 'systemctl start cardume'"),
-        Some(why) => format!("because it could not go on ({why}). Its guard starts it again every few seconds"),
+        Some(why) => format!("because it stopped with a fatal error ({why}). The guard restarts it every few seconds"),
     }
 }
 

@@ -35,8 +35,9 @@ impl Answers for Terminal {
 /// The question before instances are taken off a node that does not answer.
 pub(crate) fn node_is_off(node: &str) -> String {
     format!(
-        "With --ignore-consistency, if {node} does not answer, it is taken to be off. If it is not, its guests go on writing \
-         there while they are started elsewhere. What it wrote alone before it went off is lost in any case. Is it off?"
+        "With --ignore-consistency, {node} is assumed to be powered off if it does not answer. If it is in fact \
+         running, its guests keep writing there while they are also started elsewhere. In either case, writes that \
+         reached only {node} are lost. Is it off?"
     )
 }
 
@@ -63,7 +64,7 @@ pub(crate) fn confirm(session: &mut Session, force: bool, question: &str, skip: 
                 session.warn("Nothing was changed.");
                 return Err(Error::Declined);
             }
-            _ => prompt = " y - yes, go on\n n - no, change nothing (the default)\n ? - this help\ny/[n]/?: ".into(),
+            _ => prompt = " y - yes, continue\n n - no, change nothing (the default)\n ? - this help\ny/[n]/?: ".into(),
         }
     }
 }

@@ -107,7 +107,7 @@ async fn delay(session: &mut Session, args: DelayArgs) -> Result<u8, Error> {
     let [seconds] = usage::exactly("delay", args.args)?;
     let duration = seconds.parse::<f64>().ok().filter(|seconds| seconds.is_finite() && *seconds >= 0.0);
     let Some(duration) = duration else {
-        return Err(Error::message(format!("'{seconds}' is no number of seconds")));
+        return Err(Error::message(format!("'{seconds}' is not a valid number of seconds")));
     };
     let op = Opcode::TestDelay(TestDelay { duration, ..args.op });
     follow::one(session, op, &args.job).await?;
@@ -122,7 +122,8 @@ async fn submit(session: &mut Session, args: SubmitArgs) -> Result<u8, Error> {
         texts.extend(std::iter::repeat_n((file, text), args.job_repeat as usize));
     }
     let read = |(file, text): &(String, String), earlier: &[JobId]| {
-        let job = job(text, &args.job, earlier).map_err(|why| Error::message(format!("'{file}' is no job: {why}")))?;
+        let job = job(text, &args.job, earlier)
+            .map_err(|why| Error::message(format!("'{file}' is not a valid job: {why}")))?;
         Ok::<_, Error>(Submit { ops: vec![job.ops.clone(); args.op_repeat.into()].concat(), ..job })
     };
     // All are read before any is submitted.
@@ -189,7 +190,7 @@ async fn test(session: &mut Session) -> Result<u8, Error> {
         ("a job that depends on a good one runs", after, JobStatus::Success),
         ("a job that depends on the success of a bad one fails", refused, JobStatus::Error),
         ("a job that has not begun is cancelled", cancelled, JobStatus::Canceled),
-        ("the job before it ends as if nothing had been", first, JobStatus::Success),
+        ("the job that it depended on is not affected", first, JobStatus::Success),
     ] {
         sound &= expect(session, what, id, wanted).await?;
     }

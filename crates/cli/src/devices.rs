@@ -66,7 +66,7 @@ pub(crate) fn disks(given: &[Named]) -> Result<Vec<DiskRequest>, Failure> {
             match (disk.size, &disk.adopt) {
                 (0, None) => Err(missing()),
                 (0, Some(_)) | (_, None) => Ok(disk),
-                (_, Some(_)) => Err(wrong(format!("Disk {index} is a volume that has its size: leave 'size' out"))),
+                (_, Some(_)) => Err(wrong(format!("Disk {index} adopts a volume that has its own size: omit 'size'"))),
             }
         })
         .collect()
@@ -228,7 +228,7 @@ mod tests {
             ("0", "Missing size for disk 0"),
             ("1:size=1g", "Missing size for disk 0"),
             ("0:size=1g,mode=wo", "Invalid mode"),
-            ("0:size=1g,adopt=old", "a volume that has its size"),
+            ("0:size=1g,adopt=old", "a volume that has its own size"),
             ("0:size=1g,metavg=xenvg", "'metavg' is not supported"),
         ] {
             let failure = disks(&parsed(&[text])).unwrap_err();

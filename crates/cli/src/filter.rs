@@ -84,14 +84,14 @@ pub(crate) struct InfoArgs {
 fn predicates(text: &str) -> Result<Value, String> {
     match serde_json::from_str(text) {
         Ok(list @ Value::Array(_)) => Ok(list),
-        Ok(_) => Err("it has to be a list".into()),
+        Ok(_) => Err("expected a list".into()),
         Err(error) => Err(error.to_string()),
     }
 }
 
 fn identity(text: &str) -> Result<Uuid, Error> {
     Uuid::parse_str(text)
-        .map_err(|_| Error::message(format!("'{text}' is no identity of a filter; 'gnt-filter list' shows them")))
+        .map_err(|_| Error::message(format!("'{text}' is not a filter UUID; 'gnt-filter list' shows them")))
 }
 
 impl Command {

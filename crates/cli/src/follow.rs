@@ -58,8 +58,9 @@ pub(crate) async fn follow(session: &mut Session, id: JobId, quiet: bool) -> Res
                 let failed_since = telling.as_ref().map_or_else(Instant::now, |(_, since)| *since);
                 if since.elapsed() >= session.patience || has_failed && failed_since.elapsed() >= FAILED_DAEMON_TIMEOUT
                 {
-                    session
-                        .warn(format_args!("Job {id} goes on without this command; 'gnt-job watch {id}' follows it"));
+                    session.warn(format_args!(
+                        "Job {id} keeps running without this command; follow it with 'gnt-job watch {id}'"
+                    ));
                     return Err(telling.map_or(error, |(error, _)| error).into());
                 }
                 if has_failed {
@@ -263,7 +264,7 @@ pub(crate) async fn all(
 /// The result has no such list.
 pub(crate) fn submitted(result: &Value) -> Result<Vec<Result<JobId, String>>, Error> {
     let jobs = result.get("jobs").and_then(Value::as_array);
-    let jobs = jobs.ok_or_else(|| Error::message(format!("A list of jobs was expected, and not {result}")))?;
+    let jobs = jobs.ok_or_else(|| Error::message(format!("Expected a list of jobs, but got {result}")))?;
     let job = |job: &Value| match (job.get(0), job.get(1).and_then(Value::as_u64)) {
         (Some(Value::Bool(true)), Some(id)) => Ok(JobId(id)),
         _ => Err(job.get(1).map(protocol::format::value).unwrap_or_default()),

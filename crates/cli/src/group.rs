@@ -52,8 +52,8 @@ pub(crate) enum Command {
     AssignNodes(AssignArgs),
     /// Moves all instances of a group to others
     #[command(
-        after_help = "The nodes are chosen by free memory and space. Mirrored instances move while they run; those whose \
-        disks are files are stopped meanwhile.\n\nEXAMPLES\n  gnt-group evacuate --to=rack2 rack1"
+        after_help = "The nodes are chosen by free memory and space. Mirrored instances are migrated live; those with file \
+             disks are stopped while they move.\n\nEXAMPLES\n  gnt-group evacuate --to=rack2 rack1"
     )]
     Evacuate(EvacuateArgs),
     /// Gives tags to a node group

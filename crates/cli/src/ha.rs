@@ -10,27 +10,27 @@ use crate::session::Session;
 use crate::usage;
 
 const BOUND_HELP: &str = "\
-An instance is without service at the most for
+After its node dies, an instance is down for at most
 
   max(election, wait) + commit + promote + start
 
-  election  until the others have a new master, if the node that died was the master
-  wait      until the dead node's lease has surely ended, and with it everything that it ran; side by side with the election
-  commit    until the decision is in the log of a majority
-  promote   until the disks are served on the other node
-  start     until the hypervisor runs there; then its guest boots
+  election  electing a new master, if the dead node was the master
+  wait      waiting until the dead node's lease has surely ended and its guests have stopped; overlaps the election
+  commit    committing the takeover to the Raft log
+  promote   promoting the replicas on the new node
+  start     starting the hypervisor there; the guest's boot time comes on top
 
-After a takeover the last three are what was measured ('measured'), before one what is allowed for them. Instances that
-nobody takes over by itself are listed with the reason.
+Before the first takeover, the last three terms are upper estimates; afterwards their measured total is shown as
+'measured'. Instances without automatic takeover are listed with the reason.
 
 EXAMPLES
   cardume ha bound
   cardume ha bound --json";
 
 const PLAN_HELP: &str = "\
-Nothing is changed: it is what would be decided if the node died this moment. Instances are placed in the order of their
-back-end parameter ha_priority (the higher first), then by name, on nodes whose copies of all of their disks are in sync and
-that have memory left; drained nodes only if there is nobody else, offline ones never.
+Nothing is changed: this shows what would be decided if the node died now. Instances are placed in order of their
+backend parameter ha_priority (highest first), then by name. A target node needs in-sync replicas of all disks and
+enough free memory. Drained nodes are used only as a last resort, offline nodes never.
 
 EXAMPLES
   cardume ha plan
@@ -38,22 +38,25 @@ EXAMPLES
   gnt-instance modify -B ha_priority=9 vm1";
 
 const STATUS_HELP: &str = "\
-Each node has a lease: the right to run its instances for the next moment. The master renews it all the time, as long as a
-majority of the voting nodes follows it. A node whose lease ends stops its guests by itself, so when it has ended for long
-enough the node can be declared dead, reachable or not. A node is armed when it does that, and its disks know it. A node is
-exempt while the other voters are no majority without it: see 'cardume ha set --help'.";
+Each node holds a lease: the right to run its instances for a short time. The master renews it continuously while
+it has a quorum. An armed node stops its own guests when its lease expires, so it can then be declared dead even if
+it is unreachable. A node is exempt from this while the other voters have no quorum without it: see
+'cardume ha set --help'.
+
+The column 'Life' is the node's generation, which increases when it rejoins after a reboot or after being declared
+dead. 'Surely off by' is its fencing method: a fence agent or a watchdog.";
 
 const SET_HELP: &str = "\
-Without options the settings are shown.
+Without options, this shows the settings.
 
---exempt-after: while a voter is absent, the other voters may be no majority without a node, so that nothing could be taken
-over from it. That node is then exempted from its lease: its guests keep running when the majority is lost. An exempt node is
-never declared dead automatically. So if the witness is away, a server dies and the witness returns, that server's instances
-stay down until 'gnt-node failover --ignore-consistency'. With 'never' they are taken over, but the surviving server's guests
-are paused until the witness returns.
+--exempt-after: while a voter is absent, the remaining voters may have no quorum without a given node, so that its
+instances could not be taken over anyway. That node is then exempted from its lease: its guests keep running when
+the quorum is lost. An exempt node is never declared dead automatically. So if the witness is down, a server dies
+and the witness returns, that server's instances stay down until you run 'gnt-node failover --ignore-consistency'.
+With 'never' they are taken over, but the surviving server's guests are paused until the witness returns.
 
---grace: after a cold start, or a long time without a majority, the first nodes to form one wait for the others. Their own
-guests start or continue at once. A new value also applies to a wait that has begun.
+--grace: after a cold start or a long loss of quorum, the first nodes to form a quorum wait this long for the
+others. Their own guests start or resume immediately. A new value also applies to a wait that has already begun.
 
 EXAMPLES
   cardume ha set
@@ -61,29 +64,30 @@ EXAMPLES
   cardume ha set --exempt-after never";
 
 const FENCE_HELP: &str = "\
-Instances with mirrored disks need none of this: their disks let only one node write. Instances of the templates diskless and
-sharedfile have nothing of the kind. They are taken over only when it is proved that their node is off: a fence agent has
-switched it off and confirmed that, or its watchdog has reset it ('cardume guard --watchdog /dev/watchdog'), or it was booted
-anew. A node is switched off only if an instance waits for that.
+Instances with mirrored disks need no fencing: their disks accept writes from only one node. Instances of the
+diskless and sharedfile templates have no such protection. They are taken over only after their node is fenced: a
+fence agent has confirmed that it powered the node off, its watchdog has reset it ('cardume guard --watchdog
+/dev/watchdog'), or it has rebooted. A node is powered off only if an instance is waiting for that.
 
-AGENT is a program of Debian's package fence-agents, which every node that may be master has to have. What follows are its
-options, as 'AGENT --help' names them; a value that begins with @ is read from that file. The option action says what is done
-with the machine: reboot (the usual one) or off. Options with which an agent can succeed while the machine runs are refused:
-other actions, method=cycle, missing_as_off. Passwords are kept in the cluster's state, which root can read on every node.
+AGENT is a program from Debian's fence-agents package, which must be installed on every node that may become master.
+Its options follow, as listed by 'AGENT --help'; a value that begins with @ is read from that file. The option
+'action' is reboot (the default) or off. Options that let an agent succeed while the node is still running are
+refused: other actions, method=cycle and missing_as_off. Passwords are stored in the cluster configuration, which
+root can read on every node.
 
 EXAMPLES
   cardume ha fence node01 fence_ipmilan ip=10.0.9.1 username=admin password=@/root/ipmi lanplus=1
   cardume ha fence-test node01
   cardume ha fence node01 --none
-  gnt-instance modify -B ha_unfenced=true web1   take it over without proof: for a short time two of it may run";
+  gnt-instance modify -B ha_unfenced=true web1   take over without fencing; two copies may run briefly";
 
 const ARM_HELP: &str = "\
-It is on in a new cluster. Nodes are armed in the background as soon as they can be: three nodes have to vote (a witness is
-the third of two), and the node's guard has to get leases. 'cardume ha status' shows it.";
+Automatic failover is enabled in a new cluster. Nodes are armed in the background as soon as there are three voters
+(with two servers, a witness is the third) and the node's guard receives leases. See 'cardume ha status'.";
 
 const DISARM_HELP: &str = "\
-From then on no node is declared dead without an operator, and no guest is stopped because its node lost its lease: instances
-of a node that dies stay down until 'gnt-node failover' moves them. All mirrored disks go into manual mode.";
+Afterwards no node is declared dead automatically, and no guest is stopped when its node loses its lease. The
+instances of a dead node stay down until you run 'gnt-node failover'. All mirrored disks switch to manual mode.";
 
 #[derive(Parser)]
 pub(crate) struct Tool {
@@ -197,8 +201,8 @@ impl Command {
                 let gone = fence.is_none();
                 session.client.call::<()>(&Request::HaFence { node: node.clone(), fence }).await?;
                 session.say(&match gone {
-                    true => format!("Nobody can switch {node} off from outside."),
-                    false => format!("'cardume ha fence-test {node}' tries whether it works."),
+                    true => format!("Node {node} has no fence agent now."),
+                    false => format!("Fence agent set. Test it with 'cardume ha fence-test {node}'."),
                 })?;
                 Ok(0)
             }
@@ -209,7 +213,7 @@ impl Command {
                     session,
                     args.json,
                     &tests,
-                    "No node has a fence agent; 'cardume ha fence' gives it one.",
+                    "No node has a fence agent; configure one with 'cardume ha fence'.",
                     |tests| tests.iter().map(fence_test).collect(),
                 )?;
                 Ok(u8::from(tests.iter().any(|test| test.on.is_err())))
@@ -238,7 +242,8 @@ impl Command {
                 session.client.call::<()>(&Request::HaSwitch { on: false }).await?;
                 if !args.json {
                     session.say(
-                        "Automatic failover is off: the instances of a node that dies stay down until they are moved.",
+                        "Automatic failover is off: the instances of a node that dies stay down until you fail them \
+                         over.",
                     )?;
                 }
                 status(session, args.json).await
@@ -250,7 +255,7 @@ impl Command {
 /// An option of a fence agent.
 fn named(option: &str) -> Result<(String, String), Error> {
     let Some((name, value)) = option.split_once('=').filter(|(name, _)| !name.is_empty()) else {
-        return Err(Error::message(format!("'{option}' is no option of a fence agent: it is not like NAME=VALUE")));
+        return Err(Error::message(format!("'{option}' is not a valid fence agent option: expected NAME=VALUE")));
     };
     let value = match value.strip_prefix('@') {
         None => value.to_owned(),
@@ -302,7 +307,7 @@ fn bound(bound: &InstanceBound) -> String {
     let InstanceBound { instance, node, terms, total_ms, note } = bound;
     let note = note.as_deref().unwrap_or_default();
     let Some(total) = total_ms else {
-        return format!("{instance} on {node}: not taken over by itself: {note}\n");
+        return format!("{instance} on {node}: no automatic takeover: {note}\n");
     };
     let named = |(name, ms): &(String, u64)| format!("{name} {ms}");
     let (first, rest) = terms.split_at(terms.len().min(2));
@@ -310,7 +315,7 @@ fn bound(bound: &InstanceBound) -> String {
     let sum: Vec<String> =
         std::iter::once(format!("max({})", first.join(", "))).chain(rest.iter().map(named)).collect();
     let seconds = *total as f64 / 1000.0;
-    let mut text = format!("{instance} on {node}: at the most {seconds:.2} s\n  {} = {total} ms\n", sum.join(" + "));
+    let mut text = format!("{instance} on {node}: at most {seconds:.2} s\n  {} = {total} ms\n", sum.join(" + "));
     if !note.is_empty() {
         text += &format!("  ({note})\n");
     }
@@ -320,9 +325,9 @@ fn bound(bound: &InstanceBound) -> String {
 /// What happens if a node dies, a line for each of its instances.
 fn plan(plan: &NodePlan) -> String {
     let mut text = match (&plan.note, plan.automatic) {
-        (_, true) => format!("If {} dies, by itself:\n", plan.node),
-        (Some(why), false) => format!("If {} dies, nothing happens by itself: {why}\n", plan.node),
-        (None, false) => format!("If {} dies, nothing happens by itself\n", plan.node),
+        (_, true) => format!("If {} dies, automatic failover does this:\n", plan.node),
+        (Some(why), false) => format!("If {} dies, there is no automatic failover: {why}\n", plan.node),
+        (None, false) => format!("If {} dies, there is no automatic failover\n", plan.node),
     };
     if plan.instances.is_empty() {
         text += "  it has no instances to run\n";

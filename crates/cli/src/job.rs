@@ -37,16 +37,17 @@ pub(crate) enum Command {
     Wait(IdArgs),
     /// Cancels jobs that have not begun, or ends such as run
     #[command(
-        after_help = "A job that runs fails as soon as it waits for something long, such as a script or a copy, and undoes \
-        what it has begun.\n\nEXAMPLES\n  gnt-job cancel 17 18\n  gnt-job cancel --pending\n  gnt-job cancel --kill 19"
+        after_help = "A killed job fails at its next long wait, such as for a script or a copy, and rolls back its \
+             changes.\n\nEXAMPLES\n  gnt-job cancel 17 18\n  gnt-job cancel --pending\n  gnt-job cancel --kill 19"
     )]
     Cancel(CancelArgs),
     /// Takes finished jobs out of the queue
     Archive(IdArgs),
     /// Takes all jobs out of the queue that ended some time ago
-    #[command(after_help = "Jobs that ended are also archived automatically, after six hours at the latest. \
-        'gnt-job info' still shows them.\n\nEXAMPLES\n  \
-        gnt-job autoarchive 6h\n  gnt-job autoarchive all")]
+    #[command(
+        after_help = "Finished jobs are also archived automatically, after six hours at the latest. 'gnt-job info' still shows \
+         them.\n\nEXAMPLES\n  gnt-job autoarchive 6h\n  gnt-job autoarchive all"
+    )]
     Autoarchive(AgeArgs),
     /// Gives jobs that have not ended another priority
     #[command(after_help = "EXAMPLES\n  gnt-job change-priority --priority=high 17 18\n  \
@@ -192,7 +193,7 @@ impl Command {
                 let _ = args.force;
                 let ids = args.jobs.find(session, "cancel").await?;
                 match args.kill {
-                    true => change(session, "told to end", ids, |id| Request::KillJob { id }).await,
+                    true => change(session, "told to abort", ids, |id| Request::KillJob { id }).await,
                     false => change(session, "canceled", ids, |id| Request::CancelJob { id }).await,
                 }
             }

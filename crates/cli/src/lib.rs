@@ -71,24 +71,24 @@ const fn entry(word: &'static str, name: &'static str, about: &'static str) -> T
 
 /// All of them.
 const TOOLS: &[Tool] = &[
-    entry("cluster", "gnt-cluster", "Make, verify and change the cluster as a whole"),
-    entry("node", "gnt-node", "Add, change, empty and remove nodes"),
-    entry("instance", "gnt-instance", "Make, start, stop, move and change instances (virtual machines)"),
-    entry("os", "gnt-os", "List and check definitions of operating systems"),
+    entry("cluster", "gnt-cluster", "Initialize, verify and configure the cluster"),
+    entry("node", "gnt-node", "Add, modify, evacuate and remove nodes"),
+    entry("instance", "gnt-instance", "Create, start, stop, move and modify instances (virtual machines)"),
+    entry("os", "gnt-os", "List and check OS definitions"),
     entry("job", "gnt-job", "List, watch and cancel jobs"),
-    entry("group", "gnt-group", "Make, change and remove groups of nodes"),
-    entry("network", "gnt-network", "Make, change and remove networks with their pools of addresses"),
-    entry("filter", "gnt-filter", "Make, change and remove filters of the job queue"),
+    entry("group", "gnt-group", "Create, modify and remove node groups"),
+    entry("network", "gnt-network", "Create, modify and remove IP networks and their address pools"),
+    entry("filter", "gnt-filter", "Create, replace and delete job filters"),
     entry("backup", "gnt-backup", "Export and import instances"),
-    entry("storage", "gnt-storage", "External storage providers; there are none, so no command of this tool exists"),
-    entry("debug", "gnt-debug", "Look into jobs and locks, and try the job queue"),
-    entry("disk", "disk", "Look at mirrored disks, compare and change their replicas"),
-    entry("ha", "ha", "Automatic failover: its bound, its plan, its state"),
+    entry("storage", "gnt-storage", "External storage providers (not supported; this tool has no commands)"),
+    entry("debug", "gnt-debug", "Inspect jobs and locks, and test the job queue"),
+    entry("disk", "disk", "Show and verify mirrored disks, and manage their replicas"),
+    entry("ha", "ha", "Automatic failover: status, plan, maximum takeover time and fencing"),
     entry("user", "user", "Add, list, change and remove users of the remote API"),
     entry("token", "token", "Create, list and revoke API tokens"),
     entry("allowed-path", "allowed-path", "Directories in which the remote API may name files and programs"),
-    entry("why", "why", "Tell what happened to an instance or a node, and why"),
-    entry("join", "join", "Make this machine a node of a cluster"),
+    entry("why", "why", "Explain what happened to an instance or a node, and why"),
+    entry("join", "join", "Join this machine to a cluster"),
 ];
 
 /// The tool that a word names: `instance` and `gnt-instance` both name `gnt-instance`. `None` if it names none.

@@ -66,8 +66,8 @@ fn condition(given: &[String], forced: bool) -> Result<Option<Filter>, Error> {
             let read = filter::parse(text).map_err(|why| Error::message(format!("Filter '{text}': {why}")))?;
             Ok(Some(read))
         }
-        [] | [_] if forced => Err(Error::message("Which condition? -F takes one, as in -F 'role == \"M\"'")),
-        _ if forced => Err(Error::message("Only one condition can be given; write it in quotes")),
+        [] | [_] if forced => Err(Error::message("-F needs a filter expression, as in -F 'role == \"M\"'")),
+        _ if forced => Err(Error::message("Only one filter expression can be given; enclose it in quotes")),
         _ => Ok(None),
     }
 }

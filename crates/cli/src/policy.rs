@@ -105,7 +105,7 @@ impl SplitArgs {
                     "min" => &mut bounds.min,
                     "max" => &mut bounds.max,
                     "std" => &mut std,
-                    _ => return Err(wrong(format!("'{end}' is none of min, max and std"))),
+                    _ => return Err(wrong(format!("'{end}' is not one of min, max and std"))),
                 };
                 specs.insert(spec, amount(spec, value)?);
                 changed = true;
@@ -132,14 +132,16 @@ fn part<T>(text: Option<&str>, read: impl Fn(&str) -> Result<T, Failure>) -> Res
 }
 
 fn ratio(text: &str) -> Result<Ratio, Failure> {
-    let number = text.parse::<f64>().map_err(|_| wrong(format!("'{text}' is no ratio: write a number, as in 4.0")))?;
+    let number = text
+        .parse::<f64>()
+        .map_err(|_| wrong(format!("'{text}' is not a valid ratio: expected a number, as in 4.0")))?;
     Ratio::try_from(number).map_err(wrong)
 }
 
 fn pairs(text: &str) -> Result<BTreeMap<&str, &str>, Failure> {
     let mut all = BTreeMap::new();
     for pair in text.split(',') {
-        let no_pair = || wrong(format!("'{pair}' is no size of an instance; write name=value,name=value"));
+        let no_pair = || wrong(format!("'{pair}' is not a valid size; expected name=value,name=value"));
         let (name, value) = pair.split_once('=').ok_or_else(no_pair)?;
         if all.insert(name, value).is_some() {
             return Err(wrong(format!("'{name}' is given twice")));
@@ -161,7 +163,7 @@ fn specs(text: &str) -> Result<Specs, Failure> {
     let names = || Spec::ALL.map(Spec::name).join(", ");
     let one = |(name, value): (&str, &str)| {
         let spec = Spec::ALL.into_iter().find(|spec| spec.name() == name);
-        let spec = spec.ok_or_else(|| wrong(format!("'{name}' is none of {}", names())))?;
+        let spec = spec.ok_or_else(|| wrong(format!("'{name}' is not one of {}", names())))?;
         Ok((spec, amount(spec, value)?))
     };
     pairs(text)?.into_iter().map(one).collect()
@@ -174,12 +176,14 @@ fn bounds(text: &str) -> Result<Vec<Bounds>, Failure> {
         for part in pair.split('/') {
             let (end, given) = part.split_once(':').unwrap_or((part, ""));
             if !["min", "max"].contains(&end) || ends.insert(end, specs(given)?).is_some() {
-                return Err(wrong(format!("'{pair}' are no bounds; write min:name=value,…/max:name=value,…")));
+                return Err(wrong(format!(
+                    "'{pair}' are not valid bounds; expected min:name=value,…/max:name=value,…"
+                )));
             }
         }
         match (ends.remove("min"), ends.remove("max")) {
             (Some(min), Some(max)) => Ok(Bounds { min, max }),
-            _ => Err(wrong(format!("'{pair}' lacks one of its ends; write min:name=value,…/max:name=value,…"))),
+            _ => Err(wrong(format!("'{pair}' lacks min or max; expected min:name=value,…/max:name=value,…"))),
         }
     };
     text.split("//").map(one).collect()

@@ -15,16 +15,17 @@ pub(crate) async fn without_voting(session: &mut Session, off: Option<Vec<String
     say(session, &found)?;
     if !found.answering.is_empty() {
         return Err(Error::message(format!(
-            "Nothing was changed: --no-voting is for when all other nodes are off, but these answer: {}. If one of them is \
-             to be given up, switch that machine off first.",
+            "Nothing was changed: --no-voting requires all other nodes to be off, but these answer: {}. To give up \
+             such a node, power it off first.",
             found.answering.join("; ")
         )));
     }
     confirm(
         session,
         force,
-        "This node goes on alone, whatever the others may have done since they were last heard of. If one of them still runs \
-         an instance, both would write to its disks from now on, and only one side's writes can be kept. Continue?",
+        "This node will continue alone, discarding whatever the other nodes have done since it last heard from them. \
+         If one of them is still running an instance, both sides will write to its disks, and only one side's writes \
+         can be kept. Continue?",
         "--yes-do-it",
     )?;
     let off = match off {
@@ -62,12 +63,12 @@ fn say(session: &mut Session, found: &Recovery) -> Result<(), Error> {
 fn ask_for_names(session: &mut Session, found: &Recovery) -> Result<Vec<String>, Error> {
     let wanted: BTreeSet<&str> = found.others.iter().map(String::as_str).collect();
     session.flush()?;
-    let mut prompt = "Type the names of the nodes that are off, with commas in between: ".to_owned();
+    let mut prompt = "Type the names of the nodes that are off, separated by commas: ".to_owned();
     loop {
         let Some(answer) = session.answers.ask(&prompt) else {
             return Err(Error::message(format!(
-                "Nothing was changed: nobody said which nodes are off, and there is no terminal to ask on. If {0} surely is, \
-                 type: gnt-cluster master-failover --no-voting --off={1} --yes-do-it",
+                "Nothing was changed: --off was not given, and there is no terminal to ask on. If you are certain that \
+                 {0} is powered off, run: gnt-cluster master-failover --no-voting --off={1} --yes-do-it",
                 found.others.join(" and "),
                 found.others.join(",")
             )));
@@ -81,7 +82,7 @@ fn ask_for_names(session: &mut Session, found: &Recovery) -> Result<Vec<String>,
             return Err(Error::Declined);
         }
         prompt = format!(
-            "All other nodes have to be off, and these are: {}\nType their names, or nothing to change nothing: ",
+            "All other nodes have to be off, and these are: {}\nType their names, or press Enter to cancel: ",
             found.others.join(", ")
         );
     }

@@ -55,7 +55,7 @@ pub(crate) async fn change(session: &mut Session, kind: TagKind, what: Change, a
     let mut words = args.args.into_iter();
     let name = if kind == TagKind::Cluster { None } else { Some(words.next()) };
     let name = match name {
-        Some(None) => return Err(Error::message("Which object? Its name comes first, then its tags")),
+        Some(None) => return Err(Error::message("The name of the object is missing; it comes before the tags")),
         name => name.flatten(),
     };
     let mut tags: BTreeSet<String> = words.collect();

@@ -141,7 +141,7 @@ fn option_error(command: &mut Command, tool: &str, args: &[OsString], error: &cl
     let what = match error.kind() {
         ErrorKind::UnknownArgument => match word(ContextKind::SuggestedArg) {
             near if near.is_empty() => format!("no such option: {typed}"),
-            near => format!("no such option: {typed} (there is {near})"),
+            near => format!("no such option: {typed} (did you mean {near}?)"),
         },
         ErrorKind::InvalidValue if word(ContextKind::InvalidValue).is_empty() => {
             format!("option {typed} requires 1 argument")

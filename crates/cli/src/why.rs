@@ -11,10 +11,11 @@ use crate::session::Session;
 use crate::usage;
 
 const HELP: &str = "\
-First comes how it is now: where it runs, or why it does not; which copies of its disks have all of its data; what happens
-if its node dies. Then what happened, the newest last, each with its evidence: who was declared dead and why that was safe,
-who took over what and why that node, what crashed and what was done about it. The cluster remembers the newest 1000 events,
-of all instances and nodes together; an instance that was removed can still be asked for.
+The report starts with the current state: where the instance runs or why it does not, which replicas are in sync,
+and what happens if its node dies. The events follow, oldest first, each with its evidence: which node was declared
+dead and why that was safe, which node took over and why, what crashed and what was done about it.
+
+The cluster keeps the latest 1000 events of all instances and nodes together, including removed instances.
 
 EXAMPLES
   cardume why vm1
@@ -54,7 +55,7 @@ fn story(why: &Why, zone: &TimeZone) -> String {
         text += &format!("  {sentence}\n");
     }
     if why.events.is_empty() {
-        text += "Nothing that the cluster remembers has happened to it.\n";
+        text += "No events are recorded for it.\n";
         return text;
     }
     text += "What happened:\n";

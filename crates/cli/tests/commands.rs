@@ -93,8 +93,8 @@ fn a_condition_chooses_what_is_listed() {
     for (args, said) in [
         (&["nosuch == 1"][..], "Unknown field 'nosuch' in the filter"),
         (&["role =="], "Filter 'role ==': "),
-        (&["-F"], "Which condition?"),
-        (&["-F", "role", "=="], "Only one condition"),
+        (&["-F"], "-F needs a filter expression"),
+        (&["-F", "role", "=="], "Only one filter expression"),
     ] {
         let done = list(args);
         assert!(done.code == 1 && done.err.contains(said), "{done:?}");
@@ -345,17 +345,17 @@ fn lines_that_make_no_command_end_as_in_ganeti() {
     let list = alone(&["gnt-instance", "frobnicate"]);
     assert_eq!((list.code, list.err.as_str()), (1, ""));
     assert!(list.out.starts_with(
-        "Usage: gnt-instance {command} [options...] [argument...]\n\
-         gnt-instance <command> --help to see details, or man gnt-instance\n\nCommands:\n activate-disks   - Shows the disks"
+        "Usage: gnt-instance {command} [options...] [argument...]\ngnt-instance <command> --help to see details, or \
+         man gnt-instance\n\nCommands:\n activate-disks   - Expose the disks"
     ));
-    assert!(list.out.contains("\n shutdown         - Stops instances") && list.out.ends_with("\n\n"));
+    assert!(list.out.contains("\n shutdown         - Shut down instances") && list.out.ends_with("\n\n"));
     assert_eq!(alone(&["gnt-instance"]).out, list.out);
     assert_eq!((alone(&["gnt-instance", "--help"]).code, alone(&["gnt-instance", "--help"]).out), (0, list.out));
     alone(&["gnt-debug", "allocator"]).is(
         1,
         "",
-        "Error: Command allocator does not exist in Cardume: There are no allocator programs: the cluster itself chooses nodes \
-         where 'gnt-instance add' names none\n",
+        "Error: Command allocator does not exist in Cardume: There are no external allocators: the cluster chooses the \
+         nodes if 'gnt-instance add' names none\n",
     );
     let storage = alone(&["gnt-storage"]);
     assert!(storage.code == 1 && storage.err.contains("\n diagnose - There are no external"), "{storage:?}");
@@ -379,10 +379,13 @@ fn lines_that_make_no_command_end_as_in_ganeti() {
             &["gnt-instance", "add", "-s", "4x", "vm"],
             "gnt-instance: error: option -s: invalid value: '4x': write a size such as 512m, 4g or 1.5t\n",
         ),
-        (&["gnt-instance", "add", "--disc", "0:size=1g", "vm"], "error: no such option: --disc (there is --disk)\n"),
+        (
+            &["gnt-instance", "add", "--disc", "0:size=1g", "vm"],
+            "error: no such option: --disc (did you mean --disk?)\n",
+        ),
         (
             &["gnt-node", "modify", "-O", "maybe", "node1"],
-            "gnt-node: error: option -O: invalid value: 'maybe': write yes or no\n",
+            "gnt-node: error: option -O: invalid value: 'maybe': expected yes or no\n",
         ),
         (
             &["gnt-instance", "shutdown", "--timeout=soon", "vm"],

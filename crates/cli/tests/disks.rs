@@ -196,7 +196,10 @@ fn disks_that_lost_a_replica_are_found() {
         "",
     );
     let mut broken = healthy();
-    broken.replicas[1].report.as_mut().unwrap().failed = Some("its medium failed".into());
+    broken.replicas[1].report.as_mut().unwrap().failed = Some("its backing device failed".into());
     let done = verify(&[broken]);
-    assert!(done.code == 1 && done.out.contains("the replica on node02 can't be used: its medium failed"), "{done:?}");
+    assert!(
+        done.code == 1 && done.out.contains("the replica on node02 can't be used: its backing device failed"),
+        "{done:?}"
+    );
 }

@@ -47,7 +47,7 @@ fn why_tells_how_it_is_and_what_happened() {
     let quiet = Why { kind: "node".into(), name: "node01".into(), events: Vec::new(), ..story() };
     let done = FakeDaemon::script(vec![answers(&quiet)]).run(&["why", "node01"]);
     assert!(done.out.starts_with("Node node01 now:\n"), "{}", done.out);
-    assert!(done.out.ends_with("Nothing that the cluster remembers has happened to it.\n"), "{}", done.out);
+    assert!(done.out.ends_with("No events are recorded for it.\n"), "{}", done.out);
 }
 
 #[test]
@@ -83,17 +83,14 @@ fn the_bound_is_printed_as_a_sum() {
     let bounds = [
         bound("vm1", allowed, Some(2051), "no takeover of it was measured yet"),
         bound("vm2", measured, Some(1863), "as measured in one takeover"),
-        bound("vm3", Vec::new(), None, "its disks are files that only its node has"),
+        bound("vm3", Vec::new(), None, "its disks are local files on its node"),
     ];
     FakeDaemon::script(vec![answers(&bounds)]).run(&["ha", "bound"]).is(
         0,
-        "vm1 on node01: at the most 2.05 s\n  \
-           max(election 650, wait 1451) + commit 50 + promote 50 + start 500 = 2051 ms\n  \
-           (no takeover of it was measured yet)\n\
-         vm2 on node01: at the most 1.86 s\n  \
-           max(election 650, wait 1451) + measured 412 = 1863 ms\n  \
-           (as measured in one takeover)\n\
-         vm3 on node01: not taken over by itself: its disks are files that only its node has\n",
+        "vm1 on node01: at most 2.05 s\n  max(election 650, wait 1451) + commit 50 + promote 50 + start 500 = 2051 \
+         ms\n  (no takeover of it was measured yet)\nvm2 on node01: at most 1.86 s\n  max(election 650, wait 1451) + \
+         measured 412 = 1863 ms\n  (as measured in one takeover)\nvm3 on node01: no automatic takeover: its disks are \
+         local files on its node\n",
         "",
     );
     let done = FakeDaemon::script(vec![answers(&bounds)]).run(&["ha", "bound", "--json"]);
@@ -119,8 +116,8 @@ fn the_plan_has_a_line_for_each_instance() {
             automatic: true,
             note: None,
             instances: vec![
-                planned("vm1", Some("node02"), 512, "node02 has all data of it in sync and 700 MiB free"),
-                planned("webserver", None, 64, "its disks are files that only its node has"),
+                planned("vm1", Some("node02"), 512, "node02 has in-sync replicas and 700 MiB free"),
+                planned("webserver", None, 64, "its disks are local files on its node"),
             ],
         },
         NodePlan {
@@ -133,11 +130,9 @@ fn the_plan_has_a_line_for_each_instance() {
     let daemon = FakeDaemon::script(vec![answers(&plans)]);
     daemon.run(&["ha", "plan", "node01", "node02"]).is(
         0,
-        "If node01 dies, by itself:\n  \
-           vm1        512 MiB  -> node02  node02 has all data of it in sync and 700 MiB free\n  \
-           webserver   64 MiB  stays      its disks are files that only its node has\n\
-         If node02 dies, nothing happens by itself: it is not armed: it is marked offline\n  \
-           it has no instances to run\n",
+        "If node01 dies, automatic failover does this:\n  vm1        512 MiB  -> node02  node02 has in-sync replicas \
+         and 700 MiB free\n  webserver   64 MiB  stays      its disks are local files on its node\nIf node02 dies, \
+         there is no automatic failover: it is not armed: it is marked offline\n  it has no instances to run\n",
         "",
     );
     assert_eq!(daemon.asked(), [Request::HaPlan { names: vec!["node01".into(), "node02".into()] }]);
@@ -179,7 +174,7 @@ fn leases_are_shown_also_after_a_switch() {
         (
             "disarm",
             false,
-            "Automatic failover is off: the instances of a node that dies stay down until they are moved.\n",
+            "Automatic failover is off: the instances of a node that dies stay down until you fail them over.\n",
         ),
     ] {
         let script = || vec![Reply::Ok(Value::Null), answers(&leases())];
@@ -199,13 +194,13 @@ fn a_node_gets_a_fence_agent_and_it_is_tried() {
     let password = format!("password=@{}", secret.path().display());
     let daemon = FakeDaemon::script(vec![Reply::Ok(Value::Null)]);
     let line = ["ha", "fence", "node01", "fence_ipmilan", "ip=10.0.9.1", &password];
-    daemon.run(&line).is(0, "'cardume ha fence-test node01' tries whether it works.\n", "");
+    daemon.run(&line).is(0, "Fence agent set. Test it with 'cardume ha fence-test node01'.\n", "");
     let options = [("ip", "10.0.9.1"), ("password", "s3cret")].map(|(name, value)| (name.into(), value.into()));
     let fence = Some(Fence { agent: "fence_ipmilan".into(), options: options.into() });
     assert_eq!(daemon.asked(), [Request::HaFence { node: "node01".into(), fence }]);
 
     let daemon = FakeDaemon::script(vec![Reply::Ok(Value::Null)]);
-    daemon.run(&["ha", "fence", "node01", "--none"]).is(0, "Nobody can switch node01 off from outside.\n", "");
+    daemon.run(&["ha", "fence", "node01", "--none"]).is(0, "Node node01 has no fence agent now.\n", "");
     assert_eq!(daemon.asked(), [Request::HaFence { node: "node01".into(), fence: None }]);
     for line in [&["ha", "fence", "node01"][..], &["ha", "fence", "node01", "fence_x", "ip"]] {
         assert_ne!(alone(line).code, 0, "{line:?}");

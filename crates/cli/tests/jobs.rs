@@ -189,7 +189,7 @@ fn a_request_whose_answer_is_lost_is_not_repeated() {
     let daemon = FakeDaemon::script(vec![Reply::Dies]);
     let done = daemon.run(&["gnt-debug", "delay", "0"]);
     assert_eq!((done.code, daemon.asked().len()), (1, 1));
-    assert!(done.err.contains("may have been done"), "{}", done.err);
+    assert!(done.err.contains("may have been executed"), "{}", done.err);
 }
 
 #[test]

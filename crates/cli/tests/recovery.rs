@@ -53,8 +53,8 @@ fn the_operator_is_told_and_types_the_names() {
     let (done, asked) = answered(&daemon, &["y", "node02", "node03, node02"]);
     done.is(0, &format!("{SAID}{DONE}"), "");
     for text in [
-        "This node goes on alone, whatever the others may have done",
-        "y/[n]/?: Type the names of the nodes that are off, with commas in between: ",
+        "This node will continue alone, discarding whatever the other nodes",
+        "y/[n]/?: Type the names of the nodes that are off, separated by commas: ",
         "All other nodes have to be off, and these are: node02, node03 Type their names",
     ] {
         assert!(asked.contains(text), "{asked}");

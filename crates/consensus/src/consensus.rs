@@ -34,7 +34,7 @@ use crate::wire::{RaftReply, RaftRequest};
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The timings contradict each other.
-    #[error("the timings of consensus make no sense: {0}")]
+    #[error("invalid consensus timings: {0}")]
     Config(String),
     /// The store was opened but can't be read.
     #[error("can't start consensus from {path}: {reason}")]
@@ -288,7 +288,7 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
         let leads_or_follows = self.wait(BOOTSTRAP, |metrics| metrics.current_leader.is_some()).await;
         leads_or_follows
             .then_some(())
-            .ok_or_else(|| MembershipError::Unknown(format!("nobody led within {BOOTSTRAP:?}")))
+            .ok_or_else(|| MembershipError::Unknown(format!("no leader was elected within {BOOTSTRAP:?}")))
     }
 
     async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError> {
@@ -374,7 +374,8 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
 
     async fn add_learner(&self, id: NodeId, info: NodeInfo, within: Duration) -> Result<(), MembershipError> {
         let deadline = Rt::Instant::now() + within;
-        let late = || MembershipError::Unknown(format!("node {id} did not get the log within {within:?}"));
+        let late =
+            || MembershipError::Unknown(format!("node {id} did not catch up with the Raft log within {within:?}"));
         let added = match Rt::timeout(within, self.raft.add_learner(id.0, info, false)).await {
             Ok(Ok(done)) => done.log_id.index,
             Ok(Err(error)) => return Err(membership_error(error)),

@@ -89,7 +89,7 @@ fn unreachable<Rt: AsyncRuntime>(reason: impl ToString) -> Failure<Rt> {
 }
 
 fn odd_reply<Rt: AsyncRuntime>() -> Failure<Rt> {
-    RPCError::Network(NetworkError::from_string("the reply is of another kind than the request"))
+    RPCError::Network(NetworkError::from_string("the reply does not match the request"))
 }
 
 impl<Rt: AsyncRuntime> Peer<Rt> {
@@ -115,7 +115,7 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
             ReplyBody::Refused(refusal) => {
                 // Who recovers must choose a higher number than every one in use (protocol, 11.2).
                 if let Err(error) = self.store.saw_incarnation(reply.incarnation.n).await {
-                    tracing::warn!(%error, "can't note the incarnation of node {}", self.to);
+                    tracing::warn!(%error, "can't record the incarnation of node {}", self.to);
                 }
                 Err(self.refused(refusal.to_string()))
             }

@@ -86,7 +86,7 @@ impl Incoming {
         let text = self.add(piece)?;
         let whole = offload(transport, move || match serde_json::from_str(&text) {
             Ok(snapshot @ RequestBody::Snapshot { .. }) => Ok(snapshot),
-            Ok(_) => Err("the pieces are not those of a snapshot".into()),
+            Ok(_) => Err("the pieces do not form a snapshot".into()),
             Err(error) => Err(format!("the snapshot can't be read: {error}")),
         });
         whole.await.map_err(refused)

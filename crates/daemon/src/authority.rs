@@ -128,7 +128,7 @@ async fn ask_to_propose(member: &Member, leader: NodeId, asked: &Asked, within: 
         Ok(answer) => answer,
         Err(error) if error.never_sent() => Answer::NotLeader,
         Err(error) => {
-            tracing::debug!(%leader, error = crate::chain(&error), "what became of a disk's command is not known");
+            tracing::debug!(%leader, error = crate::chain(&error), "the outcome of a disk's command is unknown");
             Answer::Unknown
         }
     }

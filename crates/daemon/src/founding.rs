@@ -52,7 +52,7 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Founding, Failure> 
         return Err(Failure::refused(
             ErrorCode::EnvironmentError,
             format!(
-                "The cluster name '{}' resolves to {address}, which can't be a cluster's address",
+                "The cluster name '{}' resolves to {address}, which can't be used as the master IP",
                 init.cluster_name
             ),
         ));
@@ -153,7 +153,7 @@ pub async fn prepare(config: &Config, init: &Init) -> Result<Founding, Failure> 
         hypervisors,
         hvparams,
         beparams: checked("Back-end parameters", params::check(params::BACKEND, &init.beparams))?,
-        nicparams: checked("Interface parameters", params::check(params::NIC, &init.nicparams))?,
+        nicparams: checked("NIC parameters", params::check(params::NIC, &init.nicparams))?,
         diskparams,
         ndparams: checked("Node parameters", params::check(params::NODE, &init.ndparams))?,
         ipolicy,

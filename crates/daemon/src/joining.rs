@@ -145,7 +145,7 @@ async fn endpoint(
     match outcome {
         Ok(reply) => Json(reply).into_response(),
         Err(fault) => {
-            tracing::info!(target: "audit", %from, fault = fault.message, "refused to let a machine join");
+            tracing::info!(target: "audit", %from, fault = fault.message, "refused a join request");
             (fault.kind.status(), Json(fault)).into_response()
         }
     }
@@ -158,7 +158,7 @@ async fn read(body: Body) -> Result<JoinRequest, Fault> {
             FaultKind::BadRequest,
             format!("the request is incomplete, or {}", Exceeded(JOIN_REQUEST_SIZE)),
         )),
-        Err(_) => Err(Fault::new(FaultKind::BadRequest, "the request did not come in time")),
+        Err(_) => Err(Fault::new(FaultKind::BadRequest, "timed out reading the request")),
     }
 }
 

@@ -60,7 +60,7 @@ pub async fn report_boot(member: Arc<Member>) {
             continue;
         }
         if let Err(failure) = begin_life(&member, &state).await {
-            tracing::debug!(%failure, "this boot could not be reported yet");
+            tracing::debug!(%failure, "could not report this boot yet");
         }
         // Until the new life is known here there is nothing else to do.
         let news = tokio::time::timeout(pause, views.changed()).await;
@@ -91,7 +91,7 @@ async fn begin_life(member: &Arc<Member>, state: &State) -> Result<(), Failure> 
             answer.map_err(|error| Failure::no_master(crate::chain(&error)))??
         }
     };
-    tracing::info!(%life, boot = member.config.boot, "a new life of this node has begun");
+    tracing::info!(%life, boot = member.config.boot, "this node has started a new generation");
     Ok(())
 }
 
@@ -107,7 +107,7 @@ pub(crate) async fn give_life(member: &Member, node: NodeId, booted: Booted) -> 
     match member.log.propose(proposal).await {
         Ok(committed) => match committed.applied.as_slice() {
             [Applied::Life(life)] => Ok(*life),
-            _ => Err(Failure::failed("a boot was recorded, but no life given for it")),
+            _ => Err(Failure::failed("the boot was recorded, but no generation was assigned")),
         },
         Err(error) => Err(Failure::no_master(error.to_string())),
     }

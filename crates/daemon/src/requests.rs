@@ -169,7 +169,7 @@ async fn master_failover(control: &ControlPlane) -> Result<(), Failure> {
     match tokio::time::timeout_at(deadline, offices.wait_for(Option::is_some)).await {
         Ok(Ok(_)) => Ok(()),
         _ => Err(Failure::failed(format!(
-            "'{}' handed over, but this node is not in office after {} s; see 'gnt-cluster getmaster'",
+            "'{}' stepped down, but this node did not become master within {} s; check 'gnt-cluster getmaster'",
             state.node_name(leader),
             FAILOVER.as_secs()
         ))),
@@ -193,7 +193,7 @@ async fn forward(
         Err(error) if error.never_sent() => None,
         Err(CallError::Refused { fault, .. }) => Some(Err(Failure::no_master(fault.message))),
         Err(error) => Some(Err(Failure::in_doubt(format!(
-            "The master '{}' did not answer; whether the request was carried out is not known: {}",
+            "The master '{}' did not answer; it is not known whether the request was executed: {}",
             member.state().node_name(leader),
             crate::chain(&error)
         )))),

@@ -148,7 +148,7 @@ impl rpc::Service for PeerService {
         let stream = match upgrade.accept().await {
             Ok(stream) => stream,
             Err(error) => {
-                tracing::debug!(%error, instance, "a console was not taken");
+                tracing::debug!(%error, instance, "the caller did not accept the console stream");
                 return Ok(());
             }
         };

@@ -53,11 +53,11 @@ pub(crate) async fn prepare(
     let shutdown = Shutdown { control: &control, member, deadline };
     let mut warnings = Vec::new();
 
-    tracing::info!("the machine is shutting down: emptying this node");
+    tracing::info!("the machine is shutting down: evacuating this node");
     let announced = shutdown.announce().await;
     match &announced {
         Ok(_) => warnings.extend(shutdown.evacuate(timeouts.guest).await.unwrap_or_else(|why| vec![why])),
-        Err(why) => warnings.push(format!("The cluster could not be told of this shutdown: {why}")),
+        Err(why) => warnings.push(format!("The cluster could not be notified of this shutdown: {why}")),
     }
     member.shutdown.refuse_guests();
     agent.abort_starts(&member.state(), member.id);
@@ -111,7 +111,7 @@ impl Shutdown<'_> {
                 }
             }
         }
-        tracing::info!(?jobs, "waiting for the jobs that empty this node");
+        tracing::info!(?jobs, "waiting for the evacuation jobs");
         let status = |id: &JobId| member.state().jobs.get(id).map(|job| job.status);
         let all_ended = || ready(jobs.iter().all(|id| status(id).is_some_and(JobStatus::is_final)));
         if let Err(why) = self.poll(self.remaining(), all_ended).await {
@@ -119,7 +119,7 @@ impl Shutdown<'_> {
             let kills =
                 join_all(jobs.iter().map(|id| requests::answer(self.control, Request::KillJob { id: *id }, "root")));
             drop(tokio::time::timeout(PING_TIMEOUT, kills).await);
-            return Err(format!("This node was not emptied: {why}"));
+            return Err(format!("This node was not evacuated: {why}"));
         }
         let failed = jobs.iter().filter(|id| status(id) != Some(JobStatus::Success));
         warnings.extend(failed.map(|id| format!("Job {id} has failed; see 'gnt-job info {id}'")));
@@ -137,7 +137,7 @@ impl Shutdown<'_> {
         let handed_over = self.hand_over().await;
         if let Some(by) = life {
             let left = self.commit(Command::NodeLeft { by }, |own| own.left).await;
-            left.map_err(|why| format!("The leave of this node could not be recorded: {why}"))?;
+            left.map_err(|why| format!("This node's planned shutdown could not be recorded: {why}"))?;
             tracing::info!("this node has left as planned");
             self.stay_while_needed().await;
         }

@@ -31,7 +31,7 @@ impl Transport for Wire {
     ) -> Result<RaftReply, TransportError> {
         let mut address: SocketAddr = address
             .parse()
-            .map_err(|error| TransportError::Unreachable(format!("'{address}' is no address: {error}")))?;
+            .map_err(|error| TransportError::Unreachable(format!("'{address}' is not an address: {error}")))?;
         if let Some(current) = self.views.get().and_then(|views| Some(views.borrow().state.nodes.get(&to)?.primary_ip))
         {
             address.set_ip(current.into());

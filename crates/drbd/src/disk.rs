@@ -127,13 +127,13 @@ impl View {
 
     /// Commits something as the disk's primary, on exactly this knowledge of it.
     async fn commit(&self, place: &Place, disk: DiskId, make: impl FnOnce(Proposer) -> Command) -> Result<(), String> {
-        let by = self.me.ok_or("this node has no life in this boot")?;
+        let by = self.me.ok_or("this node has not joined the cluster since it booted")?;
         let (epoch, ver) = (self.mirror.epoch, self.mirror.ver);
         match place.authority.propose(self.incarnation, make((disk, by, epoch, ver))).await {
             Outcome::Accepted => Ok(()),
-            Outcome::Rejected(why) => Err(format!("the log has gone on: {why}")),
-            Outcome::Refused => Err("the log refuses it".to_owned()),
-            Outcome::Unknown => Err("the log can't be reached".to_owned()),
+            Outcome::Rejected(why) => Err(format!("the disk's configuration has changed: {why}")),
+            Outcome::Refused => Err("the cluster rejected the change".to_owned()),
+            Outcome::Unknown => Err("the cluster's quorum is unreachable".to_owned()),
         }
     }
 
@@ -186,7 +186,7 @@ impl Place {
                 Some(Part::Serving(_)) if !has_data(view.kernel.minor) => {}
                 Some(Part::Serving(_)) => match view.outdate_peer(self, disk).await {
                     Ok(()) => return Fenced::Outdated,
-                    Err(why) => tracing::debug!(%disk, why, "it is not committed yet that the other node is outdated"),
+                    Err(why) => tracing::debug!(%disk, why, "cannot yet commit that the peer is outdated"),
                 },
                 // Whose the disk is, is being decided.
                 Some(Part::Coming(_)) => {}
@@ -206,11 +206,11 @@ impl Place {
         }
         match write(&self.file(disk, view.own, ALONE), "") {
             Ok(()) => {
-                tracing::warn!(%disk, "the other node and the log are away: this node goes on alone");
+                tracing::warn!(%disk, "the peer and the quorum are unreachable: continuing alone");
                 true
             }
             Err(error) => {
-                tracing::error!(%disk, %error, "it can't be written down that this node goes on alone, so it does not");
+                tracing::error!(%disk, %error, "not continuing alone: cannot record the decision on disk");
                 false
             }
         }
@@ -260,7 +260,7 @@ impl Disk {
     pub async fn end(&self, place: &Place) {
         self.stop().await;
         if let Err(why) = Resource::new(&place.run_dir, self.id).down().await {
-            tracing::warn!(disk = %self.id, why, "the kernel's DRBD keeps a disk that is gone");
+            tracing::warn!(disk = %self.id, why, "cannot take down the DRBD device of a removed disk");
         }
     }
 
@@ -351,11 +351,12 @@ impl KernelDisk for Disk {
             verify: None,
             failed: match seen {
                 Some(_) if forked || alone && part.is_none() => Some(
-                    "split brain: it holds writes that are not part of the disk's history; 'gnt-instance replace-disks -s' gives them up"
+                    "split brain: it holds writes that are not part of the disk's history; 'gnt-instance replace-disks \
+                     -s' discards them"
                         .to_owned(),
                 ),
                 Some(_) => None,
-                None => Some(failed.unwrap_or_else(|| "the kernel's DRBD does not know it yet".to_owned())),
+                None => Some(failed.unwrap_or_else(|| "its DRBD device is not configured yet".to_owned())),
             },
             generations: fs::read_to_string(self.device.with_extension(SPLIT)).ok().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()),
             held: seen.as_ref().filter(|seen| whole(seen)).map(|_| held),
@@ -408,7 +409,7 @@ impl Minder {
                 }
                 Ok(false) => LOOK.mul_f64(views::stretch(&state)).min(RAREST_LOOK),
                 Err(why) => {
-                    tracing::debug!(disk = %self.id, why, "a step with the kernel's DRBD failed");
+                    tracing::debug!(disk = %self.id, why, "a kernel DRBD step failed");
                     self.progress.send_modify(|progress| progress.failed = Some(why));
                     let pause = again;
                     again = AGAIN_LATER.min(again * 2);
@@ -462,14 +463,14 @@ impl Minder {
             return Ok(false);
         }
         let Some(step) = step else { return Ok(false) };
-        tracing::debug!(disk = %self.id, ?step, ?seen.connection, ?seen.role, "the kernel's DRBD");
+        tracing::debug!(disk = %self.id, ?step, ?seen.connection, ?seen.role, "executing a kernel DRBD step");
         self.carry_out(step, view, &seen).await?;
         self.progress.send_modify(|progress| progress.failed = None);
         Ok(true)
     }
 
     fn configure(&mut self, view: &View) -> Result<(), String> {
-        self.resource.configure(&view.config).map_err(|error| format!("its configuration can't be written: {error}"))
+        self.resource.configure(&view.config).map_err(|error| format!("cannot write the DRBD configuration: {error}"))
     }
 
     /// Refuses to touch a device that is another disk's. One of ours that the log does not know any more is taken away.
@@ -483,9 +484,9 @@ impl Minder {
         let state = self.place.authority.watch().borrow().clone();
         match other.filter(|other| views::find(&state, *other).is_none()) {
             Some(other) => Resource::new(&self.place.run_dir, other).down().await?,
-            None => return Err(format!("/dev/drbd{minor} is in use, by {}", file.display())),
+            None => return Err(format!("/dev/drbd{minor} is in use by {}", file.display())),
         }
-        Err("its device had to be taken from a disk that is gone".to_owned())
+        Err("its DRBD device had to be reclaimed from a removed disk".to_owned())
     }
 
     async fn bring_up(&mut self, view: &View) -> Result<(), String> {

@@ -159,7 +159,7 @@ impl KernelDriver for Drbd {
     }
 
     fn give_up(&self, disk: DiskId) -> Result<(), KeeperError> {
-        let missing = || KeeperError::Drbd { disk, why: "this node has no replica of it".to_owned() };
+        let missing = || KeeperError::Drbd { disk, why: "this node has no replica of the disk".to_owned() };
         let replica = self.disks.borrow().get(&disk).ok_or_else(missing)?.replica;
         marks::give_up(&self.place, disk, replica)
     }
@@ -225,7 +225,7 @@ async fn answer(listener: UnixListener, place: Arc<Place>) {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "questions of the kernel's DRBD can't be taken");
+                tracing::warn!(%error, "cannot accept connections from DRBD's fence-peer handler");
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 continue;
             }
@@ -235,7 +235,7 @@ async fn answer(listener: UnixListener, place: Arc<Place>) {
         asked.spawn(async move {
             // Who got no answer asks again.
             if let Err(error) = answer_one(stream, &place).await {
-                tracing::debug!(%error, "a question of the kernel's DRBD was not answered");
+                tracing::debug!(%error, "cannot reply to DRBD's fence-peer handler");
             }
         });
     }
@@ -246,6 +246,6 @@ async fn answer_one(mut stream: UnixStream, place: &Place) -> std::io::Result<()
     BufReader::new(&mut stream).read_line(&mut line).await?;
     let disk = line.trim().parse().map(DiskId).map_err(std::io::Error::other)?;
     let fenced = place.fence(disk).await;
-    tracing::info!(%disk, ?fenced, "the kernel's DRBD has lost the other node");
+    tracing::info!(%disk, ?fenced, "kernel DRBD lost its peer");
     stream.write_all(fenced.word().as_bytes()).await
 }

@@ -96,7 +96,7 @@ impl Resource {
         command.env("LC_ALL", "C").stdin(std::process::Stdio::null());
         let failed = |why: &str| format!("drbdadm {}: {}", words.join(" "), why.trim());
         let output = command.output().await.map_err(|error| match error.kind() {
-            std::io::ErrorKind::NotFound => failed("it is not installed (Debian: drbd-utils)"),
+            std::io::ErrorKind::NotFound => failed("not installed (Debian package drbd-utils)"),
             _ => failed(&error.to_string()),
         })?;
         if output.status.success() {

@@ -40,10 +40,10 @@ impl Seen {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ModuleError {
     /// There is none.
-    #[error("the kernel's DRBD is not there; 'modprobe drbd' loads it, and Debian's drbd-utils has its tools")]
+    #[error("the DRBD kernel module is not loaded: run 'modprobe drbd'; its tools are in Debian's drbd-utils")]
     Missing,
     /// It is another one.
-    #[error("this kernel has DRBD {0}, and only 8.4 is known here")]
+    #[error("this kernel has DRBD {0}, but only 8.4 is supported")]
     Version(String),
 }
 
@@ -200,7 +200,7 @@ srcversion: F73C670A7EC572DB9CF3E5B
     fn another_drbd_is_refused_by_name() {
         assert_eq!(check(TEXT), Ok(()));
         let error = check("version: 9.2.4 (api:2/proto:86-122)\n").unwrap_err();
-        assert_eq!(error.to_string(), "this kernel has DRBD 9.2.4, and only 8.4 is known here");
+        assert_eq!(error.to_string(), "this kernel has DRBD 9.2.4, but only 8.4 is supported");
     }
 
     fuzzer::tests!(proc_drbd);

@@ -65,6 +65,6 @@ mod tests {
         assert_eq!(holder(&path).unwrap(), Some(Some(std::process::id() as i32)));
         assert!(try_lock(&path).unwrap().is_none());
         drop(file);
-        assert_eq!(holder(&path).unwrap(), None, "who had it before is nobody");
+        assert_eq!(holder(&path).unwrap(), None, "a former holder does not count");
     }
 }

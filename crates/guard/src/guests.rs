@@ -51,7 +51,7 @@ impl LeftBehind {
             Ok(_) => Self::default(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Self::default(),
             Err(error) => {
-                tracing::error!(%error, path = %path.display(), "what the guard before watched can't be read");
+                tracing::error!(%error, path = %path.display(), "cannot read the previous guard's state");
                 Self::default()
             }
         }
@@ -113,7 +113,7 @@ impl Guests {
             (None, None) => None,
             (None, Some(carrier)) => match carrier.open() {
                 Ok(Some(grip)) => Some(self.follow(watched.run, grip)),
-                Ok(None) => return Err(format!("{carrier} has ended")),
+                Ok(None) => return Err(format!("{carrier} has exited")),
                 Err(error) => return Err(format!("{carrier} can't be watched: {error}")),
             },
         };
@@ -165,7 +165,7 @@ impl Guests {
     }
 
     pub fn go_on(&mut self, runs: &BTreeSet<RunId>) {
-        self.tell(runs, "let go on", Grip::go_on);
+        self.tell(runs, "resumed", Grip::go_on);
     }
 
     pub fn kill(&mut self, runs: &BTreeSet<RunId>) {
@@ -177,7 +177,7 @@ impl Guests {
     pub fn go_on_if_stopped(&mut self, runs: &BTreeSet<RunId>) {
         let may_be = |run: &&RunId| self.guests.get(run).is_some_and(|guest| guest.may_be_stopped);
         let runs: BTreeSet<RunId> = runs.iter().filter(may_be).copied().collect();
-        self.tell(&runs, "let go on", Grip::go_on);
+        self.tell(&runs, "resumed", Grip::go_on);
     }
 
     fn tell(&mut self, runs: &BTreeSet<RunId>, what: &str, order: fn(&Grip) -> io::Result<()>) {
@@ -212,7 +212,7 @@ impl Guests {
             .map_err(io::Error::from)
             .and_then(|text| atomic_write(&self.path, text, 0o644, Durability::Volatile));
         if let Err(error) = saved {
-            tracing::error!(%error, path = %self.path.display(), "what is watched can't be written down");
+            tracing::error!(%error, path = %self.path.display(), "cannot save the watched runs");
         }
     }
 }

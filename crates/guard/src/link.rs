@@ -39,7 +39,9 @@ const ANSWER: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GuardError {
     /// There is no connection.
-    #[error("this node's guard is not there; it is the process 'cardume guard', which a service manager keeps running")]
+    #[error(
+        "this node's guard is not running; it is the process 'cardume guard', which a service manager keeps running"
+    )]
     NotConnected,
     /// It did not answer.
     #[error("this node's guard did not answer in time")]
@@ -223,7 +225,7 @@ impl GuardLink {
             (None, None) => (None, false),
             (None, Some(carrier)) => match carrier.open() {
                 Ok(Some(grip)) => (Some(self.follow(run, grip)), false),
-                Ok(None) => return Err(GuardError::Refused(format!("{carrier} has ended"))),
+                Ok(None) => return Err(GuardError::Refused(format!("{carrier} has exited"))),
                 Err(error) => return Err(GuardError::Refused(format!("{carrier} can't be watched: {error}"))),
             },
         };
@@ -320,14 +322,14 @@ impl GuardLink {
             };
             match grip.stop() {
                 Ok(()) => stopped.push(number.to_string()),
-                Err(error) => tracing::error!(run = %number, %error, "a guest can't be stopped"),
+                Err(error) => tracing::error!(run = %number, %error, "cannot pause a guest"),
             }
             run.stopped = true;
         }
         if !stopped.is_empty() {
             tracing::warn!(
                 runs = stopped.join(", "),
-                "the lease has ended and the guard says nothing: guests are stopped"
+                "the lease has expired and the guard is not responding: guests are paused"
             );
         }
     }
@@ -346,8 +348,8 @@ async fn connect(link: Weak<GuardLink>) {
     while let Some(link) = link.upgrade() {
         if let Ok(stream) = UnixStream::connect(&link.socket).await {
             match session(&link, stream).await {
-                Ok(()) => tracing::warn!("the guard has ended"),
-                Err(error) => tracing::warn!(%error, "the connection to the guard is over"),
+                Ok(()) => tracing::warn!("the guard has exited"),
+                Err(error) => tracing::warn!(%error, "the connection to the guard was lost"),
             }
             link.lose();
         }
@@ -380,7 +382,7 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
                 let Some(text) = said? else { return Ok(()) };
                 match serde_json::from_str(&text) {
                     Ok(message) => link.hear(message),
-                    Err(error) => tracing::error!(%error, "the guard said something that is not understood"),
+                    Err(error) => tracing::error!(%error, "cannot parse a message from the guard"),
                 }
                 continue;
             }
@@ -399,7 +401,7 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
                 }
                 looked = now;
                 if now.saturating_sub(link.lock().heard.max(awake)) > link.times.guard_silence {
-                    tracing::error!("the guard gives no sign of life; it is killed, for another to be started");
+                    tracing::error!("the guard is not responding; killing it so that it is restarted");
                     if let Some(guard) = &guard {
                         guard.signal(Signal::SIGKILL)?;
                     }

@@ -54,7 +54,7 @@ pub async fn lookout(run_dir: &Path, until: Now, guard: i32) -> std::io::Result<
             let locked = files::try_lock(&lock)?;
             for (run, grip) in &guests {
                 if let Err(error) = grip.stop() {
-                    tracing::error!(%run, %error, "a guest can't be stopped");
+                    tracing::error!(%run, %error, "cannot pause a guest");
                 }
             }
             drop(locked);
@@ -63,7 +63,7 @@ pub async fn lookout(run_dir: &Path, until: Now, guard: i32) -> std::io::Result<
                 watchdog.feed(now);
                 watchdog.stop();
             }
-            tracing::warn!(guests = guests.len(), "the lease has ended and there is no guard: guests are stopped");
+            tracing::warn!(guests = guests.len(), "the lease has expired and there is no guard: guests are paused");
             return Ok(());
         }
         watchdog.iter_mut().for_each(|watchdog| watchdog.feed(now));

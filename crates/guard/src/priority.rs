@@ -16,13 +16,13 @@ pub fn guard() {
     let flags = libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT;
     // SAFETY: the call takes an integer and no memory.
     if let Err(error) = Errno::result(unsafe { libc::mlockall(flags) }) {
-        tracing::warn!(%error, "the guard's memory can't be locked: it may be late on a machine that swaps");
+        tracing::warn!(%error, "cannot lock the guard's memory: it may react late if the machine swaps");
     }
     let param = libc::sched_param { sched_priority: PRIORITY };
     let policy = libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK;
     // SAFETY: the pointer is to a value that outlives the call, which only reads it. Zero is this thread.
     if let Err(error) = Errno::result(unsafe { libc::sched_setscheduler(0, policy, &raw const param) }) {
-        tracing::warn!(%error, "the guard gets no realtime priority: it may be late on a busy machine");
+        tracing::warn!(%error, "cannot give the guard real-time priority: it may react late on a busy machine");
     }
 }
 
@@ -37,6 +37,6 @@ pub fn daemon_thread() {
     // SAFETY: the call takes integers and no memory. Zero is this thread.
     let favoured = own.and_then(|_| Errno::result(unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICE) }));
     if let Err(error) = favoured {
-        tracing::debug!(%error, "a thread of the daemon gets no larger share of the processors");
+        tracing::debug!(%error, "cannot raise the priority of a daemon thread");
     }
 }

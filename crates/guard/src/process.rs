@@ -70,7 +70,7 @@ pub enum GuardStartError {
         source: io::Error,
     },
     /// The system refuses a timer or signals.
-    #[error("the system refuses the guard what it needs")]
+    #[error("cannot set up the guard's timer or signal handlers")]
     System(#[from] io::Error),
 }
 
@@ -204,7 +204,7 @@ impl Process {
                 _ = terminate.recv() => self.begin_end(),
                 _ = interrupt.recv() => self.begin_end(),
                 () = at(patience) => {
-                    tracing::warn!("the daemon does not end; it is killed");
+                    tracing::warn!("the daemon did not exit in time; killing it");
                     self.daemon.kill();
                     self.ending = Some(Instant::now() + LAST_WORDS);
                 }
@@ -339,15 +339,15 @@ impl Process {
                 }
                 Effect::Stop(runs) => {
                     self.guests.stop(&runs);
-                    tracing::warn!(runs = %list(&runs), "there is no lease: guests are stopped");
+                    tracing::warn!(runs = %list(&runs), "there is no lease: guests are paused");
                 }
                 Effect::Continue(runs) => {
                     self.guests.go_on(&runs);
-                    tracing::info!(runs = %list(&runs), "there is a lease again: guests go on");
+                    tracing::info!(runs = %list(&runs), "there is a lease again: guests are resumed");
                 }
                 Effect::Kill(runs) => {
                     self.guests.kill(&runs);
-                    tracing::warn!(runs = %list(&runs), "guests that are not this node's any more are killed");
+                    tracing::warn!(runs = %list(&runs), "killed guests that this node no longer owns");
                 }
                 Effect::DropAddress => self.drop_address().await,
                 Effect::ReplaceDaemon if self.ending.is_none() => {
@@ -386,7 +386,7 @@ impl Process {
                 Ok(()) => true,
                 Err(error) => {
                     let error = crate::chain(&error);
-                    tracing::error!(error, address = %it.address, "the cluster's address can't be taken off");
+                    tracing::error!(error, address = %it.address, "cannot remove the master IP");
                     false
                 }
             },
@@ -395,7 +395,7 @@ impl Process {
 
     fn begin_end(&mut self) {
         if self.ending.is_none() {
-            tracing::info!("ending, with the daemon");
+            tracing::info!("shutting down, together with the daemon");
             self.ending = Some(Instant::now() + LAST_WORDS);
             self.daemon.end();
         }
@@ -412,9 +412,11 @@ impl Process {
         // It can be opened once at a time, and goes on when it is closed.
         drop(watchdog);
         match lookout::start(&self.config.lookout, self.machine.until()) {
-            Ok(pid) => tracing::info!(pid, "protected guests go on until their lease ends, or the next guard is there"),
+            Ok(pid) => {
+                tracing::info!(pid, "protected guests keep running until their lease expires or the next guard starts")
+            }
             Err(error) => {
-                tracing::error!(%error, "nobody is left to watch protected guests: they are stopped");
+                tracing::error!(%error, "cannot start the lease enforcer: protected guests are paused");
                 self.guests.stop(&protected);
             }
         }

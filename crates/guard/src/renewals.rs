@@ -52,7 +52,7 @@ impl Renewals {
         tokio::task::spawn_blocking(move || {
             let loaded = match rpc::Identity::load(&folder) {
                 Ok(Some(identity)) if identity.node_id() == whose.1.0 => Ok(Client::new(Arc::new(identity))),
-                Ok(_) => Err("it is not that of this node".to_owned()),
+                Ok(_) => Err("it belongs to another node".to_owned()),
                 Err(error) => Err(crate::chain(&error)),
             };
             // The guard may have ended.
@@ -97,7 +97,7 @@ impl Renewals {
                 match asked {
                     // The guard may have ended.
                     Ok(answer) => drop(inbox.send(Input::Answer(renew.q, answer))),
-                    Err(error) => tracing::debug!(%node, error = crate::chain(&error), "no answer about the lease"),
+                    Err(error) => tracing::debug!(%node, error = crate::chain(&error), "no answer to a lease renewal"),
                 }
             });
         }

@@ -58,7 +58,7 @@ async fn serve(stream: UnixStream, number: u64, inbox: mpsc::UnboundedSender<Inp
                 let Ok(Some(text)) = said else { break };
                 match serde_json::from_str::<ToGuard>(&text) {
                     Ok(said) => drop(inbox.send(Input::Said(number, said))),
-                    Err(error) => tracing::error!(%error, "the daemon said something that is not understood"),
+                    Err(error) => tracing::error!(%error, "cannot parse a message from the daemon"),
                 }
             }
             message = messages.recv() => {

@@ -81,7 +81,7 @@ impl Supervisor {
                     () = tokio::time::sleep_until(since + FIRST_WORD), if !self.lives => return self.give_up(),
                 };
                 match ended {
-                    Ok(status) => tracing::warn!(%status, "the daemon has ended"),
+                    Ok(status) => tracing::warn!(%status, "the daemon has exited"),
                     Err(error) => tracing::error!(%error, "the daemon can't be waited for"),
                 }
                 self.ended(since);
@@ -93,7 +93,7 @@ impl Supervisor {
                     () = tokio::time::sleep_until(since + FIRST_WORD), if !self.lives => return self.give_up(),
                 };
                 match ended {
-                    Ok(()) => tracing::warn!("the daemon has ended"),
+                    Ok(()) => tracing::warn!("the daemon has exited"),
                     Err(error) => tracing::error!(%error, "the daemon can't be waited for"),
                 }
                 self.ended(since);
@@ -109,7 +109,7 @@ impl Supervisor {
     fn give_up(&mut self) {
         // Once: a process in the middle of its end can't be hurried.
         self.lives = true;
-        tracing::error!("the daemon said nothing since it was started; it is killed and started anew");
+        tracing::error!("the daemon has not responded since it was started; killing and restarting it");
         self.signal(Signal::SIGKILL);
     }
 
@@ -128,14 +128,14 @@ impl Supervisor {
         let holder = match files::holder(&lock) {
             Ok(holder) => holder?,
             Err(error) => {
-                tracing::error!(error = crate::chain(&error), "it can't be told whether a daemon lives");
+                tracing::error!(error = crate::chain(&error), "cannot tell whether a daemon is running");
                 return Some(again());
             }
         };
         // Still held after it was opened: so this is its holder, and not somebody who got its number.
         match holder.map(Pidfd::open) {
             Some(Ok(process)) if matches!(files::holder(&lock), Ok(Some(still)) if still == holder) => {
-                tracing::info!(pid = holder, "a daemon lives already; it is taken over");
+                tracing::info!(pid = holder, "adopted a running daemon");
                 Some(Daemon::Adopted { process, since: Instant::now() })
             }
             _ => Some(again()),
@@ -181,7 +181,7 @@ impl Supervisor {
             Daemon::Adopted { .. } => true,
         };
         if is_old {
-            tracing::error!("the daemon gives no sign of life; it is killed and started anew");
+            tracing::error!("the daemon is not responding; killing and restarting it");
             self.signal(Signal::SIGKILL);
         }
     }
@@ -213,7 +213,7 @@ impl Supervisor {
             Daemon::Adopted { process, .. } => process.signal(signal),
         };
         if let Err(error) = sent {
-            tracing::error!(%error, %signal, "the daemon does not take a signal");
+            tracing::error!(%error, %signal, "cannot signal the daemon");
         }
     }
 }

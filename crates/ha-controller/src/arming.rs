@@ -37,7 +37,8 @@ impl Failover<'_> {
         let why = match cluster.ha {
             false => Some("automatic failover is switched off: 'cardume ha arm' switches it on".to_owned()),
             true if votes.count < STRICT_VOTERS => Some(format!(
-                "automatic failover needs {STRICT_VOTERS} nodes that vote, and {} does: a witness makes three of two nodes",
+                "automatic failover needs {STRICT_VOTERS} voters, and the cluster has {}: add a witness to a cluster \
+                 of two nodes",
                 votes.count
             )),
             true => None,
@@ -94,14 +95,14 @@ impl Failover<'_> {
             Err(CallError::Unreachable(why)) => {
                 return Err(Unarmed { text: format!("it does not answer: {why}"), asked: true });
             }
-            Err(CallError::Deposed) => return Err(not_asked("it obeys another master")),
+            Err(CallError::Deposed) => return Err(not_asked("it follows another master")),
         }
         let command = match revoked {
             Some(serial) => Command::EndExemption { by: at, serial },
             None => Command::Arm { node: id, life: at.life },
         };
         self.submit(vec![command]).await.map_err(|failure| Unarmed { text: failure.text, asked: true })?;
-        tracing::info!(node = node.name, "armed: it may be declared dead when its lease has run out");
+        tracing::info!(node = node.name, "armed: the node may be declared dead when its lease expires");
         Ok(())
     }
 
@@ -116,7 +117,7 @@ impl Failover<'_> {
             return Ok(());
         }
         self.submit(armed.iter().map(|node| Command::Disarm { node: *node }).collect()).await?;
-        tracing::info!(nodes = armed.len(), "disarmed: nobody is declared dead without an operator any more");
+        tracing::info!(nodes = armed.len(), "disarmed: only an administrator can declare a node dead now");
         let told = armed
             .into_iter()
             .filter(|id| state.live(*id).is_some())
@@ -124,7 +125,7 @@ impl Failover<'_> {
         for outcome in futures::future::join_all(told).await {
             if let Err(error) = outcome {
                 // It reads it in the state; until then its disks are stricter than they have to be.
-                tracing::info!(?error, "a node could not be told that it is not armed any more");
+                tracing::info!(?error, "could not notify a node that it is disarmed");
             }
         }
         Ok(())

@@ -58,7 +58,7 @@ impl Failover<'_> {
                 let voters = self.master.quorum().voters;
                 let commands = ha_rules::exemption::due(&state, &voters, &unreachable, self.master.uptime());
                 if !commands.is_empty() {
-                    tracing::warn!(?commands, "the exemptions from leases change");
+                    tracing::warn!(?commands, "changing the lease exemptions");
                     if let Err(failure) = self.submit(commands).await {
                         tracing::info!(failure = failure.text, "the exemptions were not changed");
                         self.master.sleep(DECIDE_INTERVAL).await;

@@ -82,7 +82,7 @@ impl<'a> Failover<'a> {
         tracing::warn!(
             node = name,
             agent = fence.agent,
-            "a dead node is switched off, so that others may have its instances"
+            "powering off a dead node, so that its instances can be taken over"
         );
         // Another node may reach what this one does not.
         let state = self.master.state();
@@ -100,7 +100,7 @@ impl<'a> Failover<'a> {
                     self.is_off(id, life, Evidence::Fenced { agent: fence.agent }).await;
                     break;
                 }
-                Err(why) => tracing::error!(node = name, by = state.node_name(by), why, "it could not be switched off"),
+                Err(why) => tracing::error!(node = name, by = state.node_name(by), why, "could not power the node off"),
             }
         }
         (id, life)
@@ -122,7 +122,7 @@ impl<'a> Failover<'a> {
 
     async fn is_off(&self, node: NodeId, life: Life, evidence: Evidence) {
         if let Err(failure) = self.submit(vec![Command::NodeOff { node, life, evidence }]).await {
-            tracing::info!(failure = failure.text, "that a node is off is not in the log yet");
+            tracing::info!(failure = failure.text, "could not record yet that a node is off");
         }
     }
 
@@ -134,7 +134,9 @@ impl<'a> Failover<'a> {
         match self.master.request(by, calls::Fence { fence, action }, FENCE_PATIENCE + Duration::from_secs(5)).await {
             Ok(on) => Ok(on),
             Err(CallError::Failed(failure)) => Err(failure.text),
-            Err(CallError::Unreachable(why)) => Err(format!("the node that should ask does not answer: {why}")),
+            Err(CallError::Unreachable(why)) => {
+                Err(format!("the node that should run the agent does not answer: {why}"))
+            }
             Err(CallError::Deposed) => Err("another node is the master now".into()),
         }
     }

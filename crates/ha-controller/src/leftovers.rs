@@ -45,7 +45,7 @@ impl Failover<'_> {
 
     /// Queues `gnt-instance migrate --cleanup`. Whether that was committed.
     async fn clean_up(&self, instance: &Instance) -> bool {
-        tracing::warn!(instance = instance.name, "its migration was left half way, and is cleaned up");
+        tracing::warn!(instance = instance.name, "cleaning up an interrupted migration");
         let cleanup = InstanceMigrate { instance_name: instance.name.clone(), cleanup: true, ..Default::default() };
         let Ok(job) = job(&Opcode::InstanceMigrate(cleanup)) else { return false };
         self.submit(vec![Command::SubmitJob(job)]).await.is_ok()
@@ -62,7 +62,7 @@ impl Failover<'_> {
             if matches!(stray.state.as_str(), "incoming" | "paused" | "post-migrate") && self.is_free(&state, instance)
             {
                 let ended = self.master.request(node, jobs::ops::stop_call(instance, stray.run, 0, false), STOP).await;
-                tracing::info!(instance = instance.name, run = %stray.run, ?ended, "a process was left over");
+                tracing::info!(instance = instance.name, run = %stray.run, ?ended, "tried to stop a stray process");
             }
         }
     }

@@ -82,7 +82,7 @@ impl<'a> Failover<'a> {
             let trial = Proposal { incarnation, office, at: self.master.now(), commands: vec![death.clone()] };
             let refused = next.apply(&trial).err();
             if let (true, Some(why)) = (lives, &refused) {
-                tracing::warn!(node = name, %life, %why, "a node whose lease has run out can't be declared dead");
+                tracing::warn!(node = name, %life, %why, "a node whose lease has expired can't be declared dead");
             }
             if !lives || refused.is_some() {
                 break;
@@ -97,10 +97,10 @@ impl<'a> Failover<'a> {
                     return true;
                 }
                 Err(ProposeError::Rejected(why @ (Rejection::Office { .. } | Rejection::Incarnation { .. }))) => {
-                    tracing::info!(%why, "out of office before a node could be declared dead");
+                    tracing::info!(%why, "lost the master role before a node could be declared dead");
                     return true;
                 }
-                Err(ProposeError::Rejected(why)) => tracing::info!(%why, "a takeover is planned anew"),
+                Err(ProposeError::Rejected(why)) => tracing::info!(%why, "the takeover was rejected; planning again"),
                 Err(ProposeError::Interrupted) => {
                     tracing::warn!("it is not known whether a node was declared dead");
                     let runs = self.find_out(&state, &choices).await;
@@ -212,7 +212,7 @@ impl<'a> Failover<'a> {
         }
         match self.master.propose(commands.clone()).await {
             Ok(applied) => self.go_on_with(&commands, &applied, starts).await,
-            Err(ProposeError::Rejected(why)) => tracing::info!(%why, "a takeover is planned anew"),
+            Err(ProposeError::Rejected(why)) => tracing::info!(%why, "the takeover was rejected; planning again"),
             Err(ProposeError::Interrupted) => {
                 tracing::warn!("it is not known whether instances were taken over");
                 let runs = self.find_out(&state, &choices).await;

@@ -63,7 +63,7 @@ impl<'a> Failover<'a> {
         }
         let applied = match self.submit(commands).await {
             Ok(applied) => applied,
-            Err(failure) => return tracing::debug!(%failure, "nobody gets ready"),
+            Err(failure) => return tracing::debug!(%failure, "no standby VMs are created"),
         };
         let runs = instances.into_iter().zip(applied).filter_map(|((instance, node), applied)| match applied {
             Applied::Run(run) => Some(Given { instance, node, run }),
@@ -73,7 +73,7 @@ impl<'a> Failover<'a> {
         tracing::info!(
             node = state.node_name(node),
             runs = runs.len(),
-            "it is silent; its guests' successors are made"
+            "the node is silent; creating standby VMs for its instances"
         );
         let make = |given: Given| async move {
             let state = self.master.state();
@@ -82,7 +82,7 @@ impl<'a> Failover<'a> {
             let Some(instance) = standby else { return };
             let spec = Box::new(jobs::ops::spec(&state, instance, &Params::new(), &Params::new()));
             if let Err(error) = self.master.request(given.node, calls::StandBy { spec, run: given.run }, MAKE).await {
-                tracing::debug!(instance = instance.name, ?error, "its successor could not be made in advance");
+                tracing::debug!(instance = instance.name, ?error, "could not create a standby VM");
             }
         };
         futures::stream::iter(runs).for_each_concurrent(AT_ONCE, make).await;
@@ -99,9 +99,9 @@ impl<'a> Failover<'a> {
         if commands.is_empty() {
             return;
         }
-        tracing::info!(runs = commands.len(), "what stood ready is not needed");
+        tracing::info!(runs = commands.len(), "cancelling standby VMs that are no longer needed");
         if let Err(failure) = self.submit(commands).await {
-            tracing::info!(%failure, "it stands a while longer");
+            tracing::info!(%failure, "could not cancel the standby VMs yet");
         }
     }
 }

@@ -122,7 +122,7 @@ impl<'a> Failover<'a> {
             let begun = self.master.uptime();
             let reason = match self.start_run(given).await {
                 Outcome::Over => {
-                    tracing::info!(instance = name, node, run = %given.run, "not started any more");
+                    tracing::info!(instance = name, node, run = %given.run, "the run no longer needs to be started");
                     return None;
                 }
                 Outcome::Started => {
@@ -220,7 +220,7 @@ impl<'a> Failover<'a> {
                 Ok(_) => return true,
                 Err(CallError::Deposed) => return false,
                 Err(error) => {
-                    tracing::warn!(run = %given.run, ?error, "what may be left of a run that did not start is not ended yet");
+                    tracing::warn!(run = %given.run, ?error, "could not yet stop the remains of a run that failed to start");
                     self.master.sleep(STOP_AGAIN).await;
                 }
             }
@@ -240,11 +240,15 @@ impl<'a> Failover<'a> {
         match self.submit(commands).await.as_deref() {
             Ok([_, Applied::Run(run)]) => Some(Given { node: to, run: *run, ..given }),
             Ok(applied) => {
-                tracing::warn!(instance = instance.name, ?applied, "could not be given to another node");
+                tracing::warn!(instance = instance.name, ?applied, "could not reassign the instance to another node");
                 None
             }
             Err(failure) => {
-                tracing::warn!(instance = instance.name, failure = failure.text, "could not be given to another node");
+                tracing::warn!(
+                    instance = instance.name,
+                    failure = failure.text,
+                    "could not reassign the instance to another node"
+                );
                 None
             }
         }
@@ -257,7 +261,7 @@ impl<'a> Failover<'a> {
         }
         let notes = what.into_iter().map(|what| Command::Note(Box::new(what))).collect();
         if let Err(failure) = self.submit(notes).await {
-            tracing::info!(failure = failure.text, "the history lacks something");
+            tracing::info!(failure = failure.text, "could not record events in the history");
         }
     }
 }

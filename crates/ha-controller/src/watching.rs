@@ -139,16 +139,20 @@ impl Failover<'_> {
             match job(&Opcode::InstanceRestart(InstanceRestart { instance_name, run, target_node })) {
                 Ok(job) => commands.push(Command::SubmitJob(job)),
                 Err(error) => {
-                    tracing::error!(%error, instance = instance.name, "the job that starts it can't be written");
+                    tracing::error!(%error, instance = instance.name, "could not build the job that restarts the instance");
                     return false;
                 }
             }
         }
-        tracing::warn!(instance = instance.name, ?what, "a guest has ended that should run");
+        tracing::warn!(instance = instance.name, ?what, "a guest that should be running has exited");
         match self.submit(commands).await {
             Ok(_) => true,
             Err(failure) => {
-                tracing::warn!(instance = instance.name, failure = failure.text, "it can't be seen to yet");
+                tracing::warn!(
+                    instance = instance.name,
+                    failure = failure.text,
+                    "could not commit the watcher's decision yet"
+                );
                 false
             }
         }

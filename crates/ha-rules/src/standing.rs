@@ -10,15 +10,14 @@ pub fn standing_warning(state: &State) -> Option<String> {
         return None;
     }
     if !cluster.ha {
-        return Some("it is switched off, until 'cardume ha arm' switches it on".to_owned());
+        return Some("it is disabled; run 'cardume ha arm' to enable it".to_owned());
     }
     let voting = state.nodes.values().filter(|node| node.may_vote()).count();
     if voting < 3 {
-        let who = if voting == 1 { "one node votes".to_owned() } else { format!("{voting} nodes may vote") };
+        let who = if voting == 1 { "1 voter".to_owned() } else { format!("{voting} voters") };
         return Some(format!(
-            "only {who}, and of two none can tell a dead peer from a cut cable; with a witness, a small third machine that \
-             only votes ('gnt-node add --master-capable=no --vm-capable=no NAME'), the instances of a dead node would start on \
-             the other one by themselves within seconds, without it an operator has to type \
+            "it needs 3 voters and this cluster has {who}. Add a witness, a small third machine that only votes: \
+             'gnt-node add --master-capable=no --vm-capable=no NAME'. Until then, recover from a node failure with \
              'gnt-cluster master-failover --no-voting' and 'gnt-node failover --ignore-consistency'"
         ));
     }
@@ -26,8 +25,8 @@ pub fn standing_warning(state: &State) -> Option<String> {
     let unarmed: Vec<&str> = unarmed.map(|node| node.name.as_str()).collect();
     (!unarmed.is_empty()).then(|| {
         format!(
-            "not armed is {}, so instances with a replica there wait for an operator when their node dies ('cardume ha status' \
-             says why)",
+            "it is not armed on {}, so instances with a replica there need a manual failover if their node dies \
+             ('cardume ha status' shows why)",
             unarmed.join(", ")
         )
     })

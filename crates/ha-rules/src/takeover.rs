@@ -136,7 +136,7 @@ fn place(
     let Some((best, losses)) = best else {
         return Err(why_nowhere(state, instance, &unable, silent));
     };
-    let has_it = if instance.disk_template.is_anywhere() { "can run it" } else { "has all data of it in sync" };
+    let has_it = if instance.disk_template.is_anywhere() { "can run it" } else { "has in-sync replicas" };
     let mut reason = format!("{} {has_it}", state.node_name(best.node));
     if let Some(memory) = has(best) {
         reason += &format!(" and {memory} MiB free");
@@ -151,7 +151,7 @@ fn place(
         reason += "; it is drained, but no other node could take it";
     }
     if best.shaken {
-        reason += "; it was booted since it got them: what its guest had not flushed before may be missing";
+        reason += "; it has rebooted since the last resync, so writes that the guest had not flushed may be missing";
     }
     Ok((best.node, reason))
 }
@@ -166,14 +166,14 @@ fn why_nowhere(state: &State, instance: &Instance, unable: &[(NodeId, Obstacle)]
         let each: Vec<String> = unable.iter().map(clause).collect();
         if unable.iter().all(|(_, obstacle)| matches!(obstacle, Obstacle::Memory { .. })) {
             let needs = state.memory_mib(instance);
-            return format!("its {needs} MiB of memory fit nowhere that has its data: {}", each.join(", "));
+            return format!("its {needs} MiB of memory fit on no node that has its data: {}", each.join(", "));
         }
         return format!("no node that has its data can run it: {}", each.join("; "));
     }
     if instance.disk_template.is_anywhere() {
         return match candidates(state, instance).is_empty() {
-            true => "no other node lives that may run instances".into(),
-            false => "the master hears no other node that may run instances".into(),
+            true => "no other node that can run instances is alive".into(),
+            false => "the master cannot reach any other node that can run instances".into(),
         };
     }
     let owner = instance.owner.map(|owner| owner.node);
@@ -199,7 +199,7 @@ fn other_nodes(instance: &Instance, owner: Option<NodeId>) -> Vec<NodeId> {
 /// Why a node with a replica can't run an instance: one clause.
 fn lacks(state: &State, instance: &Instance, id: NodeId, silent: &BTreeSet<NodeId>) -> String {
     let name = state.node_name(id);
-    let Some(node) = state.nodes.get(&id) else { return format!("{name} is gone") };
+    let Some(node) = state.nodes.get(&id) else { return format!("{name} was removed") };
     let missing = instance.disks.iter().enumerate().find_map(|(index, disk)| {
         let mirror = disk.mirror.as_ref()?;
         (!mirror.is_member_on(id)).then(|| match mirror.replica_on(id) {
@@ -217,7 +217,7 @@ fn lacks(state: &State, instance: &Instance, id: NodeId, silent: &BTreeSet<NodeI
         Some(missing) => missing,
         None if node.offline => format!("{name} is marked offline"),
         None if !node.vm_capable => format!("{name} is not vm_capable"),
-        None if silent.contains(&id) && state.live(id).is_some() => format!("the master does not hear {name}"),
+        None if silent.contains(&id) && state.live(id).is_some() => format!("the master cannot reach {name}"),
         None => format!("{name} has not joined"),
     }
 }

@@ -102,9 +102,9 @@ impl Times {
 /// A lease may end before a new master is there to renew it. All in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a lease of {lease_ms} ms can end before a new master renews it: that may take {needed_ms} ms ({election_ms} ms for \
-     its election, {commit_ms} ms for a commit, {renewals_ms} ms for two renewals, {way_ms} ms on the way), and healthy \
-     guests would pause when a master dies"
+    "a lease of {lease_ms} ms can end before a new master renews it: that may take {needed_ms} ms ({election_ms} ms \
+     for its election, {commit_ms} ms for a commit, {renewals_ms} ms for two renewals, {way_ms} ms for round trips), \
+     and healthy guests would pause when a master dies"
 )]
 pub struct ShortLease {
     /// The lease.
@@ -165,8 +165,9 @@ mod tests {
         }
         assert_eq!(
             Times::for_lease(ms(1000)).check(ms(50), ms(10)).unwrap_err().to_string(),
-            "a lease of 1000 ms can end before a new master renews it: that may take 1020 ms (650 ms for its election, 50 \
-             ms for a commit, 300 ms for two renewals, 20 ms on the way), and healthy guests would pause when a master dies"
+            "a lease of 1000 ms can end before a new master renews it: that may take 1020 ms (650 ms for its election, \
+             50 ms for a commit, 300 ms for two renewals, 20 ms for round trips), and healthy guests would pause when \
+             a master dies"
         );
     }
 }

@@ -67,7 +67,7 @@ pub enum Error {
         said: String,
     },
     /// QEMU could not be asked what it is able to do.
-    #[error("can't ask {binary} for its version and machines{}", quoted(.said))]
+    #[error("can't query {binary} for its version and machine types{}", quoted(.said))]
     Capabilities {
         /// The program that was asked.
         binary: PathBuf,
@@ -122,7 +122,8 @@ pub enum Error {
     },
     /// A killed process or domain did not end.
     #[error(
-        "{what} of instance {instance} was killed {seconds} s ago and is still there: it hangs in the kernel, look at its disks"
+        "{what} of instance {instance} was killed {seconds} s ago and is still there: it is stuck in the kernel; check \
+         its disks"
     )]
     NotGone {
         /// The instance's name.
@@ -197,7 +198,7 @@ impl Error {
 
 /// A program's own words, set off from the sentence before.
 fn quoted(words: &str) -> String {
-    if words.is_empty() { String::new() } else { format!("; its last words:\n{words}") }
+    if words.is_empty() { String::new() } else { format!("; its last output:\n{words}") }
 }
 
 /// An error with its causes, in one line.

@@ -376,7 +376,7 @@ impl MachineSpec {
     /// Refuses what can't be the destination of a migration, whoever runs it.
     pub(crate) fn check_incoming(&self) -> Result<()> {
         if self.machine.is_none() {
-            let problem = "the destination of a migration must be told the source's machine type".into();
+            let problem = "the destination of a migration needs the source's machine type".into();
             return Err(Error::BadSpec { instance: self.instance.clone(), problem });
         }
         self.check()
@@ -414,7 +414,7 @@ impl MachineSpec {
             }
         }
         if let Some(nic) = self.nics.iter().find(|nic| !is_mac(&nic.mac)) {
-            return Some(format!("{:?} is not a hardware address", nic.mac));
+            return Some(format!("{:?} is not a MAC address", nic.mac));
         }
         for word in [&self.uuid, &self.cpu_type, &self.machine].into_iter().flatten() {
             // Features follow a CPU model after commas, so commas are part of this alphabet.

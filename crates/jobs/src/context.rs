@@ -261,7 +261,7 @@ impl Context {
             Err(Halt::Failed(failure)) if failure.code == Some(ErrorCode::WrongInput) => Err(Halt::Failed(failure)),
             // The job has ended or is gone: whoever did that decided it; this run has nothing more to say.
             Err(Halt::Failed(failure)) => {
-                tracing::warn!(job = %self.job, %failure, "the record of a job was refused");
+                tracing::warn!(job = %self.job, %failure, "a job record was rejected");
                 Err(Halt::Interrupted)
             }
             Err(halt) => Err(halt),
@@ -505,7 +505,7 @@ impl Context {
             let elapsed = Duration::from_micros(since).max(waited);
             match outcome {
                 Err(CallError::Unreachable(why)) if elapsed < patience => {
-                    tracing::info!(%node, why, "a node does not answer, asking again");
+                    tracing::info!(%node, why, "node unreachable, retrying");
                     self.world.sleep(pause).await;
                     waited += pause;
                     pause = (pause * 2).min(Duration::from_secs(1));

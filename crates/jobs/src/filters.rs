@@ -27,7 +27,8 @@ fn read(predicate: &Value, watermark: JobId) -> Result<Predicate, String> {
     let parts = predicate.as_array().map(Vec::as_slice);
     let Some([Value::String(name), condition]) = parts else {
         return Err(format!(
-            "{predicate} is no predicate; write it as in [\"opcode\", [\"=\", \"OP_ID\", \"OP_TEST_DELAY\"]]"
+            "{predicate} is not a valid predicate; expected a form such as [\"opcode\", [\"=\", \"OP_ID\", \
+             \"OP_TEST_DELAY\"]]"
         ));
     };
     match name.as_str() {
@@ -134,8 +135,8 @@ mod tests {
     fn predicates_are_checked() {
         assert_eq!(check(&[json!(["jobid", [">", "id", "watermark"]])]), Ok(()));
         for (bad, said) in [
-            (json!("jobid"), "no predicate"),
-            (json!(["jobid", ["~", "id", 1]]), "no operator"),
+            (json!("jobid"), "not a valid predicate"),
+            (json!(["jobid", ["~", "id", 1]]), "unknown operator"),
             (json!(["user", ["?", "user"]]), "There is no predicate 'user'"),
         ] {
             assert!(check(std::slice::from_ref(&bad)).unwrap_err().contains(said), "{bad}");

@@ -108,7 +108,7 @@ impl Runner {
                 biased;
                 Some((id, in_order)) = tasks.next() => match in_order {
                     true => drop(running.remove(&id)),
-                    false => tracing::error!(job = %id, "a job has panicked; it goes on under the next master"),
+                    false => tracing::error!(job = %id, "a job panicked; the next master will resume it"),
                 },
                 _ = self.world.changed(&state) => {}
             }

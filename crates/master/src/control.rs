@@ -48,7 +48,7 @@ impl ControlPlane {
             return Err(Fault::new(FaultKind::Conflict, text));
         }
         if renew.inc != self.member.incarnation() {
-            let text = "the lease is asked for in another incarnation of the cluster";
+            let text = "the lease was requested in another incarnation of the cluster";
             return Err(Fault::new(FaultKind::Stale, text));
         }
         let office = self.office.borrow().clone();

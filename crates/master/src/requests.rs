@@ -48,14 +48,14 @@ pub fn no_master(member: &Member) -> Failure {
     let voters: Vec<String> = names(&state, &status.voters).into_iter().collect();
     let alone = match state.nodes.get(&member.id).is_some_and(|own| own.may_be_master()) {
         true => {
-            " If all other nodes are surely off, and can't be started, type 'gnt-cluster master-failover --no-voting' here: \
-             it says what may be lost, asks, and makes this node the master alone."
+            " If all other nodes are powered off and cannot be started, run 'gnt-cluster master-failover --no-voting' \
+             here. It shows what may be lost, asks for confirmation, and makes this node the master on its own."
         }
         false => "",
     };
     Failure::no_master(format!(
-        "No master: {last} no majority of the voting nodes ({}) is there to choose another. Nothing was changed. \
-         Start the missing nodes or mend their network, then try again.{alone}",
+        "No master: {last} no majority of the voting nodes ({}) is available to elect one. Nothing was changed. Start \
+         the missing nodes or repair their network, then try again.{alone}",
         voters.join(", ")
     ))
 }
@@ -199,7 +199,7 @@ pub async fn as_master(control: &ControlPlane, request: Request, user: &str) -> 
         | Request::MasterFailover
         | Request::PrepareShutdown { .. }
         | Request::Recover { .. } => {
-            Err(Failure::failed("this request is answered by the node that gets it, not by the master"))
+            Err(Failure::failed("this request must be handled by the node that receives it, not by the master"))
         }
     }
 }
@@ -251,7 +251,7 @@ async fn queue(office: &Arc<Office>, submit: Submit, user: &str, is_dry: bool) -
     for op in spelled.collect::<Result<Vec<_>, _>>()?.iter().flatten() {
         state.require(op.since(), op.id())?;
         let mut input = serde_json::to_value(op)
-            .map_err(|error| Failure::failed(format!("the opcode can't be written: {error}")))?;
+            .map_err(|error| Failure::failed(format!("the opcode can't be serialized: {error}")))?;
         if is_dry {
             input[jobs::DRY_RUN] = true.into();
         }

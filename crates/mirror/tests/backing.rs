@@ -2,7 +2,7 @@
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    reason = "the shell around the engine has clocks and threads"
+    reason = "only the engine must do without clocks and threads"
 )]
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
@@ -387,7 +387,11 @@ async fn the_activity_log_comes_back_and_one_that_was_interrupted_is_the_one_bef
     meta.write_all_at(b"x", (512 << 10) + 100).unwrap();
     assert_eq!(lab.open().await.unwrap().stored.activity, log(&[1, 2, 7]));
     meta.write_all_at(b"x", (576 << 10) + 100).unwrap();
-    assert_eq!(lab.open().await.unwrap().stored.activity.ranges(64 * MIB), [range(0, 64 * MIB)], "nobody knows");
+    assert_eq!(
+        lab.open().await.unwrap().stored.activity.ranges(64 * MIB),
+        [range(0, 64 * MIB)],
+        "without a valid log, every extent is active"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,7 @@
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    reason = "the shell around the engine has clocks and threads"
+    reason = "only the engine must do without clocks and threads"
 )]
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
@@ -379,7 +379,7 @@ async fn a_failed_write_or_sync_fails_the_replica_for_good() {
         *lab.disk.refusal.lock().unwrap() = Some(IoRefusal::Medium);
         let read = backing.read(page(0)).await;
         assert!(matches!(read, Err(BackingError::Io { .. })), "{read:?}");
-        assert!(backing.failure().borrow().is_none(), "a read error is not the medium's end");
+        assert!(backing.failure().borrow().is_none(), "a read error does not fail the backing");
         let failed = if sync { backing.sync().await } else { backing.write(page(4096), data(), false).await };
         assert!(matches!(failed, Err(BackingError::Io { .. })), "{failed:?}");
         assert!(backing.failure().borrow().is_some());

@@ -22,7 +22,7 @@ use crate::secret::{Keys, Secret};
 /// A change of the state that somebody asks for.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(clippy::large_enum_variant, reason = "a batch has few, and none is kept")]
+#[allow(clippy::large_enum_variant, reason = "a batch holds few commands, and is short-lived")]
 pub enum Command {
     /// Makes the cluster, with its first node. The first entry of a log.
     Init {

@@ -221,6 +221,6 @@ pub enum DiskRejection {
         then: Epoch,
     },
     /// The proposer's life has ended.
-    #[error("the life of node {} in which this was asked for ({}) has ended", .0.node, .0.life)]
+    #[error("node {} made this request in generation {}, which has ended", .0.node, .0.life)]
     LifeEnded(NodeLife),
 }

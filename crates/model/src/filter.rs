@@ -51,9 +51,9 @@ impl FromStr for FilterAction {
             ("REJECT", "", _) => Ok(FilterAction::Reject),
             ("CONTINUE", "", _) => Ok(FilterAction::Continue),
             ("RATE_LIMIT", _, Some(limit)) => Ok(FilterAction::RateLimit(limit)),
-            _ => {
-                Err(format!("'{text}' is no action: write ACCEPT, PAUSE, REJECT, CONTINUE or RATE_LIMIT and a number"))
-            }
+            _ => Err(format!(
+                "'{text}' is not a filter action: use ACCEPT, PAUSE, REJECT, CONTINUE or RATE_LIMIT with a number"
+            )),
         }
     }
 }
@@ -76,7 +76,7 @@ impl TryFrom<Value> for FilterAction {
             Value::Array(parts) if parts.len() == 2 => {
                 format!("{} {}", parts[0].as_str().unwrap_or_default(), parts[1]).parse()
             }
-            _ => Err(format!("{value} is no action of a filter")),
+            _ => Err(format!("{value} is not a filter action")),
         }
     }
 }

@@ -29,8 +29,8 @@ pub fn check_lease(lease_ms: u32) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "A lease of {lease_ms} ms is not in range [{}, {}]: a shorter one would end in every election, a longer one is no \
-         failover",
+        "A lease of {lease_ms} ms is not in range [{}, {}]: shorter leases expire during every election, and longer \
+         ones delay failover too much",
         LEASE_RANGE.start(),
         LEASE_RANGE.end()
     ))

@@ -73,7 +73,7 @@ impl FromStr for Subnet {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("'{text}' is no network; write it as in 10.0.0.0/24");
+        let wrong = || format!("'{text}' is not a network; expected a form such as 10.0.0.0/24");
         let (first, prefix) = text.split_once('/').ok_or_else(wrong)?;
         let (first, prefix) = (first.parse::<Ipv4Addr>().map_err(|_| wrong())?, prefix.parse().map_err(|_| wrong())?);
         if !PREFIXES.contains(&prefix) {
@@ -82,7 +82,7 @@ impl FromStr for Subnet {
         let subnet = Subnet { first, prefix };
         let begin = Ipv4Addr::from(u32::from(first) & !(subnet.size() - 1));
         if begin != first {
-            return Err(format!("Network '{text}' does not begin there; {begin}/{prefix} does"));
+            return Err(format!("Network '{text}' has host bits set; did you mean {begin}/{prefix}?"));
         }
         Ok(subnet)
     }
@@ -93,8 +93,8 @@ impl FromStr for Subnet {
 /// # Errors
 /// What is wrong with it.
 pub fn subnet6(text: &str) -> Result<String, String> {
-    let (first, prefix) =
-        parts6(text).ok_or_else(|| format!("'{text}' is no IPv6 network; write it as in 2001:db8::/64"))?;
+    let (first, prefix) = parts6(text)
+        .ok_or_else(|| format!("'{text}' is not an IPv6 network; expected a form such as 2001:db8::/64"))?;
     Ok(format!("{first}/{prefix}"))
 }
 
@@ -192,8 +192,8 @@ impl Network {
         }
         self.settings.reserved.contains(&address).then(|| {
             format!(
-                "Address {address} is reserved in network '{name}'; 'gnt-network modify --remove-reserved-ips={address} {name}' \
-                 ends that"
+                "Address {address} is reserved in network '{name}'; release it with 'gnt-network modify \
+                 --remove-reserved-ips={address} {name}'"
             )
         })
     }

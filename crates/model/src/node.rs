@@ -244,7 +244,7 @@ impl Node {
         } else if self.stopping {
             Some("is shutting down")
         } else if self.halted {
-            Some("was stopped by 'cardume cluster shutdown'; reboot it, or type 'cardume cluster shutdown --cancel'")
+            Some("was stopped by 'cardume cluster shutdown'; reboot it, or run 'cardume cluster shutdown --cancel'")
         } else {
             self.maintenance.as_ref().map(|_| "is in maintenance")
         }

@@ -36,7 +36,7 @@ pub enum Rejection {
         then: u64,
     },
     /// It was proposed by the master of an earlier Raft term.
-    #[error("the master of term {then} is no longer in office (now {now})")]
+    #[error("the request came from the master of term {then}, which has been replaced (the current term is {now})")]
     Office {
         /// The Raft term of the current master.
         now: u64,

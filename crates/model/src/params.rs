@@ -119,11 +119,11 @@ const fn def(name: &'static str, kind: ParamKind, default: &'static str, help: &
 use ParamKind::{Address, Bool, Choice, Cpus, Int, Mib, Text, Vlan};
 
 /// What every hypervisor has that shows its guests a whole PC.
-const CDROM: ParamDef = def("cdrom_image_path", Text, "", "image of a CD, a file on the node");
+const CDROM: ParamDef = def("cdrom_image_path", Text, "", "path of a CD image on the node");
 const LOCALTIME: ParamDef =
-    def("use_localtime", Bool, "false", "its clock has the node's local time, which Windows wants");
+    def("use_localtime", Bool, "false", "set the guest's clock to the node's local time, as Windows expects");
 const VNC_ADDRESS: ParamDef =
-    def("vnc_bind_address", Address, "", "where the node shows its screen: 127.0.0.1, 0.0.0.0; empty: nowhere");
+    def("vnc_bind_address", Address, "", "address of the VNC console: 127.0.0.1 or 0.0.0.0; empty disables VNC");
 
 /// Parameters of the hypervisor `fake`, which runs nothing.
 pub const FAKE: &[ParamDef] = &[];
@@ -131,17 +131,12 @@ pub const FAKE: &[ParamDef] = &[];
 /// Parameters of an instance's share of a node.
 pub const BACKEND: &[ParamDef] = &[
     def("always_failover", Bool, "false", "stop and start instead of migrating"),
-    def("auto_balance", Bool, "true", "counted when memory is kept free for the loss of a node"),
-    def("ha_priority", Int, "5", "who is taken over first when a node dies: higher ones before lower ones"),
-    def(
-        "ha_unfenced",
-        Bool,
-        "false",
-        "without mirrored disks: taken over although nothing proves that its node is off",
-    ),
-    def("maxmem", Mib, "128", "most memory, MiB"),
-    def("minmem", Mib, "128", "least memory, MiB"),
-    def("spindle_use", Int, "1", "how much of a node's disk activity it is expected to take"),
+    def("auto_balance", Bool, "true", "include the instance in the N+1 memory check"),
+    def("ha_priority", Int, "5", "takeover order after a node failure: higher values first"),
+    def("ha_unfenced", Bool, "false", "without mirrored disks: take the instance over even if its node is not fenced"),
+    def("maxmem", Mib, "128", "maximum memory, MiB"),
+    def("minmem", Mib, "128", "minimum memory, MiB"),
+    def("spindle_use", Int, "1", "expected share of a node's disk I/O, in spindles"),
     def("vcpus", Int, "1", "virtual CPUs"),
 ];
 
@@ -149,16 +144,26 @@ pub const BACKEND: &[ParamDef] = &[
 pub const NODE: &[ParamDef] = &[
     ParamDef {
         since: Level::THIRD,
-        ..def("memory_percent", Int, "100", "percent of its memory that may be promised to guests; 0: no limit")
+        ..def(
+            "memory_percent",
+            Int,
+            "100",
+            "percentage of the node's memory that may be committed to guests; 0: no limit",
+        )
     },
-    def("oob_program", Text, "", "program on the master that switches the node from outside, by Ganeti's interface"),
-    def("spindle_count", Int, "1", "devices for disks; times the policy's spindle ratio, what instances may use"),
+    def("oob_program", Text, "", "out-of-band power control program on the master, with Ganeti's interface"),
+    def(
+        "spindle_count",
+        Int,
+        "1",
+        "number of storage devices; multiplied by the policy's spindle ratio, it limits spindle use",
+    ),
 ];
 
 /// Parameters of a network interface.
 pub const NIC: &[ParamDef] = &[
     def("link", Text, "br0", "bridge on the node; if routed, the routing table: main, or a number"),
-    def("mode", Choice(&["bridged", "routed"]), "bridged", "how it is connected"),
+    def("mode", Choice(&["bridged", "routed"]), "bridged", "how the NIC is connected"),
     def("vlan", Vlan, "", "VLANs on the bridge: 7 (untagged), :7:8 (tagged), .7:8 (one of each)"),
 ];
 
@@ -168,22 +173,22 @@ pub const DRBD: &[ParamDef] = &[
         "driver",
         Choice(&["mirror", "kernel"]),
         "mirror",
-        "what replicates new disks: Cardume itself, or DRBD 8.4 of the nodes' kernels, on logical volumes",
+        "replication driver for new disks: the built-in mirror, or the kernel's DRBD 8.4 on logical volumes",
     ),
-    def("c-max-rate", Int, "0", "KiB a second that a resync may take while the guest does nothing; 0: no limit"),
-    def("c-min-rate", Int, "32768", "KiB a second that a resync takes while the guest uses the disk; 0: no limit"),
+    def("c-max-rate", Int, "0", "resync rate limit in KiB/s while the guest is idle; 0: no limit"),
+    def("c-min-rate", Int, "32768", "resync rate in KiB/s while the guest uses the disk; 0: no limit"),
     def(
         "sparse",
         Bool,
         "false",
-        "new replicas take space as guests write, and can run out of it; else all of it at once",
+        "allocate space for new replicas on demand, at the risk of running out, instead of up front",
     ),
     def("verify-interval", Int, "30", "days after which the replicas of a disk in use are compared again; 0: never"),
 ];
 
 /// Parameters of logical volumes, for the whole cluster.
 pub const PLAIN: &[ParamDef] =
-    &[def("stripes", Int, "1", "over how many devices of the volume group a new disk is spread")];
+    &[def("stripes", Int, "1", "number of physical volumes across which a new disk is striped")];
 
 /// Parameters of a disk template.
 pub fn disk(template: DiskTemplate) -> &'static [ParamDef] {

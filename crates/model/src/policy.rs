@@ -92,7 +92,7 @@ impl TryFrom<f64> for Ratio {
     fn try_from(ratio: f64) -> Result<Self, String> {
         match (ratio * 1000.0).round() {
             thousandths if (1.0..=1e12).contains(&thousandths) => Ok(Self(thousandths as u64)),
-            _ => Err(format!("{ratio} is no ratio: it has to be 0.001 at least, as in 4.0")),
+            _ => Err(format!("{ratio} is not a valid ratio: expected at least 0.001, for example 4.0")),
         }
     }
 }

@@ -55,7 +55,7 @@ impl TryFrom<Vec<(u32, u32)>> for UidPool {
         // To the kernel the highest number means "stay who you are", which is root.
         match ranges.iter().find(|(first, last)| *first == 0 || first > last || *last == u32::MAX) {
             Some((first, last)) => {
-                Err(format!("{first}-{last} is no range of user ids between 1 and {}", u32::MAX - 1))
+                Err(format!("{first}-{last} is not a range of user ids between 1 and {}", u32::MAX - 1))
             }
             None => Ok(Self(ranges)),
         }

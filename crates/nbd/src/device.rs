@@ -86,7 +86,7 @@ pub struct Extent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IoRefusal {
     /// The device or the export can only be read.
-    #[error("the disk can only be read")]
+    #[error("the disk is read-only")]
     ReadOnly,
     /// The range is outside the disk or not a multiple of its block.
     #[error("the range is outside the disk or not aligned to its block size")]
@@ -95,7 +95,7 @@ pub enum IoRefusal {
     #[error("there is no space left for the disk's data")]
     NoSpace,
     /// The medium failed, and there is no other copy.
-    #[error("the medium failed and there is no other copy of the data")]
+    #[error("the backing device failed and there is no other replica of the data")]
     Medium,
     /// The device is being closed; the request was not begun.
     #[error("the disk is being closed")]

@@ -28,20 +28,21 @@ pub struct ExportOptions {
 #[non_exhaustive]
 pub enum ExportError {
     /// There is one of that name.
-    #[error("there is an NBD export {name} already: remove it first")]
+    #[error("NBD export {name} already exists: remove it first")]
     Exists {
         /// The export's name.
         name: String,
     },
     /// The name is too long, or empty.
-    #[error("an NBD export's name has 1 to {MAX_NAME} bytes, and this one has {len}")]
+    #[error("an NBD export name must have 1 to {MAX_NAME} bytes, but this one has {len}")]
     Name {
         /// Its bytes.
         len: usize,
     },
     /// The device has an impossible geometry.
     #[error(
-        "the disk for NBD export {name} has {size} bytes in blocks of {block}: a block is a power of two up to 64 KiB, and the size a multiple of it"
+        "the disk for NBD export {name} has {size} bytes in blocks of {block}: the block size must be a power of two \
+         up to 64 KiB, and the size a multiple of it"
     )]
     Geometry {
         /// The export's name.

@@ -92,7 +92,7 @@ impl Server {
         replaceable(&path)?;
         let fresh = options.directory.join(format!(".{}.{}", options.name, std::process::id()));
         let listener = listening(&fresh, options.owner).and_then(|listener| {
-            let identity = identity(&fresh).map_err(|source| failed("look at", &fresh, source))?;
+            let identity = identity(&fresh).map_err(|source| failed("inspect", &fresh, source))?;
             fs::rename(&fresh, &path).map_err(|source| failed("put in place", &path, source))?;
             Ok((listener, identity))
         });
@@ -144,7 +144,7 @@ fn replaceable(path: &Path) -> Result<(), BindError> {
     let there = match fs::symlink_metadata(path) {
         Ok(there) => there,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(source) => return Err(failed("look at", path, source)),
+        Err(source) => return Err(failed("inspect", path, source)),
     };
     if !there.file_type().is_socket() {
         return Err(BindError::NotASocket { path: path.to_owned() });

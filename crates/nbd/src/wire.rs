@@ -13,17 +13,17 @@ pub const MAX_NAME: usize = 4096;
 /// What a client did that ends its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Misbehaviour {
-    #[error("its flags are {0:#x}: it doesn't speak the fixed newstyle handshake, or more than this server knows")]
+    #[error("its handshake flags are {0:#x}: it lacks fixed newstyle, or sets unknown flags")]
     Flags(u32),
-    #[error("an option began with {0:#x}")]
+    #[error("invalid option magic {0:#x}")]
     OptionMagic(u64),
-    #[error("option {code} is {len} bytes long and {} are read at most", options::MAX_OPTION)]
+    #[error("option {code} is {len} bytes long; the maximum is {}", options::MAX_OPTION)]
     LongOption { code: u32, len: u32 },
-    #[error("a request began with {0:#x}")]
+    #[error("invalid request magic {0:#x}")]
     RequestMagic(u32),
     #[error("a write of {0} bytes {limit}", limit = model::limits::Exceeded(model::limits::NBD_REQUEST_SIZE))]
     LongWrite(u32),
-    #[error("it asked for an export that is not there, by an option that has no reply for it")]
+    #[error("it requested an unknown export with NBD_OPT_EXPORT_NAME, which has no error reply")]
     NoExport,
     #[error("it did not finish its handshake in time")]
     Slow,

@@ -35,7 +35,7 @@ pub async fn create(net: &Netlink, name: &str, mac: Option<[u8; 6]>) -> Result<(
         answer.map_err(|e| Error::link("create", name)(io_error(e)))?;
         let created = link::get(net, name).await?;
         let mac = mac.map_or_else(|| created.mac.clone(), |mac| mac.to_vec());
-        link::change(net, "set the hardware address of", &created, |l| l.address(mac)).await?;
+        link::change(net, "set the MAC address of", &created, |l| l.address(mac)).await?;
     }
     link::set_up(net, name).await
 }

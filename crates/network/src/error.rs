@@ -8,11 +8,11 @@ use std::net::Ipv4Addr;
 #[non_exhaustive]
 pub enum Error {
     /// No netlink socket could be opened.
-    #[error("can't talk to the kernel about the network (netlink)")]
+    #[error("can't configure the network through netlink")]
     Netlink(#[source] io::Error),
 
     /// The name can't be an interface's.
-    #[error("'{0}' can't be the name of a network interface (1 to 15 characters, no '/', ':' or white space)")]
+    #[error("'{0}' is not a valid network interface name (1 to 15 characters, no '/', ':' or white space)")]
     BadName(String),
 
     /// There is no such interface in this network namespace.
@@ -24,7 +24,7 @@ pub enum Error {
     NotABridge(String),
 
     /// A VLAN is wanted on a bridge that would pass its frames to everybody.
-    #[error("bridge {0} does not keep VLANs apart; 'ip link set {0} type bridge vlan_filtering 1' makes it")]
+    #[error("bridge {0} does not filter VLANs; enable that with 'ip link set {0} type bridge vlan_filtering 1'")]
     NoVlans(String),
 
     /// An operation on an interface.

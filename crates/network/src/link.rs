@@ -149,7 +149,7 @@ pub async fn set_down(net: &Netlink, name: &str) -> Result<(), Error> {
 /// Gives an interface a hardware address of the caller's choice.
 pub async fn set_mac(net: &Netlink, name: &str, mac: [u8; 6]) -> Result<(), Error> {
     let link = get(net, name).await?;
-    change(net, "set the hardware address of", &link, |l| l.address(mac.to_vec())).await
+    change(net, "set the MAC address of", &link, |l| l.address(mac.to_vec())).await
 }
 
 /// Deletes an interface (for a veth pair: both its ends). Repeatable: one that is not there is no error.

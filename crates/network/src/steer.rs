@@ -62,7 +62,7 @@ pub async fn take(net: &Netlink, tap: &str, mac: [u8; 6], vlan: Option<u16>) -> 
 async fn port(net: &Netlink, tap: &str) -> Result<Link, Error> {
     let found = link::get(net, tap).await?;
     if found.controller.is_none() {
-        let source = std::io::Error::other("it is in no bridge");
+        let source = std::io::Error::other("it is not a bridge port");
         return Err(Error::link("steer frames to", tap)(source));
     }
     Ok(found)

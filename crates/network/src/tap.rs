@@ -73,8 +73,8 @@ async fn make(net: &Netlink, name: &str, to: &Attachment, instance: &str, severa
     if let Some(first) = mac.first_mut() {
         *first = 0xfe;
     }
-    link::change(net, "set the hardware address of", &created, |l| l.address(mac)).await?;
-    link::change(net, "name the instance of", &created, |l| l.alias(instance).txqueuelen(QUEUE)).await?;
+    link::change(net, "set the MAC address of", &created, |l| l.address(mac)).await?;
+    link::change(net, "set the alias and queue length of", &created, |l| l.alias(instance).txqueuelen(QUEUE)).await?;
     to.connect(net, name).await?;
     tun::persist(&tap).map_err(Error::link("keep", name))?;
     Ok(tap)

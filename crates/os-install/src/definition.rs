@@ -159,12 +159,12 @@ fn examine(definition: &mut Definition) -> Result<(), String> {
     for line in lines(&file)?.ok_or_else(|| format!("{} is missing", file.display()))? {
         let version = line
             .parse()
-            .map_err(|_| format!("{} has to have a version number on each line, and has '{line}'", file.display()))?;
+            .map_err(|_| format!("{} must have a version number on each line, but has '{line}'", file.display()))?;
         definition.api_versions.push(version);
     }
     let Some(api_version) = spoken(&definition.api_versions) else {
         return Err(format!(
-            "{} names the interface versions {}, and Cardume speaks {}",
+            "{} lists the OS API versions {}, but Cardume supports {}",
             file.display(),
             list(&definition.api_versions),
             list(&API_VERSIONS)
@@ -222,6 +222,6 @@ fn executable(script: &Path) -> Result<(), String> {
         }
         Ok(_) => Ok(()),
         Err(error) if error.kind() == ErrorKind::NotFound => Err(format!("{shown} is missing")),
-        Err(error) => Err(format!("{shown} can't be looked at: {error}")),
+        Err(error) => Err(format!("{shown} can't be accessed: {error}")),
     }
 }

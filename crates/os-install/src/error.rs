@@ -65,8 +65,8 @@ pub enum Error {
     },
     /// An earlier run on the same disks was killed and is still there.
     #[error(
-        "an earlier run of an OS script was killed and is still there after {seconds} s{}: \
-         it hangs in the kernel or has left its process group; {lock_file} is free when it is gone",
+        "an earlier OS script was killed but has not exited after {seconds} s{}: it hangs in the kernel or has left \
+         its process group, and holds {lock_file} until it exits",
         processes(.pids)
     )]
     Busy {
@@ -106,8 +106,8 @@ fn has(list: &[String]) -> String {
 
 fn words(log: Option<&Path>, lines: &[String]) -> String {
     match (log, lines) {
-        (None, []) => "and did not say why".to_owned(),
-        (None, lines) => format!("and said:\n{}", lines.join("\n")),
+        (None, []) => "with no output".to_owned(),
+        (None, lines) => format!("with this output:\n{}", lines.join("\n")),
         (Some(log), []) => format!("it wrote nothing to its log file {}", log.display()),
         (Some(log), lines) => format!("last lines in the log file {}:\n{}", log.display(), lines.join("\n")),
     }

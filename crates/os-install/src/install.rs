@@ -75,7 +75,7 @@ async fn change(
         // Of a run that was killed with its daemon.
         loops::detach(disks.iter().map(PathBuf::as_path))?;
         let log = open_log(&log_file)?;
-        let begin = log.metadata().map_err(io("look at", &log_file))?.len();
+        let begin = log.metadata().map_err(io("stat", &log_file))?.len();
         let path = folder.join(name);
         let script = Script {
             path: &path,
@@ -109,13 +109,13 @@ pub async fn verify(system: &System, environment: &Environment) -> Result<()> {
     on_a_thread(folder.clone(), move |control| {
         let path = folder.join("verify");
         let output: File =
-            memfd_create(c"verify", MFdFlags::MFD_CLOEXEC).map_err(io("keep the output of", &path))?.into();
+            memfd_create(c"verify", MFdFlags::MFD_CLOEXEC).map_err(io("capture the output of", &path))?.into();
         let script = Script {
             path: &path,
             arguments: &["parameters"],
             folder: &folder,
             variables: &variables,
-            output: output.try_clone().map_err(io("keep the output of", &path))?,
+            output: output.try_clone().map_err(io("capture the output of", &path))?,
             inherit: None,
         };
         let status = script::run(script, control).map_err(io("run", &path))?;
@@ -126,7 +126,7 @@ pub async fn verify(system: &System, environment: &Environment) -> Result<()> {
 
 /// What those who dropped the future would be told if they were still there.
 fn cancelled(folder: &Path) -> Error {
-    io("go on with", folder)(io::Error::from(io::ErrorKind::Interrupted))
+    io("finish the script in", folder)(io::Error::from(io::ErrorKind::Interrupted))
 }
 
 /// Cancels a script's run when its future is dropped.
@@ -162,7 +162,7 @@ where
 
 fn open_log(log_file: &Path) -> Result<File> {
     if let Some(folder) = log_file.parent() {
-        fs::create_dir_all(folder).map_err(io("create the folder", folder))?;
+        fs::create_dir_all(folder).map_err(io("create the directory", folder))?;
     }
     OpenOptions::new().append(true).create(true).mode(0o640).open(log_file).map_err(io("open the log", log_file))
 }

@@ -24,7 +24,7 @@ const INTERVAL: Duration = Duration::from_millis(20);
 /// died, or from a run that nobody waits for any more. None if `give_up` says so before the lock is free.
 pub(crate) fn take(lock_file: &Path, give_up: impl Fn() -> bool) -> Result<Option<File>> {
     if let Some(folder) = lock_file.parent() {
-        fs::create_dir_all(folder).map_err(io("create the folder", folder))?;
+        fs::create_dir_all(folder).map_err(io("create the directory", folder))?;
     }
     let file = OpenOptions::new()
         .write(true)
@@ -74,7 +74,7 @@ fn end_holders(file: &File, lock_file: &Path, until: Instant) -> Result<bool> {
 }
 
 fn end(pid: Pid) {
-    tracing::warn!(pid = pid.as_raw(), "killing what is left of an OS script");
+    tracing::warn!(pid = pid.as_raw(), "killing a leftover process of an OS script");
     // Either may be gone already.
     let _ = match getpgid(Some(pid)) {
         Ok(group) if group != getpgrp() => killpg(group, Signal::SIGKILL),

@@ -105,15 +105,15 @@ fn what_is_wrong_is_said() {
     assert_eq!(diagnosis(&remove("parameters.list")), "OS/parameters.list is missing");
     assert_eq!(
         diagnosis(&write("ganeti_api_version", "5\n99\n")),
-        "OS/ganeti_api_version names the interface versions 5, 99, and Cardume speaks 10, 15, 20"
+        "OS/ganeti_api_version lists the OS API versions 5, 99, but Cardume supports 10, 15, 20"
     );
     assert_eq!(
         diagnosis(&write("ganeti_api_version", "")),
-        "OS/ganeti_api_version names the interface versions (none), and Cardume speaks 10, 15, 20"
+        "OS/ganeti_api_version lists the OS API versions (none), but Cardume supports 10, 15, 20"
     );
     assert_eq!(
         diagnosis(&write("ganeti_api_version", "twenty\n")),
-        "OS/ganeti_api_version has to have a version number on each line, and has 'twenty'"
+        "OS/ganeti_api_version must have a version number on each line, but has 'twenty'"
     );
     assert_eq!(
         diagnosis(&|folder| {

@@ -96,7 +96,7 @@ async fn a_script_gets_its_environment_and_nothing_else() {
     case.create().await.unwrap();
     let log = fs::read_to_string(case.path("log/os/add.log")).unwrap();
     let mut lines = log.lines();
-    assert_eq!(lines.next(), case.system.path.to_str(), "it runs in its folder");
+    assert_eq!(lines.next(), case.system.path.to_str(), "it runs in its directory");
     assert!(log.contains("\nINSTANCE_NAME=vm1\n") && log.contains("\nOS_API_VERSION=20\n"), "{log}");
     assert!(log.ends_with("\noops\n"), "stdin was not empty, or errors are not in the log: {log}");
     assert!(!log.contains("CARGO"), "the daemon's own environment got in: {log}");
@@ -299,7 +299,7 @@ async fn verify_lets_the_system_refuse_its_parameters() {
     verify(&case.system, &case.environment()).await.unwrap();
     script(&case.system.path, "verify", "echo \"$* of $OSP_RELEASE\"; [ -n \"$OSP_RELEASE\" ]");
     let error = verify(&case.system, &case.environment()).await.unwrap_err();
-    let text = "OS verify script failed (exited with exit code 1), and said:\nparameters of ";
+    let text = "OS verify script failed (exited with exit code 1), with this output:\nparameters of ";
     assert_eq!(error.to_string(), text);
     let osparams = [("release".to_owned(), ParamValue::Text("sid".to_owned()))].into();
     verify(&case.system, &Environment { osparams, ..case.environment() }).await.unwrap();

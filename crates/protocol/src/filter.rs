@@ -74,7 +74,7 @@ impl Filter {
     }
 
     fn read(value: &Value) -> Result<Self, String> {
-        let wrong = || format!("{value} is no filter");
+        let wrong = || format!("{value} is not a valid filter");
         let parts = value.as_array().ok_or_else(wrong)?;
         let word = parts.first().and_then(Value::as_str).ok_or_else(wrong)?;
         let inner = || parts[1..].iter().map(Filter::read).collect::<Result<Vec<_>, _>>();
@@ -89,7 +89,7 @@ impl Filter {
             ">" => Comparison::More,
             ">=" => Comparison::AtLeast,
             "?" | "=~" | "=[]" => Comparison::Equal,
-            _ => return Err(format!("{wrong}: there is no operator '{word}'", wrong = wrong())),
+            _ => return Err(format!("{wrong}: unknown operator '{word}'", wrong = wrong())),
         };
         let field = parts.get(1).and_then(Value::as_str).ok_or_else(wrong)?.to_owned();
         match (word, &parts[2..]) {
@@ -144,7 +144,7 @@ fn expression(pattern: &str) -> Result<Regex, String> {
     PATTERN_LENGTH.check(pattern.len()).map_err(|limit| format!("a pattern {limit}"))?;
     RegexBuilder::new(pattern).size_limit(PATTERN_MEMORY.value).build().map_err(|error| match error {
         regex::Error::CompiledTooBig(_) => format!("'{pattern}' {}", Exceeded(PATTERN_MEMORY)),
-        error => format!("'{pattern}' is no regular expression: {error}"),
+        error => format!("'{pattern}' is not a valid regular expression: {error}"),
     })
 }
 

@@ -30,7 +30,7 @@ impl Reason {
         for Self(source, text, _) in trail {
             REASON_LENGTH.check(source.len() + text.len()).map_err(|limit| refused(format!("A reason {limit}")))?;
             if source.starts_with("gnt:opcode") {
-                return Err(refused("Only jobs are the source 'gnt:opcode' of a reason".into()));
+                return Err(refused("The reason source 'gnt:opcode' is reserved for jobs".into()));
             }
         }
         Ok(())

@@ -25,7 +25,7 @@ impl Submit {
                 let relative = || earlier.iter().rev().nth(number.unsigned_abs() as usize - 1).copied();
                 let job = u64::try_from(number).map_or_else(|_| relative(), |id| Some(JobId(id)));
                 let none =
-                    || format!("'depends' names the job {number}, but not so many are submitted before this one");
+                    || format!("'depends' refers to job {number}, but fewer jobs precede this one in the request");
                 self.depends.push((job.ok_or_else(none)?, states));
             }
         }
@@ -34,7 +34,7 @@ impl Submit {
             Some(Value::String(text)) => self.reason.push(Reason::of_user(&text)),
             Some(trail) => self.reason.extend(
                 serde_json::from_value::<Vec<Reason>>(trail)
-                    .map_err(|_| "'reason' has to be a text, or a list of [source, text, time]")?,
+                    .map_err(|_| "'reason' must be a string or a list of [source, text, time]")?,
             ),
         }
         Ok(())

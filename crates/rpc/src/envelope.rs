@@ -27,7 +27,7 @@ pub struct Envelope<T> {
 pub enum Stale {
     /// The sender has been succeeded.
     #[error(
-        "refused: the order is of incarnation {}, term {term}; this node has seen incarnation {}, term {seen_term}",
+        "refused: the request is from incarnation {}, term {term}; this node has seen incarnation {}, term {seen_term}",
         inc.n, seen.n
     )]
     Overtaken {
@@ -42,7 +42,8 @@ pub enum Stale {
     },
     /// The cluster was recovered by force twice, apart: neither side may give orders to the other's nodes.
     #[error(
-        "refused: the order is of another fork of incarnation {} ({}; this node is of {}); an operator must decide which stays",
+        "refused: the request is from another fork of incarnation {} ({}; this node belongs to {}); an operator must \
+         decide which fork to keep",
         inc.n, inc.id, seen.id
     )]
     Fork {

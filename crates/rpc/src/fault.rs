@@ -91,13 +91,13 @@ pub enum ConnectError {
     #[error("no connection within {} ms", .0.as_millis())]
     Timeout(Duration),
     /// The network or the peer's machine refused.
-    #[error("the connection was refused or broke off")]
+    #[error("the connection was refused or interrupted")]
     Network(#[source] std::io::Error),
     /// Another node answers at this address; it may have moved.
     #[error("another node answers there")]
     WrongNode(#[source] WrongNode),
     /// One of the two does not accept the other's certificate.
-    #[error("the peer's identity and ours don't go together")]
+    #[error("one node does not accept the other's certificate")]
     Identity(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// Our own certificate can't be used.
     #[error("TLS can't be set up")]
@@ -120,7 +120,7 @@ pub enum CallError {
         source: ConnectError,
     },
     /// The connection was lost after the request had been handed to it. The peer may have carried it out, or may yet.
-    #[error("the connection to node {node} at {addr} was lost during {path}: whether it was done is unknown")]
+    #[error("the connection to node {node} at {addr} was lost during {path}; the outcome is unknown")]
     Lost {
         /// The node that was called.
         node: u64,
@@ -168,7 +168,7 @@ pub enum CallError {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The peer carried the call out, but its answer can't be understood.
-    #[error("cannot understand what node {node} answered to {path}")]
+    #[error("cannot parse the response of node {node} to {path}")]
     Answer {
         /// The node that was called.
         node: u64,

@@ -103,7 +103,7 @@ where
             Err(e) => {
                 // Errors of one connection are over with it; errors of the process last until something is freed.
                 if !matches!(e.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset) {
-                    tracing::warn!(error = %e, "cannot accept connections for now");
+                    tracing::warn!(error = %e, "cannot accept connections; retrying");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
                 continue;

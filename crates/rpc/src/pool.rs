@@ -36,7 +36,7 @@ impl Pool {
         let runtime = self.runtime.get().or_else(|| {
             let mut builder = Builder::new_multi_thread();
             builder.worker_threads(self.threads).thread_name(self.name).on_thread_start(self.on_start);
-            let built = builder.build().inspect_err(|error| tracing::warn!(%error, pool = self.name, "no threads"));
+            let built = builder.build().inspect_err(|error| tracing::warn!(%error, pool = self.name, "cannot start the thread pool; using the main runtime"));
             if let Err(surplus) = self.runtime.set(built.ok()?) {
                 surplus.shutdown_background();
             }

@@ -56,7 +56,7 @@ pub trait Service: Send + Sync + 'static {
 /// Reads a call's body as JSON.
 pub fn from_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Fault> {
     serde_json::from_slice(body)
-        .map_err(|e| Fault::new(FaultKind::BadRequest, format!("the request can't be understood: {e}")))
+        .map_err(|e| Fault::new(FaultKind::BadRequest, format!("the request can't be parsed: {e}")))
 }
 
 /// Writes an answer as JSON.
@@ -200,14 +200,14 @@ async fn serve_connection(shared: Arc<Shared>, stream: TlsStream<crate::tls::Soc
             }
         }
         () = expelled => {
-            tracing::info!(node = peer.node, %from, "connection ended by us: no member any more, or shutting down");
+            tracing::info!(node = peer.node, %from, "closed the connection: the peer was removed, or this node is shutting down");
         }
     }
 }
 
 async fn answer(shared: Arc<Shared>, peer: PeerIdentity, request: Request<Incoming>) -> Response<Full<Bytes>> {
     if !(shared.admit)(&peer) {
-        let fault = Fault::new(FaultKind::Forbidden, format!("node {} is no member of this cluster", peer.node));
+        let fault = Fault::new(FaultKind::Forbidden, format!("node {} is not a member of this cluster", peer.node));
         return closing(refusal(&fault));
     }
     if request.method() != Method::POST {
@@ -229,7 +229,7 @@ async fn answer(shared: Arc<Shared>, peer: PeerIdentity, request: Request<Incomi
         Ok(Err(e)) if e.is::<LengthLimitError>() => return too_large(),
         Ok(Err(e)) => return closing(refusal(&Fault::new(FaultKind::BadRequest, e.to_string()))),
         Err(_) => {
-            return closing(refusal(&Fault::new(FaultKind::BadRequest, "the body did not come in time")));
+            return closing(refusal(&Fault::new(FaultKind::BadRequest, "timed out reading the request body")));
         }
     };
     match upgraded {
@@ -261,7 +261,7 @@ async fn stream(
     let task = tokio::spawn(async move {
         let ended = tokio::select! {
             ended = shared.service.stream(peer, &path, body, Upgrade { accept, upgraded }) => ended,
-            () = shared.expelled(&peer) => Err(Fault::new(FaultKind::Forbidden, "no member any more, or shutting down")),
+            () = shared.expelled(&peer) => Err(Fault::new(FaultKind::Forbidden, "the peer was removed, or this node is shutting down")),
         };
         if let Err(fault) = &ended {
             tracing::debug!(node = peer.node, path, %fault, "stream ended");
@@ -282,8 +282,8 @@ async fn stream(
 }
 
 fn failed(error: &tokio::task::JoinError) -> Fault {
-    tracing::error!(%error, "a call from a peer ended in a bug");
-    Fault::new(FaultKind::Internal, "the node failed while carrying out the call; its log says more")
+    tracing::error!(%error, "the handler of a peer's call panicked");
+    Fault::new(FaultKind::Internal, "internal error while executing the call; see the node's daemon log")
 }
 
 fn response(status: StatusCode, body: Bytes) -> Response<Full<Bytes>> {

@@ -12,13 +12,13 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[non_exhaustive]
 pub enum Error {
     /// The instance's name can't be the name of a folder.
-    #[error("'{instance}' can't be the name of a folder for an instance's disks")]
+    #[error("'{instance}' can't be the name of a directory for an instance's disks")]
     BadInstanceName {
         /// The name.
         instance: String,
     },
     /// The folder for disks depends on where the daemon was started.
-    #[error("the folder for disks, '{folder}', is not an absolute path: set another file storage directory")]
+    #[error("the storage directory '{folder}' is not an absolute path: set another file storage directory")]
     RelativeFolder {
         /// The folder.
         folder: PathBuf,
@@ -66,7 +66,7 @@ pub enum Error {
         path: PathBuf,
     },
     /// There is no such volume group.
-    #[error("this node has no volume group '{group}': 'vgcreate {group} DEVICE' makes one")]
+    #[error("this node has no volume group '{group}': create it with 'vgcreate {group} DEVICE'")]
     NoGroup {
         /// Its name.
         group: String,

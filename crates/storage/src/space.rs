@@ -44,7 +44,7 @@ pub fn space(folder: &Path) -> Result<Space> {
             }
             Err(errno) => {
                 return Err(Error::Io {
-                    action: "ask for the free space of",
+                    action: "read the free space of",
                     path: folder.to_owned(),
                     source: io::Error::from(errno),
                 });
@@ -80,6 +80,6 @@ mod tests {
     fn what_is_under_a_file_has_no_space() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let error = space(&file.path().join("x")).unwrap_err();
-        assert!(error.to_string().starts_with("can't ask for the free space of /"), "{error}");
+        assert!(error.to_string().starts_with("can't read the free space of /"), "{error}");
     }
 }

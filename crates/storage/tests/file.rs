@@ -129,7 +129,7 @@ async fn removing_leaves_nothing_of_it_and_everything_else() {
     assert!(!path(&one).exists() && path(&two).exists());
     file().remove(&one).await.unwrap();
     file().remove(&two).await.unwrap();
-    assert!(!one.folder.join("vm1").exists(), "the instance's folder goes with its last disk");
+    assert!(!one.folder.join("vm1").exists(), "the instance's directory is removed with its last disk");
     assert!(one.folder.exists());
     fs::remove_dir(&one.folder).unwrap();
     file().remove(&one).await.unwrap();
@@ -242,7 +242,7 @@ async fn a_link_in_the_place_of_an_unfinished_disk_is_not_followed() {
 async fn orphans_are_our_files_of_no_known_disk() {
     let dir = tempfile::tempdir().unwrap();
     let (known, unknown) = (disk(dir.path(), 1), disk(dir.path(), 2));
-    assert!(file().orphans(&known.folder, &[]).await.unwrap().is_empty(), "no folder, no orphans");
+    assert!(file().orphans(&known.folder, &[]).await.unwrap().is_empty(), "a missing directory has no orphans");
     file().create(&known).await.unwrap();
     file().create(&unknown).await.unwrap();
     fs::write(known.folder.join("README"), "not ours").unwrap();

@@ -74,7 +74,10 @@ impl Date {
 pub fn run(args: &DebArgs) -> anyhow::Result<()> {
     // Modes of folders are what they are in Debian, whoever builds.
     umask(Mode::from_bits_truncate(0o022));
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().context("the sources are gone")?;
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .canonicalize()
+        .context("cannot find the source directory")?;
     let program = match &args.program {
         Some(program) => program.clone(),
         None => build(&root)?,
@@ -82,7 +85,7 @@ pub fn run(args: &DebArgs) -> anyhow::Result<()> {
     let output = args.output.clone().unwrap_or_else(|| root.join("target"));
     let output = fs::create_dir_all(&output)
         .and_then(|()| output.canonicalize())
-        .with_context(|| format!("can't make {}", output.display()))?;
+        .with_context(|| format!("cannot create {}", output.display()))?;
     let version = match args.revision {
         Some(revision) => format!("{}+{revision}", env!("CARGO_PKG_VERSION")),
         None => env!("CARGO_PKG_VERSION").to_owned(),
@@ -97,7 +100,7 @@ pub fn run(args: &DebArgs) -> anyhow::Result<()> {
     let work = tempfile::Builder::new()
         .prefix(".cardume-deb")
         .tempdir_in(&output)
-        .context("can't make a folder to work in")?;
+        .context("cannot create a temporary directory")?;
     // Where dpkg-shlibdeps looks for the files of a package of this name.
     let tree = Tree::new(&work.path().join("debian/cardume"));
     programs(&tree, &program)?;
@@ -134,13 +137,13 @@ fn build(root: &Path) -> anyhow::Result<PathBuf> {
     let told = tools::output(cargo.arg("--message-format=json-render-diagnostics"), "cargo")?;
     let messages = told.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     let mut programs = messages.filter_map(|message| message["executable"].as_str().map(PathBuf::from));
-    programs.find(|program| program.ends_with("cardume")).context("cargo does not say where it has put the program")
+    programs.find(|program| program.ends_with("cardume")).context("cargo did not report the path of the cardume binary")
 }
 
 /// The programs, and their other names.
 fn programs(tree: &Tree, program: &Path) -> anyhow::Result<()> {
     for (program, place) in [program, &program.with_file_name("cardume-lab")].into_iter().zip(PROGRAMS) {
-        ensure!(program.is_file(), "there is no program {}; 'make build' builds it", program.display());
+        ensure!(program.is_file(), "{} does not exist; build it with 'make build'", program.display());
         strip(program, &tree.place(place)?)?;
     }
     // Where Ganeti has them, and where scripts look.
@@ -163,7 +166,7 @@ fn os_definition(tree: &Tree, root: &Path) -> anyhow::Result<()> {
     tools::output(Command::new(root.join("scripts/os-busybox.sh")).arg(&folder), "cargo")?;
     let (guest, link) = (folder.join("cardume-guest"), format!("{BUSYBOX}/cardume-guest"));
     strip(&guest, &tree.place(GUEST)?)?;
-    fs::remove_file(&guest).with_context(|| format!("can't remove {}", guest.display()))?;
+    fs::remove_file(&guest).with_context(|| format!("cannot remove {}", guest.display()))?;
     tree.link("../../../../lib/cardume/cardume-guest", &link)
 }
 
@@ -189,7 +192,7 @@ fn control(tree: &Tree, work: &Path, version: &str, maintainer: &str) -> anyhow:
         .iter()
         .map(|file| Ok(fs::metadata(tree.root().join(file))?.len().div_ceil(1024)))
         .sum::<std::io::Result<u64>>()
-        .context("can't add up the sizes of the files")?;
+        .context("cannot compute the installed size")?;
     tree.file("DEBIAN/md5sums", 0o644, sums)?;
     tree.file("DEBIAN/conffiles", 0o644, "/etc/default/cardume\n")?;
     tree.file("DEBIAN/postinst", 0o755, include_str!("../debian/postinst"))?;
@@ -228,5 +231,5 @@ fn shared_libraries(work: &Path, programs: &[PathBuf]) -> anyhow::Result<String>
     let mut ask = Command::new("dpkg-shlibdeps");
     let told = tools::output(ask.current_dir(work).arg("-O").args(programs), "dpkg-dev")?;
     let list = told.lines().find_map(|line| line.strip_prefix("shlibs:Depends="));
-    list.map(str::to_owned).context("dpkg-shlibdeps does not say what the programs need")
+    list.map(str::to_owned).context("dpkg-shlibdeps reported no dependencies")
 }

@@ -21,7 +21,7 @@ pub fn notices(root: &Path) -> anyhow::Result<String> {
     command.current_dir(root).args(["metadata", "--format-version=1", "--locked", "--quiet"]);
     command.args(["--filter-platform", "x86_64-unknown-linux-gnu"]);
     let told = tools::output(&mut command, "cargo")?;
-    let told: Value = serde_json::from_str(&told).context("cargo metadata wrote something that is not understood")?;
+    let told: Value = serde_json::from_str(&told).context("cannot parse the output of cargo metadata")?;
     let linked = linked(&told);
     let mut list = String::from(
         "Cardume contains these libraries, and Rust's own (https://www.rust-lang.org, MIT OR Apache-2.0):\n\n",
@@ -35,11 +35,11 @@ pub fn notices(root: &Path) -> anyhow::Result<String> {
         let name = format!("{} {}", text(&package["name"]), text(&package["version"]));
         writeln!(list, "{name}: {}", text(&package["license"]))?;
         let folder = Path::new(text(&package["manifest_path"])).parent().unwrap_or(root);
-        for entry in fs::read_dir(folder).with_context(|| format!("can't list {}", folder.display()))? {
+        for entry in fs::read_dir(folder).with_context(|| format!("cannot list {}", folder.display()))? {
             let path = entry?.path();
             let file = path.file_name().unwrap_or_default().to_string_lossy().to_uppercase();
             if path.is_file() && FILES.iter().any(|start| file.starts_with(start)) {
-                let licence = fs::read(&path).with_context(|| format!("can't read {}", path.display()))?;
+                let licence = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
                 texts.entry(String::from_utf8_lossy(&licence).into_owned()).or_default().push(name.clone());
             }
         }

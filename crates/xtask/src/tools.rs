@@ -14,10 +14,10 @@ pub fn output(command: &mut Command, package: &str) -> anyhow::Result<String> {
     let ended = command
         .stderr(Stdio::inherit())
         .output()
-        .with_context(|| format!("can't run {name}; it is in Debian's package {package}"))?;
+        .with_context(|| format!("cannot run {name}; it is in the Debian package {package}"))?;
     if !ended.status.success() {
         let arguments: Vec<_> = command.get_args().take(4).map(OsStr::to_string_lossy).collect();
         bail!("'{name} {}' failed ({}): see above", arguments.join(" "), ended.status);
     }
-    String::from_utf8(ended.stdout).with_context(|| format!("{name} wrote something that is no text"))
+    String::from_utf8(ended.stdout).with_context(|| format!("the output of {name} is not valid UTF-8"))
 }

@@ -27,7 +27,7 @@ impl Tree {
     pub fn place(&self, path: &str) -> anyhow::Result<PathBuf> {
         let place = self.0.join(path);
         let folder = place.parent().unwrap_or(&self.0);
-        fs::create_dir_all(folder).with_context(|| format!("can't make {}", folder.display()))?;
+        fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
         Ok(place)
     }
 
@@ -36,13 +36,13 @@ impl Tree {
         let place = self.place(path)?;
         fs::write(&place, content)
             .and_then(|()| fs::set_permissions(&place, Permissions::from_mode(mode)))
-            .with_context(|| format!("can't write {}", place.display()))
+            .with_context(|| format!("cannot write {}", place.display()))
     }
 
     /// Makes a symbolic link.
     pub fn link(&self, target: &str, path: &str) -> anyhow::Result<()> {
         let place = self.place(path)?;
-        symlink(target, &place).with_context(|| format!("can't make the link {}", place.display()))
+        symlink(target, &place).with_context(|| format!("cannot create the link {}", place.display()))
     }
 
     /// Compresses files in the way that Debian's policy wants for documents. Their names get `.gz`.
@@ -59,7 +59,7 @@ impl Tree {
         let mut found = Vec::new();
         let mut folders = vec![self.0.clone()];
         while let Some(folder) = folders.pop() {
-            for entry in fs::read_dir(&folder).with_context(|| format!("can't list {}", folder.display()))? {
+            for entry in fs::read_dir(&folder).with_context(|| format!("cannot list {}", folder.display()))? {
                 let entry = entry?;
                 let kind = entry.file_type()?;
                 if kind.is_dir() {

@@ -67,7 +67,7 @@ getent group cardume >/dev/null || die 'there is no group cardume'
 [ -L /etc/systemd/system/multi-user.target.wants/cardume-guests.service ] || die 'the shutdown unit is not enabled'
 [ ! -e /var/lib/cardume ] || die 'the installation created a state directory'
 gnt-cluster --version | grep -q cardume || die 'gnt-cluster is not provided by Cardume'
-cardume sim disaster | grep -q 'To play one' || die 'cardume does not find cardume-lab'
+cardume sim disaster | grep -q 'To replay one' || die 'cardume does not find cardume-lab'
 
 step 'cluster initialized'
 # Start the guard as a service manager other than systemd would.

@@ -108,7 +108,7 @@ pub fn run(args: SimArgs) -> anyhow::Result<ExitCode> {
         What::Disaster { name: None, .. } => {
             let longest = ALL.iter().map(|disaster| disaster.name.len()).max().unwrap_or_default();
             let line = |it: &Disaster| format!("{:longest$}  {}\n", it.name, it.title());
-            print(&format!("{}\nTo play one: cardume sim disaster NAME", ALL.iter().map(line).collect::<String>()))?;
+            print(&format!("{}\nTo replay one: cardume sim disaster NAME", ALL.iter().map(line).collect::<String>()))?;
             Ok(ExitCode::SUCCESS)
         }
         What::Disaster { name: Some(name), seed } => disasters(&name, seed),
@@ -157,10 +157,10 @@ fn disasters(name: &str, seed: u64) -> anyhow::Result<ExitCode> {
         });
         printed?;
         match played {
-            Ok(()) => print("\nEverything was as the steps say, and every promise was kept.\n")?,
+            Ok(()) => print("\nAll steps passed, and no invariant was violated.\n")?,
             Err(why) => {
                 code = ExitCode::FAILURE;
-                print(&format!("\nIT HAPPENED HERE, TOO: {why}\n"))?;
+                print(&format!("\nFAILED: {why}\n"))?;
             }
         }
     }
@@ -211,7 +211,7 @@ fn all(runs: &Runs, command: &str, run: impl Fn(u64) -> Outcome + Sync) -> anyho
     };
     print(&text)?;
     for (seed, _) in failed.iter().take(1).filter(|_| !runs.json) {
-        println!("The same run again: {command} --from {seed} --seeds 1");
+        println!("To reproduce: {command} --from {seed} --seeds 1");
     }
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -244,8 +244,8 @@ fn plain(runs: &Runs, sum: &Counted, failed: &[(u64, String)], took: Duration) -
         numbers.join(", "),
     ];
     match failed.len() {
-        0 => lines.push("every promise was kept".to_owned()),
-        count => lines.push(format!("{count} seeds BROKE A PROMISE:")),
+        0 => lines.push("no invariant was violated".to_owned()),
+        count => lines.push(format!("{count} seeds VIOLATED AN INVARIANT:")),
     }
     lines.extend(failed.iter().map(|(seed, violation)| {
         let first = violation.lines().next().unwrap_or_default();

@@ -26,7 +26,7 @@ pub fn assert_fields_have_samples<T: DeserializeOwned>(name: &str) {
     let unsampled: Vec<_> = seen.take().into_iter().filter(|(_, seen)| !seen).map(|((field, _), _)| field).collect();
     assert!(
         unsampled.is_empty(),
-        "the fields {unsampled:?} have no sample; add them to messages/{name}.jsonl of the level that brings them"
+        "the fields {unsampled:?} have no sample; add them to messages/{name}.jsonl of the level that introduces them"
     );
 }
 

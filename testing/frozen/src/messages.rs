@@ -63,7 +63,7 @@ fn assert_all<T: Serialize + DeserializeOwned>(name: &str, skipped: &[&str], agr
         enums.iter().flat_map(|(all, seen)| all.iter().filter(|variant| !seen.contains(*variant))).collect();
     assert!(
         unsampled.is_empty(),
-        "the variants {unsampled:?} have no sample; add them to {} of the level that brings them",
+        "the variants {unsampled:?} have no sample; add them to {} of the level that introduces them",
         file(name)
     );
 }

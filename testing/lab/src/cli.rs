@@ -227,7 +227,7 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
                 anyhow::bail!("--xen and --package are for emulated nodes: add --nodes=emulated");
             }
             if nodes == Nodes::Emulated && faulty_disks {
-                anyhow::bail!("the disks of emulated nodes can't have faults: leave out --faulty-disks");
+                anyhow::bail!("emulated nodes do not support disk faults: omit --faulty-disks");
             }
             config.emulated = (nodes == Nodes::Emulated).then_some(Emulated { xen, package });
             config.nodes = count;

@@ -464,7 +464,7 @@ impl Drop for Lab {
             }
         }
         if let Err(error) = self.take_down() {
-            eprintln!("the lab in {} is not down: {error}", self.files.dir().display());
+            eprintln!("could not tear down the lab in {}: {error}", self.files.dir().display());
         }
     }
 }

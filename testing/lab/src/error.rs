@@ -9,7 +9,7 @@ use std::time::Duration;
 #[non_exhaustive]
 pub enum Error {
     /// Not started as root.
-    #[error("the lab needs root (it makes network namespaces)")]
+    #[error("the lab needs root to create network namespaces")]
     NotRoot,
     /// There is no lab in this directory.
     #[error("there is no lab in {0}; start one with 'cardume lab up'")]
@@ -29,7 +29,7 @@ pub enum Error {
     #[error("{0} is not empty and not a lab; choose another directory with --dir")]
     NotALab(PathBuf),
     /// The record of the lab can't be understood.
-    #[error("{path} is damaged; end the processes named 'lab-init' by hand, then remove the directory")]
+    #[error("{path} is corrupt; kill the processes named 'lab-init' by hand, then remove the directory")]
     Damaged {
         /// The record.
         path: PathBuf,
@@ -63,7 +63,7 @@ pub enum Error {
     #[error("the disks of this lab can't have faults; start one with 'cardume lab up --faulty-disks'")]
     NoFaultyDisks,
     /// What the lab's guests are made of was never made.
-    #[error("{0} is missing; 'make guest' makes it")]
+    #[error("{0} is missing; run 'make guest'")]
     NoGuests(PathBuf),
     /// The node is a whole machine, and this is only for nodes that are namespaces.
     #[error("{0} is an emulated machine: the lab can't do this with it")]

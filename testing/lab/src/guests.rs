@@ -38,16 +38,17 @@ impl Guests {
         }
         for file in ["vmlinuz", "initrd.img"] {
             if !Path::new(KERNEL).join(file).is_file() {
-                return Err(format!("the guests' {KERNEL}/{file} is missing; 'make guest' makes it"));
+                return Err(format!("the guests' {KERNEL}/{file} is missing; run 'make guest'"));
             }
         }
         let systems = search_path().into_iter().find(|folder| folder.join(SYSTEM).is_dir()).ok_or_else(|| {
             format!(
-                "the OS definition '{SYSTEM}' is not found; 'make guest' makes it, or set {SEARCH_PATH} to where it is"
+                "the OS definition '{SYSTEM}' was not found; run 'make guest', or set {SEARCH_PATH} to its parent \
+                 directory"
             )
         })?;
         if !systems.join(SYSTEM).join("cardume-guest").is_file() {
-            return Err(format!("{}/{SYSTEM} is not complete; 'make guest' completes it", systems.display()));
+            return Err(format!("{}/{SYSTEM} is incomplete; run 'make guest'", systems.display()));
         }
         Ok(Guests { systems })
     }

@@ -180,7 +180,7 @@ impl Daemon {
         if self.started.elapsed() >= WELL {
             self.delay = Duration::ZERO;
         }
-        eprintln!("{COMMAND}: the daemon has ended ({status:?}); started again in {:?}", self.delay);
+        eprintln!("{COMMAND}: the daemon exited ({status:?}); restarting in {:?}", self.delay);
         self.postpone();
     }
 
@@ -206,7 +206,7 @@ impl Daemon {
         while self.pid.is_some() {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                eprintln!("{COMMAND}: the daemon did not end within {PATIENCE:?}");
+                eprintln!("{COMMAND}: the daemon did not exit within {PATIENCE:?}");
                 break;
             }
             if sys::readable(signals.as_fd(), left)? {

@@ -78,7 +78,7 @@ fn outside(command: &str, name: &OsString, namespaces: CloneFlags) -> io::Result
 pub(crate) fn orders<T: DeserializeOwned>() -> io::Result<T> {
     let mut line = String::new();
     if io::stdin().lock().read_line(&mut line)? == 0 {
-        return Err(io::Error::other("whoever started this process has ended"));
+        return Err(io::Error::other("the parent process exited before sending the configuration"));
     }
     Ok(serde_json::from_str(&line)?)
 }

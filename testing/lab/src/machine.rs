@@ -10,7 +10,7 @@ pub(crate) fn describe() -> String {
         line.split_once(':').map(|(_, value)| value.trim().to_owned())
     };
     let cpus = read("/proc/cpuinfo");
-    let model = value(&cpus, "model name").unwrap_or_else(|| "unknown processor".to_owned());
+    let model = value(&cpus, "model name").unwrap_or_else(|| "unknown CPU".to_owned());
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let memory = value(&read("/proc/meminfo"), "MemTotal")
         .and_then(|text| text.split_whitespace().next()?.parse::<f64>().ok())

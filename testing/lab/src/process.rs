@@ -65,7 +65,7 @@ pub(crate) fn end(processes: &[Process], signal: Signal, patience: Duration) -> 
             fd.signal(Signal::SIGKILL)?;
         }
         if !fd.wait(END)? {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "a killed process does not end"));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "a killed process did not exit"));
         }
     }
     Ok(())

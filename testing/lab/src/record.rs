@@ -154,7 +154,7 @@ impl DirLock {
             };
             let lock = flock(file, FlockArg::LockExclusive).map_err(Error::file("lock", dir))?;
             // While we waited, the directory may have been removed, and another one made.
-            let ours = lock.metadata().map_err(Error::file("look at", dir))?.ino();
+            let ours = lock.metadata().map_err(Error::file("stat", dir))?.ino();
             if fs::metadata(dir).is_ok_and(|now| now.ino() == ours) {
                 return Ok(Some(DirLock { _lock: lock }));
             }

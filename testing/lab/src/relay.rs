@@ -58,7 +58,7 @@ pub(crate) fn lay(files: &Files, record: &mut Record, node: &str, ways: Vec<Way>
     let switch = record.member(crate::layout::SWITCH)?.running().map(|process| process.pid);
     let member = record.member_mut(node)?;
     if let Some(old) = member.relay.take() {
-        end(&[old], Signal::SIGKILL, Duration::ZERO).map_err(Error::process("end the relay of", node))?;
+        end(&[old], Signal::SIGKILL, Duration::ZERO).map_err(Error::process("stop the relay of", node))?;
     }
     let (Some(switch), false) = (switch, ways.is_empty()) else { return Ok(()) };
     let launch = Launch::start(files, node, COMMAND)?;

@@ -98,7 +98,7 @@ impl Watched {
         // An answer that was under way when the fault came is none of the new run.
         while self.service.boots_since(fault.at) == 0 {
             if Instant::now() > deadline {
-                bail!("{} does not answer anew within {PATIENCE:?}", self.name);
+                bail!("{} did not reboot and respond within {PATIENCE:?}", self.name);
             }
             self.service.wait(1, PATIENCE)?;
         }
@@ -134,7 +134,7 @@ pub(crate) fn recorded(lab: &Lab, seen_by: &str, node: &str, instance: &str, fau
             return Ok(Recorded { declared, evidence, started });
         }
         if Instant::now() > deadline {
-            bail!("'cardume why' does not tell that {node} died and that {instance} was started elsewhere");
+            bail!("'cardume why' does not report that {node} died and that {instance} was started elsewhere");
         }
         thread::sleep(POLL);
     }

@@ -70,7 +70,7 @@ impl Arming {
             Ok(text) => Some(Ready::parse(&text).unwrap_or(Ready::Unknown)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
-                tracing::error!(%error, path = %self.mark.display(), "whether this node is armed can't be read");
+                tracing::error!(%error, path = %self.mark.display(), "cannot read whether this node is armed");
                 Some(Ready::Unknown)
             }
         };
@@ -149,9 +149,9 @@ impl Agent {
         if self.exemption.is_active() {
             return refused("this node is exempt from its lease");
         }
-        self.store_ready(Ready::at(&newest, keeper.node())).await.map_err(|error| {
-            Failure::failed(format!("It can't be made durable on this node that it is armed: {error}"))
-        })?;
+        self.store_ready(Ready::at(&newest, keeper.node()))
+            .await
+            .map_err(|error| Failure::failed(format!("This node cannot record that it is armed: {error}")))?;
         keeper.all_strict(STORE).await.map_err(mirror_failed)?;
         let state = keeper.state();
         for (run, carrier) in self.here().await {
@@ -159,7 +159,7 @@ impl Agent {
             if let Err(error) = guard.register(run, carrier, protection).await
                 && self.runs().await.contains(&run)
             {
-                return Err(Failure::failed(format!("Run {run} can't be watched: {error}")));
+                return Err(Failure::failed(format!("Run {run} can't be registered with the guard: {error}")));
             }
         }
         if !guard.connected() || !guard.holds() {
@@ -172,7 +172,7 @@ impl Agent {
     pub(super) async fn disarm(&self) -> Result<(), Failure> {
         let keeper = self.keeper()?;
         let newest = keeper.newest().await.ok_or_else(|| {
-            Failure::failed("Whether this node was disarmed is not known here: the replicated log can't be reached")
+            Failure::failed("Cannot tell whether this node was disarmed: the replicated log can't be reached")
         })?;
         self.follow_arming(&newest, keeper.node()).await;
         self.tell_runs(&newest).await;
@@ -189,13 +189,13 @@ impl Agent {
             if self.arming.get() < Some(now)
                 && let Err(error) = self.store_ready(now).await
             {
-                tracing::error!(%error, "it can't be made durable that this node is armed");
+                tracing::error!(%error, "cannot record that this node is armed");
                 self.arming.set(Some(now));
             }
         } else if self.arming.get().is_some_and(|since| since < now)
             && let Err(error) = self.arming.end(now)
         {
-            tracing::warn!(%error, "the mark that this node is armed can't be removed");
+            tracing::warn!(%error, "cannot remove the marker that says that this node is armed");
         }
     }
 
@@ -263,7 +263,7 @@ impl Agent {
             Ok(()) if !self.guard.gets_lease(LEASE).await => "this node has no lease now".into(),
             Ok(()) => return Ok(()),
         };
-        Err(Failure::failed(format!("Run {run} must not go on: {text}")))
+        Err(Failure::failed(format!("Run {run} must not be resumed: {text}")))
     }
 }
 

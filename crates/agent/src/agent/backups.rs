@@ -88,7 +88,7 @@ impl Agent {
         let tolerance = state.instances.get(&spec.id).and_then(|instance| state.tolerance(instance));
         let Some(tolerance) = tolerance.filter(|_| state.is_void(origin.owner)) else { return Ok(None) };
         let boots = |why: &str| {
-            tracing::warn!(instance = spec.name, why, "boots although it has ft=on");
+            tracing::warn!(instance = spec.name, why, "booting the guest although it has ft=on");
             Ok(None)
         };
         let Some((checkpoint, age, then)) = backup.take().await else { return boots("no checkpoint was complete") };
@@ -116,7 +116,7 @@ impl Agent {
         };
         match restoring.await {
             Ok(made) => {
-                tracing::info!(instance = spec.name, ?age, "goes on from its last checkpoint");
+                tracing::info!(instance = spec.name, ?age, "resuming from the last checkpoint");
                 Ok(Some(made))
             }
             Err(error) => {

@@ -159,7 +159,7 @@ impl Agent {
         let name = format!("disk{}", disk.index);
         let made = tokio::fs::create_dir_all(&folder).await;
         if let Err(error) = made.or_else(|error| already_there(error, &folder)) {
-            return Err(Failure::failed(format!("can't make {}: {error}", folder.display())));
+            return Err(Failure::failed(format!("cannot create {}: {error}", folder.display())));
         }
         let device = keeper.device(id, run).map_err(mirror_failed)?;
         let mount = Mount::new(folder, name, device).await;
@@ -224,7 +224,7 @@ impl Agent {
         let folder = self.attachment(disk);
         // One that a daemon left that is gone.
         if let Err(error) = fuse::clear(&folder).await {
-            tracing::warn!(error = crate::chain(&error), "what showed a disk as a file could not be taken away");
+            tracing::warn!(error = crate::chain(&error), "cannot remove the FUSE mount of a disk");
         }
         // Nothing is in it; it is used again, or of no harm.
         let _ = tokio::fs::remove_dir(&folder).await;
@@ -288,7 +288,7 @@ pub(super) fn own_replica(keeper: &Arc<Keeper>, disk: &DiskRef, mirror: &Mirror)
 
 fn no_run(disk: &DiskRef) -> Failure {
     Failure::failed(format!(
-        "disk {} of instance {} is mirrored: it can be used only in a run that was committed",
+        "disk {} of instance {} is mirrored, and can be used only by a committed run",
         disk.index, disk.instance
     ))
 }

@@ -44,13 +44,13 @@ impl Agent {
         if !stranded.is_empty()
             && let Err(failure) = self.end_runs(&keeper.state(), |_, run| stranded.iter().any(|it| it.0 == run)).await
         {
-            tracing::warn!(%failure, "a guest whose disk can't go on could not be ended");
+            tracing::warn!(%failure, "cannot kill a guest whose disk is unusable");
         }
         let explain = |why| match why {
             Stranded::LostWrites => "the node with the only good replica of its disk was restarted".to_owned(),
             Stranded::Unusable(why) => format!("the replica of its disk on its node can't be opened ({why})"),
         };
-        stranded.into_iter().map(|(run, why)| (run, format!("it was ended: {}", explain(why)))).collect()
+        stranded.into_iter().map(|(run, why)| (run, format!("it was killed: {}", explain(why)))).collect()
     }
 
     /// Ends runs that the hypervisors have, without asking the guests: those of which `over` says so, by the instance's name and
@@ -62,7 +62,7 @@ impl Agent {
                 if !over(&running.instance, run) {
                     continue;
                 }
-                tracing::warn!(instance = running.instance, %run, "ended: it must not go on here");
+                tracing::warn!(instance = running.instance, %run, "killing a guest that must not run here");
                 driver.destroy(&running.run).await.map_err(hypervisor_failed)?;
                 self.records().forget(run);
                 self.hardware().forget(run);
@@ -84,8 +84,8 @@ impl Agent {
 fn in_words(reason: &StopReason) -> String {
     match reason {
         StopReason::GuestShutdown => "the guest powered itself off".into(),
-        StopReason::GuestReset => "the guest rebooted, and is set to end then".into(),
-        StopReason::Killed => "its process was ended from outside".into(),
+        StopReason::GuestReset => "the guest rebooted, and reboot_behavior is 'exit'".into(),
+        StopReason::Killed => "its process was killed".into(),
         StopReason::Crashed { how } => how.clone(),
     }
 }

@@ -15,7 +15,7 @@ const CONFIG: &str = "config.json";
 /// The folder of an export. Its name must not lead elsewhere.
 fn folder(root: &Path, name: &str) -> io::Result<PathBuf> {
     if name.is_empty() || name.starts_with('.') || name.contains(['/', '\0']) {
-        return Err(io::Error::other(format!("'{name}' is no name of an instance")));
+        return Err(io::Error::other(format!("'{name}' is not a valid instance name")));
     }
     Ok(root.join(name))
 }
@@ -30,7 +30,7 @@ pub fn finish(root: &Path, name: &str, config: &str, keep: &[DiskId]) -> io::Res
         files.push(entry?.file_name().to_string_lossy().into_owned());
     }
     if let Some(gone) = keep.iter().find(|disk| !files.iter().any(|file| file.starts_with(&disk.to_string()))) {
-        return Err(io::Error::other(format!("disk {gone} of the export is gone")));
+        return Err(io::Error::other(format!("disk {gone} of the export is missing")));
     }
     // It may contain private OS parameters.
     atomic_write(&folder.join(CONFIG), config, 0o600, Durability::Durable)?;
@@ -42,7 +42,7 @@ pub fn finish(root: &Path, name: &str, config: &str, keep: &[DiskId]) -> io::Res
             && !keep.iter().any(|disk| file.starts_with(&disk.to_string()))
             && let Err(error) = fs::remove_file(entry.path())
         {
-            tracing::warn!(%error, path = %entry.path().display(), "a file of an older export is left");
+            tracing::warn!(%error, path = %entry.path().display(), "cannot remove a file of an older export");
         }
     }
     Ok(())
@@ -81,7 +81,7 @@ pub fn names(root: &Path) -> io::Result<Vec<String>> {
 pub async fn run<T: Send + 'static>(task: impl FnOnce(&Path) -> io::Result<T> + Send + 'static) -> Result<T, Failure> {
     let work = move || task(Path::new(EXPORTS));
     let done = tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)));
-    done.map_err(|error| Failure::failed(format!("The exports in {EXPORTS} can't be worked on: {error}")))
+    done.map_err(|error| Failure::failed(format!("Cannot access the exports in {EXPORTS}: {error}")))
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ pub async fn run(fence: &Fence, action: FenceAction) -> Result<bool, Failure> {
         let _ = stdin.write_all(input.as_bytes()).await;
     }
     let output = tokio::time::timeout(FENCE_PATIENCE, super::remote::wait_with_output(child)).await;
-    let output = output.map_err(|_| failed(format!("has not ended within {} s", FENCE_PATIENCE.as_secs())))?;
+    let output = output.map_err(|_| failed(format!("did not finish within {} s", FENCE_PATIENCE.as_secs())))?;
     let output = output.map_err(|error| failed(error.to_string()))?;
     let says_off = String::from_utf8_lossy(&output.stdout).lines().any(|line| line.trim() == "Status: OFF");
     match (output.status.code(), action) {
@@ -47,7 +47,7 @@ pub async fn run(fence: &Fence, action: FenceAction) -> Result<bool, Failure> {
         _ => {
             let said = String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
             let said =
-                said.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no word why").trim().to_owned();
+                said.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no error message").trim().to_owned();
             Err(failed(format!("failed ({}): {said}", output.status)))
         }
     }

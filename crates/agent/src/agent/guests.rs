@@ -36,7 +36,7 @@ impl Over {
     pub(super) fn check(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
         match self.lock().get(&spec.id) {
             Some(last) if run <= *last => {
-                Err(Failure::failed(format!("run {run} of instance '{}' was ordered to end already", spec.name)))
+                Err(Failure::failed(format!("run {run} of instance '{}' was already told to stop", spec.name)))
             }
             _ => Ok(()),
         }
@@ -168,9 +168,11 @@ impl Agent {
         if timeout > 0 {
             match driver.shutdown(&name, Duration::from_secs(u64::from(timeout))).await {
                 Ok(Shutdown::Clean) => return Ok(Stopped::Clean),
-                Ok(Shutdown::TimedOut) => tracing::info!(instance, timeout, "did not shut down in time"),
+                Ok(Shutdown::TimedOut) => tracing::info!(instance, timeout, "the guest did not shut down in time"),
                 Err(hypervisor::Error::NoSuchRun { .. }) => return Ok(Stopped::Clean),
-                Err(error) => tracing::warn!(instance, error = crate::chain(&error), "could not be asked to shut down"),
+                Err(error) => {
+                    tracing::warn!(instance, error = crate::chain(&error), "cannot ask the guest to shut down")
+                }
             }
         }
         driver.destroy(&name).await.map_err(hypervisor_failed)?;

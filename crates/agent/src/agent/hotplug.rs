@@ -32,10 +32,12 @@ impl Agent {
     pub(super) async fn hotplug(&self, wanted: &InstanceSpec, run: RunId, meant: &[Device]) -> Result<(), Failure> {
         let _turn = self.making.take(run).await;
         if wanted.hypervisor != "kvm" {
-            return Err(Failure::failed(format!("there is no hotplug under {}", wanted.hypervisor)));
+            return Err(Failure::failed(format!("hypervisor {} does not support hotplug", wanted.hypervisor)));
         }
-        let now =
-            self.hardware().get(run).ok_or_else(|| Failure::failed("its node has no note of how it was started"))?;
+        let now = self
+            .hardware()
+            .get(run)
+            .ok_or_else(|| Failure::failed("its node has no record of the hardware it was started with"))?;
         check_settling(&now, wanted, meant)?;
         let mut guest = Guest { agent: self, driver: &**self.hypervisor(&wanted.hypervisor)?, run, wanted, now };
         guest.settle().await?;
@@ -43,7 +45,7 @@ impl Agent {
         if outcome.is_err()
             && let Err(failure) = guest.settle().await
         {
-            tracing::warn!(%run, %failure, "a slot stays unsure, so the guest can't migrate");
+            tracing::warn!(%run, %failure, "a device slot is in an unknown state, so the guest can't migrate");
         }
         // Also to an interface that came before what failed.
         outcome.and(self.route(wanted, run).await)
@@ -55,7 +57,7 @@ fn check_settling(now: &Hardware, wanted: &InstanceSpec, meant: &[Device]) -> Re
     let Some(Slot::Disk(_, id)) = now.unsure else { return Ok(()) };
     match wanted.disks.iter().find(|disk| disk.disk.id == id) {
         Some(DiskRef { index, .. }) if !meant.contains(&Device::Disk(id)) => Err(Failure::failed(format!(
-            "an earlier hotplug of disk {index} has not ended; remove that disk, or start the instance anew"
+            "an earlier hotplug of disk {index} is incomplete; remove that disk, or restart the instance"
         ))),
         _ => Ok(()),
     }
@@ -181,7 +183,7 @@ impl Guest<'_> {
             return Err(Failure::failed(format!("it was started with cpu_max={most}")));
         }
         let running = self.driver.list().await.into_iter().find(|running| running.run == run_name(self.run));
-        let at_start = running.ok_or_else(|| Failure::failed("it has ended"))?.vcpus;
+        let at_start = running.ok_or_else(|| Failure::failed("it is not running"))?.vcpus;
         while u64::from(at_start + self.now.added_vcpus) < wanted {
             self.note(Some(Slot::Cpu(at_start + self.now.added_vcpus)))?;
             self.settle().await?;

@@ -84,7 +84,7 @@ pub(super) async fn without_missing_cdroms(spec: &InstanceSpec) -> InstanceSpec 
     let found = missing_files(cdroms.clone(), PROBE_TIMEOUT).await.unwrap_or_default();
     for (need, found) in cdroms.into_iter().zip(found) {
         if let (Need::Cdrom { parameter, .. }, Err(why)) = (need, found) {
-            tracing::warn!(instance = spec.name, why, "it is started without this CD");
+            tracing::warn!(instance = spec.name, why, "starting the guest without this CD");
             spec.hvparams.insert(parameter, model::ParamValue::Text(String::new()));
         }
     }

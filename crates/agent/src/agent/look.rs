@@ -137,8 +137,8 @@ impl Agent {
         }
         for path in self.surplus_files() {
             let text = format!(
-                "'{}' has entries of this node's log that the cluster went on without, by 'master-failover --no-voting'; read it, \
-                 and remove it with the copy of the log beside it",
+                "'{}' lists changes from this node's Raft log that the cluster discarded in 'master-failover \
+                 --no-voting'; review it, then remove it and the saved log beside it",
                 path.display()
             );
             node("ENODEFILECHECK", text, true);

@@ -39,7 +39,7 @@ impl Agent {
     pub(super) fn note_hardware(&self, run: RunId, hardware: &Hardware) -> Result<(), Failure> {
         self.hardware()
             .write(run, hardware)
-            .map_err(|error| Failure::failed(format!("the machine of run {run} can't be noted: {error}")))
+            .map_err(|error| Failure::failed(format!("cannot record the hardware of run {run}: {error}")))
     }
 
     /// Refuses parameters of which no machine can be made here.
@@ -121,7 +121,7 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
         return Err(format!("cpu_max={max_vcpus} has to be between its vcpus and 255"));
     }
     if hv.virtio_net_queues > 32 {
-        return Err("virtio_net_queues can be 32 at the most".into());
+        return Err("virtio_net_queues can be at most 32".into());
     }
     let (vcpus, given) = (
         number(&spec.beparams, "vcpus").max(max_vcpus),
@@ -131,10 +131,10 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
         return Err(format!("cpu_sockets, cpu_cores and cpu_threads don't multiply to its {vcpus} vcpus"));
     }
     if disk_bus == DiskBus::Ide && spec.disks.len() + cdroms(spec).len() > IDE_PLACES {
-        return Err(format!("disk_type=ide has room for {IDE_PLACES} disks and CDs"));
+        return Err(format!("disk_type=ide supports at most {IDE_PLACES} disks and CDs"));
     }
     if disk_bus == DiskBus::Ide && spec.disks.iter().any(|disk| disk.disk.access == DiskAccess::Ro) {
-        return Err("disk_type=ide has no disks that are only read".into());
+        return Err("disk_type=ide does not support read-only disks".into());
     }
     if hv.boot_order == BootOrder::Cdrom && (cdroms(spec).is_empty() || hv.kernel_path.is_some()) {
         return Err("boot_order=cdrom needs a cdrom_image_path, and an empty kernel_path".into());
@@ -195,7 +195,8 @@ pub(super) fn vnc_password(path: &str) -> Result<String, String> {
 /// What was meant to protect a screen is never passed over.
 fn vnc(hv: &HvParams, port: Option<u16>) -> Result<Option<Vnc>, String> {
     let Some(address) = &hv.vnc_bind_address else { return Ok(None) };
-    let address: std::net::IpAddr = address.parse().map_err(|_| format!("'{address}' is no vnc_bind_address"))?;
+    let address: std::net::IpAddr =
+        address.parse().map_err(|_| format!("'{address}' is not a valid vnc_bind_address"))?;
     let password = hv.vnc_password_file.as_deref().map(vnc_password);
     let tls = match (hv.vnc_tls, hv.vnc_x509_path.clone(), hv.vnc_x509_verify) {
         (false, None, false) => None,
@@ -203,7 +204,7 @@ fn vnc(hv: &HvParams, port: Option<u16>) -> Result<Option<Vnc>, String> {
         (true, Some(folder), verify) if Path::new(&folder).is_dir() => {
             Some(VncTls::X509 { folder: folder.into(), verify })
         }
-        _ => return Err("certificates for VNC need vnc_tls=true, and a folder as vnc_x509_path".into()),
+        _ => return Err("certificates for VNC need vnc_tls=true, and a directory as vnc_x509_path".into()),
     };
     let password = password.transpose()?;
     Ok(port.map(|port| Vnc { address: (address, port).into(), password, tls }))

@@ -72,7 +72,7 @@ impl Agent {
     async fn standing(&self, run: RunId, migration: Uuid) -> Result<Standing, Failure> {
         let state = self.keeper()?.newest().await;
         let state = state.ok_or_else(|| {
-            Failure::failed(format!("whether run {run} is to go on is not known: the replicated log can't be reached"))
+            Failure::failed(format!("cannot tell whether run {run} should resume: the replicated log can't be reached"))
         })?;
         Ok(Standing::of(&state, run, migration))
     }
@@ -103,7 +103,7 @@ impl Agent {
         let mut destination = self.machine(spec, run, Exporting::Standby).await?;
         destination.machine = Some(machine);
         nics::hold(spec).await?;
-        tracing::info!(instance = spec.name, %run, %migration, "waits for the memory of a guest");
+        tracing::info!(instance = spec.name, %run, %migration, "waiting for the memory of a migrating guest");
         let made = self.hypervisor(&spec.hypervisor)?.start_incoming(&destination).await.map_err(hypervisor_failed)?;
         self.unless_over(spec, run).await?;
         self.before_it_runs(run, made.carrier).await?;
@@ -155,7 +155,9 @@ impl Agent {
         match self.live_state(hypervisor, run).await? {
             // An order that comes late: by now it was sent on, and what becomes of it is another migration's to decide.
             Some(LiveState::PostMigrate) => {
-                return Err(Failure::failed(format!("run {run} was sent to another node; it must not go on here")));
+                return Err(Failure::failed(format!(
+                    "run {run} was sent to another node, and must not be resumed here"
+                )));
             }
             // This node was started anew. Nobody uses its disks, so nobody would see them served.
             None => return Err(Failure::failed(format!("run {run} has ended: its guest's memory is lost"))),
@@ -172,10 +174,10 @@ impl Agent {
         if !paused {
             driver.resume(&name).await.map_err(hypervisor_failed)?;
         }
-        tracing::debug!(%run, elapsed = ?begun.elapsed(), "the guest goes on");
+        tracing::debug!(%run, elapsed = ?begun.elapsed(), "the guest has resumed");
         if let Err(error) = driver.announce(&name).await {
             // Switches learn from what it sends itself, too.
-            tracing::warn!(%run, error = crate::chain(&error), "the guest's new place could not be announced");
+            tracing::warn!(%run, error = crate::chain(&error), "cannot announce the guest's new location");
         }
         Ok(())
     }
@@ -223,7 +225,7 @@ impl Agent {
         }
         // Its frames may have been turned to the destination already.
         if let Err(error) = driver.announce(&name).await {
-            tracing::warn!(%run, error = crate::chain(&error), "the guest's place could not be announced");
+            tracing::warn!(%run, error = crate::chain(&error), "cannot announce the guest's location");
         }
         Ok(())
     }

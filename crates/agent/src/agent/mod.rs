@@ -100,7 +100,7 @@ impl Agent {
             log_dir: config.log_dir.join("instances"),
         });
         let facts = qemu.node_info().await.map_err(hypervisor_failed)?;
-        tracing::info!(accelerator = %facts.accelerator.kind, why = facts.accelerator.why, "what runs guests here");
+        tracing::info!(accelerator = %facts.accelerator.kind, why = facts.accelerator.why, "selected the accelerator");
         let fake = Fake::new(FakeConfig {
             run_dir: config.run_dir.join("fake"),
             memory_mib: facts.memory_total_mib,
@@ -132,14 +132,24 @@ impl Agent {
         for (name, driver) in &hypervisors {
             let adopted = driver.adopt().await.map_err(hypervisor_failed)?;
             for running in &adopted.running {
-                tracing::info!(hypervisor = name, instance = running.instance, run = running.run, "taken over");
+                tracing::info!(
+                    hypervisor = name,
+                    instance = running.instance,
+                    run = running.run,
+                    "adopted a running guest"
+                );
                 if running.state == LiveState::Paused {
                     // Perhaps one that was made in advance.
                     standbys.extend(run_number(&running.run).map(|run| (run, running.instance.clone())));
                 }
             }
             for gone in &adopted.gone {
-                tracing::info!(hypervisor = name, instance = gone.instance, run = gone.run, "has ended meanwhile");
+                tracing::info!(
+                    hypervisor = name,
+                    instance = gone.instance,
+                    run = gone.run,
+                    "the guest exited while no daemon was running"
+                );
             }
         }
         Ok(Arc::new(Self {
@@ -288,7 +298,7 @@ impl Agent {
             | Call::TakeCertificate { .. }
             | Call::Trust { .. }
             | Call::TakeApiCertificate { .. }
-            | Call::Leave => Err(Failure::failed("this is not for the agent"))
+            | Call::Leave => Err(Failure::failed("this RPC is not handled by the agent"))
         }
     }
 
@@ -321,7 +331,7 @@ impl Agent {
 
     fn keeper(&self) -> Result<Arc<Keeper>, Failure> {
         let keeper = self.keeper.lock().clone();
-        keeper.ok_or_else(|| Failure::failed("this node has no mirrored disks now: it is in no cluster"))
+        keeper.ok_or_else(|| Failure::failed("this node has no mirrored disks: it is not in a cluster"))
     }
 
     /// The driver with that name.
@@ -346,7 +356,7 @@ impl Agent {
             adopt: disk.adopt.clone(),
         };
         let template = storage::template(disk.template).ok_or_else(|| {
-            Failure::failed(format!("{spec} can't be made: template '{}' is not available", disk.template))
+            Failure::failed(format!("{spec} can't be created: template '{}' is not available", disk.template))
         })?;
         Ok((spec, template))
     }

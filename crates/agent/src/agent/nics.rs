@@ -16,21 +16,19 @@ use super::{Agent, hypervisor_failed};
 
 /// Where an interface leads.
 pub(super) fn attachment(nic: &NicRef) -> Result<Attachment, Failure> {
-    let wrong = |why: &str| Failure::refused(ErrorCode::WrongInput, format!("Interface {} {why}", nic.mac));
+    let wrong = |why: &str| Failure::refused(ErrorCode::WrongInput, format!("NIC {} {why}", nic.mac));
     let [mode, link, vlan] = ["mode", "link", "vlan"].map(|name| text(&nic.params, name).unwrap_or_default());
     if mode != "routed" {
-        let Vlans { untagged, tagged } = Vlans::parse(&vlan).ok_or_else(|| wrong("has a 'vlan' that means nothing"))?;
+        let Vlans { untagged, tagged } = Vlans::parse(&vlan).ok_or_else(|| wrong("has an invalid 'vlan'"))?;
         return Ok(Attachment::Bridged { bridge: link, untagged, tagged });
     }
     if !vlan.is_empty() {
-        return Err(wrong("is routed, so it is in no VLAN"));
+        return Err(wrong("is routed, so it can't have a 'vlan'"));
     }
     let address = match nic.ip.as_deref() {
         // It is only being checked; the cluster gives it one.
         Some(model::network::POOL) if nic.network.contains_key("NETWORK_SUBNET") => Ipv4Addr::UNSPECIFIED,
-        ip => {
-            ip.and_then(|ip| ip.parse().ok()).ok_or_else(|| wrong("is routed, so it needs an address of IPv4: ip=…"))?
-        }
+        ip => ip.and_then(|ip| ip.parse().ok()).ok_or_else(|| wrong("is routed, so it needs an IPv4 address: ip=…"))?,
     };
     let table = match link.as_str() {
         "" | "main" => MAIN_TABLE,
@@ -47,7 +45,7 @@ fn bridge_for_xen(to: &Attachment) -> Result<String, Failure> {
         Attachment::Bridged { bridge, .. } if !to.has_vlans() => Ok(bridge.clone()),
         _ => Err(Failure::refused(
             ErrorCode::WrongInput,
-            "Interfaces of Xen guests are bridged and have no 'vlan'; make a bridge for the VLAN, and name it as 'link'",
+            "NICs of Xen guests must be bridged and have no 'vlan'; create a bridge for the VLAN, and use it as 'link'",
         )),
     }
 }
@@ -165,7 +163,7 @@ impl Agent {
                 continue;
             }
             let mac = hardware_address(&nic.mac).ok_or_else(|| {
-                Failure::failed(format!("'{}' is no hardware address: its frames can't be directed", nic.mac))
+                Failure::failed(format!("cannot redirect traffic: '{}' is not a MAC address", nic.mac))
             })?;
             let taken = match attachment(&nic)? {
                 Attachment::Bridged { untagged, tagged, .. } => {

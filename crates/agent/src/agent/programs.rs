@@ -46,7 +46,7 @@ pub async fn hooks(
             command.env("GANETI_DATA_DIR", &config.state_dir);
             let script = format!("{folder}/{}", path.file_name().unwrap_or_default().to_string_lossy());
             let ended = tokio::time::timeout(HOOK, remote::output(&mut command)).await;
-            let late = |_| Err(io::Error::other(format!("it was ended after {} minutes", HOOK.as_secs() / 60)));
+            let late = |_| Err(io::Error::other(format!("it was killed after {} minutes", HOOK.as_secs() / 60)));
             let output = match ended.unwrap_or_else(late) {
                 Ok((Some(0), text)) => {
                     tracing::info!(script, output = text.trim(), "a hook was run");
@@ -97,17 +97,17 @@ fn program(path: &Path) -> Command {
 pub async fn restricted(config: &Config, name: &str) -> Result<Output, Failure> {
     let Some(dir) = &config.restricted_commands else {
         return Err(Failure::failed(
-            "Restricted commands are switched off on this node; CARDUME_RESTRICTED_COMMANDS in /etc/default/cardume names \
-             their folder",
+            "Restricted commands are switched off on this node; set CARDUME_RESTRICTED_COMMANDS in \
+             /etc/default/cardume to their directory",
         ));
     };
     if !is_plain(OsStr::new(name)) {
         return Err(Failure::failed(format!(
-            "'{name}' is no name of a command: it may have letters, digits, '_' and '-'"
+            "'{name}' is not a valid command name: only letters, digits, '_' and '-' are allowed"
         )));
     }
     let path = dir.join(name);
-    check(dir, Metadata::is_dir, "a folder")?;
+    check(dir, Metadata::is_dir, "a directory")?;
     check_program(&path)?;
     let run = remote::output(&mut program(&path)).await;
     let (code, text) = run.map_err(|error| Failure::failed(format!("'{name}' can't be run: {error}")))?;
@@ -137,7 +137,7 @@ pub async fn out_of_band(path: &Path, arguments: [&str; 2], seconds: u16) -> Res
 /// Refuses what root should not run.
 pub fn check_program(path: &Path) -> Result<(), Failure> {
     if path.is_relative() {
-        return Err(Failure::failed(format!("'{}' is no absolute path", path.display())));
+        return Err(Failure::failed(format!("'{}' is not an absolute path", path.display())));
     }
     check(path, |meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0, "a program")?;
     // Whoever may write to a folder on its way could put another one in its place, unless that has the sticky bit.
@@ -217,7 +217,7 @@ mod tests {
         let config = Config { hooks_dir: dir.clone(), ..Config::new(dir.clone()).unwrap() };
         write(&dir.join("global-pre.d"), "hangs", 0o755, "#!/bin/sh\nexec sleep 60\n");
         let failed = hooks(&config, &["global".to_owned()], HookPhase::Pre, &Variables::new()).await.unwrap();
-        assert_eq!(failed[0].output, "it was ended after 15 minutes");
+        assert_eq!(failed[0].output, "it was killed after 15 minutes");
         fs::remove_dir_all(dir).unwrap();
     }
 

@@ -57,7 +57,7 @@ pub async fn output(command: &mut Command) -> io::Result<(Option<i32>, String)> 
     let status = status?;
     let mut text = String::from_utf8_lossy(&text).into_owned();
     if text.len() >= OUTPUT {
-        text.push_str("\n(more was written than is kept)\n");
+        text.push_str("\n(output truncated)\n");
     }
     Ok((status.code(), text))
 }
@@ -138,7 +138,7 @@ pub async fn write(path: PathBuf, copy: Uuid, offset: u64, part: FilePart) -> Re
         if offset > 0 && !unfinished.exists() {
             // The last part is sent again where the answer was lost.
             let complete = part.at + data.len() as u64 == part.size && fs::metadata(path)?.len() == part.size;
-            return if complete { Ok(()) } else { Err(io::Error::other("the parts before are missing")) };
+            return if complete { Ok(()) } else { Err(io::Error::other("the preceding parts are missing")) };
         }
         // Nobody else reads it before it has its permissions.
         let mut file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&unfinished)?;
@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(done, Output { code: Some(3), text: "one\ntwo\n".into() });
         let Output { code, text } = command("head -c 200000 /dev/zero | tr '\\0' x").await.unwrap();
         assert_eq!(code, Some(0));
-        assert!(text.len() < 70_000 && text.ends_with("is kept)\n"));
+        assert!(text.len() < 70_000 && text.ends_with("truncated)\n"));
     }
 
     #[tokio::test]

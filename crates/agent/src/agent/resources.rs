@@ -79,7 +79,7 @@ impl<T: Clone + Send + 'static> Recent<T> {
                 None => looking.await,
             },
         };
-        found.unwrap_or_else(|error| Err(Failure::failed(format!("This node's resources can't be found out: {error}"))))
+        found.unwrap_or_else(|error| Err(Failure::failed(format!("Cannot determine this node's resources: {error}"))))
     }
 }
 
@@ -109,7 +109,7 @@ async fn group_space(folder: &Path) -> Space {
     let why = match tokio::time::timeout(LVM, storage::lvm::group_space(folder)).await {
         Ok(Ok(space)) => return space,
         Ok(Err(error)) => crate::chain(&error),
-        Err(_) => format!("LVM has said nothing for {LVM:?}"),
+        Err(_) => format!("LVM did not answer within {LVM:?}"),
     };
     tracing::warn!(group = %folder.display(), why, "the volume group counts as full");
     Space { total_mib: 0, free_mib: 0 }

@@ -39,7 +39,7 @@ impl Agent {
         if spec.disks.iter().any(super::disks::in_kernel)
             && let Err(error) = drbd::check()
         {
-            let text = format!("Node '{}' can't replicate disks by its kernel: {error}", self.config.host_name);
+            let text = format!("Node '{}' can't use kernel DRBD: {error}", self.config.host_name);
             return Err(Failure::refused(ErrorCode::EnvironmentError, text));
         }
         if install {

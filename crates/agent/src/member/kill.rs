@@ -74,11 +74,7 @@ impl Member {
         if let Call::InstallSystem { spec, .. } = &call
             && let Err(error) = os_install::wait_until_idle(&self.agent.script_lock(spec.id)).await
         {
-            tracing::warn!(
-                instance = spec.name,
-                error = crate::chain(&error),
-                "an OS script that was killed has not ended"
-            );
+            tracing::warn!(instance = spec.name, error = crate::chain(&error), "a killed OS script has not exited");
         }
         // The slot that it was at stays noted as unsure, as after a timeout. An interface before that one needs its route.
         if let Call::Hotplug { spec, run, .. } = &call

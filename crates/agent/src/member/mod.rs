@@ -159,7 +159,7 @@ impl Member {
         let first = self.apart.lock().insert(peer);
         if first {
             let name = self.state().node_name(peer);
-            tracing::error!(name, "went on apart from this node, by 'master-failover --no-voting'");
+            tracing::error!(name, "this peer has diverged from this node through 'master-failover --no-voting'");
         }
     }
 
@@ -169,9 +169,10 @@ impl Member {
         let apart = self.apart.lock().clone();
         let text = |node: NodeId| {
             format!(
-                "node '{0}' went on apart from node '{1}', by 'master-failover --no-voting' while others lived. They refuse each other. \
-                 Decide who stays; on the other one stop the daemon and move the directory 'identity' out of its state \
-                 directory, then 'gnt-node remove {0}' and 'gnt-node add {0}'",
+                "split brain: node '{0}' has diverged from node '{1}', because 'master-failover --no-voting' was run \
+                 while other nodes were alive. They refuse each other. Decide which one stays; on the other, stop the \
+                 daemon and move the directory 'identity' out of its state directory, then run 'gnt-node remove {0}' \
+                 and 'gnt-node add {0}'",
                 state.node_name(node),
                 self.name()
             )
@@ -257,7 +258,10 @@ impl Member {
         if letter.inc != own {
             return Err(Fault::new(
                 FaultKind::Stale,
-                format!("the request is of incarnation {} of the cluster, this node is in {}", letter.inc.n, own.n),
+                format!(
+                    "the request is from incarnation {} of the cluster, but this node is in {}",
+                    letter.inc.n, own.n
+                ),
             ));
         }
         Ok(letter.payload)

@@ -58,9 +58,9 @@ impl Member {
                     let mut view = self.log.watch();
                     match tokio::time::timeout(CATCH_UP, view.wait_for(|view| view.index >= index)).await {
                         Ok(Ok(_)) => Ok(()),
-                        Ok(Err(_)) => Err(Failure::failed("the log was closed meanwhile")),
+                        Ok(Err(_)) => Err(Failure::failed("the Raft log was closed meanwhile")),
                         Err(_) => Err(Failure::failed(format!(
-                            "it has not got the newest configuration within {} s",
+                            "it did not receive the newest configuration within {} s",
                             CATCH_UP.as_secs()
                         ))),
                     }
@@ -122,7 +122,7 @@ impl Member {
             return Ok(());
         }
         Err(Failure::failed(format!(
-            "node '{}' does not know, or not any more, that run {run} of instance '{}' is to be here",
+            "node '{}' is not, or no longer, assigned run {run} of instance '{}'",
             self.name(),
             spec.name
         )))
@@ -162,7 +162,7 @@ impl Member {
         // A state from before it was committed says nothing of it.
         let over = |_: &str, run: RunId| state.last_run >= run.0 && !rightful.contains(&run);
         if let Err(failure) = self.agent.end_standbys(state, over).await {
-            tracing::warn!(%failure, "what stood ready for a takeover could not be ended");
+            tracing::warn!(%failure, "cannot kill an unused standby VM");
         }
     }
 }

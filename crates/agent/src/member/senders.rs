@@ -60,7 +60,7 @@ impl Member {
             }
         };
         if !self.is_entitled(entitles).await {
-            return Err(self.forbid(peer, "orders are accepted only from the master"));
+            return Err(self.forbid(peer, "this RPC is accepted only from the master"));
         }
         Ok(self.pass(order)?)
     }

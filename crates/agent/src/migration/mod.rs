@@ -125,7 +125,7 @@ impl Member {
         }
         match upgrade.accept().await {
             Ok(stream) => take_in(driver.as_ref(), &name, stream).await,
-            Err(error) => tracing::debug!(%error, %run, "the source of a migration has not waited"),
+            Err(error) => tracing::debug!(%error, %run, "the migration source disconnected early"),
         }
         Ok(())
     }
@@ -140,7 +140,7 @@ impl Member {
         if matches!(stream.read(&mut [0]).await, Ok(1))
             && let Err(failure) = self.agent.take_frames(id, run).await
         {
-            tracing::debug!(%failure, "a guest's frames could not be directed here early");
+            tracing::debug!(%failure, "cannot redirect the guest's traffic early");
         }
         Ok(())
     }
@@ -153,12 +153,12 @@ where
 {
     let (end, ours) = match tunnel::ends() {
         Ok(ends) => ends,
-        Err(error) => return tracing::error!(%error, run, "no socket for a guest's memory"),
+        Err(error) => return tracing::error!(%error, run, "cannot create a socket for the guest's memory"),
     };
     let mut carrying = tunnel::Carrying::start(ours, stream, std::future::ready(()));
     match driver.accept(run, end, MOST).await {
         // QEMU's last word to the source is on its way yet.
         Ok(()) => carrying.ended(DRAIN).await,
-        Err(error) => tracing::warn!(run, error = crate::chain(&error), "the guest's memory did not come"),
+        Err(error) => tracing::warn!(run, error = crate::chain(&error), "receiving the guest's memory failed"),
     }
 }

@@ -136,7 +136,7 @@ impl Sends {
         sends.insert(order.run, Arc::clone(&entry));
         tokio::spawn(async move {
             let outcome = order.carry_out(&entry, way).await.unwrap_or_else(|why| Sending::Failed { why });
-            tracing::info!(instance = order.instance, ?outcome, "the sending of a guest has ended");
+            tracing::info!(instance = order.instance, ?outcome, "the transfer of a guest has ended");
             entry.now.send_replace(outcome);
         });
         Ok(begun)
@@ -176,7 +176,7 @@ impl Order {
             None => return Err(format!("{} does not run on this node", self.instance)),
         };
         let record = Record { migration: self.migration, paused };
-        self.records.write(self.run, record).map_err(|error| format!("no record of it can be made: {error}"))?;
+        self.records.write(self.run, record).map_err(|error| format!("cannot record the migration: {error}"))?;
 
         let begun = tokio::time::Instant::now();
         let Way { client, node, address, arrival, frames } = way;
@@ -184,8 +184,9 @@ impl Order {
             client.open_stream(node, address, Lane::Bulk, super::PATH, arrival, OPEN),
             client.open_stream(node, address, Lane::Bulk, super::FRAMES_PATH, frames, OPEN),
         );
-        let stream = stream.map_err(|error| format!("the destination takes no memory: {}", crate::chain(&error)))?;
-        tracing::debug!(elapsed = ?begun.elapsed(), "the destination takes memory");
+        let stream = stream
+            .map_err(|error| format!("the destination does not accept the memory stream: {}", crate::chain(&error)))?;
+        tracing::debug!(elapsed = ?begun.elapsed(), "the destination accepted the memory stream");
         // Without it a few frames more are lost.
         let mut frames = frames.ok();
         let sent = self.send(entry, paused, stream, &mut frames).await;
@@ -252,7 +253,7 @@ impl Order {
                         carrying.stop_pacing();
                     }
                     if let Some(mut frames) = frames.take_if(|_| switching) {
-                        tracing::debug!(run = name, "the guest stands still");
+                        tracing::debug!(run = name, "the guest is paused for the switchover");
                         // Who does not hear it is told by the master, later.
                         let _ = frames.write_all(&[1]).await;
                         let _ = frames.shutdown().await;

@@ -291,7 +291,7 @@ async fn a_destination_that_is_not_there_is_named() {
     pair.server.take().unwrap().shutdown().await;
     pair.begin(MigrationMode::Live);
     match pair.outcome().await {
-        Sending::Failed { why } => assert!(why.contains("the destination takes no memory"), "{why}"),
+        Sending::Failed { why } => assert!(why.contains("the destination does not accept the memory stream"), "{why}"),
         other => panic!("{other:?}"),
     }
 }

@@ -62,7 +62,7 @@ impl Carrying {
     /// Waits for the end of both directions; for that long at most.
     pub async fn ended(&mut self, within: Duration) {
         if tokio::time::timeout(within, &mut self.task).await.is_err() {
-            tracing::debug!(?within, "the stream of a migration does not end by itself");
+            tracing::debug!(?within, "the stream of a migration did not close in time");
         }
     }
 }

@@ -20,8 +20,8 @@ const COMMON: &[&str] = &["priority", "depends", "comment", "debug_level", "reas
 /// # Errors
 /// 400 for an argument that the path does not take, or of which the value makes no sense.
 pub fn read(endpoint: &Endpoint, uri: &Uri) -> Result<Parameters, Problem> {
-    let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri)
-        .map_err(|_| Problem::bad("What stands after '?' in the URL is not understood"))?;
+    let Query(pairs) =
+        Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(|_| Problem::bad("Cannot parse the query string"))?;
     let mut read = Parameters::new();
     for (name, value) in pairs {
         let known = endpoint.arguments.iter().chain([&REASON, &DRY_RUN]).find(|argument| argument.name == name);
@@ -29,7 +29,7 @@ pub fn read(endpoint: &Endpoint, uri: &Uri) -> Result<Parameters, Problem> {
             let names: Vec<&str> = endpoint.arguments.iter().map(|argument| argument.name).collect();
             let takes = if names.is_empty() { "nothing".to_owned() } else { names.join(", ") };
             return Err(Problem::bad(format!(
-                "'{name}' can't stand in the URL here; besides 'reason' it takes {takes}"
+                "Unknown query argument '{name}'; besides 'reason', this method accepts {takes}"
             )));
         };
         if argument.kind == Kind::Repeated {
@@ -40,9 +40,9 @@ pub fn read(endpoint: &Endpoint, uri: &Uri) -> Result<Parameters, Problem> {
             continue;
         }
         let value = convert(argument.kind, &value)
-            .ok_or_else(|| Problem::bad(format!("'{name}' in the URL can't be '{value}'")))?;
+            .ok_or_else(|| Problem::bad(format!("Invalid value for the query argument '{name}': '{value}'")))?;
         if read.insert(argument.parameter.into(), value).is_some() {
-            return Err(Problem::bad(format!("'{name}' stands in the URL twice")));
+            return Err(Problem::bad(format!("The query argument '{name}' is given more than once")));
         }
     }
     Ok(read)
@@ -80,7 +80,7 @@ pub fn opcodes(
         if let Some(value) = parameters.remove(*theirs)
             && parameters.insert((*ours).into(), value).is_some()
         {
-            return Err(Problem::bad(format!("'{theirs}' and '{ours}' are the same; give one of them")));
+            return Err(Problem::bad(format!("'{theirs}' is an alias of '{ours}'; give only one of them")));
         }
     }
     // What is awaited is no job for Ganeti, and may have a parameter of such a name itself.
@@ -93,13 +93,13 @@ pub fn opcodes(
             common.extend(dry_run.map(|dry_run| ("dry_run".into(), dry_run)))
         }
         (_, Value::Bool(true)) => common.extend([("dry_run".into(), json!(true))]),
-        _ => return Err(Problem::bad("'dry_run' has to be true or false")),
+        _ => return Err(Problem::bad("'dry_run' must be true or false")),
     }
     let fixed = operation.fixed.iter().map(|(name, value)| ((*name).to_owned(), json!(value)));
     let placed = operation.path.iter().zip(path).map(|(name, value)| ((*name).to_owned(), json!(value)));
     for (name, value) in fixed.chain(placed).chain(arguments) {
         if parameters.contains_key(&name) {
-            return Err(Problem::bad(format!("'{name}' is said by the URL already, so it can't be in the body")));
+            return Err(Problem::bad(format!("'{name}' is already set by the URL, so it must not be in the body")));
         }
         parameters.insert(name, value);
     }

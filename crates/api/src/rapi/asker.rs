@@ -116,7 +116,7 @@ pub fn rows<'a, T: Deserialize<'a>>(
 pub fn resource(name: &str) -> Result<Resource, Problem> {
     match serde_json::from_value(json!(name)) {
         Ok(what) => Ok(what),
-        Err(_) if GANETIS.contains(&name) => Err(Problem::not_built(format!("lists of the kind '{name}'"))),
+        Err(_) if GANETIS.contains(&name) => Err(Problem::not_built(format!("the query resource '{name}'"))),
         Err(_) => Err(Problem::unknown("Resource", name)),
     }
 }

@@ -79,7 +79,7 @@ pub async fn show(asker: &Asker, id: &str) -> Result<Value, Problem> {
 pub async fn cancel(asker: &Asker, id: &str) -> Result<Value, Problem> {
     let id = number(id)?;
     if asker.role < Role::Admin && job(asker, id, u64::MAX, None, Duration::ZERO).await?.user == model::WATCHER {
-        let text = format!("Job {id} is the cluster's own restart of an instance; to cancel it needs the role 'admin'");
+        let text = format!("Job {id} is an automatic restart of an instance; cancelling it requires the role 'admin'");
         return Err(Problem::new(StatusCode::FORBIDDEN, text));
     }
     match asker.ask::<Value>(Request::CancelJob { id }).await {
@@ -97,22 +97,22 @@ pub async fn news(asker: &Asker, id: &str, body: Value) -> Result<Value, Problem
     let fields = match body.remove("fields") {
         None => vec!["status".to_owned()],
         Some(fields) => serde_json::from_value::<Vec<String>>(fields)
-            .map_err(|_| Problem::bad("'fields' has to be a list of names"))?,
+            .map_err(|_| Problem::bad("'fields' must be a list of field names"))?,
     };
     protocol::check_fields(&fields)?;
     if let Some(unknown) = fields.iter().find(|name| !FIELDS.contains(&name.as_str())) {
-        return Err(Problem::bad(format!("A job has no '{unknown}'; it has {}", FIELDS.join(", "))));
+        return Err(Problem::bad(format!("Unknown job field '{unknown}'; the fields are {}", FIELDS.join(", "))));
     }
     let before = body.remove("previous_job_info").unwrap_or_default();
     let seen = match body.remove("previous_log_serial") {
         None | Some(Value::Null) => 0,
         // Whoever has seen nothing says -1.
         Some(Value::Number(serial)) => serial.as_u64().unwrap_or(0),
-        Some(_) => return Err(Problem::bad("'previous_log_serial' has to be a number or null")),
+        Some(_) => return Err(Problem::bad("'previous_log_serial' must be a number or null")),
     };
     if let Some(name) = body.keys().next() {
-        let text = "it takes fields, previous_job_info and previous_log_serial";
-        return Err(Problem::bad(format!("Waiting for a job does not take '{name}'; {text}")));
+        let text = "the parameters are fields, previous_job_info and previous_log_serial";
+        return Err(Problem::bad(format!("Unknown parameter '{name}'; {text}")));
     }
 
     let deadline = Instant::now() + NEWS;
@@ -147,7 +147,9 @@ pub async fn submit(asker: &Asker, ops: Vec<Opcode>, common: &mut Parameters, aw
     while !found.status.is_final() {
         let left = deadline.saturating_duration_since(Instant::now());
         if left < Duration::from_secs(1) {
-            return Err(Failure::failed(format!("Job {id} has not ended yet; look at /2/jobs/{id}")).into());
+            return Err(
+                Failure::failed(format!("Job {id} has not finished yet; check /2/jobs/{id} for its result")).into()
+            );
         }
         found = job(asker, id, found.log_serial, Some(found.status), left).await?;
     }

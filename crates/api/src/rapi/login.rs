@@ -130,7 +130,7 @@ impl Gate {
             return self.by_token(token, from).await.map(Some);
         }
         let Some((name, password)) = credentials(header) else {
-            let text = "Log in by HTTP basic authentication, or send 'Authorization: Bearer TOKEN'";
+            let text = "Use HTTP basic authentication, or send 'Authorization: Bearer TOKEN'";
             return Err(Problem::new(StatusCode::UNAUTHORIZED, text));
         };
         self.by_password(name, password, from).await.map(Some)
@@ -176,7 +176,7 @@ impl Gate {
                 Ok(login)
             }
             (_, login) => {
-                let text = "The user's name or password is wrong; users are made with 'cardume user add'";
+                let text = "The user name or password is wrong. Users are created with 'cardume user add'";
                 // An unknown name is not logged: it may be a password or a token in the wrong place.
                 Err(self.refuse(login.map(|login| login.name), from, text))
             }
@@ -211,7 +211,7 @@ impl Gate {
             Some(wait) => Err(Problem {
                 status: StatusCode::TOO_MANY_REQUESTS,
                 explain: format!(
-                    "Too many wrong logins: this address {}; try again in {} s",
+                    "Too many failed logins: this address {}; try again in {} s",
                     Exceeded(WRONG_LOGINS),
                     wait.as_secs() + 1
                 ),
@@ -233,16 +233,16 @@ impl Gate {
                 Some(Ok(text)) => {
                     let parsed = users::parse(&text);
                     for complaint in parsed.complaints {
-                        tracing::error!(file = %path, complaint, "a user of the remote API can't log in");
+                        tracing::error!(file = %path, complaint, "invalid line in the RAPI users file; that user cannot log in");
                     }
                     parsed.users
                 }
                 Some(Err(error)) => {
-                    tracing::error!(file = %path, %error, "nobody can log in to the remote API");
+                    tracing::error!(file = %path, %error, "cannot read the RAPI users file; its users cannot log in");
                     BTreeMap::new()
                 }
             };
-            tracing::info!(file = %path, users = users.len(), "the users of the remote API were read");
+            tracing::info!(file = %path, users = users.len(), "loaded the RAPI users file");
             *known = Known { stamp: found, users: Arc::new(users) };
         }
         Arc::clone(&known.users)
@@ -251,8 +251,8 @@ impl Gate {
 
 /// The daemon's own words are for users who have logged in.
 fn unavailable(failure: Failure) -> Problem {
-    tracing::debug!(failure = failure.text, "a login to the remote API can't be checked");
-    let text = "The login can't be checked, because no master answers. Nothing was done; try again later";
+    tracing::debug!(failure = failure.text, "cannot verify a RAPI login");
+    let text = "Cannot verify the login, because no master is responding. Nothing was done; try again later";
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, text)
 }
 

@@ -115,8 +115,9 @@ async fn serve(rapi: &Rapi, endpoint: &'static Endpoint, request: Request) -> Re
     if matches!(endpoint.action, Action::List(_) | Action::Query | Action::Job) {
         pass.begin_listing().await;
     }
-    let path =
-        RawPathParams::from_request_parts(&mut parts, &()).await.map_err(|_| Problem::bad("The path is not UTF-8"))?;
+    let path = RawPathParams::from_request_parts(&mut parts, &())
+        .await
+        .map_err(|_| Problem::bad("The path is not valid UTF-8"))?;
     let path: Vec<String> = path.iter().map(|(_, value)| value.to_owned()).collect();
     let arguments = arguments::read(endpoint, &parts.uri)?;
     // A stranger has nothing to say, and who only looks little.
@@ -139,7 +140,8 @@ async fn admit(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Asker,
         return Ok(asker("anyone".into(), Role::Anyone));
     }
     if endpoint.method != Method::Get && !is_of_this_site(&parts.headers) {
-        let text = "A page of another site has asked for this with your browser's login; nothing was done";
+        let text = "Cross-site request refused: a page from another site sent it with your browser's credentials. Nothing was \
+             done";
         return Err(Problem::new(StatusCode::FORBIDDEN, text));
     }
     let from = parts.extensions.get::<PeerAddr>().map(|PeerAddr(address)| address.ip());
@@ -155,7 +157,7 @@ async fn admit(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Asker,
             let (method, path) = (endpoint.method.word(), parts.uri.path());
             tracing::info!(target: "audit", user = login.name, method, path, "refused: the role does not allow it");
             let text = format!(
-                "User '{}' has the role '{}'; {method} {path} needs '{}'",
+                "User '{}' has the role '{}', but {method} {path} requires '{}'",
                 login.name,
                 login.role.word(),
                 endpoint.role.word()
@@ -165,7 +167,7 @@ async fn admit(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Asker,
         None if rapi.open_reads && endpoint.role == Role::Read && endpoint.opcode().is_none() => {
             Ok(asker("rapi".into(), Role::Read))
         }
-        None => Err(Problem::new(StatusCode::UNAUTHORIZED, "Log in: with curl, -u NAME")),
+        None => Err(Problem::new(StatusCode::UNAUTHORIZED, "Authentication required (with curl: -u NAME)")),
     }
 }
 
@@ -180,7 +182,7 @@ fn is_of_this_site(headers: &HeaderMap) -> bool {
 async fn read(headers: &HeaderMap, body: Body, limit: Limit) -> Result<Value, Problem> {
     let bytes = match tokio::time::timeout(BODY_TIME, read_body(body, limit)).await {
         Ok(read) => read?,
-        Err(_) => return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "The body did not come in time")),
+        Err(_) => return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "Timed out reading the request body")),
     };
     if bytes.is_empty() {
         return Ok(Value::Null);
@@ -188,10 +190,11 @@ async fn read(headers: &HeaderMap, body: Body, limit: Limit) -> Result<Value, Pr
     let kind = headers.get(CONTENT_TYPE).map(|kind| kind.to_str().unwrap_or_default());
     let kind = kind.map(|kind| kind.split(';').next().unwrap_or_default().trim());
     if kind.is_some_and(|kind| !kind.eq_ignore_ascii_case("application/json")) {
-        let text = "A body has to be JSON and to say so; with curl: -H 'Content-Type: application/json'";
+        let text =
+            "The body must be JSON, with a matching content type (with curl: -H 'Content-Type: application/json')";
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
-    serde_json::from_slice(&bytes).map_err(|error| Problem::bad(format!("The body is no JSON: {error}")))
+    serde_json::from_slice(&bytes).map_err(|error| Problem::bad(format!("The body is not valid JSON: {error}")))
 }
 
 async fn act(
@@ -221,7 +224,7 @@ async fn act(
         Action::Job => jobs::show(asker, name).await,
         Action::JobNews => jobs::news(asker, name, body).await,
         Action::CancelJob if arguments.get("dry-run") == Some(&json!(true)) => {
-            Err(Problem::bad("To cancel a job can't be tried without doing it: leave out 'dry-run'"))
+            Err(Problem::bad("Cancelling a job does not support 'dry-run'"))
         }
         Action::CancelJob => jobs::cancel(asker, name).await,
         Action::Query => return objects::query(asker, name, arguments, body).await,
@@ -230,10 +233,10 @@ async fn act(
             let mut common = Parameters::new();
             let ops = arguments::opcodes(operation, path, arguments, body, &mut common)?;
             if let Some(what) = ops.iter().find_map(for_admins).filter(|_| asker.role < Role::Admin) {
-                return Err(Problem::new(StatusCode::FORBIDDEN, format!("'{what}' needs the role 'admin'")));
+                return Err(Problem::new(StatusCode::FORBIDDEN, format!("'{what}' requires the role 'admin'")));
             }
             if endpoint.role == Role::Read && (common.contains_key("priority") || common.contains_key("depends")) {
-                return Err(Problem::bad("Who only looks can't say when: leave out 'priority' and 'depends'"));
+                return Err(Problem::bad("Read-only methods do not accept 'priority' or 'depends'"));
             }
             jobs::submit(asker, ops, &mut common, operation.awaited).await
         }
@@ -256,10 +259,10 @@ fn for_admins(op: &Opcode) -> Option<&'static str> {
 }
 
 async fn no_such_path(request: Request) -> Problem {
-    Problem::new(StatusCode::NOT_FOUND, format!("There is nothing at '{}'", request.uri().path()))
+    Problem::new(StatusCode::NOT_FOUND, format!("No such path: '{}'", request.uri().path()))
 }
 
 async fn wrong_method(request: Request) -> Problem {
-    let text = format!("'{}' does not take the method {}", request.uri().path(), request.method());
+    let text = format!("'{}' does not support the method {}", request.uri().path(), request.method());
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, text)
 }

@@ -100,7 +100,7 @@ pub async fn node_role(asker: &Asker, name: &str) -> Result<Value, Problem> {
 pub async fn console(asker: &Asker, name: &str) -> Result<Value, Problem> {
     let instance = asker.object(Resource::Instance, "Instance", &["console", "oper_state"], name).await?;
     if instance["oper_state"] != true {
-        let text = format!("Instance '{name}' does not run, so it has no console");
+        let text = format!("Instance '{name}' is not running, so it has no console");
         return Err(Problem::new(StatusCode::NOT_FOUND, text));
     }
     Ok(instance["console"].clone())
@@ -111,24 +111,25 @@ pub async fn query(asker: &Asker, name: &str, mut arguments: Parameters, body: V
     let what = resource(name)?;
     let mut body = super::shapes::object(body)?;
     let columns = body.remove("fields").or_else(|| arguments.remove("fields"));
-    let columns = columns.ok_or_else(|| Problem::bad("Say which columns: 'fields' in the body or in the URL"))?;
+    let columns =
+        columns.ok_or_else(|| Problem::bad("Missing 'fields': list the fields to return in the body or in the URL"))?;
     let columns: Vec<String> =
-        serde_json::from_value(columns).map_err(|_| Problem::bad("'fields' has to be a list of names of columns"))?;
+        serde_json::from_value(columns).map_err(|_| Problem::bad("'fields' must be a list of field names"))?;
     protocol::check_fields(&columns)?;
     // The older name comes with the newer one.
     let older = body.remove("filter");
     let filter = body.remove("qfilter").or(older).filter(|filter| !filter.is_null());
     let filter = filter.map(|filter| Filter::from_wire(&filter)).transpose();
-    let filter = filter.map_err(|why| Problem::bad(format!("The filter can't be used: {why}")))?;
+    let filter = filter.map_err(|why| Problem::bad(format!("Invalid filter: {why}")))?;
     if let Some(name) = body.keys().next() {
-        return Err(Problem::bad(format!("A query does not take '{name}'; it takes fields and qfilter")));
+        return Err(Problem::bad(format!("Unknown parameter '{name}'; a query takes fields and qfilter")));
     }
 
     let mut asked = columns.clone();
     if let Some(filter) = &filter {
         let wanted: BTreeSet<&str> = filter.fields();
         if let Some(unknown) = wanted.iter().find(|name| fields::definition(what, name).is_none()) {
-            return Err(Problem::bad(format!("The filter asks for the column '{unknown}', which is not there")));
+            return Err(Problem::bad(format!("The filter uses the unknown field '{unknown}'")));
         }
         asked.extend(wanted.into_iter().map(str::to_owned));
     }

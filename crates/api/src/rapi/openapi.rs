@@ -26,24 +26,24 @@ fn make() -> Value {
         "info": {
             "title": "Cardume: Ganeti's remote API",
             "version": "2",
-            "description": "Methods that change something submit a job and answer its number; /2/jobs/{job} tells what \
-                            becomes of it.",
+            "description": "Methods that change something submit a job and return its ID. /2/jobs/{job} reports the job's status \
+                 and result.",
         },
         "paths": paths,
         "security": [{ "login": [] }, { "token": [] }],
         "components": {
             "securitySchemes": {
                 "login": { "type": "http", "scheme": "basic" },
-                "token": { "type": "http", "scheme": "bearer", "description": "Made by 'cardume token create'" },
+                "token": { "type": "http", "scheme": "bearer", "description": "A token from 'cardume token create'" },
             },
             "schemas": {
                 "Problem": {
                     "type": "object",
                     "required": ["code", "message", "explain"],
                     "properties": {
-                        "code": { "type": "integer", "description": "The status again" },
-                        "message": { "type": "string", "description": "Its words" },
-                        "explain": { "type": "string", "description": "What was wrong, and what to do" },
+                        "code": { "type": "integer", "description": "The HTTP status code" },
+                        "message": { "type": "string", "description": "The HTTP reason phrase" },
+                        "explain": { "type": "string", "description": "What went wrong, and what to do" },
                     },
                 },
             },
@@ -63,7 +63,7 @@ fn method(endpoint: &Endpoint) -> Value {
     };
     let answer = match &endpoint.action {
         Action::Submit(operation) if !operation.awaited => {
-            json!({ "type": "integer", "description": "Number of the job" })
+            json!({ "type": "integer", "description": "The job's ID" })
         }
         _ => json!({}),
     };
@@ -153,7 +153,7 @@ mod tests {
         let methods: Vec<&Value> = paths.values().flat_map(|path| path.as_object().unwrap().values()).collect();
         assert_eq!(methods.len(), table::all().count());
         let ids: BTreeSet<_> = methods.iter().map(|method| method["operationId"].as_str().unwrap()).collect();
-        assert_eq!(ids.len(), methods.len(), "two have the same name");
+        assert_eq!(ids.len(), methods.len(), "duplicate operation ID");
 
         let grow = &paths["/2/instances/{instance}/disk/{disk}/grow"]["post"];
         assert_eq!(grow["requestBody"]["content"]["application/json"]["schema"]["required"], json!(["amount"]));

@@ -5,12 +5,11 @@ use super::table::{self, Kind};
 /// The page, in Markdown.
 pub fn page() -> String {
     let mut page = String::from(
-        "# Methods of the remote API\n\n\
-         Made of the table from which the daemon takes its routes; a test keeps it in step. How to use them is in \
-         [rapi.md](rapi.md). *Role* is what a user needs at least. A method with an opcode submits it as a job and answers \
-         the job's number; its body is a JSON object with the [opcode's parameters](opcodes.md), which `GET /2/openapi.json` \
-         tells, too.\n\n\
-         | method | path | role | what it does | opcode | in the URL |\n|---|---|---|---|---|---|\n",
+        "# Methods of the remote API\n\nThis page is generated from the daemon's endpoint table. For usage, see \
+         [rapi.md](rapi.md). *Role* is the minimum role required. A method with an opcode submits it as a job and \
+         returns the job's ID; its body is a JSON object with the [opcode's parameters](opcodes.md), which `GET \
+         /2/openapi.json` also describes.\n\n| method | path | role | what it does | opcode | in the URL \
+         |\n|---|---|---|---|---|---|\n",
     );
     for endpoint in table::all() {
         let arguments = endpoint.arguments.iter().map(|argument| {
@@ -47,6 +46,9 @@ mod tests {
             std::fs::write(file, page()).unwrap();
         }
         let written = std::fs::read_to_string(file).unwrap_or_default();
-        assert!(written == page(), "docs/reference/rapi-methods.md is old: run this test with CARDUME_WRITE_DOCS=1");
+        assert!(
+            written == page(),
+            "docs/reference/rapi-methods.md is out of date: run this test with CARDUME_WRITE_DOCS=1"
+        );
     }
 }

@@ -43,7 +43,7 @@ impl Problem {
 
     /// Something that Ganeti has and Cardume has not.
     pub fn not_built(what: impl std::fmt::Display) -> Self {
-        Self::new(StatusCode::NOT_IMPLEMENTED, format!("Cardume does not have {what} yet"))
+        Self::new(StatusCode::NOT_IMPLEMENTED, format!("Cardume does not support {what} yet"))
     }
 }
 

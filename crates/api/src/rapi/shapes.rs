@@ -10,7 +10,7 @@ pub fn object(body: Value) -> Result<Parameters, Problem> {
     match body {
         Value::Null => Ok(Parameters::new()),
         Value::Object(parameters) => Ok(parameters),
-        _ => Err(Problem::bad("The body has to be an object with parameters: {\"name\": value}")),
+        _ => Err(Problem::bad("The body must be a JSON object of parameters: {\"name\": value}")),
     }
 }
 
@@ -18,7 +18,7 @@ pub fn object(body: Value) -> Result<Parameters, Problem> {
 pub fn ignored(body: Value) -> Result<Parameters, Problem> {
     match body {
         Value::Null | Value::Array(_) => Ok(Parameters::new()),
-        _ => Err(Problem::bad("Tags stand in the URL: ?tag=blue&tag=red; the body has to be empty or a list")),
+        _ => Err(Problem::bad("Pass tags in the URL (?tag=blue&tag=red); the body must be empty or a list")),
     }
 }
 
@@ -30,11 +30,11 @@ pub fn role(body: Value) -> Result<Parameters, Problem> {
         Some("drained") => "drained",
         Some("offline") => "offline",
         Some("master") => {
-            return Err(Problem::bad("Type 'gnt-cluster master-failover' on a node to make it the master"));
+            return Err(Problem::bad("To make a node the master, run 'gnt-cluster master-failover' on it"));
         }
         _ => {
             return Err(Problem::bad(
-                "The body has to be the name of a role: \"regular\", \"master-candidate\", \"drained\" or \"offline\"",
+                "The body must be the name of a role: \"regular\", \"master-candidate\", \"drained\" or \"offline\"",
             ));
         }
     };
@@ -76,7 +76,7 @@ pub fn creation(mut parameters: Parameters) -> Result<Steps, Problem> {
     match parameters.remove("__version__") {
         None => {}
         Some(version) if version == json!(1) => {}
-        Some(version) => return Err(Problem::bad(format!("'__version__' is {version}; only 1 is understood"))),
+        Some(version) => return Err(Problem::bad(format!("Unsupported '__version__' {version}; only 1 is supported"))),
     }
     if parameters.get("mode").is_some_and(|mode| mode == "remote-import") {
         return Err(Problem::not_built("imports from other clusters".to_owned()));
@@ -89,7 +89,7 @@ pub fn creations(mut parameters: Parameters) -> Result<Steps, Problem> {
     if let Some(Value::Array(instances)) = parameters.get_mut("instances") {
         for instance in instances {
             let Value::Object(one) = instance else {
-                return Err(Problem::bad("Parameter 'instances' has to be a list of objects"));
+                return Err(Problem::bad("Parameter 'instances' must be a list of objects"));
             };
             for (theirs, ours) in [("name", "instance_name"), ("os", "os_type")] {
                 if let Some(value) = one.remove(theirs) {
@@ -122,7 +122,7 @@ pub fn reinstallation(mut parameters: Parameters) -> Result<Steps, Problem> {
     let flag = |value: Option<Value>, name: &str| match value {
         None | Some(Value::Null) => Ok(None),
         Some(Value::Bool(flag)) => Ok(Some(flag)),
-        Some(_) => Err(Problem::bad(format!("Parameter '{name}' has to be true or false"))),
+        Some(_) => Err(Problem::bad(format!("Parameter '{name}' must be true or false"))),
     };
     let start = flag(parameters.remove("start"), "start")?;
     let nostartup = flag(parameters.remove("nostartup"), "nostartup")?;
@@ -143,7 +143,8 @@ pub fn device_changes(mut parameters: Parameters) -> Result<Steps, Problem> {
         for change in changes.iter_mut().filter(|change| change.is_array()) {
             *change = device_change(change, device).ok_or_else(|| {
                 Problem::bad(format!(
-                    "Parameter '{name}' has {change}; write [\"add\", {{…}}], [\"remove\", 0, {{}}] or [\"modify\", 0, {{…}}]"
+                    "Invalid change in parameter '{name}': {change}; write [\"add\", {{…}}], [\"remove\", 0, {{}}] or \
+                     [\"modify\", 0, {{…}}]"
                 ))
             })?;
         }
@@ -175,7 +176,7 @@ pub fn recreated_disks(mut parameters: Parameters) -> Result<Steps, Problem> {
 /// A disk's number in the path.
 pub fn numbered_disk(mut parameters: Parameters) -> Result<Steps, Problem> {
     let number = parameters.get("disk").and_then(|disk| disk.as_str()?.parse::<u32>().ok());
-    let number = number.ok_or_else(|| Problem::bad("A disk is named by its number in the path, from 0"))?;
+    let number = number.ok_or_else(|| Problem::bad("The disk in the path must be a number, counting from 0"))?;
     parameters.insert("disk".into(), number.into());
     one(parameters)
 }
@@ -201,7 +202,7 @@ mod tests {
         ] {
             let ours = json!([{"action": action, "index": index, "nic": {"link": "br1"}}]);
             assert_eq!(change(json!([theirs])), Ok(ours.clone()));
-            assert_eq!(change(ours.clone()), Ok(ours), "our own way as well");
+            assert_eq!(change(ours.clone()), Ok(ours), "the opcode's own format is accepted too");
         }
         for bad in [json!([[]]), json!([["swap", 0, {}]]), json!([["add", 0, 1]]), json!([["add", "eth0", {}]])] {
             assert!(change(bad.clone()).is_err(), "{bad}");

@@ -162,7 +162,7 @@ pub fn parse(text: &str) -> Parsed {
         let Some(name) = words.first().filter(|word| !word.starts_with('#')) else { continue };
         let user = match seen.insert(*name) {
             true => user(&words),
-            false => Err("the user has a line before this one".to_owned()),
+            false => Err("the user is already defined on an earlier line".to_owned()),
         };
         match user {
             Ok(user) => {
@@ -182,15 +182,15 @@ fn user(words: &[&str]) -> Result<User, String> {
     let (name, password, options) = match words {
         [name, password] => (*name, *password, ""),
         [name, password, options] => (*name, *password, *options),
-        _ => return Err("it has to be a name, a password and, if you like, a role".into()),
+        _ => return Err("expected a name, a password and an optional role".into()),
     };
     if !is_name(name) {
-        return Err(format!("a name has only letters, digits and {IN_NAMES}"));
+        return Err(format!("a name may contain only letters, digits and {IN_NAMES}"));
     }
     let mut role = Role::Read;
     for word in options.split(',').filter(|word| !word.is_empty()) {
         let given = Role::from_word(word);
-        role = role.max(given.ok_or("its role is none of read, operate and admin (or Ganeti's write)")?);
+        role = role.max(given.ok_or("the role must be read, operate or admin (or Ganeti's write)")?);
     }
     Ok(User { role, secret: secret(password)? })
 }
@@ -201,15 +201,17 @@ fn secret(password: &str) -> Result<Secret, String> {
     };
     match scheme.to_ascii_uppercase().as_str() {
         "CLEARTEXT" if !rest.is_empty() => Ok(Secret::Clear(rest.to_owned())),
-        "CLEARTEXT" => Err("its password is empty".into()),
-        "HA1" => hexadecimal(rest).map(Secret::Ha1).ok_or_else(|| "after {HA1} there have to be 32 digits".into()),
+        "CLEARTEXT" => Err("the password is empty".into()),
+        "HA1" => {
+            hexadecimal(rest).map(Secret::Ha1).ok_or_else(|| "{HA1} must be followed by 32 hexadecimal digits".into())
+        }
         "ARGON2" => match PasswordHash::new(rest) {
             Ok(hash) if hash.algorithm.as_str().starts_with("argon2") && hash.hash.is_some() => {
                 Ok(Secret::Argon2(rest.to_owned()))
             }
-            _ => Err("after {ARGON2} there has to be a hash that begins with $argon2id$".into()),
+            _ => Err("{ARGON2} must be followed by a hash that begins with $argon2id$".into()),
         },
-        _ => Err("its password is kept in a way that is not known: {CLEARTEXT}, {HA1} and {ARGON2} are".into()),
+        _ => Err("unknown password scheme; use {CLEARTEXT}, {HA1} or {ARGON2}".into()),
     }
 }
 
@@ -227,7 +229,7 @@ fn is_name(name: &str) -> bool {
 /// A name or a password that can't be kept.
 pub fn with_user(text: &str, name: &str, user: Option<(&str, Role)>) -> Result<String, String> {
     if !is_name(name) {
-        return Err(format!("'{name}' can't be the name of a user: it may have letters, digits and {IN_NAMES}"));
+        return Err(format!("invalid user name '{name}': it may contain only letters, digits and {IN_NAMES}"));
     }
     let line = match user {
         None => None,
@@ -235,7 +237,7 @@ pub fn with_user(text: &str, name: &str, user: Option<(&str, Role)>) -> Result<S
         Some((password, role)) => {
             let hash: PasswordHash = Argon2::default()
                 .hash_password(password.as_bytes())
-                .map_err(|error| format!("the password can't be hashed: {error}"))?;
+                .map_err(|error| format!("cannot hash the password: {error}"))?;
             Some(format!("{name} {{ARGON2}}{hash} {}", role.word()))
         }
     };

@@ -71,7 +71,7 @@ pub(super) async fn renew(session: &mut Session, args: RenewArgs) -> Result<u8, 
              /var/lib/cardume/identity/ca.crt",
         )?;
     } else if node_certificates {
-        session.say("The nodes have new certificates, of the same authority as before")?;
+        session.say("The nodes have new certificates, signed by the same CA as before")?;
     }
     Ok(0)
 }

@@ -128,7 +128,7 @@ impl EpoArgs {
         }
         let there = having(session, Resource::Instance, "pnode", &going).await?;
         if let Some(late) = among(session, &there, Resource::Instance, "admin_up").await?.first() {
-            return Err(Error::message(format!("Instance '{late}' has come meanwhile, so no node is switched off")));
+            return Err(Error::message(format!("Instance '{late}' was started meanwhile, so no node is switched off")));
         }
         let gone = self.switch(session, &going, OobAction::PowerOff).await?;
         for node in nodes {

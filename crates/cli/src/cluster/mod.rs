@@ -59,8 +59,10 @@ pub(crate) enum Command {
     )]
     Verify(VerifyArgs),
     /// Looks for mirrored disks that have lost a replica
-    #[command(after_help = "Ends with 1 if there is one. 'cardume disk status' shows each disk in detail.\n\n\
-        EXAMPLES\n  gnt-cluster verify-disks")]
+    #[command(
+        after_help = "Exits with 1 if there are any. 'cardume disk status' shows each disk in detail.\n\nEXAMPLES\n  gnt-cluster \
+         verify-disks"
+    )]
     VerifyDisks(GroupArgs),
     /// Prints the name of the master, also of a dead one
     Getmaster(JsonArgs),
@@ -69,11 +71,11 @@ pub(crate) enum Command {
     /// Makes the node on which it is run the master
     #[command(
         visible_alias = "masterfailover",
-        after_help = "Where a majority of the voting nodes is there, that is all. Where it is not, because the master died and \
-            there is no witness, --no-voting makes this node go on alone: all other nodes have to be off. It says first what \
-            may be lost, asks, and has the nodes named that are off.\n\n\
-            EXAMPLES\n  gnt-cluster master-failover\n  gnt-cluster master-failover --no-voting\n  \
-            gnt-cluster master-failover --no-voting --off=node02 --yes-do-it      in a script"
+        after_help = "This normally needs a quorum of the voting nodes. If there is none, because the master died and there is \
+             no witness,\n--no-voting forces this node to continue alone. All other nodes must be powered off. The \
+             command first reports what\nmay be lost, then asks for confirmation and for the names of those \
+             nodes.\n\nEXAMPLES\n  gnt-cluster master-failover\n  gnt-cluster master-failover --no-voting\n  \
+             gnt-cluster master-failover --no-voting --off=node02 --yes-do-it      in a script"
     )]
     MasterFailover(MasterFailoverArgs),
     /// Makes sure that every node has the newest configuration
@@ -87,21 +89,23 @@ pub(crate) enum Command {
     Rename(RenameArgs),
     /// Gives the nodes new keys and certificates, while everything goes on
     #[command(
-        after_help = "The cluster's authority, which signs them, stays: clients go on trusting it. A node that is away keeps its \
-        certificate, which still holds.\n\nEXAMPLES\n  gnt-cluster renew-crypto --new-node-certificates\n  \
-        gnt-cluster renew-crypto --rapi-certificate=/root/api.pem"
+        after_help = "Unless --new-cluster-certificate is given, the cluster CA is kept, so clients continue to trust the \
+             nodes, and an\nunreachable node keeps its certificate, which stays valid.\n\nEXAMPLES\n  gnt-cluster \
+             renew-crypto --new-node-certificates\n  gnt-cluster renew-crypto --rapi-certificate=/root/api.pem"
     )]
     RenewCrypto(crypto::RenewArgs),
     /// Runs a shell command on all nodes at once
     #[command(
         name = "command",
-        after_help = "Only root may. What it writes is kept in the job's record for as long as that is, 64 KiB a node.\n\n\
-        EXAMPLES\n  gnt-cluster command uptime\n  gnt-cluster command -n node02 'df -h /srv'"
+        after_help = "Restricted to root. Up to 64 KiB of output per node is stored with the job.\n\nEXAMPLES\n  gnt-cluster \
+             command uptime\n  gnt-cluster command -n node02 'df -h /srv'"
     )]
     Run(remote::CommandArgs),
     /// Copies a file of this node to all others at once
-    #[command(after_help = "Only root may.\n\nEXAMPLES\n  gnt-cluster copyfile /etc/hosts\n  \
-        gnt-cluster copyfile -n node02 /srv/image.raw")]
+    #[command(
+        after_help = "Restricted to root.\n\nEXAMPLES\n  gnt-cluster copyfile /etc/hosts\n  gnt-cluster copyfile -n node02 \
+         /srv/image.raw"
+    )]
     Copyfile(remote::CopyArgs),
     /// Stops or begins the taking of new jobs
     #[command(
@@ -110,8 +114,8 @@ pub(crate) enum Command {
     Queue(queue::QueueArgs),
     /// Has instances that end although they should run left alone for a while
     #[command(
-        after_help = "Takeovers from a node that dies are not held up by this; 'cardume ha disarm' does that.\n\n\
-        EXAMPLES\n  gnt-cluster watcher pause 2h\n  gnt-cluster watcher continue\n  gnt-cluster watcher info"
+        after_help = "This does not affect takeovers from a dead node; use 'cardume ha disarm' for that.\n\nEXAMPLES\n  \
+             gnt-cluster watcher pause 2h\n  gnt-cluster watcher continue\n  gnt-cluster watcher info"
     )]
     Watcher(queue::WatcherArgs),
     /// Gives tags to the cluster
@@ -121,16 +125,16 @@ pub(crate) enum Command {
     /// Lists the tags of the cluster
     ListTags(tags::ListArgs),
     /// Finds tags of all objects by a regular expression
-    #[command(after_help = "Ends with 1 if there is none.\n\nEXAMPLES\n  gnt-cluster search-tags '^owner:'")]
+    #[command(after_help = "Exits with 1 if nothing matches.\n\nEXAMPLES\n  gnt-cluster search-tags '^owner:'")]
     SearchTags(tags::SearchArgs),
     /// Prints the 'init' line that makes a cluster with the same bounds for the sizes of instances
     #[command(after_help = "EXAMPLES\n  gnt-cluster show-ispecs-cmd")]
     ShowIspecsCmd(NoArgs),
     /// Emergency power off: stops the instances of nodes and switches the nodes off; or undoes that
     #[command(
-        after_help = "What it stops gets the tag 'epo', by which --on finds it. The master, witnesses and nodes that are \
-        marked offline are left as they are. Ends with 1 if another node could not be switched.\n\nEXAMPLES\n  gnt-cluster epo --all\n  gnt-cluster epo --on --all\n  \
-        gnt-cluster epo --groups rack2"
+        after_help = "Stopped instances and nodes get the tag 'epo', which --on uses to find them. The master, witnesses and \
+             offline nodes\nare not powered off. Exits with 1 if the power operation fails on any other \
+             node.\n\nEXAMPLES\n  gnt-cluster epo --all\n  gnt-cluster epo --on --all\n  gnt-cluster epo --groups rack2"
     )]
     Epo(epo::EpoArgs),
     /// Shuts all guests down without migrating any, until their nodes are booted again
@@ -203,10 +207,10 @@ pub(crate) struct InitArgs {
     #[arg(short = 'D', long, value_name = "TEMPLATE:PARAMETERS", value_parser = parameters::named)]
     disk_parameters: Vec<Named>,
     /// Folder for disks of the template file
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIRECTORY")]
     file_storage_dir: Option<String>,
     /// Folder for disks of the template sharedfile: the same on all nodes, by NFS or a cluster file system
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIRECTORY")]
     shared_file_storage_dir: Option<String>,
     /// LVM volume group, which every node has to have, for disks of the template plain and replicas of mirrored ones.
     /// Without it disks are files. Example: --vg-name=xenvg
@@ -302,8 +306,8 @@ impl Command {
             Command::Modify(args) => args.run(session).await,
             Command::Rename(args) => {
                 let [name] = usage::exactly("rename", args.args)?;
-                let question = "This will rename the cluster, and move its address if the new name stands for another one. \
-                    Clients that use the old address lose their connection. Continue?";
+                let question = "This will rename the cluster, and change the master IP if the new name resolves to another \
+                     address. Clients that use the old address will lose their connection. Continue?";
                 confirm::confirm(session, args.force, question, "--force")?;
                 let op = Opcode::ClusterRename(ClusterRename { name });
                 if let Some(Value::String(name)) = follow::one(session, op, &args.job).await? {
@@ -482,7 +486,7 @@ async fn verify(session: &mut Session, mut args: VerifyArgs) -> Result<u8, Error
     // The first job only submits the ones that do the work.
     let Some(result) = follow::quietly(session, op, &args.job).await? else { return Ok(0) };
     let taken: Result<Vec<JobId>, String> = follow::submitted(&result)?.into_iter().collect();
-    let jobs = taken.map_err(|why| Error::message(format!("A job of the verification was not taken: {why}")))?;
+    let jobs = taken.map_err(|why| Error::message(format!("A verification job was rejected: {why}")))?;
     if args.json {
         return verify_json(session, &jobs).await;
     }

@@ -9,8 +9,7 @@ use crate::options::JobOptions;
 use crate::session::Session;
 use crate::{confirm, follow, usage};
 
-pub(super) const HELP: &str = "\
-For a UPS that is running out. Guests are shut down in the order of their ha_priority, the lowest first and equal ones
+pub(super) const HELP: &str = "Intended for a UPS that is running out. Guests are shut down in the order of their ha_priority, the lowest first and equal ones
 together. It waits for no other job. Afterwards power the nodes off; each node starts its guests at its next boot.
 
 EXAMPLES

@@ -26,14 +26,14 @@ pub(crate) enum Command {
     Status(status::StatusArgs),
     /// Gives the disks of an instance one more replica, on another node: up to three in all
     #[command(
-        after_help = "The instance may run or be stopped; the command ends when the new replicas are in sync. From then on it \
-        can move to that node, and is taken over by it.\n\nEXAMPLES\n  cardume disk add-replica vm1 node03"
+        after_help = "The instance may run or be stopped; the command returns when the new replicas are in sync.\nThe instance \
+             can then migrate or fail over to that node.\n\nEXAMPLES\n  cardume disk add-replica vm1 node03"
     )]
     AddReplica(replica::AddArgs),
     /// Takes the replicas of one secondary node away
     #[command(
-        after_help = "The replicas of the primary node stay, and so does the last one that is in sync.\n\nEXAMPLES\n  \
-        cardume disk remove-replica vm1 node03"
+        after_help = "The primary node's replicas and the last in-sync replica cannot be removed.\n\nEXAMPLES\n  cardume disk \
+             remove-replica vm1 node03"
     )]
     RemoveReplica(replica::RemoveArgs),
     /// Deletes the replicas on a node that belong to no instance
@@ -41,10 +41,10 @@ pub(crate) enum Command {
     RemoveOrphans(orphans::RemoveArgs),
     /// Compares the replicas of an instance's disks as a whole
     #[command(
-        after_help = "The instance may run meanwhile: the comparison gives way to its guest. Ends with 1 if replicas differed, \
-        also if they were repaired. All disks in use are compared every 30 days by themselves; 'gnt-cluster modify -D \
-        drbd:verify-interval=DAYS' changes that.\n\nEXAMPLES\n  cardume disk verify vm1\n  \
-        cardume disk verify --repair vm1\n  cardume disk verify --repair --from node02 vm1"
+        after_help = "The instance may keep running; guest I/O takes priority. Exits with 1 if the replicas differed, even if \
+             they were\nrepaired. Active disks are also verified automatically every 30 days; change that \
+             with\n'gnt-cluster modify -D drbd:verify-interval=DAYS'.\n\nEXAMPLES\n  cardume disk verify vm1\n  \
+             cardume disk verify --repair vm1\n  cardume disk verify --repair --from node02 vm1"
     )]
     Verify(verify::VerifyArgs),
 }

@@ -9,8 +9,7 @@ use crate::options::JobOptions;
 use crate::session::Session;
 use crate::{confirm, follow, usage};
 
-pub(super) const HELP: &str = "\
-A node keeps such replicas if it was away when their instance was removed. 'gnt-cluster verify' warns of them.
+pub(super) const HELP: &str = "A node keeps such replicas if it was unreachable when their instance was removed. 'gnt-cluster verify' warns of them.
 
 EXAMPLES
   cardume disk remove-orphans --dry-run node02      only lists them

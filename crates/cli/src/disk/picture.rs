@@ -91,7 +91,7 @@ pub(super) fn picture(disk: &DiskReport, paint: Paint, zone: &TimeZone) -> Strin
                 details(&mut text, node, report, paint);
             }
             None => {
-                let why = why.as_deref().unwrap_or("it says nothing of this replica");
+                let why = why.as_deref().unwrap_or("its node reports nothing about this replica");
                 let _ = writeln!(text, "  {node:width$}  {}", paint.word(Mood::Bad, why));
             }
         }
@@ -188,7 +188,11 @@ fn details(text: &mut String, node: &str, report: &ReplicaReport, paint: Paint) 
             let _ = writeln!(text, "    {}", pace(resync));
         }
         if let Some(why) = &peer.refused {
-            let _ = writeln!(text, "    {}", paint.word(Mood::Bad, &format!("{} is kept aside: {why}", peer.node)));
+            let _ = writeln!(
+                text,
+                "    {}",
+                paint.word(Mood::Bad, &format!("{} is not being resynchronized: {why}", peer.node))
+            );
         }
     }
     if let Some(verify) = report.verify.as_ref().filter(|verify| !verify.finished) {
@@ -199,7 +203,7 @@ fn details(text: &mut String, node: &str, report: &ReplicaReport, paint: Paint) 
         let _ = writeln!(text, "    {}", paint.word(Mood::Bad, &format!("this replica can't be used: {why}")));
     }
     if let Some(generations) = &report.generations {
-        let _ = writeln!(text, "    its history, newest first, is not the other one's: {generations}");
+        let _ = writeln!(text, "    split brain; its generation identifiers differ from the peer's: {generations}");
     }
     if report.suspended {
         let why = "the guest is suspended: no replica can take its writes";
@@ -368,12 +372,12 @@ mod tests {
         away.refused = Some("its epoch is from the future".into());
         let mut primary = replica("Primary", "UpToDate", away);
         primary.holding = true;
-        primary.failed = Some("its medium failed".into());
+        primary.failed = Some("its backing device failed".into());
         let text = picture(&disk(primary.clone(), None), Paint::Plain, &TimeZone::UTC);
         assert!(text.contains("node01 Primary/UpToDate -/- node02 Unknown/DUnknown  WFConnection C\n"), "{text}");
         assert!(text.contains("\n  node02  node02 does not answer\n"), "{text}");
-        assert!(text.contains("    node02 is kept aside: its epoch is from the future\n"), "{text}");
-        assert!(text.contains("    this replica can't be used: its medium failed\n"), "{text}");
+        assert!(text.contains("    node02 is not being resynchronized: its epoch is from the future\n"), "{text}");
+        assert!(text.contains("    this replica can't be used: its backing device failed\n"), "{text}");
         assert!(text.contains("    acknowledgements are held: "), "{text}");
         primary.suspended = true;
         assert!(picture(&disk(primary, None), Paint::Plain, &TimeZone::UTC).contains("    the guest is suspended: "));

@@ -15,8 +15,8 @@ use crate::error::Error;
 use crate::session::Session;
 
 pub(super) const HELP: &str = "\
-For each disk one line says how it is, the next one what the cluster has agreed on, and one line per replica what its
-node says:
+Each disk has a summary line, a line with its record in the cluster configuration, and one line per replica as
+reported by its node:
 
   vm1 disk/0  4.0 GiB  node01 Primary/UpToDate <-> node02 Secondary/UpToDate  Connected C
     epoch 1.3  version 1.7  mode strict  in sync: node01, node02
@@ -24,15 +24,16 @@ node says:
     node02  cs:Connected ro:Secondary/Primary ds:UpToDate/UpToDate C  ns:0 nr:4096 dw:4096 dr:0 pe:0 oos:0
 
   Primary    serves the guest            UpToDate      has every acknowledged write
-  Secondary  follows                     Outdated      has an older state; is given the rest as soon as it is there
+  Secondary  receives its writes         Outdated      consistent but old; resynchronized once it connects
   <->        connected                   Inconsistent  is in the middle of a resync
-  -/-        not connected               Failed        its medium failed
-  ==>        a resync copies this way    DUnknown      its node says nothing
+  -/-        not connected               Failed        its backing device failed
+  ==>        direction of a resync       DUnknown      its node does not answer
+
   C          a write is acknowledged when every replica in the in-sync set has it
-  epoch      grows with each change of the primary; version with each change of the disk's record
-  ns nr      sent to, received from other replicas since the replica was opened, KiB
-  dw dr      written to, read from the medium, KiB
-  pe oos     guest writes under way; what the other replica lacks, KiB
+  epoch      increases with each change of primary; version increases with each change of the disk's record
+  ns nr      KiB sent to and received from other replicas since the replica was opened
+  dw dr      KiB written to and read from the backing device
+  pe oos     guest writes in flight; KiB that the peer is missing (out of sync)
 
 EXAMPLES
   cardume disk status

@@ -87,7 +87,8 @@ impl AddArgs {
     ) -> Result<u8, Error> {
         if self.no_nics {
             return Err(Error::message(
-                "An import has the interfaces of the export; 'gnt-instance modify --net 0:remove' takes them away",
+                "An import keeps the NICs of the export; remove them afterwards with 'gnt-instance modify --net \
+                 0:remove'",
             ));
         }
         let job = std::mem::take(&mut self.job);

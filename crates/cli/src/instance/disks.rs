@@ -88,7 +88,7 @@ impl ReplaceArgs {
             return Err(wrong("One and only one of the -n, -I, -s, -p and -a options must be passed"));
         };
         if self.on_primary && self.job.dry_run {
-            session.warn("Only the migration is tried: what follows it can't be checked before it");
+            session.warn("The dry run checks only the migration; the later steps cannot be checked before it");
         }
         let op = InstanceReplaceDisks { mode, instance_name, ..self.op };
         follow::one(session, Opcode::InstanceReplaceDisks(op), &self.job).await?;

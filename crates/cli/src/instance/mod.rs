@@ -72,9 +72,10 @@ pub(crate) enum Command {
     Modify(Box<modify::ModifyArgs>),
     /// Moves a running instance to its secondary node, without stopping it
     #[command(
-        after_help = "It runs on while its memory is sent, and stands still only for the moment of the change. Its disks \
-        are on both nodes already (template drbd).\n\nEXAMPLES\n  gnt-instance migrate vm2\n  \
-        gnt-instance migrate -n node03 vm2\n  gnt-instance migrate -f --allow-failover vm2\n  gnt-instance migrate --cleanup vm2"
+        after_help = "The guest keeps running while its memory is transferred, and is paused only for the switchover. With the \
+             drbd\ntemplate its disks are already on both nodes.\n\nEXAMPLES\n  gnt-instance migrate vm2\n  \
+             gnt-instance migrate -n node03 vm2\n  gnt-instance migrate -f --allow-failover vm2\n  gnt-instance \
+             migrate --cleanup vm2"
     )]
     Migrate(moves::MigrateArgs),
     /// Moves an instance to its secondary node by stopping it and starting it there
@@ -89,9 +90,9 @@ pub(crate) enum Command {
     ReplaceDisks(disks::ReplaceArgs),
     /// Makes a disk larger
     #[command(
-        after_help = "A running guest sees the new size at once; its partitions and file systems have to be grown in it.\n\n\
-        EXAMPLES\n  gnt-instance grow-disk vm2 0 2g               by 2 GiB\n  \
-        gnt-instance grow-disk --absolute vm2 0 10g   to 10 GiB"
+        after_help = "A running guest sees the new size at once; its partitions and file systems must be grown from inside the \
+             guest.\n\nEXAMPLES\n  gnt-instance grow-disk vm2 0 2g               by 2 GiB\n  gnt-instance grow-disk \
+             --absolute vm2 0 10g   to 10 GiB"
     )]
     GrowDisk(disks::GrowArgs),
     /// Shows the disks of a stopped instance as files on its primary node; prints where
@@ -110,22 +111,27 @@ pub(crate) enum Command {
     Reinstall(Box<system::ReinstallArgs>),
     /// Gives a stopped instance new, empty disks in the place of those that are lost
     #[command(
-        after_help = "Refused while a disk is still there. An operating system is put on them by 'gnt-instance reinstall'.        \n\nEXAMPLES\n  gnt-instance recreate-disks vm1\n  gnt-instance recreate-disks -n node03:node04 vm2"
+        after_help = "Refused if a disk still exists. Afterwards, install an operating system with 'gnt-instance \
+             reinstall'.        \n\nEXAMPLES\n  gnt-instance recreate-disks vm1\n  gnt-instance recreate-disks -n \
+             node03:node04 vm2"
     )]
     RecreateDisks(system::RecreateArgs),
     /// Moves an instance whose disks are files of one node to another node
     #[command(
-        after_help = "It is stopped while its disks are copied. Mirrored instances move by 'migrate' and 'failover'.        \n\nEXAMPLES\n  gnt-instance move -n node02 vm3"
+        after_help = "The instance is stopped while its disks are copied. Use 'migrate' or 'failover' for mirrored \
+             instances.        \n\nEXAMPLES\n  gnt-instance move -n node02 vm3"
     )]
     Move(system::MoveArgs),
     /// Moves an instance to another node group
     #[command(after_help = "EXAMPLES\n  gnt-instance change-group --to=rack2 vm2")]
     ChangeGroup(system::GroupArgs),
     /// Makes all instances that a file describes
-    #[command(after_help = "The file has a list; the words are those of the opcode OP_INSTANCE_CREATE:\n  \
-        [{\"instance_name\": \"vm1\", \"disk_template\": \"drbd\", \"disks\": [{\"size\": 1024}], \"nics\": [{}],\n   \
-        \"os_type\": \"busybox+default\", \"beparams\": {\"memory\": 128}}]\n\
-        Without \"pnode\" the cluster chooses the nodes.\n\nEXAMPLES\n  gnt-instance batch-create instances.json")]
+    #[command(
+        after_help = "The file contains a list of parameter sets for the opcode OP_INSTANCE_CREATE:\n  [{\"instance_name\": \
+         \"vm1\", \"disk_template\": \"drbd\", \"disks\": [{\"size\": 1024}], \"nics\": [{}],\n   \"os_type\": \
+         \"busybox+default\", \"beparams\": {\"memory\": 128}}]\nWithout \"pnode\" the cluster chooses the \
+         nodes.\n\nEXAMPLES\n  gnt-instance batch-create instances.json"
+    )]
     BatchCreate(system::BatchArgs),
     /// Gives tags to an instance
     AddTags(tags::ChangeArgs),

@@ -129,11 +129,8 @@ impl Selection {
     ) -> Result<u8, Error> {
         let by_name = !(self.all || self.node || self.primary || self.secondary || self.tags || self.by_node_tags());
         if self.all != self.names.is_empty() {
-            let text = if self.all {
-                "No names are given together with --all"
-            } else {
-                "Name what is to be chosen, or give --all"
-            };
+            let text =
+                if self.all { "Names cannot be combined with --all" } else { "Name the instances, or give --all" };
             return Err(Failure::refused(ErrorCode::WrongInput, text).into());
         }
         let chosen = self.choose(session, by_name).await?;

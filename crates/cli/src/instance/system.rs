@@ -55,8 +55,7 @@ pub(crate) struct ReinstallArgs {
 
 impl ReinstallArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
-        let question =
-            "The operating system will be put on the disks anew, and all data on them may be lost. Continue?";
+        let question = "The operating system will be reinstalled, and all data on the disks may be lost. Continue?";
         confirm::confirm(session, self.force, question, "--force")?;
         let osparams = parameters::all(None, &self.os_parameters)?;
         let (private, secret) = self.hidden.values()?;
@@ -97,7 +96,7 @@ fn recreated(Named { name, settings }: &Named) -> Result<(usize, RecreatedDisk),
             ("size", Setting::Value(text)) => {
                 disk.size = Some(options::size(text).map_err(|why| wrong(format!("Invalid size '{text}': {why}")))?);
             }
-            _ => return Err(wrong(format!("Only the size of a disk can be another one, not '{key}'"))),
+            _ => return Err(wrong(format!("Only the size of a disk can be changed, not '{key}'"))),
         }
     }
     Ok((index, disk))

@@ -179,7 +179,9 @@ impl PowerArgs {
             "cycle" => OobAction::PowerCycle,
             "status" => OobAction::PowerStatus,
             other => {
-                return Err(Error::message(format!("'{other}' can't be done; there are on, off, cycle and status")));
+                return Err(Error::message(format!(
+                    "Unknown power command '{other}'; expected on, off, cycle or status"
+                )));
             }
         };
         let node_names: Vec<String> = words.collect();

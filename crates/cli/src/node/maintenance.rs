@@ -14,11 +14,11 @@ use crate::session::Session;
 use crate::{follow, usage};
 
 pub(super) const HELP: &str = "\
-'on' migrates the node's guests to other nodes. One that can't be migrated is restarted there; one that can't run elsewhere is
-shut down. Then the master role moves, and the node may be rebooted or switched off. It is refused if the other voters would
-be no majority.
+'on' migrates the node's guests to other nodes. A guest that cannot be migrated is restarted on another node; one
+that cannot run elsewhere is shut down. Then the master role moves, and the node may be rebooted or powered off. The
+command is refused if the remaining voters would have no quorum.
 
-'off' starts the guests that were shut down, and migrates the others back when their replicas are in sync.
+'off' starts the guests that were shut down, and migrates the others back once their replicas are in sync.
 
 EXAMPLES
   cardume node maintenance on node02

@@ -27,12 +27,12 @@ pub(crate) struct Tool {
 #[derive(Subcommand)]
 pub(crate) enum Command {
     /// Adds a node: prints the line to type on it, and waits until that was done
-    #[command(after_help = "EXAMPLES\n  \
-        gnt-node add node02\n  \
-        gnt-node add --master-capable=no --vm-capable=no witness     a vote, but no instances\n  \
-        gnt-node add --readd --primary-ip=10.0.0.66 node02           it has a new address\n  \
-        gnt-node add --readd --reinstalled node02                    it was installed again\n\n\
-        The line that is printed ('cardume join --token T ADDRESS') is typed as root on the new node, within 5 minutes.")]
+    #[command(
+        after_help = "EXAMPLES\n  gnt-node add node02\n  gnt-node add --master-capable=no --vm-capable=no witness     a vote, but \
+         no instances\n  gnt-node add --readd --primary-ip=10.0.0.66 node02           it has a new address\n  gnt-node \
+         add --readd --reinstalled node02                    it was reinstalled\n\nRun the printed command ('cardume \
+         join --token T ADDRESS') as root on the new node within 5 minutes."
+    )]
     Add(AddArgs),
     /// Lists the nodes
     #[command(
@@ -50,23 +50,29 @@ pub(crate) enum Command {
     /// Takes a node out of the cluster
     Remove(RemoveArgs),
     /// Moves the running instances off a node, without stopping them
-    #[command(after_help = "A running instance moves to its secondary node; one that is stopped is an error, unless \
-        --allow-failover is given.\n\nEXAMPLES\n  gnt-node migrate -f node01\n  gnt-node migrate --allow-failover node01")]
+    #[command(
+        after_help = "Running instances move to their secondary nodes. A stopped instance is an error unless --allow-failover is \
+         given.\n\nEXAMPLES\n  gnt-node migrate -f node01\n  gnt-node migrate --allow-failover node01"
+    )]
     Migrate(moves::MigrateArgs),
     /// Moves all instances off a node by stopping them and starting them on their secondary nodes
-    #[command(after_help = "All instances are moved at the same time. Ends with 0 only if all of them were.\n\n\
-        EXAMPLES\n  gnt-node failover node01\n  gnt-node failover --ignore-consistency node02      node02 is off")]
+    #[command(
+        after_help = "All instances are moved concurrently. Exits with 0 only if all of them were moved.\n\nEXAMPLES\n  gnt-node \
+         failover node01\n  gnt-node failover --ignore-consistency node02      node02 is off"
+    )]
     Failover(moves::FailoverArgs),
     /// Empties a node: moves its instances to their secondary nodes, and the second replicas that it holds elsewhere
-    #[command(after_help = "EXAMPLES\n  gnt-node evacuate node02               everything\n  \
-        gnt-node evacuate -p node02            its instances, not the second replicas that it holds\n  \
-        gnt-node evacuate -s -n node03 node02  the second replicas, to node03")]
+    #[command(
+        after_help = "EXAMPLES\n  gnt-node evacuate node02               everything\n  gnt-node evacuate -p node02            its \
+         instances, not the secondary replicas that it holds\n  gnt-node evacuate -s -n node03 node02  the secondary \
+         replicas, to node03"
+    )]
     Evacuate(moves::EvacuateArgs),
     /// Empties a node for maintenance, or brings its instances back afterwards
     #[command(after_help = maintenance::HELP)]
     Maintenance(maintenance::MaintenanceArgs),
     /// Shows how machines are, as their oob_program or fence agent says
-    #[command(after_help = "Of a node with neither nothing is known; 'cardume ha fence' names an agent.")]
+    #[command(after_help = "A node with neither has no health data; configure a fence agent with 'cardume ha fence'.")]
     Health(machine::HealthArgs),
     /// Switches machines on and off by their oob_program or fence agent, or shows whether they are on
     #[command(
@@ -78,9 +84,9 @@ pub(crate) enum Command {
     /// Runs a program on nodes that they have for that
     #[command(
         name = "restricted-command",
-        after_help = "The programs are in a folder of each node that the settings of its daemon name \
-        (CARDUME_RESTRICTED_COMMANDS); folder and programs have to belong to root.\n\n\
-        EXAMPLES\n  gnt-node restricted-command check-raid node01 node02\n  gnt-node restricted-command -g default check-raid"
+        after_help = "The programs are in the directory named by each daemon's CARDUME_RESTRICTED_COMMANDS setting. The \
+             directory and the\nprograms must be owned by root.\n\nEXAMPLES\n  gnt-node restricted-command check-raid \
+             node01 node02\n  gnt-node restricted-command -g default check-raid"
     )]
     Restricted(restricted::RestrictedArgs),
     /// Shows where disks are kept on nodes, and what is free there

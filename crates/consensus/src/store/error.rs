@@ -66,9 +66,11 @@ pub enum StoreError {
 
 fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => ": the disk is full, make room and start again",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            ": the disk is full; free some space and start again"
+        }
         io::ErrorKind::PermissionDenied => ": the daemon has to run as root",
-        io::ErrorKind::NotFound => ": is the state directory there?",
+        io::ErrorKind::NotFound => ": does the state directory exist?",
         io::ErrorKind::ReadOnlyFilesystem => ": the file system is read-only",
         _ => "",
     }

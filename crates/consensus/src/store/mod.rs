@@ -451,7 +451,7 @@ fn open_file(dir: &Path, path: &Path) -> Result<Database, StoreError> {
     if is_new {
         std::fs::File::open(dir)
             .and_then(|dir| dir.sync_all())
-            .map_err(|source| StoreError::io("make durable", dir, source))?;
+            .map_err(|source| StoreError::io("sync", dir, source))?;
     }
     Ok(db)
 }

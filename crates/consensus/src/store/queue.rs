@@ -133,7 +133,7 @@ fn drain(shared: &Arc<Shared>) {
         Err(error) => {
             let mut failed = shared.queue.failed.lock();
             failed.get_or_insert_with(|| {
-                tracing::error!(path = %shared.path.display(), %error, "can't write; consensus stops on this node");
+                tracing::error!(path = %shared.path.display(), %error, "cannot write the Raft store; consensus stops on this node");
                 error.to_string()
             });
         }

@@ -196,7 +196,7 @@ pub fn users(log: &Arc<dyn Log>) -> Vec<String> {
 pub async fn until(log: &Arc<dyn Log>, so: impl FnMut(&Status) -> bool) -> Status {
     let mut status = log.watch_status();
     let found = tokio::time::timeout(LONG, status.wait_for(so)).await;
-    found.unwrap_or_else(|_| panic!("never so: {:?}", log.status())).unwrap().clone()
+    found.unwrap_or_else(|_| panic!("the status never matched: {:?}", log.status())).unwrap().clone()
 }
 
 /// Waits until a member has applied what is in `index`.

@@ -101,7 +101,7 @@ async fn a_witness_relays_a_signed_snapshot_and_the_entries_after_it() {
     until_applied(&logs[1], last).await;
     assert_eq!(users(&logs[1]), ["missed", "relayed"]);
     assert_eq!(logs[1].state(), logs[2].state());
-    assert!(lab.net.sent("snapshot") > 0, "the entries were not purged, so this has shown nothing");
+    assert!(lab.net.sent("snapshot") > 0, "the entries were not purged, so the test proves nothing");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -39,7 +39,7 @@ struct Seed(u64);
 impl Drop for Seed {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("seed {} failed; again with: SEEDS={} make test CRATE=consensus", self.0, self.0);
+            eprintln!("seed {} failed; reproduce with: SEEDS={} make test CRATE=consensus", self.0, self.0);
         }
     }
 }

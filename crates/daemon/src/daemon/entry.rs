@@ -51,11 +51,12 @@ impl Daemon {
         // Only now: with an identity the node is in the cluster for good.
         self.home.settle(&identity)?;
         self.enter(identity, (log, client)).await?;
-        let control = self.control().await.ok_or_else(|| StartError::Founding("it was left at once".into()))?;
+        let control =
+            self.control().await.ok_or_else(|| StartError::Founding("this node left it immediately".into()))?;
         let mut offices = control.office.subscribe();
         match tokio::time::timeout(Duration::from_secs(10), offices.wait_for(Option::is_some)).await {
             Ok(Ok(_)) => Ok(()),
-            _ => Err(StartError::Founding("this node did not get into office".into())),
+            _ => Err(StartError::Founding("this node did not become master".into())),
         }
     }
 
@@ -75,7 +76,7 @@ impl Daemon {
         if outcome.is_err()
             && let Err(error) = self.start_anew().await
         {
-            tracing::error!(error = crate::chain(&error), "what was begun could not be removed");
+            tracing::error!(error = crate::chain(&error), "cannot clean up after the failed init or join");
         }
         outcome.map_err(|error| Failure::failed(crate::chain(&error)))
     }
@@ -111,10 +112,12 @@ impl Daemon {
             biased;
             Ok(_) = known => Ok(()),
             () = member.told_to_leave() => Err(Failure::failed(
-                "the cluster let this node in and then took it out again; 'gnt-job list' on the master says why",
+                "the cluster admitted this node and then removed it again; see 'gnt-job list' on the master for the \
+                 reason",
             )),
             () = tokio::time::sleep(ENROLMENT) => Err(Failure::failed(
-                "this node was let in, but has not got the cluster's configuration; see 'gnt-job list' on the master",
+                "this node was admitted, but has not received the cluster's configuration; see 'gnt-job list' on the \
+                 master",
             )),
         }
     }

@@ -16,7 +16,7 @@ pub enum StartError {
     #[error(transparent)]
     Store(#[from] consensus::StoreError),
     /// The log of an older incarnation can't be read or given up.
-    #[error("this node's copy of the cluster's log can't be brought to the incarnation in which the others are")]
+    #[error("this node's Raft log can't be moved to the cluster's current incarnation")]
     Rejoin(#[source] consensus::RecoverError),
     /// The replicated log can't be followed.
     #[error(transparent)]
@@ -37,9 +37,9 @@ pub enum StartError {
     #[error("the port of the API can't be served")]
     Serve(#[source] io::Error),
     /// The agent can't work.
-    #[error("the hypervisors can't be taken over from an earlier daemon: {0}")]
+    #[error("cannot adopt the guests of the previous daemon: {0}")]
     Agent(Failure),
     /// The new cluster's log did not take its first entries.
-    #[error("the cluster could not be founded: {0}")]
+    #[error("the cluster could not be initialized: {0}")]
     Founding(String),
 }

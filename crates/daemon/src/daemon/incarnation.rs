@@ -85,7 +85,7 @@ impl Daemon {
                         from = n,
                         into = into.n,
                         kept = %keep.display(),
-                        "the cluster went on without this node, which was off: its own log is kept, and it joins again"
+                        "the cluster was force-recovered while this node was off; saved the old Raft log, and rejoining"
                     );
                     let path = self.home.surplus(n);
                     rejoin::report(&path, &surplus).map_err(home::failed("write", &path))?;
@@ -108,7 +108,7 @@ impl Daemon {
     }
 
     async fn stand_apart(&self, held: &consensus::Held, identity: &Identity, why: String) {
-        tracing::error!(why, "this node is kept out of its cluster");
+        tracing::error!(why, "this node is excluded from its cluster");
         let state = &held.state;
         let status = NodeStatus {
             version: protocol::VERSION.into(),
@@ -188,14 +188,14 @@ impl Daemon {
             self.enter(Arc::clone(&member.identity), log).await
         };
         if let Err(error) = entered.await {
-            let text = format!("this node could not go on with its log: {}", crate::chain(&error));
+            let text = format!("this node could not reopen its Raft log: {}", crate::chain(&error));
             self.failed.send_replace(Some(text.clone()));
             return Err(Failure::failed(text));
         }
         let incarnation = recovered?;
         found.incarnation = Some(incarnation);
         let Some(control) = self.control().await else {
-            return Err(Failure::failed("this node has left its cluster at once"));
+            return Err(Failure::failed("this node left its cluster immediately"));
         };
         let member = &control.member;
         let mut offices = control.office.subscribe();
@@ -203,8 +203,8 @@ impl Daemon {
             Ok(Ok(_)) => {}
             _ => {
                 return Err(Failure::failed(format!(
-                    "This node goes on alone now, in incarnation {incarnation} of the cluster, but is not in office after {} s; \
-                     its daemon's log says why",
+                    "This node now runs alone, in incarnation {incarnation} of the cluster, but did not become master \
+                     within {} s; see its daemon log",
                     OFFICE.as_secs()
                 )));
             }
@@ -228,7 +228,7 @@ impl Daemon {
             incarnation = recovered.incarnation.n,
             fork_point = recovered.fork_point.index,
             off = names.join(", "),
-            "goes on alone, by an operator's order"
+            "continuing alone after forced recovery by an operator"
         );
         Ok(recovered.incarnation.n)
     }

@@ -217,7 +217,7 @@ impl Daemon {
         };
         let mut duties = JoinSet::new();
         crate::STATE_POOL
-            .spawn_in(&mut duties, self.essential("informing the guard", agent::attend(Arc::clone(&member))));
+            .spawn_in(&mut duties, self.essential("updating the guard", agent::attend(Arc::clone(&member))));
         crate::STATE_POOL.spawn_in(
             &mut duties,
             self.essential("sending checkpoints", agent::tolerance::protect(Arc::clone(&member))),
@@ -228,10 +228,10 @@ impl Daemon {
         crate::STATE_POOL.spawn_in(&mut duties, crate::ssconf::keep(Arc::clone(&member)));
         duties.spawn(self.essential("leading", master::lead(Arc::clone(&control))));
         duties.spawn(self.essential("reporting this boot", crate::lives::report_boot(Arc::clone(&member))));
-        duties.spawn(self.essential("reporting guests that end", crate::lives::report_ends(Arc::clone(&control))));
-        duties.spawn(self.essential("following the lease", master::leases::follow_length(Arc::clone(&member))));
-        duties.spawn(self.essential("following addresses", crate::transport::follow_routes(Arc::clone(&member))));
-        duties.spawn(self.essential("minding its vote", Arc::clone(&control).watch_vote()));
+        duties.spawn(self.essential("reporting guest exits", crate::lives::report_ends(Arc::clone(&control))));
+        duties.spawn(self.essential("tracking the lease duration", master::leases::follow_length(Arc::clone(&member))));
+        duties.spawn(self.essential("tracking node addresses", crate::transport::follow_routes(Arc::clone(&member))));
+        duties.spawn(self.essential("monitoring its vote", Arc::clone(&control).watch_vote()));
         let check_state = master::upgrade::compare::check_own_state(Arc::clone(&control));
         duties.spawn(self.essential("comparing its state", check_state));
         duties.spawn(watch_log(Arc::clone(&member), self.failed.clone()));
@@ -269,7 +269,7 @@ impl Daemon {
         let failed = self.failed.clone();
         async move {
             if AssertUnwindSafe(duty).catch_unwind().await.is_err() {
-                failed.send_replace(Some(format!("{what} ended in a bug; the lines before this one say where")));
+                failed.send_replace(Some(format!("the task for {what} panicked; see the preceding log lines")));
             }
         }
     }
@@ -308,7 +308,7 @@ impl Daemon {
         }
         // Nobody brings it up any more.
         if let Err(failure) = self.agent.address.release().await {
-            tracing::error!(failure = failure.text, "the cluster's address could not be taken off this node");
+            tracing::error!(failure = failure.text, "cannot remove the master IP from this node");
         }
         inside.server.shutdown().await;
         inside.api.shutdown().await;
@@ -339,7 +339,7 @@ async fn watch_log(member: Arc<Member>, failed: watch::Sender<Option<String>>) {
     let mut statuses = member.log.watch_status();
     if let Ok(status) = statuses.wait_for(|status| status.failed.is_some()).await {
         let reason = status.failed.clone().unwrap_or_default();
-        failed.send_replace(Some(format!("the cluster's log has stopped on this node: {reason}")));
+        failed.send_replace(Some(format!("the Raft log has failed on this node: {reason}")));
     }
 }
 
@@ -368,7 +368,7 @@ async fn watch_membership(daemon: Weak<Daemon>, member: Arc<Member>) {
             {
                 tracing::error!(
                     error = crate::chain(&error),
-                    "this node follows only the candidates that it first knew"
+                    "cannot clear the bootstrap peers: this node still follows only its initial master candidates"
                 );
             }
         }
@@ -389,7 +389,9 @@ async fn watch_membership(daemon: Weak<Daemon>, member: Arc<Member>) {
         let _changing = daemon.changing.lock().await;
         match daemon.leave(&member).await {
             Ok(()) => tracing::info!("left the cluster"),
-            Err(error) => tracing::error!(error = crate::chain(&error), "left the cluster, but not without a trace"),
+            Err(error) => {
+                tracing::error!(error = crate::chain(&error), "left the cluster, but could not remove all of its data")
+            }
         }
     });
 }

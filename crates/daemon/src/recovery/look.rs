@@ -85,8 +85,9 @@ pub fn permit(state: &State, found: &Recovery, off: &[String]) -> Result<Vec<Nod
     let refused = |text: String| Err(Failure::refused(ErrorCode::WrongState, text));
     if !found.answering.is_empty() {
         return refused(format!(
-            "Nothing was changed: other nodes of the cluster answer: {}. Two halves that go on apart would both write to \
-             the instances' disks. Switch those machines off, or let them choose a master with this node",
+            "Nothing was changed: other nodes of the cluster answer: {}. Recovering now would cause a split brain, \
+             with both sides writing to the instances' disks. Power those machines off, or let them elect a master \
+             together with this node",
             found.answering.join("; ")
         ));
     }
@@ -99,8 +100,8 @@ pub fn permit(state: &State, found: &Recovery, off: &[String]) -> Result<Vec<Nod
     let missing: Vec<&str> = found.others.iter().filter(|name| !off.contains(name)).map(String::as_str).collect();
     if !missing.is_empty() {
         return refused(format!(
-            "Nothing was changed: nobody asserts that {} is off. Make sure that it is, then name it as well: all other \
-             nodes have to be named ({})",
+            "Nothing was changed: {} was not confirmed to be off. Make sure that it is off, then name it too: all \
+             other nodes must be named ({})",
             missing.join(", "),
             found.others.join(",")
         ));
@@ -141,28 +142,31 @@ fn risk(state: &State, me: NodeId, disk: &Disk, mirror: &Mirror, replicas: &[Rep
         .collect();
     let others = others.join(", ");
     let Some((rid, replica)) = mirror.replica_on(me) else {
-        return format!("has no replica on this node; its data is on {others} alone, and the instance waits for that");
+        return format!(
+            "has no replica on this node; its data is only on {others}, and the instance cannot start without it"
+        );
     };
     let life = state.nodes.get(&me).map(|node| node.life);
     if mirror.primary.is_some_and(|primary| primary.node == me && Some(primary.life) == life) {
-        return "is served by this node; nothing of it is lost".to_owned();
+        return "is served by this node; no data is lost".to_owned();
     }
     let report = replicas.iter().find(|it| it.disk == disk.id && it.replica == rid);
     match report {
         Some(ReplicaReport { failed: Some(why), .. }) => {
-            format!("has a replica on this node that can't be used ({why}); its data is on {others} alone")
+            format!("has a replica on this node that can't be used ({why}); its data is only on {others}")
         }
         Some(report) if report.state == "Inconsistent" => format!(
-            "has a replica on this node that was in the middle of a resync and is of no use; its data is on {others} alone"
+            "has an inconsistent replica on this node, which was in the middle of a resync; its data is only on \
+             {others}"
         ),
-        None => format!("has a replica on this node of which nothing is known now; count on nothing but {others}"),
+        None => format!("has a replica on this node whose state is unknown; assume that its data is only on {others}"),
         Some(_) if replica.member.is_none() => format!(
-            "has been going on without this node's replica: everything that was written since is on {others} alone, and \
-             is lost if this node's replica is used"
+            "has an outdated replica on this node: the later writes are only on {others}, and are lost if this node's \
+             replica is used"
         ),
         Some(_) => format!(
-            "was in sync here as far as this node knows; lost would be what {others} wrote after losing sight of this \
-             node, before going off"
+            "was in sync here as far as this node knows; anything that {others} wrote after losing contact with this \
+             node would be lost"
         ),
     }
 }
@@ -192,7 +196,7 @@ mod tests {
         assert_eq!(permit(&found(&[]), &["node03", "node01"]), Ok(vec![NodeId(3), NodeId(1)]));
         let refused = |found: &Recovery, off: &[&str]| permit(found, off).unwrap_err().text;
         let text = refused(&found(&[]), &["node03"]);
-        assert!(text.contains("nobody asserts that node01 is off") && text.contains("node01,node03"), "{text}");
+        assert!(text.contains("node01 was not confirmed to be off") && text.contains("node01,node03"), "{text}");
         let text = refused(&found(&[]), &["node01", "node03", "node02"]);
         assert!(text.contains("'node02' is not one of the other nodes"), "{text}");
         let text = refused(&found(&["node01 at its secondary address 10.1.0.5"]), &["node01", "node03"]);
@@ -239,10 +243,10 @@ mod tests {
         };
         let known = [report("UpToDate")];
         assert!(of_vm5(&state, 2, &known).contains("was in sync here as far as this node knows"));
-        assert!(of_vm5(&state, 2, &[]).contains("of which nothing is known now"));
+        assert!(of_vm5(&state, 2, &[]).contains("whose state is unknown"));
         assert!(of_vm5(&state, 2, &[report("Inconsistent")]).contains("in the middle of a resync"));
         assert!(
-            of_vm5(&state, 4, &known).contains("has no replica on this node; its data is on 'node01', 'node02' alone")
+            of_vm5(&state, 4, &known).contains("has no replica on this node; its data is only on 'node01', 'node02'")
         );
 
         let changed = |change: &dyn Fn(&mut Mirror)| {
@@ -252,10 +256,10 @@ mod tests {
             of_vm5(&state, 2, &known)
         };
         let behind = changed(&|mirror| mirror.replicas.get_mut(&rid).unwrap().member = None);
-        assert!(behind.contains("everything that was written since is on 'node01' alone"), "{behind}");
+        assert!(behind.contains("the later writes are only on 'node01'"), "{behind}");
         let life = state.nodes[&NodeId(2)].life;
         let served = changed(&|mirror| mirror.primary = Some(model::NodeLife { node: NodeId(2), life }));
-        assert!(served.contains("is served by this node; nothing of it is lost"), "{served}");
+        assert!(served.contains("is served by this node; no data is lost"), "{served}");
         // What is not mirrored waits for its node.
         let lone = risks(&state, NodeId(2), &[]);
         assert!(

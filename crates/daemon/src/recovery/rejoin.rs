@@ -45,8 +45,8 @@ pub fn judge(
     });
     let wait = |n: u64| {
         Verdict::Wait(format!(
-            "The cluster went on without this node, as incarnation {n} (this node is in {}), and no server of it answers \
-             now. This node gives no orders and takes none until one does. Nothing was changed",
+            "The cluster was recovered without this node and is now in incarnation {n} (this node is in {}), but none \
+             of its servers answers. This node neither sends nor accepts requests until one does. Nothing was changed",
             own.incarnation.n
         ))
     };
@@ -59,10 +59,11 @@ pub fn judge(
         false if state.trusts(node) => Verdict::Rejoin { into, fork_point },
         false => wait(into.n),
         true => Verdict::Conflict(format!(
-            "The cluster went on without this node: node '{}' is in its incarnation {}, this node in {}. But this node has not \
-             been off since: its guests may have written what the cluster does not know. They are paused now, nothing was \
-             discarded, and this node takes no orders. If what they wrote here may be given up, restart this machine: it \
-             joins again then, and replicas that were written to on both sides are kept aside and reported",
+            "The cluster was recovered without this node: node '{}' is in incarnation {}, this node in {}. But this \
+             node has not been off since, so its guests may have written data that the cluster does not have. They are \
+             now paused, nothing was discarded, and this node accepts no requests. If their writes here may be given \
+             up, reboot this machine: it then rejoins, and replicas that were written on both sides are kept and \
+             reported as diverged",
             state.node_name(node),
             into.n,
             own.incarnation.n
@@ -83,7 +84,7 @@ pub async fn pause_guests(agent: &Agent) {
             match stopped {
                 Ok(()) => tracing::warn!(instance = running.instance, run = running.run, "paused"),
                 Err(error) => {
-                    tracing::error!(instance = running.instance, run = running.run, error, "could not be paused");
+                    tracing::error!(instance = running.instance, run = running.run, error, "could not pause the guest");
                 }
             }
         }
@@ -116,7 +117,8 @@ pub fn report(path: &Path, surplus: &[Surplus]) -> io::Result<()> {
         first,
         last,
         path = %path.display(),
-        "this node's log had entries that the cluster has gone on without; they are in this file and count no more"
+        "this node's Raft log had entries that the recovered cluster does not have; they were discarded and saved to \
+         this file"
     );
     Ok(())
 }
@@ -155,7 +157,7 @@ mod tests {
         );
         assert_eq!(verdict("later", 2, &[newest, newer.clone()]), Verdict::Rejoin { into: inc(3), fork_point: END });
         assert!(
-            matches!(verdict("now", 1, &[newer]), Verdict::Conflict(text) if text.contains("node 'node02' is in its incarnation 2"))
+            matches!(verdict("now", 1, &[newer]), Verdict::Conflict(text) if text.contains("node 'node02' is in incarnation 2"))
         );
         // It has heard of it once, and nobody is there to ask.
         assert!(matches!(verdict("later", 2, &[same]), Verdict::Wait(_)));

@@ -54,19 +54,19 @@ fn instances_go_where_their_data_and_memory_are() {
             },
             &[(2, 1000)],
             &[
-                "vm2 -> node02: node02 has all data of it in sync and 1000 MiB free",
-                "vm1 -> node02: node02 has all data of it in sync and 872 MiB free",
-                "vm3 -> node02: node02 has all data of it in sync and 744 MiB free",
+                "vm2 -> node02: node02 has in-sync replicas and 1000 MiB free",
+                "vm1 -> node02: node02 has in-sync replicas and 872 MiB free",
+                "vm3 -> node02: node02 has in-sync replicas and 744 MiB free",
             ],
         ),
         (
-            "a node that was never asked is taken to have room",
+            "a node that has not reported is assumed to have capacity",
             |state| {
                 add(state, 1, 128, 5, &[1, 2]);
                 die(state, 1);
             },
             &[],
-            &["vm1 -> node02: node02 has all data of it in sync"],
+            &["vm1 -> node02: node02 has in-sync replicas"],
         ),
         (
             "what does not fit leaves its place to a smaller one",
@@ -78,9 +78,9 @@ fn instances_go_where_their_data_and_memory_are() {
             },
             &[(2, 900)],
             &[
-                "vm1 -> node02: node02 has all data of it in sync and 900 MiB free",
-                "vm2 stays: its 512 MiB of memory fit nowhere that has its data: node02 has 300 MiB free",
-                "vm3 -> node02: node02 has all data of it in sync and 300 MiB free",
+                "vm1 -> node02: node02 has in-sync replicas and 900 MiB free",
+                "vm2 stays: its 512 MiB of memory fit on no node that has its data: node02 has 300 MiB free",
+                "vm3 -> node02: node02 has in-sync replicas and 300 MiB free",
             ],
         ),
         (
@@ -90,7 +90,7 @@ fn instances_go_where_their_data_and_memory_are() {
                 die(state, 1);
             },
             &[(2, 400), (3, 500)],
-            &["vm1 -> node03: node03 has all data of it in sync and 500 MiB free"],
+            &["vm1 -> node03: node03 has in-sync replicas and 500 MiB free"],
         ),
         (
             "rather one that was not booted since",
@@ -100,7 +100,7 @@ fn instances_go_where_their_data_and_memory_are() {
                 die(state, 1);
             },
             &[(2, 400), (3, 500)],
-            &["vm1 -> node02: node02 has all data of it in sync and 400 MiB free"],
+            &["vm1 -> node02: node02 has in-sync replicas and 400 MiB free"],
         ),
         (
             "rather one that is not drained, even if it was booted",
@@ -111,10 +111,8 @@ fn instances_go_where_their_data_and_memory_are() {
                 die(state, 1);
             },
             &[(2, 400), (3, 500)],
-            &[
-                "vm1 -> node03: node03 has all data of it in sync and 500 MiB free; it was booted since it got them: what \
-                 its guest had not flushed before may be missing",
-            ],
+            &["vm1 -> node03: node03 has in-sync replicas and 500 MiB free; it has rebooted since the last resync, \
+                 so writes that the guest had not flushed may be missing"],
         ),
         (
             "a drained one if there is nobody else",
@@ -124,10 +122,8 @@ fn instances_go_where_their_data_and_memory_are() {
                 die(state, 1);
             },
             &[(2, 400)],
-            &[
-                "vm1 -> node02: node02 has all data of it in sync and 400 MiB free; it is drained, but no other node could \
-                 take it",
-            ],
+            &["vm1 -> node02: node02 has in-sync replicas and 400 MiB free; it is drained, but no other node could \
+                 take it"],
         ),
         (
             "never one that is offline",
@@ -186,7 +182,7 @@ fn instances_go_where_their_data_and_memory_are() {
             },
             &[],
             &[
-                "vm1 stays: its disks are files that only its node has",
+                "vm1 stays: its disks are local files on its node",
                 "vm2 stays: disk/0 is in manual mode: node02, which has a replica of it, is not armed",
             ],
         ),
@@ -197,9 +193,8 @@ fn instances_go_where_their_data_and_memory_are() {
                 die(state, 1);
             },
             &[],
-            &[
-                "vm1 stays: it is diskless, and nothing proves that node01 is off: it has neither a fence agent nor a watchdog",
-            ],
+            &["vm1 stays: it is diskless, and nothing can confirm that node01 is off: it has neither a fence agent \
+                 nor a watchdog"],
         ),
         (
             "with an agent that has not answered yet",
@@ -210,7 +205,7 @@ fn instances_go_where_their_data_and_memory_are() {
                 die(state, 1);
             },
             &[],
-            &["vm1 stays: it is diskless, and node01 has to be switched off first; fence_x has not confirmed that"],
+            &["vm1 stays: it is diskless, and node01 has to be powered off first; fence_x has not confirmed that"],
         ),
         (
             "an agent counts for nothing with an option that an older version took",
@@ -222,7 +217,7 @@ fn instances_go_where_their_data_and_memory_are() {
                 die(state, 1);
             },
             &[],
-            &["vm1 stays: it is diskless, and the options of the fence agent of node01 prove nothing"],
+            &["vm1 stays: it is diskless, and the fence agent of node01 has unsafe options"],
         ),
         (
             "then on any node, or at once if that was asked for",
@@ -238,17 +233,15 @@ fn instances_go_where_their_data_and_memory_are() {
             &["vm1 -> node02: node02 can run it and 500 MiB free", "vm2 -> node03: node03 can run it and 400 MiB free"],
         ),
         (
-            "its own node, when it is back in another life",
+            "its own node, when it is back in a new generation",
             |state| {
                 add(state, 1, 128, 5, &[1, 2]);
                 outdate(state, 1, 2);
                 boot(state, 1, "second");
             },
             &[(1, 700)],
-            &[
-                "vm1 -> node01: node01 has all data of it in sync and 700 MiB free; it was booted since it got them: what \
-                 its guest had not flushed before may be missing",
-            ],
+            &["vm1 -> node01: node01 has in-sync replicas and 700 MiB free; it has rebooted since the last resync, \
+                 so writes that the guest had not flushed may be missing"],
         ),
         (
             "what is not to run, and what runs, is left alone",
@@ -288,11 +281,11 @@ fn a_rehearsal_is_the_plan_for_one_node() {
     let memory = rooms(&[(1, 1000), (2, 500)]);
     assert_eq!(
         lines(&state, rehearse(&state, NodeId(1), &memory)),
-        ["vm1 -> node02: node02 has all data of it in sync and 500 MiB free"]
+        ["vm1 -> node02: node02 has in-sync replicas and 500 MiB free"]
     );
     assert_eq!(
         lines(&state, rehearse(&state, NodeId(3), &memory)),
-        ["vm3 -> node01: node01 has all data of it in sync and 1000 MiB free"],
+        ["vm3 -> node01: node01 has in-sync replicas and 1000 MiB free"],
         "the master's death too"
     );
     assert_eq!(rehearse(&state, NodeId(4), &memory), []);
@@ -300,7 +293,7 @@ fn a_rehearsal_is_the_plan_for_one_node() {
     die(&mut state, 2);
     assert_eq!(
         lines(&state, rehearse(&state, NodeId(3), &memory)),
-        ["vm3 -> node01: node01 has all data of it in sync and 872 MiB free"]
+        ["vm3 -> node01: node01 has in-sync replicas and 872 MiB free"]
     );
     assert_eq!(rehearse(&state, NodeId(2), &memory), [], "dead already");
 }
@@ -330,10 +323,7 @@ fn a_node_that_lacks_something_is_passed_over() {
         "vm1 stays: no node that has its data can run it: node02 has 100 MiB free; node03: it is not installed";
     assert_eq!(lines(&state, plan(&state, &rooms)), [nowhere]);
     rooms.insert(NodeId(2), Host::with_memory(200));
-    assert_eq!(
-        lines(&state, plan(&state, &rooms)),
-        ["vm1 -> node02: node02 has all data of it in sync and 200 MiB free"]
-    );
+    assert_eq!(lines(&state, plan(&state, &rooms)), ["vm1 -> node02: node02 has in-sync replicas and 200 MiB free"]);
 }
 
 #[test]
@@ -345,8 +335,8 @@ fn a_silent_node_gets_nothing_and_is_not_called_offline() {
     assert_eq!(
         lines(&state, choices),
         [
-            "vm1 stays: no other node can run it with its data: the master does not hear node02",
-            "vm2 -> node03: node03 has all data of it in sync and 500 MiB free",
+            "vm1 stays: no other node can run it with its data: the master cannot reach node02",
+            "vm2 -> node03: node03 has in-sync replicas and 500 MiB free",
         ]
     );
 }

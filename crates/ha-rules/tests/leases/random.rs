@@ -97,9 +97,9 @@ proptest! {
                     }
                     guard::Effect::Stop(set) => stopped.extend(set.into_iter().map(|run| (run, next_q))),
                     guard::Effect::Continue(set) => {
-                        let grant = granted.as_ref().expect("only a grant lets a run go on");
+                        let grant = granted.as_ref().expect("only a grant resumes a run");
                         for run in set {
-                            let since = stopped.remove(&run).expect("only a stopped run goes on");
+                            let since = stopped.remove(&run).expect("only a paused run is resumed");
                             prop_assert!(grant.runs.contains(&run) && grant.q >= since && guard.holds(ms(now)));
                         }
                     }
@@ -226,7 +226,7 @@ proptest! {
             for effect in out.drain(..) {
                 match effect {
                     grants::Effect::Confirm { round: number } => {
-                        prop_assert!(!nodes.is_empty(), "only in office");
+                        prop_assert!(!nodes.is_empty(), "only as master");
                         round = number;
                         rounds.insert(round, (at, BTreeSet::new()));
                     }
@@ -240,7 +240,7 @@ proptest! {
                     }
                     grants::Effect::Condemn { node, life, .. } => {
                         prop_assert!(nodes[&node].armed && nodes[&node].life == life && !nodes[&node].dead);
-                        prop_assert!(fenced.len() >= 2, "a majority was fenced");
+                        prop_assert!(fenced.len() >= 2, "a majority answered the term barrier");
                         let older = fenced.values().copied().max().unwrap_or_default();
                         let last = granted.get(&node).copied().unwrap_or_default();
                         // The fence counts what a majority had answered first; later answers are not waited for.

@@ -147,7 +147,7 @@ impl Machine for GrantsTable {
         use grants::{Effect, Event, Standing};
         // `2:7a`: node 2 in life 7, armed; `2:7ad`: that life is dead.
         let standing = |word: &&str| {
-            let (node, rest) = word.split_once(':').expect("a node and its life");
+            let (node, rest) = word.split_once(':').expect("a node and its generation");
             let life = Life(number(rest.trim_end_matches(['a', 'd'])));
             (NodeId(number(node)), Standing { life, dead: rest.contains('d'), armed: rest.contains('a') })
         };

@@ -34,11 +34,11 @@ const KICK: libc::c_int = libc::SIGUSR2;
 pub(super) enum ProbeError {
     #[error("can't be used: {0} failed ({1})")]
     Call(&'static str, kvm_ioctls::Error),
-    #[error("ran a counting loop of {LOOPS} rounds to no end within {0:?}")]
+    #[error("did not finish a test loop of {LOOPS} iterations within {0:?}")]
     Stuck(Duration),
-    #[error("ended a counting loop with {0} instead of a halt")]
+    #[error("ended a test loop with {0} instead of a halt")]
     Exit(String),
-    #[error("no thread could be started to try it")]
+    #[error("no thread could be started to test it")]
     NoThread,
 }
 

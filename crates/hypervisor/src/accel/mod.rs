@@ -90,7 +90,7 @@ pub fn remembered(file: &Path, has_guests: bool) -> Accelerator {
     let Found { accelerator, measured } = found();
     let file = if *measured { file } else { &provisional };
     if let Err(error) = remember(file, accelerator) {
-        tracing::warn!(%error, file = %file.display(), "what runs guests here is not remembered");
+        tracing::warn!(%error, file = %file.display(), "cannot cache the accelerator probe's result");
     }
     accelerator.clone()
 }
@@ -111,7 +111,7 @@ fn look() -> Found {
     }
     // QEMU runs as a user of its own, in the device's group.
     if fs::metadata(kvm::DEVICE).is_ok_and(|device| device.mode() & 0o066 == 0) {
-        return unusable(format!("{} is there but root's alone: 'chmod 660' lets its group use it", kvm::DEVICE));
+        return unusable(format!("{} is accessible only to root: 'chmod 660' lets its group use it", kvm::DEVICE));
     }
     match best_of(|| kvm::instructions_per_second(USABLE, LIMIT)) {
         Ok(speed) => Found { accelerator: judge(speed), measured: true },

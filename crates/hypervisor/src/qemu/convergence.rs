@@ -180,7 +180,7 @@ mod tests {
         let (mut dirtied, mut sent, mut high, mut synced) = (0, 0, 0, Duration::ZERO);
         let mut downtimes = Vec::new();
         let given_up = loop {
-            assert!(now.elapsed.as_secs() < 3600, "it neither ends nor is given up");
+            assert!(now.elapsed.as_secs() < 3600, "it neither completes nor is aborted");
             let step = now.remaining.min(20 * MIB);
             (now.elapsed, now.transferred, now.remaining) =
                 (now.elapsed + TICK, now.transferred + step, now.remaining - step);

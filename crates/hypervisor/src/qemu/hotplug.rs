@@ -59,7 +59,7 @@ impl Run {
             Plug::Cpu(index) => {
                 let mut places = self.list("query-hotpluggable-cpus").await?;
                 places.sort_by_key(|place| ["socket-id", "core-id", "thread-id"].map(|id| place["props"][id].as_u64()));
-                let problem = format!("it has no place for CPU {index}");
+                let problem = format!("it has no slot for vCPU {index}");
                 let place = places.get(index as usize).ok_or(Error::BadSpec { instance: instance.clone(), problem })?;
                 if place.get("qom-path").is_some() {
                     return Ok(());
@@ -97,7 +97,7 @@ impl Run {
         loop {
             let why = match self.take_apart(id).await {
                 Ok(true) => return Ok(()),
-                Ok(false) => "the guest does not let go of it".to_owned(),
+                Ok(false) => "the guest does not release it".to_owned(),
                 // Some versions refuse to ask twice, and a disk is in use for a moment after its device is gone.
                 Err(QmpError::Refused { desc, .. }) => desc,
                 Err(error) => return Err(error.into()),

@@ -72,7 +72,7 @@ pub(super) fn launch(
         });
     }
     let password = spec.vnc.as_ref().and_then(|vnc| vnc.password.as_deref()).map(in_memory);
-    let password = password.transpose().map_err(Error::io("hand over the password for VNC"))?.map(hold);
+    let password = password.transpose().map_err(Error::io("pass the VNC password"))?.map(hold);
     let taps = spec.nics.iter().map(|nic| Ok(tap(&spec.instance, nic)?.iter().map(AsRawFd::as_raw_fd).collect()));
     let taps = taps.collect::<Result<Vec<Vec<RawFd>>>>()?;
     let inherit = held.iter().map(AsRawFd::as_raw_fd).chain(taps.concat()).collect();
@@ -148,7 +148,7 @@ pub(super) fn open_disk(instance: &str, disk: &DiskSpec) -> Result<Option<(File,
     let DiskSource::File { path, direct, .. } = &disk.source else {
         return Ok(None);
     };
-    let way = if *direct { " past the page cache (O_DIRECT)" } else { "" };
+    let way = if *direct { " with O_DIRECT" } else { "" };
     let what = || format!("open {} of instance {instance}, {}{way}", disk.id, path.display());
     let file = OpenOptions::new()
         .read(true)
@@ -165,7 +165,7 @@ fn identity(config: &QemuConfig, spec: &MachineSpec, accelerator: AcceleratorKin
     let groups = match accelerator {
         AcceleratorKind::Tcg | AcceleratorKind::Xen => Vec::new(),
         AcceleratorKind::Kvm => {
-            let device = std::fs::metadata("/dev/kvm").map_err(Error::io("look at /dev/kvm"))?;
+            let device = std::fs::metadata("/dev/kvm").map_err(Error::io("inspect /dev/kvm"))?;
             vec![device.gid()]
         }
     };
@@ -173,7 +173,7 @@ fn identity(config: &QemuConfig, spec: &MachineSpec, accelerator: AcceleratorKin
         QemuUser::Shared => config.uid,
         QemuUser::Own(uid) => *uid,
         QemuUser::Pool(ranges) => {
-            let taken = users_of_processes().map_err(Error::io("look which users have processes"))?;
+            let taken = users_of_processes().map_err(Error::io("list the users of running processes"))?;
             let mut all = ranges.iter().flat_map(|(first, last)| *first..=*last);
             all.find(|uid| *uid != config.uid && !taken.contains(uid)).ok_or_else(|| Error::BadSpec {
                 instance: spec.instance.clone(),

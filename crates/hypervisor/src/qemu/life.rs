@@ -191,7 +191,7 @@ impl Inner {
         if is_stopped {
             tracing::info!(instance = run.record.instance, "adopted a guest that is stopped by a signal");
         } else if let Err(error) = run.refresh(ADOPT_PATIENCE).await {
-            tracing::warn!("adopted a silent guest: {error}");
+            tracing::warn!("adopted a guest whose QEMU does not respond: {error}");
         }
         Ok(Found::Live(Box::new(run)))
     }

@@ -136,7 +136,7 @@ impl About<'_> {
             StopReason::Killed => "the run was ended",
         };
         let log = self.run.log.last_lines();
-        self.failed(if log.is_empty() { how.to_owned() } else { format!("{how}; its last words:\n{log}") })
+        self.failed(if log.is_empty() { how.to_owned() } else { format!("{how}; its last output:\n{log}") })
     }
 }
 
@@ -166,7 +166,7 @@ impl Run {
         serde_json::from_value(answer).map_err(|error| QmpError::Lost {
             instance: self.record.instance.clone(),
             command: "query-migrate".into(),
-            reason: format!("it answered what is not understood ({error})"),
+            reason: format!("its reply is malformed ({error})"),
         })
     }
 
@@ -273,7 +273,7 @@ impl Run {
                     continue;
                 }
                 (Some((at, why)), _) if now >= *at + CANCEL_PATIENCE => {
-                    return Err(about.failed(format!("{why}; QEMU does not obey the cancellation")));
+                    return Err(about.failed(format!("{why}; QEMU ignores the cancellation")));
                 }
                 _ => {}
             }
@@ -291,7 +291,7 @@ impl Run {
         tokio::select! {
             settled = tokio::time::timeout(SETTLE_PATIENCE, self.refresh(COMMAND_PATIENCE)) => match settled {
                 Ok(answer) => answer.map_err(|error| about.failed(error.to_string())),
-                Err(_) => Err(about.failed("QEMU does not come to rest after it")),
+                Err(_) => Err(about.failed("QEMU does not reach a stable state after the migration")),
             },
             reason = self.ended() => Err(about.ended(&reason)),
         }

@@ -366,8 +366,7 @@ impl Hypervisor for Qemu {
                 Ok(Found::Live(run)) => adopted.running.push(self.inner.take_in(*run).running()),
                 Ok(Found::Gone(gone)) => adopted.gone.extend(gone),
                 Err(error) => {
-                    let problem =
-                        format!("the run in {} could not be taken over: {}", dir.path().display(), with_causes(&error));
+                    let problem = format!("cannot adopt the run in {}: {}", dir.path().display(), with_causes(&error));
                     tracing::error!("{problem}");
                     self.inner.unadopted.lock().push(problem);
                 }

@@ -184,7 +184,7 @@ impl<F: FnMut(QmpEvent)> Conversation<F> {
                     let Some(line) = line? else { return Ok(()) };
                     let message: Message = serde_json::from_slice(&line).map_err(|error| {
                         let line = String::from_utf8_lossy(&line[..line.len().min(200)]).into_owned();
-                        io::Error::other(format!("it sent what is not QMP ({error}): {line:?}"))
+                        io::Error::other(format!("it sent a message that is not QMP ({error}): {line:?}"))
                     })?;
                     if message.greeting.is_some() {
                         let hello = json!({"execute": "qmp_capabilities", "id": CAPABILITIES});
@@ -193,7 +193,7 @@ impl<F: FnMut(QmpEvent)> Conversation<F> {
                         (self.on_event)(event);
                     } else if message.id == Some(CAPABILITIES) {
                         if let Some(Refusal { desc, .. }) = message.error {
-                            return Err(io::Error::other(format!("it refused to begin: {desc}")));
+                            return Err(io::Error::other(format!("it rejected qmp_capabilities: {desc}")));
                         }
                         ready = true;
                     } else {
@@ -226,14 +226,14 @@ impl<F: FnMut(QmpEvent)> Conversation<F> {
 
     fn answer(&mut self, message: Message) {
         let Some((command, answer)) = message.id.and_then(|id| self.pending.remove(&id)) else {
-            tracing::debug!(instance = self.instance, id = message.id, "an answer that nobody asked for");
+            tracing::debug!(instance = self.instance, id = message.id, "ignoring an unsolicited QMP reply");
             return;
         };
         let result = match (message.r#return, message.error) {
             (Some(value), None) => Ok(value),
             (_, error) => {
                 let (class, desc) = error.map_or_else(
-                    || ("GenericError".into(), "an answer with neither result nor error".into()),
+                    || ("GenericError".into(), "a reply with neither result nor error".into()),
                     |refusal| (refusal.class, refusal.desc),
                 );
                 Err(QmpError::Refused { instance: self.instance.clone(), command, class, desc })
@@ -279,7 +279,7 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
             self.line.extend_from_slice(&bytes[..end.unwrap_or(taken)]);
             self.reader.consume(taken);
             if self.line.len() > MAX_LINE {
-                return Err(io::Error::other("it sent a line without end"));
+                return Err(io::Error::other("it sent a line that is too long"));
             }
             if end.is_some() {
                 return Ok(Some(std::mem::take(&mut self.line)));

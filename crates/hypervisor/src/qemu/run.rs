@@ -169,13 +169,13 @@ impl Run {
                 self.status.ballooned(&said);
             }
             if let Err(error) = self.refresh(Duration::MAX).await {
-                tracing::debug!("can't ask for the state: {error}");
+                tracing::debug!("cannot query QEMU's state: {error}");
             }
             // Once its process is gone it is restarted as after any other crash.
             if self.status.has_internal_error()
                 && let Err(error) = self.kill()
             {
-                tracing::warn!("a guest that KVM has stopped stays: {error}");
+                tracing::warn!("cannot kill a guest that KVM has stopped: {error}");
             }
             let qmp = self.qmp();
             tokio::select! {
@@ -193,11 +193,11 @@ impl Run {
             tokio::time::sleep(pause).await;
             match Link::open(&self.dir, &self.status, instance).await {
                 Ok(link) => {
-                    tracing::warn!(instance, "connected to QEMU's monitor again");
+                    tracing::warn!(instance, "reconnected to QEMU's monitor");
                     *self.link() = link;
                     return;
                 }
-                Err(error) => tracing::debug!(instance, "QEMU's monitor is lost: {error}"),
+                Err(error) => tracing::debug!(instance, "cannot reconnect to QEMU's monitor: {error}"),
             }
             pause = LONGEST_PAUSE.min(pause * 2);
         }

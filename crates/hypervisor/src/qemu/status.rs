@@ -266,7 +266,7 @@ pub(super) fn stop_reason(shutdown: Option<&str>, killed: bool, exit: Option<Wai
         Some("guest-reset") => StopReason::GuestReset,
         Some("guest-panic") => crashed("the guest panicked".into()),
         Some(INTERNAL_ERROR) => crashed("KVM stopped the guest with an internal error, see QEMU's log".into()),
-        Some("host-error") => crashed("QEMU met an error of the node, see its log".into()),
+        Some("host-error") => crashed("QEMU stopped after a host error, see its log".into()),
         Some(_) => StopReason::Killed,
         None if killed => StopReason::Killed,
         None => crashed(describe(exit)),

@@ -137,11 +137,11 @@ fn disk_line(spec: &MachineSpec, index: usize, disk: &DiskSpec, path: &Path) -> 
 
 fn nic_line(spec: &MachineSpec, kind: Kind, nic: &NicSpec) -> Result<String> {
     let NicPort::Bridge { bridge, interface } = &nic.port else {
-        return Err(bad(spec, format!("Xen makes {} itself and needs a bridge for it", nic.id)));
+        return Err(bad(spec, format!("Xen needs a bridge for {}", nic.id)));
     };
     let script = &spec.xen.vif_script;
     if let Some(word) = [bridge, interface, script].into_iter().find(|word| word.contains([',', '=', ' '])) {
-        return Err(bad(spec, format!("{word:?} can't be part of a network interface of Xen")));
+        return Err(bad(spec, format!("{word:?} is not allowed in a Xen NIC specification")));
     }
     let model = match (kind, nic.model) {
         (Kind::Pvm, _) | (Kind::Hvm, NicModel::Virtio) => format!("type=vif,vifname={interface}"),
@@ -157,7 +157,7 @@ fn bad(spec: &MachineSpec, problem: String) -> Error {
 }
 
 fn in_text<'a>(spec: &MachineSpec, path: &'a Path) -> Result<&'a str> {
-    path.to_str().ok_or_else(|| bad(spec, format!("xl can't be told the path {}", path.display())))
+    path.to_str().ok_or_else(|| bad(spec, format!("the path {} cannot be passed to xl", path.display())))
 }
 
 struct Text<'a> {
@@ -191,7 +191,7 @@ impl Text<'_> {
     /// A string can't have what would end it: what follows would be read as another setting.
     fn quoted(&self, value: &str) -> Result<String> {
         if value.contains(['"', '\\']) || value.chars().any(char::is_control) {
-            return Err(bad(self.spec, format!("xl can't be told {value:?}")));
+            return Err(bad(self.spec, format!("{value:?} cannot be passed to xl")));
         }
         Ok(format!("\"{value}\""))
     }

@@ -90,7 +90,7 @@ pub(super) fn keep(
 pub(super) async fn detach(dir: &RunDir) {
     let marks = mark(dir, "");
     if let Err(error) = blocking(move || nbd::detach(&marks)).await {
-        tracing::error!(run = %dir.path().display(), %error, "a run's disks can't be disconnected");
+        tracing::error!(run = %dir.path().display(), %error, "cannot disconnect a run's disks");
     }
 }
 

@@ -120,7 +120,7 @@ impl Domain {
                 disks::rest(&record.disks, Duration::MAX);
             }
             if let Err(error) = domctl::destroy(id) {
-                tracing::error!(domain = %id, %error, "a domain can't be ended");
+                tracing::error!(domain = %id, %error, "cannot destroy a domain");
             }
         };
         std::thread::Builder::new().name("destroy-domain".into()).spawn(ending).map(drop)
@@ -251,7 +251,7 @@ mod tests {
         let (domain, xen) = (Domain::of(dir.path()), Counts::default());
         create(&domain, &xen, 5);
         domain.release_by(&xen).unwrap();
-        assert_eq!(xen.of(5), 1, "a guard that does not know whether it was held lets go of it");
+        assert_eq!(xen.of(5), 1, "a guard releases a run without knowing whether it was held");
         for _ in 0..2 {
             domain.hold_by(&xen).unwrap();
         }
@@ -287,7 +287,7 @@ mod tests {
         File::create(dir.path().join(HELD)).unwrap();
         File::create(dir.path().join("held.5")).unwrap();
         domain.hold_by(&xen).unwrap();
-        assert_eq!(xen.of(5), 1, "noted as paused, and was not");
+        assert_eq!(xen.of(5), 1, "it was recorded as paused, but was not");
         xen.pause(domain.id().unwrap().unwrap()).unwrap();
         domain.release_by(&xen).unwrap();
         assert_eq!(xen.of(5), 0);

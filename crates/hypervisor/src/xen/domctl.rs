@@ -199,7 +199,7 @@ impl Domctl {
                 }
             }
         }
-        Err(io::Error::new(io::ErrorKind::Unsupported, "this release of Xen has an interface that is not known"))
+        Err(io::Error::new(io::ErrorKind::Unsupported, "this Xen release has an unsupported domctl interface version"))
     }
 
     fn call(&mut self) -> io::Result<()> {

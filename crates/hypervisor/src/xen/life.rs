@@ -137,7 +137,7 @@ impl Inner {
                 Some(_) => Vec::new(),
             };
             let log = logs::rotate(&path).and_then(|()| logs::append(&path));
-            let log = log.inspect_err(|error| tracing::warn!("a console is not logged: {}", with_causes(error))).ok();
+            let log = log.inspect_err(|error| tracing::warn!("cannot log a console: {}", with_causes(error))).ok();
             let (hub, typed) = Hub::new(&backlog);
             serving = Some(console::serve(self.kind, Domain::of(dir.path()), Arc::clone(&hub), typed, log));
             console = Some(hub);
@@ -171,7 +171,7 @@ impl Inner {
         logs::rotate(&path)?;
         let output = logs::append(&path)?;
         let log = StartLog::from_now(path);
-        let noted = |error| Error::io(format!("note the domain of instance {}", record.instance))(error);
+        let noted = |error| Error::io(format!("record the domain of instance {}", record.instance))(error);
         // Before it is so: who lets go of the domain meanwhile must not take it for running.
         run.domain.note_paused().map_err(noted)?;
         let aborted = self.table.aborted(&record.run);
@@ -208,10 +208,7 @@ impl Inner {
             let _ = xl::ask(&self.config.xl, &["pause", name], ANSWER).await;
             let disks = disks.clone();
             if !tokio::task::spawn_blocking(move || disks::rest(&disks, REST_PATIENCE)).await.unwrap_or(false) {
-                tracing::warn!(
-                    domain = name,
-                    "its disks don't answer; they may stay in use until this machine boots anew"
-                );
+                tracing::warn!(domain = name, "its disks do not respond; they may stay in use until this node reboots");
             }
         }
         if let Err(error) = xl::ask(&self.config.xl, &["destroy", name], KILL_PATIENCE).await {
@@ -255,7 +252,7 @@ impl Inner {
                 attended = Instant::now();
             } else if attended.elapsed() > FORSAKEN {
                 break StopReason::Crashed {
-                    how: "it has suspended itself when nobody waited for that any more".into(),
+                    how: "it suspended itself after the request for that had been abandoned".into(),
                 };
             }
             if !has_ended(run) {
@@ -316,7 +313,7 @@ impl Inner {
 
     /// Lets the run's domain go on, as far as the driver has a say in it. To be called in the run's turn.
     pub(super) async fn unpause(&self, run: &Run) -> Result<()> {
-        let what = || format!("let the domain of instance {} go on", run.record.instance);
+        let what = || format!("unpause the domain of instance {}", run.record.instance);
         if run.record.machine == "hvm" {
             // Its devices have to be told, too.
             xl::ask(&self.config.xl, &["unpause", &run.record.name], ANSWER).await?;
@@ -369,7 +366,7 @@ impl Inner {
         // What was cut off between a pause and the note of it, or the other way round; if the guard holds it, Xen can't tell.
         if let Some(info) = info.filter(|_| !domain.is_held()) {
             let noted = if info.paused { domain.note_paused() } else { domain.note_resumed() };
-            noted.map_err(Error::io(format!("note the state of instance {}", record.instance)))?;
+            noted.map_err(Error::io(format!("record the state of instance {}", record.instance)))?;
         }
         let moving = Run::read_moving(dir)?;
         Ok(Found::Live(Box::new(self.run_of(record, dir.clone(), moving, None))))

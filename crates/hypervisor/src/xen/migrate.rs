@@ -244,7 +244,7 @@ impl Inner {
                 return Err(io::Error::other(format!("xl ended with {status}")));
             }
             if Instant::now() > deadline {
-                return Err(io::Error::other("xl did not begin"));
+                return Err(io::Error::other("xl did not start sending"));
             }
             tokio::time::sleep(LOOK).await;
         };
@@ -262,7 +262,7 @@ impl Inner {
             let _ = std::fs::remove_file(run.dir.path().join(SENDER));
         }
         if run.is_suspended() {
-            let source = io::Error::other("xl did not let it go on, see its log; 'gnt-instance reboot' starts it anew");
+            let source = io::Error::other("xl did not resume it, see its log; 'gnt-instance reboot' restarts it");
             return Err(Error::io(what)(source));
         }
         run.set_moving(None)
@@ -275,7 +275,7 @@ impl Inner {
             _ => return,
         };
         if let Err(error) = ended {
-            tracing::warn!(instance = run.record.instance, %error, "what sent a guest's memory can't be ended");
+            tracing::warn!(instance = run.record.instance, %error, "cannot kill the processes that sent a guest's memory");
         }
     }
 
@@ -396,7 +396,7 @@ async fn send(
 /// A reason with the last words of `xl`, which say more.
 pub(super) fn described(reason: String, log: &StartLog) -> String {
     let said = log.last_lines();
-    if said.is_empty() { reason } else { format!("{reason}; the last words of xl:\n{said}") }
+    if said.is_empty() { reason } else { format!("{reason}; the last output of xl:\n{said}") }
 }
 
 #[cfg(test)]

@@ -397,7 +397,8 @@ impl Hypervisor for Xen {
         let mut problems = Vec::new();
         if let Err(error) = domctl::check() {
             problems.push(format!(
-                "this machine can't run guests on Xen ({}: {error}): install the packages xen-system-amd64 and boot it with Xen",
+                "this machine can't run guests on Xen ({}: {error}): install the package xen-system-amd64 and boot it \
+                 with Xen",
                 domctl::DEVICE
             ));
         } else if let Err(error) = self.inner.machine().await {
@@ -432,8 +433,7 @@ impl Hypervisor for Xen {
                 Ok(Found::Live(run)) => adopted.running.push(self.inner.take_in(*run).running()),
                 Ok(Found::Gone(gone)) => adopted.gone.extend(gone),
                 Err(error) => {
-                    let problem =
-                        format!("the run in {} could not be taken over: {}", dir.path().display(), with_causes(&error));
+                    let problem = format!("cannot adopt the run in {}: {}", dir.path().display(), with_causes(&error));
                     tracing::error!("{problem}");
                     self.inner.unadopted.lock().push(problem);
                 }

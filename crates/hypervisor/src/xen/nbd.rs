@@ -107,12 +107,12 @@ fn shake_hands(stream: &mut (impl Read + Write), name: &str) -> io::Result<(u64,
         stream.read_exact(&mut header)?;
         let number = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
         if !header.starts_with(&option::REPLY_MAGIC.to_be_bytes()) || number(16) > 64 * 1024 {
-            return Err(odd("answers what is not understood"));
+            return Err(odd("sent a malformed reply"));
         }
         let mut data = vec![0; number(16) as usize];
         stream.read_exact(&mut data)?;
         match (number(12), data.as_slice()) {
-            (option::ACKNOWLEDGED, _) => return found.ok_or_else(|| odd("does not tell the size")),
+            (option::ACKNOWLEDGED, _) => return found.ok_or_else(|| odd("did not report the export's size")),
             (option::INFO, [0, 0, size @ .., f0, f1]) if size.len() == 8 => {
                 let size = size.iter().fold(0, |size, byte| size << 8 | u64::from(*byte));
                 found = Some((size, u16::from_be_bytes([*f0, *f1])));
@@ -130,7 +130,11 @@ fn family() -> io::Result<Family> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             // Devices are made as they are needed.
             let loaded = std::process::Command::new("modprobe").args(["nbd", "nbds_max=0"]).status()?;
-            if loaded.success() { Family::open("nbd") } else { Err(io::Error::other("the kernel has no module nbd")) }
+            if loaded.success() {
+                Family::open("nbd")
+            } else {
+                Err(io::Error::other("cannot load the kernel module nbd"))
+            }
         }
         opened => opened,
     }
@@ -156,7 +160,7 @@ pub(super) fn attach(export: &Export, mark: &str, patience: Duration) -> io::Res
         .text(attribute::BACKEND, mark);
     let answer = family()?.command(command::CONNECT, attributes)?;
     let index = answer.and_then(|answer| u32_of(&answer, attribute::INDEX));
-    let index = index.ok_or_else(|| io::Error::other("the kernel does not say which device it made"))?;
+    let index = index.ok_or_else(|| io::Error::other("the kernel did not report which NBD device it created"))?;
     fs::write(format!("/sys/block/nbd{index}/queue/io_timeout"), RESEND_MS)?;
     Ok((format!("/dev/nbd{index}").into(), connection.stream))
 }
@@ -234,7 +238,7 @@ fn reconnect(export: &Export, mark: &str) -> io::Result<Option<UnixStream>> {
         .nested(attribute::SOCKETS, socket(&connection))
         .text(attribute::BACKEND, mark);
     family()?.command(command::RECONFIGURE, attributes)?;
-    tracing::info!(export = export.name, device = index, "a disk is connected again");
+    tracing::info!(export = export.name, device = index, "reconnected a disk");
     Ok(Some(connection.stream))
 }
 

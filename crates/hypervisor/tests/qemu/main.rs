@@ -76,7 +76,7 @@ async fn a_guest_starts_paused_runs_pauses_and_is_destroyed() {
     assert_eq!(next_event(&mut events).await, EventKind::Resumed);
 
     let mut late = Counter::attach(&driver, "run-1").await;
-    assert_eq!(late.next().await, Some(0), "who comes late sees what was before");
+    assert_eq!(late.next().await, Some(0), "a late client sees the earlier output");
     late.passes(20).await;
 
     driver.destroy("run-1").await.unwrap();

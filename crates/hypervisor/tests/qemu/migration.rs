@@ -380,7 +380,7 @@ async fn a_source_that_dies_in_the_middle_leaves_no_half_guest() {
     let (sent, received) = under_way.outcome().await;
     assert!(sent.unwrap_err().to_string().contains("QEMU died of SIGKILL"));
     let received = received.unwrap_err().to_string();
-    assert!(received.contains("run-2, phase receive") && received.contains("its last words"), "{received}");
+    assert!(received.contains("run-2, phase receive") && received.contains("its last output"), "{received}");
     assert_eq!(state(&pair.target).await, None);
     let stopped = soon("an event", events.recv()).await.unwrap().kind;
     assert!(matches!(stopped, EventKind::Stopped(StopReason::Crashed { .. })), "{stopped:?}");

@@ -80,8 +80,8 @@ fn what_makes_no_sense_changes_nothing() {
     let many = vec![add(-1, json!({"size": 1})); 15];
     for (disks, words) in [
         (json!([remove(2)]), "There is no disk 2, the instance has 2"),
-        (json!([remove(0), remove(0)]), "needs one disk at least"),
-        (json!(many), "17 disks are too many"),
+        (json!([remove(0), remove(0)]), "needs at least one disk"),
+        (json!(many), "Too many disks (17)"),
         (json!([add(0, json!({}))]), "needs a size"),
         (json!([add(0, json!({"size": 51}))]), "Not enough disk space on target node node02: required 51 MiB"),
         (json!([{"action": "modify", "index": 0, "disk": {"size": 5}}]), "grow-disk"),

@@ -263,7 +263,7 @@ fn a_replica_that_lacks_writes_is_filled_while_the_disks_are_served() {
     assert!(failure.text.starts_with("The disks of instance 'vm1' are not in sync on node02; "), "{failure}");
     // nothing comes of it
     let failure = lab.run(activate("vm1", true)).unwrap_err();
-    assert!(failure.text.starts_with("the replica on node 'node02' is not brought up to date: "), "{failure}");
+    assert!(failure.text.starts_with("the resync of the replica on node 'node02' makes no progress: "), "{failure}");
 
     lab.inner().no_resync = false;
     let job = lab.submit(activate("vm1", true));

@@ -101,5 +101,5 @@ fn an_evacuation_that_has_no_place_is_refused_with_a_reason_for_each_instance() 
     let text = refused(&lab, evacuate(EvacuationMode::All, Some("node01")));
     assert_eq!(text, "Node 'node01' can't be evacuated to itself");
     let text = refused(&lab, evacuate(EvacuationMode::All, Some("node03")));
-    assert_eq!(text, "Can't use node 'node03' for second replicas: it is offline, drained or not vm_capable");
+    assert_eq!(text, "Cannot use node 'node03' for secondary replicas: it is offline, drained or not vm_capable");
 }

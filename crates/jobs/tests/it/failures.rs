@@ -90,8 +90,8 @@ fn a_start_of_which_nothing_is_known_keeps_the_right_to_run() {
     let failure = lab.run(startup("vm1")).unwrap_err();
     assert_eq!(
         failure.text,
-        "Could not start instance 'vm1': Node 'node01' does not answer: connection refused; what may be left of it could \
-         not be ended: Node 'node01' does not answer: connection refused"
+        "Could not start instance 'vm1': Node 'node01' does not answer: connection refused; its leftover process could \
+         not be stopped: Node 'node01' does not answer: connection refused"
     );
     assert!(lab.instance("vm1").unwrap().owner.is_some());
     assert!(guest(&lab, "vm1").is_some());

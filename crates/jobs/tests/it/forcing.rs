@@ -119,7 +119,7 @@ fn in_manual_mode_only_an_operator_takes_an_instance_off_a_node_that_is_silent()
         "Node 'node04', which has instance 'vm1', does not answer (no route to host)",
         "nothing was changed",
         "'gnt-instance failover --ignore-consistency vm1' starts the instance on 'node01' from the replicas there",
-        "what 'node04' wrote after losing sight of 'node01' is lost then",
+        "that 'node04' wrote after it lost contact with 'node01' will be lost",
     ] {
         assert!(refused.text.contains(text), "{refused}");
     }
@@ -133,7 +133,7 @@ fn in_manual_mode_only_an_operator_takes_an_instance_off_a_node_that_is_silent()
         lab.lines(job),
         [
             "Failover instance vm1",
-            "* not checking disk consistency, as node node04 is taken to be off",
+            "* not checking disk consistency, as node node04 is assumed to be off",
             " - WARNING: Please make sure that node node04 is off",
             "* activating the instance's disks on target node node01",
             "* starting the instance on the target node node01",
@@ -207,7 +207,7 @@ fn a_replica_in_the_middle_of_a_resync_is_not_promoted() {
     lab.change_machine(1, |machine| machine.mirrored.inconsistent = true);
     let refused = lab.run(forced("vm1")).unwrap_err();
     assert!(refused.text.contains("its replica there was in the middle of a resync"), "{refused}");
-    assert!(refused.text.ends_with("start that, and try again"), "{refused}");
+    assert!(refused.text.ends_with("start that node and try again"), "{refused}");
     assert!(!lab.state().nodes[&NodeId(4)].dead);
 }
 
@@ -269,7 +269,7 @@ fn what_is_doubtful_after_a_forced_recovery_is_promoted_by_the_option_alone() {
     loses_power(&lab, 4);
     found(&lab);
     let refused = lab.run(startup("vm1")).unwrap_err();
-    let typed = "'gnt-instance failover --ignore-consistency vm1' goes on with what node 'node01' has";
+    let typed = "'gnt-instance failover --ignore-consistency vm1' continues with the data on node 'node01'";
     assert!(refused.text.ends_with(typed), "{refused}");
     let instance = lab.instance("vm1").unwrap().id;
     let change = Box::new(InstanceChange::want(AdminState::Down));
@@ -294,12 +294,9 @@ fn the_warning_stands_as_long_as_an_operator_would_be_needed() {
     let says = |warning: Option<String>, text: &str| {
         assert!(warning.as_ref().is_some_and(|it| it.contains(text)), "{warning:?}")
     };
-    says(
-        of(&without_witness),
-        "only 2 nodes may vote, and of two none can tell a dead peer from a cut cable; with a witness",
-    );
-    says(of(&|state| state.nodes.get_mut(&NodeId(2)).unwrap().armed = false), "not armed is node02");
-    says(of(&|state| state.cluster.as_mut().unwrap().ha = false), "switched off, until 'cardume ha arm'");
+    says(of(&without_witness), "it needs 3 voters and this cluster has 2 voters. Add a witness");
+    says(of(&|state| state.nodes.get_mut(&NodeId(2)).unwrap().armed = false), "not armed on node02");
+    says(of(&|state| state.cluster.as_mut().unwrap().ha = false), "disabled; run 'cardume ha arm'");
 }
 
 #[test]
@@ -309,6 +306,6 @@ fn an_instance_is_not_moved_off_the_node_that_may_have_written_alone() {
     create(&lab, "vm1", true);
     lab.boot(NodeId(4));
     let failure = lab.run(failover("vm1")).unwrap_err();
-    assert!(failure.text.contains("lets the two compare"), "{failure:?}");
+    assert!(failure.text.contains("to resynchronize the replicas"), "{failure:?}");
     assert_eq!(lab.instance("vm1").unwrap().primary, NodeId(4));
 }

@@ -75,7 +75,7 @@ fn the_cluster_chooses_nodes_where_none_is_named() {
     assert_eq!(lab.run(without_node("vm1", "file", None)).unwrap(), json!(["node02"]));
     assert_eq!(lab.run(without_node("vm2", "drbd", None)).unwrap(), json!(["node02", "node01"]));
     lab.run(add("rack2", AllocPolicy::Unallocable)).unwrap();
-    assert!(lab.run(without_node("vm3", "file", Some("rack2"))).unwrap_err().text.contains("There is no room"));
+    assert!(lab.run(without_node("vm3", "file", Some("rack2"))).unwrap_err().text.contains("Not enough capacity"));
     lab.run(assign("rack2", &["node04"], false)).unwrap();
     assert_eq!(lab.run(without_node("vm3", "file", Some("rack2"))).unwrap(), json!(["node04"]));
     lab.check();
@@ -119,6 +119,8 @@ fn instances_go_to_another_group() {
     .unwrap();
     assert!([4, 5].contains(&nodes("vm2")[0]));
     let same = InstanceChangeGroup { instance_name: "vm1".into(), target_groups: Some(vec!["rack2".into()]) };
-    assert!(lab.run(Opcode::InstanceChangeGroup(same)).unwrap_err().text.contains("can't be left for itself"));
+    assert!(
+        lab.run(Opcode::InstanceChangeGroup(same)).unwrap_err().text.contains("cannot be both the source and a target")
+    );
     lab.check();
 }

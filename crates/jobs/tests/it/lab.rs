@@ -108,10 +108,7 @@ impl Inner {
                     |owner: &NodeLife| self.state.nodes.get(&owner.node).is_some_and(|it| it.life == owner.life);
                 if let Some(owner) = owner.filter(alive) {
                     let machine = &self.machines[&owner.node];
-                    assert!(
-                        !machine.guests.contains_key(run),
-                        "the right to run is given back before the guest is gone"
-                    );
+                    assert!(!machine.guests.contains_key(run), "a run is disowned before its guest has stopped");
                     let kept = |disk: &DiskId| replicas::find(next, *disk).is_some();
                     let served = machine.mirrored.served.iter().any(|(disk, served)| served == run && kept(disk));
                     assert!(!served, "a disk is disowned before it was released");

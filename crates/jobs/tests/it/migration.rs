@@ -142,7 +142,7 @@ impl Machine {
                 let Some(guest) = self.guests.get_mut(run) else {
                     return Err(Failure::failed(format!("instance '{instance}' is not there")));
                 };
-                assert_ne!(guest.phase, Phase::Incoming, "a guest goes on of which not all is there");
+                assert_ne!(guest.phase, Phase::Incoming, "a guest is resumed before all its memory has arrived");
                 if guest.phase == Phase::Arrived {
                     (guest.phase, guest.paused) = (Phase::Home, *paused);
                 }
@@ -170,8 +170,12 @@ impl Machine {
     }
 
     fn check_right(&self, instance: &Instance, run: RunId) {
-        assert_eq!(instance.run, Some(run), "a guest goes on in another run than the committed one");
-        assert_eq!(instance.owner.map(|owner| owner.node), Some(self.id), "a guest goes on without the right");
+        assert_eq!(instance.run, Some(run), "a guest is resumed in another run than the committed one");
+        assert_eq!(
+            instance.owner.map(|owner| owner.node),
+            Some(self.id),
+            "a guest is resumed on a node that does not own it"
+        );
     }
 
     fn sending(&self, run: RunId, migration: Uuid) -> Result<Reply, Failure> {

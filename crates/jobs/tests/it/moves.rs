@@ -93,7 +93,7 @@ fn an_instance_is_migrated_and_the_guest_notices_nothing() {
             "* migrating instance to node02",
             "* starting memory transfer",
             "* memory transfer complete",
-            "* 40.0 MiB of memory sent in 0.60 s, the guest stood still for 12 ms of it",
+            "* 40.0 MiB of memory sent in 0.60 s, the guest was paused for 12 ms of it",
             "* done",
         ]
     );
@@ -197,9 +197,14 @@ fn what_can_not_be_migrated_or_failed_over_is_refused_with_the_reason() {
                 running(lab);
                 lab.change_machine(1, |it| it.down = true);
             },
-            "Node 'node01', which has instance 'vm1', does not answer (no route to host). It keeps the instance until it is back, because nobody can tell whether it still runs there; nothing was changed",
+            "Node 'node01', which has instance 'vm1', does not answer (no route to host). The instance may still be \
+             running there, so it stays on that node; nothing was changed",
             Some(
-                "Node 'node01', which has instance 'vm1', does not answer (no route to host). It keeps the instance until it is back, because nobody can tell whether it still runs there; nothing was changed. If 'node01' is surely off, 'gnt-instance failover --ignore-consistency vm1' starts the instance on 'node02' from the replicas there ('gnt-node failover --ignore-consistency node01': all of its instances); what 'node01' wrote after losing sight of 'node02' is lost then",
+                "Node 'node01', which has instance 'vm1', does not answer (no route to host). The instance may still \
+                 be running there, so it stays on that node; nothing was changed. If you are certain that 'node01' is \
+                 powered off, 'gnt-instance failover --ignore-consistency vm1' starts the instance on 'node02' from \
+                 the replicas there ('gnt-node failover --ignore-consistency node01' does so for all of its \
+                 instances). Anything that 'node01' wrote after it lost contact with 'node02' will be lost",
             ),
         ),
         (
@@ -227,9 +232,11 @@ fn what_can_not_be_migrated_or_failed_over_is_refused_with_the_reason() {
                 let migration = model::Uuid::from_u128(77);
                 lab.apply(vec![Command::Prepare { instance, migration, to: NodeId(2) }]).unwrap();
             },
-            "Instance 'vm1' is migrating to node 'node02' already, by a job that did not bring it to an end; 'gnt-instance migrate --cleanup vm1' settles that first",
+            "Instance 'vm1' is migrating to node 'node02' already, in a job that did not finish; run 'gnt-instance \
+             migrate --cleanup vm1' first",
             Some(
-                "Instance 'vm1' is migrating to node 'node02' already, by a job that did not bring it to an end; 'gnt-instance migrate --cleanup vm1' settles that first",
+                "Instance 'vm1' is migrating to node 'node02' already, in a job that did not finish; run 'gnt-instance \
+                 migrate --cleanup vm1' first",
             ),
         ),
         (
@@ -314,7 +321,7 @@ fn a_source_that_can_not_be_told_is_named_and_settled_later() {
         lab.fault("stay", ALWAYS, fault.clone());
         let failure = lab.run(migrate("vm1", |_| ())).unwrap_err();
         assert!(failure.text.contains("belongs to node 'node01'"), "{failure}");
-        assert!(failure.text.contains("'gnt-instance migrate --cleanup vm1' settles it"), "{failure}");
+        assert!(failure.text.contains("run 'gnt-instance migrate --cleanup vm1'"), "{failure}");
         assert_eq!(lab.instance("vm1").unwrap().migration, None);
         lab.run(cleanup("vm1")).unwrap_err();
         lab.inner().faults.clear();
@@ -345,10 +352,12 @@ fn a_guest_that_can_not_go_on_at_its_destination_is_restarted_there() {
     let job = lab.submit(migrate("vm1", |_| ()));
     lab.take_office(1).settle();
     assert_eq!(lab.status(job), JobStatus::Success);
-    assert!(lab.lines(job).contains(
-        &" - WARNING: Instance 'vm1' could not go on with what it did on node 'node02' and is restarted there: no such luck"
-            .to_owned()
-    ));
+    assert!(
+        lab.lines(job).contains(
+            &" - WARNING: Instance 'vm1' could not be resumed on node 'node02' and is restarted there: no such luck"
+                .to_owned()
+        )
+    );
     assert_runs(&lab, 2, 4);
 }
 
@@ -360,7 +369,8 @@ fn a_destination_that_does_not_answer_after_the_handover_keeps_the_guest() {
     let failure = lab.run(migrate("vm1", |_| ())).unwrap_err();
     assert_eq!(
         failure.text,
-        "Instance 'vm1' was handed over to node 'node02', which does not answer now (connection refused): it belongs to that node and waits for it. When the node is back, 'gnt-instance migrate --cleanup vm1' settles it"
+        "Instance 'vm1' was handed over to node 'node02', which does not answer now (connection refused). The instance \
+         stays on that node. When the node is back, run 'gnt-instance migrate --cleanup vm1'"
     );
     lab.inner().faults.clear();
     lab.run(cleanup("vm1")).unwrap();
@@ -375,7 +385,7 @@ fn a_source_that_keeps_its_old_run_is_warned_of_and_cleaned_up_later() {
     let job = lab.submit(migrate("vm1", |_| ()));
     lab.take_office(1).settle();
     assert_eq!(lab.status(job), JobStatus::Success);
-    assert!(lab.lines(job).iter().any(|line| line.contains("WARNING: What instance 'vm1' left on node 'node01'")));
+    assert!(lab.lines(job).iter().any(|line| line.contains("WARNING: The old VM of instance 'vm1' on node 'node01'")));
     lab.inner().faults.clear();
     let job = lab.submit(cleanup("vm1"));
     lab.take_office(1).settle();
@@ -384,7 +394,7 @@ fn a_source_that_keeps_its_old_run_is_warned_of_and_cleaned_up_later() {
         [
             "Migrating instance vm1",
             "* checking where the instance actually runs (if this hangs, the hypervisor might be in a bad state)",
-            "* run 2 of the instance, left on node01, was ended",
+            "* stray run 2 of the instance on node01 was stopped",
             "* instance confirmed to be running on its primary node (node02)",
             "* done",
         ]

@@ -261,7 +261,7 @@ fn a_guest_that_does_not_obey_is_ended_and_that_is_said() {
     lab.change_machine(1, |machine| machine.stubborn = true);
     let id = lab.submit(shutdown("vm1"));
     lab.take_office(1).settle();
-    assert_eq!(lab.lines(id), [" - WARNING: Instance 'vm1' did not shut down within 30 seconds and was ended"]);
+    assert_eq!(lab.lines(id), [" - WARNING: Instance 'vm1' did not shut down within 30 seconds and was killed"]);
     lab.check();
 }
 

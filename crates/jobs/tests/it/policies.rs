@@ -116,7 +116,7 @@ fn an_instance_comes_into_a_group_only_as_its_policy_allows() {
     }
     op["instance_name"] = json!("vm4");
     let create = |op: &Value| Opcode::InstanceCreate(Box::new(serde_json::from_value(op.clone()).unwrap()));
-    assert!(lab.run(create(&op)).unwrap_err().text.contains("There is no room"));
+    assert!(lab.run(create(&op)).unwrap_err().text.contains("Not enough capacity"));
     op["ignore_ipolicy"] = json!(true);
     lab.run(create(&op)).unwrap();
     // Back to the cluster's.

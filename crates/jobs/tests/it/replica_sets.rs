@@ -108,7 +108,7 @@ fn replicas_that_can_not_be_added_or_have_to_stay_are_refused() {
     lab.run(add_replica("vm2", "node04")).unwrap();
     assert!(
         refused(add_replica("vm2", "node03"))
-            .starts_with("Instance 'vm2' has 3 replicas of its disks, which is the most")
+            .starts_with("Instance 'vm2' has 3 replicas of its disks, which is the maximum")
     );
     // Which of two is meant has to be said.
     for op in [replace("vm2", None), replace("vm2", Some("node03"))] {

@@ -51,7 +51,7 @@ fn what_is_no_tag_or_no_object_is_refused() {
     for (op, said) in [
         (tags(TagKind::Cluster, "", &["a b"]), "Tag 'a b' contains ' '"),
         (tags(TagKind::Node, "node09", &["a"]), "Node 'node09' not known"),
-        (tags(TagKind::Node, "", &["a"]), "Its name is missing"),
+        (tags(TagKind::Node, "", &["a"]), "The name of the object is missing"),
     ] {
         let text = lab.run(Opcode::TagsSet(op)).unwrap_err().text;
         assert!(text.contains(said), "{text}");

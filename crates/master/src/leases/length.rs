@@ -47,7 +47,7 @@ impl Office {
             tokio::time::sleep(TICK).await;
             let Some(change) = self.desk.old_leases_ended() else { continue };
             match self.submit(vec![Command::EndOldLease { change }]).await {
-                Ok(_) => tracing::info!("all leases of the old length have ended"),
+                Ok(_) => tracing::info!("all leases of the old duration have expired"),
                 Err(failure) => tracing::info!(%failure, "the end of the old leases is not recorded yet"),
             }
         }

@@ -27,7 +27,7 @@ impl Office {
             if let Some(cluster) = &state.cluster
                 && let Err(failure) = self.move_address(&state, cluster, since).await
             {
-                tracing::warn!(failure = failure.text, "the cluster's address is not where it should be");
+                tracing::warn!(failure = failure.text, "could not update the master IP");
             }
             tokio::select! {
                 _ = views.changed() => {}

@@ -21,7 +21,7 @@ impl Office {
             return Err(Failure::refused(
                 ErrorCode::WrongInput,
                 format!(
-                    "'{}' is no fence agent: their names begin with 'fence_', or give an absolute path",
+                    "'{}' is not a fence agent. Give a name that begins with 'fence_', or an absolute path",
                     fence.agent
                 ),
             ));
@@ -59,7 +59,7 @@ impl Office {
         for id in chosen {
             let Some(fence) = state.nodes.get(&id).and_then(|node| node.fence.clone()) else {
                 let text =
-                    format!("Node '{}' has no fence agent; 'cardume ha fence' gives it one", state.node_name(id));
+                    format!("Node '{}' has no fence agent; set one with 'cardume ha fence'", state.node_name(id));
                 return Err(Failure::refused(ErrorCode::WrongState, text));
             };
             let may = |by: NodeId, node: &Node| by != id && node.may_be_master() && state.live(by).is_some();
@@ -71,7 +71,7 @@ impl Office {
             async move {
                 let agent = fence.agent.clone();
                 let on = match fence.flaw() {
-                    Some(flaw) => Err(format!("it proves nothing: {flaw}")),
+                    Some(flaw) => Err(format!("it cannot prove that the node is off: {flaw}")),
                     None => self.failover().fence(by, fence, FenceAction::Status).await,
                 };
                 FenceTest { node: state.node_name(id), agent, from: state.node_name(by), on }
@@ -93,11 +93,11 @@ impl Office {
         }
         match self.submit(vec![Command::SetWatchdog { node: renew.node, seconds }]).await {
             Ok(_) => {
-                tracing::info!(node = node.name, ?seconds, "its guard feeds another watchdog than before");
+                tracing::info!(node = node.name, ?seconds, "the node's watchdog has changed");
                 true
             }
             Err(failure) => {
-                tracing::info!(node = node.name, failure = failure.text, "its watchdog is not in the log yet");
+                tracing::info!(node = node.name, failure = failure.text, "the node's watchdog is not recorded yet");
                 node.watchdog_s.is_none()
             }
         }

@@ -133,7 +133,7 @@ async fn drop_address(member: &Member) {
     if let Some(cluster) = &state.cluster
         && let Err(failure) = member.agent.address.down(cluster.address, cluster.netmask, &cluster.netdev).await
     {
-        tracing::error!(failure = failure.text, "the cluster's address could not be taken off this node");
+        tracing::error!(failure = failure.text, "could not remove the master IP from this node");
     }
 }
 
@@ -154,7 +154,7 @@ async fn serve(control: &ControlPlane, term: u64) {
         tokio::time::sleep(TICK).await;
         return;
     };
-    tracing::info!(term, "in office as master");
+    tracing::info!(term, "this node is master now");
     control.office.send_replace(Some(Arc::clone(&office)));
     let _term = Term(control);
     let runner = Runner::new(Arc::clone(&office) as Arc<dyn World>);
@@ -199,7 +199,7 @@ async fn serve(control: &ControlPlane, term: u64) {
 async fn take(control: &ControlPlane, term: u64) -> Option<(Arc<Office>, Inbox)> {
     let member = &control.member;
     if let Err(error) = member.log.read_barrier(Duration::from_secs(2)).await {
-        tracing::debug!(%error, "not in office yet");
+        tracing::debug!(%error, "cannot become master yet");
         return None;
     }
     let state = member.state();
@@ -207,7 +207,7 @@ async fn take(control: &ControlPlane, term: u64) -> Option<(Arc<Office>, Inbox)>
     if !state.nodes.get(&member.id)?.may_be_master() {
         // The master before is likely to be among them, and dead. Without any this goes on as the caretaker, and tries again.
         if let Err(error) = member.log.transfer_to_any(&candidates(member), TRANSFER).await {
-            tracing::info!(%error, "nobody can take the master's office yet");
+            tracing::info!(%error, "no candidate can become master yet");
         }
         return None;
     }
@@ -225,7 +225,7 @@ async fn take(control: &ControlPlane, term: u64) -> Option<(Arc<Office>, Inbox)>
         // A restart of the daemon within one term finds itself in office already.
         Err(_) if member.state().office == Some(model::Office { node: member.id, term }) => {}
         Err(error) => {
-            tracing::info!(%error, term, "could not take office");
+            tracing::info!(%error, term, "could not become master");
             return None;
         }
     }
@@ -309,7 +309,7 @@ impl Office {
         *self.leaving.lock().await = true;
         let outcome = self.step_down(to).await;
         if let Err(failure) = &outcome {
-            tracing::warn!(failure = failure.text, "the office was not handed over");
+            tracing::warn!(failure = failure.text, "the master role was not handed over");
             *self.leaving.lock().await = false;
         }
         outcome
@@ -324,7 +324,9 @@ impl Office {
             }
             self.propose(vec![Command::SetAddressOwner(None)]).await.map_err(|error| match error {
                 jobs::ProposeError::Rejected(rejection) => rejection.into(),
-                jobs::ProposeError::Interrupted => Failure::no_master("the office ended while it was handed over"),
+                jobs::ProposeError::Interrupted => {
+                    Failure::no_master("this node lost the master role during the handover")
+                }
             })?;
         }
         let failed = |error: &dyn std::error::Error| Failure::failed(crate::chain(error));
@@ -364,10 +366,10 @@ impl Office {
             tracing::warn!(
                 ?took,
                 to = state.node_name(*next),
-                "writes to the log are slow; another node becomes master"
+                "writes to the Raft log are slow; handing the master role over"
             );
             if let Err(failure) = self.hand_over(*next).await {
-                tracing::warn!(%failure, "the office is kept");
+                tracing::warn!(%failure, "the handover failed; this node stays master");
                 since = Instant::now();
             }
         }
@@ -433,7 +435,7 @@ impl Office {
         for gone in status.members.keys().filter(|id| !state.nodes.contains_key(id)) {
             match self.log().remove(*gone, MEMBERSHIP).await {
                 Ok(()) => self.member.client.forget(gone.0),
-                Err(error) => tracing::info!(%error, node = %gone, "a removed node is still a member of the log"),
+                Err(error) => tracing::info!(%error, node = %gone, "a removed node is still a Raft member"),
             }
         }
     }
@@ -450,7 +452,7 @@ impl Office {
         }
         match self.desk.is_settled() {
             true => Ok(()),
-            false => Err("leases of an older master may not have ended yet".into()),
+            false => Err("leases granted by an earlier master may not have expired yet".into()),
         }
     }
 
@@ -461,13 +463,13 @@ impl Office {
             if let Some(instance) = rpc::aside(move || comparing::due(&state, now()).cloned()).await {
                 match comparing::job(&instance) {
                     Ok(job) => {
-                        tracing::info!(instance = instance.name, "its replicas are to be compared");
+                        tracing::info!(instance = instance.name, "scheduling a comparison of the instance's replicas");
                         if let Err(failure) = self.submit(vec![Command::SubmitJob(job)]).await {
                             // The queue is drained, or the office ends. The next look knows.
-                            tracing::info!(failure = failure.text, "not compared");
+                            tracing::info!(failure = failure.text, "could not submit the job that compares replicas");
                         }
                     }
-                    Err(error) => tracing::error!(%error, "the job that compares replicas can't be written"),
+                    Err(error) => tracing::error!(%error, "could not build the job that compares replicas"),
                 }
             }
             tokio::time::sleep(COMPARE).await;
@@ -516,7 +518,7 @@ impl Office {
             Ok(committed) => Ok(committed.applied),
             Err(ProposeError::Rejected(rejection)) => Err(jobs::ProposeError::Rejected(rejection)),
             Err(error) => {
-                tracing::info!(%error, "a proposal has no known outcome");
+                tracing::info!(%error, "the outcome of a proposal is unknown");
                 Err(jobs::ProposeError::Interrupted)
             }
         }

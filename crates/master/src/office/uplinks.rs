@@ -46,7 +46,7 @@ impl Office {
                 tracing::warn!(%failure, "guests stay on a node without an uplink; trying again in a minute");
             }
             if let Some(to) = moves.master {
-                tracing::warn!(to = state.node_name(to), "this node has lost its uplink; another one becomes master");
+                tracing::warn!(to = state.node_name(to), "this node has lost its uplink; handing the master role over");
                 // A failure is logged there, and it is tried again.
                 let _ = self.hand_over(to).await;
             }

@@ -44,14 +44,18 @@ async fn invite(member: &Arc<Member>, node: NodeId) {
         Relation::Same if theirs.incarnation == own.incarnation => {
             let info = NodeInfo { address: address.to_string() };
             match member.log.add_learner(node, info, ADMISSION).await {
-                Ok(()) => tracing::info!(name, "is back in the log"),
-                Err(error) => tracing::info!(%error, name, "is not back in the log yet"),
+                Ok(()) => tracing::info!(name, "the node is a Raft member again"),
+                Err(error) => tracing::info!(%error, name, "the node could not be readmitted yet"),
             }
         }
         Relation::Same => {}
-        Relation::Older => tracing::debug!(name, "is back, and has not given up its own incarnation yet"),
+        Relation::Older => tracing::debug!(name, "the node is back, but still in its older incarnation"),
         Relation::Newer(_) | Relation::Fork => {
-            tracing::warn!(name, incarnation = theirs.incarnation.n, "follows another incarnation of the cluster");
+            tracing::warn!(
+                name,
+                incarnation = theirs.incarnation.n,
+                "the node follows another incarnation of the cluster"
+            );
         }
     }
 }

@@ -98,7 +98,7 @@ impl World for Office {
         let gone = statuses.wait_for(|status| !status.members.contains_key(&node));
         match tokio::time::timeout(MEMBERSHIP, gone).await {
             Ok(Ok(_)) => {}
-            Ok(Err(_)) => return Err("the log was closed".into()),
+            Ok(Err(_)) => return Err("the Raft log was closed".into()),
             Err(_) => return Err(format!("it is still a member after {} s", MEMBERSHIP.as_secs())),
         }
         let address = SocketAddr::from((address, self.member.config.node_port));
@@ -106,7 +106,7 @@ impl World for Office {
             Ok(_) => Ok(None),
             Err(jobs::CallError::Failed(failure)) => Ok(Some(failure.text)),
             Err(jobs::CallError::Unreachable(why)) => Ok(Some(why)),
-            Err(jobs::CallError::Deposed) => Ok(Some("it obeys another master".into())),
+            Err(jobs::CallError::Deposed) => Ok(Some("it follows another master".into())),
         }
     }
 
@@ -141,10 +141,7 @@ impl World for Office {
     fn check_certificates(&self) -> Vec<String> {
         match self.member.signer.authority(&self.member.state()) {
             Ok(ca) if ca.fingerprint() == self.member.identity.ca_fingerprint() => Vec::new(),
-            Ok(_) => vec![format!(
-                "the certificate of node '{}' is of another authority than the cluster's",
-                self.member.name()
-            )],
+            Ok(_) => vec![format!("the certificate of node '{}' was not issued by the cluster CA", self.member.name())],
             Err(failure) => vec![format!("the cluster's certificate authority can't be used: {}", failure.text)],
         }
     }

@@ -75,7 +75,7 @@ pub fn status(state: &State, voters: &[BTreeSet<NodeId>], reports: &Reports) -> 
     }
     let jobs: Vec<String> = state.jobs_in_progress().take(NAMED_JOBS).map(|job| job.id.to_string()).collect();
     if !jobs.is_empty() {
-        blockers.push(format!("Jobs are in progress ({}): wait for their end, or cancel them", jobs.join(", ")));
+        blockers.push(format!("Jobs are in progress ({}): wait for them to finish, or cancel them", jobs.join(", ")));
     }
     if target == state.level {
         blockers.clear();

@@ -56,7 +56,7 @@ impl BootPlace {
         let path = Path::new("/proc/sys/kernel/random/boot_id");
         let boot = std::fs::read_to_string(path)
             .and_then(|text| Uuid::try_parse(text.trim()).map_err(invalid))
-            .map_err(|source| BackingError::io("read the boot's id from", path, source))?;
+            .map_err(|source| BackingError::io("read the boot ID from", path, source))?;
         Ok(Self { directory: directory.into(), boot })
     }
 
@@ -108,7 +108,7 @@ impl BootFile {
                     match boot.record() {
                         Ok(record) => return Ok((boot, Some(record))),
                         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                            tracing::error!(%error, "{} is damaged and does not count", path.display());
+                            tracing::error!(%error, "ignoring {}: it is corrupt", path.display());
                         }
                         Err(source) => return Err(failed("read")(source)),
                     }
@@ -357,7 +357,7 @@ fn open_cell(raw: &[u8]) -> io::Result<Option<&[u8]>> {
     }
     let (stored, rest) = raw.split_at(4);
     if crc32c::crc32c(rest).to_le_bytes() != stored || !rest.starts_with(&1u32.to_le_bytes()) {
-        return Err(invalid("a cell of it is not what was written"));
+        return Err(invalid("a cell has a bad checksum or version"));
     }
     Ok(Some(&rest[4..]))
 }

@@ -8,27 +8,25 @@ use std::path::{Path, PathBuf};
 #[non_exhaustive]
 pub enum BackingError {
     /// The file that is to be made is there already.
-    #[error("{path} is there already: it belongs to a disk, or was left by one; remove it first")]
+    #[error("{path} already exists: it belongs to a disk or was left behind by one; remove it first")]
     Exists {
         /// The file.
         path: PathBuf,
     },
     /// Another process has the file open as a disk.
-    #[error("{path} is in use by another process, or by I/O that an earlier one began and that has not ended")]
+    #[error("{path} is in use by another process, or by unfinished I/O of a previous one")]
     Locked {
         /// The file.
         path: PathBuf,
     },
     /// The file system or device can't do direct I/O.
-    #[error(
-        "{path} can't be opened with O_DIRECT, which a mirrored disk needs to know what is on the medium: use another file system"
-    )]
+    #[error("{path} cannot be opened with O_DIRECT, which mirrored disks require: use another file system")]
     NoDirectIo {
         /// The file.
         path: PathBuf,
     },
     /// The data is smaller than the disk.
-    #[error("{path} has {found} bytes and the disk has {wanted}: it was cut short, or is not this disk's")]
+    #[error("{path} has {found} bytes but the disk has {wanted}: it was truncated or belongs to another disk")]
     Short {
         /// The data.
         path: PathBuf,
@@ -38,7 +36,7 @@ pub enum BackingError {
         wanted: u64,
     },
     /// A disk only grows.
-    #[error("{path} can't be made smaller, from {from} to {to} bytes")]
+    #[error("{path} cannot shrink from {from} to {to} bytes")]
     Shrink {
         /// The data.
         path: PathBuf,
@@ -55,7 +53,8 @@ pub enum BackingError {
     },
     /// The superblock was written by a newer version.
     #[error(
-        "{path} was written by a newer version of this program (format {found}, known is {known}): use that version; nothing was changed"
+        "{path} was written by a newer version of this program (format {found}; this version reads {known}): use that \
+         version; nothing was changed"
     )]
     Newer {
         /// The meta file.
@@ -66,7 +65,10 @@ pub enum BackingError {
         known: String,
     },
     /// The range is not on the disk.
-    #[error("{len} bytes at {offset} are not a range of {path}, which has {size}, or not what was handed over")]
+    #[error(
+        "invalid request of {len} bytes at offset {offset} on {path} (size {size}): out of range, or the buffer has \
+         another length"
+    )]
     Range {
         /// The data.
         path: PathBuf,
@@ -78,7 +80,7 @@ pub enum BackingError {
         size: u64,
     },
     /// The backing failed before, so this was not begun; or it failed while this ran.
-    #[error("{path} failed and is not used any more: {failure}")]
+    #[error("{path} has failed and is no longer used: {failure}")]
     Failed {
         /// The data or meta file.
         path: PathBuf,
@@ -97,7 +99,7 @@ pub enum BackingError {
         source: io::Error,
     },
     /// The program is ending.
-    #[error("the program is ending")]
+    #[error("the process is shutting down")]
     Ending,
 }
 

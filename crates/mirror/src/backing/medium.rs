@@ -84,7 +84,7 @@ impl Medium {
             let is_file = file.metadata()?.is_file();
             Ok((sys::direct_alignment(&file)?, is_file, is_file && sys::is_reserved(&file)?))
         };
-        let (align, is_file, is_reserved) = look().map_err(|source| BackingError::io("look at", path, source))?;
+        let (align, is_file, is_reserved) = look().map_err(|source| BackingError::io("inspect", path, source))?;
         Ok(Self {
             file,
             path: path.to_owned(),

@@ -46,7 +46,7 @@ impl Meta {
         match std::fs::symlink_metadata(path) {
             Ok(_) => Err(BackingError::Exists { path: path.to_owned() }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(source) => Err(BackingError::io("look at", path, source)),
+            Err(source) => Err(BackingError::io("inspect", path, source)),
         }
     }
 

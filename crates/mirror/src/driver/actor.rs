@@ -75,9 +75,9 @@ enum Ended {
 /// Why an actor ended before it was told to.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Fault {
-    #[error("its boot-scoped file can't be written")]
+    #[error("cannot write its boot-scoped file")]
     BootFile(#[from] BackingError),
-    #[error("a fault of the program ended one of its tasks")]
+    #[error("one of its tasks stopped after an internal error")]
     Task(#[from] JoinError),
 }
 
@@ -255,7 +255,7 @@ impl Actor {
     }
 
     fn lost(&mut self, conn: Conn, error: &LinkError) -> Result<(), Fault> {
-        tracing::debug!(disk = %self.around.disk, ?conn, error = %Chain(error), "a replication connection is over");
+        tracing::debug!(disk = %self.around.disk, ?conn, error = %Chain(error), "replication connection lost");
         self.unlink(conn);
         self.step(Event::Disconnected(conn))
     }
@@ -432,7 +432,7 @@ async fn answer(result: Result<Option<Content>, BackingError>) -> IoResult {
         // failed: a primary would have itself outdated.
         Err(BackingError::Ending) => std::future::pending().await,
         Err(error) => {
-            tracing::error!(error = %Chain(&error), "an I/O of a replica failed");
+            tracing::error!(error = %Chain(&error), "replica I/O failed");
             Err(IoFailed)
         }
     }

@@ -41,17 +41,17 @@ pub(super) enum News {
 /// Why a connection is over.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkError {
-    #[error("the peer closed it")]
+    #[error("closed by the peer")]
     Closed,
-    #[error("the peer sent what makes no sense")]
+    #[error("the peer sent an invalid frame")]
     Decode(#[from] DecodeError),
-    #[error("it broke")]
+    #[error("I/O error")]
     Io(#[from] io::Error),
-    #[error("it could not be made")]
+    #[error("cannot connect")]
     Connect(#[source] io::Error),
-    #[error("there is no address for that node")]
+    #[error("the node has no known address")]
     NoAddress,
-    #[error("too much waits to be sent")]
+    #[error("the send queue is full")]
     Stuffed,
 }
 
@@ -195,7 +195,10 @@ async fn receive(
 
 /// Reads some more; at most one frame and a bit are kept.
 pub(super) async fn read_more(stream: &mut (impl AsyncRead + Unpin), received: &mut BytesMut) -> io::Result<usize> {
-    debug_assert!(received.len() <= HEADER_LEN + MAX_BODY + MAX_DATA + GATHERED, "a whole frame was not taken out");
+    debug_assert!(
+        received.len() <= HEADER_LEN + MAX_BODY + MAX_DATA + GATHERED,
+        "a complete frame was left in the buffer"
+    );
     received.reserve(GATHERED);
     stream.read_buf(received).await
 }

@@ -131,7 +131,7 @@ impl Running {
         match self.task.join_next().await {
             None | Some(Ok(Ok(()))) => None,
             Some(Ok(Err(fault))) => Some(Chain(&fault).to_string()),
-            Some(Err(error)) => Some(format!("a fault of the program ended it: {error}")),
+            Some(Err(error)) => Some(format!("it stopped after an internal error: {error}")),
         }
     }
 }

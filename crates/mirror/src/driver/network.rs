@@ -118,7 +118,7 @@ pub(crate) async fn accept<R>(
                 }
                 Ok(Err(error)) => tracing::debug!(%from, error = %Chain(&error), "replication connection dropped"),
                 Err(_) => {
-                    tracing::debug!(%from, "replication connection dropped: it took too long to say what it wants");
+                    tracing::debug!(%from, "replication connection dropped: timed out waiting for its Hello");
                 }
             }
             drop(place);
@@ -134,7 +134,7 @@ async fn meet(acceptor: TlsAcceptor, identity: &Identity, stream: TcpStream) -> 
     let peer = certificate.and_then(|certificate| PeerIdentity::of(certificate).ok());
     let peer = peer.filter(|peer| peer.cluster == identity.cluster_id());
     let Some(peer) = peer else {
-        return Err(io::Error::other("its certificate is not that of a node of this cluster").into());
+        return Err(io::Error::other("its certificate does not belong to a node of this cluster").into());
     };
     let mut received = BytesMut::new();
     loop {

@@ -236,7 +236,7 @@ mod tests {
         assert!(log.choose_leaving(Micros(60_000_000), 1_000));
         log.leave();
         assert!(log.begin_store().is_some());
-        assert!(!write(&mut log, 1, 3), "the medium may have lost it already");
+        assert!(!write(&mut log, 1, 3), "the stored log may already lack the extent");
         log.end_store();
         assert_eq!(store(&mut log), Some(vec![1, 2]));
     }

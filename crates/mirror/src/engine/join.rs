@@ -181,7 +181,7 @@ impl Primary {
     fn reason_to_refuse(&self, base: &Base, view: &View, state: &ReplicaState) -> Option<&'static str> {
         let hw = state.hw;
         if state.epoch > self.session.epoch || hw.ver > self.ver {
-            return Some("it follows a later version of the disk than the cluster knows: state went back in time");
+            return Some("it has a later version of the disk than the cluster knows: state went back in time");
         }
         let fork = |base: Version, at: Version| {
             let (low, high) = (HighWater { ver: base, solo: false }, HighWater { ver: at, solo: false });
@@ -197,7 +197,7 @@ impl Primary {
         // The own medium was held all the time: what it answered is there.
         let peer = self.peers.get(&state.rid).filter(|peer| !peer.local)?;
         peer.went_back(state, self.session.start)
-            .then_some("it has lost writes that it had answered: it went back in time")
+            .then_some("it has lost writes that it had acknowledged: it went back in time")
     }
 
     /// Keeps a replica aside.

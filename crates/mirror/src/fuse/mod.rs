@@ -38,25 +38,25 @@ const RETRY: Duration = Duration::from_millis(10);
 #[non_exhaustive]
 pub enum MountError {
     /// The name of the file is not one.
-    #[error("{name:?} can't be the name of a disk's file: it is empty or a path")]
+    #[error("invalid file name {name:?} for a disk: it is empty or a path")]
     Name {
         /// The name.
         name: OsString,
     },
     /// A live mount is there.
-    #[error("{path} is a mount point already, and what is mounted there is alive: unmount it first")]
+    #[error("{path} is already an active mount point: unmount it first")]
     InUse {
         /// The mount point.
         path: PathBuf,
     },
     /// Somebody uses the file.
-    #[error("{path} is in use, by a loop device or an open file: detach or close it first")]
+    #[error("{path} is in use by a loop device or an open file: detach or close it first")]
     Busy {
         /// The mount point.
         path: PathBuf,
     },
     /// The program is ending.
-    #[error("the program is ending")]
+    #[error("the process is shutting down")]
     Ending,
     /// The operating system refused.
     #[error("cannot {attempt} {path}")]

@@ -38,8 +38,8 @@ pub(super) fn clear(mountpoint: &Path) -> Result<(), MountError> {
             return Err(MountError::InUse { path: mountpoint.to_owned() });
         }
         umount2(mountpoint, MntFlags::MNT_DETACH)
-            .map_err(|error| failed("clear a dead mount from", mountpoint, error.into()))?;
-        tracing::info!("cleared away what a dead daemon left mounted on {}", mountpoint.display());
+            .map_err(|error| failed("remove a stale mount from", mountpoint, error.into()))?;
+        tracing::info!("removed a stale mount of a previous daemon from {}", mountpoint.display());
     }
     Ok(())
 }

@@ -113,13 +113,13 @@ pub enum KeeperError {
         why: String,
     },
     /// The log can't be reached, so it is not known what has been decided.
-    #[error("the replicated log can't be reached: it is not known whether migration {migration} was decided")]
+    #[error("the cluster's quorum is unreachable, so the outcome of migration {migration} is unknown")]
     NoLog {
         /// The migration.
         migration: Uuid,
     },
     /// A migration goes on, or has moved the disk: its source must not run on.
-    #[error("migration {migration} of disk {disk} was not cancelled: its guest must not go on here")]
+    #[error("migration {migration} of disk {disk} was not cancelled, so its guest must not resume on this node")]
     NotCancelled {
         /// The disk.
         disk: DiskId,
@@ -127,7 +127,7 @@ pub enum KeeperError {
         migration: Uuid,
     },
     /// There is no such migration, or not any more: its source runs on.
-    #[error("migration {migration} of disk {disk} is not under way: its guest must not be held up for it")]
+    #[error("migration {migration} of disk {disk} is not in progress, so its guest must not be paused for it")]
     NotPrepared {
         /// The disk.
         disk: DiskId,

@@ -107,8 +107,7 @@ impl Folder {
     pub async fn has_room(&self, bytes: u64) -> Result<(), KeeperError> {
         let folder = self.0.clone();
         make_folder(folder.clone()).await?;
-        let failed =
-            |source| KeeperError::Folder { attempt: "ask for the free space of", path: folder.clone(), source };
+        let failed = |source| KeeperError::Folder { attempt: "query the free space of", path: folder.clone(), source };
         let path = folder.clone();
         let stat = joined(spawn_blocking(move || statvfs(&path).map_err(io::Error::from)).await).map_err(failed)?;
         let available = stat.blocks_available().saturating_mul(stat.fragment_size());

@@ -115,7 +115,7 @@ impl Minder {
             tokio::time::sleep(SLOW_REOPEN_DELAY * *times).await;
         }
         *times += 1;
-        tracing::warn!(disk = %self.disk, replica = %self.replica, "a slow replica answers again, and is reopened");
+        tracing::warn!(disk = %self.disk, replica = %self.replica, "a slow replica is responding again; reopening it");
     }
 
     /// The replica is not open, and that is tried again.
@@ -170,7 +170,7 @@ impl Minder {
                 Ok(opened) => opened,
                 Err(_) => {
                     *failures = OPEN_ATTEMPTS;
-                    self.note_failure("its device does not answer".to_owned(), failures);
+                    self.note_failure("its device does not respond".to_owned(), failures);
                     opening.await
                 }
             };
@@ -279,7 +279,7 @@ impl Minder {
     fn offer(&self, driver: &Driver, run: RunId) {
         let device = self.shared.device(self.driver.subscribe(), driver, run);
         if let Err(error) = self.shared.exports.offer(self.disk, run, device) {
-            tracing::error!(error = %Chain(&error), "a disk can't be exported");
+            tracing::error!(error = %Chain(&error), "cannot export a disk");
         }
     }
 

@@ -317,7 +317,7 @@ impl Keeper {
     /// [`KeeperError::Late`]: not within that time; it may still happen.
     pub async fn all_strict(&self, within: Duration) -> Result<(), KeeperError> {
         let start = tokio::time::Instant::now();
-        let (what, state) = ("made strict", self.state());
+        let (what, state) = ("switched to strict mode", self.state());
         for found in self.drbd.all() {
             if views::find(&state, found.id()).is_some_and(|(_, mirror)| mirror.in_sync().len() > 1) {
                 found.accounted_for(what, within.saturating_sub(start.elapsed())).await?;
@@ -379,7 +379,7 @@ impl Keeper {
 
     async fn compare(&self, disk: DiskId, event: Event) -> Result<(), KeeperError> {
         if self.drbd.disk(disk).is_some() {
-            let why = "it compares replicas by itself, with 'drbdadm verify'".to_owned();
+            let why = "use 'drbdadm verify' to compare its replicas".to_owned();
             return Err(KeeperError::Drbd { disk, why });
         }
         let (slot, driver) = self.open_slot(disk, OPEN_TIME).await?;
@@ -408,7 +408,7 @@ impl Keeper {
     /// # Errors
     /// [`KeeperError::Served`]; [`KeeperError::NotOpen`], also if the log can't be reached; what the medium says.
     pub async fn digests(&self, disk: DiskId, chunk: u64) -> Result<Vec<String>, KeeperError> {
-        let no_log = || KeeperError::NotOpen { disk, why: Some("the replicated log can't be reached".to_owned()) };
+        let no_log = || KeeperError::NotOpen { disk, why: Some("the cluster's quorum is unreachable".to_owned()) };
         let state = self.shared.authority.barrier().await.ok_or_else(no_log)?;
         if views::find(&state, disk).is_some_and(|(_, mirror)| mirror.primary.is_some()) {
             return Err(KeeperError::Served { disk });
@@ -577,7 +577,9 @@ impl Shared {
         let driver = slot.and_then(|slot| slot.driver.borrow().clone());
         match driver {
             Some(driver) if is_peer => driver.incoming(incoming),
-            _ => tracing::debug!(disk = %hello.disk, %peer, "no such replica is open here, or the peer has none"),
+            _ => {
+                tracing::debug!(disk = %hello.disk, %peer, "dropped a replication connection: the replica is not open here, or the peer has no replica of the disk")
+            }
         }
     }
 }

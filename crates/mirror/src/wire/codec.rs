@@ -43,10 +43,10 @@ pub struct Encoded {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// They don't begin as a frame does.
-    #[error("the peer does not speak the mirror's protocol")]
+    #[error("the peer does not speak the replication protocol")]
     Magic,
     /// Another version of the protocol.
-    #[error("the peer speaks version {0} of the mirror's protocol, this is version {PROTOCOL_VERSION}")]
+    #[error("the peer speaks version {0} of the replication protocol, but this node speaks version {PROTOCOL_VERSION}")]
     Version(u8),
     /// A length is beyond its limit.
     #[error(
@@ -59,10 +59,10 @@ pub enum DecodeError {
         data: u32,
     },
     /// The checksum is wrong.
-    #[error("a frame was damaged on its way: its checksum is wrong")]
+    #[error("a frame was corrupted in transit: its checksum is wrong")]
     Checksum,
     /// The body makes no sense.
-    #[error("a frame of kind {kind} makes no sense")]
+    #[error("a frame of kind {kind} is malformed")]
     Body {
         /// The frame's kind.
         kind: u8,

@@ -32,7 +32,7 @@ fn damaged_frames_do_no_harm(fuzzer: fuzzer::Fuzzer) {
                 let encoded = encode(&frame);
                 let again = [&encoded.head[..], &encoded.data].concat();
                 let end = bytes.len() - received.len();
-                assert!(bytes[..end].ends_with(&again), "{frame:?} was encoded otherwise");
+                assert!(bytes[..end].ends_with(&again), "{frame:?} was encoded differently");
             }
         });
         assert!(held < 8 * bytes.len() + (4 << 10), "{held} bytes of memory for {}", bytes.len());

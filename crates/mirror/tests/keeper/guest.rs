@@ -73,7 +73,7 @@ impl Guest {
         let target = *self.done.borrow() + operations;
         let mut done = self.done.subscribe();
         let reached = tokio::time::timeout(PATIENCE, done.wait_for(|done| *done >= target)).await;
-        reached.unwrap_or_else(|_| panic!("the guest does not get on")).unwrap();
+        reached.unwrap_or_else(|_| panic!("the guest makes no progress")).unwrap();
     }
 
     /// Pauses it: everything that it asked is answered.

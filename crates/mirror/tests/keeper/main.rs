@@ -5,7 +5,7 @@
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    reason = "the shell around the engine has clocks and threads"
+    reason = "only the engine must do without clocks and threads"
 )]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "helpers of tests are tests too")]
 
@@ -271,7 +271,7 @@ async fn a_new_boot_of_the_secondary_is_outdated_and_brought_in_sync_again() {
     lab.kill(2).await;
     lab.boot(2).await;
     let outdated = |state: &State| disk.mirror(state).replicas[&disk.replica(2)].left > Version { n: 1, v: 0 };
-    lab.log.until("the replica that lost its kernel is outdated", outdated).await;
+    lab.log.until("the rebooted replica is outdated", outdated).await;
     lab.in_sync(&disk).await;
     guest.gets_on(50).await;
     let device = lab.keeper(1).device(disk.disk, run).unwrap();
@@ -603,7 +603,7 @@ async fn a_replica_is_replaced_by_an_empty_one_on_another_node_while_the_disk_is
     lab.disown(&disk, 1, run).await;
     let (one, three) = (lab.keeper(1), lab.keeper(3));
     let digests = one.digests(disk.disk, 5 << 20).await.unwrap();
-    assert_eq!(digests.len(), 4, "the last is of less");
+    assert_eq!(digests.len(), 4, "the last chunk is shorter");
     assert_eq!(digests, three.digests(disk.disk, 5 << 20).await.unwrap());
     lab.end().await;
 }

@@ -92,7 +92,9 @@ impl State {
         }
         if let Some(address) = change.address.filter(|address| *address != next.address) {
             if self.address_owner.is_some() {
-                return Err(Rejection::State("the cluster's address is in use, it can't be changed now".into()));
+                return Err(Rejection::State(
+                    "the master IP is active, and can't be changed until it is deactivated".into(),
+                ));
             }
             next.address = address;
         }
@@ -109,7 +111,11 @@ impl State {
             (&mut next.max_running_jobs, change.max_running_jobs),
         ] {
             match new {
-                Some(0) => return Err(Rejection::Invalid("It has to be 1 at least".into())),
+                Some(0) => {
+                    return Err(Rejection::Invalid(
+                        "The candidate pool size and the maximum number of running jobs have to be at least 1".into(),
+                    ));
+                }
                 Some(new) => *number = new,
                 None => {}
             }
@@ -139,7 +145,7 @@ impl State {
             let lost = self.instances.values().find(|instance| !names.contains(&instance.hypervisor));
             if let Some(instance) = lost {
                 return Err(Rejection::State(format!(
-                    "Hypervisor '{}' can't be disabled: instance '{}' runs with it",
+                    "Hypervisor '{}' can't be disabled: instance '{}' uses it",
                     instance.hypervisor, instance.name
                 )));
             }
@@ -149,7 +155,7 @@ impl State {
             let lost = self.instances.values().find(|instance| !templates.contains(&instance.disk_template));
             if let Some(instance) = lost {
                 return Err(Rejection::State(format!(
-                    "Disk template '{}' can't be disabled: instance '{}' has it",
+                    "Disk template '{}' can't be disabled: instance '{}' uses it",
                     instance.disk_template, instance.name
                 )));
             }
@@ -161,7 +167,7 @@ impl State {
         ] {
             let Some(new) = new.as_ref().filter(|new| *new != folder) else { continue };
             if !new.starts_with('/') {
-                return Err(Rejection::Invalid(format!("The folder for disks, '{new}', has to be an absolute path")));
+                return Err(Rejection::Invalid(format!("The storage directory '{new}' has to be an absolute path")));
             }
             if let Some(instance) = self.instances.values().find(|instance| instance.disk_template == template) {
                 return Err(Rejection::State(format!("The disks of instance '{}' are in {folder}", instance.name)));
@@ -239,10 +245,7 @@ impl State {
         if let (Some(old), Some(new)) = (self.address_owner, owner)
             && old != new
         {
-            return Err(Rejection::State(format!(
-                "the cluster address is still held by node '{}'",
-                self.node_name(old)
-            )));
+            return Err(Rejection::State(format!("the master IP is still held by node '{}'", self.node_name(old))));
         }
         if let Some(node) = owner
             && !self.nodes.contains_key(&node)

@@ -127,7 +127,7 @@ impl State {
         let (node, joins) = (joining.node, joining.member.is_none());
         if self.is_void(NodeLife { node, life }) {
             return Err(Rejection::State(format!(
-                "node '{}' has begun another life since its replica was found in sync",
+                "node '{}' rebooted or was declared dead after its replica was resynchronized",
                 self.node_name(node)
             )));
         }
@@ -158,7 +158,7 @@ impl State {
         check_changeable(mirror, disk)?;
         self.check_vm_capable(node)?;
         if usize::from(slot) >= MAX_REPLICAS {
-            return Err(Rejection::Invalid(format!("a disk has {MAX_REPLICAS} replicas at the most")));
+            return Err(Rejection::Invalid(format!("a disk can have at most {MAX_REPLICAS} replicas")));
         }
         if mirror.replicas.contains_key(&replica)
             || mirror.replicas.values().any(|it| it.node == node || it.slot == slot)
@@ -202,7 +202,7 @@ impl State {
             }
             if removed.node == instance.primary {
                 return Err(Rejection::State(format!(
-                    "replica {replica} is in sync on node '{}', where instance '{}' lives",
+                    "replica {replica} is in sync on node '{}', the primary node of instance '{}'",
                     self.node_name(removed.node),
                     instance.name
                 )));
@@ -307,7 +307,7 @@ impl State {
         let (instance, Migration { to, run, .. }) = self.migrating(migration)?;
         if instance.owner.is_none_or(|owner| self.is_void(owner)) || self.is_void(to) {
             return Err(Rejection::State(format!(
-                "Instance '{}' can't be handed over: one of the two nodes has begun another life",
+                "Migration of instance '{}' aborted: the source or target node rebooted or was declared dead",
                 instance.name
             )));
         }
@@ -355,7 +355,8 @@ impl State {
         };
         if !asserted_off && instance.owner.is_some_and(|owner| !self.is_void(owner)) {
             return Err(Rejection::State(format!(
-                "Instance '{}' is owned by a node that is not known to be dead; its being off has to be asserted",
+                "Instance '{}' is owned by a node that is not known to be dead; you have to confirm that the node is \
+                 powered off",
                 instance.name
             )));
         }
@@ -402,7 +403,8 @@ impl State {
         for mirror in instance.disks.iter().filter_map(|disk| disk.mirror.as_ref()) {
             if mirror.doubtful {
                 return Err(Rejection::State(format!(
-                    "the disks of instance '{}' are doubtful after forced recovery; --ignore-consistency promotes them",
+                    "the disks of instance '{}' are unverified after forced recovery; --ignore-consistency promotes \
+                     them",
                     instance.name
                 )));
             }
@@ -411,7 +413,8 @@ impl State {
             }
             if let Some(last) = self.may_be_ahead(mirror).filter(|last| *last != node) {
                 return Err(Rejection::State(format!(
-                    "node '{}' was restarted under instance '{}', and may have writes that no other node has: the instance has to be started there first",
+                    "node '{}' restarted while running instance '{}', and may have writes that no other node has: the \
+                     instance has to be started there first",
                     self.node_name(last),
                     instance.name
                 )));
@@ -528,7 +531,7 @@ impl State {
         let fresh = new.disks.iter_mut().filter(|disk| old.iter().all(|old| old.id != disk.id));
         for mirror in fresh.filter_map(|disk| disk.mirror.as_mut()) {
             if let Some(kernel) = &mut mirror.kernel {
-                let full = || Rejection::State("there are no more devices for disks of the kernel's DRBD".to_owned());
+                let full = || Rejection::State("no kernel DRBD minor number is free".to_owned());
                 *kernel = kernel.numbered(&minors).ok_or_else(full)?;
                 minors.insert(kernel.minor);
             }
@@ -595,7 +598,7 @@ fn lacks_member(instance: &Instance, node: NodeId) -> Option<String> {
         return Some("its disks are not mirrored".to_owned());
     }
     if let Some(disk) = instance.disks.iter().find(|disk| disk.mirror.as_ref().is_some_and(|it| it.doubtful)) {
-        return Some(format!("disk {} is doubtful since the forced recovery of the cluster", disk.id));
+        return Some(format!("disk {} is unverified since the forced recovery of the cluster", disk.id));
     }
     let lacking = |disk: &&crate::Disk| disk.mirror.as_ref().is_some_and(|mirror| !mirror.is_member_on(node));
     let disk = instance.disks.iter().find(lacking)?;

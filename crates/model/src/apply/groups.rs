@@ -76,13 +76,16 @@ impl State {
         nodes.sort_unstable();
         if !nodes.is_empty() {
             return Err(Rejection::State(format!(
-                "Group '{}' not empty, has the following nodes: {}; 'gnt-group assign-nodes' puts them into another one",
+                "Group '{}' not empty, has the following nodes: {}; move them with 'gnt-group assign-nodes'",
                 group.name,
                 nodes.join(", ")
             )));
         }
         if let Some(token) = self.tokens.values().find(|token| token.node.group == Some(id)) {
-            return Err(Rejection::State(format!("Group '{}' is about to get node '{}'", group.name, token.node.name)));
+            return Err(Rejection::State(format!(
+                "Node group '{}' is in use: node '{}' is about to join it",
+                group.name, token.node.name
+            )));
         }
         if self.groups.len() == 1 {
             return Err(Rejection::State(format!("Group '{}' is the only group, it can't be removed", group.name)));

@@ -154,7 +154,7 @@ impl State {
                     self.ready_for(mirror, owner.node);
                     if mirror.kernel.is_some() && mirror.in_sync().len() < 2 {
                         return Err(Rejection::State(
-                            "A disk of the kernel's DRBD begins only with both of its nodes".into(),
+                            "A kernel DRBD disk can be added only while both of its nodes are up".into(),
                         ));
                     }
                     mirror.promote(self.incarnation.n, owner, run);
@@ -218,8 +218,8 @@ impl State {
         {
             let dead = self.node_name(owner.node);
             return Err(Rejection::State(format!(
-                "Instance '{}' may still run on node '{dead}', which was declared dead: nothing proves that it is off. If you \
-                 know it, 'gnt-instance failover --ignore-consistency {}' says so",
+                "Instance '{}' may still run on node '{dead}', which was declared dead but is not fenced. If you are \
+                 certain that the node is powered off, run 'gnt-instance failover --ignore-consistency {}'",
                 instance.name, instance.name
             )));
         }
@@ -240,7 +240,7 @@ impl State {
         }
         if at.dead {
             return Err(Rejection::State(format!(
-                "node '{}' was declared dead; it is given nothing before it has joined again",
+                "node '{}' was declared dead, and can't run instances until it has rejoined",
                 at.name
             )));
         }

@@ -33,8 +33,8 @@ impl State {
     pub fn unprotected(&self, instance: &Instance) -> Option<String> {
         match instance.disk_template {
             DiskTemplate::Drbd => {}
-            DiskTemplate::File => return Some("its disks are files that only its node has".into()),
-            DiskTemplate::Plain => return Some("its disks are volumes that only its node has".into()),
+            DiskTemplate::File => return Some("its disks are local files on its node".into()),
+            DiskTemplate::Plain => return Some("its disks are local volumes on its node".into()),
             DiskTemplate::Diskless | DiskTemplate::SharedFile => return self.unfenced(instance),
         }
         if let Some(why) = instance.owner.and_then(|owner| self.why_exempt(owner.node)) {
@@ -46,7 +46,7 @@ impl State {
                 return Some(format!("disk/{index} is not mirrored"));
             };
             if mirror.doubtful {
-                return Some(format!("disk/{index} is doubtful since the forced recovery of the cluster"));
+                return Some(format!("disk/{index} is unverified since the forced recovery of the cluster"));
             }
             if mirror.mode == MirrorMode::Manual {
                 return Some(match self.unarmed(mirror).filter(|_| self.wants_ha()) {
@@ -77,18 +77,21 @@ impl State {
         Some(match (node.sound_fence(), node.watchdog_reset_s()) {
             (Some(fence), _) => {
                 format!(
-                    "it is {template}, and {name} has to be switched off first; {} has not confirmed that",
+                    "it is {template}, and {name} has to be powered off first; {} has not confirmed that",
                     fence.agent
                 )
             }
             (None, Some(seconds)) => {
-                format!("it is {template}, and the watchdog of {name} has surely reset it only after {seconds} s")
+                format!(
+                    "it is {template}, and the watchdog of {name} is certain to have reset it only after {seconds} s"
+                )
             }
             (None, None) if node.fence.is_some() => {
-                format!("it is {template}, and the options of the fence agent of {name} prove nothing")
+                format!("it is {template}, and the fence agent of {name} has unsafe options")
             }
             (None, None) => format!(
-                "it is {template}, and nothing proves that {name} is off: it has neither a fence agent nor a watchdog"
+                "it is {template}, and nothing can confirm that {name} is off: it has neither a fence agent nor a \
+                 watchdog"
             ),
         })
     }
@@ -156,23 +159,23 @@ impl State {
         };
         let refuse = |why: String| Err(Rejection::State(format!("node '{}' {why}", node.name)));
         if node.life != life || life == Life(0) {
-            return refuse(format!("is in life {}, not {life}", node.life));
+            return refuse(format!("is in generation {}, not {life}", node.life));
         }
         if node.dead {
-            return refuse(format!("has been declared dead in life {life} already"));
+            return refuse(format!("has already been declared dead in generation {life}"));
         }
         if self.office.is_some_and(|office| office.node == id) {
-            return refuse("is the master in office, which can't declare itself dead".into());
+            return refuse("is the master, which can't declare itself dead".into());
         }
         if self.exemptions.contains(id) && *evidence != Evidence::AssertedOff {
             return refuse("is exempt from its lease: only an operator can declare it dead".into());
         }
         match evidence {
             Evidence::LeaseEnded { .. } if !node.armed => {
-                return refuse("is not armed: nobody stops its guests when its lease ends".into());
+                return refuse("is not armed, so its guests are not stopped when its lease expires".into());
             }
             Evidence::NewBoot { boot } if *boot == node.boot => {
-                return refuse(format!("is in boot {boot} still"));
+                return refuse(format!("has not rebooted: its boot id is still {boot}"));
             }
             _ => {}
         }
@@ -213,7 +216,10 @@ impl State {
             _ => true,
         };
         if node.life != life || !node.dead || !fits {
-            return Err(Rejection::State(format!("node '{}' is not known to be off in life {life}", node.name)));
+            return Err(Rejection::State(format!(
+                "node '{}' is not known to be fenced in generation {life}",
+                node.name
+            )));
         }
         if !std::mem::replace(&mut node.off, true) {
             self.record(at, Happening::NodeOff { node: id, evidence: evidence.clone() });
@@ -319,13 +325,13 @@ impl State {
         };
         let refuse = |why: String| Err(format!("Instance '{}' can't be taken over: {why}", instance.name));
         if let Some(owner) = instance.owner.filter(|owner| !self.is_void(*owner)) {
-            return refuse(format!("node '{}' has it and lives", self.node_name(owner.node)));
+            return refuse(format!("its owner, node '{}', is alive", self.node_name(owner.node)));
         }
         if instance.provision != Provision::Ready {
-            return refuse("a job is making it, converting it or taking it away".into());
+            return refuse("a job is creating, converting or removing it".into());
         }
         if instance.want != AdminState::Up {
-            return refuse("it is not wanted to run".into());
+            return refuse("its admin state is not 'up'".into());
         }
         let Some(owner) = self.live(to) else {
             return refuse(format!("node '{}' is dead or has not joined", self.node_name(to)));
@@ -348,7 +354,7 @@ impl State {
         };
         if self.is_void(NodeLife { node: id, life }) || life == Life(0) {
             return Err(Rejection::State(format!(
-                "the life of node '{}' in which it was found ready to be armed ({life}) has ended",
+                "node '{}' can't be armed: its generation {life} has ended",
                 node.name
             )));
         }

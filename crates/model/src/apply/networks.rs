@@ -105,7 +105,8 @@ impl State {
         let groups: Vec<&str> = network.groups.keys().filter_map(connected).collect();
         if !groups.is_empty() {
             return Err(Rejection::State(format!(
-                "Cannot remove network '{}': it is connected to the following groups: {}; 'gnt-network disconnect' ends that",
+                "Cannot remove network '{}': it is connected to the following groups: {}; run 'gnt-network disconnect' \
+                 first",
                 network.name,
                 groups.join(", ")
             )));
@@ -188,7 +189,7 @@ impl State {
             if !group.is_some_and(|group| network.groups.contains_key(&group)) {
                 let group = group.and_then(|group| self.groups.get(&group)).map_or("", |group| group.name.as_str());
                 return Err(Rejection::State(format!(
-                    "Network '{}' is not connected to group '{group}'; 'gnt-network connect {} {group}' does it",
+                    "Network '{}' is not connected to group '{group}'; connect it with 'gnt-network connect {} {group}'",
                     network.name, network.name
                 )));
             }

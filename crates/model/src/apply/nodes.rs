@@ -242,7 +242,7 @@ impl State {
         };
         if node.life != previous {
             return Err(Rejection::State(format!(
-                "node '{}' is in life {}, not {previous}: a later boot of it has joined already",
+                "node '{}' is in generation {}, not {previous}: it has already joined after a later boot",
                 node.name, node.life
             )));
         }

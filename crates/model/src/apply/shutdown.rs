@@ -25,7 +25,7 @@ impl State {
         if is_live {
             Ok(node)
         } else {
-            Err(Rejection::State(format!("life {} of node '{}' has ended", at.life, node.name)))
+            Err(Rejection::State(format!("generation {} of node '{}' has ended", at.life, node.name)))
         }
     }
 

@@ -145,10 +145,10 @@ const ESHUTDOWN: u32 = 108;
 /// The protocol's number for a device's refusal, and a sentence for the user.
 pub fn refusal_of_device(refusal: IoRefusal) -> (u32, &'static str) {
     match refusal {
-        IoRefusal::ReadOnly => (EPERM, "the disk can only be read"),
-        IoRefusal::Range => (EINVAL, "the range is not one of this disk"),
+        IoRefusal::ReadOnly => (EPERM, "the disk is read-only"),
+        IoRefusal::Range => (EINVAL, "the range is outside the disk or unaligned"),
         IoRefusal::NoSpace => (ENOSPC, "there is no space left for the disk's data"),
-        IoRefusal::Medium => (EIO, "the medium failed and there is no other copy"),
+        IoRefusal::Medium => (EIO, "the backing device failed and there is no other replica"),
         IoRefusal::Closing => (ESHUTDOWN, "the disk is being closed"),
     }
 }
@@ -156,10 +156,10 @@ pub fn refusal_of_device(refusal: IoRefusal) -> (u32, &'static str) {
 /// The sentence for an error that the server found by itself.
 pub fn sentence(number: u32) -> &'static str {
     match number {
-        EPERM => "the export can only be read",
+        EPERM => "the export is read-only",
         ENOSPC => "the range ends beyond the disk",
-        ENOTSUP => "zeroes take as long as data here",
-        _ => "this is no request of this export, or its range is not one of the disk",
+        ENOTSUP => "fast zeroing is not supported",
+        _ => "unsupported request or invalid range",
     }
 }
 

@@ -120,7 +120,7 @@ proptest! {
         }
         prop_assert!((1..=most).contains(&told.len()) && told.iter().all(|extent| extent.len > 0));
         prop_assert!(told.windows(2).all(|pair| pair[0].hole != pair[1].hole));
-        prop_assert!(found.len() <= blocks as usize && known.starts_with(&found), "{map:?} was told as {told:?}");
+        prop_assert!(found.len() <= blocks as usize && known.starts_with(&found), "{map:?} was reported as {told:?}");
         prop_assert!(told.len() == most || found.len() == known.len().min(blocks as usize), "{told:?} ends too early");
     }
 

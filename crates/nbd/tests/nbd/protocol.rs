@@ -132,7 +132,7 @@ async fn structured_replies_carry_data_offsets_and_reasons() {
     let (kind, cookie, data) = client.chunk().await;
     assert_eq!((kind, cookie, &data[..4]), ((1 << 15) | 1, 3, &5u32.to_be_bytes()[..]));
     let len = usize::from(u16::from_be_bytes([data[4], data[5]]));
-    assert!(std::str::from_utf8(&data[6..6 + len]).unwrap().contains("medium"));
+    assert!(std::str::from_utf8(&data[6..6 + len]).unwrap().contains("backing device"));
     assert_eq!(data.len(), 6 + len);
 }
 

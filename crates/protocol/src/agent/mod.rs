@@ -62,7 +62,7 @@ pub fn killed(job: JobId) -> Failure {
 
 /// A failure because of an answer that no node should give.
 pub fn unexpected(reply: &Reply) -> Failure {
-    Failure::failed(format!("a node gave an answer that does not fit the question: {reply:?}"))
+    Failure::failed(format!("unexpected reply from a node: {reply:?}"))
 }
 
 impl calls::Facts {

@@ -40,7 +40,7 @@ fn tokens(text: &str) -> Result<Vec<Token>, String> {
             let usual = |char: char| char.is_alphanumeric() || "_./-".contains(char);
             end = rest.find(|char| !usual(char)).unwrap_or(rest.len());
             if end == 0 {
-                return Err(format!("'{first}' has no meaning in a filter"));
+                return Err(format!("unexpected character '{first}'"));
             }
             let word = &rest[..end];
             tokens.push(match serde_json::from_str::<serde_json::Number>(word) {
@@ -64,12 +64,12 @@ fn quoted(text: &str, quote: char) -> Result<(String, usize), String> {
             char => value.push(char),
         }
     }
-    Err(format!("a text has no end: {text}"))
+    Err(format!("unterminated string: {text}"))
 }
 
 /// `m/…/is`, with any character in place of the slash.
 fn matcher(text: &str) -> Result<(String, usize), String> {
-    let wrong = || format!("an expression is written as in m/^node/i, and not {text}");
+    let wrong = || format!("expected a regular expression such as m/^node/i, found {text}");
     let limit = text[1..].chars().next().ok_or_else(wrong)?;
     let begin = 1 + limit.len_utf8();
     let end = begin + text[begin..].find(limit).ok_or_else(wrong)?;
@@ -151,7 +151,7 @@ impl Reader {
                 let inner = self.any()?;
                 match self.tokens.next() {
                     Some(Token::Sign(")")) => Ok(inner),
-                    other => Err(format!("')' is expected, and not {}", shown(other.as_ref()))),
+                    other => Err(format!("expected ')', found {}", shown(other.as_ref()))),
                 }
             }
             Some(Token::Sign("!")) => Ok(Filter::Not(Box::new(self.one()?))),
@@ -160,14 +160,14 @@ impl Reader {
             Some(Token::Value(value)) => {
                 let negated = self.takes("not");
                 if !self.takes("in") {
-                    return Err(format!("after {value} 'in' and the name of a list are expected"));
+                    return Err(format!("expected 'in' and a list field after {value}"));
                 }
                 let Some(Token::Word(field)) = self.tokens.next() else {
-                    return Err("the name of a list is missing after 'in'".into());
+                    return Err("expected a list field after 'in'".into());
                 };
                 Ok(not_if(negated, Filter::Has(field, value)))
             }
-            other => Err(format!("a condition is expected, and not {}", shown(other.as_ref()))),
+            other => Err(format!("expected a condition, found {}", shown(other.as_ref()))),
         }
     }
 
@@ -189,14 +189,13 @@ impl Reader {
             ("<=", _) => Comparison::AtMost,
             (">", _) => Comparison::More,
             (">=", _) => Comparison::AtLeast,
-            _ => return Err(format!("after '{sign}' a text in quotes is expected, and not {}", shown(value.as_ref()))),
+            _ => return Err(format!("expected a quoted string after '{sign}', found {}", shown(value.as_ref()))),
         };
         match value {
             Some(Token::Value(value)) => Ok(Filter::Compared(comparison, field, value)),
-            other => Err(format!(
-                "after '{sign}' a number or a text in quotes is expected, and not {}",
-                shown(other.as_ref())
-            )),
+            other => {
+                Err(format!("expected a number or a quoted string after '{sign}', found {}", shown(other.as_ref())))
+            }
         }
     }
 }
@@ -271,13 +270,13 @@ mod tests {
         for (text, said) in [
             ("", "the end"),
             ("role ==", "the end"),
-            ("role == M", "a text in quotes is expected, and not 'M'"),
-            ("(role", "')' is expected"),
-            ("role == 'M", "has no end"),
+            ("role == M", "a quoted string after '==', found 'M'"),
+            ("(role", "expected ')'"),
+            ("role == 'M", "unterminated string"),
             ("role == 'M' 'x'", "not expected"),
             ("'x' role", "'in'"),
-            ("role =~ m/(/", "no regular expression"),
-            ("a $ b", "'$' has no meaning"),
+            ("role =~ m/(/", "not a valid regular expression"),
+            ("a $ b", "unexpected character '$'"),
         ] {
             let error = parse(text).unwrap_err();
             assert!(error.contains(said), "{text}: {error}");

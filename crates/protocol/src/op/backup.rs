@@ -18,7 +18,7 @@ pub struct BackupExport {
     /// Stop the instance while its disks are copied. Has to be so while it runs.
     #[serde(default = "yes")]
     #[arg(long = "noshutdown", action = clap::ArgAction::SetFalse)]
-    #[arg(help = "Refuse it if the instance runs, instead of stopping it")]
+    #[arg(help = "Fail if the instance is running, instead of stopping it")]
     pub shutdown: bool,
     /// How long the guest has to shut down by itself, in seconds; 0 ends it at once.
     #[serde(default = "shutdown_timeout")]

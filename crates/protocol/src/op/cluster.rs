@@ -147,10 +147,10 @@ pub struct ClusterSetParams {
     #[arg(skip)]
     pub ndparams: BTreeMap<String, Option<ParamValue>>,
     /// Folder for disks of the template file; only while no instance has such.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIRECTORY")]
     pub file_storage_dir: Option<String>,
     /// Folder for disks of the template sharedfile; only while no instance has such.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIRECTORY")]
     pub shared_file_storage_dir: Option<String>,
 }
 

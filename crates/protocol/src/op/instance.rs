@@ -110,7 +110,7 @@ pub struct InstanceCreate {
     /// Start it.
     #[serde(default = "yes")]
     #[arg(long = "no-start", action = clap::ArgAction::SetFalse)]
-    #[arg(help = "Don't start it")]
+    #[arg(help = "Don't start the instance after creating it")]
     pub start: bool,
     /// Leave its disks empty, and don't start it.
     #[serde(default)]
@@ -119,12 +119,12 @@ pub struct InstanceCreate {
     /// Refuse it if its address answers.
     #[serde(default = "yes")]
     #[arg(long = "no-ip-check", action = clap::ArgAction::SetFalse)]
-    #[arg(help = "Make it although its address answers already")]
+    #[arg(help = "Don't check whether the instance's IP address is already in use")]
     pub ip_check: bool,
     /// Refuse it if its name can't be resolved.
     #[serde(default = "yes")]
     #[arg(long = "no-name-check", action = clap::ArgAction::SetFalse)]
-    #[arg(help = "Make it although its name can't be resolved")]
+    #[arg(help = "Don't check that the instance's name resolves")]
     pub name_check: bool,
     /// Tags.
     #[serde(default)]
@@ -391,12 +391,12 @@ pub struct InstanceRename {
     /// Refuse a name that can't be resolved.
     #[serde(default = "yes")]
     #[arg(long = "no-name-check", action = clap::ArgAction::SetFalse)]
-    #[arg(help = "Rename it although the new name can't be resolved")]
+    #[arg(help = "Don't check that the new name resolves")]
     pub name_check: bool,
     /// Refuse a name whose address answers.
     #[serde(default)]
     #[arg(long = "no-ip-check", action = clap::ArgAction::SetFalse)]
-    #[arg(help = "Rename it although the address of the new name answers already")]
+    #[arg(help = "Don't check whether the new name's IP address is already in use")]
     pub ip_check: bool,
 }
 

@@ -45,7 +45,7 @@ pub fn yes_no(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "yes" | "true" => Ok(true),
         "no" | "false" => Ok(false),
-        _ => Err("write yes or no".into()),
+        _ => Err("expected yes or no".into()),
     }
 }
 

@@ -38,7 +38,7 @@ pub struct NetworkAdd {
     /// Reserve the addresses of the nodes and of the cluster that are in it.
     #[serde(default = "yes")]
     #[arg(long = "no-conflicts-check", action = clap::ArgAction::SetFalse)]
-    #[arg(help = "Don't reserve the addresses of nodes and of the cluster that are in it")]
+    #[arg(help = "Don't reserve the node addresses and the master IP in the subnet")]
     pub conflicts_check: bool,
     /// Tags.
     #[serde(default)]

@@ -65,7 +65,7 @@ impl Opcode {
     pub fn read(id: &str, mut parameters: Map<String, Value>) -> Result<Self, String> {
         if Definition::of(id).is_none() {
             return Err(match ABSENT.iter().find(|(absent, _)| *absent == id) {
-                Some((_, why)) => format!("{id} is no job in Cardume: {why}"),
+                Some((_, why)) => format!("{id} is not available as a job in Cardume: {why}"),
                 None => format!("There is no opcode '{id}'"),
             });
         }
@@ -157,8 +157,8 @@ fn blame(opcode: &str, parameters: &Parameters, error: &str) -> String {
         read(opcode, &alone).err().as_deref() == Some(error)
     };
     match parameters.iter().find(is_at_fault) {
-        Some((name, _)) => format!("Parameter '{name}' of {opcode} is not right: {}", error.replace('`', "'")),
-        None => format!("The parameters of {opcode} are not right: {}", error.replace('`', "'")),
+        Some((name, _)) => format!("Parameter '{name}' of {opcode} is invalid: {}", error.replace('`', "'")),
+        None => format!("The parameters of {opcode} are invalid: {}", error.replace('`', "'")),
     }
 }
 

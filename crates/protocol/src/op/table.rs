@@ -212,16 +212,13 @@ opcodes! {
 
 /// Those of Ganeti's opcodes that are no jobs here, each with what to do instead.
 pub const ABSENT: &[(&str, &str)] = &[
-    ("OP_CLUSTER_ACTIVATE_MASTER_IP", "the cluster's address is always up on the master"),
+    ("OP_CLUSTER_ACTIVATE_MASTER_IP", "the master IP is always up on the master"),
     ("OP_CLUSTER_CONFIG_QUERY", "'GET /2/query/cluster' answers at once"),
-    ("OP_CLUSTER_DEACTIVATE_MASTER_IP", "the cluster's address is always up on the master"),
-    ("OP_CLUSTER_DESTROY", "no job outlives its cluster; type 'gnt-cluster destroy'"),
+    ("OP_CLUSTER_DEACTIVATE_MASTER_IP", "the master IP is always up on the master"),
+    ("OP_CLUSTER_DESTROY", "a job cannot outlive its cluster; run 'gnt-cluster destroy'"),
     ("OP_CLUSTER_POST_INIT", "'gnt-cluster init' leaves nothing to do"),
     ("OP_CLUSTER_QUERY", "'gnt-cluster info' and 'GET /2/info' answer at once"),
-    (
-        "OP_CLUSTER_REPAIR_DISK_SIZES",
-        "OP_CLUSTER_VERIFY compares the sizes that were agreed on with those on the nodes",
-    ),
+    ("OP_CLUSTER_REPAIR_DISK_SIZES", "OP_CLUSTER_VERIFY compares the configured disk sizes with the actual ones"),
     ("OP_CLUSTER_VERIFY_DISKS", "'gnt-cluster verify-disks' answers at once"),
     ("OP_EXT_STORAGE_DIAGNOSE", "there are no external storage providers"),
     ("OP_GROUP_VERIFY_DISKS", "'gnt-cluster verify-disks -g' answers at once"),
@@ -231,9 +228,9 @@ pub const ABSENT: &[(&str, &str)] = &[
     ("OP_QUERY_FIELDS", "'list-fields' and 'GET /2/query/RESOURCE/fields' answer at once"),
     (
         "OP_TEST_ALLOCATOR",
-        "there are no allocator programs; 'gnt-instance add --dry-run' tries the cluster's own choice",
+        "there are no external allocators; 'gnt-instance add --dry-run' tests the built-in placement",
     ),
-    ("OP_TEST_DUMMY", "OP_TEST_DELAY is the one that does nothing"),
-    ("OP_TEST_JQUEUE", "'gnt-debug test-jobqueue' tries the queue with OP_TEST_DELAY"),
+    ("OP_TEST_DUMMY", "use OP_TEST_DELAY for a job that does nothing"),
+    ("OP_TEST_JQUEUE", "'gnt-debug test-jobqueue' tests the queue with OP_TEST_DELAY"),
     ("OP_TEST_OS_PARAMS", "it would show secret parameters; 'gnt-instance add --dry-run' has the OS check them"),
 ];

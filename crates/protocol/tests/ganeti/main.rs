@@ -26,7 +26,7 @@ fn section(definition: &Definition) -> String {
     let hooks = definition.hooks.map_or_else(String::new, |name| format!(" Hooks: `{name}`."));
     let mut text = format!("\n## {}\n\n{}{hooks}\n", definition.id, definition.does);
     let Some(parameters) = schema["properties"].as_object() else { return text };
-    text += "\n| parameter | type | unless given | |\n|---|---|---|---|\n";
+    text += "\n| parameter | type | default | |\n|---|---|---|---|\n";
     for (name, parameter) in parameters {
         let default = match &parameter["default"] {
             _ if schema["required"].as_array().is_some_and(|all| all.iter().any(|it| it == name)) => {
@@ -43,13 +43,14 @@ fn section(definition: &Definition) -> String {
 
 #[test]
 fn the_page_in_the_documentation_is_in_step() {
-    let mut page = "# Opcodes\n\nWhat jobs are made of: in the bodies of the [remote API](rapi.md), and for `gnt-debug submit-job`. \
-                    A test makes this page of their definitions.\n"
-        .to_owned();
+    let mut page =
+        "# Opcodes\n\nJobs consist of opcodes. Their parameters are used in the request bodies of the [remote \
+         API](rapi.md) and by `gnt-debug submit-job`. A test generates this page from the opcode definitions.\n"
+            .to_owned();
     let mut sections: Vec<String> = DEFINITIONS.iter().map(section).collect();
     sections.sort();
     page.extend(sections);
-    page += "\n## Ganeti's other opcodes\n\nThey are refused, with these words.\n\n";
+    page += "\n## Ganeti's other opcodes\n\nThese are rejected with the following messages.\n\n";
     page.extend(ABSENT.iter().map(|(id, why)| format!("- `{id}`: {why}\n")));
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/opcodes.md");
     match std::env::var_os("CARDUME_WRITE_DOCS") {

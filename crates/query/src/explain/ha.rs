@@ -37,7 +37,7 @@ fn bound(state: &State, known: &Known, choices: &[Choice], instance: &Instance) 
     };
     let none = |why: String| report(Vec::new(), None, Some(why));
     if instance.want != AdminState::Up {
-        return none("it is not to run".into());
+        return none("its admin state is not 'up'".into());
     }
     if instance.owner.is_none_or(|owner| state.is_void(owner)) {
         return none(format!("it does not run; see 'cardume why {}'", instance.name));
@@ -45,7 +45,7 @@ fn bound(state: &State, known: &Known, choices: &[Choice], instance: &Instance) 
     match choices.iter().find(|choice| choice.instance == instance.id).map(|choice| choice.to.clone()) {
         Some(Ok(_)) => {}
         Some(Err(why)) => return none(why),
-        None => return none("a job works on it".into()),
+        None => return none("a job is working on it".into()),
     }
     let bound = Bound::new(&known.times, COMMIT, PROMOTE, START);
     let head = [("election", bound.election_ms), ("wait", bound.wait_ms)];

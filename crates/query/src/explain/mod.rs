@@ -46,7 +46,7 @@ impl Known {
         if !state.cluster.as_ref().is_some_and(|cluster| cluster.ha) {
             return "automatic failover is switched off: 'cardume ha arm' switches it on".into();
         }
-        self.unarmed.get(&node).cloned().unwrap_or_else(|| "the master has not asked it to be yet".into())
+        self.unarmed.get(&node).cloned().unwrap_or_else(|| "the master has not asked it to arm yet".into())
     }
 
     /// What would become of a node's instances if it died now.

@@ -13,9 +13,9 @@ pub fn instance(state: &State, known: &Known, instance: &Instance) -> Vec<String
     let name = &instance.name;
     let owner = instance.owner;
     let mut now = match instance.provision {
-        Provision::Creating(job) => vec![format!("{name} is being made, by job {job}.")],
-        Provision::Removing(job) => vec![format!("{name} is being removed, by job {job}.")],
-        Provision::Converting(job) => vec![format!("The disks of {name} are being converted, by job {job}.")],
+        Provision::Creating(job) => vec![format!("{name} is being created by job {job}.")],
+        Provision::Removing(job) => vec![format!("{name} is being removed by job {job}.")],
+        Provision::Converting(job) => vec![format!("The disks of {name} are being converted by job {job}.")],
         Provision::Ready => match owner {
             None => awaiting(state, instance).map_or_else(|| idle(state, known, instance), |text| vec![text]),
             Some(owner) if state.is_void(owner) => orphaned(state, known, instance, owner),
@@ -30,7 +30,7 @@ pub fn instance(state: &State, known: &Known, instance: &Instance) -> Vec<String
     };
     if let Some(migration) = instance.migration {
         let to = state.node_name(migration.to.node);
-        now.push(format!("It is moving to {to}: until that is decided it belongs to the node that has it."));
+        now.push(format!("It is migrating to {to}; the source node owns it until the migration completes."));
     }
     now.extend(instance.disks.iter().enumerate().map(|(index, it)| disk(state, instance, index, it)));
     now.extend(owner.and_then(|owner| prospect(state, known, instance, owner)));
@@ -54,16 +54,14 @@ fn idle(state: &State, known: &Known, instance: &Instance) -> Vec<String> {
     let down = format!("{name} does not run, although it should");
     match (instance.want, obstacle(state, known, instance)) {
         (AdminState::Down, obstacle) => {
-            std::iter::once(format!("{name} is stopped, and is not to run.")).chain(obstacle).collect()
+            std::iter::once(format!("{name} is stopped, as configured.")).chain(obstacle).collect()
         }
         (AdminState::Offline, _) => vec![format!("{name} is stopped and marked offline.")],
         (AdminState::Up, Some(obstacle)) => {
-            vec![format!("{down}."), obstacle, format!("When that is mended, 'gnt-instance startup {name}' starts it.")]
+            vec![format!("{down}."), obstacle, format!("Once that is fixed, 'gnt-instance startup {name}' starts it.")]
         }
         (AdminState::Up, None) => {
-            let advice = format!(
-                "{down}: it ended, and no node has the right to run it. 'gnt-instance startup {name}' starts it."
-            );
+            let advice = format!("{down}: it stopped, and no node owns it. 'gnt-instance startup {name}' starts it.");
             std::iter::once(advice).chain(last_failure(state, instance)).collect()
         }
     }
@@ -105,13 +103,13 @@ fn owned(state: &State, known: &Known, instance: &Instance, owner: NodeLife) -> 
             "{name} is paused on {node}{run} after an I/O error: its storage is full or failing. It resumes by itself when that \
              is repaired."
         ),
-        Some(live) => format!("{name} is on {node}{run}, but its guest does not go on: it is {}.", live.state),
+        Some(live) => format!("{name} is on {node}{run}, but its guest is not running: it is {}.", live.state),
         None if instance.want == AdminState::Up => {
             format!(
-                "{name} should run on {node}{run}, but it is not there: it has just ended, or is just being started."
+                "{name} should run on {node}{run}, but is not there: it has just stopped, or is just being started."
             )
         }
-        None => format!("{name} was on {node}{run} and has ended there."),
+        None => format!("{name} was on {node}{run} and has stopped."),
     }
 }
 
@@ -122,20 +120,22 @@ fn orphaned(state: &State, known: &Known, instance: &Instance, owner: NodeLife) 
         None => "has left the cluster",
         Some(node) if node.left => "was shut down",
         Some(node) if node.dead => "is dead",
-        Some(_) => "has been booted anew since",
+        Some(_) => "has rebooted since",
     };
-    let mut now = vec![format!("{name} does not run: {had}, which had it, {past}.")];
+    let mut now = vec![format!("{name} does not run: {had}, its last owner, {past}.")];
     if instance.want != AdminState::Up {
-        now.push(format!("It is not to run either: it is configured to be {}.", instance.want.word()));
+        now.push(format!("It is not meant to run: its admin state is {}.", instance.want.word()));
         return now;
     }
     let choice = plan_without(state, &known.rooms, &known.silent(state))
         .into_iter()
         .find(|choice| choice.instance == instance.id);
     match choice.map(|choice| choice.to) {
-        Some(Ok((to, why))) => now.push(format!("It is about to be given to {}: {}", state.node_name(to), full(&why))),
+        Some(Ok((to, why))) => {
+            now.push(format!("It is about to be taken over by {}: {}", state.node_name(to), full(&why)))
+        }
         Some(Err(why)) => {
-            now.push(format!("Nobody takes it over: {}", full(&why)));
+            now.push(format!("No node takes it over: {}", full(&why)));
             now.extend(way_out(state, instance, owner));
         }
         None => {}
@@ -155,9 +155,9 @@ fn way_out(state: &State, instance: &Instance, owner: NodeLife) -> Option<String
         return None;
     }
     Some(format!(
-        "It goes on by itself when {had} is back. If {had} is surely off and stays so, 'gnt-instance failover \
-         --ignore-consistency {name}' starts it on {to} from the copies there ('gnt-node failover --ignore-consistency {had}': \
-         all of its instances); what only {had} had is lost then."
+        "It restarts automatically when {had} is back. If {had} is powered off and stays off, 'gnt-instance failover \
+         --ignore-consistency {name}' starts it on {to} from the replicas there ('gnt-node failover \
+         --ignore-consistency {had}' does so for all of its instances). Writes that reached only {had} are then lost."
     ))
 }
 
@@ -181,13 +181,13 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk) -> String
     for replica in replicas.iter().filter(|replica| replica.member.is_none()) {
         let node = with_state(replica.node);
         if replica.left.v == 0 {
-            text += &format!("; the copy on {node} is not complete yet");
+            text += &format!("; the replica on {node} is not complete yet");
         } else {
-            text += &format!("; the copy on {node} is older, it has not followed since version {}", replica.left);
+            text += &format!("; the replica on {node} is out of sync since version {}", replica.left);
         }
     }
     if mirror.doubtful {
-        text += "; after the forced recovery that proves nothing: nobody knows which copy has the newest writes";
+        text += "; this is unverified after the forced recovery, so it is unknown which replica has the newest writes";
     }
     text + "."
 }
@@ -199,7 +199,7 @@ fn prospect(state: &State, known: &Known, instance: &Instance, owner: NodeLife) 
     let node = state.node_name(owner.node);
     Some(match choice.to {
         Ok((to, why)) => format!("If {node} dies, {} takes it over: {}", state.node_name(to), full(&why)),
-        Err(why) => format!("If {node} dies, nobody takes it over: {}", full(&why)),
+        Err(why) => format!("If {node} dies, no node takes it over: {}", full(&why)),
     })
 }
 
@@ -212,21 +212,19 @@ pub fn node(state: &State, known: &Known, id: NodeId) -> Vec<String> {
         now.push(format!("{name} is the master (term {}).", office.term));
     }
     now.push(match state.live(id) {
-        Some(at) => format!("{name} is a member in life {}.", at.life),
+        Some(at) => format!("{name} is a member in generation {}.", at.life),
         None if node.left => format!("{name} has left as planned. It joins again when it is back."),
         None if node.dead => {
-            format!("{name} is dead: its life {} has ended. When it is back it begins another one.", node.life)
+            format!("{name} is dead: its generation {} has ended. It starts a new one when it returns.", node.life)
         }
         None => format!("{name} has not joined yet."),
     });
     now.extend(node.why_unavailable().filter(|_| !node.left).map(|why| format!("It {why}.")));
     if node.offline {
-        now.push(
-            "It is marked offline: it is not asked for anything ('gnt-node modify --offline=no' ends that).".into(),
-        );
+        now.push("It is marked offline, so it is not contacted ('gnt-node modify --offline=no' clears that).".into());
     }
     if node.drained {
-        now.push("It is marked drained: it gets instances only if nobody else can have them.".into());
+        now.push("It is marked drained: it takes over instances only if no other node can.".into());
     }
     if !node.vm_capable || node.left {
         now.push("It runs no instances.".into());
@@ -238,11 +236,12 @@ pub fn node(state: &State, known: &Known, id: NodeId) -> Vec<String> {
         ));
     } else if node.armed {
         now.push(
-            "It is armed: it stops its guests when its lease ends, so it is declared dead without an operator.".into(),
+            "It is armed: it pauses its guests when its lease expires, so it can be declared dead without an operator."
+                .into(),
         );
     } else {
         let why = known.why_unarmed(state, id);
-        now.push(format!("It is not armed, so only an operator can say that it is dead: {}", full(&why)));
+        now.push(format!("It is not armed, so only an operator can declare it dead: {}", full(&why)));
     }
     if let Some(left) = known.grace.get(&id).filter(|left| !left.is_zero() && node.armed && !node.dead) {
         now.push(format!(
@@ -251,21 +250,21 @@ pub fn node(state: &State, known: &Known, id: NodeId) -> Vec<String> {
         ));
     }
     match known.ages.get(&id) {
-        Some(age) => now.push(format!("Its newest lease was granted {} ago.", seconds(*age))),
-        None => now.push("The master in office has granted it no lease yet.".into()),
+        Some(age) => now.push(format!("Its last lease was granted {} ago.", seconds(*age))),
+        None => now.push("The current master has not granted it a lease yet.".into()),
     }
     let has = |instance: &&Instance| instance.owner.is_some_and(|owner| owner.node == id && !state.is_void(owner));
     let mut has: Vec<String> = state.instances.values().filter(has).map(|instance| instance.name.clone()).collect();
     has.sort_by(|one, other| protocol::format::natural_cmp(one, other));
     match has.is_empty() {
-        true => now.push("It has no instances to run.".into()),
-        false => now.push(format!("It has the right to run {}.", listed(&has))),
+        true => now.push("It owns no instances.".into()),
+        false => now.push(format!("It owns {}.", listed(&has))),
     }
     for choice in known.rehearse(state, id) {
         let instance = state.instances.get(&choice.instance).map_or_else(String::new, |it| it.name.clone());
         now.push(match choice.to {
             Ok((to, why)) => format!("If it dies, {} takes {instance} over: {}", named(state, [to]), full(&why)),
-            Err(why) => format!("If it dies, nobody takes {instance} over: {}", full(&why)),
+            Err(why) => format!("If it dies, {instance} is not taken over: {}", full(&why)),
         });
     }
     now

@@ -10,12 +10,12 @@ use super::{named, seconds};
 pub fn sentence(state: &State, record: &Record, before: &[&Record]) -> String {
     let node = |id: &model::NodeId| state.node_name(*id);
     match &record.what {
-        Happening::Office { node: id } => format!("{} took office as master (term {}).", node(id), record.term),
+        Happening::Office { node: id } => format!("{} became master (term {}).", node(id), record.term),
         Happening::NodeDead { node: id, evidence, .. } => {
             format!("{} was declared dead: {}.", node(id), reason(state, evidence))
         }
         Happening::NodeOff { node: id, evidence } => {
-            format!("{} surely runs nothing any more: {}.", node(id), reason(state, evidence))
+            format!("{} is fenced: {}.", node(id), reason(state, evidence))
         }
         Happening::NodeLeft { node: id } => format!("{} left as planned.", node(id)),
         Happening::Maintenance { node: id, on } => {
@@ -27,19 +27,18 @@ pub fn sentence(state: &State, record: &Record, before: &[&Record]) -> String {
         Happening::ShutDown { name, node: id, .. } => {
             format!("{name} was shut down as planned, until {} is back in service.", node(id))
         }
-        Happening::NodeJoined { node: id, life, was_dead: true } => format!(
-            "{} is back, in life {life}: it has ended what was given to others, and follows from now on.",
-            node(id)
-        ),
+        Happening::NodeJoined { node: id, life, was_dead: true } => {
+            format!("{} rejoined in generation {life}, after killing any guests left from before.", node(id))
+        }
         Happening::NodeJoined { node: id, life, was_dead: false } => {
-            format!("{} joined, in life {life}: its machine was booted.", node(id))
+            format!("{} joined in generation {life}: its machine was booted.", node(id))
         }
         Happening::Armed { node: id, armed: true } => format!(
-            "{} is armed: it stops its guests when its lease ends, so it may be declared dead without an operator.",
+            "{} is armed: it pauses its guests when its lease expires, so it may be declared dead without an operator.",
             node(id)
         ),
         Happening::Armed { node: id, armed: false } => {
-            format!("{} is not armed any more: only an operator can say that it is dead.", node(id))
+            format!("{} is not armed any more: only an operator can declare it dead.", node(id))
         }
         Happening::Exempted { node: id, absent } => format!(
             "{} was exempted from its lease during the absence of {}: its guests run without a majority, and only an \
@@ -55,7 +54,7 @@ pub fn sentence(state: &State, record: &Record, before: &[&Record]) -> String {
             node(id)
         ),
         Happening::TakenOver { name, from, to, run, reason, .. } if from == to => {
-            format!("{name} was given to {} again, in its new life (run {run}): {}", node(to), full(reason))
+            format!("{name} was reassigned to {} after that node rejoined (run {run}): {}", node(to), full(reason))
         }
         Happening::TakenOver { name, from, to, run, reason, .. } => {
             format!("{name} was taken over from {} by {} (run {run}): {}", node(from), node(to), full(reason))
@@ -72,31 +71,31 @@ pub fn sentence(state: &State, record: &Record, before: &[&Record]) -> String {
             format!("{name} could not be started on {} (run {run}): {}", node(id), full(reason))
         }
         Happening::Crashed { name, node: id, run, how, decision, .. } => format!(
-            "{name} ended on {} although it should run (run {run}): {} {}",
+            "{name} stopped unexpectedly on {} (run {run}): {} {}",
             node(id),
             full(how),
             capital(&full(decision))
         ),
         Happening::Moved { name, from, to, live: true, .. } => {
-            format!("{name} moved from {} to {} while it ran.", node(from), node(to))
+            format!("{name} was live-migrated from {} to {}.", node(from), node(to))
         }
         Happening::Moved { name, from, to, live: false, .. } => {
-            format!("{name} was given to {} by a job; it was on {} before.", node(to), node(from))
+            format!("{name} was moved to {} by a job; it was on {} before.", node(to), node(from))
         }
         Happening::Forced { name, from, to, .. } => {
-            let before = from.map(|from| format!(", in place of {},", node(&from))).unwrap_or_default();
+            let before = from.map(|from| format!(", replacing {}", node(&from))).unwrap_or_default();
             format!(
-                "An operator made {}{before} go on with its copy of the disks of {name}, whatever was known about it: what only \
-                 other copies had is not in it. They are kept.",
+                "An operator force-promoted the replicas of {name} on {}{before}. Writes that reached only other \
+                 replicas are missing; those replicas were preserved.",
                 node(to)
             )
         }
         Happening::Outdated { name, index, nodes, .. } => format!(
-            "disk/{index} of {name} went on without its copy on {}, which has not followed since.",
+            "disk/{index} of {name} became degraded: its replica on {} fell out of sync.",
             named(state, nodes.iter().copied())
         ),
         Happening::InSync { name, index, node: id, .. } => {
-            format!("The copy of disk/{index} of {name} on {} has all of its data again.", node(id))
+            format!("The replica of disk/{index} of {name} on {} is in sync again.", node(id))
         }
         Happening::Founded { node: id, off } => format!(
             "An operator made {} the master alone, without a majority ('gnt-cluster master-failover --no-voting'), and asserted \
@@ -112,23 +111,23 @@ fn reason(state: &State, evidence: &Evidence) -> String {
     match evidence {
         Evidence::LeaseEnded { silent_ms, wait_ms, of_older_master, voters } => {
             let s = |ms: &u64| seconds(Duration::from_millis(*ms));
-            let older = if *of_older_master { ", counted from what the master before may have granted" } else { "" };
+            let older = if *of_older_master {
+                ", counted from the last lease that the previous master may have granted"
+            } else {
+                ""
+            };
             let confirmed = match voters.is_empty() {
                 true => String::new(),
                 false => format!(", confirmed by {}", named(state, voters.iter().copied())),
             };
-            format!(
-                "no lease could have been granted to it for {} ({} are enough{older}){confirmed}",
-                s(silent_ms),
-                s(wait_ms)
-            )
+            format!("its lease was not renewed for {} (the limit is {}{older}){confirmed}", s(silent_ms), s(wait_ms))
         }
-        Evidence::NewBoot { boot } => format!("its machine was booted anew (boot {boot})"),
+        Evidence::NewBoot { boot } => format!("its machine has rebooted (boot {boot})"),
         Evidence::AssertedOff => "an operator asserted that it is off".into(),
-        Evidence::Fenced { agent } => format!("{agent} has switched it off, and confirmed that"),
-        Evidence::FoundOff { agent } => format!("it was silent, and {agent} found it switched off"),
+        Evidence::Fenced { agent } => format!("{agent} powered it off and confirmed that"),
+        Evidence::FoundOff { agent } => format!("it was unresponsive, and {agent} found it powered off"),
         Evidence::Watchdog { seconds } => {
-            format!("its watchdog resets it after {seconds} s without its guard, and more than that has passed")
+            format!("its watchdog resets it after {seconds} s without its guard, and that time has passed")
         }
     }
 }
@@ -138,7 +137,7 @@ fn since(record: &Record, before: &[&Record]) -> String {
     let Happening::Started { instance: id, .. } = record.what else { return String::new() };
     let cause = before.iter().rev().find_map(|earlier| match earlier.what {
         Happening::TakenOver { instance, .. } if instance == id => Some(Some((earlier.at, "it was taken over"))),
-        Happening::Crashed { instance, .. } if instance == id => Some(Some((earlier.at, "its end was seen"))),
+        Happening::Crashed { instance, .. } if instance == id => Some(Some((earlier.at, "its exit was detected"))),
         Happening::Started { instance, .. }
         | Happening::Moved { instance, .. }
         | Happening::ShutDown { instance, .. }

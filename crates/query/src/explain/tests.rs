@@ -78,7 +78,7 @@ impl Stage {
     }
 
     fn take_over(&mut self, to: u64) -> RunId {
-        let reason = "node01 has all data of it in sync and 700 MiB free".into();
+        let reason = "node01 has in-sync replicas and 700 MiB free".into();
         match self.run(Command::Takeover { instance: self.id("vm5"), to: NodeId(to), reason }) {
             Applied::Run(run) => run,
             other => panic!("{other:?}"),
@@ -111,12 +111,12 @@ fn a_takeover_is_told_with_its_evidence() {
     stage.note(Happening::Started { instance, name, node: NodeId(1), run });
     stage.run(Command::JoinNode { node: NodeId(2), boot: "boot2".into(), previous: Life(2), runs: vec![] });
     let told = [
-        "node02 was declared dead: no lease could have been granted to it for 1.47 s (1.45 s are enough), confirmed by node01 \
-         and node03."
+        "node02 was declared dead: its lease was not renewed for 1.47 s (the limit is 1.45 s), confirmed by node01 and \
+         node03."
             .to_owned(),
-        format!("vm5 was taken over from node02 by node01 (run {run}): node01 has all data of it in sync and 700 MiB free."),
+        format!("vm5 was taken over from node02 by node01 (run {run}): node01 has in-sync replicas and 700 MiB free."),
         format!("vm5 runs on node01 (run {run}), 0.25 s after it was taken over."),
-        "node02 is back, in life 4: it has ended what was given to others, and follows from now on.".to_owned(),
+        "node02 rejoined in generation 4, after killing any guests left from before.".to_owned(),
     ];
     assert_eq!(stage.texts("vm5"), told);
     assert_eq!(stage.texts("node02"), [told[0].clone(), told[1].clone(), told[3].clone()]);
@@ -139,32 +139,33 @@ fn everything_that_happens_has_its_sentence() {
     let (one, two, run) = (NodeId(1), NodeId(2), RunId(7));
     let dead = |evidence| Happening::NodeDead { node: two, life: Life(2), evidence };
     let rows = [
-        (Happening::Office { node: two }, "node02 took office as master (term 7)."),
+        (Happening::Office { node: two }, "node02 became master (term 7)."),
         (
             dead(Evidence::LeaseEnded { silent_ms: 2000, wait_ms: 1451, of_older_master: true, voters: vec![] }),
-            "node02 was declared dead: no lease could have been granted to it for 2.00 s (1.45 s are enough, counted from \
-             what the master before may have granted).",
+            "node02 was declared dead: its lease was not renewed for 2.00 s (the limit is 1.45 s, counted from the \
+             last lease that the previous master may have granted).",
         ),
         (
             dead(Evidence::NewBoot { boot: "b7".into() }),
-            "node02 was declared dead: its machine was booted anew (boot b7).",
+            "node02 was declared dead: its machine has rebooted (boot b7).",
         ),
         (dead(Evidence::AssertedOff), "node02 was declared dead: an operator asserted that it is off."),
         (
             Happening::NodeJoined { node: two, life: Life(9), was_dead: false },
-            "node02 joined, in life 9: its machine was booted.",
+            "node02 joined in generation 9: its machine was booted.",
         ),
         (
             Happening::Armed { node: two, armed: true },
-            "node02 is armed: it stops its guests when its lease ends, so it may be declared dead without an operator.",
+            "node02 is armed: it pauses its guests when its lease expires, so it may be declared dead without an \
+             operator.",
         ),
         (
             Happening::Armed { node: two, armed: false },
-            "node02 is not armed any more: only an operator can say that it is dead.",
+            "node02 is not armed any more: only an operator can declare it dead.",
         ),
         (
             Happening::TakenOver { instance, name: name(), from: two, to: two, run, reason: "it has all data".into() },
-            "vm5 was given to node02 again, in its new life (run 7): it has all data.",
+            "vm5 was reassigned to node02 after that node rejoined (run 7): it has all data.",
         ),
         (
             Happening::NotTakenOver {
@@ -188,34 +189,34 @@ fn everything_that_happens_has_its_sentence() {
                 how: "its hypervisor was killed by signal 9".into(),
                 decision: "it is started again on node node02.".into(),
             },
-            "vm5 ended on node02 although it should run (run 7): its hypervisor was killed by signal 9. It is started again \
-             on node node02.",
+            "vm5 stopped unexpectedly on node02 (run 7): its hypervisor was killed by signal 9. It is started again on \
+             node node02.",
         ),
         (
             Happening::Moved { instance, name: name(), from: two, to: one, live: true },
-            "vm5 moved from node02 to node01 while it ran.",
+            "vm5 was live-migrated from node02 to node01.",
         ),
         (
             Happening::Moved { instance, name: name(), from: two, to: one, live: false },
-            "vm5 was given to node01 by a job; it was on node02 before.",
+            "vm5 was moved to node01 by a job; it was on node02 before.",
         ),
         (
             Happening::Forced { instance, name: name(), from: Some(two), to: one },
-            "An operator made node01, in place of node02, go on with its copy of the disks of vm5, whatever was known about \
-             it: what only other copies had is not in it. They are kept.",
+            "An operator force-promoted the replicas of vm5 on node01, replacing node02. Writes that reached only \
+             other replicas are missing; those replicas were preserved.",
         ),
         (
             Happening::Forced { instance, name: name(), from: None, to: one },
-            "An operator made node01 go on with its copy of the disks of vm5, whatever was known about it: what only other \
-             copies had is not in it. They are kept.",
+            "An operator force-promoted the replicas of vm5 on node01. Writes that reached only other replicas are \
+             missing; those replicas were preserved.",
         ),
         (
             Happening::Outdated { instance, name: name(), index: 0, nodes: vec![one] },
-            "disk/0 of vm5 went on without its copy on node01, which has not followed since.",
+            "disk/0 of vm5 became degraded: its replica on node01 fell out of sync.",
         ),
         (
             Happening::InSync { instance, name: name(), index: 0, node: one },
-            "The copy of disk/0 of vm5 on node01 has all of its data again.",
+            "The replica of disk/0 of vm5 on node01 is in sync again.",
         ),
         (
             Happening::Founded { node: one, off: vec![two, NodeId(3)] },
@@ -240,7 +241,7 @@ fn a_restart_is_told_with_the_time_that_it_took() {
     stage.note(Happening::Started { instance, name: name(), node, run: RunId(8) });
     stage.note(Happening::Started { instance, name: name(), node, run: RunId(9) });
     let texts = stage.texts("vm5");
-    assert_eq!(texts[1], "vm5 runs on node02 (run 8), 0.25 s after its end was seen.");
+    assert_eq!(texts[1], "vm5 runs on node02 (run 8), 0.25 s after its exit was detected.");
     assert_eq!(texts[2], "vm5 runs on node02 (run 9).", "what came before has its answer already");
 }
 
@@ -257,7 +258,7 @@ fn how_an_instance_is_now() {
             &[
                 "vm5 runs on node02 (run 3).",
                 BOTH,
-                "If node02 dies, node01 takes it over: node01 has all data of it in sync and 700 MiB free.",
+                "If node02 dies, node01 takes it over: node01 has in-sync replicas and 700 MiB free.",
             ],
         ),
         (
@@ -265,9 +266,9 @@ fn how_an_instance_is_now() {
             |stage| stage.outdate(1),
             &[
                 "vm5 runs on node02 (run 3).",
-                "disk/0 is in sync on node02 only; the copy on node01 is older, it has not followed since version 1.2.",
-                "If node02 dies, nobody takes it over: no other node can run it with its data: the replica of disk/0 on node01 \
-                 is not in sync: it left in version 1.2.",
+                "disk/0 is in sync on node02 only; the replica on node01 is out of sync since version 1.2.",
+                "If node02 dies, no node takes it over: no other node can run it with its data: the replica of disk/0 \
+                 on node01 is not in sync: it left in version 1.2.",
             ],
         ),
         (
@@ -276,7 +277,7 @@ fn how_an_instance_is_now() {
             &[
                 "vm5 belongs to node02 (run 3), which does not answer: it is not known whether it runs.",
                 BOTH,
-                "If node02 dies, node01 takes it over: node01 has all data of it in sync and 700 MiB free.",
+                "If node02 dies, node01 takes it over: node01 has in-sync replicas and 700 MiB free.",
             ],
         ),
         (
@@ -286,9 +287,9 @@ fn how_an_instance_is_now() {
                 facts.instances.iter_mut().for_each(|live| live.state = "paused".into());
             },
             &[
-                "vm5 is on node02 (run 3), but its guest does not go on: it is paused.",
+                "vm5 is on node02 (run 3), but its guest is not running: it is paused.",
                 BOTH,
-                "If node02 dies, node01 takes it over: node01 has all data of it in sync and 700 MiB free.",
+                "If node02 dies, node01 takes it over: node01 has in-sync replicas and 700 MiB free.",
             ],
         ),
         (
@@ -297,7 +298,7 @@ fn how_an_instance_is_now() {
                 let want = Some(model::AdminState::Down);
                 stage.run(Command::Disown { instance: stage.id("vm5"), run: RunId(3), want });
             },
-            &["vm5 is stopped, and is not to run.", BOTH],
+            &["vm5 is stopped, as configured.", BOTH],
         ),
         (
             "nobody has it",
@@ -305,8 +306,8 @@ fn how_an_instance_is_now() {
                 stage.run(Command::Disown { instance: stage.id("vm5"), run: RunId(3), want: None });
             },
             &[
-                "vm5 does not run, although it should: it ended, and no node has the right to run it. 'gnt-instance startup \
-                 vm5' starts it.",
+                "vm5 does not run, although it should: it stopped, and no node owns it. 'gnt-instance startup vm5' \
+                 starts it.",
                 BOTH,
             ],
         ),
@@ -314,9 +315,9 @@ fn how_an_instance_is_now() {
             "it is about to be taken over",
             |stage| stage.die(2),
             &[
-                "vm5 does not run: node02, which had it, is dead.",
-                "It is about to be given to node01: node01 has all data of it in sync and 700 MiB free.",
-                "disk/0 is in sync on node01 only; the copy on node02 (dead) is older, it has not followed since version 1.2.",
+                "vm5 does not run: node02, its last owner, is dead.",
+                "It is about to be taken over by node01: node01 has in-sync replicas and 700 MiB free.",
+                "disk/0 is in sync on node01 only; the replica on node02 (dead) is out of sync since version 1.2.",
             ],
         ),
         (
@@ -326,13 +327,14 @@ fn how_an_instance_is_now() {
                 stage.die(2);
             },
             &[
-                "vm5 does not run: node02, which had it, is dead.",
-                "Nobody takes it over: no other node can run it with its data: the replica of disk/0 on node01 is not in \
-                 sync: it left in version 1.2.",
-                "It goes on by itself when node02 is back. If node02 is surely off and stays so, 'gnt-instance failover \
-                 --ignore-consistency vm5' starts it on node01 from the copies there ('gnt-node failover \
-                 --ignore-consistency node02': all of its instances); what only node02 had is lost then.",
-                "disk/0 is in sync on node02 (dead) only; the copy on node01 is older, it has not followed since version 1.2.",
+                "vm5 does not run: node02, its last owner, is dead.",
+                "No node takes it over: no other node can run it with its data: the replica of disk/0 on node01 is not \
+                 in sync: it left in version 1.2.",
+                "It restarts automatically when node02 is back. If node02 is powered off and stays off, 'gnt-instance \
+                 failover --ignore-consistency vm5' starts it on node01 from the replicas there ('gnt-node failover \
+                 --ignore-consistency node02' does so for all of its instances). Writes that reached only node02 are \
+                 then lost.",
+                "disk/0 is in sync on node02 (dead) only; the replica on node01 is out of sync since version 1.2.",
             ],
         ),
         (
@@ -346,13 +348,14 @@ fn how_an_instance_is_now() {
                 });
             },
             &[
-                "vm5 does not run: node02, which had it, is dead.",
-                "Nobody takes it over: disk/0 is doubtful since the forced recovery of the cluster.",
-                "It goes on by itself when node02 is back. If node02 is surely off and stays so, 'gnt-instance failover \
-                 --ignore-consistency vm5' starts it on node01 from the copies there ('gnt-node failover \
-                 --ignore-consistency node02': all of its instances); what only node02 had is lost then.",
-                "disk/0 is in sync on node01 only; the copy on node02 (dead) is older, it has not followed since version 1.2; \
-                 after the forced recovery that proves nothing: nobody knows which copy has the newest writes.",
+                "vm5 does not run: node02, its last owner, is dead.",
+                "No node takes it over: disk/0 is unverified since the forced recovery of the cluster.",
+                "It restarts automatically when node02 is back. If node02 is powered off and stays off, 'gnt-instance \
+                 failover --ignore-consistency vm5' starts it on node01 from the replicas there ('gnt-node failover \
+                 --ignore-consistency node02' does so for all of its instances). Writes that reached only node02 are \
+                 then lost.",
+                "disk/0 is in sync on node01 only; the replica on node02 (dead) is out of sync since version 1.2; this \
+                 is unverified after the forced recovery, so it is unknown which replica has the newest writes.",
             ],
         ),
     ];
@@ -381,28 +384,29 @@ fn how_a_node_is_now() {
     assert_eq!(
         stage.why("node02").now,
         [
-            "node02 is a member in life 2.",
-            "It is armed: it stops its guests when its lease ends, so it is declared dead without an operator.",
-            "Its newest lease was granted 0.12 s ago.",
-            "It has the right to run vm3 and vm5.",
-            "If it dies, nobody takes vm3 over: it is diskless, and nothing proves that node02 is off: it has neither a fence agent nor a watchdog.",
-            "If it dies, node01 takes vm5 over: node01 has all data of it in sync and 700 MiB free.",
+            "node02 is a member in generation 2.",
+            "It is armed: it pauses its guests when its lease expires, so it can be declared dead without an operator.",
+            "Its last lease was granted 0.12 s ago.",
+            "It owns vm3 and vm5.",
+            "If it dies, vm3 is not taken over: it is diskless, and nothing can confirm that node02 is off: it has \
+             neither a fence agent nor a watchdog.",
+            "If it dies, node01 takes vm5 over: node01 has in-sync replicas and 700 MiB free.",
         ]
     );
     assert_eq!(stage.why("node01").now[0], "node01 is the master (term 7).");
-    assert_eq!(stage.why("node03").now, ["node03 is a member in life 3.", "It runs no instances."]);
+    assert_eq!(stage.why("node03").now, ["node03 is a member in generation 3.", "It runs no instances."]);
     stage.run(Command::Disarm { node: NodeId(2) });
     stage.known.unarmed.insert(NodeId(2), "its guard does not ask for the node's lease".into());
     let now = stage.why("node02").now;
     assert_eq!(
         now[1],
-        "It is not armed, so only an operator can say that it is dead: its guard does not ask for the node's lease."
+        "It is not armed, so only an operator can declare it dead: its guard does not ask for the node's lease."
     );
     assert!(now[5].ends_with("disk/0 is in manual mode: node02, which has a replica of it, is not armed."), "{now:?}");
     let life = stage.state.nodes[&NodeId(2)].life;
     stage.run(Command::NodeDead { node: NodeId(2), life, evidence: Evidence::AssertedOff });
     let now = stage.why("node02").now;
-    assert_eq!(now[0], "node02 is dead: its life 2 has ended. When it is back it begins another one.");
+    assert_eq!(now[0], "node02 is dead: its generation 2 has ended. It starts a new one when it returns.");
 }
 
 #[test]
@@ -421,8 +425,11 @@ fn the_bound_takes_what_was_measured_or_else_what_is_allowed() {
     assert!(bound.note.unwrap().contains("not measured") || of(&stage, "vm5").note.unwrap().starts_with("no takeover"));
 
     for (name, why) in [
-        ("vm3", "it is diskless, and nothing proves that node02 is off: it has neither a fence agent nor a watchdog"),
-        ("vm2", "it is not to run"),
+        (
+            "vm3",
+            "it is diskless, and nothing can confirm that node02 is off: it has neither a fence agent nor a watchdog",
+        ),
+        ("vm2", "its admin state is not 'up'"),
     ] {
         let bound = of(&stage, name);
         assert_eq!((bound.total_ms, bound.note.as_deref()), (None, Some(why)), "{name}");

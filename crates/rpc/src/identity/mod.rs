@@ -31,7 +31,7 @@ pub(crate) use trust::Trust;
 #[non_exhaustive]
 pub enum IdentityError {
     /// A key, request or certificate could not be made.
-    #[error("cannot make {what}")]
+    #[error("cannot create {what}")]
     Make {
         /// What was to be made.
         what: &'static str,
@@ -40,7 +40,7 @@ pub enum IdentityError {
         source: rcgen::Error,
     },
     /// The system gave no randomness.
-    #[error("cannot make {what}: the system's random source failed")]
+    #[error("cannot create {what}: the system's random source failed")]
     Random {
         /// What was to be made.
         what: &'static str,
@@ -83,7 +83,9 @@ pub enum IdentityError {
         source: rustls::Error,
     },
     /// The certificate is not good under the CA that came with it.
-    #[error("cannot use the node certificate: it does not hold under the cluster CA (is this machine's clock right?)")]
+    #[error(
+        "cannot use the node certificate: it does not verify against the cluster CA (is this machine's clock correct?)"
+    )]
     Chain {
         /// Cause.
         #[source]

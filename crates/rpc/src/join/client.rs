@@ -37,7 +37,7 @@ pub enum JoinError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// No connection.
-    #[error("cannot reach the cluster at {addr}: is the address right, and does the daemon run there?")]
+    #[error("cannot reach the cluster at {addr}; check the address, and that the daemon is running there")]
     Connect {
         /// The address that was tried.
         addr: SocketAddr,
@@ -46,7 +46,7 @@ pub enum JoinError {
         source: std::io::Error,
     },
     /// Somebody else answers there. The secret was not sent.
-    #[error("what answers at {addr} is not the cluster that the token is for; the token's secret was not sent")]
+    #[error("the server at {addr} is not the cluster that the token is for; the token's secret was not sent")]
     OtherCluster {
         /// The address that was tried.
         addr: SocketAddr,
@@ -59,7 +59,8 @@ pub enum JoinError {
     Refused(Fault),
     /// The connection broke, or the answer makes no sense, after the secret was sent.
     #[error(
-        "lost the connection to {addr} while joining; ask \"gnt-node list\" on the master whether this node is in it"
+        "lost the connection to {addr} while joining; run \"gnt-node list\" on the master to see whether this node was \
+         added"
     )]
     Lost {
         /// The cluster's address.

@@ -103,7 +103,7 @@ pub enum TokenError {
     #[error("not a join token: it should begin with \"{PREFIX}\"; \"gnt-node add\" prints it")]
     NotAToken,
     /// It comes from a newer Cardume, or its prefix is mistyped.
-    #[error("the join token is of a kind that this version does not know, or its beginning is mistyped")]
+    #[error("the join token has a format that this version does not support, or its beginning is mistyped")]
     Version,
     /// It has lost or won characters.
     #[error("the join token is mistyped: it has {found} characters instead of {expected}")]
@@ -114,7 +114,7 @@ pub enum TokenError {
         found: usize,
     },
     /// At least one character is another.
-    #[error("the join token is mistyped: its checksum does not fit")]
+    #[error("the join token is mistyped: its checksum does not match")]
     Mistyped,
 }
 

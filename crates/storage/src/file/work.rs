@@ -61,7 +61,7 @@ pub(super) fn remove(disk: &DiskSpec) -> Result<()> {
     let remaining = match fs::remove_dir(&folder) {
         // Other disks of the instance, or files that are not ours.
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => &folder,
-        Err(error) if !absent(&error) => return Err(io("remove the folder", &folder)(error)),
+        Err(error) if !absent(&error) => return Err(io("remove the directory", &folder)(error)),
         _ => &disk.folder,
     };
     // Also when nothing was left to remove: an earlier attempt may have been cut off before this.
@@ -86,7 +86,7 @@ pub(super) fn rename(disk: &DiskSpec, renamed: &DiskSpec) -> Result<()> {
     match fs::remove_dir(&old) {
         // The instance's other disks are still to come.
         Err(error) if absent(&error) || error.kind() == ErrorKind::DirectoryNotEmpty => Ok(()),
-        Err(error) => Err(io("remove the folder", &old)(error)),
+        Err(error) => Err(io("remove the directory", &old)(error)),
         Ok(()) => sync_folder(&disk.folder),
     }
 }
@@ -168,9 +168,9 @@ fn entries(folder: &Path) -> Result<Vec<PathBuf>> {
         Ok(entries) => entries
             .map(|entry| entry.map(|entry| entry.path()))
             .collect::<io::Result<_>>()
-            .map_err(io("read the folder", folder)),
+            .map_err(io("read the directory", folder)),
         Err(error) if absent(&error) => Ok(Vec::new()),
-        Err(error) => Err(io("read the folder", folder)(error)),
+        Err(error) => Err(io("read the directory", folder)(error)),
     }
 }
 
@@ -223,7 +223,7 @@ fn length(path: &Path) -> Result<Option<u64>> {
         Ok(meta) if meta.is_file() => Ok(Some(meta.len())),
         Ok(_) => Err(Error::NotADisk { path: path.to_owned() }),
         Err(error) if absent(&error) => Ok(None),
-        Err(error) => Err(io("look at", path)(error)),
+        Err(error) => Err(io("stat", path)(error)),
     }
 }
 
@@ -249,19 +249,19 @@ fn make_folder(path: &Path) -> Result<()> {
     match fs::DirBuilder::new().mode(0o750).create(path) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            let Some(parent) = path.parent() else { return Err(io("create the folder", path)(error)) };
+            let Some(parent) = path.parent() else { return Err(io("create the directory", path)(error)) };
             make_folder(parent)?;
             return make_folder(path);
         }
         // It may have been made just before a crash: synced all the same.
         Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
-        Err(error) => return Err(io("create the folder", path)(error)),
+        Err(error) => return Err(io("create the directory", path)(error)),
     }
     path.parent().map_or(Ok(()), sync_folder)
 }
 
 fn sync_folder(path: &Path) -> Result<()> {
-    fs::File::open(path).and_then(|folder| folder.sync_all()).map_err(io("sync the folder", path))
+    fs::File::open(path).and_then(|folder| folder.sync_all()).map_err(io("sync the directory", path))
 }
 
 #[cfg(test)]

@@ -97,7 +97,7 @@ impl Group {
     }
 
     fn riddle(&self, program: &'static str, answer: &str) -> Error {
-        Error::Program { program, what: self.0.clone(), message: format!("its answer is not understood: {answer}") }
+        Error::Program { program, what: self.0.clone(), message: format!("unexpected output: {answer}") }
     }
 }
 
@@ -179,7 +179,7 @@ impl Volume {
     fn clear_labels(&self) -> Result<()> {
         let path = self.path();
         let file = File::options().write(true).open(&path).map_err(io("open", &path))?;
-        let end = crate::space::device_size(&file).map_err(io("look at", &path))?;
+        let end = crate::space::device_size(&file).map_err(io("read the size of", &path))?;
         let ranges = [(0, end.min(LABELS)), (end.saturating_sub(LABELS), end)];
         for (from, to) in ranges.into_iter().filter(|(from, to)| from < to) {
             let (offset, length) = (i64::try_from(from), i64::try_from(to - from));

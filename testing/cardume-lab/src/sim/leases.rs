@@ -92,9 +92,9 @@ pub fn costs(what: &Leases) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let mut lines = vec![
-        format!("Leases of {} ms, {} hours a line, {speed:.0} cluster-hours a minute", what.lease, what.hours),
+        format!("Lease of {} ms, {} hours per row, {speed:.0} cluster-hours a minute", what.lease, what.hours),
         String::new(),
-        "processor  packets   guests paused  each time  longest  nodes falsely   changes of".to_owned(),
+        "CPU        packets   guests paused  each time  longest  nodes falsely   changes of".to_owned(),
         "           lost            a month                      declared dead   master".to_owned(),
     ];
     lines.extend(cases.iter().map(|Case { name, loss, tally, .. }| {
@@ -123,13 +123,13 @@ pub fn suspicion(what: &Leases) -> anyhow::Result<ExitCode> {
     }
     let levels: String = LEVELS.iter().map(|level| format!("{level:>13}")).collect();
     let mut lines = vec![
-        format!("Getting ready for deaths, {} hours a line, {speed:.0} cluster-hours a minute", what.hours),
+        format!("Standby preparation, {} hours per row, {speed:.0} cluster-hours a minute", what.hours),
         format!(
-            "Milliseconds earlier than the death is declared / useless times a day, by level of suspicion ({} is used)",
+            "Milliseconds before the node is declared dead / false alarms per day, by suspicion threshold ({} is used)",
             LEVEL
         ),
         String::new(),
-        format!("processor  packets lost {levels}"),
+        format!("CPU        packets lost {levels}"),
     ];
     lines.extend(cases.iter().map(|Case { name, loss, tally, .. }| {
         let level = |ready: &Ready| format!("{:>6} /{:>5.0}", saved(ready), useless(ready));

@@ -85,7 +85,7 @@ impl<'a> Bare<'a> {
         here.command("migrate-set-parameters", json!({"max-bandwidth": 0, "downtime-limit": DOWNTIME_LIMIT}))?;
         here.command("migrate", json!({"uri": address}))?;
         let info = here.until("query-migrate", |info| match info["status"].as_str() {
-            Some("failed" | "cancelled") => bail!("the migration of QEMU alone failed: {info}"),
+            Some("failed" | "cancelled") => bail!("the migration with plain QEMU failed: {info}"),
             status => Ok(status == Some("completed")),
         })?;
         there.until("query-status", |info| Ok(info["status"] == "running"))?;
@@ -94,7 +94,7 @@ impl<'a> Bare<'a> {
         self.qemu = qemu;
         self.monitor = there;
         self.at = to.to_owned();
-        let downtime_ms = info["downtime"].as_f64().context("QEMU does not say how long its guest stood still")?;
+        let downtime_ms = info["downtime"].as_f64().context("QEMU did not report the downtime")?;
         Ok(Moved { wall, downtime_ms })
     }
 }
@@ -155,7 +155,7 @@ fn start(
             Err(_) if Instant::now() < deadline => thread::sleep(POLL),
             Err(error) => {
                 let said = qemu.finish(Duration::ZERO).map_or_else(|error| error.to_string(), |output| output.stderr);
-                bail!("QEMU alone did not start on {}: {error}; {said}", node.name);
+                bail!("plain QEMU did not start on {}: {error}; {said}", node.name);
             }
         }
     }
@@ -178,7 +178,7 @@ impl Monitor {
 
     fn read(&mut self) -> anyhow::Result<Value> {
         let mut line = String::new();
-        ensure!(self.from.read_line(&mut line)? > 0, "QEMU alone has ended");
+        ensure!(self.from.read_line(&mut line)? > 0, "plain QEMU has exited");
         Ok(serde_json::from_str(&line)?)
     }
 

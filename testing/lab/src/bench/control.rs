@@ -125,7 +125,7 @@ fn idle(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
     let heard = traffic(&nodes[2])? - heard;
     let (took, after) = (begun.elapsed(), cpu()?);
     let share = |node: usize| vec![(after[node] - before[node]).as_secs_f64() / took.as_secs_f64() * 100.0];
-    let peer = Some(Peer { value: 0.08, remark: "the most of a node without its 5-minute cron job, of all daemons" });
+    let peer = Some(Peer { value: 0.08, remark: "maximum per node, all daemons, without the 5-minute cron job" });
     Ok(vec![
         Measure::of("CPU when idle, master", "%", share(0), peer),
         Measure::of("CPU when idle, other node", "%", share(1), peer),

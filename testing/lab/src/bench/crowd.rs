@@ -79,7 +79,7 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
         (0..TIMES).map(|_| timed(&node, add).and_then(|took| timed(&node, "gnt-instance remove -f one").map(|_| took)));
     measures.push(ms("gnt-instance add", added.collect::<Result<_, _>>()?, Some(1800.0)));
     let user = node.exec(["sh", "-c", "echo 'correct horse' | cardume rapi-user bench --role read"])?;
-    ensure!(user.status.success(), "no user of the remote API: {}", user.stderr);
+    ensure!(user.status.success(), "can't create the RAPI user: {}", user.stderr);
     let get = |path: &str| {
         let line = format!("{CURL} -o /dev/null -w %{{time_total}} https://node01:5080{path} -u");
         let said = node.exec(line.split(' ').chain(["bench:correct horse"]))?;
@@ -114,7 +114,7 @@ pub(super) fn measure(args: &ControlArgs) -> anyhow::Result<Vec<Measure>> {
     measures.push(ms("gnt-instance list, from a node's death on", typed("gnt-instance list")?, Some(5200.0)));
     if nodes <= FEW {
         let verify = node.exec(["gnt-cluster", "verify"])?;
-        ensure!(verify.stdout.contains("Hooks Results"), "verify did not come to its end: {}", verify.stderr);
+        ensure!(verify.stdout.contains("Hooks Results"), "verify did not finish: {}", verify.stderr);
         measures.push(ms("gnt-cluster verify after that", vec![verify.elapsed.as_secs_f64() * 1000.0], Some(66_700.0)));
     }
     lab.down()?;
@@ -158,11 +158,11 @@ fn grow(lab: &Lab, init: &[&str], nodes: u8, creations: &[Opcode]) -> anyhow::Re
         plug(some, made)?;
         made += create(some)?;
         unplug(some)?;
-        say(&format!("{made} instances are made."));
+        say(&format!("{made} instances created."));
     }
     for some in others.chunks(FEW.into()) {
         plug(some, made)?;
-        say(&format!("{} more nodes are plugged in again.", some.len()));
+        say(&format!("{} more nodes reconnected.", some.len()));
     }
     timed(&master, "cardume ha arm")?;
     Ok(lab.wait_for_arming("node01")?)

@@ -53,10 +53,11 @@ struct Row {
 }
 
 pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
-    ensure!(args.runs > 0, "--runs: at least one is needed");
+    ensure!(args.runs > 0, "--runs must be at least 1");
     let emulated = Some(Emulated { xen: false, package: args.package.clone() });
     let lab = Lab::up(Config { dir: args.dir.clone(), nodes: 2, witness: true, emulated, ..Config::default() })?;
-    say("Two emulated machines and a witness. Only the ratios say something: each is twenty times slower than yours.");
+    say("Two emulated machines and a witness. Emulation is about twenty times slower than this host, so only the \
+         ratios are meaningful.");
     for node in ["node01", "node02"] {
         typed(&lab, node, "vgcreate xenvg /dev/vdb")?;
     }
@@ -94,7 +95,7 @@ pub(super) fn run(args: &DiskArgs) -> anyhow::Result<ExitCode> {
     rows.extend(promotions(&lab)?);
     lab.down()?;
     say(&table("Mirrored disk", &rows));
-    say(&table("One write of 4 KiB, one at a time", &costs));
+    say(&table("Cost of a 4 KiB write, queue depth 1", &costs));
     if let Some(path) = &args.json {
         let report = json!({"machine": crate::machine::describe(), "runs": args.runs, "rows": rows, "costs": costs});
         let text = serde_json::to_string_pretty(&report).context("can't write the results as JSON")?;
@@ -222,7 +223,7 @@ fn until(mut holds: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<Inst
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    bail!("the disks are not as they should be after {PATIENCE:?}")
+    bail!("the disks did not reach the expected state within {PATIENCE:?}")
 }
 
 fn middle(samples: &[f64]) -> String {

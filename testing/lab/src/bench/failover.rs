@@ -60,14 +60,14 @@ impl Row {
 }
 
 pub(super) fn run(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
-    ensure!(args.runs > 0, "--runs: at least one is needed");
+    ensure!(args.runs > 0, "--runs must be at least 1");
     let rows = if args.rows.is_empty() { Row::value_variants() } else { &args.rows };
     let guests = Guests::find().map_err(anyhow::Error::msg)?;
     let mut config = Config { dir: args.dir.clone(), ..Config::default() };
     config.daemon.extend(guests.daemon_options());
     let lab = Lab::up(config)?;
     say(&format!(
-        "Measuring with two nodes and a witness, a guest of 128 MB with its disk on both, {} runs a row.",
+        "Measuring with two nodes, a witness and a 128 MB guest with a mirrored disk, {} runs per row.",
         args.runs
     ));
     lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", "-H", &guests.parameters()])?;

@@ -70,7 +70,7 @@ pub(super) fn run(args: &InputArgs) -> anyhow::Result<ExitCode> {
     let node = lab.node("node01")?;
     let user =
         node.exec(["sh", "-c", "mkdir -p /var/lib/cardume/rapi; echo 'bench pw read' >/var/lib/cardume/rapi/users"])?;
-    ensure!(user.status.success(), "no user of the remote API: {}", user.stderr);
+    ensure!(user.status.success(), "can't create the RAPI user: {}", user.stderr);
     let (mut rows, mut instances) = (Vec::new(), 0);
     for kind in &KINDS {
         for size in kind.sizes {
@@ -131,7 +131,7 @@ fn peak_kib(pid: i32) -> anyhow::Result<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let kib = |name| status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
     let value = kib("VmHWM:").zip(kib("RssFile:")).map(|(peak, files): (u64, u64)| peak.saturating_sub(files));
-    value.context("the kernel tells no peak of memory")
+    value.context("the kernel does not report VmHWM")
 }
 
 /// Each row beside the one before it, if that is of the same kind.

@@ -46,7 +46,7 @@ impl Samples {
 }
 
 pub(super) fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
-    ensure!(args.runs > 0, "--runs: at least one is needed");
+    ensure!(args.runs > 0, "--runs must be at least 1");
     let guests = Guests::find().map_err(anyhow::Error::msg)?;
     let mut config = Config { dir: args.dir.clone(), ..Config::default() };
     config.daemon.extend(guests.daemon_options());
@@ -75,8 +75,8 @@ pub(super) fn run(args: &MigrateArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn about_bare() -> &'static str {
-    "the same machine with the same kernel and a copy of the disk, migrated over TCP between the same nodes, without \
-     encryption, with ours' limit of downtime, with its disk in one file that both open; its total begins with the start of the destination's QEMU"
+    "the same machine type, kernel and downtime limit, with a copy of the disk in a file that both nodes open, \
+     migrated over unencrypted TCP between the same nodes; the total is counted from the start of the destination QEMU"
 }
 
 fn say(text: &str) {

@@ -20,29 +20,29 @@ pub(super) struct Row<'a> {
 
 /// What, how in the thesis, the step that shows it here.
 const STORY: [(&str, &str, &str); 10] = [
-    ("One instance moves while it runs", "about 38 s, about 4 pings lost (figure 17, section 6)", "migrate"),
+    ("Live migration of one instance", "about 38 s, about 4 pings lost (figure 17, section 6)", "migrate"),
     (
-        "A whole node is emptied on purpose",
+        "Planned failover of a whole node",
         "about four minutes, the instances down meanwhile (section 5.4)",
         "node-failover",
     ),
-    ("The master's role moves on purpose", "by hand: gnt-cluster masterfailover (figure 21)", "master-failover"),
-    ("A node is switched off and on", "by hand (figure 22)", "node-restart"),
+    ("Planned master failover", "by hand: gnt-cluster masterfailover (figure 21)", "master-failover"),
+    ("Node shutdown and restart", "by hand (figure 22)", "node-restart"),
     (
-        "The node with the instances dies, which is the master too",
-        "no automatic failover (section 6): all is down until somebody types (figures 23 and 24)",
+        "Failure of the node that is the master and runs the instances",
+        "no automatic failover (section 6): everything is down until an operator intervenes (figures 23 and 24)",
         "automatic-failover",
     ),
     (
-        "It comes back",
-        "it still takes itself for the master; by hand: masterfailover, redist-conf (figure 28)",
+        "Return of the failed node",
+        "it still acts as master; by hand: masterfailover, redist-conf (figure 28)",
         "rejoin",
     ),
-    ("A node with an instance is cut off, and lives", "not tested (section 6)", "partition"),
-    ("The same with the master", "not tested (section 6)", "partition-master"),
-    ("Only the replication network is cut", "not tested (section 6)", "replication-cut"),
+    ("Network partition of a node with an instance", "not tested (section 6)", "partition"),
+    ("Network partition of the master", "not tested (section 6)", "partition-master"),
+    ("Loss of the replication network only", "not tested (section 6)", "replication-cut"),
     (
-        "Two nodes without a witness: the master dies",
+        "Failure of the master in two nodes without a witness",
         "by hand: masterfailover --no-voting, then gnt-node failover --ignore-consistency (figures 25 to 27)",
         "no-voting",
     ),
@@ -84,8 +84,7 @@ fn here(row: &Row<'_>) -> String {
 
 /// For a terminal, however narrow it is.
 pub(super) fn text(report: &Report) -> String {
-    let mut text =
-        "What the thesis measured, did by hand, or had to leave out; and what was measured here\n".to_owned();
+    let mut text = "The thesis compared with this run\n".to_owned();
     for row in rows(report) {
         let _ = write!(text, "\n  {}\n    thesis: {}\n    here:   {}\n", row.what, row.thesis, here(&row));
     }
@@ -94,7 +93,7 @@ pub(super) fn text(report: &Report) -> String {
 
 /// For the report.
 pub(super) fn markdown(report: &Report) -> String {
-    let mut text = "## Beside the thesis\n\n| | in the thesis | here | step |\n|---|---|---|---|\n".to_owned();
+    let mut text = "## Comparison with the thesis\n\n| | in the thesis | here | step |\n|---|---|---|---|\n".to_owned();
     for row in rows(report) {
         let _ = writeln!(text, "| {} | {} | {} | {} |", row.what, row.thesis, here(&row), row.step);
     }
@@ -126,7 +125,7 @@ mod tests {
                       acked 412, lost 0";
         assert!(told.contains(wanted) && told.contains("no automatic failover"), "{told}");
         assert!(told.contains("masterfailover, redist-conf") && told.contains("here:   failed"), "{told}");
-        assert!(!told.contains("38 s"), "a step that the demo does not have is not spoken of: {told}");
+        assert!(!told.contains("38 s"), "a step that did not run must not be listed: {told}");
         assert_eq!(markdown(&report).lines().count(), 4 + 2);
     }
 }

@@ -76,7 +76,7 @@ pub(crate) fn run(mut config: Config, args: &DemoArgs) -> anyhow::Result<ExitCod
         screen.alarm(&format!("{error:#}"));
     }
     screen.say(&format!(
-        "Report: {dir}/report.json and {dir}/report.md; the daemons' logs are beside them.",
+        "Report: {dir}/report.json and {dir}/report.md. The daemon logs are in the same directory.",
         dir = args.report_dir.display()
     ));
     screen.say(&if args.keep { how_to_look_around(&dir) } else { "The labs are down.".to_owned() });
@@ -117,7 +117,7 @@ pub(crate) fn keep_logs(lab: &Lab, to: &Path, prefix: &str) {
             && log.exists()
             && let Err(error) = std::fs::copy(&log, to.join(format!("{prefix}{}.log", status.name)))
         {
-            eprintln!("cardume: the log of {} can't be kept: {error}", status.name);
+            eprintln!("cardume: can't save the log of {}: {error}", status.name);
         }
     }
 }
@@ -125,13 +125,8 @@ pub(crate) fn keep_logs(lab: &Lab, to: &Path, prefix: &str) {
 fn how_to_look_around(dir: &Path) -> String {
     let lab = format!("{} lab --dir {}", crate::programs::product().display(), dir.display());
     format!(
-        "The lab runs on. To look around:\n  \
-         {lab} status\n  \
-         {lab} exec node01 -- gnt-instance list\n  \
-         {lab} exec node01 -- gnt-instance console vm1      (^] leaves it)\n  \
-         {lab} exec node01 -- bash\n  \
-         {lab} kill node02                                  (and: start, cut, heal)\n\
-         To end it:\n  \
-         {lab} down"
+        "The lab is still running. To explore it:\n  {lab} status\n  {lab} exec node01 -- gnt-instance list\n  {lab} \
+         exec node01 -- gnt-instance console vm1      (^] leaves it)\n  {lab} exec node01 -- bash\n  {lab} kill \
+         node02                                  (and: start, cut, heal)\nTo stop it:\n  {lab} down"
     )
 }

@@ -28,7 +28,7 @@ const THESIS: [(&str, &str); 20] = [
     ("startup", "figure 14"),
     ("console", "figure 15"),
     ("migrate", "figures 17 and 19: 38 s, about 4 pings lost"),
-    ("node-failover", "figure 20: about 4 minutes, down meanwhile"),
+    ("node-failover", "figure 20: about 4 minutes of downtime"),
     ("master-failover", "figure 21"),
     ("node-restart", "figure 22"),
     ("automatic-failover", "figures 23 and 24: not automatic"),
@@ -118,7 +118,7 @@ impl Report {
     /// say anything, what was said at the stage before is shown, if that was one of the same nodes.
     pub fn stage(&mut self, screen: &mut Screen, lab: &Lab, seen_by: &str, title: &str) -> anyhow::Result<()> {
         let stage = Stage::gather(lab, seen_by, self.stages.last().map(|shown| &shown.stage))
-            .with_context(|| format!("can't draw how the cluster is: {title}"))?;
+            .with_context(|| format!("can't draw the cluster: {title}"))?;
         let file = self.show(stage, title);
         screen.figure(title, &file);
         Ok(())
@@ -127,8 +127,8 @@ impl Report {
     /// Draws what has just happened to the stage before, which has to be one of right before that: the nodes are not asked,
     /// as they can't know yet.
     pub fn right_after(&mut self, screen: &mut Screen, lab: &Lab, title: &str) -> anyhow::Result<()> {
-        let before = self.stages.last().with_context(|| format!("there is no stage before: {title}"))?;
-        let stage = before.stage.right_after(lab).with_context(|| format!("can't draw how the cluster is: {title}"))?;
+        let before = self.stages.last().with_context(|| format!("there is no previous stage: {title}"))?;
+        let stage = before.stage.right_after(lab).with_context(|| format!("can't draw the cluster: {title}"))?;
         let file = self.show(stage, title);
         screen.figure(title, &file);
         Ok(())
@@ -139,10 +139,10 @@ impl Report {
         let file = format!("stage-{:02}.svg", self.stages.len() + 1);
         let at_s = round(self.begun.elapsed().as_secs_f64(), 10.0);
         let source = match &stage.said_by {
-            Some(node) => format!("as {node} says"),
-            None => "what the nodes said before, with what the machine sees now".to_owned(),
+            Some(node) => format!("as reported by {node}"),
+            None => "the last report of the nodes, with the current state of the host".to_owned(),
         };
-        let subtitle = format!("{} UTC, {at_s:.1} s after the demo began; {source}", time_of_day(SystemTime::now()));
+        let subtitle = format!("{} UTC, {at_s:.1} s into the demo; {source}", time_of_day(SystemTime::now()));
         let drawing = topology::draw(&stage, title, &subtitle);
         self.stages.push(Shown { file: file.clone(), title: title.to_owned(), at_s, stage, drawing });
         file
@@ -203,7 +203,7 @@ impl Report {
         }
         let _ = writeln!(
             table,
-            "\nAll of it: {:.1} s; guests run on {}; {}",
+            "\nTotal: {:.1} s; accelerator: {}; {}",
             self.whole.as_secs_f64(),
             self.accelerator,
             self.machine
@@ -226,8 +226,8 @@ impl Report {
 
     fn markdown(&self, transcript: &str) -> String {
         let mut text = "# The demo\n\n".to_owned();
-        let _ = writeln!(text, "- machine: {}\n- guests run on: {}", self.machine, self.accelerator);
-        let _ = writeln!(text, "- whole run: {:.1} s", self.whole.as_secs_f64());
+        let _ = writeln!(text, "- machine: {}\n- accelerator: {}", self.machine, self.accelerator);
+        let _ = writeln!(text, "- total time: {:.1} s", self.whole.as_secs_f64());
         if let Some(failure) = &self.failure {
             let _ = writeln!(text, "- **failed**: {failure}");
         }
@@ -243,15 +243,16 @@ impl Report {
         }
         let _ = write!(text, "\n{}", closing::markdown(self));
         text.push_str(
-            "\nTimes are those of this run. A step's time is that of all its commands and of the waiting for what they \
-             cause. `create_ms` is the time of the command, `first_ping_ms` that from typing the command to the guest's \
-             first answer to a ping, `gap_ms` the longest time between two answers of the guest's service, which is \
-             asked every 10 ms. `total_ms` is the time of the \
-             command that moves a guest, `downtime_ms` for how long it stood still, as QEMU says; `longest_gap_ms` is the \
-             longest time between two answers to a ping every 10 ms, `lost` how many of the numbers that the guest had \
-             acknowledged (`acked`) are not on its disk. After a fault all times count from it: `declared_ms` until the node was \
-             declared dead, `promoted_ms` until its disks were served on the other node, `qemu_started_ms` until the guest ran \
-             there, `first_ping_ms` and `first_answer_ms` until it answered a ping and its service the client. What the thesis shows was measured on other machines, with Ganeti, Xen and DRBD.\n",
+            "\nAll times are from this run. A step's time covers its commands and the wait for their effects. \
+             `create_ms` is the duration of the command, and `first_ping_ms` the time from its start to the guest's \
+             first ping reply. `gap_ms` is the longest time between two responses of the guest's service, which is \
+             polled every 10 ms. `total_ms` is the duration of the command that moves a guest, and `downtime_ms` the \
+             downtime reported by QEMU. `longest_gap_ms` is the longest time between two replies to pings sent every \
+             10 ms. `acked` counts the writes that the guest acknowledged, and `lost` those of them that are not on \
+             its disk. After a fault, all times count from the fault: `declared_ms` until the node was declared dead, \
+             `promoted_ms` until the disks were promoted on the other node, `qemu_started_ms` until the guest ran \
+             there, `first_ping_ms` until it replied to a ping, and `first_answer_ms` until its service responded. The \
+             thesis' figures were measured on other machines, with Ganeti, Xen and DRBD.\n",
         );
         text.push_str(transcript);
         text
@@ -260,7 +261,7 @@ impl Report {
 
 /// Takes away what an earlier run drew.
 fn remove_drawings(folder: &Path) -> anyhow::Result<()> {
-    let entries = std::fs::read_dir(folder).with_context(|| format!("can't look into {}", folder.display()))?;
+    let entries = std::fs::read_dir(folder).with_context(|| format!("can't list {}", folder.display()))?;
     for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name.starts_with("stage-") && name.ends_with(".svg") {
@@ -292,7 +293,7 @@ fn time_of_day(now: SystemTime) -> String {
 /// `create_ms` and 1234.5 as `create 1.23 s`.
 pub(super) fn figure(name: &str, value: f64) -> String {
     if let Some(interval) = name.strip_prefix("lost_pings_").and_then(|name| name.strip_suffix("ms")) {
-        return format!("{value} lost of pings every {interval} ms");
+        return format!("{value} pings lost ({interval} ms interval)");
     }
     match if name == "ms" { Some("") } else { name.strip_suffix("_ms") } {
         Some(name) => {
@@ -381,6 +382,6 @@ mod tests {
         assert_eq!(figure("first_ping_ms", 999.4), "first ping 999 ms");
         assert_eq!(figure("ms", 12.0), "12 ms");
         assert_eq!(figure("answers", 250.0), "answers 250");
-        assert_eq!(figure("lost_pings_10ms", 3.0), "3 lost of pings every 10 ms");
+        assert_eq!(figure("lost_pings_10ms", 3.0), "3 pings lost (10 ms interval)");
     }
 }

@@ -40,7 +40,7 @@ const VM2: Guest = Guest { name: "vm2", address: Ipv4Addr::new(10, 0, 0, 11), me
 /// Not the thesis' 64 MB: Debian's kernel of today finds no room there to unpack itself.
 const VM3: Guest = Guest { name: "vm3", address: Ipv4Addr::new(10, 0, 0, 12), memory: 80, disk: "2g" };
 const VM3_MEMORY: &str =
-    "vm3 has 80 MB, not the 64 MB of the thesis: it is about the least in which Debian's cloud kernel boots";
+    "vm3 has 80 MB instead of the thesis' 64 MB: Debian's cloud kernel needs about that much to boot";
 
 pub(super) struct Scenario<'a> {
     lab: &'a Lab,
@@ -59,55 +59,55 @@ impl<'a> Scenario<'a> {
     /// Plays it to its end, or to the first step after which something is not as it must be.
     pub fn play(&mut self, keep: bool, short: bool) -> anyhow::Result<()> {
         let steps: [(&'static str, &str, Step<'a>); 17] = [
-            ("init", "make a cluster (figure 9)", Self::init),
-            ("info", "look at its configuration (figure 9)", Self::info),
-            ("verify", "check it (figure 10)", Self::verify),
+            ("init", "initialize a cluster (figure 9)", Self::init),
+            ("info", "show its configuration (figure 9)", Self::info),
+            ("verify", "verify it (figure 10)", Self::verify),
             ("node-add", "add the second node, and a witness that only votes (section 5.1)", Self::node_add),
-            ("verify", "check it again, with all nodes (figure 10)", Self::verify),
-            ("instance-add", "make three instances (figure 11)", Self::instance_add),
-            ("disk-status", "each disk on both nodes (figure 12)", Self::disk_status),
-            ("list", "two run, vm3 was not started (figure 13)", Self::list_one_down),
+            ("verify", "verify it again, with all nodes (figure 10)", Self::verify),
+            ("instance-add", "create three instances (figure 11)", Self::instance_add),
+            ("disk-status", "each disk is mirrored on both nodes (figure 12)", Self::disk_status),
+            ("list", "two are running, vm3 was not started (figure 13)", Self::list_one_down),
             ("startup", "start vm3 (figure 14)", Self::startup),
-            ("list", "all three run (figure 14)", Self::list_all_run),
-            ("console", "look into vm1 (figure 15)", Self::console),
-            ("daemon-restart", "kill the daemon under vm1; the guest only waits for its disk", Self::daemon_restart),
+            ("list", "all three are running (figure 14)", Self::list_all_run),
+            ("console", "open the console of vm1 (figure 15)", Self::console),
             (
-                "migrate",
-                "move vm2 to node02 while it runs; its users must not notice (figures 17 and 19)",
-                Self::migrate,
+                "daemon-restart",
+                "kill the daemon on vm1's node; the guest only waits for its disk",
+                Self::daemon_restart,
             ),
+            ("migrate", "live-migrate vm2 to node02; its clients must not notice (figures 17 and 19)", Self::migrate),
             ("list", "vm2 runs on node02 (figure 18)", Self::list_one_moved),
             (
                 "node-failover",
-                "move all of node01 to node02, by stopping and starting (figure 20)",
+                "fail over all instances of node01 to node02, restarting them (figure 20)",
                 Self::node_failover,
             ),
             ("master-failover", "make node02 the master (figure 21)", Self::master_failover),
-            ("getmaster", "who is the master now?", Self::getmaster),
+            ("getmaster", "show the current master", Self::getmaster),
         ];
         let life: [(&'static str, &str, Step<'a>); 7] = [
-            ("redist-conf", "every node has the newest configuration", Self::redist_conf),
-            ("node-restart", "switch node01 off and on; it comes back by itself (figure 22)", Self::node_restart),
+            ("redist-conf", "make sure that every node has the latest configuration", Self::redist_conf),
+            ("node-restart", "shut down and restart node01; it rejoins automatically (figure 22)", Self::node_restart),
             (
                 "automatic-failover",
-                "node02, the master with all instances, is killed; nobody types anything (figures 23 and 24)",
+                "kill node02, the master with all instances; no operator intervenes (figures 23 and 24)",
                 Self::automatic_failover,
             ),
-            ("rejoin", "node02 comes back, as a follower (figure 28)", Self::rejoin),
-            ("partition", "node02, with vm1, is cut off but lives; its guest may not go on there", Self::partition),
-            ("partition-master", "the same with node01, the master with all instances", Self::partition_master),
+            ("rejoin", "node02 rejoins as a follower (figure 28)", Self::rejoin),
+            ("partition", "partition node02, which runs vm1; the guest must not keep running there", Self::partition),
+            ("partition-master", "partition node01, the master with all instances", Self::partition_master),
             ("replication-cut", "node01 loses only the replication network: nothing moves", Self::replication_cut),
         ];
         let end: [(&'static str, &str, Step<'a>); 3] = [
             ("shutdown", "stop the instances (section 5.4)", Self::shutdown),
             ("remove", "remove them with their disks", Self::remove),
-            ("destroy", "take the cluster apart", Self::destroy),
+            ("destroy", "destroy the cluster", Self::destroy),
         ];
         self.steps(&steps)?;
         let life: Vec<_> = life.into_iter().filter(|(name, ..)| !(short && NOT_IN_SHORT.contains(name))).collect();
         self.steps(&life)?;
         if keep {
-            self.report.note("the steps shutdown, remove and destroy were left out to keep the lab".to_owned());
+            self.report.note("the steps shutdown, remove and destroy were skipped to keep the lab".to_owned());
             return Ok(());
         }
         self.steps(&end)
@@ -115,7 +115,8 @@ impl<'a> Scenario<'a> {
 
     /// Plays what is done where two nodes have no witness, on a lab of its own.
     pub fn play_without_witness(&mut self) -> anyhow::Result<()> {
-        let about = "two nodes without a witness: the master dies, and a human decides (figures 23 to 28)";
+        let about =
+            "two nodes without a witness: the master fails and an operator recovers the cluster (figures 23 to 28)";
         self.steps(&[("no-voting", about, Self::no_voting)])
     }
 
@@ -182,7 +183,7 @@ impl<'a> Scenario<'a> {
         self.lab.wait_for_voters("node01", 3)?;
         self.lab.wait_for_arming("node01")?;
         self.screen
-            .note("three nodes vote now: the loss of any one of them leaves a majority, which may declare it dead");
+            .note("there are three voters now: if any one fails, the other two have a quorum and can declare it dead");
         let list = self.on("node01", "gnt-node list")?.succeeded()?.says("node01")?;
         list.says("node02")?.says("witness")?;
         Ok(Figures::from([("node02_ms", ms(node02)), ("witness_ms", ms(witness))]))
@@ -249,7 +250,7 @@ impl<'a> Scenario<'a> {
 
     fn list_one_moved(&mut self) -> anyhow::Result<Figures> {
         let figures = self.list_running("node01", ["node01", "node02", "node01"])?;
-        self.stage("node01", "Figure 19: vm2 has moved to node02 while it ran")?;
+        self.stage("node01", "Figure 19: vm2 was live-migrated to node02")?;
         Ok(figures)
     }
 
@@ -322,7 +323,7 @@ impl<'a> Scenario<'a> {
         let back = killed.elapsed();
         let after = node.daemon_pid()?.context("node01 has no daemon")?;
         ensure!(after != before, "the daemon of node01 was not killed");
-        self.screen.note("a new daemon has taken vm1 over");
+        self.screen.note("a new daemon has adopted vm1");
         self.on("node01", "gnt-instance list -o name,pnode,status vm1")?.succeeded()?.says("running")?;
         guest.wait(ANSWERS, PATIENCE)?;
         let history = guest.finish();
@@ -341,7 +342,7 @@ impl<'a> Scenario<'a> {
     fn master_failover(&mut self) -> anyhow::Result<Figures> {
         // While node01 was without a daemon the others may have chosen node02 already.
         if self.master("node01")? != "node01" {
-            self.screen.note("node02 became master while node01 had no daemon: first back to node01");
+            self.screen.note("node02 became master while node01 had no daemon; moving the role back to node01 first");
             self.on("node01", "gnt-cluster master-failover")?.succeeded()?;
         }
         let guest = Continuity::start(&self.lab.client()?, VM1.address)?;
@@ -374,11 +375,11 @@ impl<'a> Scenario<'a> {
                     holders.push(node);
                 }
             }
-            ensure!(holders.len() <= 1, "{} have the cluster's address at the same time", holders.join(" and "));
+            ensure!(holders.len() <= 1, "{} have the master IP at the same time", holders.join(" and "));
             if holders == [wanted] {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "the cluster's address did not come to {wanted}");
+            ensure!(Instant::now() < deadline, "the master IP did not move to {wanted}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -447,6 +448,6 @@ fn accelerator(node: &Node) -> anyhow::Result<String> {
     let script = "cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\\0' '\\n' | grep -x -A1 -e '-acce[l]' | tail -n 1";
     let said = node.exec(["sh", "-c", script])?.stdout;
     let name = said.trim().split(',').next().unwrap_or_default();
-    ensure!(!name.is_empty(), "no guest of {} says what runs it", node.name);
+    ensure!(!name.is_empty(), "no QEMU on {} has an -accel option", node.name);
     Ok(name.to_owned())
 }

@@ -39,7 +39,7 @@ impl Outcome {
     /// It must have failed, in whichever way.
     pub fn failed(self) -> anyhow::Result<Outcome> {
         if self.code == 0 {
-            bail!("'{}' succeeded, and should not have", self.line);
+            bail!("'{}' succeeded but should have failed", self.line);
         }
         Ok(self)
     }
@@ -47,7 +47,7 @@ impl Outcome {
     /// It must have ended with this exit code.
     pub fn ended_with(self, code: i32) -> anyhow::Result<Outcome> {
         if self.code != code {
-            bail!("'{}' ended with exit code {}, not {code}", self.line, self.code);
+            bail!("'{}' exited with code {}, not {code}", self.line, self.code);
         }
         Ok(self)
     }
@@ -55,7 +55,7 @@ impl Outcome {
     /// It must have said this.
     pub fn says(self, wanted: &str) -> anyhow::Result<Outcome> {
         if !self.text.contains(wanted) {
-            bail!("'{}' does not say '{wanted}'", self.line);
+            bail!("'{}' did not print '{wanted}'", self.line);
         }
         Ok(self)
     }
@@ -63,7 +63,7 @@ impl Outcome {
     /// It must not have said this.
     pub fn does_not_say(self, unwanted: &str) -> anyhow::Result<Outcome> {
         if self.text.contains(unwanted) {
-            bail!("'{}' says '{unwanted}'", self.line);
+            bail!("'{}' printed '{unwanted}'", self.line);
         }
         Ok(self)
     }
@@ -171,7 +171,7 @@ impl Typed<'_> {
                 return Ok(before);
             }
             if !self.show_more(deadline)? {
-                bail!("'{}' does not say '{wanted}'", self.line);
+                bail!("'{}' did not print '{wanted}'", self.line);
             }
         }
     }

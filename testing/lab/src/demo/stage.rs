@@ -140,7 +140,7 @@ impl Stage {
     /// would say how it is in some seconds.
     pub fn right_after(&self, lab: &Lab) -> anyhow::Result<Stage> {
         let members = members(lab)?;
-        ensure!(self.is_of(&members), "the stage before is that of another lab");
+        ensure!(self.is_of(&members), "the previous stage belongs to another lab");
         let mut stage = Stage { said_by: None, ..self.clone() };
         stage.see(lab, &members)?;
         Ok(stage)
@@ -342,7 +342,7 @@ fn guests(members: &[Status]) -> anyhow::Result<BTreeMap<String, Vec<Guest>>> {
         }
     }
     let mut guests: BTreeMap<String, Vec<Guest>> = BTreeMap::new();
-    for (pid, line) in command_lines().context("can't look for guests")? {
+    for (pid, line) in command_lines().context("can't list the guest processes")? {
         let Some(instance) = guest(&line) else { continue };
         let Some(node) = namespace(pid).ok().and_then(|inside| homes.get(&inside)) else { continue };
         let of_instance = guests.entry(instance.to_owned()).or_default();

@@ -256,7 +256,7 @@ fn state(guest: Option<&Guest>, instance: &Instance, node: &Machine) -> (String,
         Some(_) => ("a second process".to_owned(), AMBER, "#fffbea"),
         None if instance.status.starts_with("ERROR") => (instance.status.clone(), RED, "#ffffff"),
         None if instance.status == "running" => {
-            let gone = if node.condition == Condition::Dead { "gone with its node" } else { "gone" };
+            let gone = if node.condition == Condition::Dead { "lost with its node" } else { "gone" };
             (gone.to_owned(), RED, "#ffffff")
         }
         None => (instance.status.clone(), FAINT, "#ffffff"),
@@ -275,8 +275,8 @@ fn disk(svg: &mut Svg, node: &Machine, instance: &str, replica: &Replica, area: 
     svg.area("disk", area, 11.0, if known.is_some() { "#ffffff" } else { "#f0f2f4" }, outline);
     let role = if replica.primary { "primary" } else { "secondary" };
     let said = known.unwrap_or(match node.condition {
-        Condition::Dead => "not there",
-        _ => "not known",
+        Condition::Dead => "unavailable",
+        _ => "unknown",
     });
     let font = colour(LABEL, if shade == GREY { FAINT } else { shade });
     let (room, y) = (area.width - 24.0, area.middle() + 4.0);
@@ -325,7 +325,7 @@ fn legend(svg: &mut Svg, plan: &Plan) {
         ("mirrored, in sync", solid(GREEN, 3.0)),
         ("resync under way", dashed(AMBER, 3.0)),
         ("outdated, or no link", dashed(GREY, 2.0)),
-        ("cable cut", dashed(RED, 2.0)),
+        ("link cut", dashed(RED, 2.0)),
     ] {
         svg.line("legend", (x, y - 4.0), (x + 30.0, y - 4.0), stroke);
         svg.text((x + 36.0, y), Anchor::Start, colour(LABEL, FAINT), 160.0, text);

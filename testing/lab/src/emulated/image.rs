@@ -82,7 +82,7 @@ pub(crate) fn tools(files: &Files, emulated: &Emulated, hosts: &str) -> Result<(
     write("hosts", hosts)?;
     write("lab-node", include_str!("lab-node"))?;
     let mode = fs::Permissions::from_mode(0o755);
-    fs::set_permissions(tree.join("lab-node"), mode).map_err(Error::file("make a program of", "lab-node"))?;
+    fs::set_permissions(tree.join("lab-node"), mode).map_err(Error::file("set the mode of", "lab-node"))?;
     match &emulated.package {
         Some(package) => {
             fs::copy(package, tree.join("cardume.deb")).map_err(Error::file("copy", package))?;

@@ -276,7 +276,7 @@ pub(crate) fn switch_off(node: &Node) -> Result<(), Error> {
     let started = Instant::now();
     while node.pid().is_ok() {
         if started.elapsed() > OFF {
-            let (what, node) = ("end of the machine".to_owned(), node.name.clone());
+            let (what, node) = ("power-off of the machine".to_owned(), node.name.clone());
             return Err(Error::Timeout { what, node, after: OFF, seen: String::new() });
         }
         std::thread::sleep(Duration::from_millis(100));

@@ -114,7 +114,7 @@ fn mount_in(pid: i32, place: &Path, disk: Mounted) -> io::Result<()> {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         Ok::<_, io::Error>(mount(Some("cardume-lab"), place, Some("fuse.cardume-lab"), flags, Some(options.as_str()))?)
     };
-    thread::scope(|scope| scope.spawn(attach).join()).map_err(|_| io::Error::other("the mounting panicked"))??;
+    thread::scope(|scope| scope.spawn(attach).join()).map_err(|_| io::Error::other("the mount thread panicked"))??;
     let mut config = Config::default();
     config.n_threads = Some(THREADS);
     // It runs on by itself, and never unmounts anything.

@@ -46,7 +46,10 @@ pub(crate) fn run(mut config: Config, args: ThesisArgs) -> anyhow::Result<ExitCo
     emulated::ensure_debootstrap()?;
     take_down_on_interrupt(vec![config.dir.clone()])?;
     let mut screen = Screen::new().patient(PATIENCE);
-    screen.say("Two machines are booted, with Debian, Xen and LVM. No processor helps: each does a twentieth of what yours can.");
+    screen.say(
+        "Booting two machines with Debian, Xen and LVM. They are fully emulated and about twenty times slower than \
+         this host.",
+    );
     let begun = Instant::now();
     let lab = Lab::up(config)?;
     let mut done = vec![];
@@ -107,18 +110,18 @@ fn carry_out(lab: &Lab, screen: &mut Screen, step: &Step) -> anyhow::Result<()> 
                     console.keys(b"\n")?;
                 }
                 let before = console.until(prompt)?;
-                anyhow::ensure!(!keys.is_empty() || before.contains(says), "'{}' does not say '{says}'", line.trim());
+                anyhow::ensure!(!keys.is_empty() || before.contains(says), "'{}' did not print '{says}'", line.trim());
                 console.keys(keys.as_bytes())?;
             }
             console.keys(&[ESCAPE])?;
             console.finish().map(drop)
         }
         Typing::PullPlug => {
-            screen.note(&format!("{} loses its power", step.node));
+            screen.note(&format!("{} loses power", step.node));
             Ok(lab.kill(step.node)?)
         }
         Typing::SwitchOn => {
-            screen.note(&format!("{} is switched on again", step.node));
+            screen.note(&format!("{} is powered on again", step.node));
             lab.start(step.node)?;
             lab.wait_for_daemon(step.node)?;
             Ok(lab.wait_for_status(step.node, "another master", PATIENCE, |it| {
@@ -135,7 +138,7 @@ fn table(done: &[Done], all: Duration) -> String {
         let there = if step.there.is_empty() { "-" } else { step.there };
         text.push_str(&format!("{:<22} {:<48} {:>6.1} s  {there}\n", step.place, step.about, took.as_secs_f64()));
     }
-    text.push_str(&format!("All of it, with the boot of the machines: {:.0} s.\n", all.as_secs_f64()));
+    text.push_str(&format!("Total, including the boot of the machines: {:.0} s.\n", all.as_secs_f64()));
     text
 }
 

@@ -38,7 +38,7 @@ pub struct TortureArgs {
 
 /// Carries it out on a lab as `config` says. The exit code tells whether all faults were survived.
 pub(crate) fn run(config: Config, args: &TortureArgs) -> anyhow::Result<ExitCode> {
-    ensure!(args.faults > args.skip, "--faults: at least one is needed that is not left out");
+    ensure!(args.faults > args.skip, "--faults must be greater than --skip");
     let dir = config.dir.clone();
     take_down_on_interrupt(vec![dir.clone()])?;
     let seed = args.seed.unwrap_or_else(|| u64::from(rand::random::<u32>()));
@@ -58,9 +58,9 @@ pub(crate) fn run(config: Config, args: &TortureArgs) -> anyhow::Result<ExitCode
     }
     say(&summary(&report));
     let Some(failure) = &report.failure else { return Ok(ExitCode::SUCCESS) };
-    say(&format!("FAILED: {failure}\nLogs are kept in {}.\n", args.logs.display()));
+    say(&format!("FAILED: {failure}\nThe logs are in {}.\n", args.logs.display()));
     if args.keep {
-        say(&format!("The lab is as it was; 'cardume lab --dir {} down' ends it.\n", dir.display()));
+        say(&format!("The lab is still running; stop it with 'cardume lab --dir {} down'.\n", dir.display()));
     }
     Ok(ExitCode::FAILURE)
 }
@@ -70,10 +70,10 @@ fn summary(report: &Report) -> String {
     let moved = report.faults.iter().filter(|it| it.outcome.contains("now on")).count();
     let longest = |of: fn(&super::Survived) -> Option<f64>| report.faults.iter().filter_map(of).fold(0.0, f64::max);
     format!(
-        "\nSeed {}: {survived} of {} faults survived in {:.0} s; the first guest changed its node {moved} times.\n\
-         Until all guests were in service at most {:.1} s, until all was whole {:.1} s, from the end of a fault.\n\
-         {} numbers acknowledged by the guests; what they had acknowledged was looked for after each fault.\n\
-         {} times a guest was booted again for a reason: it was killed, or its node died or was cut off and taken over.\n",
+        "\nSeed {}: {survived} of {} faults survived in {:.0} s; the first guest changed its node {moved} \
+         times.\nLongest recovery after a fault: {:.1} s until all guests were in service, {:.1} s until the cluster \
+         was healthy.\n{} writes were acknowledged by the guests and checked after each fault.\n{} guest reboots were \
+         expected: the guest was killed, or its node failed or was partitioned and taken over.\n",
         report.seed,
         report.faults.len(),
         report.lasted_s,

@@ -111,7 +111,7 @@ impl Torture {
         report.lasted_s = begun.elapsed().as_secs_f64();
         if let Err(error) = outcome {
             report.failure = Some(format!("{error:#}"));
-            keep_evidence(&lab, &self.logs).with_context(|| format!("can't keep logs in {}", self.logs.display()))?;
+            keep_evidence(&lab, &self.logs).with_context(|| format!("can't save logs in {}", self.logs.display()))?;
             if self.keep {
                 lab.keep()?;
                 return Ok(report);
@@ -128,9 +128,8 @@ impl Torture {
         typed(lab, "node01", "gnt-cluster modify --witness-commands=yes")?;
         let has_fault_points = lab.has_fault_points("node01")?;
         if !has_fault_points {
-            say(
-                "This build has no fault points: faults during a migration or a takeover come by time, not at a named step.\n",
-            );
+            say("This build has no fault points: faults during a migration or takeover are injected after a delay \
+                 instead of at a named step.\n");
         }
         let mut vigil = Vigil::over_new_guests(lab)?;
         whole::in_sync(lab, &mut vigil)?;
@@ -165,7 +164,7 @@ impl Torture {
             }
             outcome?;
         }
-        report.answers = whole::close(lab, vigil).context("in the end")?;
+        report.answers = whole::close(lab, vigil).context("in the final check")?;
         Ok(())
     }
 }
@@ -196,8 +195,8 @@ fn one(lab: &Lab, vigil: &mut Vigil<'_>, round: &Round, roles: &Roles, it: &mut 
     for (guest, home) in homes.iter().filter(|(guest, _)| booted.contains(guest)) {
         let Some(why) = verdict::reason_for_boot(guest, home, round, roles, &history(lab, guest, begun)?) else {
             bail!(
-                "{guest} was booted again, but it was not killed, and its node neither died nor was cut off from a majority that \
-                 took it over"
+                "{guest} rebooted, although it was not killed and its node neither failed nor was taken over after a \
+                 partition"
             );
         };
         it.booted.push(format!("{guest}: {why}"));
@@ -207,8 +206,11 @@ fn one(lab: &Lab, vigil: &mut Vigil<'_>, round: &Round, roles: &Roles, it: &mut 
     let home = vigil.home(FIRST)?;
     let place = if home == roles.home { format!("{FIRST} still on {home}") } else { format!("{FIRST} now on {home}") };
     let seconds = |time: Option<f64>| time.unwrap_or_default();
-    it.outcome =
-        format!("{place}, in service {:.1} s, whole {:.1} s after", seconds(it.in_service_s), seconds(it.whole_s));
+    it.outcome = format!(
+        "{place}, in service after {:.1} s, healthy after {:.1} s",
+        seconds(it.in_service_s),
+        seconds(it.whole_s)
+    );
     if !it.booted.is_empty() {
         it.outcome += &format!(" (booted {})", it.booted.join("; "));
     }
@@ -231,7 +233,7 @@ fn strike(lab: &Lab, round: &Round, roles: &Roles) -> anyhow::Result<Option<Runn
         strikes
             .iter()
             .try_for_each(|it| strike::begin(lab, roles.node(it.place), it.blow))
-            .context("a fault can't begin")
+            .context("can't inject a fault")
     };
     let migrate = || lab.node("witness")?.command(["gnt-instance", "migrate", "-f", FIRST]).spawn();
     let mut job = None;
@@ -246,7 +248,7 @@ fn strike(lab: &Lab, round: &Round, roles: &Roles) -> anyhow::Result<Option<Runn
             let mut migrating = migrate()?;
             if !hold.reached(PATIENCE, Some(&mut migrating)) {
                 let ended = migrating.finish(PATIENCE)?;
-                bail!("the migration did not come to {point}: {}{}", ended.stdout, ended.stderr);
+                bail!("the migration did not reach {point}: {}{}", ended.stdout, ended.stderr);
             }
             begin(strikes)?;
             job = Some(migrating);
@@ -259,7 +261,7 @@ fn strike(lab: &Lab, round: &Round, roles: &Roles) -> anyhow::Result<Option<Runn
         (Scene::Takeover(point), [first, others @ ..]) => {
             let hold = lab.hold_at(other(&roles.home), point)?;
             begin(std::slice::from_ref(first))?;
-            ensure!(hold.reached(PATIENCE, None), "nobody was declared dead");
+            ensure!(hold.reached(PATIENCE, None), "no node was declared dead");
             begin(others)?;
         }
         (_, strikes) => {

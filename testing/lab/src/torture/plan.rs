@@ -421,18 +421,18 @@ impl fmt::Display for Target {
 impl fmt::Display for Blow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Blow::Power(None) => f.write_str("no power"),
-            Blow::Power(Some(_)) => f.write_str("no power, torn writes"),
-            Blow::Reboot => f.write_str("shut down in order"),
+            Blow::Power(None) => f.write_str("power failure"),
+            Blow::Power(Some(_)) => f.write_str("power failure with torn writes"),
+            Blow::Reboot => f.write_str("clean shutdown"),
             Blow::Cable(cable, cut) => {
                 let cable = match cable {
-                    Cable::Public => "public cable",
-                    Cable::Replication => "replication cable",
-                    Cable::Both => "both cables",
+                    Cable::Public => "public link",
+                    Cable::Replication => "replication link",
+                    Cable::Both => "both links",
                 };
                 write!(f, "{cable}: {cut}")
             }
-            Blow::Hang(target) => write!(f, "{target} stopped"),
+            Blow::Hang(target) => write!(f, "{target} paused"),
             Blow::Crash(target) => write!(f, "{target} killed"),
             Blow::Disk(faults) => write!(f, "disk: {faults}"),
         }

@@ -28,7 +28,7 @@ pub(super) fn reason_for_boot(
         _ => None,
     });
     if arrivals.chain([home.to_owned()]).any(|node| struck(&node, &is_fatal)) {
-        return Some("its node died");
+        return Some("its node failed");
     }
     // In a total cut there is no majority.
     let isolates = |blow| round.scene != Scene::TotalCut && may_isolate(blow, round.strikes.len() > 1);
@@ -36,7 +36,7 @@ pub(super) fn reason_for_boot(
         Happening::TakenOver { from, to, .. } => from != to && struck(&name(*from), &isolates),
         _ => false,
     });
-    taken_over.then_some("its node was cut off and it was taken over")
+    taken_over.then_some("its node was partitioned and taken over")
 }
 
 /// A lab's servers join in the order of their names.

@@ -94,7 +94,7 @@ impl<'a> Vigil<'a> {
 
     /// Where a guest runs now; an error where that is nowhere.
     pub fn home(&self, guest: &str) -> anyhow::Result<String> {
-        self.runs.so_far().home(guest).with_context(|| format!("{guest} runs nowhere"))
+        self.runs.so_far().home(guest).with_context(|| format!("{guest} is not running on any node"))
     }
 
     /// What was seen until now of guests that ran twice is no fault. Either nobody was there to stop one of them when its lease
@@ -131,7 +131,7 @@ impl<'a> Vigil<'a> {
             }
             let home = self.lab.node(&self.home(name)?)?;
             let missing = missing(&home, name, &seen, PATIENCE)?;
-            ensure!(missing == 0, "{missing} of {} numbers that {name} acknowledged are not on its disk", seen.0.len());
+            ensure!(missing == 0, "{missing} of {} writes that {name} acknowledged are not on its disk", seen.0.len());
             self.works(index, &home)?;
         }
         self.never_twice()
@@ -146,7 +146,7 @@ impl<'a> Vigil<'a> {
         while Instant::now() < deadline {
             match work(&client, address)? {
                 Some((writes, how)) => {
-                    ensure!(how == "ok", "the disk of {name} is not as it was left after {writes} writes: {how}");
+                    ensure!(how == "ok", "the workload of {name} read back wrong data after {writes} writes: {how}");
                     if before.is_some_and(|before| writes > before) {
                         return Ok(());
                     }
@@ -156,7 +156,7 @@ impl<'a> Vigil<'a> {
             }
             thread::sleep(POLL);
         }
-        bail!("{name} does not write any more")
+        bail!("{name} has stopped writing")
     }
 
     /// What each guest says of itself, as far as it can: its processes, its kernel's last messages, its files.
@@ -170,7 +170,7 @@ impl<'a> Vigil<'a> {
     pub fn end(mut self) -> anyhow::Result<usize> {
         self.check()?;
         let booted = self.take_booted();
-        ensure!(booted.is_empty(), "booted again after the last fault: {booted:?}");
+        ensure!(booted.is_empty(), "rebooted after the last fault: {booted:?}");
         Ok(self.answers())
     }
 }

@@ -142,7 +142,7 @@ pub(super) fn close(lab: &Lab, vigil: Vigil<'_>) -> anyhow::Result<usize> {
         for file in lab.node(node)?.replicas()? {
             let check = Command::new("e2fsck").arg("-fn").arg(&file).output().context("can't run e2fsck")?;
             let said = String::from_utf8_lossy(&check.stdout);
-            ensure!(check.status.success(), "a file system on {node} has faults: {}: {said}", file.display());
+            ensure!(check.status.success(), "a file system on {node} has errors: {}: {said}", file.display());
             files += 1;
         }
     }

@@ -193,9 +193,10 @@ fn the_queue_is_drained_filtered_and_archived() {
         "echo '{after}' >/run/b; echo '[{{\"OP_ID\": \"OP_CLUSTER_REDIST_CONF\"}}]' | gnt-debug submit-job - /run/b"
     );
     cluster.refused("node01", &both, 1, &["for /run/b has failed", "ended with status success"]);
-    for (opcode, why) in
-        [("OP_TEST_DELAY", "does not take the parameter 'repaet'"), ("OP_QUERY", "is no job in Cardume")]
-    {
+    for (opcode, why) in [
+        ("OP_TEST_DELAY", "does not take the parameter 'repaet'"),
+        ("OP_QUERY", "is not available as a job in Cardume"),
+    ] {
         let job = format!(r#"[{{"OP_ID": "{opcode}", "duration": 0, "repaet": 2}}]"#);
         cluster.refused("node01", &format!("echo '{job}' | gnt-debug submit-job -"), 1, &[why]);
     }
@@ -367,7 +368,7 @@ fn an_export_is_imported_on_another_node() {
     let cluster = &with_instances();
     let add = "gnt-instance add -H fake -o busybox+default --no-name-check --no-ip-check -t drbd -s 128m";
     cluster.ok("node01", &format!("{add} -n node01:node02 app1"));
-    cluster.refused("node01", "gnt-backup export --noshutdown -n node03 app1", 1, &["there are no snapshots"]);
+    cluster.refused("node01", "gnt-backup export --noshutdown -n node03 app1", 1, &["Snapshots are not supported"]);
     cluster.ok("node01", "gnt-backup export -n node03 app1");
     assert_eq!(cell(cluster, "instance", "status", "app1"), "running");
     says(cluster, "gnt-backup list --no-headers -n node02 -n node03", "node03 app1\n");
@@ -460,7 +461,7 @@ fn commands_and_files_reach_every_node() {
 
     for (line, why) in [
         ("gnt-storage diagnose", "There are no external storage providers"),
-        ("gnt-debug allocator", "the cluster itself chooses nodes"),
+        ("gnt-debug allocator", "the cluster chooses the nodes"),
     ] {
         cluster.refused("node01", line, 1, &["does not exist in Cardume", why]);
     }

@@ -57,7 +57,7 @@ fn a_guest_outlives_its_daemon_and_the_address_is_never_on_two_nodes() {
     cluster.start(&master).unwrap();
     cluster.wait_for_master(&master);
     eventually("the address stays where the master is", || watch.holders() == [cluster.master("witness")]);
-    assert!(!watch.finish(), "two nodes had the cluster's address at the same time");
+    assert!(!watch.finish(), "two nodes had the master IP at the same time");
 }
 
 #[test]

@@ -32,7 +32,7 @@ fn guests_of_a_pool_have_a_user_each_until_there_is_none_left() {
     let users = || ok("grep -l '^Name:.qemu' /proc/[0-9]*/status | xargs sed -n 's/^Uid:.//p' | cut -f1 | sort");
     let add = "gnt-instance add -t diskless -o none --no-install --no-nics -H kvm:security_model=pool -n node01";
     cluster.refused("node01", &format!("{add} vm1"), 1, &["--uid-pool"]);
-    cluster.refused("node01", "gnt-cluster modify --uid-pool=0-9", 2, &["no range of user ids"]);
+    cluster.refused("node01", "gnt-cluster modify --uid-pool=0-9", 2, &["not a range of user ids"]);
     ok("gnt-cluster modify --uid-pool=4000-4001 && gnt-cluster modify --add-uids=4002 --remove-uids=4001");
     assert!(ok("gnt-cluster info").contains("uid pool: 4000, 4002"));
     ok(&format!("{add} vm1 && {add} vm2 && {add} vm3 && gnt-instance startup --paused --force-multiple vm1 vm2"));

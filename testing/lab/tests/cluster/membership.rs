@@ -15,7 +15,7 @@ fn a_cluster_grows_and_what_was_removed_stays_outside() {
     let cluster = formed(3, false);
     let cluster_info = |node: &str| cluster.ok(node, "gnt-cluster info");
     for node in ["node01", "node02", "node03"] {
-        assert_eq!(cluster_info(node), cluster_info("node01"), "{node} has its own idea of the cluster");
+        assert_eq!(cluster_info(node), cluster_info("node01"), "{node} reports a different cluster");
         assert_eq!(cluster.master(node), "node01");
     }
     cluster.assert_whole("node02");
@@ -87,7 +87,7 @@ fn a_node_that_was_removed_while_it_was_down_does_no_harm() {
     let cluster = formed(2, true);
     cluster.kill("node02").unwrap();
     let said = cluster.ok("node01", "gnt-node remove node02");
-    assert!(said.contains("WARNING") && said.contains("could not be told"), "{said}");
+    assert!(said.contains("WARNING") && said.contains("could not be notified"), "{said}");
     let before = cluster.configuration("node01");
 
     cluster.start("node02").unwrap();

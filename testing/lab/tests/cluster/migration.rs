@@ -144,7 +144,7 @@ pub fn wait_for_recovery(cluster: &Cluster) {
     for node in ["node01", "node02", "witness"] {
         cluster.wait_for_master(node);
     }
-    eventually("the guest runs on its primary node, though nobody typed anything", || {
+    eventually("the guest runs on its primary node without operator action", || {
         cluster.wait_for_jobs("witness");
         runs_on(cluster, cluster.run("witness", "gnt-instance list --no-headers -o pnode vm1").stdout.trim())
     });

@@ -36,7 +36,7 @@ fn a_takeover_does_what_the_plan_has_said() {
     let nowhere = "no node that has its data can run it: node01: Missing bridges br7";
     let without = "it boots there without the CD image '/run/seed.iso'";
     says(&cluster, "cardume ha plan node02", &[nowhere, without]);
-    says(&cluster, "cardume why net", &["If node02 dies, nobody takes it over", nowhere]);
+    says(&cluster, "cardume why net", &["If node02 dies, no node takes it over", nowhere]);
     says(&cluster, "gnt-cluster verify", &["instance net could not be started", "instance cd could not be started"]);
     for command in ["migrate", "failover"] {
         cluster.refused("node01", &format!("gnt-instance {command} -f cd"), 1, &["'/run/seed.iso' is not a file"]);
@@ -45,7 +45,7 @@ fn a_takeover_does_what_the_plan_has_said() {
 
     cluster.kill("node02").unwrap();
     says(&cluster, "cardume why cd", &["cd runs on node01", "cd was started without the CD image '/run/seed.iso'"]);
-    says(&cluster, "cardume why net", &["Nobody takes it over", nowhere]);
+    says(&cluster, "cardume why net", &["No node takes it over", nowhere]);
     assert!(!ok("cardume why net").contains("could not be started"), "it was tried against the plan");
     ok("ip link add br7 type bridge");
     says(&cluster, "cardume why net", &["net runs on node01"]);

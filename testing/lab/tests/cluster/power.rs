@@ -49,7 +49,7 @@ fn a_cluster_is_switched_off_and_on_and_takes_back_a_node_that_has_forgotten_it(
     ok("gnt-node modify -C no node03 && gnt-node modify --auto-promote -C no node02");
     assert_eq!(column("node", "role"), ["M", "R", "C"]);
 
-    cluster.refused("node01", "gnt-node powercycle --yes node02", 1, &["names a fence agent"]);
+    cluster.refused("node01", "gnt-node powercycle --yes node02", 1, &["has no fence agent"]);
     can_be_cycled(&cluster, "node02");
     assert!(!is_off(&cluster, "node02"));
     ok("gnt-node powercycle --yes node02");

@@ -34,7 +34,7 @@ fn a_guest_runs_on_when_the_master_follows_the_witness_and_its_own_daemon_restar
     cluster.wait_for_exempt("node01", &["node01", "node02"]);
     let verify = cluster.run("node01", "gnt-cluster verify").stdout;
     assert!(verify.contains("node02 is exempt from its lease during the absence of witness"), "{verify}");
-    assert!(cluster.ok("node01", "cardume ha plan node02").contains("nothing happens by itself"));
+    assert!(cluster.ok("node01", "cardume ha plan node02").contains("there is no automatic failover"));
 
     let before = lapses(&cluster, "node02");
     cluster.kill("node01").unwrap();
@@ -141,8 +141,8 @@ mod long {
         cluster.at("node02").kill_daemon().unwrap();
         assert_never_paused(&vigil, "node02", begun);
         cluster.start("node01").unwrap();
-        eventually("the log knows that node01 was left behind", || {
-            cluster.run("node01", "cardume why vm1").stdout.contains("went on without its copy on node01")
+        eventually("the Raft log records that node01's replica is outdated", || {
+            cluster.run("node01", "cardume why vm1").stdout.contains("its replica on node01 fell out of sync")
         });
         cluster.wait_for_sync("node01");
         vigil.is_sound();

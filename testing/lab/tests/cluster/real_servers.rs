@@ -20,7 +20,7 @@ fn a_guest_that_is_paused_for_a_full_disk_is_shown_so_and_resumes() {
     let fill = "(until ping -c1 -W1 10.0.0.99; do :; done; dd if=/dev/urandom of=/x bs=1M count=8; sync) >/dev/null &";
     cluster.in_console("node01", "vm1", fill, "null &");
     let size: u64 = on_node(&format!("stat -c %s {console}")).trim().parse().unwrap();
-    assert!((1..1 << 20).contains(&size), "QEMU goes on at the beginning of the log, not at {size}");
+    assert!((1..1 << 20).contains(&size), "QEMU continues at the start of the log, not at {size}");
 
     on_node("cat /dev/zero >/srv/ganeti/file-storage/ballast; ip address add 10.0.0.99/32 dev br0");
     // Each attempt to resume lets it run for a moment.

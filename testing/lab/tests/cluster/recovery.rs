@@ -13,7 +13,9 @@ const GO_ON_ALONE: &str = "gnt-cluster master-failover --no-voting --off=node02 
 fn about_to_lose_its_master() -> (Cluster, u64) {
     let cluster = formed(2, false);
     assert!(
-        cluster.ok("node01", "gnt-cluster verify").contains("there is no automatic failover: only 2 nodes may vote")
+        cluster
+            .ok("node01", "gnt-cluster verify")
+            .contains("there is no automatic failover: it needs 3 voters and this cluster has 2 voters")
     );
     cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip=10.0.0.10 -n node02:node01 vm1"));
     let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
@@ -47,7 +49,9 @@ fn two_that_both_went_on_alone_stay_apart_and_verify_says_so() {
     for (node, other) in [("node01", "node02"), ("node02", "node01")] {
         assert_eq!(cluster.run(node, "gnt-cluster master-ping").code(), 1, "on {node}");
         let alone = format!("gnt-cluster master-failover --no-voting --off={other},witness --yes-do-it");
-        eventually("it knows that it is alone, and goes on", || cluster.run(node, &alone).status.success());
+        eventually("the node detects its isolation and accepts forced recovery", || {
+            cluster.run(node, &alone).status.success()
+        });
     }
     cluster.heal("node02").unwrap();
     let finding = "ERROR:ECLUSTERCFG:cluster:cluster01:node 'node02' went on apart";
@@ -87,7 +91,7 @@ mod long {
         cluster.wait_for_sync("node01");
         assert_eq!(cluster.homes("vm1"), ["node01"]);
         assert!(cluster.ok("node02", "ls /var/lib/cardume").contains("log.1.saved"));
-        assert!(cluster.ok("node01", "gnt-cluster verify").contains("only 2 nodes may vote"));
+        assert!(cluster.ok("node01", "gnt-cluster verify").contains("this cluster has 2 voters"));
         cluster.stop_and_compare("node01", "vm1");
     }
 
@@ -96,7 +100,7 @@ mod long {
         let (cluster, writes) = about_to_lose_its_master();
         cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
         // Seen from there node01 is gone; the guest goes on, on one replica.
-        eventually("node02 goes on alone", || {
+        eventually("node02 continues with one replica", || {
             let disks = cluster.disk_reports("node02").unwrap_or_default();
             disks.first().is_some_and(|disk| disk.in_sync == ["node02"])
         });
@@ -104,7 +108,7 @@ mod long {
         go_on(&cluster);
 
         cluster.heal("node02").unwrap();
-        eventually("node02 has heard of it", || {
+        eventually("node02 learns of the forced recovery", || {
             let said = cluster.run("node02", "gnt-instance list");
             said.code() == 11 && said.stderr.contains("this node has not been off since")
         });
@@ -122,7 +126,9 @@ mod long {
         cluster.wait_for_master("node02");
         assert_eq!(cluster.master("node02"), "node01");
         let kept = "it holds writes that are not part of the disk's history";
-        eventually("node02's replica is kept aside", || cluster.ok("node01", "cardume disk status").contains(kept));
+        eventually("node02's replica is preserved as diverged", || {
+            cluster.ok("node01", "cardume disk status").contains(kept)
+        });
         let said = cluster.run("node01", "gnt-cluster verify");
         assert_eq!(said.code(), 1);
         assert!(said.stdout.contains(kept) && said.stdout.contains("log.1.beyond"), "{}", said.stdout);

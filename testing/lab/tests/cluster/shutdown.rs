@@ -32,7 +32,7 @@ fn reboot_node01(cluster: &Cluster) {
     cluster.stop("node01").unwrap();
     assert_eq!(cluster.master("witness"), "node02");
     assert_eq!(cluster.guests("node02"), ["db"]);
-    assert_eq!(told(cluster, "db", "moved from node01 to node02 while it ran"), 1);
+    assert_eq!(told(cluster, "db", "was live-migrated from node01 to node02"), 1);
     assert_eq!(told(cluster, "files", "was shut down as planned"), 1);
     assert_eq!(told(cluster, "node01", "node01 left as planned"), 1);
     for line in ["cardume why node01", "cardume why db", "cardume ha status", "gnt-cluster verify"] {
@@ -63,8 +63,8 @@ fn a_node_that_shuts_down_or_goes_into_maintenance_is_emptied_first() {
     cluster.start("node02").unwrap();
     cluster.ok("witness", "cardume node maintenance off node02");
     assert_eq!(cluster.guests("node02"), ["db"]);
-    assert_eq!([told(cluster, "db", "while it ran"), told(cluster, "db", "was shut down")], [3, 0]);
-    assert_eq!(told(cluster, "files", "although it should"), 0);
+    assert_eq!([told(cluster, "db", "live-migrated"), told(cluster, "db", "was shut down")], [3, 0]);
+    assert_eq!(told(cluster, "files", "stopped unexpectedly"), 0);
     cluster.assert_whole("node01");
 }
 
@@ -99,7 +99,7 @@ fn guests_are_not_moved_when_all_servers_shut_down_and_return_to_their_own_nodes
     cluster.ok("witness", "cardume cluster shutdown --force");
     ["node02", "node01"].into_iter().for_each(|node| cluster.stop(node).unwrap());
     power_on();
-    assert_eq!([told(cluster, "db", "was shut down as planned"), told(cluster, "db", "moved from")], [3, 1]);
+    assert_eq!([told(cluster, "db", "was shut down as planned"), told(cluster, "db", "live-migrated from")], [3, 1]);
     assert!(!tells_of_a_death(&cluster.ok("witness", "cardume why db")));
 }
 

@@ -88,7 +88,7 @@ fn certificates_are_renewed_while_everything_goes_on() {
     let before = nodes.map(|node| (file(node, "ca.crt"), file(node, "node.crt"), file(node, "node.key")));
 
     let said = cluster.ok("node02", "gnt-cluster renew-crypto --new-node-certificates");
-    assert_eq!(said, "The nodes have new certificates, of the same authority as before\n");
+    assert_eq!(said, "The nodes have new certificates, signed by the same CA as before\n");
     for (node, (ca, certificate, key)) in nodes.into_iter().zip(before) {
         assert_eq!(file(node, "ca.crt"), ca);
         assert!(file(node, "node.crt") != certificate && file(node, "node.key") != key, "{node} has its old one");

@@ -124,11 +124,9 @@ mod long {
         let cluster = formed(2, true);
         let mut vigil = Vigil::over_new_guest(&cluster, "node02");
         cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
-        eventually("somebody is ready to take the guest over", || {
-            cluster.places("vm1").unwrap() == ["node01", "node02"]
-        });
+        eventually("a standby is ready to take over", || cluster.places("vm1").unwrap() == ["node01", "node02"]);
         cluster.heal("node02").unwrap();
-        eventually("its successor is ended", || cluster.places("vm1").unwrap() == ["node02"]);
+        eventually("the standby is destroyed", || cluster.places("vm1").unwrap() == ["node02"]);
         vigil.answers();
         vigil.is_sound();
         drop(vigil);
@@ -253,7 +251,7 @@ mod long {
         vigil.moved("node01", died);
         let is_death = |what: &Happening| matches!(what, Happening::NodeDead { .. });
         let told = vigil.told("node01", "node02", died, is_death).text;
-        assert!(told.contains("fence_lab found it switched off"), "{told}");
+        assert!(told.contains("fence_lab found it powered off"), "{told}");
         vigil.is_sound();
         cluster.start("node02").unwrap();
         is_back(&cluster, "node02");
@@ -261,7 +259,7 @@ mod long {
         let cut = Moment::now();
         cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
         let told = vigil.told("node01", "node02", cut, is_death).text;
-        assert!(told.contains("no lease could have been granted"), "{told}");
+        assert!(told.contains("its lease was not renewed"), "{told}");
         assert!(cluster.ok("node01", "cardume ha fence-test node02").contains("node02: on"));
     }
 
@@ -272,7 +270,7 @@ mod long {
         let mut vigil = Vigil::over_new_guest(&cluster, "node01");
         let faults = DiskFaults { write: Some(DiskFault::Fails), only_replicas: true, ..DiskFaults::default() };
         cluster.set_disk("node01", faults).unwrap();
-        eventually("it goes on by the other node's replica", || {
+        eventually("the guest continues on the other node's replica", || {
             cluster.disk_reports("node01").is_some_and(|disks| disks[0].in_sync == ["node02"])
         });
         vigil.answers();

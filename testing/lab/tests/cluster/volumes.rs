@@ -142,7 +142,7 @@ fn somebody_splits_the_brain(cluster: &Cluster) {
     cluster.heal("node02").unwrap();
     eventually("both histories are shown", || {
         let said = cluster.run("witness", "cardume disk status").stdout;
-        said.contains("split brain") && said.matches("its history").count() == 2
+        said.contains("split brain") && said.matches("its generation identifiers").count() == 2
     });
     let theirs = "dd if=$(echo /dev/xenvg/*) bs=4k skip=3000 count=1 iflag=direct | head -c 6";
     assert_eq!(cluster.ok("node02", theirs), "theirs");

@@ -107,7 +107,7 @@ fn a_slow_witness_is_reported_and_elects_and_the_lease_is_changed() {
     let said = cluster.ok("node01", "gnt-cluster modify --lease=3000");
     assert!(said.contains("old lease of 5000 ms") && said.contains("witness: fsync"), "{said}");
     assert!(cluster.ok("node02", "gnt-cluster info").contains("lease: 3000 ms"));
-    eventually("the second entry", || log(&cluster, "node01").contains("all leases of the old length have ended"));
+    eventually("the second entry", || log(&cluster, "node01").contains("all leases of the old duration have expired"));
     assert_eq!(pauses(&cluster), before);
 
     slow_down(&cluster, "witness", 1000);

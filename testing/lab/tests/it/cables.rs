@@ -27,7 +27,7 @@ fn a_cut_is_seen_from_the_client_and_healed() {
     assert!(!reaches(&other, "10.1.0.5"));
     assert_reaches(&client, "node02");
     let carrier = lab.node("node01").unwrap().exec(["cat", "/sys/class/net/up0/carrier"]).unwrap().stdout;
-    assert_eq!(carrier.trim(), "0", "an unplugged cable has a carrier");
+    assert_eq!(carrier.trim(), "0", "an unplugged link has a carrier");
     lab.heal("node01").unwrap();
     assert_reaches(&client, "node01");
     assert_reaches(&other, "10.1.0.5");
@@ -76,7 +76,7 @@ fn a_long_cable_delays_every_frame_and_loses_none() {
     assert!(round_trip(&client, "node01") >= 80.0);
     lab.heal("node01").unwrap();
     assert_reaches(&client, "node01");
-    eventually("the way is short again", || round_trip(&client, "node01") < 40.0);
+    eventually("the delay is gone", || round_trip(&client, "node01") < 40.0);
 }
 
 #[test]

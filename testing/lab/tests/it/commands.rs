@@ -145,6 +145,6 @@ fn without_root_it_says_so_in_one_line() {
     std::fs::copy(labtool(), &copy).unwrap();
     let output = Command::new(copy).arg("--dir").arg(lock.dir()).arg("up").uid(65534).gid(65534).output().unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(text.lines().next(), Some("Error: the lab needs root (it makes network namespaces)"));
+    assert_eq!(text.lines().next(), Some("Error: the lab needs root to create network namespaces"));
     assert!(!output.status.success());
 }

@@ -23,7 +23,7 @@ use world::World;
 
 /// What has to happen in a world, or it would prove nothing about it.
 const FAILOVER: &str = "a later primary serves";
-const HANDOVER: &str = "a migrated guest goes on at its destination";
+const HANDOVER: &str = "a migrated guest resumes at its destination";
 const CANCEL: &str = "a guest whose migration was cancelled runs where it was";
 
 struct Disk {

@@ -63,7 +63,7 @@ fn an_election_at_any_time() {
 
 #[test]
 fn an_election_with_a_lost_question() {
-    holds("election, lost question", election(2, 1));
+    holds("election, lost request", election(2, 1));
 }
 
 #[test]
@@ -112,12 +112,12 @@ mod long {
 
     #[test]
     fn an_election_with_a_lost_question_and_three_ticks() {
-        holds("election, lost question, three ticks", election(3, 1));
+        holds("election, lost request, three ticks", election(3, 1));
     }
 
     #[test]
     fn an_election_with_two_lost_questions() {
-        holds("election, two lost questions", election(2, 2));
+        holds("election, two lost requests", election(2, 2));
     }
 
     #[test]

@@ -114,7 +114,7 @@ impl World {
 
     fn attempt(&mut self, node: usize, task: &mut Task) -> Attempt<Reply> {
         let Task { order: Order { call, job, .. }, committed, begun, .. } = task;
-        let barrier = wait(self.raft.members[node].applied >= *committed, "the log can't be reached", MASTER);
+        let barrier = wait(self.raft.members[node].applied >= *committed, "the Raft log can't be reached", MASTER);
         match call {
             Call::Ping | Call::CheckInstance { .. } | Call::TakeFrames { .. } => {}
             Call::RunHooks { .. } => return Ok(Reply::Hooks(Vec::new())),
@@ -201,7 +201,7 @@ impl World {
                 barrier?;
                 self.stay(node, disk_of(disks[0]), *run, *migration)?;
             }
-            other => self.violate(format!("the order '{}' is not simulated", other.name())),
+            other => self.violate(format!("the RPC '{}' is not simulated", other.name())),
         }
         Ok(Reply::Done)
     }
@@ -264,7 +264,7 @@ impl World {
             return Ok(());
         }
         let over = self.daemon(node).and_then(|daemon| daemon.agent.over.get(&disk).copied());
-        demand(over < Some(run), "the run was ordered to end")?;
+        demand(over < Some(run), "the run has already been stopped")?;
         let rightful = self.rightful(node);
         let gone = self.end_runs(node, |other, guest| guest.disk == disk && !rightful.contains(&other));
         wait(gone, "an older run does not end", DISKS)?;
@@ -347,7 +347,7 @@ impl World {
             *asked = true;
             self.disk_takes(node, disk, Event::Quiesce(migration));
         }
-        wait(done, "its disk does not come to rest", DISKS)
+        wait(done, "its disk is not quiesced", DISKS)
     }
 
     fn stay(&mut self, node: usize, disk: usize, run: RunId, migration: Uuid) -> Attempt {

@@ -116,7 +116,7 @@ pub fn condemned(world: &mut World, master: usize, node: usize) {
 fn slow_log(world: &mut World) {
     let longest = if world.rng.chance(85) { 1_500_000 } else { 15_000_000 };
     world.log_slow = world.now + world.rng.range(50_000, longest);
-    world.note(|| format!("the log is slow until {}", world.log_slow));
+    world.note(|| format!("the Raft log is slow until {}", world.log_slow));
 }
 
 /// A guest's process dies.

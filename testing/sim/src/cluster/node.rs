@@ -250,7 +250,7 @@ impl World {
                 Role::Daemon => machine.served = (false, now),
                 Role::Guard => machine.guarded = (false, now),
             }
-            self.note(|| format!("node {node}: {role:?} stands still"));
+            self.note(|| format!("node {node}: {role:?} paused"));
         }
     }
 
@@ -276,7 +276,7 @@ impl World {
                 None => return,
             },
         };
-        self.note(|| format!("node {node}: {role:?} goes on"));
+        self.note(|| format!("node {node}: {role:?} resumed"));
         for input in inbox {
             self.put(node, role, Some(start), input);
         }
@@ -344,7 +344,7 @@ impl World {
         let (_, since) = self.machines[node].served;
         let failures = if self.now > since + WELL { 0 } else { self.machines[node].failures + 1 };
         self.machines[node].failures = failures;
-        self.note(|| format!("node {node}: the daemon can't write its log"));
+        self.note(|| format!("node {node}: the daemon can't write its Raft log"));
         self.kill(node, Role::Daemon);
         self.after((50_000 << failures.min(6)).min(3_000_000), Ev::Start(node, Role::Daemon));
     }

@@ -210,7 +210,12 @@ impl World {
             }
             Effect::Refuse { node: to, q, now } => self.answer_guard(node, to, q, Answer::Ended { now, term }),
             Effect::Condemn { node: dead, life, evidence } => {
-                self.note(|| format!("master {node}: node {} in life {life} is condemned: {evidence:?}", index(dead)));
+                self.note(|| {
+                    format!(
+                        "master {node}: the lease of node {} in generation {life} has expired: {evidence:?}",
+                        index(dead)
+                    )
+                });
                 crate::cluster::faults::condemned(self, node, index(dead));
                 self.tell_duties(node, |duties| {
                     duties.sentences.send(Sentence { node: dead, life, evidence }).unwrap_or_default()

@@ -38,7 +38,7 @@ fn cluster(nodes: usize) -> World {
 pub fn try_until(world: &mut World, holds: impl Fn(&World) -> bool) -> Result<(), String> {
     let limit = world.now + 100 * SECOND;
     while !holds(world) {
-        assert!(world.now < limit, "it does not come to that; {:?}", world.disorder());
+        assert!(world.now < limit, "the condition was never reached; {:?}", world.disorder());
         world.next();
         world.violation.clone().map_or(Ok(()), Err)?;
     }

@@ -72,7 +72,7 @@ const UNDISTURBED: Outcome = Outcome { migrations: 0, master: Some(0), disturbed
 fn the_switch_goes_away_and_no_guest_is_paused() {
     let phases = [(40, &[0, 1, WITNESS][..]), (15, &[])];
     assert_eq!(play(&phases, true, None), UNDISTURBED);
-    assert!(play(&phases, false, None).disturbed, "nothing shows that the cable is not used");
+    assert!(play(&phases, false, None).disturbed, "nothing shows that the direct link is not used");
 }
 
 #[test]

@@ -351,15 +351,15 @@ impl World {
                 .collect();
             let run = state.instances.get(&members::instance_id(disk)).and_then(|it| it.run);
             if guests.len() != 1 || guests.first().copied() != run.map(|run| (run, true)) {
-                return Some(format!("of vm{} there is {guests:?}, the state has {run:?}", disk + 1));
+                return Some(format!("vm{} has the processes {guests:?}, but the state has the run {run:?}", disk + 1));
             }
             if self.shared[disk].done <= 30 || self.now > self.shared[disk].answered + 1_000_000 {
-                return Some(format!("vm{} does not get on", disk + 1));
+                return Some(format!("vm{} makes no progress", disk + 1));
             }
         }
         let holders: Vec<usize> = (0..self.machines.len()).filter(|node| self.machines[*node].has_address).collect();
         if holders.len() != 1 || state.address_owner.map(members::index) != holders.first().copied() {
-            return Some(format!("the address is on {holders:?}, the state has {:?}", state.address_owner));
+            return Some(format!("the master IP is on {holders:?}, but the state has {:?}", state.address_owner));
         }
         None
     }

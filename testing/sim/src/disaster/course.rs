@@ -47,18 +47,18 @@ impl Course {
         let first = self.up.is_empty();
         let up: Vec<bool> = world.machines.iter().map(|machine| machine.up).collect();
         for node in (0..up.len()).filter(|node| !first && up[*node] != self.up[*node]) {
-            news.push(format!("{} {}", name(node), if up[node] { "boots" } else { "is without power" }));
+            news.push(format!("{} {}", name(node), if up[node] { "boots" } else { "has lost power" }));
         }
         let daemons: Vec<bool> = world.machines.iter().map(|machine| machine.daemon.is_some()).collect();
         for node in (0..up.len()).filter(|node| !first && up[*node] && daemons[*node] != self.daemons[*node]) {
-            let what = if daemons[node] { "runs again" } else { "has ended" };
+            let what = if daemons[node] { "has restarted" } else { "has exited" };
             news.push(format!("the daemon of {} {what}", name(node)));
         }
         (self.up, self.daemons) = (up, daemons);
         for (id, node) in world.raft.state.nodes.iter().filter(|(_, node)| !node.dead) {
             let known = self.lives.insert(index(*id), node.life.0);
             if known.is_some_and(|life| life != node.life.0) {
-                news.push(format!("{} has joined again", name(index(*id))));
+                news.push(format!("{} has rejoined", name(index(*id))));
             }
         }
         let office = world.raft.state.office.map(|office| index(office.node));
@@ -82,12 +82,12 @@ impl Course {
                 let (vm, node_name) = (disk + 1, super::name(world.plan.kinds, node));
                 let (old, new) = (self.guests.get(&(disk, node)), guests.get(&(disk, node)));
                 news.extend(match (old, new) {
-                    (Some(Phase::Stopped), Some(Phase::Runs)) => Some(format!("vm{vm} goes on, on {node_name}")),
+                    (Some(Phase::Stopped), Some(Phase::Runs)) => Some(format!("vm{vm} is resumed on {node_name}")),
                     (None, Some(Phase::Runs)) => Some(format!("vm{vm} runs on {node_name}")),
                     (Some(Phase::Runs), Some(Phase::Stopped)) => {
-                        Some(format!("vm{vm} is stopped on {node_name}, which has no lease"))
+                        Some(format!("vm{vm} is paused on {node_name}, which has no lease"))
                     }
-                    (Some(_), None) => Some(format!("vm{vm} has ended on {node_name}")),
+                    (Some(_), None) => Some(format!("vm{vm} has exited on {node_name}")),
                     _ => None,
                 });
             }

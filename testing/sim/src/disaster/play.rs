@@ -69,7 +69,7 @@ impl<'a> Stage<'a> {
                 What::At { time, since_step, deed, names } => {
                     let due = if *since_step { self.over + time } else { *time };
                     if due < self.world.now {
-                        return Err(self.blame(step.line, &step.text, "that time is past"));
+                        return Err(self.blame(step.line, &step.text, "that time has already passed"));
                     }
                     while self.world.now < due {
                         self.advance()?;
@@ -101,8 +101,8 @@ impl<'a> Stage<'a> {
                 }
             }
             if self.world.now > begun + within {
-                let why = self.world.disorder().unwrap_or_else(|| "everything else is in order".to_owned());
-                return Err(self.blame(step.line, &step.text, &format!("it is not so; {why}")));
+                let why = self.world.disorder().unwrap_or_else(|| "everything else is healthy".to_owned());
+                return Err(self.blame(step.line, &step.text, &format!("the claim does not hold; {why}")));
             }
             self.advance()?;
         }
@@ -119,7 +119,7 @@ impl<'a> Stage<'a> {
             self.look();
         }
         if let Some(violation) = &self.world.violation {
-            return Err(format!("a promise of the protocol is broken {violation}"));
+            return Err(format!("an invariant was violated {violation}"));
         }
         self.look_at_holds()
     }
@@ -127,7 +127,7 @@ impl<'a> Stage<'a> {
     fn look_at_holds(&mut self) -> Result<(), String> {
         let broken = self.holds.iter().find(|held| !is_so(&self.world, held.claim, &held.names, held.since));
         let Some(Held { line, text, .. }) = broken else { return Ok(()) };
-        let why = self.blame(*line, text, "it is not so any more");
+        let why = self.blame(*line, text, "the claim no longer holds");
         self.look();
         Err(why)
     }

@@ -7,7 +7,7 @@ use crate::testing::{seed, seeds};
 
 /// Tells with the failure what happened until then.
 fn does_not_happen(name: &str) {
-    let disaster = ALL.iter().find(|disaster| disaster.name == name).expect("a folder of that name");
+    let disaster = ALL.iter().find(|disaster| disaster.name == name).expect("a directory of that name");
     for seed in seeds(0..4) {
         let mut course = Vec::new();
         if let Err(why) = disaster.play(seed, &mut |line| course.push(line)) {

@@ -257,7 +257,7 @@ pub fn node_lost(world: &mut World, node: usize) {
 pub fn replied(world: &mut World, node: usize, id: RequestId, reply: GuestReply) {
     if world.guest.ghosts.contains(&id) {
         if !is_refused(&reply) {
-            world.violate(format!("W1: node {node} carried out a request of a run that is over"));
+            world.violate(format!("W1: node {node} executed a request of an ended run"));
         }
         return;
     }

@@ -176,7 +176,7 @@ impl World {
         let boot = boot_name(index, node.boot);
         let life = self.log.join(index, boot, Vec::new());
         self.nodes[index].life = life;
-        self.note(|| format!("node {index}: booted, life {life}"));
+        self.note(|| format!("node {index}: booted, generation {life}"));
         self.changed();
         self.start_daemon(index);
     }

@@ -38,7 +38,7 @@ impl World {
     pub fn run_until(&mut self, what: &str, holds: impl Fn(&World) -> bool) {
         let until = self.now + 60_000_000;
         while !holds(self) && self.violation.is_none() {
-            assert!(self.now < until, "{what} did not come to be; {}", self.why_not_converged());
+            assert!(self.now < until, "timed out waiting for {what}; {}", self.why_not_converged());
             self.next();
         }
         assert_eq!(self.violation, None);

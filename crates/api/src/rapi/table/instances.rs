@@ -58,44 +58,44 @@ const KIND: &[(&str, &str)] = &[("kind", "instance")];
 const NO_REMEMBER: Argument = argument("no_remember", Flag);
 
 pub(super) const ALL: &[Endpoint] = &[
-    get("/2/instances", "All instances", List(&INSTANCES)).with(BULK),
+    get("/2/instances", "Lists all instances", List(&INSTANCES)).with(BULK),
     job(
         Post,
         "/2/instances",
         Admin,
-        "Makes an instance",
+        "Creates an instance",
         op("OP_INSTANCE_CREATE").renamed(&[("name", "instance_name"), ("os", "os_type")]).shape(shapes::creation),
     ),
     job(
         Post,
         "/2/instances-multi-alloc",
         Admin,
-        "Makes several instances, each where there is room for it",
+        "Creates several instances, placing each on nodes with enough capacity",
         op("OP_INSTANCE_MULTI_ALLOC").shape(shapes::creations),
     ),
-    get("/2/instances/{instance}", "An instance", Show(&INSTANCES)),
+    get("/2/instances/{instance}", "Returns an instance", Show(&INSTANCES)),
     job(
         Delete,
         "/2/instances/{instance}",
         Admin,
-        "Takes an instance away, with its disks",
+        "Removes an instance and its disks",
         op("OP_INSTANCE_REMOVE").on(INSTANCE),
     ),
     job(
         Get,
         "/2/instances/{instance}/info",
         Read,
-        "Has a job look at all there is to know of an instance",
+        "Submits a job that collects detailed information about an instance",
         op("OP_INSTANCE_QUERY_DATA").on(&["instances"]).shape(shapes::listed_instance),
     )
     .with(&[argument("static", Flag)]),
-    get("/2/instances/{instance}/console", "How to get to an instance's console", Console),
-    get("/2/instances/{instance}/tags", "An instance's tags", Tags(&INSTANCES)),
+    get("/2/instances/{instance}/console", "Returns how to reach an instance's console", Console),
+    get("/2/instances/{instance}/tags", "Lists an instance's tags", Tags(&INSTANCES)),
     job(
         Put,
         "/2/instances/{instance}/tags",
         Admin,
-        "Gives tags to an instance",
+        "Adds tags to an instance",
         op("OP_TAGS_SET").on(&["name"]).fixed(KIND).read(shapes::ignored),
     )
     .with(TAGS),
@@ -103,7 +103,7 @@ pub(super) const ALL: &[Endpoint] = &[
         Delete,
         "/2/instances/{instance}/tags",
         Admin,
-        "Takes tags from an instance",
+        "Removes tags from an instance",
         op("OP_TAGS_DEL").on(&["name"]).fixed(KIND).read(shapes::ignored),
     )
     .with(TAGS),
@@ -111,27 +111,27 @@ pub(super) const ALL: &[Endpoint] = &[
         .with(&[NO_REMEMBER, argument("force", Flag)]),
     job(Put, "/2/instances/{instance}/shutdown", Operate, "Stops an instance", op("OP_INSTANCE_SHUTDOWN").on(INSTANCE))
         .with(&[NO_REMEMBER]),
-    job(Post, "/2/instances/{instance}/reboot", Operate, "Restarts an instance", op("OP_INSTANCE_REBOOT").on(INSTANCE))
+    job(Post, "/2/instances/{instance}/reboot", Operate, "Reboots an instance", op("OP_INSTANCE_REBOOT").on(INSTANCE))
         .with(&[Argument { name: "type", parameter: "reboot_type", kind: Text }, argument("ignore_secondaries", Flag)]),
     job(
         Put,
         "/2/instances/{instance}/migrate",
         Operate,
-        "Moves a running instance to a secondary node",
+        "Migrates a running instance to a secondary node",
         op("OP_INSTANCE_MIGRATE").on(INSTANCE),
     ),
     job(
         Put,
         "/2/instances/{instance}/failover",
         Operate,
-        "Moves an instance to a secondary node by stopping and starting it",
+        "Moves an instance to a secondary node by stopping it and starting it there",
         op("OP_INSTANCE_FAILOVER").on(INSTANCE),
     ),
     job(
         Put,
         "/2/instances/{instance}/activate-disks",
         Operate,
-        "Shows the disks of a stopped instance on its primary node",
+        "Makes a stopped instance's disks accessible on its primary node",
         op("OP_INSTANCE_ACTIVATE_DISKS").on(INSTANCE),
     )
     .with(&[argument("ignore_size", Flag)]),
@@ -139,7 +139,7 @@ pub(super) const ALL: &[Endpoint] = &[
         Put,
         "/2/instances/{instance}/deactivate-disks",
         Operate,
-        "Takes them away again",
+        "Deactivates a stopped instance's disks",
         op("OP_INSTANCE_DEACTIVATE_DISKS").on(INSTANCE),
     )
     .with(&[argument("force", Flag)]),
@@ -150,18 +150,12 @@ pub(super) const ALL: &[Endpoint] = &[
         "Changes an instance's parameters",
         op("OP_INSTANCE_SET_PARAMS").on(INSTANCE).shape(shapes::device_changes),
     ),
-    job(
-        Put,
-        "/2/instances/{instance}/rename",
-        Admin,
-        "Gives an instance another name",
-        op("OP_INSTANCE_RENAME").on(INSTANCE),
-    ),
+    job(Put, "/2/instances/{instance}/rename", Admin, "Renames an instance", op("OP_INSTANCE_RENAME").on(INSTANCE)),
     job(
         Post,
         "/2/instances/{instance}/reinstall",
         Admin,
-        "Stops an instance, puts an operating system on its disks again and starts it",
+        "Stops an instance, reinstalls its operating system and starts it",
         op("OP_INSTANCE_REINSTALL").on(INSTANCE).renamed(&[("os", "os_type")]).shape(shapes::reinstallation),
     )
     .with(&[Argument { name: "os", parameter: "os_type", kind: Text }, argument("nostartup", Flag)]),
@@ -169,7 +163,7 @@ pub(super) const ALL: &[Endpoint] = &[
         Post,
         "/2/instances/{instance}/replace-disks",
         Admin,
-        "Gives a mirrored instance another secondary node, or one of its nodes new replicas",
+        "Changes a mirrored instance's secondary node, or recreates its replicas on one node",
         op("OP_INSTANCE_REPLACE_DISKS").on(INSTANCE),
     )
     .with(&[
@@ -183,14 +177,14 @@ pub(super) const ALL: &[Endpoint] = &[
         Post,
         "/2/instances/{instance}/recreate-disks",
         Admin,
-        "Gives a stopped instance new, empty disks",
+        "Recreates a stopped instance's disks, empty",
         op("OP_INSTANCE_RECREATE_DISKS").on(INSTANCE).shape(shapes::recreated_disks),
     ),
     job(
         Post,
         "/2/instances/{instance}/disk/{disk}/grow",
         Admin,
-        "Makes a disk larger",
+        "Grows a disk",
         op("OP_INSTANCE_GROW_DISK").on(&["instance_name", "disk"]).shape(shapes::numbered_disk),
     ),
     job(

@@ -268,7 +268,7 @@ mod tests {
         let methods: BTreeSet<_> = all().filter(|it| it.path != ours).map(|it| (it.path, it.method)).collect();
         let paths: BTreeSet<_> = methods.iter().map(|(path, _)| path).collect();
         assert_eq!((paths.len(), methods.len()), (61, 83));
-        assert_eq!(all().count(), 84, "one is there twice");
+        assert_eq!(all().count(), 84, "duplicate endpoint");
     }
 
     #[test]

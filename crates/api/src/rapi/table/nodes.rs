@@ -55,22 +55,22 @@ const FORCE: &[Argument] = &[argument("force", Flag)];
 const UNIT: &[Argument] = &[argument("storage_type", Text), argument("name", Text)];
 
 pub(super) const ALL: &[Endpoint] = &[
-    get("/2/nodes", "All nodes", List(&NODES)).with(BULK),
-    get("/2/nodes/{node}", "A node", Show(&NODES)),
+    get("/2/nodes", "Lists all nodes", List(&NODES)).with(BULK),
+    get("/2/nodes/{node}", "Returns a node", Show(&NODES)),
     job(
         Post,
         "/2/nodes/{node}/powercycle",
         Admin,
-        "Switches a node off and on, without asking it",
+        "Power-cycles a node without a clean shutdown",
         op("OP_NODE_POWERCYCLE").on(NODE),
     )
     .with(FORCE),
-    get("/2/nodes/{node}/tags", "A node's tags", Tags(&NODES)),
+    get("/2/nodes/{node}/tags", "Lists a node's tags", Tags(&NODES)),
     job(
         Put,
         "/2/nodes/{node}/tags",
         Admin,
-        "Gives tags to a node",
+        "Adds tags to a node",
         op("OP_TAGS_SET").on(&["name"]).fixed(KIND).read(shapes::ignored),
     )
     .with(TAGS),
@@ -78,16 +78,20 @@ pub(super) const ALL: &[Endpoint] = &[
         Delete,
         "/2/nodes/{node}/tags",
         Admin,
-        "Takes tags from a node",
+        "Removes tags from a node",
         op("OP_TAGS_DEL").on(&["name"]).fixed(KIND).read(shapes::ignored),
     )
     .with(TAGS),
-    get("/2/nodes/{node}/role", "A node's role: master, master-candidate, regular, drained or offline", NodeRole),
+    get(
+        "/2/nodes/{node}/role",
+        "Returns a node's role: master, master-candidate, regular, drained or offline",
+        NodeRole,
+    ),
     job(
         Put,
         "/2/nodes/{node}/role",
         Admin,
-        "Gives a role to a node; the body is its name",
+        "Sets a node's role; the body is the role's name",
         op("OP_NODE_SET_PARAMS").on(NODE).read(shapes::role),
     )
     .with(&[argument("force", Flag), Argument { name: "auto-promote", parameter: "auto_promote", kind: Flag }]),
@@ -95,7 +99,7 @@ pub(super) const ALL: &[Endpoint] = &[
         Post,
         "/2/nodes/{node}/evacuate",
         Operate,
-        "Moves a node's instances, or the second replicas that it holds, elsewhere",
+        "Moves a node's primary instances or secondary replicas to other nodes",
         op("OP_NODE_EVACUATE").on(NODE),
     ),
     job(
@@ -111,7 +115,7 @@ pub(super) const ALL: &[Endpoint] = &[
         super::Method::Get,
         "/2/nodes/{node}/storage",
         Read,
-        "Has a job look for a node's storage units",
+        "Submits a job that lists a node's storage units",
         op("OP_NODE_QUERY_STORAGE").on(&["nodes"]).shape(shapes::listed_node),
     )
     .with(&[argument("storage_type", Text), argument("output_fields", Texts)]),

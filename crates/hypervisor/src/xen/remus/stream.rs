@@ -64,7 +64,7 @@ pub struct Reader {
 }
 
 pub fn malformed(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the stream of checkpoints is not understood: {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("malformed checkpoint stream: {what}"))
 }
 
 fn word(bytes: &[u8], at: usize) -> Option<u32> {
@@ -89,10 +89,10 @@ impl Reader {
         if self.last == Part::Nothing {
             extend(&mut bytes, from, XL_HEADER).await?;
             let config = word(&bytes, XL_HEADER - 4).filter(|_| bytes.starts_with(XL_MAGIC));
-            let config = config.ok_or_else(|| malformed("it is not xl's"))? as usize;
+            let config = config.ok_or_else(|| malformed("it lacks xl's header"))? as usize;
             extend(&mut bytes, from, config + INNER_HEADERS).await?;
             if bytes[XL_HEADER + config..][LIBXC_MARKER] != [0xff; 8] {
-                return Err(malformed("libxc's part is not where it should be"));
+                return Err(malformed("libxc's marker is missing"));
             }
             self.last = Part::Head;
             return Ok((self.last, bytes));
@@ -135,7 +135,7 @@ pub fn pages(record: &[u8]) -> io::Result<(Vec<Frame>, &[u8])> {
         let frames: Vec<Frame> = frames.as_chunks().0.iter().map(|it| Frame(u64::from_le_bytes(*it))).collect();
         (frames.iter().filter(|it| it.has_data()).count() * PAGE == data.len()).then_some((frames, data))
     };
-    read().ok_or_else(|| malformed("pages and their list differ"))
+    read().ok_or_else(|| malformed("the page data does not match the frame list"))
 }
 
 /// A `PAGE_DATA` record up to its pages.

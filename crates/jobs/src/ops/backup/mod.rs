@@ -157,13 +157,14 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
     };
     if runs && !op.shutdown {
         return Err(wrong_state(format!(
-            "Instance '{name}' is running, and there are no snapshots: it has to be stopped while its disks are copied"
+            "Instance '{name}' is running. Snapshots are not supported, so it has to be stopped while its disks are \
+             copied"
         ))
         .into());
     }
     if run.is_some() && !runs {
         return Err(wrong_state(format!(
-            "The disks of instance '{name}' are in use on its node; 'gnt-instance deactivate-disks {name}' ends that"
+            "The disks of instance '{name}' are in use on its node; run 'gnt-instance deactivate-disks {name}' first"
         ))
         .into());
     }
@@ -414,7 +415,10 @@ pub fn filled(state: &State, op: &InstanceCreate, exported: &Exported) -> Result
     }
     if op.disks.len() != old.disks.len() || op.disks.iter().zip(&old.disks).any(|(new, old)| new.size < old.size_mib) {
         let sizes: Vec<String> = old.disks.iter().map(|disk| format!("{} MiB", disk.size_mib)).collect();
-        return Err(wrong_input(format!("The export has these disks, and none may be smaller: {}", sizes.join(", "))));
+        return Err(wrong_input(format!(
+            "The new instance needs the same number of disks as the export, and none may be smaller: {}",
+            sizes.join(", ")
+        )));
     }
     let taken = |mac: &str| state.instances.values().flat_map(|it| &it.nics).any(|nic| nic.mac == mac);
     if op.nics.is_empty() {

@@ -83,7 +83,7 @@ fn present(ctx: &Context) -> Vec<(NodeId, String)> {
 
 async fn kept(ctx: &Context, name: &str, why: &str) -> Result<(), Halt> {
     ctx.warn(format!(
-        "Node {name} keeps its certificate, which still holds: {why}; 'gnt-cluster renew-crypto' tries again"
+        "Node {name} keeps its certificate, which is still valid: {why}. Run 'gnt-cluster renew-crypto' to try again"
     ))
     .await
 }

@@ -52,7 +52,7 @@ pub async fn set_params(ctx: &Context, op: ClusterSetParams) -> Result<Value, Ha
 
 async fn check(ctx: &Context, op: &ClusterSetParams) -> Result<ClusterChange, Halt> {
     if op.witness_commands.is_some() {
-        remote::check_root(ctx, "say whether a witness may change the cluster")?;
+        remote::check_root(ctx, "change whether a witness may change the cluster")?;
     }
     let state = ctx.state();
     if let Some(group) = op.vg_name.as_deref().filter(|group| !group.is_empty()) {
@@ -168,7 +168,8 @@ pub async fn rename(ctx: &Context, op: ClusterRename) -> Result<Value, Halt> {
             let own = |node: &model::Node| node.primary_ip == new || node.secondary_ip == new;
             let taken = state.nodes.values().any(own) || new.is_loopback() || new.is_unspecified();
             if taken || new != cluster.address && ctx.world().answers(new, protocol::wire::NODE_PORT).await {
-                let text = format!("The given cluster IP address ({new}) is already in use, or can't be a cluster's");
+                let text =
+                    format!("The given cluster IP address ({new}) is already in use, or is not valid as a master IP");
                 return Err(Failure::refused(ErrorCode::ResourceNotUnique, text).into());
             }
             Ok((cluster.address, new))

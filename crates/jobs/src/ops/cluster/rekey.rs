@@ -61,7 +61,7 @@ pub async fn authority(ctx: &Context) -> Result<(), Halt> {
     replace(ctx).await.map_err(|halt| match halt {
         Halt::Failed(failure) => Halt::Failed(Failure {
             text: format!(
-                "{}. The cluster goes on working, but the old CA may still be trusted; run this command again",
+                "{}. The cluster keeps working, but the old CA may still be trusted; run this command again",
                 failure.text
             ),
             ..failure

@@ -46,14 +46,14 @@ fn chosen(state: &State, names: &[String], group: Option<&str>) -> Result<Vec<(N
 
 fn unknown_end() -> Failure {
     Failure::failed(
-        "The master has changed while the command ran; on some nodes it may have come to its end, on others not",
+        "The master changed while the command was running; it may have completed on some nodes and not on others",
     )
 }
 
 pub async fn command(ctx: &Context, op: ClusterRunCommand) -> Result<Value, Halt> {
     check_root(ctx, "run commands on nodes")?;
     if op.command.trim().is_empty() {
-        return Err(wrong_input("Which command?").into());
+        return Err(wrong_input("No command was given").into());
     }
     // It is not known whether it can be repeated.
     if ctx.is_open("run") {
@@ -85,7 +85,7 @@ pub async fn restricted(ctx: &Context, op: RestrictedCommand) -> Result<Value, H
     let state = ctx.state();
     let nodes: Vec<NodeId> = op.nodes.iter().map(|name| find_node(&state, name)).collect::<Result<_, _>>()?;
     if nodes.is_empty() {
-        return Err(wrong_input("On which nodes?").into());
+        return Err(wrong_input("No nodes were given").into());
     }
     if ctx.is_open("run") {
         return Err(unknown_end().into());
@@ -115,7 +115,7 @@ pub async fn restricted(ctx: &Context, op: RestrictedCommand) -> Result<Value, H
 pub async fn copy(ctx: &Context, op: ClusterCopyFile) -> Result<Value, Halt> {
     check_root(ctx, "copy files to nodes")?;
     if !op.filename.starts_with('/') {
-        return Err(wrong_input(format!("'{}' is no absolute path", op.filename)).into());
+        return Err(wrong_input(format!("'{}' is not an absolute path", op.filename)).into());
     }
     let state = ctx.state();
     let source = find_node(&state, &op.source)?;

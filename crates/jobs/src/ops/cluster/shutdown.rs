@@ -190,7 +190,7 @@ async fn shut_down(ctx: &Context, instance: &Instance, run: RunId, timeout: u32)
     }
     let deadline = STOP + Duration::from_secs(timeout.into());
     if ctx.call_within(node, stop_call(instance, run, timeout, true), deadline).await? == Stopped::Forced {
-        ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was ended")).await?;
+        ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was killed")).await?;
     }
     let note = Command::Note(Box::new(Happening::ShutDown { instance: id, name, node }));
     match ctx.propose(vec![Command::Disown { instance: id, run, want: None }, note]).await {

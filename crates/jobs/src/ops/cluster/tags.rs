@@ -20,7 +20,7 @@ fn named(kind: TagKind, name: Option<&str>) -> Result<&str, Failure> {
     match (kind, name) {
         (TagKind::Cluster, _) => Ok(""),
         (_, Some(name)) => Ok(name),
-        (_, None) => Err(wrong_input("The tags of which object? Its name is missing")),
+        (_, None) => Err(wrong_input("The name of the object is missing")),
     }
 }
 

@@ -24,7 +24,7 @@ pub async fn own(ctx: &Context, step: &str, id: InstanceId) -> Result<RunId, Hal
     let applied = ctx.commit(step, vec![Command::Own { instance: id, node }]).await?;
     match applied[..] {
         [Applied::Run(run)] => Ok(run),
-        _ => Err(Failure::failed(format!("the right to use disks was given without a run: {applied:?}")).into()),
+        _ => Err(Failure::failed(format!("internal error: no run was assigned for the disks: {applied:?}")).into()),
     }
 }
 

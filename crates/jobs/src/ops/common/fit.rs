@@ -170,10 +170,13 @@ pub fn stale(state: &State, instance: &Instance, to: NodeId, index: usize, why: 
     let (name, node) = (&instance.name, state.node_name(to));
     wrong_state(match why {
         Stale::Doubtful => format!(
-            "Disk {index} of instance '{name}' is doubtful after a forced recovery of the cluster: nobody knows which replica holds its newest writes; 'gnt-instance failover --ignore-consistency {name}' goes on with what there is"
+            "Disk {index} of instance '{name}' is unverified after a forced recovery of the cluster: it is not known \
+             which replica holds the newest writes. To continue with the available data, run 'gnt-instance failover \
+             --ignore-consistency {name}'"
         ),
         Stale::Behind(last) => format!(
-            "Node '{}' was restarted under instance '{name}', and may have writes to disk {index} that target node '{node}' lacks; 'gnt-instance startup {name}' lets the two compare",
+            "Node '{}' restarted while running instance '{name}', and may have writes to disk {index} that target node \
+             '{node}' lacks. Run 'gnt-instance startup {name}' to resynchronize the replicas",
             state.node_name(last)
         ),
         Stale::Outdated => format!(

@@ -53,8 +53,8 @@ fn check_driver(state: &State, node: NodeId) -> Result<(), Failure> {
     let volumes = state.cluster.as_ref().is_some_and(|cluster| !cluster.volume_group.is_empty());
     if in_kernel(state, &[node]) && !volumes {
         return Err(wrong_state(
-            "The kernel's DRBD keeps disks on logical volumes, and the cluster has no volume group; 'gnt-cluster modify \
-             --vg-name=NAME' names one that every node has, and '-D drbd:driver=mirror' does without",
+            "Kernel DRBD stores disks on logical volumes, but the cluster has no volume group. Set one that exists on \
+             every node with 'gnt-cluster modify --vg-name=NAME', or use '-D drbd:driver=mirror', which needs none",
         ));
     }
     Ok(())
@@ -206,7 +206,7 @@ pub async fn wait_for_sync(ctx: &Context, id: InstanceId, nodes: &[NodeId]) -> R
         let Some((_, _, node)) = missing.first() else { break };
         let instance = state.instances.get(&id).ok_or_else(|| Failure::unknown("Instance", id))?;
         if current_run(&state, instance).is_none() {
-            return Err(wrong_state(format!("nothing serves the disks of instance '{name}' any more")).into());
+            return Err(wrong_state(format!("the disks of instance '{name}' are no longer active")).into());
         }
         let reports = reports(ctx, instance).await?;
         // What is in sync by now has no progress to tell.
@@ -220,7 +220,7 @@ pub async fn wait_for_sync(ctx: &Context, id: InstanceId, nodes: &[NodeId]) -> R
         quiet = if lines == told { quiet + 1 } else { 0 };
         if quiet > PATIENCE {
             return Err(Failure::failed(format!(
-                "the replica on node '{}' is not brought up to date: {}; see 'cardume disk status'",
+                "the resync of the replica on node '{}' makes no progress: {}; see 'cardume disk status'",
                 state.node_name(*node),
                 lines.first().map_or("", |line| line.trim_start_matches(" - INFO: - "))
             ))
@@ -265,7 +265,7 @@ fn progress(index: usize, instance: &Instance, rid: ReplicaId, node: &str, repor
         return format!(" - INFO: - device disk/{index}: {node} is not known to be connected");
     };
     if let Some(why) = &peer.refused {
-        return format!(" - INFO: - device disk/{index}: {node} is kept aside: {why}");
+        return format!(" - INFO: - device disk/{index}: {node} is not being resynchronized: {why}");
     }
     let Some(resync) = peer.resync else {
         return format!(" - INFO: - device disk/{index}: {node} is {}", peer.connection);

@@ -93,7 +93,7 @@ pub async fn survey(ctx: &Context, state: &State, needs: &[placement::Need]) -> 
         match answer {
             Ok(facts) => answers.push((node, facts)),
             Err(Halt::Failed(failure)) => {
-                tracing::info!(%node, why = failure.text, "a node is left out where an instance is placed");
+                tracing::info!(%node, why = failure.text, "node excluded from instance placement");
             }
             Err(halt) => return Err(halt),
         }
@@ -178,8 +178,8 @@ pub fn choose(
     }
     let copies = if need.size.template == DiskTemplate::Drbd { "two nodes of one group" } else { "a node" };
     let mut text = format!(
-        "There is no room: {copies} with {} MiB of free memory, {} MiB of space and {} virtual CPU(s) to give is needed, in a \
-         group that may be used",
+        "Not enough capacity: the instance needs {copies} with {} MiB of free memory, {} MiB of disk space and {} \
+         virtual CPU(s) available, in a group that allows allocation",
         need.size.memory_mib,
         need.disk_mib(),
         need.size.cpus

@@ -46,7 +46,7 @@ pub async fn check_unused(ctx: &Context, instance: &Instance, doing: &str) -> Re
     match check_not_running(ctx, instance, doing).await? {
         None => Ok(()),
         Some(_) => Err(wrong_state(format!(
-            "The disks of instance '{0}' are in use on its node; 'gnt-instance deactivate-disks {0}' ends that",
+            "The disks of instance '{0}' are in use on its node; run 'gnt-instance deactivate-disks {0}' first",
             instance.name
         ))
         .into()),
@@ -62,7 +62,7 @@ pub async fn swap(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         },
     };
     if ctx.is_open("unplug") || ctx.is_done("unplug") {
-        ctx.warn("No disk was removed, but the guest may lack one that was to go, until its next start").await?;
+        ctx.warn("No disk was removed, but one may have been unplugged from the guest until its next start").await?;
     }
     remove(ctx, fresh(&ctx.state(), plan)?).await?;
     Err(failure.into())
@@ -101,7 +101,7 @@ async fn remove(ctx: &Context, disks: Vec<(DiskRef, Vec<NodeId>)>) -> Result<(),
             let state = ctx.state();
             let why = match state.nodes.get(&node) {
                 None => continue,
-                Some(it) if it.offline || it.dead => "it is away".to_owned(),
+                Some(it) if it.offline || it.dead => "the node is offline or dead".to_owned(),
                 Some(_) => match ctx.call_briefly(node, calls::RemoveDisk(disk.clone()), REMOVE).await {
                     Ok(_) => continue,
                     Err(Halt::Failed(failure)) => failure.text,

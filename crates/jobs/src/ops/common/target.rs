@@ -48,7 +48,8 @@ pub fn secondary(
     }
     if let Some(migration) = instance.migration {
         return Err(wrong_state(format!(
-            "Instance '{name}' is migrating to node '{}' already, by a job that did not bring it to an end; 'gnt-instance migrate --cleanup {name}' settles that first",
+            "Instance '{name}' is migrating to node '{}' already, in a job that did not finish; run 'gnt-instance \
+             migrate --cleanup {name}' first",
             state.node_name(migration.to.node)
         )));
     }
@@ -208,7 +209,8 @@ pub fn silent(state: &State, instance: &Instance, why: &str) -> Failure {
     Failure::refused(
         ErrorCode::EnvironmentError,
         format!(
-            "Node '{node}', which has instance '{name}', does not answer ({why}). It keeps the instance until it is back, because nobody can tell whether it still runs there; nothing was changed"
+            "Node '{node}', which has instance '{name}', does not answer ({why}). The instance may still be running \
+             there, so it stays on that node; nothing was changed"
         ),
     )
 }

@@ -120,7 +120,7 @@ fn summary(found: &DiskComparison, source: Option<&str>) -> String {
     };
     if found.unchecked_bytes > 0 {
         text += &format!(
-            "; {} KiB were not compared with every replica, because one was away or could not read them",
+            "; {} KiB were not compared with every replica, because one was disconnected or could not read them",
             found.unchecked_bytes.div_ceil(1024)
         );
     }
@@ -133,8 +133,11 @@ async fn in_use(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef, repair: 
     ctx.step(&format!("begin-{}", disk.index), || async {
         // One that is under way goes on instead of a new one, which is as good; but it may be one that repairs nothing.
         if repair && look(ctx, plan, run, disk).await?.is_some_and(|verify| !verify.finished) {
-            ctx.say(format!(" - INFO: disk/{} is being compared already; waiting for the end of that", disk.index))
-                .await?;
+            ctx.say(format!(
+                " - INFO: disk/{} is being compared already; waiting for that comparison to finish",
+                disk.index
+            ))
+            .await?;
             follow(ctx, plan, run, disk).await?;
         }
         match plan.source {

@@ -30,10 +30,10 @@ pub async fn plan(
         apply(ctx, state, &mut next, change, told)?;
     }
     match next.disks.len() {
-        0 => return Err(wrong_input(format!("Instance '{name}' needs one disk at least")).into()),
+        0 => return Err(wrong_input(format!("Instance '{name}' needs at least one disk")).into()),
         count if count > MAX_DISKS => {
             return Err(
-                wrong_input(format!("{count} disks are too many, an instance has {MAX_DISKS} at the most")).into()
+                wrong_input(format!("Too many disks ({count}): an instance can have at most {MAX_DISKS}")).into()
             );
         }
         _ => {}
@@ -76,14 +76,15 @@ fn apply(
     let mode = |mode| if mode == DiskAccess::Ro { "ro" } else { "rw" };
     if change.action != ListAction::Add && (new.size.is_some() || new.vg.is_some()) {
         return Err(wrong_input(format!(
-            "Only name and mode of disk {index} can be changed; 'gnt-instance grow-disk {} {index} AMOUNT' makes it larger",
+            "Only name and mode of disk {index} can be changed; to grow it, run 'gnt-instance grow-disk {} {index} \
+             AMOUNT'",
             next.name
         )));
     }
     match change.action {
         ListAction::Add => {
             let size = new.size.filter(|size| *size > 0);
-            let size = size.ok_or_else(|| wrong_input("A disk that is added needs a size of 1 MiB at least"))?;
+            let size = size.ok_or_else(|| wrong_input("A new disk needs a size of at least 1 MiB"))?;
             if new.vg.is_some() && next.disk_template != DiskTemplate::Plain {
                 let template = next.disk_template;
                 return Err(wrong_input(format!("'vg' is for disks of the template plain, not {template}")));

@@ -39,7 +39,7 @@ async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> 
         return Err(wrong_input(format!("There is no disk {index}, instance '{name}' has {count}")).into());
     }
     if !op.nodes.is_empty() && !op.disks.is_empty() && op.disks.len() != instance.disks.len() {
-        return Err(wrong_input("Only all disks of an instance can be made anew on other nodes").into());
+        return Err(wrong_input("To move an instance to other nodes, all of its disks must be recreated").into());
     }
     check_unused(ctx, instance, "recreate its disks").await?;
     let chosen: Vec<usize> = match op.disks.is_empty() {
@@ -63,7 +63,7 @@ async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> 
                 let node = state.node_name(*node);
                 return Err(wrong_state(format!(
                     "Disk {} of instance '{name}' is still there on node '{node}', and would be lost; nothing was \
-                     changed. 'gnt-instance reinstall' writes to it anew",
+                     changed. To overwrite it, use 'gnt-instance reinstall'",
                     disk.index
                 ))
                 .into());

@@ -59,10 +59,10 @@ async fn moves(
         None => state.groups.keys().copied().filter(|id| Some(*id) != from).collect(),
     };
     if let Some(group) = from.filter(|from| groups.contains(from)).and_then(|from| state.groups.get(&from)) {
-        return Err(wrong_input(format!("Group '{}' can't be left for itself", group.name)).into());
+        return Err(wrong_input(format!("Group '{}' cannot be both the source and a target", group.name)).into());
     }
     if groups.is_empty() {
-        return Err(wrong_input("There is no other group to go to; 'gnt-group add' makes one").into());
+        return Err(wrong_input("There is no other group to move to; create one with 'gnt-group add'").into());
     }
     let mut places = place::places(ctx, state).await?;
     let (mut jobs, mut stuck) = (Vec::new(), Vec::new());

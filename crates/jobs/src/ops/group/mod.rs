@@ -25,7 +25,7 @@ pub fn check_group_name(name: &str) -> Result<(), Failure> {
     if !name.is_empty() && name.len() <= 64 && name.chars().all(usual) {
         return Ok(());
     }
-    Err(wrong_input(format!("Invalid name '{name}': it has to be of letters, digits and the characters _ . -")))
+    Err(wrong_input(format!("Invalid name '{name}': use 1 to 64 letters, digits and the characters _ . -")))
 }
 
 pub async fn add(ctx: &Context, op: GroupAdd) -> Result<Value, Halt> {
@@ -103,13 +103,13 @@ pub async fn assign_nodes(ctx: &Context, op: GroupAssignNodes) -> Result<Value, 
             let state = ctx.state();
             let group = find_group(&state, &op.group_name)?;
             if op.nodes.is_empty() {
-                return Err(wrong_input("Which nodes? At least one has to be named").into());
+                return Err(wrong_input("No nodes were given; name at least one").into());
             }
             let nodes = op.nodes.iter().map(|name| find_node(&state, name)).collect::<Result<BTreeSet<_>, _>>()?;
             let divided = divided(&state, group, &nodes);
             if !divided.is_empty() && !op.force {
                 return Err(wrong_state(format!(
-                    "The nodes of these instances would be in different groups: {}; --force does it all the same",
+                    "The nodes of these instances would be in different groups: {}; use --force to proceed anyway",
                     divided.join(", ")
                 ))
                 .into());

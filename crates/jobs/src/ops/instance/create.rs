@@ -245,7 +245,7 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
     // What is restored had it before.
     if op.mode == CreateMode::Create && state.os_settings(&os).any(|settings| settings.blacklisted) {
         return Err(wrong_state(format!(
-            "OS '{os}' is blacklisted, and not for new instances; 'gnt-os modify --blacklisted=no' ends that"
+            "OS '{os}' is blacklisted for new instances; allow it with 'gnt-os modify --blacklisted=no'"
         ))
         .into());
     }
@@ -312,7 +312,7 @@ pub fn check_template(state: &State, template: DiskTemplate) -> Result<(), Failu
     let folder = state.cluster.as_ref().is_some_and(|cluster| !cluster.shared_file_storage_dir.is_empty());
     if enabled.contains(&template) && template == DiskTemplate::SharedFile && !folder {
         return Err(wrong_state(
-            "The cluster has no folder for disks that all nodes share; 'gnt-cluster init --shared-file-storage-dir' names it",
+            "The cluster has no shared storage directory; set one with 'gnt-cluster modify --shared-file-storage-dir'",
         ));
     }
     if enabled.contains(&template)
@@ -320,7 +320,8 @@ pub fn check_template(state: &State, template: DiskTemplate) -> Result<(), Failu
         && mirrors::volume_group(state, template).is_none()
     {
         return Err(wrong_state(
-            "The cluster has no volume group; 'gnt-cluster modify --vg-name=NAME' names one that every node has",
+            "The cluster has no volume group; set one that exists on every node with 'gnt-cluster modify \
+             --vg-name=NAME'",
         ));
     }
     if enabled.contains(&template) {
@@ -384,7 +385,7 @@ async fn free_nodes(
     needs: &[placement::Need],
 ) -> Result<(NodeId, Vec<NodeId>), Halt> {
     if adopts(op) {
-        return Err(wrong_input("A volume becomes a disk on the node that has it; name that with '-n NODE'").into());
+        return Err(wrong_input("To adopt a volume, name the node that holds it with '-n NODE'").into());
     }
     if op.snode.is_some() {
         return Err(wrong_input("A secondary node needs a primary one; name both as in '-n NODE:SECONDARY'").into());
@@ -431,7 +432,7 @@ fn plan_disks(
         }
         (_, 0) => return Err(wrong_input("No disk information specified")),
         (_, count) if count > MAX_DISKS => {
-            return Err(wrong_input(format!("{count} disks are too many, an instance has {MAX_DISKS} at the most")));
+            return Err(wrong_input(format!("Too many disks ({count}): an instance can have at most {MAX_DISKS}")));
         }
         _ => {}
     }
@@ -439,7 +440,7 @@ fn plan_disks(
     let mut disks = Vec::new();
     for (index, disk) in op.disks.iter().enumerate() {
         if disk.size == 0 {
-            return Err(wrong_input(format!("Invalid size of disk {index}: it has to be 1 MiB at least")));
+            return Err(wrong_input(format!("Invalid size of disk {index}: the minimum is 1 MiB")));
         }
         disks.push(new_disk(ctx, state, template, &nodes, disk));
     }

@@ -120,8 +120,9 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<Way, Halt> {
             let over = instance.owner.is_none_or(|owner| state.is_over(owner));
             if !over && !op.ignore_consistency {
                 return Err(wrong_state(format!(
-                    "Instance '{name}' may still run on node '{from}', and nothing would keep two of it apart. If '{from}' is \
-                     surely off, 'gnt-instance failover --ignore-consistency {name}' starts it on '{}'",
+                    "Instance '{name}' may still run on node '{from}', and a second copy could corrupt its data. If \
+                     you are certain that '{from}' is powered off, 'gnt-instance failover --ignore-consistency {name}' \
+                     starts it on '{}'",
                     state.node_name(to)
                 ))
                 .into());
@@ -203,7 +204,7 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<Way, Halt> {
     let runs = run.is_some_and(|run| facts.instances.iter().any(|live| live.run == run));
     if run.is_some() && !runs && !start {
         return Err(wrong_state(format!(
-            "Disks of instance '{name}' are active on node '{}'; 'gnt-instance deactivate-disks {name}' takes them away first",
+            "Disks of instance '{name}' are active on node '{}'; run 'gnt-instance deactivate-disks {name}' first",
             state.node_name(instance.primary)
         ))
         .into());
@@ -248,7 +249,9 @@ fn is_strict(state: &State, instance: &Instance) -> bool {
 fn way_out(state: &State, instance: &Instance, to: NodeId) -> String {
     let (name, from, to) = (&instance.name, state.node_name(instance.primary), state.node_name(to));
     format!(
-        "If '{from}' is surely off, 'gnt-instance failover --ignore-consistency {name}' starts the instance on '{to}' from the replicas there ('gnt-node failover --ignore-consistency {from}': all of its instances); what '{from}' wrote after losing sight of '{to}' is lost then"
+        "If you are certain that '{from}' is powered off, 'gnt-instance failover --ignore-consistency {name}' starts \
+         the instance on '{to}' from the replicas there ('gnt-node failover --ignore-consistency {from}' does so for \
+         all of its instances). Anything that '{from}' wrote after it lost contact with '{to}' will be lost"
     )
 }
 
@@ -266,13 +269,14 @@ async fn stop(ctx: &Context, op: &InstanceFailover, plan: &Plan) -> Result<(), H
     let deadline = STOP + Duration::from_secs(u64::from(timeout));
     match ctx.call_within(plan.from, call, deadline).await {
         Ok(Stopped::Forced) => {
-            ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was ended")).await
+            ctx.warn(format!("Instance '{name}' did not shut down within {timeout} seconds and was killed")).await
         }
         Ok(_) => Ok(()),
         Err(Halt::Failed(failure)) if failure != crate::killed(ctx.job()) => {
             let from = state.node_name(plan.from);
             let text = format!(
-                "Could not shut down instance '{name}' on node '{from}': {}. It stays on that node, because nobody can tell whether it still runs there",
+                "Could not shut down instance '{name}' on node '{from}': {}. It stays on that node, because it may \
+                 still be running there",
                 failure.text
             );
             Err(Failure { text, ..failure }.into())
@@ -313,6 +317,6 @@ async fn go_back(ctx: &Context, op: &InstanceFailover, plan: &Plan, failure: Fai
 pub fn run_of(applied: &[Applied]) -> Result<RunId, Halt> {
     match applied.last() {
         Some(Applied::Run(run)) => Ok(*run),
-        _ => Err(Failure::failed(format!("the right to run an instance was given without a run: {applied:?}")).into()),
+        _ => Err(Failure::failed(format!("internal error: no run was assigned to the instance: {applied:?}")).into()),
     }
 }

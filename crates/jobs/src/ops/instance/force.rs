@@ -49,8 +49,8 @@ pub async fn begin(ctx: &Context, state: &State, instance: &Instance, to: NodeId
     let mut entry =
         ctx.entry("force-begins", Vec::new()).note(PLAN, &plan)?.say(format!("Failover instance {}", instance.name));
     entry = match plan.from == to {
-        true => entry.say(format!("* not checking disk consistency: what node {to_name} has counts")),
-        false => entry.say(format!("* not checking disk consistency, as node {from} is taken to be off")),
+        true => entry.say(format!("* not checking disk consistency: using the replicas on node {to_name} as they are")),
+        false => entry.say(format!("* not checking disk consistency, as node {from} is assumed to be off")),
     };
     let mirrors = instance.disks.iter().enumerate().filter_map(|(index, disk)| Some((index, disk.mirror.as_ref()?)));
     for (index, mirror) in mirrors {
@@ -76,8 +76,8 @@ fn bases(
         let report = reports.iter().find(|it| it.disk == disk.id && Some(it.replica) == rid);
         let refuse = |why: &str| {
             wrong_state(format!(
-                "Disk {index} of instance '{name}' can't be used on node '{node}': {why}. Its data is on another node alone; \
-                 start that, and try again"
+                "Disk {index} of instance '{name}' can't be used on node '{node}': {why}. Only another node has its \
+                 data; start that node and try again"
             ))
         };
         match report {
@@ -105,8 +105,8 @@ pub async fn carry_out(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
             Ok(_) => ctx.commit("disown", vec![Command::Disown { instance: plan.id, run, want: None }]).await?,
             Err(Halt::Failed(failure)) => {
                 let text = format!(
-                    "The disks of instance '{}' are node '{to}'s now, but could not be brought to their orderly end there: \
-                     {}; 'gnt-instance deactivate-disks' tries again",
+                    "The disks of instance '{}' now belong to node '{to}', but could not be closed cleanly there: {}. \
+                     Run 'gnt-instance deactivate-disks' to try again",
                     instance.name, failure.text
                 );
                 return Err(Failure { text, ..failure }.into());

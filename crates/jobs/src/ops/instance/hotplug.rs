@@ -50,7 +50,7 @@ pub async fn follow(ctx: &Context, id: InstanceId, devices: Vec<Device>) -> Resu
     let Some(run) = current_run(&state, instance) else { return Ok(false) };
     match order(ctx, instance, run, devices).await {
         Err(Halt::Failed(failure)) => {
-            ctx.warn(format!("The change counts only from the next start: {}", failure.text)).await?;
+            ctx.warn(format!("The change takes effect only at the next start: {}", failure.text)).await?;
             if ctx.was_killed() { Err(failure.into()) } else { Ok(false) }
         }
         outcome => outcome.map(|()| true),

@@ -45,7 +45,7 @@ pub fn find<'a>(state: &'a State, name: &str) -> Result<&'a Instance, Failure> {
     let instance = state.instance_by_name(name).ok_or_else(|| Failure::unknown("Instance", name))?;
     match instance.provision {
         Provision::Ready => Ok(instance),
-        Provision::Creating(job) => Err(wrong_state(format!("Instance '{name}' is still being made by job {job}"))),
+        Provision::Creating(job) => Err(wrong_state(format!("Instance '{name}' is still being created by job {job}"))),
         Provision::Converting(job) => {
             Err(wrong_state(format!("The disks of instance '{name}' are being converted by job {job}")))
         }
@@ -96,9 +96,7 @@ pub async fn start(
         outcome => outcome?,
     };
     let [Applied::Run(run)] = applied[..] else {
-        return Err(
-            Failure::failed(format!("the right to run an instance was given without a run: {applied:?}")).into()
-        );
+        return Err(Failure::failed(format!("internal error: no run was assigned to the instance: {applied:?}")).into());
     };
     launch(ctx, id, node, run, hvparams, beparams, paused).await
 }
@@ -117,7 +115,7 @@ fn with_way_out(state: &State, id: InstanceId, failure: Failure) -> Failure {
             instance.name
         );
         return Failure {
-            text: format!("{text} goes on with what node '{}' has", state.node_name(instance.primary)),
+            text: format!("{text} continues with the data on node '{}'", state.node_name(instance.primary)),
             ..failure
         };
     }
@@ -177,7 +175,7 @@ pub async fn launch(
         match ctx.call_within(node, call, STOP).await {
             Ok(_) => ctx.commit("disown", vec![Command::Disown { instance: id, run, want: None }]).await?,
             Err(Halt::Failed(left)) => {
-                let text = format!("{text}; what may be left of it could not be ended: {}", left.text);
+                let text = format!("{text}; its leftover process could not be stopped: {}", left.text);
                 return Err(Failure { text, ..failure }.into());
             }
             Err(halt) => return Err(halt),
@@ -332,7 +330,7 @@ pub async fn shutdown(ctx: &Context, op: InstanceShutdown) -> Result<Value, Halt
         .await?;
     if let Some(Stopped::Forced) = stop(ctx, id, run, op.timeout, want).await? {
         ctx.warn(format!(
-            "Instance '{}' did not shut down within {} seconds and was ended",
+            "Instance '{}' did not shut down within {} seconds and was killed",
             op.instance_name, op.timeout
         ))
         .await?;
@@ -380,7 +378,7 @@ async fn reset(ctx: &Context, id: InstanceId, run: RunId) -> Result<(), Halt> {
         Failure::failed(format!("It is not known whether instance '{}' was restarted: {why}", instance.name))
     };
     if ctx.is_open("reset") {
-        return Err(lost("the master was replaced on the way").into());
+        return Err(lost("the master changed during the operation").into());
     }
     let call = calls::Reset { hypervisor: instance.hypervisor.clone(), instance: instance.name.clone(), run };
     ctx.step("reset", || async {
@@ -408,8 +406,8 @@ async fn check_secondary_answers(ctx: &Context, instance: &Instance, node: NodeI
         },
     };
     Err(wrong_state(format!(
-        "Secondary node '{}' of instance '{}' {why}; --ignore-failures removes the instance all the same, and leaves that \
-         node's replicas behind",
+        "Secondary node '{}' of instance '{}' {why}; use --ignore-failures to remove the instance anyway and leave \
+         that node's replicas behind",
         state.node_name(node),
         instance.name
     ))

@@ -97,12 +97,15 @@ fn check_running(state: &State, next: &Instance, op: &InstanceSetParams) -> Resu
     if let Some(tolerance) = state.tolerance(next).filter(|_| op.hvparams.keys().any(|it| it.starts_with("ft"))) {
         if next.secondaries.is_empty() {
             return Err(wrong_input(format!(
-                "Instance '{name}' has no secondary node that could go on with it; 'gnt-instance modify -t drbd -n NODE {name}' gives it one"
+                "Instance '{name}' has no secondary node that could take over; add one with 'gnt-instance modify -t \
+                 drbd -n NODE {name}'"
             )));
         }
         if !tolerance.despite_writes && next.disks.iter().any(Disk::is_in_kernel) {
             return Err(wrong_input(format!(
-                "The kernel's DRBD does not tell whether the disks of instance '{name}' still fit a checkpoint; '-H ft=on,ft_written=resume' goes on from it anyway, which can damage its file systems"
+                "Kernel DRBD cannot report whether the disks of instance '{name}' still match a checkpoint. Use '-H \
+                 ft=on,ft_written=resume' to resume from the checkpoint anyway, which can damage the guest's file \
+                 systems"
             )));
         }
     }

@@ -17,7 +17,7 @@ const MAX_NICS: usize = 8;
 pub fn plan_nics(ctx: &Context, state: &State, requests: &[NicRequest]) -> Result<Vec<Nic>, Failure> {
     if requests.len() > MAX_NICS {
         let count = requests.len();
-        return Err(wrong_input(format!("{count} interfaces are too many, an instance has {MAX_NICS} at the most")));
+        return Err(wrong_input(format!("Too many NICs ({count}): an instance can have at most {MAX_NICS}")));
     }
     let mut taken: BTreeSet<String> =
         state.instances.values().flat_map(|instance| &instance.nics).map(|nic| nic.mac.clone()).collect();
@@ -46,7 +46,7 @@ pub fn nic_network(state: &State, request: &NicRequest) -> Result<Option<Network
     let Some(name) = request.network.as_deref().filter(|name| *name != "none") else { return Ok(None) };
     if request.mode.is_some() || request.link.is_some() {
         return Err(wrong_input(format!(
-            "An interface in a network takes mode and link from it; leave them out, or network '{name}'"
+            "A NIC in a network takes mode and link from it; omit either these or network '{name}'"
         )));
     }
     network::find_network(state, name).map(Some)

@@ -49,7 +49,7 @@ async fn check_stopped(ctx: &Context, instance: &Instance) -> Result<(), Halt> {
     }
     if check_not_running(ctx, instance, "reinstall it").await?.is_some() {
         return Err(wrong_state(format!(
-            "The disks of instance '{name}' are in use on its node; 'gnt-instance deactivate-disks {name}' ends that"
+            "The disks of instance '{name}' are in use on its node; run 'gnt-instance deactivate-disks {name}' first"
         ))
         .into());
     }

@@ -38,7 +38,7 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
             check_online(&state, instance)?;
             if check_not_running(ctx, instance, "rename it").await?.is_some() {
                 return Err(wrong_state(format!(
-                    "The disks of instance '{0}' are in use on its node; 'gnt-instance deactivate-disks {0}' ends that",
+                    "The disks of instance '{0}' are in use on its node; run 'gnt-instance deactivate-disks {0}' first",
                     instance.name
                 ))
                 .into());
@@ -89,7 +89,7 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
         match scripts::run_or_let_go(ctx, id, script).await {
             Err(Halt::Failed(failure)) => {
                 let name = &instance.name;
-                ctx.warn(format!("Instance '{name}' has its new name, but its system was not told: {}", failure.text))
+                ctx.warn(format!("Instance '{name}' was renamed, but the OS rename script failed: {}", failure.text))
                     .await?;
             }
             outcome => outcome?,

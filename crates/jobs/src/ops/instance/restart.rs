@@ -66,9 +66,14 @@ async fn begin(ctx: &Context, op: &InstanceRestart) -> Result<Option<Plan>, Halt
     let entry = match &plan {
         Some(plan) => {
             let to = ctx.state().node_name(plan.to);
-            entry.say(format!("Instance {} has ended although it should run; it is started on {to}", op.instance_name))
+            entry.say(format!(
+                "Instance {} stopped although it should be running; restarting it on {to}",
+                op.instance_name
+            ))
         }
-        None => entry.say(format!("Nothing to be done for instance {}: it was seen to meanwhile", op.instance_name)),
+        None => {
+            entry.say(format!("Nothing to be done for instance {}: it no longer needs a restart", op.instance_name))
+        }
     };
     entry.commit().await?;
     Ok(plan)
@@ -97,9 +102,11 @@ async fn stop(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let state = ctx.state();
     let instance = find_id(&state, plan.id)?;
     if current_run(&state, instance) != Some(run) {
-        return Err(
-            Failure::failed(format!("run {run} of instance '{}' was ended by somebody else", instance.name)).into()
-        );
+        return Err(Failure::failed(format!(
+            "run {run} of instance '{}' was ended by another operation",
+            instance.name
+        ))
+        .into());
     }
     if !mirrored(instance).is_empty() {
         attachment::detach(ctx, plan.id, Some(run), false).await?;

@@ -20,9 +20,9 @@ pub fn find_network(state: &State, name: &str) -> Result<NetworkId, Failure> {
 
 /// Three octets as hardware addresses begin with them.
 pub fn checked_mac_prefix(prefix: &str) -> Result<String, Failure> {
-    crate::ops::instance::nics::checked_mac(&format!("{prefix}:00:00:00"))
-        .map(|mac| mac[..8].to_owned())
-        .map_err(|_| wrong_input(format!("Invalid MAC address prefix '{prefix}'; it has to be like aa:00:00")))
+    crate::ops::instance::nics::checked_mac(&format!("{prefix}:00:00:00")).map(|mac| mac[..8].to_owned()).map_err(
+        |_| wrong_input(format!("Invalid MAC address prefix '{prefix}'; expected three octets, as in aa:00:00")),
+    )
 }
 
 /// Addresses of the cluster itself: no guest may have them.
@@ -135,8 +135,7 @@ pub async fn connect(ctx: &Context, op: NetworkConnect) -> Result<Value, Halt> {
     let (network, group) = ctx
         .step("check", || async {
             let state = ctx.state();
-            let (network, group) =
-                (find_network(&state, &op.network_name)?, find_group(&state, &op.group_name)?);
+            let (network, group) = (find_network(&state, &op.network_name)?, find_group(&state, &op.group_name)?);
             if op.conflicts_check {
                 let instances = state.instances.values().filter(|it| state.group_of(it.primary) == Some(group));
                 let mut nics = instances.flat_map(|it| it.nics.iter().map(move |nic| (it, nic)));
@@ -145,8 +144,8 @@ pub async fn connect(ctx: &Context, op: NetworkConnect) -> Result<Value, Halt> {
                 };
                 if let Some((instance, nic)) = nics.find(|(_, nic)| nic.network.is_none() && inside(&nic.ip)) {
                     return Err(wrong_state(format!(
-                        "Instance '{}' has address {} without being in network '{}'; --no-conflicts-check connects it all the \
-                         same",
+                        "Instance '{}' has address {} without being in network '{}'; use --no-conflicts-check to \
+                         connect it anyway",
                         instance.name,
                         nic.ip.as_deref().unwrap_or_default(),
                         op.network_name

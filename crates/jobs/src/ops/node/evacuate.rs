@@ -80,7 +80,7 @@ async fn places(ctx: &Context, state: &State, op: &NodeEvacuate, from: NodeId) -
             }
             if !usable(&node) {
                 return Err(wrong_state(format!(
-                    "Can't use node '{name}' for second replicas: it is offline, drained or not vm_capable"
+                    "Cannot use node '{name}' for secondary replicas: it is offline, drained or not vm_capable"
                 ))
                 .into());
             }

@@ -71,7 +71,7 @@ pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Val
         ctx.commit("undo", undo).await?;
         let address = plan.node.primary_ip;
         if let Err(why) = ctx.step("expel", || async { Ok(ctx.world().expel(node, address).await) }).await? {
-            ctx.warn(format!("Node {} could not be taken out of the log: {why}", op.node_name)).await?;
+            ctx.warn(format!("Node {} could not be removed from the Raft membership: {why}", op.node_name)).await?;
         }
         return Err(Failure::failed(format!("'{}' joined, but then could not be reached: {why}", op.node_name)).into());
     }
@@ -270,12 +270,15 @@ pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
     let Some(address) = address else { return Ok(Value::Null) };
     match ctx.step("expel", || async { Ok(ctx.world().expel(node, address).await) }).await? {
         Err(why) => {
-            return Err(Failure::failed(format!("Node '{name}' could not be taken out of the log: {why}")).into());
+            return Err(
+                Failure::failed(format!("Node '{name}' could not be removed from the Raft membership: {why}")).into()
+            );
         }
         Ok(None) => {}
         Ok(Some(why)) => {
             ctx.warn(format!(
-                "Node {name} could not be told that it was removed ({why}); before it is used again, stop its daemon and move the directory 'identity' out of its state directory"
+                "Node {name} could not be notified of its removal ({why}). Before you reuse it, stop its daemon and \
+                 move the directory 'identity' out of its state directory"
             ))
             .await?;
         }

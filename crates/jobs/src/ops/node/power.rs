@@ -33,7 +33,7 @@ async fn run(ctx: &Context, program: String, node: &Node, op: &OobCommand) -> Re
     let call = calls::OutOfBand { program, command, node: node.name.clone(), timeout };
     let Output { text, .. } =
         ctx.call_within(office.node, call, PATIENCE + Duration::from_secs(timeout.into())).await?;
-    let riddle = || Failure::failed(format!("the answer of its oob_program is not understood: {:.200}", text.trim()));
+    let riddle = || Failure::failed(format!("its oob_program returned invalid output: {:.200}", text.trim()));
     let said: Value = serde_json::from_str(&text).unwrap_or_default();
     Ok(match op.command {
         OobAction::PowerStatus => Cell::value(said["powered"].as_bool().ok_or_else(riddle)?),
@@ -64,7 +64,7 @@ pub async fn oob(ctx: &Context, op: OobCommand) -> Result<Value, Halt> {
         for (id, node) in &nodes {
             if state.office.is_some_and(|office| office.node == *id) {
                 return Err(wrong_state(format!(
-                    "Node '{}' is the master; 'gnt-cluster master-failover' on another node makes that the master first",
+                    "Node '{}' is the master; run 'gnt-cluster master-failover' on another node first",
                     node.name
                 ))
                 .into());
@@ -100,7 +100,11 @@ async fn one(ctx: &Context, id: NodeId, node: &Node, op: &OobCommand) -> Result<
     // Not again under a new master: a machine that is back would be struck a second time.
     let step = format!("{command:?}-{id}");
     if action != FenceAction::Status && ctx.is_open(&step) {
-        ctx.warn(format!("The master has changed while node '{}' was switched; look how it is", node.name)).await?;
+        ctx.warn(format!(
+            "The master changed during the power operation on node '{}'; check its state with 'gnt-node power status'",
+            node.name
+        ))
+        .await?;
         return Ok(Cell::empty(CellState::NoData));
     }
     let asked = async {
@@ -170,8 +174,7 @@ pub async fn powercycle(ctx: &Context, op: NodePowercycle) -> Result<Value, Halt
             match &state.nodes[&id].fence {
                 Some(fence) => Ok((id, fence.clone())),
                 None => Err(wrong_state(format!(
-                    "Nothing is known that switches node '{name}' off and on from outside; 'cardume ha fence {name}' names a \
-                     fence agent"
+                    "Node '{name}' has no fence agent to power-cycle it; configure one with 'cardume ha fence {name}'"
                 ))
                 .into()),
             }
@@ -179,7 +182,7 @@ pub async fn powercycle(ctx: &Context, op: NodePowercycle) -> Result<Value, Halt
         .await?;
     if ctx.is_open("cycle") {
         return Err(Failure::failed(format!(
-            "The master has changed while node '{}' was switched off and on; look how it is",
+            "The master changed while node '{}' was being power-cycled; check its state with 'gnt-node power status'",
             op.node_name
         ))
         .into());

@@ -142,7 +142,7 @@ async fn returning(ctx: &Context, op: &NodeAdd) -> Result<(NodeId, Node, bool), 
         return Err(wrong_state(text).into());
     }
     if answers && moves {
-        let text = format!("Node '{name}' is a member still; to change its address, leave --reinstalled out");
+        let text = format!("Node '{name}' is still a member; to change its address, omit --reinstalled");
         return Err(wrong_input(text).into());
     }
     // Before it is removed: what was set for it would be lost.
@@ -152,7 +152,7 @@ async fn returning(ctx: &Context, op: &NodeAdd) -> Result<(NodeId, Node, bool), 
     }
     // Whoever may read sees a job's record, and a fence agent's options have passwords.
     if node.fence.take().is_some() && !answers {
-        ctx.warn(format!("Its fence agent has to be named again, by 'cardume ha fence {name}'")).await?;
+        ctx.warn(format!("Its fence agent has to be configured again with 'cardume ha fence {name}'")).await?;
     }
     Ok((id, node, answers))
 }
@@ -194,10 +194,12 @@ fn removals(state: &State, node: NodeId) -> Result<Vec<Command>, Failure> {
 fn removal(instance: &Instance, node: NodeId) -> Result<Vec<Command>, String> {
     let name = &instance.name;
     if instance.provision != Provision::Ready {
-        return Err("is being changed by a job; wait for its end".into());
+        return Err("is being changed by a job; wait for the job to finish".into());
     }
     if instance.disks.iter().any(model::Disk::is_in_kernel) {
-        return Err("has disks of the kernel's DRBD, which can't change their nodes; export it, and remove it".into());
+        return Err(
+            "has kernel DRBD disks, which cannot move to other nodes; export the instance, then remove it".into()
+        );
     }
     let mirrors: Vec<_> = instance.disks.iter().filter_map(|disk| Some((disk.id, disk.mirror.as_ref()?))).collect();
     let is_complete = |other: &NodeId| *other != node && mirrors.iter().all(|(_, it)| it.is_member_on(*other));
@@ -212,13 +214,13 @@ fn removal(instance: &Instance, node: NodeId) -> Result<Vec<Command>, String> {
             }
             _ if instance.secondaries.is_empty() && !instance.disk_template.is_anywhere() => {
                 return Err(format!(
-                    "had its only disks there; 'gnt-instance remove --ignore-failures {name}' gives it up"
+                    "had its only disks there; remove it with 'gnt-instance remove --ignore-failures {name}'"
                 ));
             }
             _ => return Err(format!("has it as its primary node; {failover} moves it to another one")),
         }
     } else if survivor.is_none() {
-        return Err(format!("had its only replica in sync there; {failover} goes on with an older one"));
+        return Err(format!("had its only replica in sync there; {failover} continues with an older one"));
     }
     for (disk, mirror) in mirrors {
         let replica = mirror.replica_on(node).map(|(replica, _)| replica);

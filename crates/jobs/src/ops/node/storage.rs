@@ -95,7 +95,7 @@ async fn unit(ctx: &Context, node: &str, kind: &str, name: &str) -> Result<(Node
 pub async fn modify(ctx: &Context, op: NodeModifyStorage) -> Result<Value, Halt> {
     check_kind(&op.storage_type, &["lvm-pv"], "modified")?;
     let (Some(&allocatable), 1) = (op.changes.get("allocatable"), op.changes.len()) else {
-        return Err(wrong_input("Say whether it is to be 'allocatable'; nothing else can be changed").into());
+        return Err(wrong_input("Specify 'allocatable'; nothing else can be changed").into());
     };
     let (node, unit) = unit(ctx, &op.node_name, &op.storage_type, &op.name).await?;
     if unit.allocatable != allocatable {

@@ -403,16 +403,20 @@ fn check_step(command: &Command, applied: &Applied, before: &State, after: &Stat
 
     let armed = new.replicas.values().all(|replica| after.nodes[&replica.node].armed);
     let ha = after.cluster.as_ref().unwrap().ha;
-    prop_assert_eq!(new.mode == MirrorMode::Strict, armed && ha, "strict is what all nodes know of");
+    prop_assert_eq!(
+        new.mode == MirrorMode::Strict,
+        armed && ha,
+        "a disk is strict exactly if HA is on and all its nodes are armed"
+    );
 
     let (was, is) = (&before.instances[&INSTANCE], &after.instances[&INSTANCE]);
     let given = new.epoch > old.epoch;
     if given {
-        prop_assert!(!after.is_void(is.owner.unwrap()), "{:?} gave it to a dead life", command);
+        prop_assert!(!after.is_void(is.owner.unwrap()), "{:?} assigned it to a dead generation", command);
         let dead = new.replicas.values().any(|replica| replica.member.is_some() && after.nodes[&replica.node].dead);
         prop_assert!(!dead, "a dead node's replica stayed in sync beside the new primary's");
         let forced = matches!(command, Command::Force { .. });
-        prop_assert!(forced || !old.doubtful, "a doubtful disk was promoted without force");
+        prop_assert!(forced || !old.doubtful, "an unverified disk was promoted without force");
         let to = is.owner.unwrap().node;
         prop_assert!(forced || old.is_member_on(to), "the data is not there");
     }

@@ -142,8 +142,16 @@ fn what_an_old_master_had_under_way_is_rejected() {
 fn office_is_taken_by_candidates_in_ascending_terms() {
     let take = |node: u64, term: u64| Command::TakeOffice { node: NodeId(node), term };
     check_refused(vec![
-        ("the same term", take(2, 1), "the master of term 1 is no longer in office (now 1)"),
-        ("an earlier term", take(2, 0), "the master of term 0 is no longer in office (now 1)"),
+        (
+            "the same term",
+            take(2, 1),
+            "the request came from the master of term 1, which has been replaced (the current term is 1)",
+        ),
+        (
+            "an earlier term",
+            take(2, 0),
+            "the request came from the master of term 0, which has been replaced (the current term is 1)",
+        ),
         ("no such node", take(9, 2), "Node '9' not known"),
         ("a witness", take(3, 2), "Node 'node03' is not a master candidate"),
         ("not a candidate", take(4, 2), "Node 'node04' is not a master candidate"),
@@ -153,7 +161,7 @@ fn office_is_taken_by_candidates_in_ascending_terms() {
 #[test]
 fn the_address_goes_from_one_holder_to_another_by_way_of_nobody() {
     let set = |owner: Option<u64>| Command::SetAddressOwner(owner.map(NodeId));
-    check_refused(vec![("held by another", set(Some(2)), "the cluster address is still held by node 'node01'")]);
+    check_refused(vec![("held by another", set(Some(2)), "the master IP is still held by node 'node01'")]);
     let state = after(vec![set(None), set(Some(2))]);
     assert_eq!(state.address_owner, Some(NodeId(2)));
     assert_eq!(after(vec![set(Some(1))]).address_owner, Some(NodeId(1)));

@@ -38,7 +38,7 @@ fn an_instance_is_added_whole_and_unlike_all_others() {
         ("no disks", add(|new| new.disks.clear()), "No disk information specified"),
         ("disks", add(|new| new.disk_template = DiskTemplate::Diskless), "No disk information specified"),
         (
-            "hardware address",
+            "MAC address",
             add(|new| new.nics[0].mac = "aa:00:00:00:00:f1".into()),
             "MAC address 'aa:00:00:00:00:f1' is already in the cluster",
         ),

@@ -20,7 +20,7 @@ fn dead(node: u64, life: u64) -> Command {
 }
 
 fn takeover(instance: InstanceId, to: u64) -> Command {
-    Command::Takeover { instance, to: NodeId(to), reason: "node01 has all data of it in sync".into() }
+    Command::Takeover { instance, to: NodeId(to), reason: "node01 has in-sync replicas".into() }
 }
 
 fn join(node: u64, boot: &str, previous: u64, runs: &[u64]) -> Command {
@@ -142,23 +142,23 @@ fn only_what_has_surely_ended_is_declared_dead() {
     let mut state = armed();
     for (what, command, answer) in [
         ("unknown", dead(9, 9), "Node '9' not known"),
-        ("an earlier life", dead(2, 1), "node 'node02' is in life 2, not 1"),
-        ("never joined", dead(2, 0), "node 'node02' is in life 2, not 0"),
-        ("the master", dead(1, 1), "node 'node01' is the master in office, which can't declare itself dead"),
-        ("the boot that it is in", boot("boot2"), "node 'node02' is in boot boot2 still"),
+        ("an earlier generation", dead(2, 1), "node 'node02' is in generation 2, not 1"),
+        ("never joined", dead(2, 0), "node 'node02' is in generation 2, not 0"),
+        ("the master", dead(1, 1), "node 'node01' is the master, which can't declare itself dead"),
+        ("the boot that it is in", boot("boot2"), "node 'node02' has not rebooted: its boot id is still boot2"),
     ] {
         assert_eq!(refused(&mut state, command), answer, "{what}");
     }
     run(&mut state, vec![Command::Disarm { node: NodeId(2) }]).unwrap();
     assert_eq!(
         refused(&mut state, dead(2, 2)),
-        "node 'node02' is not armed: nobody stops its guests when its lease ends"
+        "node 'node02' is not armed, so its guests are not stopped when its lease expires"
     );
     for (what, command) in [("an operator's word", off(2)), ("it was booted", boot("other"))] {
         let mut state = state.clone();
         run(&mut state, vec![command]).unwrap();
         assert!(state.nodes[&NodeId(2)].dead, "{what}");
-        assert_eq!(refused(&mut state, off(2)), "node 'node02' has been declared dead in life 2 already");
+        assert_eq!(refused(&mut state, off(2)), "node 'node02' has already been declared dead in generation 2");
     }
 }
 
@@ -186,7 +186,7 @@ fn a_dead_node_is_in_sync_only_where_nobody_else_is_and_its_migrations_end() {
     let by = state.instances[&VM1].owner.unwrap();
     let Mirror { epoch, ver, .. } = *mirror(&state, VM1);
     let late = Command::Outdate { disk: DiskId(VM1.0), by, epoch, ver, replicas: vec![rid(VM1, 1)] };
-    assert_eq!(refused(&mut state, late), "the life of node 2 in which this was asked for (2) has ended");
+    assert_eq!(refused(&mut state, late), "node 2 made this request in generation 2, which has ended");
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn a_takeover_gives_instance_and_disks_in_a_new_epoch() {
         panic!("{applied:?}");
     };
     assert!(first < second);
-    assert_eq!(why, "Instance 'file1' can't be taken over: its disks are files that only its node has");
+    assert_eq!(why, "Instance 'file1' can't be taken over: its disks are local files on its node");
     assert_eq!(run_of(&state, VM1), Some((1, 5, first.0)));
     let disk = mirror(&state, VM1);
     assert_eq!((disk.primary, disk.run), (state.instances[&VM1].owner, Some(*first)));
@@ -215,7 +215,7 @@ fn a_takeover_gives_instance_and_disks_in_a_new_epoch() {
             from: NodeId(2),
             to: NodeId(1),
             run: *first,
-            reason: "node01 has all data of it in sync".into(),
+            reason: "node01 has in-sync replicas".into(),
         })
     );
 }
@@ -226,7 +226,7 @@ fn what_may_not_be_taken_over_is_refused_and_the_rest_of_the_batch_is_done() {
     let vm1 = |why: &str| format!("Instance 'vm1' can't be taken over: {why}");
     for (what, before, command, answer) in [
         ("unknown", vec![dead(2, 2)], takeover(NOBODY, 1), format!("Instance '{NOBODY}' not known")),
-        ("its owner lives", vec![], takeover(VM1, 1), vm1("node 'node02' has it and lives")),
+        ("its owner lives", vec![], takeover(VM1, 1), vm1("its owner, node 'node02', is alive")),
         ("dead", vec![dead(2, 2)], takeover(VM1, 2), vm1("node 'node02' is dead or has not joined")),
         ("a witness", vec![dead(2, 2)], takeover(VM1, 3), vm1("Node 'node03' is not vm_capable")),
         (
@@ -254,13 +254,13 @@ fn what_may_not_be_taken_over_is_refused_and_the_rest_of_the_batch_is_done() {
             "not wanted",
             vec![dead(2, 2), change(InstanceChange::want(AdminState::Down))],
             takeover(VM1, 1),
-            vm1("it is not wanted to run"),
+            vm1("its admin state is not 'up'"),
         ),
         (
             "under work",
             vec![dead(2, 2), provision(VM1, Provision::Removing(JobId(1)))],
             takeover(VM1, 1),
-            vm1("a job is making it, converting it or taking it away"),
+            vm1("a job is creating, converting or removing it"),
         ),
     ] {
         let mut state = armed();
@@ -315,7 +315,7 @@ fn a_dead_node_is_given_nothing() {
     let own = Command::Own { instance: EMPTY, node: NodeId(2) };
     assert_eq!(
         refused(&mut state, own),
-        "node 'node02' was declared dead; it is given nothing before it has joined again"
+        "node 'node02' was declared dead, and can't run instances until it has rejoined"
     );
     let prepare = Command::Prepare { instance: VM3, migration: Uuid::from_u128(7), to: NodeId(2) };
     assert!(refused(&mut state, prepare).contains("dead or has not joined"));
@@ -330,10 +330,7 @@ fn nodes_are_armed_in_the_life_that_is_ready_and_while_ha_is_on() {
     let mut state = armed();
     run(&mut state, vec![Command::Disarm { node: NodeId(2) }]).unwrap();
     assert_eq!(newest(&state), &Happening::Armed { node: NodeId(2), armed: false });
-    assert_eq!(
-        refused(&mut state, arm(2, 1)),
-        "the life of node 'node02' in which it was found ready to be armed (1) has ended"
-    );
+    assert_eq!(refused(&mut state, arm(2, 1)), "node 'node02' can't be armed: its generation 1 has ended");
     run(&mut state, vec![Command::ModifyCluster(ClusterChange { ha: Some(false), ..ClusterChange::default() })])
         .unwrap();
     assert_eq!(refused(&mut state, arm(2, 2)), "automatic failover is switched off, so no node is armed");
@@ -368,7 +365,7 @@ fn a_founding_node_believes_only_itself() {
 
     run(&mut state, vec![Command::TakeOffice { node: NodeId(1), term: 1 }]).unwrap();
     let own = Command::Own { instance: VM1, node: NodeId(1) };
-    assert!(refused(&mut state, own).contains("doubtful"));
+    assert!(refused(&mut state, own).contains("unverified"));
     let bases = vec![(DiskId(VM1.0), Version { n: 1, v: 2 })];
     let force = Command::Force { instance: VM1, node: NodeId(1), bases, asserted_off: false };
     run(&mut state, vec![force]).unwrap();

@@ -159,7 +159,7 @@ fn a_delayed_join_does_not_end_a_newer_life() {
         (
             "an earlier boot",
             join(1, "earlier", 0, &[]),
-            "node 'node01' is in life 1, not 0: a later boot of it has joined already",
+            "node 'node01' is in generation 1, not 0: it has already joined after a later boot",
         ),
     ]);
 }

@@ -284,14 +284,14 @@ fn check_step(before: &State, after: &State, commands: &[Command]) {
     for (id, new) in after.instances.iter() {
         let old = before.instances.get(id).and_then(|old| old.owner);
         let own = |owner| matches!(commands, [Command::Own { .. } | Command::Takeover { .. }]) && after.is_void(owner);
-        assert!(new.owner == old || !new.owner.is_some_and(own), "{} was given to a dead life", new.name);
+        assert!(new.owner == old || !new.owner.is_some_and(own), "{} was assigned to a dead generation", new.name);
     }
     for (id, node) in &after.nodes {
         let armed_before = before.nodes.get(id).is_some_and(|before| before.armed);
         let disarmed = |command: &Command| {
             matches!(command, Command::Disarm { .. } | Command::Found { .. } | Command::Destroy | Command::Init { .. })
         };
-        assert!(node.armed || !armed_before || commands.iter().any(disarmed), "node {id} lost its arms");
+        assert!(node.armed || !armed_before || commands.iter().any(disarmed), "node {id} was disarmed");
     }
     for (id, old) in before.instances.iter() {
         let Some(new) = after.instances.get(id) else { continue };
@@ -326,7 +326,7 @@ fn check_state(state: &State) {
     assert!(unique(state.nodes.values().map(|node| node.name.clone()).collect()), "two nodes of one name");
     assert!(unique(state.instances.values().map(|instance| instance.name.clone()).collect()));
     let nics = || state.instances.values().flat_map(|instance| &instance.nics);
-    assert!(unique(nics().map(|nic| nic.mac.clone()).collect()), "one hardware address twice");
+    assert!(unique(nics().map(|nic| nic.mac.clone()).collect()), "duplicate MAC address");
     let runs: Vec<String> =
         state.instances.values().filter_map(|instance| instance.run).map(|run| run.to_string()).collect();
     assert!(unique(runs), "two instances in one run");
@@ -389,7 +389,7 @@ fn play(mut state: State, history: Vec<(Proposer, Vec<Command>)>) {
         }
         if let Some(office) = state.office {
             let highest = highest_term.entry((state.incarnation.n, state.incarnation.id)).or_default();
-            assert!(office.term >= *highest, "an office of an earlier term");
+            assert!(office.term >= *highest, "the master term decreased");
             *highest = office.term;
         }
         check_state(&state);

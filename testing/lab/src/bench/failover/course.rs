@@ -191,10 +191,7 @@ impl<'a> Course<'a> {
         let why: Why = Api::of(&self.lab.node(seen_by)?)?.call(&Request::Why { name: NAME.to_owned() })?;
         let is_crash = |what: &Happening| matches!(what, Happening::Crashed { .. });
         let crashes = why.events.iter().filter(|event| is_crash(&event.record.what));
-        crashes
-            .filter_map(|event| fault.until(&event.record))
-            .next()
-            .context("'cardume why' does not tell of the crash")
+        crashes.filter_map(|event| fault.until(&event.record)).next().context("'cardume why' does not report the crash")
     }
 
     /// The daemon dies under the guest, which runs on.
@@ -255,7 +252,7 @@ impl<'a> Course<'a> {
     /// running. Returns the master.
     fn settled(&self) -> anyhow::Result<String> {
         let mut master = String::new();
-        self.until("the cluster is whole", || {
+        self.until("the cluster is healthy", || {
             for node in NODES {
                 let status = Api::of(&self.lab.node(node)?)?.status()?;
                 ensure!(status.has_master && status.voters.len() == 3, "{node}: {status:?}");

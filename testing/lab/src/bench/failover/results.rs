@@ -48,7 +48,7 @@ pub(super) const PEERS: [Peer; 4] = [
     },
     Peer {
         name: "Ganeti 3.0.2",
-        figure: "never by itself; 27 to 28 s of commands when somebody types them at once",
+        figure: "no automatic failover; 27 to 28 s if an operator enters the commands immediately",
         source: "measured on 2026-11-23, on another machine of 2 cores, 4 nodes in namespaces, guests on TCG",
     },
 ];
@@ -119,7 +119,10 @@ pub(super) fn table(rows: &[(Row, Results)]) -> String {
         }
     }
     let mut text = columns(&cells, 2..=5);
-    text.push_str("\nUntil a guest of a dead node runs elsewhere, others need (published, not measured here unless that is said):\n");
+    text.push_str(
+        "\nTime until a failed node's guest runs elsewhere in other systems (published figures, unless marked as \
+         measured):\n",
+    );
     for peer in PEERS {
         let _ = writeln!(text, "  {}: {}\n      {}", peer.name, peer.figure, peer.source);
     }

@@ -39,29 +39,29 @@ impl TakenOver {
 
 impl Scenario<'_> {
     pub(super) fn automatic_failover(&mut self) -> anyhow::Result<Figures> {
-        self.screen.note("what would happen, and how long it may take:");
+        self.screen.note("what would happen if node02 failed, and how long it could take:");
         self.on("node01", "cardume ha plan node02")?.succeeded()?.says("node01")?;
         self.on("node01", "cardume ha bound")?.succeeded()?.says("vm1")?;
         let runs = RunWatch::start(self.lab)?;
         let mut guests = self.watch(&ALL)?;
-        self.stage("node01", "Figure 23: node02 is the master, and runs everything")?;
+        self.stage("node01", "Figure 23: node02 is the master and runs all instances")?;
 
-        self.screen.note("node02's plug is pulled; from here on nobody types anything");
+        self.screen.note("node02 loses power; no operator intervenes from here on");
         let fault = Fault::now();
         self.lab.kill("node02")?;
         self.fault_is_done(&mut guests)?;
-        self.right_after("Figure 24: node02 is dead, and nobody has decided anything yet")?;
+        self.right_after("Figure 24: node02 has failed, and the cluster has not reacted yet")?;
         let (taken, histories) = self.taken_over(&runs, guests, "node02", "node01", fault)?;
         self.never_twice(runs)?;
 
-        self.screen.note("now somebody looks, and asks why:");
+        self.screen.note("afterwards, an operator asks what happened:");
         self.list_running("node01", ["node01", "node01", "node01"])?;
         let master = self.on("node01", "gnt-cluster getmaster")?.succeeded()?;
         ensure!(master.text.trim() == "node01", "node01 should be the master");
         self.cluster_address_is_on("node01")?;
         self.on("node01", "cardume why vm1")?.succeeded()?.says("node02")?;
         let lost = self.lost("node01", &ALL, &histories)?;
-        self.stage("node01", "After that, without a human: node01 is the master, and runs everything")?;
+        self.stage("node01", "After the takeover: node01 is the master and runs all instances")?;
         let mut figures = taken.figures();
         figures.insert("lost", lost as f64);
         Ok(figures)
@@ -71,7 +71,7 @@ impl Scenario<'_> {
         let runs = RunWatch::start(self.lab)?;
         let guest = Continuity::start(&self.lab.client()?, VM1.address)?;
         guest.wait(ANSWERS, PATIENCE)?;
-        self.screen.note("node02 is switched on again");
+        self.screen.note("node02 is powered on again");
         let begun = Instant::now();
         self.lab.start("node02")?;
         self.lab.wait_for_status("node02", "a master that node02 knows", PATIENCE, |status| status.has_master)?;
@@ -89,11 +89,11 @@ impl Scenario<'_> {
         self.never_twice(runs)?;
         let gap = history.longest_gap().unwrap_or_default();
         self.screen.note(&format!(
-            "a member again after {:.1} s, its disks in sync after {:.1} s; nothing was started twice, vm1 ran on",
+            "rejoined after {:.1} s, disks in sync after {:.1} s; no guest was started twice, and vm1 kept running",
             joined.as_secs_f64(),
             back.as_secs_f64()
         ));
-        self.stage("node01", "Figure 28: node02 is back, as a follower; nothing was typed")?;
+        self.stage("node01", "Figure 28: node02 has rejoined as a follower, without operator action")?;
         Ok(Figures::from([("joined_ms", ms(joined)), ("in_sync_ms", ms(back)), ("guest_gap_ms", ms(gap))]))
     }
 
@@ -127,7 +127,7 @@ impl Scenario<'_> {
                 self.screen.note(&format!("{from} was declared dead {}: {}", after(declared), said(&evidence)));
             }
             self.screen.note(&format!(
-                "{name}: its disk is served on {to} {}, it runs {}, answers a ping {} and its users {}",
+                "{name}: disk promoted on {to} {}, started {}, first ping reply {}, first service response {}",
                 after(promoted),
                 after(started),
                 after(users.ping),
@@ -148,7 +148,7 @@ impl Scenario<'_> {
     pub(super) fn never_twice(&mut self, runs: RunWatch) -> anyhow::Result<()> {
         let seen = runs.finish();
         ensure!(seen.twice.is_empty(), "{}", seen.twice.join("; "));
-        self.screen.note("at no time did a guest run on two nodes");
+        self.screen.note("no guest ever ran on two nodes at once");
         Ok(())
     }
 
@@ -157,10 +157,10 @@ impl Scenario<'_> {
     pub(super) fn lost(&mut self, seen_by: &str, guests: &[&Guest], histories: &[History]) -> anyhow::Result<usize> {
         for (guest, history) in guests.iter().zip(histories) {
             let (check, _) = self.in_console(seen_by, guest, "cardume-guest check", "check\n")?;
-            let missing = history.missing(&check).context("cardume-guest does not say what is on the disk")?;
+            let missing = history.missing(&check).context("can't parse the output of 'cardume-guest check'")?;
             let acked = history.0.len();
-            ensure!(missing == 0, "{missing} of {acked} acknowledged numbers are not on the disk of {}", guest.name);
-            self.screen.note(&format!("{}: all {acked} acknowledged numbers are on the disk", guest.name));
+            ensure!(missing == 0, "{missing} of {acked} acknowledged writes are not on the disk of {}", guest.name);
+            self.screen.note(&format!("{}: all {acked} acknowledged writes are on the disk", guest.name));
         }
         Ok(0)
     }
@@ -174,12 +174,12 @@ fn after(time: Duration) -> String {
 fn said(evidence: &Evidence) -> String {
     match evidence {
         Evidence::LeaseEnded { silent_ms, wait_ms, .. } => {
-            format!("no lease could have been granted to it for {silent_ms} ms, of which {wait_ms} are enough")
+            format!("its lease could not have been renewed for {silent_ms} ms ({wait_ms} ms required)")
         }
-        Evidence::NewBoot { .. } => "it has booted anew".to_owned(),
-        Evidence::Fenced { agent } => format!("{agent} has switched it off"),
-        Evidence::FoundOff { agent } => format!("{agent} found it switched off"),
-        Evidence::Watchdog { seconds } => format!("its watchdog has reset it after {seconds} s"),
-        Evidence::AssertedOff => "an operator said that it is off".to_owned(),
+        Evidence::NewBoot { .. } => "it has rebooted".to_owned(),
+        Evidence::Fenced { agent } => format!("{agent} powered it off"),
+        Evidence::FoundOff { agent } => format!("{agent} found it powered off"),
+        Evidence::Watchdog { seconds } => format!("its watchdog reset it after {seconds} s"),
+        Evidence::AssertedOff => "an operator confirmed that it is powered off".to_owned(),
     }
 }

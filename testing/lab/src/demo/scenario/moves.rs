@@ -36,11 +36,11 @@ impl Scenario<'_> {
         let downtime = qemu_downtime(&self.node(&master)?)?;
         // What is on its disk, beside what it had acknowledged.
         let (check, _) = self.in_console("node01", &VM2, "cardume-guest check", "check\n")?;
-        let missing = history.missing(&check).context("cardume-guest does not say what is on the disk")?;
-        ensure!(missing == 0, "{missing} of {} acknowledged numbers are not on the disk of vm2", history.0.len());
+        let missing = history.missing(&check).context("can't parse the output of 'cardume-guest check'")?;
+        ensure!(missing == 0, "{missing} of {} acknowledged writes are not on the disk of vm2", history.0.len());
         let gap = travel.often.longest_gap;
         self.screen.note(&format!(
-            "seen from the client: same boot id, counter unbroken, {} numbers acknowledged and on the disk",
+            "seen from the client: same boot id, counter unbroken, all {} acknowledged writes on the disk",
             history.0.len()
         ));
         self.screen.note(&format!(
@@ -82,14 +82,14 @@ impl Scenario<'_> {
                 bail!(forgotten);
             }
             let boots = history.0.windows(2).filter(|pair| pair[0].boot != pair[1].boot);
-            let again = boots.map(|pair| pair[1].at).next_back().context("a guest was moved without a boot")?;
+            let again = boots.map(|pair| pair[1].at).next_back().context("a guest was failed over without a reboot")?;
             until = until.max(again.saturating_duration_since(begun));
             down = down.max(history.longest_gap().unwrap_or_default());
         }
         if let Some(broken) = stays.finish().broken() {
             bail!("vm2, which was not moved: {broken}");
         }
-        self.screen.note(&format!("both answer again {:.1} s after the command was typed", until.as_secs_f64()));
+        self.screen.note(&format!("both respond again {:.1} s after the start of the command", until.as_secs_f64()));
         self.list_running("node01", ["node02", "node02", "node02"])?;
         Ok(Figures::from([
             ("total_ms", ms(failover.elapsed)),
@@ -101,13 +101,13 @@ impl Scenario<'_> {
     pub(super) fn node_restart(&mut self) -> anyhow::Result<Figures> {
         let guest = Continuity::start(&self.lab.client()?, VM1.address)?;
         guest.wait(ANSWERS, PATIENCE)?;
-        self.screen.note("node01 is switched off in good order");
+        self.screen.note("node01 is shut down cleanly");
         self.lab.stop("node01")?;
         // It writes meanwhile, and all of that has to get to node01 later.
         guest.wait(5 * ANSWERS, PATIENCE)?;
         self.on("node02", "cardume disk status vm1")?.succeeded()?;
-        self.stage("node02", "Figure 22: node01 is switched off, node02 leads and runs everything")?;
-        self.screen.note("node01 is switched on");
+        self.stage("node02", "Figure 22: node01 is powered off; node02 is the master and runs all instances")?;
+        self.screen.note("node01 is powered on");
         let begun = Instant::now();
         self.lab.start("node01")?;
         self.all_up_to_date("node02")?;
@@ -121,7 +121,7 @@ impl Scenario<'_> {
         }
         let gap = history.longest_gap().unwrap_or_default();
         self.screen.note(&format!(
-            "all disks are in sync {:.1} s after it was switched on; seen from the client: longest gap of vm1 {:.0} ms",
+            "all disks are in sync {:.1} s after power-on; seen from the client, vm1's longest gap was {:.0} ms",
             back.as_secs_f64(),
             ms(gap)
         ));

@@ -18,26 +18,26 @@ impl Scenario<'_> {
         let dead: [&Guest; 2] = [&VM1, &VM3];
         let mut guests = self.watch(&dead)?;
 
-        self.screen.note("node02, the master with vm1 and vm3, dies");
+        self.screen.note("node02, the master with vm1 and vm3, fails");
         let fault = Fault::now();
         self.lab.kill("node02")?;
         self.fault_is_done(&mut guests)?;
-        self.right_after("Figure 24, without a witness: node02 is dead, and node01 may not decide anything by itself")?;
+        self.right_after("Figure 24, without a witness: node02 has failed, and node01 has no quorum")?;
         let list = self.on("node01", "gnt-instance list")?.ended_with(11)?;
         list.says("node02")?.says("master-failover --no-voting")?;
 
-        self.screen.note("a human has looked: node02 is off. He says so, and node01 goes on alone (figure 25)");
+        self.screen.note("an operator confirms that node02 is powered off, and node01 continues alone (figure 25)");
         let mut recover = self.screen.type_in(&self.node("node01")?, "gnt-cluster master-failover --no-voting")?;
         recover.until("y/[n]/?:")?;
         recover.keys(b"y\n")?;
-        recover.until("nodes that are off, with commas in between:")?;
+        recover.until("nodes that are off, separated by commas:")?;
         recover.keys(b"node02\n")?;
         let recover = recover.finish()?.succeeded()?;
-        self.screen.note("node01 is the master; the guests of node02 are known to be gone (figure 26)");
+        self.screen.note("node01 is the master; node02's instances are reported as down (figure 26)");
         let gone = |guest| (guest, "node02", "ERROR_nodedown", "?");
         self.list("node01", &[gone(&VM1), (&VM2, "node01", "running", "128M"), gone(&VM3)])?;
 
-        self.screen.note("their disks are here as well: they are started here (figure 27)");
+        self.screen.note("their disks are mirrored on node01, so they can be failed over (figure 27)");
         let failover = self.on("node01", "gnt-node failover -f --ignore-consistency node02")?.succeeded()?;
         let (mut answer, mut histories) = (Duration::ZERO, Vec::new());
         for guest in guests {
@@ -47,11 +47,11 @@ impl Scenario<'_> {
         }
         self.list_running("node01", ["node01", "node01", "node01"])?;
         self.screen.note(&format!(
-            "the users of vm1 and vm3 had waited {:.1} s for all that typing; vm2 ran on",
+            "manual recovery left the clients of vm1 and vm3 waiting for {:.1} s; vm2 kept running",
             answer.as_secs_f64()
         ));
 
-        self.screen.note("node02 is switched on again: it learns what has happened, and follows (figure 28)");
+        self.screen.note("node02 is powered on again and rejoins as a follower (figure 28)");
         let begun = Instant::now();
         self.lab.start("node02")?;
         self.lab.wait_for_status("node02", "a master that node02 knows", PATIENCE, |status| status.has_master)?;
@@ -61,7 +61,7 @@ impl Scenario<'_> {
         let master = self.on("node02", "gnt-cluster getmaster")?.succeeded()?;
         ensure!(master.text.trim() == "node01", "node02 should follow node01");
         self.on("node02", "cardume disk status")?.succeeded()?;
-        self.stage("node01", "Figure 28, without a witness: node02 is back, and knows that node01 leads")?;
+        self.stage("node01", "Figure 28, without a witness: node02 has rejoined, and node01 is the master")?;
         stays.wait(ANSWERS, PATIENCE)?;
         if let Some(broken) = stays.finish().broken() {
             bail!("vm2, which was not touched: {broken}");
@@ -83,7 +83,7 @@ impl Scenario<'_> {
     fn before_the_death(&mut self) -> anyhow::Result<()> {
         self.init()?;
         self.add_node("gnt-node add --master-capable=yes", "node02")?;
-        self.screen.note("two nodes, no witness: whichever is left alone can't know whether the other one is dead");
+        self.screen.note("two nodes, no witness: neither can tell a failed peer from a network partition");
         self.on("node01", "gnt-cluster verify")?.says("witness")?;
         for (guest, nodes) in [(&VM1, "node02:node01"), (&VM2, "node01:node02"), (&VM3, "node02:node01")] {
             self.create(guest, nodes)?;

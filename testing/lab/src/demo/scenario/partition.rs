@@ -19,7 +19,7 @@ const POLL: Duration = Duration::from_millis(20);
 
 impl Scenario<'_> {
     pub(super) fn partition(&mut self) -> anyhow::Result<Figures> {
-        self.screen.note("vm1 goes to node02, which is not the master");
+        self.screen.note("vm1 is migrated to node02, which is not the master");
         self.on("node01", "gnt-instance migrate -f vm1")?.succeeded()?;
         self.all_up_to_date("node01")?;
         let figures = self.cut_off("node02", "node01", &[&VM1])?;
@@ -38,23 +38,23 @@ impl Scenario<'_> {
     fn cut_off(&mut self, node: &str, to: &str, on_it: &[&Guest]) -> anyhow::Result<Figures> {
         let runs = RunWatch::start(self.lab)?;
         let mut guests = self.watch(on_it)?;
-        self.stage(to, &format!("{node} before its cables are cut"))?;
-        self.screen.note(&format!("both cables of {node} are unplugged; nobody types anything"));
+        self.stage(to, &format!("{node} before the partition"))?;
+        self.screen.note(&format!("both links of {node} are unplugged; no operator intervenes"));
         let fault = Fault::now();
         self.lab.cut(node, Cable::Both, Cut::Both)?;
         self.fault_is_done(&mut guests)?;
-        self.right_after(&format!("{node} is cut off, but lives; nobody has decided anything yet"))?;
+        self.right_after(&format!("{node} is isolated but running, and the cluster has not reacted yet"))?;
         let (taken, histories) = self.taken_over(&runs, guests, node, to, fault)?;
         let stopped = stopped(&runs.so_far(), on_it, node, to, fault.at)?;
         self.screen.note(&format!(
-            "on {node} the last guest was stopped after {:.2} s, before any of them ran on {to}",
+            "the last guest on {node} was paused after {:.2} s; each was paused before it ran on {to}",
             stopped.as_secs_f64()
         ));
         self.on(node, "gnt-instance list")?.failed()?;
-        self.stage(to, &format!("{node} is cut off: its guests are stopped there, and run on {to}"))?;
+        self.stage(to, &format!("{node} is isolated: its guests are paused there and run on {to}"))?;
         self.on(to, &format!("cardume why {node}"))?.succeeded()?.says(node)?;
 
-        self.screen.note(&format!("the cables of {node} are plugged in again; nobody types anything"));
+        self.screen.note(&format!("the links of {node} are restored; no operator intervenes"));
         let begun = Instant::now();
         self.lab.heal(node)?;
         self.all_up_to_date(to)?;
@@ -63,7 +63,10 @@ impl Scenario<'_> {
             self.until_gone(node, guest)?;
         }
         self.never_twice(runs)?;
-        self.screen.note(&format!("{node} is back and in sync {:.1} s after the cables were", healed.as_secs_f64()));
+        self.screen.note(&format!(
+            "{node} has rejoined and is in sync {:.1} s after its links were restored",
+            healed.as_secs_f64()
+        ));
         let lost = self.lost(to, on_it, &histories)?;
         let mut figures = taken.figures();
         figures.extend([("stopped_ms", ms(stopped)), ("healed_ms", ms(healed)), ("lost", lost as f64)]);
@@ -75,7 +78,7 @@ impl Scenario<'_> {
         let runs = RunWatch::start(self.lab)?;
         let guest = Continuity::start(&self.lab.client()?, VM1.address)?;
         guest.wait(ANSWERS, PATIENCE)?;
-        self.screen.note("node01's cable to the replication network is unplugged");
+        self.screen.note("node01's replication link is unplugged");
         let begun = Instant::now();
         self.lab.cut("node01", Cable::Replication, Cut::Both)?;
         // Its guest writes all the time: the peer has to go for that.
@@ -84,8 +87,8 @@ impl Scenario<'_> {
         guest.wait(5 * ANSWERS, PATIENCE)?;
         self.on("node02", "cardume disk status vm1")?.succeeded()?.says("Outdated")?;
         self.list_running("node02", ["node02", "node02", "node02"])?;
-        self.stage("node02", "node01 is cut off the replication network: nothing moves")?;
-        self.screen.note("the cable is plugged in again");
+        self.stage("node02", "node01 has lost the replication network: nothing moves")?;
+        self.screen.note("the link is restored");
         let begun = Instant::now();
         self.lab.heal("node01")?;
         self.all_up_to_date("node02")?;
@@ -100,7 +103,8 @@ impl Scenario<'_> {
         ensure!(moved.is_none(), "a guest was started: {moved:?}");
         self.never_twice(runs)?;
         self.screen.note(&format!(
-            "vm1 ran on and waited {:.0} ms at the longest, for the word that its peer is out; in sync again after {:.1} s",
+            "vm1 kept running and waited at most {:.0} ms for its peer to be marked outdated; in sync again after \
+             {:.1} s",
             ms(gap),
             back.as_secs_f64()
         ));
@@ -139,9 +143,9 @@ fn stopped(seen: &Runs, guests: &[&Guest], node: &str, to: &str, since: Instant)
     for guest in guests {
         let name = guest.name;
         let stopped =
-            seen.first(name, node, false, since).with_context(|| format!("{name} was not stopped on {node}"))?;
+            seen.first(name, node, false, since).with_context(|| format!("{name} was not paused on {node}"))?;
         let runs = seen.first(name, to, true, since).with_context(|| format!("{name} does not run on {to}"))?;
-        ensure!(stopped < runs, "{name} ran on {to} before it was stopped on {node}");
+        ensure!(stopped < runs, "{name} ran on {to} before it was paused on {node}");
         last = last.max(stopped - since);
     }
     Ok(last)

@@ -134,7 +134,7 @@ fn all() -> Vec<(Stage, &'static str)> {
             parted(),
             "node01 has lost both its links, but lives: vm1 and vm3 were stopped there, and run on node02 before anybody has typed anything",
         ),
-        (healing(), "the cables are mended"),
+        (healing(), "the links are restored"),
         (full(), "three nodes, a witness, six instances"),
         (stage(vec![node("node01", 5, Role::None)], Vec::new()), "one node, in no cluster"),
     ]

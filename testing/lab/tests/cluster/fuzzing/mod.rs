@@ -47,7 +47,7 @@ impl Daemons {
             let log = fs::read(node.daemon_log()).unwrap();
             let log = String::from_utf8_lossy(&log[*logged..]);
             let lines: Vec<&str> = log.lines().collect();
-            let signs = ["panicked at", "memory allocation of", "no sign of life", "has no lease any more"];
+            let signs = ["panicked at", "memory allocation of", "not responding; killing", "has no lease any more"];
             let is_bad = |at: &usize| signs.iter().any(|sign| lines[*at].contains(sign));
             let with_next = |at: usize| format!("{:.300}\n{:.300}\n", lines[at], lines.get(at + 1).unwrap_or(&""));
             let bad: String = (0..lines.len()).filter(is_bad).take(20).map(with_next).collect();

@@ -59,7 +59,7 @@ fn disks_get_a_third_replica_grow_are_repaired_and_outlive_a_medium_under_their_
     cluster.set_disk("node01", faults).unwrap();
     let writes = still_works(&cluster, VM1.into(), writes);
     assert_eq!(cluster.homes("vm1"), ["node01"]);
-    eventually("the others go on without it", || in_sync() == 2);
+    eventually("the other replicas continue without it", || in_sync() == 2);
     cluster.ok("node01", "gnt-instance migrate -f -n node03 vm1");
     cluster.set_disk("node01", DiskFaults::default()).unwrap();
     cluster.ok("node01", "cardume disk remove-replica -f vm1 node01");

@@ -83,7 +83,7 @@ fn a_takeover_counts_on_the_watchdog_after_a_restart_and_waits_for_the_lock() {
     ok("gnt-instance add -t sharedfile -s 16m -o none --no-install --no-nics -B memory=128 -n node02 --no-start vm1");
     ok("gnt-instance startup vm1");
 
-    let changes = || log("node01").matches("feeds another watchdog").count();
+    let changes = || log("node01").matches("watchdog has changed").count();
     let before = changes();
     let guard = cluster.at("node02").pid_of(&lab::Part::Guard).unwrap().expect("it has a guard");
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(guard), nix::sys::signal::Signal::SIGTERM).unwrap();

@@ -17,5 +17,5 @@ pub fn check(world: &World) -> Option<String> {
     };
     let mut holders = (0..world.machines.len()).filter(|node| world.machines[*node].has_address).filter(counts);
     let (one, other) = (holders.next()?, holders.next()?);
-    Some(format!("I12: nodes {one} and {other} both have the cluster's address"))
+    Some(format!("I12: nodes {one} and {other} both have the master IP"))
 }

@@ -42,7 +42,7 @@ fn a_guest_goes_on_after_all_media_were_slow() {
 }
 
 #[test]
-#[should_panic(expected = "service did not come to be")]
+#[should_panic(expected = "timed out waiting for service")]
 fn it_does_not_if_slow_replicas_stay_failed() {
     all_media_are_slow_at_once(Some(Mutant::SlowFailsForGood));
 }

@@ -117,7 +117,7 @@ pub async fn config(ctx: &Context, op: Verify) -> Result<Value, Halt> {
         if let Provision::Creating(job) | Provision::Converting(job) | Provision::Removing(job) = instance.provision
             && state.jobs.get(&job).is_none_or(|job| job.status.is_final())
         {
-            let text = format!("is left half-made by job {job}");
+            let text = format!("was left incomplete by job {job}");
             report.error("ECLUSTERCFG", "instance", &instance.name, text).await?;
         }
     }

@@ -25,7 +25,8 @@ pub(super) async fn votes(report: &mut Report<'_>, state: &State, cluster: &str)
     let (there, all) = (voters.len() - silent.len(), voters.len());
     if !silent.is_empty() && there <= all / 2 + 1 {
         let text = format!(
-            "{there} of {all} voters answer: with one less there is no master, and nodes that are not exempt pause their guests"
+            "{there} of {all} voters answer: if one more fails there is no master, and nodes that are not exempt pause \
+             their guests"
         );
         report.warning("ECLUSTERQUORUM", "cluster", cluster, text).await?;
     }

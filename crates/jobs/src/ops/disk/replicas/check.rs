@@ -30,8 +30,8 @@ pub async fn addition(ctx: &Context, op: &InstanceReplica) -> Result<Plan, Halt>
     }
     if nodes.len() >= MAX_REPLICAS {
         return Err(wrong_state(format!(
-            "Instance '{0}' has {MAX_REPLICAS} replicas of its disks, which is the most: on {1}. 'cardume disk remove-replica {0} \
-             NODE' takes one away",
+            "Instance '{0}' has {MAX_REPLICAS} replicas of its disks, which is the maximum: on {1}. Remove one with \
+             'cardume disk remove-replica {0} NODE'",
             instance.name,
             names(&state, &nodes)
         ))
@@ -114,8 +114,8 @@ async fn broken_node(ctx: &Context, state: &State, instance: &Instance) -> Resul
         match replicas.any(broken) {
             true if node == instance.primary => {
                 return Err(wrong_state(format!(
-                    "A replica on the primary node '{1}' of instance '{0}' is broken; 'gnt-instance replace-disks -p {0}' makes \
-                     it anew",
+                    "A replica on the primary node '{1}' of instance '{0}' is broken; recreate it with 'gnt-instance \
+                     replace-disks -p {0}'",
                     instance.name,
                     state.node_name(node)
                 ))
@@ -257,8 +257,8 @@ async fn check_served(ctx: &Context, instance: &Instance, run: RunId) -> Result<
     match mirrored(instance).into_iter().all(served) {
         true => Ok(()),
         false => Err(wrong_state(format!(
-            "Disks of instance '{0}' are not served on its primary node '{1}' although it has the right to them; \
-             'gnt-instance shutdown {0}' or 'gnt-instance startup {0}' settles that first",
+            "Disks of instance '{0}' are not served on its primary node '{1}' although that node owns them; run \
+             'gnt-instance shutdown {0}' or 'gnt-instance startup {0}' first",
             instance.name,
             ctx.state().node_name(instance.primary)
         ))

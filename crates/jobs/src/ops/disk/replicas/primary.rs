@@ -20,7 +20,9 @@ pub fn spelled_out(state: &State, op: Opcode, is_dry: bool) -> Result<Vec<Opcode
     let name = &op.instance_name;
     let instance = find(state, name)?;
     let Some(&secondary) = instance.secondaries.first() else {
-        return Err(wrong_input(format!("Instance '{name}' has no secondary node that it could go to meanwhile")));
+        return Err(wrong_input(format!(
+            "Instance '{name}' has no secondary node to run on while its primary replicas are replaced"
+        )));
     };
     let to = |node, ignore_ipolicy| {
         Opcode::InstanceMigrate(InstanceMigrate {

@@ -38,7 +38,7 @@ pub async fn resolve(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Value, 
     let (id, node, disks, served) = ctx.step("check", check).await?;
     let run = if served { None } else { Some(attach(ctx, id).await?) };
     let joined = async {
-        ctx.say(format!(" - INFO: {} gives up what only its replicas hold", ctx.state().node_name(node))).await?;
+        ctx.say(format!(" - INFO: discarding the writes that only {} holds", ctx.state().node_name(node))).await?;
         ctx.step("give-up", || ctx.call(node, calls::GiveUpHistory { disks })).await?;
         ctx.step("sync", || async { wait_for_sync(ctx, id, &[node]).await }).await
     };

@@ -68,7 +68,7 @@ pub async fn cleanup(ctx: &Context, name: &str) -> Result<Value, Halt> {
         Left::Cancelled(trip) => stay(ctx, &trip).await?,
         Left::HandedOver(trip, figures) => {
             let to = ctx.state().node_name(trip.plan.to);
-            ctx.say(format!("* the instance was handed over to {to}: it goes on there")).await?;
+            ctx.say(format!("* the instance was handed over to {to}: resuming it there")).await?;
             end::finish(ctx, &trip, &figures, None).await?;
         }
         Left::Nothing => {}
@@ -84,7 +84,8 @@ async fn stay(ctx: &Context, trip: &Trip) -> Result<(), Halt> {
     if !trip.owns(&ctx.state(), trip.plan.from, trip.plan.run) {
         return ctx.warn(left).await;
     }
-    Err(Failure::failed(format!("Instance '{}' could not be settled. {left}", trip.plan.name)).into())
+    Err(Failure::failed(format!("The migration of instance '{}' could not be cleaned up. {left}", trip.plan.name))
+        .into())
 }
 
 fn look(state: &State, instance: &Instance) -> Result<Left, Failure> {
@@ -174,7 +175,7 @@ async fn end_strays(ctx: &Context, name: &str) -> Result<(), Halt> {
             // The interfaces are the instance's, not the run's: they would go with it.
             if owned {
                 ctx.warn(format!(
-                    "Node {node_name} has run {} of instance '{name}' besides the one that it shall have",
+                    "Node {node_name} has a stray run {} of instance '{name}' besides the current one",
                     stray.run
                 ))
                 .await?;
@@ -182,11 +183,11 @@ async fn end_strays(ctx: &Context, name: &str) -> Result<(), Halt> {
             }
             match ctx.call_within(node, stop_call(instance, stray.run, 0, false), STOP).await {
                 Ok(_) => {
-                    ctx.say(format!("* run {} of the instance, left on {node_name}, was ended", stray.run)).await?
+                    ctx.say(format!("* stray run {} of the instance on {node_name} was stopped", stray.run)).await?
                 }
                 Err(Halt::Failed(failure)) => {
                     ctx.warn(format!(
-                        "Run {} of instance '{name}' on node {node_name} could not be ended: {}",
+                        "Run {} of instance '{name}' on node {node_name} could not be stopped: {}",
                         stray.run, failure.text
                     ))
                     .await?;

@@ -74,22 +74,25 @@ pub async fn stay(ctx: &Context, trip: &Trip) -> Result<Option<String>, Halt> {
     let (source, destination) = futures::join!(source, destination);
     if let Some(why) = reason(destination)? {
         ctx.warn(format!(
-            "What was prepared for instance '{name}' on node '{to}' could not be ended ({why}); it never runs, and 'gnt-instance migrate --cleanup {name}' ends it"
+            "The VM prepared for instance '{name}' on node '{to}' could not be stopped ({why}). It will never run; \
+             remove it with 'gnt-instance migrate --cleanup {name}'"
         ))
         .await?;
     }
-    let settles = format!("'gnt-instance migrate --cleanup {name}' settles it");
+    let settles = format!("run 'gnt-instance migrate --cleanup {name}'");
     Ok(match source {
         Err(CallError::Deposed) => return Err(Halt::Interrupted),
         Ok(_) if owned => None,
         Ok(_) => Some(format!(
-            "Node '{from}' was started anew meanwhile, and the guest is gone; 'gnt-instance startup {name}' starts it"
+            "Node '{from}' restarted meanwhile, and the guest is gone; 'gnt-instance startup {name}' starts it"
         )),
         Err(CallError::Unreachable(why)) => Some(format!(
-            "The migration is cancelled and the instance belongs to node '{from}', which does not answer ({why}): it waits for that node, and nobody can tell whether it runs there now. When the node is back, {settles}"
+            "The migration is cancelled and the instance belongs to node '{from}', which does not answer ({why}). It \
+             is not known whether the guest is running there. When the node is back, {settles}"
         )),
         Err(CallError::Failed(failure)) => Some(format!(
-            "The migration is cancelled and the instance belongs to node '{from}', which could not let it go on: {}; {settles}",
+            "The migration is cancelled and the instance belongs to node '{from}', which could not resume it: {}; \
+             {settles}",
             failure.text
         )),
     })
@@ -118,7 +121,8 @@ pub async fn finish(ctx: &Context, trip: &Trip, figures: &Figures, last: Option<
     if let Some(why) = reason(ctx.ask_briefly(plan.from, stop_call(instance, plan.run, 0, false), STOP).await)? {
         let from = state.node_name(plan.from);
         ctx.warn(format!(
-            "What instance '{}' left on node '{from}' could not be ended ({why}); it never runs again, and 'gnt-instance migrate --cleanup {}' ends it when the node is back",
+            "The old VM of instance '{}' on node '{from}' could not be stopped ({why}). It will never run again; \
+             remove it with 'gnt-instance migrate --cleanup {}' when the node is back",
             plan.name, plan.name
         ))
         .await?;
@@ -127,7 +131,7 @@ pub async fn finish(ctx: &Context, trip: &Trip, figures: &Figures, last: Option<
     if let (Some(total), Some(downtime)) = (figures.total_ms, figures.downtime_ms) {
         let mib = figures.bytes as f64 / f64::from(1 << 20);
         entry = entry.say(format!(
-            "* {mib:.1} MiB of memory sent in {:.2} s, the guest stood still for {downtime} ms of it",
+            "* {mib:.1} MiB of memory sent in {:.2} s, the guest was paused for {downtime} ms of it",
             total as f64 / 1000.0
         ));
     }
@@ -156,7 +160,8 @@ async fn go_on(ctx: &Context, trip: &Trip, figures: &Figures) -> Result<Option<F
         Halt::from(Failure::refused(
             ErrorCode::EnvironmentError,
             format!(
-                "Instance '{name}' was handed over to node '{to}', which does not answer now ({why}): it belongs to that node and waits for it. When the node is back, 'gnt-instance migrate --cleanup {name}' settles it"
+                "Instance '{name}' was handed over to node '{to}', which does not answer now ({why}). The instance \
+                 stays on that node. When the node is back, run 'gnt-instance migrate --cleanup {name}'"
             ),
         ))
     };
@@ -180,7 +185,7 @@ async fn go_on(ctx: &Context, trip: &Trip, figures: &Figures) -> Result<Option<F
             ctx.entry("lose", Vec::new())
                 .note("lost", &failure)?
                 .say(format!(
-                    " - WARNING: Instance '{name}' could not go on with what it did on node '{to}' and is restarted there: {}",
+                    " - WARNING: Instance '{name}' could not be resumed on node '{to}' and is restarted there: {}",
                     failure.text
                 ))
                 .commit()
@@ -202,7 +207,8 @@ async fn restart(ctx: &Context, trip: &Trip, failure: Failure) -> Result<(), Hal
         match ctx.call_within(plan.to, stop_call(instance, trip.to_run, 0, true), STOP).await {
             Err(Halt::Failed(left)) => {
                 return Err(Failure::failed(format!(
-                    "Instance '{name}' was handed over to node '{to}', but could not go on there: {}. Nor could it be ended there, to start it anew: {}",
+                    "Instance '{name}' was handed over to node '{to}', but could not be resumed there: {}. It could \
+                     not be stopped for a restart either: {}",
                     failure.text, left.text
                 ))
                 .into());

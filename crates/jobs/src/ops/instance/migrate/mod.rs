@@ -162,7 +162,7 @@ async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt
     };
     if !matches!(live.state, RunState::Running | RunState::Paused) {
         return Err(wrong_state(format!(
-            "Instance '{name}' is left by a migration that did not end; 'gnt-instance migrate --cleanup {name}' settles that first"
+            "Instance '{name}' has an unfinished migration; run 'gnt-instance migrate --cleanup {name}' first"
         ))
         .into());
     }

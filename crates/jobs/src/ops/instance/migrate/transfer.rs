@@ -156,7 +156,7 @@ async fn watch(ctx: &Context, trip: &Trip, hypervisor: &str, mut sending: Sendin
             wait_ms: LONG_POLL.as_millis() as u64,
         };
         let answer = ctx.unless_killed(ctx.call_briefly(plan.from, look, LONG_POLL + ANSWER)).await?;
-        sending = named(answer, || "nobody knows how far its memory was sent".to_owned())?;
+        sending = named(answer, || "the progress of the memory transfer is unknown".to_owned())?;
     }
 }
 
@@ -177,7 +177,7 @@ async fn arrived(ctx: &Context, trip: &Trip, hypervisor: &str) -> Result<(), Hal
         match ctx.call_briefly(plan.to, look, ANSWER).await? {
             Some(live) if live.state == RunState::Paused => return Ok(()),
             Some(live) if live.state == RunState::Incoming => {}
-            _ => return Err(Failure::failed(format!("it was lost on its way to node '{to}'")).into()),
+            _ => return Err(Failure::failed(format!("the guest was lost during the transfer to node '{to}'")).into()),
         }
         ctx.world().sleep(ARRIVAL.1).await;
     }
