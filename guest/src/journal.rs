@@ -1,12 +1,11 @@
-//! The counter on disk: a ring of records in a file whose blocks were all written beforehand.
+//! The durable counter: a ring of records in a fully preallocated file.
 //!
-//! * A record fills a whole 4096-byte block, so a write that is torn by a power cut can only hurt
-//!   the record being written, never one that was acknowledged.
-//! * A record carries its number, its boot id and a checksum, and sits in slot `number % SLOTS`: a
-//!   torn or misplaced one is recognised and counts as absent. Its number was never answered to
-//!   anybody, so it may be given out again.
-//! * The file never grows: it can run for ever, and `fdatasync` has no metadata to write. `check`
-//!   can still show that none of the last `SLOTS` acknowledged numbers was lost.
+//! * A record fills a 4096-byte block, so a torn write can damage only the record being written, never an acknowledged
+//!   one.
+//! * A record holds its number, its boot id and a checksum, and is stored in slot `number % SLOTS`. A torn or misplaced
+//!   record is detected and counts as absent. Its number was never acknowledged, so it may be reused.
+//! * The file never grows, so the service can run indefinitely and `fdatasync` has no metadata to write. `check` can
+//!   still show that none of the last `SLOTS` acknowledged numbers was lost.
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -14,7 +13,7 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// Bytes of a record: a block of the file system and of every disk we may lie on.
+/// The size of a record: one block of the file system and of any underlying disk.
 const RECORD: usize = 4096;
 
 /// Number of records in the ring.
@@ -28,7 +27,7 @@ const BOOT_ID: usize = 36;
 /// Offset of the checksum, which covers everything before it.
 const SUM_AT: usize = 8 + 8 + BOOT_ID;
 
-/// An open journal; the one writer of its file.
+/// An open journal, which is the only writer of its file.
 pub struct Journal {
     file: File,
     boot_id: String,
@@ -36,11 +35,11 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Opens the journal, makes it if there is none, and goes on from the highest whole record.
+    /// Opens or creates the journal, and continues from the highest intact record.
     ///
     /// # Errors
-    /// I/O errors; `InvalidData` when `boot_id` or the size of the file is not as expected;
-    /// `WouldBlock` when another process has it open.
+    /// I/O errors; `InvalidData` if `boot_id` or the file size is invalid; `WouldBlock` if another process has the
+    /// journal open.
     pub fn open(path: &Path, boot_id: &str) -> io::Result<Self> {
         if boot_id.len() != BOOT_ID {
             return Err(io::Error::new(ErrorKind::InvalidData, format!("'{boot_id}' is not a boot id")));
@@ -54,7 +53,7 @@ impl Journal {
         Ok(Self { file, boot_id: boot_id.to_owned(), last })
     }
 
-    /// Number of the newest record; 0 when there is none.
+    /// Returns the number of the newest record, or 0 if there is none.
     pub fn last(&self) -> u64 {
         self.last
     }
@@ -62,8 +61,8 @@ impl Journal {
     /// Writes the next record and returns its number once it is durable.
     ///
     /// # Errors
-    /// After an error nobody knows what is on the disk (the page cache may call a lost page clean),
-    /// so the journal must not be used again.
+    /// After an error the content of the disk is unknown, because the page cache may mark a lost page clean. The
+    /// journal must not be used again.
     pub fn append(&mut self) -> io::Result<u64> {
         let number = self.last + 1;
         self.file.write_all_at(&encode(number, &self.boot_id), number % SLOTS * RECORD as u64)?;
@@ -73,18 +72,18 @@ impl Journal {
     }
 }
 
-/// What a journal holds.
+/// A summary of a journal's content.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Number of the newest record; 0 when there is none.
     pub last: u64,
     /// Boot id in the newest record.
     pub boot_id: String,
-    /// Whole records.
+    /// The number of intact records.
     pub records: u64,
-    /// Slots that hold something that is neither zero nor a whole record: torn.
+    /// The number of torn slots, which are neither zero nor an intact record.
     pub torn: u64,
-    /// Numbers that the ring should hold besides the newest and doesn't.
+    /// The numbers that should be in the ring but are missing.
     pub holes: Vec<u64>,
 }
 
@@ -109,8 +108,8 @@ pub fn read(path: &Path) -> io::Result<Summary> {
     scan(&mut File::open(path)?)
 }
 
-/// Makes the file whole under another name first: a half-made one is never taken for a journal.
-/// Zeroes are written, not merely reserved, so that later writes change no metadata.
+/// Creates the journal under a temporary name, so that a partial file is never mistaken for one. Zeroes are written
+/// rather than reserved, so that later writes change no metadata.
 fn create(path: &Path) -> io::Result<()> {
     let dir = path.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(dir)?;
@@ -148,7 +147,7 @@ fn scan(file: &mut File) -> io::Result<Summary> {
             _ => summary.torn += 1,
         }
     }
-    // A torn newest record overwrote the oldest one, so one slot less can be vouched for.
+    // A torn newest record has overwritten the oldest one, which can't be checked any more.
     let oldest =
         (summary.last + 1).saturating_sub(SLOTS).max(1) + u64::from(summary.torn == 1 && summary.last >= SLOTS);
     numbers.sort_unstable();
@@ -162,8 +161,7 @@ fn encode(number: u64, boot_id: &str) -> Vec<u8> {
     block.extend_from_slice(&number.to_le_bytes());
     block.extend_from_slice(boot_id.as_bytes());
     block.extend_from_slice(&checksum(&block).to_le_bytes());
-    // The rest of the block repeats the number: a block of which only a part reached the disk differs
-    // from a whole one.
+    // Fill the block with the number, so that a partially written block differs from a complete one.
     while block.len() < RECORD {
         block.extend_from_slice(&number.to_le_bytes());
     }
@@ -177,7 +175,7 @@ fn decode(block: &[u8]) -> Option<(u64, String)> {
     (block == encode(number, boot_id)).then(|| (number, boot_id.to_owned()))
 }
 
-/// FNV-1a, 64 bits: tells a torn record from a whole one; nobody is attacking it.
+/// 64-bit FNV-1a, which detects torn records but is not cryptographic.
 fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }
@@ -257,7 +255,7 @@ mod tests {
         drop(journal);
         let summary = read(&scratch.journal()).unwrap();
         assert_eq!((summary.last, summary.records, summary.torn, summary.holes), (SLOTS + 7, SLOTS, 0, vec![]));
-        // The write of record SLOTS+8 is torn: it destroyed record 8, which needs no vouching for.
+        // The write of record SLOTS+8 is torn and destroys record 8, which is not reported as a hole.
         damage(&scratch.journal(), SLOTS + 8, 0);
         let summary = read(&scratch.journal()).unwrap();
         assert_eq!((summary.last, summary.torn, summary.holes), (SLOTS + 7, 1, vec![]));

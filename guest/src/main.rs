@@ -1,8 +1,8 @@
-//! `cardume-guest`: the one program of ours inside a lab guest.
+//! `cardume-guest`: the test program inside a lab guest.
 //!
-//! `serve` proves that a guest, its memory and its disk went on without a break; `powerd` turns the
-//! ACPI power button into an orderly shutdown; `check` reads the disk's side of the proof; `work`
-//! writes and reads without a pause. The protocol is in `README.md`.
+//! `serve` proves that a guest's memory and disk have continued without interruption, and `check` verifies the disk's
+//! side of that proof. `work` continuously writes and verifies blocks. `powerd` turns the ACPI power button into a
+//! clean shutdown. The protocol is in `README.md`.
 
 mod journal;
 mod power;
@@ -12,13 +12,13 @@ mod work;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Where the continuity journal lies unless the caller names another file.
+/// The default path of the continuity journal.
 const DEFAULT_JOURNAL: &str = "/var/lib/cardume/counter";
 
-/// TCP address that `serve` listens on unless the caller names another.
+/// The default TCP address of `serve`.
 const DEFAULT_LISTEN: &str = "0.0.0.0:7000";
 
-/// File and TCP address of `work` unless the caller names others.
+/// The default file and TCP address of `work`.
 const DEFAULT_WORK: &str = "/var/lib/cardume/work";
 const DEFAULT_WORK_LISTEN: &str = "0.0.0.0:7001";
 
@@ -55,7 +55,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Prints what the journal holds; fails when an acknowledged record can be missing from it.
+/// Prints a summary of the journal. Fails if an acknowledged record may be missing.
 fn check(path: &Path) -> Result<(), String> {
     let summary = journal::read(path).map_err(|e| format!("{}: {e}", path.display()))?;
     println!("{summary}");

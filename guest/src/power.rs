@@ -1,4 +1,4 @@
-//! The ACPI power button: what the cluster presses when an instance is to shut down in order.
+//! Handles the ACPI power button, which the cluster presses to shut an instance down cleanly.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -17,7 +17,7 @@ const PRESSED: i32 = 1;
 /// Waits for the power button and starts the shutdown.
 ///
 /// # Errors
-/// A text, when the input devices or `poweroff` fail.
+/// A message, if the input devices or `poweroff` fail.
 pub fn run() -> Result<(), String> {
     let devices = wait_for_devices().map_err(|e| format!("/dev/input: {e}"))?;
     let (pressed, wait) = mpsc::channel();
@@ -40,7 +40,8 @@ pub fn run() -> Result<(), String> {
     if status.success() { Ok(()) } else { Err(format!("poweroff: {status}")) }
 }
 
-/// The button's driver may come up after us; it is the only device in such a guest, so wait for the first.
+/// Waits for the first input device. The button's driver may load after this program starts, and it is the guest's only
+/// input device.
 fn wait_for_devices() -> std::io::Result<Vec<PathBuf>> {
     loop {
         let found: Vec<PathBuf> = match fs::read_dir("/dev/input") {

@@ -1,4 +1,4 @@
-//! The continuity service: one line in, `<boot_id> <counter>` out, durable before it is sent.
+//! The continuity service: replies to each line with `<boot_id> <counter>`, after making the counter durable.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -10,19 +10,19 @@ use std::thread;
 
 use crate::journal::Journal;
 
-/// Longest request line, in bytes; a longer one ends the connection.
+/// The longest request line, in bytes. A longer one closes the connection.
 const MAX_REQUEST: u64 = 256;
 
-/// Most clients at a time; each costs a thread, and a guest may have 64 MiB.
+/// The maximum number of clients. Each costs a thread, and a guest may have only 64 MiB.
 const MAX_CLIENTS: usize = 64;
 
-/// A client's thread needs little more than its line.
+/// The stack size of a client's thread, which needs little more than its line buffer.
 const STACK: usize = 64 * 1024;
 
-/// Serves until something goes wrong with the disk or the socket.
+/// Serves until the disk or the socket fails.
 ///
 /// # Errors
-/// A text that names the file or the address.
+/// A message that names the file or the address.
 pub fn run(path: &Path, listen: &str) -> Result<(), String> {
     let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").map_err(|e| format!("boot id: {e}"))?;
     let boot_id = boot_id.trim();
@@ -36,7 +36,7 @@ fn accept(listener: &TcpListener, journal: Journal, boot_id: &str) -> Result<(),
     let journal = Arc::new(Mutex::new(journal));
     let clients = Arc::new(AtomicUsize::new(0));
     for stream in listener.incoming() {
-        // An error here is the client's (gone before it was accepted), not the listener's.
+        // An error here means that the client left before it was accepted.
         let Ok(stream) = stream else { continue };
         if clients.fetch_add(1, Ordering::Relaxed) >= MAX_CLIENTS {
             clients.fetch_sub(1, Ordering::Relaxed);
@@ -54,7 +54,7 @@ fn accept(listener: &TcpListener, journal: Journal, boot_id: &str) -> Result<(),
     Ok(())
 }
 
-/// Answers one client's lines until it leaves.
+/// Replies to one client's lines until it disconnects.
 fn answer(stream: TcpStream, journal: &Mutex<Journal>, boot_id: &str) {
     let _ = stream.set_nodelay(true);
     let Ok(mut out) = stream.try_clone() else { return };
@@ -76,7 +76,7 @@ fn answer(stream: TcpStream, journal: &Mutex<Journal>, boot_id: &str) {
                     return;
                 }
             }
-            // Never go on after a failed sync: init starts us anew and we read what the disk has.
+            // Never continue after a failed sync. Init restarts this program, which rereads the disk.
             Err(error) => {
                 eprintln!("cardume-guest: the journal could not be written: {error}");
                 std::process::exit(1);

@@ -1,4 +1,4 @@
-//! Work for the guest's disk: writes without a pause, and looks whether what it reads is what it wrote.
+//! A disk workload that writes continuously and verifies what it reads back.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
@@ -10,22 +10,22 @@ use std::thread;
 
 use parking_lot::Mutex;
 
-/// Bytes of a block: what direct I/O is aligned to.
+/// The block size, which is also the alignment for direct I/O.
 const BLOCK: usize = 4096;
 
 /// Blocks in the file.
 const BLOCKS: usize = 256;
 
-/// After how many writes comes a sync.
+/// The number of writes between syncs.
 const SYNC: u64 = 32;
 
-/// `O_DIRECT` on x86-64: what is read comes from the disk, not from the page cache.
+/// `O_DIRECT` on x86-64, so that reads bypass the page cache.
 const DIRECT: i32 = 0o40000;
 
-/// Works, and answers each line on the port with how many blocks it has written and read back, and `ok` or what is wrong.
+/// Runs the workload, and replies to each line on the port with the number of writes and `ok` or the error.
 ///
 /// # Errors
-/// A text that names the file or the address.
+/// A message that names the file or the address.
 pub fn run(path: &Path, listen: &str) -> Result<(), String> {
     let mut file = WorkFile::create(path).map_err(|e| format!("{}: {e}", path.display()))?;
     let listener = TcpListener::bind(listen).map_err(|e| format!("{listen}: {e}"))?;
@@ -38,7 +38,7 @@ pub fn run(path: &Path, listen: &str) -> Result<(), String> {
             let mut told = of_worker.lock();
             match outcome {
                 Ok(()) => told.0 = number,
-                // What comes after an error proves nothing any more.
+                // Stop, because later results would prove nothing.
                 Err(error) => {
                     told.1 = error;
                     return;
@@ -59,10 +59,10 @@ pub fn run(path: &Path, listen: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The file, and what each of its blocks holds.
+/// The workload's file, and the expected content of each block.
 struct WorkFile {
     file: File,
-    /// Room for a block that is aligned as direct I/O wants it.
+    /// A buffer large enough to hold one block aligned for direct I/O.
     room: Vec<u8>,
     numbers: Vec<u64>,
     random: u64,
@@ -71,7 +71,7 @@ struct WorkFile {
 impl WorkFile {
     fn create(path: &Path) -> io::Result<Self> {
         fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))?;
-        // Written in full beforehand, so that no later write changes metadata.
+        // Preallocate by writing, so that no later write changes metadata.
         let file = File::create(path)?;
         file.write_all_at(&[0; BLOCK * BLOCKS], 0)?;
         file.sync_all()?;
@@ -79,9 +79,9 @@ impl WorkFile {
         Ok(Self { file, room: vec![0; 2 * BLOCK], numbers: vec![0; BLOCKS], random: 1 })
     }
 
-    /// Reads a block that must be as it was left, and writes it anew.
+    /// Verifies one block and overwrites it.
     fn step(&mut self, number: u64) -> Result<(), String> {
-        // Any order will do that is not the disk's (Knuth's generator).
+        // Any non-sequential order will do (Knuth's linear congruential generator).
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let place = (self.random >> 33) as usize % BLOCKS;
         let at = (place * BLOCK) as u64;
@@ -102,7 +102,7 @@ impl WorkFile {
     }
 }
 
-/// A byte of a block: zero before its first write; else different from block to block and from write to write.
+/// Returns the expected byte of a block: zero before its first write, otherwise dependent on the block and the write.
 fn content(place: usize, number: u64, byte: usize) -> u8 {
     let word = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (place as u64).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     if number == 0 { 0 } else { word.to_le_bytes()[byte % 8] ^ (byte / 8) as u8 }

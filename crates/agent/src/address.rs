@@ -1,4 +1,4 @@
-//! The cluster's address on this node: up, announced, down.
+//! Adds, announces and removes the master IP on this node.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -9,11 +9,11 @@ use protocol::Failure;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// How often it is looked whether an address that was brought up is still there: the guard takes it away when it is started
-/// or the lease ends, and puts it on again only when it is asked.
+/// Interval for checking that the master IP is still configured. The guard removes it when it starts or the lease
+/// expires, and adds it again only on request.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
-/// Puts the address on an interface and takes it off.
+/// Manages the master IP on a local interface.
 #[derive(Default)]
 pub struct AddressKeeper {
     held: Mutex<Option<Held>>,
@@ -23,14 +23,14 @@ struct Held {
     at: Ipv4Addr,
     netmask: u8,
     netdev: String,
-    /// Goes on for two seconds after the address came up.
+    /// Gratuitous ARP, which continues for two seconds after the address is added.
     announcement: arp::Announcement,
     looked: Instant,
 }
 
 impl AddressKeeper {
-    /// Brings the address up on the master of `term` and tells the network. Cheap while it is up, so that it can be called all
-    /// the time. The guard puts it on; only a node that is not armed (`alone`) may do without one.
+    /// Adds and announces the master IP for the master of `term`. Cheap while the address is up, so it can be called in
+    /// a loop. The guard adds the address; only an unarmed node (`alone`) may do so without a guard.
     pub async fn up(
         &self,
         at: Ipv4Addr,
@@ -65,17 +65,17 @@ impl AddressKeeper {
         Ok(())
     }
 
-    /// Takes the address off. Done when this returns without an error, also if it was not there.
+    /// Removes the master IP. Also succeeds if it was not configured.
     pub async fn down(&self, at: Ipv4Addr, netmask: u8, netdev: &str) -> Result<(), Failure> {
         let mut held = self.held.lock().await;
-        // After a change of the cluster's address another one may be up already.
+        // If the master IP was changed, the new one may already be up.
         if let Some(held) = held.take_if(|held| held.at == at) {
             held.announcement.cancel().await;
         }
         remove(at, netmask, netdev).await
     }
 
-    /// Takes off what was brought up, whatever the cluster's address is by now.
+    /// Removes the address that was added, even if the master IP has changed since.
     pub async fn release(&self) -> Result<(), Failure> {
         match self.held.lock().await.take() {
             None => Ok(()),

@@ -1,4 +1,4 @@
-//! This node's certificates, which can be renewed while it goes on.
+//! This node's certificates, which can be renewed without a restart.
 
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
@@ -15,15 +15,15 @@ use tokio::sync::watch;
 
 use crate::home::Home;
 
-/// What this node presents.
+/// The certificates that this node presents.
 pub struct Certificates {
     home: Arc<Home>,
     identity: Arc<Identity>,
-    /// The key for which a certificate was asked last.
+    /// The key of the latest signing request.
     key: Mutex<Option<NodeKey>>,
-    /// What users of the remote API are shown, where that is not the node's own certificate.
+    /// The remote API's certificate, if it differs from the node's.
     pub api: Papers,
-    /// Gets a new value whenever the identity on disk has changed, for the guard to read it again.
+    /// Changes whenever the identity on disk does, so that the guard reloads it.
     pub changed: watch::Sender<Option<Uuid>>,
 }
 
@@ -50,7 +50,7 @@ impl Certificates {
         Self { home, identity, key: Mutex::default(), api, changed: watch::Sender::default() }
     }
 
-    /// Which of them end soon: as in Ganeti a warning 30 days before, an error 7 days before.
+    /// Reports certificates that expire soon: as in Ganeti, a warning 30 days before and an error 7 days before.
     pub fn problems(&self, now: Timestamp) -> Vec<Problem> {
         let all = [(self.identity.papers(), "the node"), (&self.api, "the remote API")];
         let problem = |(papers, of): (&Papers, &str)| {
@@ -68,7 +68,7 @@ impl Certificates {
         all.into_iter().filter_map(problem).collect()
     }
 
-    /// Makes a new key, and a request for a certificate in PEM.
+    /// Generates a key and returns its signing request in PEM.
     pub fn request(&self, name: &str) -> Result<String, Failure> {
         let made = || -> Result<_, IdentityError> {
             let key = NodeKey::generate()?;
@@ -79,7 +79,7 @@ impl Certificates {
         Ok(request)
     }
 
-    /// Takes the certificate that came of the last request, for all connections from now on.
+    /// Installs the certificate issued for the latest request. New connections use it.
     pub fn take(&self, certificate: &str) -> Result<(), Failure> {
         let key = self.key.lock();
         let Some(key) = &*key else {
@@ -91,9 +91,9 @@ impl Certificates {
         Ok(())
     }
 
-    /// Accepts certificates of this CA from now on; `only`: and of no other.
+    /// Trusts a CA from now on; if `only`, exclusively.
     pub fn trust(&self, authority: &str, only: bool) -> Result<(), Failure> {
-        // Also keeps `take` from changing the files meanwhile.
+        // The lock also keeps `install_signed` from changing the files meanwhile.
         let _key = self.key.lock();
         let current = self.home.identity().map_err(|error| failed(&error))?.ok_or_else(Failure::not_a_cluster)?;
         let kept = if only { String::new() } else { current.ca_pem() };
@@ -109,7 +109,7 @@ impl Certificates {
         Ok(())
     }
 
-    /// Presents to users of the remote API what is in a PEM file; `None`: the node's own certificate.
+    /// Sets the remote API's certificate from a PEM file; `None` reverts to the node's own.
     pub fn take_api(&self, file: Option<&FilePart>) -> Result<(), Failure> {
         let pem = file.map(|file| {
             let bytes = STANDARD.decode(&file.data).map_err(|error| failed(&error))?;
@@ -125,7 +125,7 @@ impl Certificates {
     }
 }
 
-/// Names and addresses under which a node is found by browsers and `curl`.
+/// Returns the names and addresses under which browsers and `curl` reach a node.
 pub fn hosts(name: &str, address: Ipv4Addr, cluster: &Cluster) -> [String; 4] {
     [name.to_owned(), address.to_string(), cluster.name.clone(), cluster.address.to_string()]
 }

@@ -1,4 +1,4 @@
-//! Where the daemon keeps its things, and what it runs guests with.
+//! The daemon's local configuration: directories, ports and QEMU.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -9,19 +9,19 @@ use guard::boot_id;
 /// Configuration of one daemon. Everything that concerns the cluster is in the replicated state instead.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Folder for what must survive a reboot: identity, log, state.
+    /// Directory for data that must survive a reboot: identity, Raft log, state.
     pub state_dir: PathBuf,
-    /// Folder for what must not: sockets, runs.
+    /// Directory for data that must not survive a reboot: sockets, run records.
     pub run_dir: PathBuf,
-    /// Folder for logs of guests and of operating systems' scripts.
+    /// Directory for the logs of guests and OS scripts.
     pub log_dir: PathBuf,
-    /// Folders with definitions of operating systems, first match wins.
+    /// Directories with OS definitions; the first match wins.
     pub os_search_path: Vec<PathBuf>,
-    /// Folder with the folders of hooks.
+    /// Parent directory of the hook directories.
     pub hooks_dir: PathBuf,
-    /// Folder with the programs that `gnt-node restricted-command` may run here; `None`: it may run none.
+    /// Directory of the programs that `gnt-node restricted-command` may run here; `None` disables the command.
     pub restricted_commands: Option<PathBuf>,
-    /// QEMU's program.
+    /// The QEMU executable.
     pub qemu: PathBuf,
     /// User and group, by number, that QEMU runs as.
     pub qemu_user: (u32, u32),
@@ -29,7 +29,7 @@ pub struct Config {
     pub host_name: String,
     /// Identity of this boot of this machine; see [`boot_id`].
     pub boot: String,
-    /// The address at which others are listened for; unspecified: all that this machine has.
+    /// The address to listen on; unspecified means all local addresses.
     pub listen: Ipv4Addr,
     /// Port between nodes.
     pub node_port: u16,
@@ -37,11 +37,11 @@ pub struct Config {
     pub api_port: u16,
     /// Port for replication between nodes, at their secondary addresses.
     pub mirror_port: u16,
-    /// Folder in which tests hold the daemon at named points, see [`crate::fault`].
+    /// Directory through which tests pause the daemon at named points; see [`crate::fault`].
     pub fault_points: Option<PathBuf>,
 }
 
-/// Folders that are searched for definitions of operating systems: Ganeti's, then ours.
+/// Search path for OS definitions: Ganeti's directories, then Cardume's.
 pub const OS_SEARCH_PATH: [&str; 5] = [
     "/srv/ganeti/os",
     "/usr/local/lib/ganeti/os",
@@ -50,25 +50,25 @@ pub const OS_SEARCH_PATH: [&str; 5] = [
     "/usr/share/cardume/os",
 ];
 
-/// User and group that QEMU runs as unless told otherwise. A number out of the way of Debian's ranges for people and
-/// services; it needs no entry in `/etc/passwd`.
+/// Default user and group of QEMU. The number is outside Debian's ranges for users and services, and needs no entry in
+/// `/etc/passwd`.
 pub const QEMU_USER: (u32, u32) = (64_777, 64_777);
 
-/// How long the cluster's address may stay up without word from a majority: as long as a lease (protocol, 8).
+/// Returns how long the master IP may stay up without contact to a majority: one lease duration (protocol, 8).
 pub fn address_lease(state: &model::State) -> Duration {
     Duration::from_millis(u64::from(state.lease_ms().max(model::LEASE_MS)))
 }
 
 impl Config {
-    /// Folder of this node's replicas of mirrored disks.
+    /// Returns the directory of this node's replicas.
     pub fn replicas(&self) -> PathBuf {
         self.state_dir.join("disks")
     }
 
-    /// The usual places, for a daemon on this machine.
+    /// Returns the default configuration for this machine.
     ///
     /// # Errors
-    /// When the machine's name or boot can't be read.
+    /// If the host name or boot id can't be read.
     pub fn new(state_dir: PathBuf) -> std::io::Result<Self> {
         let host_name = nix::unistd::gethostname()?;
         Ok(Self {

@@ -1,13 +1,14 @@
-//! Named points at which a test holds the daemon, to end something exactly there.
+//! Fault points: named places at which a test pauses the daemon, to inject a failure exactly there.
 //!
-//! They exist only with the cargo feature `fault-points`, which only dev-dependencies enable, and only in a daemon that was
-//! started with `CARDUME_FAULT_POINTS` naming a directory. A point `P` holds whoever comes to it while the file `P` is in
-//! that directory; `P.reached` is made as soon as somebody is held. Points are
-//! - `master.CALL.before` and `master.CALL.after`: the master is about to ask a node, or has its answer;
-//! - `master.COMMIT.before` and `master.COMMIT.after`, with the name of the first command of a proposal of a job;
-//! - `node.CALL.before` and `node.CALL.after`: a node is about to do what it was asked, or is about to answer;
-//! - `node.sending.begun` and `node.sending.complete`: the first of a guest's memory has left the source, and no more leaves
-//!   it while it is held; the sending has ended, well or not, and nobody was told yet.
+//! They exist only with the cargo feature `fault-points`, which only dev-dependencies enable, and only if
+//! `CARDUME_FAULT_POINTS` names a directory. A point `P` blocks every task that reaches it while the file `P` exists in
+//! that directory, and creates `P.reached` when it does. The points are:
+//! - `master.CALL.before` and `master.CALL.after`: the master is about to call a node, or has its response;
+//! - `master.COMMIT.before` and `master.COMMIT.after`, named after the first command of a job's proposal;
+//! - `node.CALL.before` and `node.CALL.after`: a node is about to execute an RPC, or to respond;
+//! - `node.sending.begun`: the first guest memory has left the migration source, and no more leaves while it is
+//!   blocked;
+//! - `node.sending.complete`: the transfer has succeeded or failed, and that has not been reported yet.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,17 +19,18 @@ const ENABLED: bool = cfg!(feature = "fault-points");
 /// Environment variable that names the directory.
 const VARIABLE: &str = "CARDUME_FAULT_POINTS";
 
-/// How often the file is looked for while somebody is held.
+/// Interval for polling the file while a task is blocked.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// The directory that the environment names. It is created: by that the lab sees that this build has fault points.
+/// Returns the directory named in the environment, and creates it, which tells the lab that this build has fault
+/// points.
 pub(crate) fn directory() -> std::io::Result<Option<PathBuf>> {
     let directory = if ENABLED { std::env::var_os(VARIABLE).map(PathBuf::from) } else { None };
     directory.iter().try_for_each(std::fs::create_dir_all)?;
     Ok(directory)
 }
 
-/// Comes to a point.
+/// Blocks while a test has enabled the named fault point.
 pub async fn point(folder: Option<&PathBuf>, name: impl FnOnce() -> String) {
     if ENABLED && let Some(folder) = folder {
         hold(folder, &name()).await;

@@ -1,7 +1,7 @@
-//! The state directory: who this node is, and its copy of the log.
+//! The state directory: this node's identity and its copy of the Raft log.
 //!
-//! The identity is written last and given up first. With it the node is in a cluster; without it the rest counts for
-//! nothing. So a crash at any moment leaves a node that is either in or out.
+//! The identity is written last and removed first. The node is a cluster member exactly if the identity exists; without
+//! it, all other contents are ignored. A crash at any point therefore leaves the node either in or out of the cluster.
 
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File};
@@ -19,36 +19,36 @@ use rpc::Identity;
 
 use crate::secrets::Keyring;
 
-/// The file with [`Home::bootstrap_peers`], one number a line.
+/// The file that holds [`StateDir::bootstrap_peers`], one node id per line.
 const BOOTSTRAP_PEERS: &str = "bootstrap-peers";
 
 /// Why the state directory or the run directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StateDirError {
-    /// Another one is there.
+    /// Another daemon uses the directory.
     #[error("another daemon already uses {}; stop it first", .0.display())]
     InUse(PathBuf),
-    /// A folder or file can't be made or read.
+    /// A file system operation failed.
     #[error("can't {what} {}", .path.display())]
     Files {
         /// What was attempted.
         what: &'static str,
         /// On which file.
         path: PathBuf,
-        /// The system's reason.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
     /// The node's identity is damaged.
     #[error("the node's identity in {} can't be used", .path.display())]
     Identity {
-        /// Its folder.
+        /// Its directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: rpc::IdentityError,
     },
-    /// The node is in a cluster, but has nothing of its log.
+    /// The node is in a cluster, but its Raft log is missing.
     #[error(
         "this node's copy of the cluster's Raft log is missing from {}, so the node must not vote. Remove the node \
          from the cluster on the master, move the directory 'identity' out of its state directory, and add it again. \
@@ -58,7 +58,7 @@ pub enum StateDirError {
     LogMissing(PathBuf),
 }
 
-/// The state directory of a node, locked for as long as this lives.
+/// A node's state directory, locked until this value is dropped.
 pub struct Home {
     dir: PathBuf,
     /// The cluster keys that this node has.
@@ -69,7 +69,7 @@ pub struct Home {
 }
 
 impl Home {
-    /// Makes the directory where there is none, for root's eyes only, and locks it.
+    /// Creates the directory if needed, readable only by root, and locks it.
     pub fn open(dir: &Path) -> Result<Self, StateDirError> {
         make_private(dir)?;
         let _lock = lock(dir)?;
@@ -87,32 +87,33 @@ impl Home {
         identity_dir(&self.dir)
     }
 
-    /// Where an identity goes that was given up, until it is removed.
+    /// Returns the path to which a revoked identity is moved before it is deleted.
     fn given_up_dir(&self) -> PathBuf {
         self.dir.join("identity.old")
     }
 
-    /// Where the copy of the log is.
+    /// Returns the directory of the Raft log.
     pub fn log_dir(&self) -> PathBuf {
         self.dir.join("raft")
     }
 
-    /// Where finished jobs are kept.
+    /// Returns the directory of archived jobs.
     pub fn job_archive_dir(&self) -> PathBuf {
         self.dir.join("job-archive")
     }
 
-    /// A file that says that this node is a witness. The log has to know before it can read its state.
+    /// Returns the path of the witness marker, which Raft needs before it can read the state.
     fn witness_mark(&self) -> PathBuf {
         self.dir.join("witness")
     }
 
-    /// This node's identity. `None`: it is in no cluster, and of what an interrupted `init` or `join` left, nothing counts.
+    /// Loads this node's identity. `None` means that it is in no cluster; leftovers of an interrupted `init` or `join`
+    /// are then ignored.
     pub fn identity(&self) -> Result<Option<Identity>, StateDirError> {
         let path = self.identity_dir();
         let identity = Identity::load(&path).map_err(|source| StateDirError::Identity { path, source })?;
-        // A voter without its log has forgotten what it promised: it could elect a master that lacks what is committed.
-        // An empty file would be taken for a new store.
+        // A voter without its log has forgotten its promises, and could elect a master that lacks committed entries. An
+        // empty file would pass for a new store.
         let has_log = std::fs::metadata(self.log_dir().join(consensus::FILE_NAME)).is_ok_and(|file| file.len() > 0);
         if identity.is_some() && !has_log {
             return Err(StateDirError::LogMissing(self.log_dir()));
@@ -120,13 +121,13 @@ impl Home {
         Ok(identity)
     }
 
-    /// Puts the node into a cluster, for good. Its log must be there already.
+    /// Saves the identity, which durably makes the node a cluster member. Its Raft log must already exist.
     pub fn settle(&self, identity: &Identity) -> Result<(), StateDirError> {
         let path = self.identity_dir();
         identity.save(&path).map_err(|source| StateDirError::Identity { path, source })
     }
 
-    /// Puts a renewed identity in the place of the one that there is. After a crash one of them is there, whole.
+    /// Atomically replaces the identity with a renewed one.
     pub fn renew(&self, identity: &Identity) -> Result<(), StateDirError> {
         let (path, fresh) = (self.identity_dir(), self.dir.join("identity.new"));
         remove(&fresh)?;
@@ -137,12 +138,12 @@ impl Home {
         remove(&fresh)
     }
 
-    /// Where the certificate is that users of the remote API are shown, with its key, if it is not the node's own.
+    /// Returns the path of the remote API's own certificate and key.
     pub fn api_certificate(&self) -> PathBuf {
         self.dir.join("rapi/certificate.pem")
     }
 
-    /// Keeps such a certificate; `None`: there is none any more.
+    /// Saves the remote API's certificate, or removes it if `None`.
     pub fn keep_api_certificate(&self, pem: Option<&str>) -> Result<(), StateDirError> {
         let path = self.api_certificate();
         let Some(pem) = pem else {
@@ -155,29 +156,29 @@ impl Home {
         atomic_write(&path, pem, 0o600, Durability::Durable).map_err(failed("write", &path))
     }
 
-    /// Makes the folder of the log.
+    /// Creates the directory of the Raft log.
     pub fn make_log_dir(&self) -> Result<PathBuf, StateDirError> {
         let path = self.log_dir();
         make_private(&path)?;
         Ok(path)
     }
 
-    /// Where the log of an older incarnation of the cluster is kept that this node has given up.
+    /// Returns the path at which the Raft log of an abandoned incarnation is preserved.
     pub fn saved_log(&self, incarnation: u64) -> PathBuf {
         self.dir.join(format!("log.{incarnation}.saved"))
     }
 
-    /// Where it is written down what such a log had and the cluster has not.
+    /// Returns the path of the report on entries that such a log has and the cluster lacks.
     pub fn surplus(&self, incarnation: u64) -> PathBuf {
         self.dir.join(format!("log.{incarnation}.beyond"))
     }
 
-    /// The nodes from which this one takes its first log entries, while it has none with which to check signatures.
+    /// Returns the nodes from which this one accepts its first log entries, before it can verify signatures.
     pub fn bootstrap_peers(&self) -> Option<BTreeSet<NodeId>> {
         self.bootstrap_peers.lock().clone()
     }
 
-    /// Sets these; `None`: any member will do.
+    /// Sets the bootstrap peers; `None` accepts any member.
     pub fn set_bootstrap_peers(&self, peers: Option<BTreeSet<NodeId>>) -> Result<(), StateDirError> {
         let path = self.dir.join(BOOTSTRAP_PEERS);
         let write = |peers: &BTreeSet<NodeId>| {
@@ -194,12 +195,12 @@ impl Home {
         Ok(())
     }
 
-    /// Whether this node is a witness, as far as it knows.
+    /// Returns whether this node was last known to be a witness.
     pub fn is_witness(&self) -> bool {
         self.witness_mark().exists()
     }
 
-    /// Notes whether this node is a witness. Without the note it only stands for election earlier than it should.
+    /// Records whether this node is a witness. If that fails, the node merely starts elections too early.
     pub fn mark_witness(&self, is_witness: bool) {
         let path = self.witness_mark();
         let outcome = match is_witness {
@@ -212,12 +213,12 @@ impl Home {
         }
     }
 
-    /// How long the cluster's leases are, milliseconds, as far as this node knows.
+    /// Returns the last known lease duration in milliseconds.
     pub fn lease_ms(&self) -> u32 {
         noted_lease(&self.dir)
     }
 
-    /// Notes how long they are.
+    /// Records the lease duration.
     pub fn note_lease(&self, lease_ms: u32) {
         if self.lease_ms() == lease_ms {
             return;
@@ -227,7 +228,7 @@ impl Home {
         }
     }
 
-    /// Gives the identity up, at once and durably: from now on the node is in no cluster, also after a crash.
+    /// Atomically and durably gives up the identity, which takes the node out of the cluster.
     pub fn renounce(&self) -> Result<(), StateDirError> {
         let (path, given_up) = (self.identity_dir(), self.given_up_dir());
         remove(&given_up)?;
@@ -238,7 +239,7 @@ impl Home {
         fsutil::sync_dir(&self.dir).map_err(failed("sync", &self.dir))
     }
 
-    /// Removes everything of the cluster.
+    /// Removes all cluster data.
     pub fn forget(&self) -> Result<(), StateDirError> {
         self.renounce()?;
         remove(&self.given_up_dir())?;
@@ -259,17 +260,17 @@ impl Home {
     }
 }
 
-/// A file in a node's state directory that says that the node may be armed.
+/// Returns the path of the marker that says that the node may be armed.
 pub(crate) fn armed_mark(state_dir: &Path) -> PathBuf {
     state_dir.join("armed")
 }
 
-/// A file in a node's state directory with what the node knows of its exemption from the lease.
+/// Returns the path of the file with the node's view of its lease exemption.
 pub(crate) fn exemption_mark(state_dir: &Path) -> PathBuf {
     state_dir.join("exemption")
 }
 
-/// Locks a folder that two daemons may not share.
+/// Locks a directory against use by a second daemon.
 pub fn lock(dir: &Path) -> Result<File, StateDirError> {
     let path = lock_file(dir);
     match try_lock(&path) {
@@ -279,7 +280,7 @@ pub fn lock(dir: &Path) -> Result<File, StateDirError> {
     }
 }
 
-/// A directory that root alone can read; one that is there stays as it is.
+/// Creates a directory that only root can read. An existing one is left unchanged.
 fn make_private(dir: &Path) -> Result<(), StateDirError> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed("create", dir))
 }
@@ -291,7 +292,7 @@ fn remove(dir: &Path) -> Result<(), StateDirError> {
     }
 }
 
-/// Puts an error of the file system into words.
+/// Returns a function that adds the operation and path to an I/O error.
 pub fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StateDirError {
     let path = path.to_owned();
     move |source| StateDirError::Files { what, path, source }

@@ -1,7 +1,7 @@
-//! Fault tolerance (`-H ft=on`): this node sends checkpoints of such guests to their backups.
+//! Fault tolerance (`-H ft=on`): sends the checkpoints of this node's guests to their backup nodes.
 //!
-//! No job and no master has a part in it. The node follows the state: so a guest is protected again by itself after a
-//! migration, a takeover, a reboot, or the return of its backup.
+//! Neither jobs nor the master are involved. The node reconciles with the state, so protection resumes automatically
+//! after a migration, a takeover, a reboot or the return of the backup node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,16 +20,16 @@ use crate::chain;
 use crate::member::Member;
 use crate::migration::tunnel;
 
-/// Where checkpoints come in.
+/// The stream path for incoming checkpoints.
 pub const PATH: &str = "/checkpoints";
 
-/// The least time between two looks at the state.
+/// Minimum interval between reconciliations with the state.
 const LOOK: Duration = Duration::from_millis(250);
-/// Pause before checkpoints are begun again, which costs all of the guest's memory each time; doubled after each failure.
+/// Delay before restarting checkpoints, which resends all guest memory. Doubled after each failure.
 const AGAIN: Duration = Duration::from_secs(2);
 const AGAIN_LATER: Duration = Duration::from_secs(60);
 
-/// Whose checkpoints they are.
+/// The guest from which a stream of checkpoints comes.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Origin {
     /// The protected instance.
@@ -38,7 +38,7 @@ pub struct Origin {
     pub owner: NodeLife,
     /// Its run on that node.
     pub run: RunId,
-    /// Its machine as it was started, whatever was configured since.
+    /// The machine type with which it was started, regardless of later configuration changes.
     pub machine: String,
     /// Its memory size.
     pub memory_mib: u64,
@@ -46,7 +46,7 @@ pub struct Origin {
     pub vcpus: u32,
 }
 
-/// What is to be sent where.
+/// A guest whose checkpoints this node must send, and their destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Duty {
     instance: InstanceId,
@@ -77,12 +77,12 @@ impl Duty {
     }
 }
 
-/// How long a node may be silent in this cluster.
+/// Returns the cluster's lease duration.
 pub fn lease(state: &State) -> Duration {
     Duration::from_millis(state.cluster.as_ref().map_or(0, |cluster| cluster.lease_ms).into())
 }
 
-/// When the last checkpoint of each run was stored. The hypervisor sends them as long as somebody listens here.
+/// When each run's last checkpoint was stored. The hypervisor keeps sending while its receiver is in this map.
 #[derive(Default)]
 pub(crate) struct Protections(Mutex<BTreeMap<RunId, watch::Receiver<Option<Instant>>>>);
 
@@ -91,7 +91,7 @@ impl Protections {
         self.0.lock()
     }
 
-    /// How old the checkpoint is that the run's backup has; `None` while none are being stored.
+    /// Returns the age of the checkpoint on the run's backup node; `None` while none are being stored.
     pub fn age(&self, run: RunId) -> Option<Duration> {
         self.lock().get(&run)?.borrow().map(|stored| stored.elapsed())
     }
@@ -137,7 +137,7 @@ impl Member {
         }
     }
 
-    /// Returns when they have ended, or the guest does not run.
+    /// Sends checkpoints until the stream ends. Returns immediately if the guest is not running.
     async fn send_checkpoints(&self, duty: &Duty) -> Result<(), String> {
         let driver = self.agent.hypervisor(&duty.hypervisor).map_err(|failure| failure.text)?;
         let (name, node) = (run_name(duty.run), duty.backup.node);
@@ -145,21 +145,21 @@ impl Member {
         let Some(Running { machine, memory_mib, vcpus, .. }) = running else { return Ok(()) };
         let origin = Origin { instance: duty.instance, owner: duty.owner, run: duty.run, machine, memory_mib, vcpus };
         let origin = serde_json::to_vec(&self.letter(origin)).map_err(|error| chain(&error))?;
-        // The network for disks carries memory too.
+        // Guest memory uses the replication network.
         let address = self.state().nodes.get(&node).ok_or("its backup node has left the cluster")?.secondary_ip;
         let address = (address, self.config.node_port).into();
         let stream = self.client.open_stream(node.0, address, Lane::Bulk, PATH, origin.into(), duty.options.silence);
         let stream = stream.await.map_err(|error| chain(&error))?;
         let (end, ours) = tunnel::ends().map_err(|error| chain(&error))?;
         let carrying = tunnel::Carrying::start(ours, stream, std::future::ready(()));
-        // The guest waits for each checkpoint.
+        // No pacing, because the guest waits for each checkpoint.
         carrying.stop_pacing();
         let (stored, told) = watch::channel(None);
         self.agent.protections.lock().insert(duty.run, told);
         driver.send_checkpoints(&name, end, duty.options, stored).await.map_err(|error| chain(&error))
     }
 
-    /// The backup's end of the stream.
+    /// Receives a stream of checkpoints as the backup node.
     pub async fn back_up(&self, origin: Origin, upgrade: Upgrade) -> Result<(), Fault> {
         let state = self.state();
         let is_meant = |instance: &&Instance| {

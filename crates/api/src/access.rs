@@ -1,4 +1,4 @@
-//! Who may ask what, and how it is called in the log.
+//! Authorization of requests, their descriptions for the audit log, and redaction of replies.
 
 use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
@@ -10,17 +10,17 @@ use serde_json::{Value, json};
 
 use crate::refusal::Refusal;
 
-/// Who asks. Put into a request's extensions by whoever has found out.
+/// The authenticated sender of a request. The authenticating layer stores it in the request's extensions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// Name for jobs and for the log: `root`, `uid:1000`.
+    /// The name recorded in jobs and in the audit log, such as `root` or `uid:1000`.
     pub name: String,
-    /// Whether they may change anything, or only look.
+    /// Whether the caller has write access. Otherwise it is read-only.
     pub may_change: bool,
 }
 
 impl Caller {
-    /// A caller who may do this.
+    /// Fails with status 403 if the request `changes` something and the caller is read-only.
     pub(crate) fn permit(&self, what: &str, changes: bool) -> Result<(), Refusal> {
         if self.may_change || !changes {
             return Ok(());
@@ -44,7 +44,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
     }
 }
 
-/// A request in a few words, for the log. Has nothing of what must stay secret, such as a join token.
+/// Summarizes a request for the audit log. Omits secrets such as join tokens.
 pub(crate) fn describe(request: &Request) -> String {
     match request {
         Request::Status => "status".into(),
@@ -107,7 +107,7 @@ pub(crate) fn conceal(request: &Request, reply: Answer) -> Result<Answer, Failur
     to_answer(&job)
 }
 
-/// Reads the daemon's reply.
+/// Deserializes the daemon's reply.
 pub(crate) fn read<'a, T: serde::Deserialize<'a>>(reply: &'a Answer) -> Result<T, Failure> {
     serde_json::from_str(reply.get()).map_err(|why| Failure::failed(format!("Cannot parse the daemon's reply: {why}")))
 }

@@ -1,15 +1,16 @@
-//! The daemon's API over HTTP.
+//! The daemon's HTTP API.
 //!
-//! [`router`] has the routes; who asks is decided before, where the connection comes in, and travels with the request as a
-//! [`Caller`]. [`serve_socket`] serves them on a unix socket, where the kernel says who the caller is.
+//! [`router`] defines the routes. The caller is authenticated earlier, where the connection is accepted, and is
+//! attached to each request as a [`Caller`]. [`serve_socket`] serves the routes on a Unix socket and identifies callers
+//! by their peer credentials.
 //!
-//! | route | for |
+//! | route | purpose |
 //! |---|---|
 //! | `POST` [`CALL_PATH`](protocol::wire::CALL_PATH) | a [`Request`](protocol::wire::Request); the reply is JSON, or a [`Failure`](protocol::Failure) with a status of 400 or more |
-//! | `POST` [`CONSOLE_PATH`](protocol::wire::CONSOLE_PATH)`/{instance}` | a console: after status 101 the connection carries the guest's bytes, until either side ends it |
-//! | `GET` [`STATUS_PATH`] | what this node is, for probes and for people with `curl` |
+//! | `POST` [`CONSOLE_PATH`](protocol::wire::CONSOLE_PATH)`/{instance}` | a serial console: after status 101 the connection carries raw bytes until either side closes it |
+//! | `GET` [`STATUS_PATH`] | this node's status, for health probes and `curl` |
 //!
-//! [`rapi`] is Ganeti's remote API, for port 5080: there a password or an API token says who the caller is.
+//! [`rapi`] implements Ganeti's remote API on port 5080, where callers authenticate with a password or an API token.
 
 mod access;
 pub mod rapi;

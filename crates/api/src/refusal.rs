@@ -1,11 +1,11 @@
-//! Failures as HTTP answers.
+//! Conversion of failures to HTTP responses.
 
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use protocol::{ErrorCode, Failure, FailureKind};
 
-/// A failure with its status.
+/// A failure and its HTTP status.
 #[derive(Debug)]
 pub struct Refusal {
     status: StatusCode,
@@ -13,22 +13,22 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// A failure with a status of its own.
+    /// Creates an error response with an explicit status.
     pub(crate) fn new(status: StatusCode, failure: Failure) -> Self {
         Self { status, failure }
     }
 
-    /// A request that can't be understood.
+    /// Creates the error response to an invalid request.
     pub(crate) fn not_understood(status: StatusCode, text: impl Into<String>) -> Self {
         Self::new(status, Failure::refused(ErrorCode::WrongInput, text))
     }
 
-    /// Its status.
+    /// Returns the HTTP status.
     pub(crate) fn status(&self) -> StatusCode {
         self.status
     }
 
-    /// The failure, for the log.
+    /// Returns the failure.
     pub(crate) fn failure(&self) -> &Failure {
         &self.failure
     }
@@ -46,7 +46,8 @@ impl IntoResponse for Refusal {
     }
 }
 
-/// The status that fits a failure. What can be tried again as it is has 503; what may have been done, 504.
+/// Maps a failure to an HTTP status. 503 means that the request can safely be retried; 504 means that it may have been
+/// executed.
 fn status(failure: &Failure) -> StatusCode {
     match (failure.kind, failure.code) {
         (FailureKind::Prerequisite, Some(ErrorCode::UnknownEntity)) => StatusCode::NOT_FOUND,

@@ -1,4 +1,4 @@
-//! The routes.
+//! The routes of the local API and their handlers.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -22,16 +22,16 @@ use crate::access::{Caller, conceal, describe};
 use crate::refusal::Refusal;
 use crate::throttle::{Pass, Throttle, respond, too_many};
 
-/// Where the node's own status is.
+/// The path of this node's status.
 pub const STATUS_PATH: &str = "/cardume/1/status";
 
-/// Bytes that the body of a request has at the most.
+/// The maximum size of a request body, in bytes.
 pub const BODY_LIMIT: usize = REQUEST_SIZE.value;
 
-/// Characters of a request or a refusal that go into the log.
+/// The maximum number of characters logged of a request or an error.
 pub(crate) const LOGGED: usize = 2000;
 
-/// The API's routes. Each request needs a [`Caller`] in its extensions, and is refused without.
+/// Builds the API's router. Requests without a [`Caller`] in their extensions are rejected.
 pub fn router(handle: Arc<dyn Handle>) -> Router {
     Router::new()
         .route(CALL_PATH, post(call))
@@ -71,13 +71,13 @@ async fn status(
     Ok(respond(answer(handle, caller, Request::Status).await?, pass))
 }
 
-/// Counts a request, unless it is root's.
+/// Applies the rate limits to a read-only caller. Callers with write access are exempt.
 fn admit(throttle: &Throttle, caller: &Caller) -> Result<Option<Pass>, Refusal> {
     let pass = (!caller.may_change).then(|| throttle.admit(&caller.name, Instant::now())).transpose();
     pass.map_err(|limit| Refusal::not_understood(StatusCode::TOO_MANY_REQUESTS, too_many(&caller.name, limit)))
 }
 
-/// Reads a body, and checks the limits on its JSON.
+/// Reads a request body and checks it against the size and JSON limits.
 pub(crate) async fn read_body(body: Body, limit: Limit) -> Result<Bytes, Refusal> {
     let bytes = to_bytes(body, limit.value).await.map_err(|_| {
         let text = format!("The request is incomplete, or {}", Exceeded(limit));
@@ -88,7 +88,7 @@ pub(crate) async fn read_body(body: Body, limit: Limit) -> Result<Bytes, Refusal
     Ok(bytes)
 }
 
-/// Answers a request, if the caller may ask it, and keeps a record.
+/// Authorizes a request, records it in the audit log and executes it.
 pub(crate) async fn answer(handle: Arc<dyn Handle>, caller: Caller, request: Request) -> Result<Answer, Refusal> {
     let what = format!("{:.LOGGED$}", describe(&request));
     let changing = request.changes();
@@ -96,7 +96,7 @@ pub(crate) async fn answer(handle: Arc<dyn Handle>, caller: Caller, request: Req
     let result = match caller.permit(&what, changing).and_then(|()| Ok(request.check_limits()?)) {
         Err(refusal) => Err(refusal),
         Ok(()) if changing => {
-            // In a task of its own: a caller who goes away must not leave a change half done.
+            // Run it in its own task, so that a client that disconnects does not cancel a change halfway.
             let name = caller.name.clone();
             match rpc::pool::REQUESTS.spawn(async move { handle.call(request, &name).await }).await {
                 Ok(result) => result.map_err(Refusal::from),
@@ -121,7 +121,7 @@ pub(crate) async fn answer(handle: Arc<dyn Handle>, caller: Caller, request: Req
     result
 }
 
-/// Records who asks for what, before it is done: what the daemon dies of is in the log too.
+/// Logs a request before it is executed, so that one that crashes the daemon is in the log too.
 fn record(caller: &Caller, what: &str, changing: bool) {
     if changing {
         tracing::info!(target: "audit", user = caller.name, request = what, "asked");
@@ -138,7 +138,7 @@ async fn console(
 ) -> Result<Response, Refusal> {
     let Path(instance) = instance.map_err(|error| Refusal::not_understood(error.status(), error.body_text()))?;
     let what = format!("console {instance}");
-    // Who types into a guest changes it.
+    // Console input can change the guest, so it requires write access.
     record(&caller, &what, true);
     caller.permit(&what, true)?;
     let upgrade =
@@ -162,8 +162,8 @@ fn asks_for_console(headers: &HeaderMap) -> bool {
     headers.get(UPGRADE).is_some_and(|wanted| wanted.as_bytes().eq_ignore_ascii_case(CONSOLE_PROTOCOL.as_bytes()))
 }
 
-/// Moves bytes both ways until either side ends. A guest never ends by itself, so the end of what the client sends has to end
-/// the console: else one whose client went away would stay open until the guest prints something.
+/// Copies bytes in both directions until either side closes. End of input from the client must close the console:
+/// otherwise the console of a disconnected client would stay open until the guest next prints something.
 async fn connect(upgrade: OnUpgrade, console: Box<dyn Console>) -> std::io::Result<u64> {
     let client = TokioIo::new(upgrade.await.map_err(std::io::Error::other)?);
     let (mut from_client, mut to_client) = tokio::io::split(client);

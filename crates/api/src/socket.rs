@@ -1,4 +1,4 @@
-//! The API on a unix socket: for this machine's root, and for the group that may look.
+//! Serves the API on a Unix socket, with full access for root and read-only access for one group.
 
 use std::fs::{DirBuilder, File, Permissions};
 use std::io;
@@ -25,35 +25,35 @@ use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use crate::access::Caller;
 use crate::routes::router;
 
-/// Members of this group may look. Where it does not exist, root alone has the socket.
+/// The group whose members have read-only access. If it does not exist, only root can use the socket.
 pub const GROUP: &str = "cardume";
 
-/// Connections that wait to be taken.
+/// The listen backlog.
 const BACKLOG: u32 = 128;
 
-/// Why the API can't be served.
+/// An error in setting up the API socket.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// Another process is there.
+    /// Another process is listening on the socket.
     #[error("another daemon is already listening on {}; stop it first", path.display())]
     Taken {
-        /// The socket.
+        /// The socket's path.
         path: PathBuf,
     },
-    /// Something else has the name.
+    /// The path exists and is not a socket.
     #[error("{} exists and is not a socket; remove it or move it away", path.display())]
     NotASocket {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
     },
-    /// Something on the way to the socket can't be done.
+    /// A file system operation failed.
     #[error("cannot {action} {}", path.display())]
     Io {
-        /// What was attempted.
+        /// The attempted operation.
         action: &'static str,
-        /// On which file.
+        /// The file that it was attempted on.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -64,15 +64,15 @@ fn cannot(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ApiErr
     move |source| ApiError::Io { action, path, source }
 }
 
-/// A served socket. When it is dropped, the socket goes and no more connections are taken; what was asked before is still
+/// A running API server. Dropping it removes the socket and stops accepting connections; requests in progress are still
 /// answered.
 #[derive(Debug)]
 #[must_use = "dropping the server removes the socket"]
 pub struct Server {
     path: PathBuf,
-    /// Device and inode of our socket: by the time that we go, another daemon may have put its own there.
+    /// The device and inode of the socket. By shutdown, another daemon may have replaced it with its own.
     identity: (u64, u64),
-    /// Dropped with the rest: that ends the acceptance of connections.
+    /// Dropping this stops the accept loop.
     _running: oneshot::Sender<()>,
 }
 
@@ -85,10 +85,10 @@ impl Drop for Server {
     }
 }
 
-/// Serves the API on a unix socket, from now on until the [`Server`] is dropped.
+/// Serves the API on a Unix socket until the [`Server`] is dropped.
 ///
-/// The socket's folder is made if it isn't there. A socket that a daemon left behind is replaced. Root, and the user that the
-/// daemon runs as, may do everything; members of [`GROUP`] may look. The kernel says who asks.
+/// Creates the socket's directory if needed, and replaces a stale socket. Callers are identified by their peer
+/// credentials: root and the daemon's own user have full access, and members of [`GROUP`] have read-only access.
 ///
 /// # Errors
 /// See [`ApiError`].
@@ -99,7 +99,7 @@ pub async fn serve_socket(handle: Arc<dyn Handle>, path: &Path) -> Result<Server
     drop(lock);
     let found = std::fs::symlink_metadata(path).map_err(cannot("stat", path))?;
     let (running, ended) = oneshot::channel();
-    // From here on the socket is removed also if something fails.
+    // From here on, an error also removes the socket.
     let server = Server { path: path.to_owned(), identity: (found.dev(), found.ino()), _running: running };
     open_to_group(path)?;
 
@@ -114,8 +114,8 @@ pub async fn serve_socket(handle: Arc<dyn Handle>, path: &Path) -> Result<Server
     Ok(server)
 }
 
-/// Makes the socket's folder where there is none, and holds it while a socket is put there: of two daemons that start at once,
-/// neither shall take the other's fresh socket for an abandoned one.
+/// Creates the socket's directory if needed, and locks it while the socket is set up. Otherwise, of two daemons that
+/// start at once, one could mistake the other's new socket for a stale one.
 fn lock_folder(path: &Path) -> Result<Flock<File>, ApiError> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let made = DirBuilder::new().recursive(true).mode(0o755).create(folder);
@@ -127,7 +127,7 @@ fn lock_folder(path: &Path) -> Result<Flock<File>, ApiError> {
     })
 }
 
-/// Takes away the socket of a daemon that is gone.
+/// Removes a socket on which no daemon is listening.
 async fn make_room(path: &Path) -> Result<(), ApiError> {
     match std::fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -146,13 +146,13 @@ async fn make_room(path: &Path) -> Result<(), ApiError> {
 
 fn listen(path: &Path) -> io::Result<UnixListener> {
     let socket = UnixSocket::new_stream()?;
-    // A socket's file gets the mode that the socket has when it is bound, so at no time can anybody else open it.
+    // The socket file inherits the mode that the socket has when it is bound, so other users can never open it.
     fchmod(socket.as_fd(), Mode::S_IRUSR | Mode::S_IWUSR)?;
     socket.bind(path)?;
     socket.listen(BACKLOG)
 }
 
-/// Lets the group in, if there is one.
+/// Gives [`GROUP`] access to the socket, if that group exists.
 fn open_to_group(path: &Path) -> Result<(), ApiError> {
     match Group::from_name(GROUP) {
         Ok(Some(group)) => {
@@ -164,10 +164,10 @@ fn open_to_group(path: &Path) -> Result<(), ApiError> {
     std::fs::set_permissions(path, Permissions::from_mode(0o660)).map_err(cannot("set the mode of", path))
 }
 
-/// Connections of those who may only read.
+/// Limits the number of read-only connections.
 static READERS: Semaphore = Semaphore::const_new(SOCKET_CONNECTIONS.value);
 
-/// Lives as long as its connection.
+/// Per-connection state, dropped when the connection closes.
 #[derive(Clone)]
 struct Connection {
     caller: Caller,
@@ -175,14 +175,14 @@ struct Connection {
 }
 
 impl Connection {
-    /// Counts the connection of a reader. One too many is refused and closed.
+    /// Counts a read-only connection against the limit. If it is over the limit, sends status 429 and shuts it down.
     fn new(stream: &UnixStream, caller: Caller) -> Self {
         let counted = (!caller.may_change).then(|| READERS.try_acquire());
         if let Some(Err(_)) = counted {
             let text = format!("The group '{GROUP}' {}; try again later", Exceeded(SOCKET_CONNECTIONS));
             let body = serde_json::json!(Failure::refused(ErrorCode::TempInsufficientResources, text)).to_string();
             let response = format!("HTTP/1.1 429 Too Many Requests\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-            // A client that has gone needs neither.
+            // Both calls fail harmlessly if the client has disconnected.
             let _ = nix::unistd::write(stream, response.as_bytes());
             let _ = shutdown(stream.as_raw_fd(), Shutdown::Both);
         }
@@ -203,7 +203,8 @@ impl Connected<IncomingStream<'_, UnixListener>> for Connection {
     }
 }
 
-/// A user of this machine. Who the daemon itself runs as could do everything without it.
+/// Returns the caller for a local user. The daemon's own user has write access, because it could do anything without
+/// the API.
 fn local_caller(uid: u32, daemon: u32) -> Caller {
     let name = if uid == 0 { "root".into() } else { format!("uid:{uid}") };
     Caller { name, may_change: uid == 0 || uid == daemon }

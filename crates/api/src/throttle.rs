@@ -1,4 +1,4 @@
-//! Limits on the rate and number of each user's requests (`docs/reference/input-limits.md`).
+//! Per-user limits on the request rate and on concurrent requests (`docs/reference/input-limits.md`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,39 +12,41 @@ use parking_lot::Mutex;
 use protocol::handle::Answer;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Listings of one user that are being made or sent. Each may take tens of MiB until the client has read it; further ones wait.
+/// The maximum number of listings per user that are being built or sent. Each can occupy tens of MiB until the client
+/// has read it, so further ones wait.
 const LISTINGS: usize = 8;
-/// The requests of this long may come at once.
+/// A burst may contain this period's allowance of requests.
 const BURST: Duration = Duration::from_secs(1);
 
-/// What each user has asked for lately.
+/// The rate limiter, with each user's recent usage.
 #[derive(Default)]
 pub(crate) struct Throttle(Mutex<Users>);
 
 #[derive(Default)]
 struct Users {
     by_name: HashMap<String, Usage>,
-    /// At this many, the idle ones are forgotten.
+    /// The number of entries at which idle users are removed.
     prune_at: usize,
 }
 
 struct Usage {
-    /// When the requests so far will have been used up at the allowed rate.
+    /// The time by which the requests so far would be complete at the allowed rate.
     busy_until: Instant,
-    /// Each [`Pass`] of the user holds a reference, which counts them.
+    /// Each [`RequestPermit`] of the user holds a reference, so the reference count gives the number of concurrent
+    /// requests.
     listings: Arc<Listings>,
 }
 
 struct Listings(Arc<Semaphore>);
 
-/// A request that was let in. It counts until this is dropped.
+/// The permit of an admitted request. The request counts as in progress until this is dropped.
 pub(crate) struct Pass {
     listings: Arc<Listings>,
     listing: Option<OwnedSemaphorePermit>,
 }
 
 impl Throttle {
-    /// Lets a request of `user` in, or names the limit that it exceeds.
+    /// Admits a request from `user`, or returns the limit that it exceeds.
     pub(crate) fn admit(&self, user: &str, now: Instant) -> Result<Pass, Exceeded> {
         let mut users = self.0.lock();
         if users.by_name.len() >= users.prune_at {
@@ -64,18 +66,18 @@ impl Throttle {
 }
 
 impl Pass {
-    /// Waits until the user may have one more listing.
+    /// Waits for one of the user's listing slots.
     pub(crate) async fn begin_listing(&mut self) {
         self.listing = Arc::clone(&self.listings.0).acquire_owned().await.ok();
     }
 }
 
-/// The text of a refusal with status 429.
+/// Returns the message for status 429.
 pub(crate) fn too_many(user: &str, limit: Exceeded) -> String {
     format!("User '{user}' {limit}. Nothing was done; try again in a second")
 }
 
-/// The response with an answer. The request counts until the last byte is sent.
+/// Builds the response for a reply. The permit is held until the last byte has been sent.
 pub(crate) fn respond(answer: Answer, pass: Option<Pass>) -> Response {
     struct Counted {
         answer: Answer,

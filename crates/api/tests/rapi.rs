@@ -1,4 +1,4 @@
-//! The remote API before a daemon that answers from a script: what reaches the daemon, and what never does.
+//! Tests of the remote API against a fake daemon: which requests reach the daemon, and which never do.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
 #[path = "rapi/frozen.rs"]
@@ -29,10 +29,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tower_service::Service as _;
 
-/// A job of the watcher.
+/// The ID of a restart job submitted by the watcher.
 const RESTART: JobId = JobId(18);
 
-/// A daemon with one instance, one node and one job. Keeps what it was asked to change.
+/// A fake daemon with one instance, one node and one job. It records the changes requested of it.
 #[derive(Default)]
 struct Script {
     asked: Mutex<Vec<(Request, String)>>,
@@ -147,7 +147,7 @@ impl Server {
         self.send(request.body(Body::from(body)).unwrap()).await
     }
 
-    /// What was submitted since the last time.
+    /// Returns the jobs submitted since the last call.
     fn submitted(&self) -> Vec<(Vec<Opcode>, String)> {
         let asked = std::mem::take(&mut *self.script.asked.lock().unwrap());
         let submits = asked.into_iter().filter_map(|(request, user)| match request {
@@ -362,7 +362,7 @@ async fn bad_input_is_refused_with_a_sentence_and_changes_nothing() {
     assert_eq!(server.submitted().len(), 1);
 }
 
-/// Names of parameters and values as they come, many of them right.
+/// Generates JSON bodies, in which many parameter names and values are valid.
 fn bodies() -> impl Strategy<Value = Value> {
     let name = prop_oneof![
         prop::sample::select(vec![
@@ -416,7 +416,7 @@ fn bodies() -> impl Strategy<Value = Value> {
     })
 }
 
-/// Methods with paths, most of them there.
+/// Generates methods and paths, most of which exist.
 fn targets() -> impl Strategy<Value = (Method, String)> {
     let part = prop::sample::select(vec![
         "2",
@@ -490,7 +490,7 @@ fn targets() -> impl Strategy<Value = (Method, String)> {
     })
 }
 
-/// A request that may be right or not: method, path, body, its kind, login.
+/// A possibly invalid request: method and path, body, content type, and authorization header.
 type Attempt = ((Method, String), Vec<u8>, Option<String>, Option<String>);
 
 fn attempts() -> impl Strategy<Value = Attempt> {
@@ -508,7 +508,7 @@ fn attempts() -> impl Strategy<Value = Attempt> {
     (targets(), body, prop::option::weighted(0.8, kind), login)
 }
 
-/// Sends it to a server of its own. Returns the status and whether a job came of it.
+/// Sends a request to a new server. Returns the status, and whether a change reached the daemon.
 async fn attempt(((method, path), body, kind, login): Attempt) -> Result<(u16, bool), TestCaseError> {
     let server = serve(false);
     let mut request = HttpRequest::builder().method(method.clone()).uri(&path);
@@ -517,7 +517,7 @@ async fn attempt(((method, path), body, kind, login): Attempt) -> Result<(u16, b
             request = request.header(name, value);
         }
     }
-    // Some paths are none, and never come so far.
+    // Some generated paths are not valid URIs, and cannot be sent.
     let Ok(mut request) = request.body(Body::from(body)) else { return Ok((400, false)) };
     request.extensions_mut().insert(PeerAddr(SocketAddr::from(([10, 0, 0, 1], 1))));
     let response = server.router.clone().call(request).await.unwrap();
@@ -541,7 +541,7 @@ async fn attempt(((method, path), body, kind, login): Attempt) -> Result<(u16, b
     Ok((status, !asked.is_empty()))
 }
 
-/// No panic, no 5xx but the 501 for what is not there, and nothing changes when a request is refused.
+/// No request causes a panic or a 5xx status other than 501, and a rejected request changes nothing.
 #[test]
 fn no_request_does_harm() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -553,7 +553,7 @@ fn no_request_does_harm() {
         Ok(())
     });
     outcome.unwrap();
-    // Or it would prove little.
+    // Check that the generated requests cover the main outcomes.
     let seen = seen.into_inner().unwrap();
     let often = |outcome| seen.get(&outcome).is_some_and(|count| *count > 30);
     assert!(often((200, true)) && often((200, false)) && often((400, false)), "{seen:?}");

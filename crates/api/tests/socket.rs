@@ -1,4 +1,4 @@
-//! The API on a real unix socket, before a daemon that answers from a script.
+//! Tests of the API on a real Unix socket, against a fake daemon.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
 use std::io;
@@ -24,10 +24,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Notify, mpsc};
 
-/// A daemon with the instance `vm 1`, whose console gives back what it gets. Tells what it did.
+/// A fake daemon with one instance, `vm 1`. It reports its actions on `done`, and the guest end of each console on
+/// `guests`.
 struct Script {
     done: mpsc::UnboundedSender<String>,
-    /// A change waits for it.
+    /// A change blocks until this is notified.
     go_on: Arc<Notify>,
     guests: mpsc::UnboundedSender<DuplexStream>,
 }
@@ -60,7 +61,7 @@ impl Handle for Script {
     }
 }
 
-/// The script behind a socket in a folder of its own.
+/// The fake daemon, served on a socket in a temporary directory.
 struct Daemon {
     folder: TempDir,
     server: Server,
@@ -80,7 +81,7 @@ async fn serve(folder: TempDir, path: &Path) -> Result<Daemon, ApiError> {
     Ok(Daemon { folder, server, did, go_on, guests })
 }
 
-/// The script, what it did, and the guests' ends of its consoles.
+/// Returns the fake daemon, and the receivers of its actions and of the guest ends of its consoles.
 fn script() -> (Script, mpsc::UnboundedReceiver<String>, mpsc::UnboundedReceiver<DuplexStream>) {
     let (done, did) = mpsc::unbounded_channel();
     let (guest, guests) = mpsc::unbounded_channel();
@@ -93,7 +94,7 @@ async fn start() -> Daemon {
     serve(folder, &path).await.unwrap()
 }
 
-/// Serves on a path in a folder that belongs to somebody else.
+/// Serves on a path in a directory that the caller owns.
 async fn serve_also(path: &Path) -> Result<Daemon, ApiError> {
     serve(TempDir::new().unwrap(), path).await
 }
@@ -122,7 +123,7 @@ async fn call(folder: &TempDir, request: &Request) -> (u16, Value) {
     read(send(folder, post(CALL_PATH, serde_json::to_vec(request).unwrap())).await).await
 }
 
-/// What the API says that the present user is called.
+/// Returns the API's name for the current user.
 fn me() -> String {
     match nix::unistd::geteuid().as_raw() {
         0 => "root".into(),
@@ -146,7 +147,7 @@ async fn a_failure_comes_as_it_is_with_a_status_that_fits() {
     let wanted = (404, failure(Failure::unknown("Node", "node09")));
     assert_eq!(call(&daemon.folder, &Request::NodeInfo { names }).await, wanted);
     assert_eq!(call(&daemon.folder, &Request::ClusterInfo).await, (503, failure(Failure::no_master("no quorum"))));
-    // a defect of the daemon's ends one request, not the daemon
+    // A panic in a handler fails one request, not the daemon.
     let (status, body) = call(&daemon.folder, &Request::ArchiveJob { id: JobId(1) }).await;
     assert_eq!((status, &body["kind"]), (500, &json!("OpExecError")));
     assert_eq!(call(&daemon.folder, &Request::Status).await.0, 200);
@@ -177,7 +178,7 @@ async fn a_body_that_is_too_large_is_refused() {
     let writer = tokio::spawn(async move {
         let head = format!("POST {CALL_PATH} HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n", BODY_LIMIT * 2);
         to.write_all(head.as_bytes()).await?;
-        // The daemon answers when it has had enough, and need not take the rest.
+        // The daemon replies once the limit is reached, and need not read the rest.
         to.write_all(&vec![b' '; BODY_LIMIT * 2]).await
     });
     let mut answer = String::new();
@@ -203,7 +204,7 @@ async fn a_change_is_finished_although_its_caller_goes_away() {
     stream.write_all(&body).await.unwrap();
     assert_eq!(daemon.did.recv().await.unwrap(), "begun");
     drop(stream);
-    // The daemon answers others in between, so it has had time to see that the caller is gone.
+    // After serving another request, the daemon has had time to notice the disconnect.
     assert_eq!(call(&daemon.folder, &Request::Status).await.0, 200);
     daemon.go_on.notify_one();
     assert_eq!(daemon.did.recv().await.unwrap(), format!("cancelled 7 for {}", me()));
@@ -240,11 +241,11 @@ async fn a_console_carries_bytes_both_ways_until_either_side_ends_it() {
     guest.write_all(b"\xff/dev/").await.unwrap();
     client.read_exact(&mut piece).await.unwrap();
     assert_eq!(&piece, b"\xff/dev/");
-    // The client goes away: the guest's side ends, though the guest said nothing.
+    // The client disconnects: the guest's end is closed, although the guest sent nothing.
     drop(client);
     assert_eq!(guest.read(&mut piece).await.unwrap(), 0);
 
-    // The guest goes away: what it said last still comes, then the end.
+    // The guest disconnects: its last output is delivered, followed by end of file.
     let (mut client, mut guest) = open(&mut daemon).await;
     guest.write_all(b"reboot").await.unwrap();
     drop(guest);
@@ -281,7 +282,7 @@ async fn a_connection_that_was_open_gets_no_new_answers_when_the_server_is_gone(
     let request = HttpRequest::builder().uri(STATUS_PATH).body(Full::<Bytes>::default()).unwrap();
     assert_eq!(sender.send_request(request).await.unwrap().status(), StatusCode::OK);
     drop(daemon.server);
-    // It was idle, so it is closed.
+    // The connection was idle, so it is closed.
     let _ = tokio::time::timeout(Duration::from_secs(60), connection).await.unwrap();
 }
 
@@ -323,12 +324,12 @@ async fn something_else_in_the_sockets_place_is_left_alone() {
     std::fs::write(&path, "precious").unwrap();
     assert!(matches!(serve_also(&path).await.err().unwrap(), ApiError::NotASocket { .. }));
     assert_eq!(std::fs::read(&path).unwrap(), b"precious");
-    // nor can a socket be made below a file
+    // A socket cannot be created below a regular file either.
     let error = serve_also(&path.join("api.sock")).await.err().unwrap();
     assert!(error.to_string().starts_with("cannot create the directory "), "{error}");
 }
 
-/// The routes alone on a socket, for a caller who was found out in some other way, or not at all.
+/// Serves only the routes, with a fixed caller or none.
 async fn serve_routes(caller: Option<Caller>) -> (TempDir, mpsc::UnboundedReceiver<String>) {
     let folder = TempDir::new().unwrap();
     let path = socket(&folder);
@@ -353,7 +354,7 @@ async fn who_may_look_is_kept_from_everything_else() {
         assert_eq!((status, failure.code), (403, Some(ErrorCode::WrongState)));
         assert!(failure.text.starts_with("User 'uid:1000' has read-only access"), "{}", failure.text);
     }
-    // nothing of it has reached the daemon
+    // Neither request reached the daemon.
     assert!(did.try_recv().is_err());
 }
 

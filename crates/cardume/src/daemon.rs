@@ -1,4 +1,4 @@
-//! `cardume daemon`: this node's daemon, until a signal ends it.
+//! `cardume daemon`: runs this node's daemon until a signal stops it.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -11,45 +11,46 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::log::{self, LogFormat};
 
-/// Threads of the daemon. It waits most of the time; guests need the cores.
+/// Number of worker threads. The daemon is mostly idle, and guests need the cores.
 const THREADS: usize = 2;
 
 /// Options of `cardume daemon`.
 #[derive(Args)]
 pub struct DaemonArgs {
-    /// Folder for what must survive a reboot: identity, log, state.
+    /// Directory for data that must survive a reboot: the node's identity, Raft log and cluster configuration.
     #[arg(long, value_name = "DIR", default_value = "/var/lib/cardume", env = "CARDUME_STATE_DIR")]
     pub state_dir: PathBuf,
-    /// Folder for what must not: sockets and running guests.
+    /// Directory for runtime files, cleared at reboot: sockets and records of running guests.
     #[arg(long, value_name = "DIR", default_value = "/run/cardume", env = "CARDUME_RUN_DIR")]
     pub run_dir: PathBuf,
-    /// Folder for the logs of guests and of operating systems' scripts.
+    /// Directory for the logs of guests and OS scripts.
     #[arg(long, value_name = "DIR", default_value = "/var/log/cardume", env = "CARDUME_LOG_DIR")]
     pub log_dir: PathBuf,
-    /// Folders with definitions of operating systems, separated by ':'; searched before the usual ones.
+    /// Directories with OS definitions, separated by ':'; searched before the default ones.
     #[arg(long, value_name = "DIRS", env = "CARDUME_OS_SEARCH_PATH")]
     os_search_path: Option<String>,
-    /// Folder with the site's hooks, 'instance-start-pre.d' and so on.
+    /// Directory with the site's hooks, such as 'instance-start-pre.d'.
     #[arg(long, value_name = "DIR", default_value = "/etc/ganeti/hooks", env = "CARDUME_HOOKS_DIR")]
     hooks_dir: PathBuf,
-    /// Folder with the programs that 'gnt-node restricted-command' may run on this node, such as
-    /// /etc/ganeti/restricted-commands; none unless it is given. All of it has to belong to root.
+    /// Directory with the programs that 'gnt-node restricted-command' may run on this node, such as
+    /// /etc/ganeti/restricted-commands. It and its contents must belong to root. Default: none.
     #[arg(long, value_name = "DIR", env = "CARDUME_RESTRICTED_COMMANDS")]
     restricted_commands: Option<PathBuf>,
-    /// Listen for others at this address only. For a witness of several clusters, which has a daemon and an address for each.
+    /// Listen on this address only. Use it on a witness of several clusters, which needs a daemon and an address for
+    /// each.
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0", env = "CARDUME_LISTEN")]
     listen: Ipv4Addr,
-    /// QEMU's program.
+    /// Path of the QEMU binary.
     #[arg(long, value_name = "FILE", default_value = "/usr/bin/qemu-system-x86_64", env = "CARDUME_QEMU")]
     pub qemu: PathBuf,
-    /// A watchdog that resets this machine if its guard hangs, such as /dev/watchdog. It lets instances without mirrored
-    /// disks be taken over; the guard alone uses it.
+    /// Watchdog device that resets this machine if its guard hangs, such as /dev/watchdog. It allows instances without
+    /// mirrored disks to be taken over. Only the guard uses it.
     #[arg(long, value_name = "DEVICE", env = "CARDUME_WATCHDOG")]
     pub watchdog: Option<PathBuf>,
-    /// Let everybody who reaches port 5080 look through the remote API without logging in, as Ganeti does.
+    /// Allow read-only access to the remote API (port 5080) without logging in, as Ganeti does.
     #[arg(long, env = "CARDUME_RAPI_OPEN_READS")]
     rapi_open_reads: bool,
-    /// How the log on standard error is written.
+    /// Format of the log on standard error.
     #[arg(long, value_enum, default_value_t = LogFormat::Text, env = "CARDUME_LOG_FORMAT")]
     pub log_format: LogFormat,
 }
@@ -65,7 +66,7 @@ pub fn run(args: DaemonArgs) -> anyhow::Result<ExitCode> {
         .build()
         .context("can't start the daemon's threads")?;
     let code = runtime.block_on(serve(args));
-    // A name that is being looked up, or a slow disk, must not hold up the end.
+    // A pending name lookup or a slow disk must not delay the exit.
     runtime.shutdown_background();
     code
 }
@@ -98,7 +99,7 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
         anyhow::Ok((daemon, api))
     };
     let (daemon, api) = start.await.inspect_err(|error| leave(&last_words, &format!("{error:#}")))?;
-    // Those of an earlier one.
+    // Remove the exit reason of an earlier daemon.
     let _ = std::fs::remove_file(&last_words);
     tracing::info!(version = protocol::VERSION, socket = %socket.display(), "ready");
     let code = tokio::select! {
@@ -116,14 +117,15 @@ async fn serve(args: DaemonArgs) -> anyhow::Result<ExitCode> {
     Ok(code)
 }
 
-/// Tells who asks in vain why this daemon has ended.
+/// Saves the reason why this daemon exits, for clients that then fail to connect.
 fn leave(file: &Path, reason: &str) {
     if let Err(error) = std::fs::write(file, format!("{reason}\n")) {
         tracing::warn!(file = %file.display(), %error, "can't save the reason for exiting");
     }
 }
 
-/// As many open files as the system allows: each connection and each guest takes some, and the usual 1,024 are few.
+/// Raises the limit of open files to the hard limit: each connection and each guest needs some, and the usual 1,024 are
+/// too few.
 fn raise_file_limit() {
     if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE)
         && let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, most, most)

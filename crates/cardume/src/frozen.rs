@@ -1,12 +1,12 @@
-//! The commands and options of released builds (`frozen/README.md`).
+//! Checks that the commands and options of released builds are kept (`frozen/README.md`).
 
 use clap::{Arg, Command};
 use serde_json::{Map, Value, json};
 
-/// These are listed from the help of the built program, in the lab's tests.
+/// The lab's tests check these, from the help of the built program.
 const TEST_TOOLS: [&str; 3] = ["lab", "sim", "bench"];
 
-/// What a script may rely on, one fact an item.
+/// Returns the properties of an argument that a script may rely on.
 fn facts(arg: &Arg) -> Vec<String> {
     let takes_value = arg.get_action().takes_values();
     let mut facts = vec![if takes_value { "value" } else { "flag" }.to_owned()];

@@ -1,4 +1,5 @@
-//! `cardume guard`: this node's guard, which keeps the daemon running and stops guests when the node's lease runs out.
+//! `cardume guard`: runs this node's guard, which supervises the daemon and pauses guests when the node's lease
+//! expires.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -11,13 +12,13 @@ use guard::GuardConfig;
 use crate::daemon::DaemonArgs;
 use crate::log::{self, Aside};
 
-/// Options of `cardume guard`: the daemon's, which it is started with.
+/// Options of `cardume guard`. It passes them on to the daemon.
 #[derive(Args)]
 pub struct GuardArgs {
     #[command(flatten)]
     daemon: DaemonArgs,
-    /// How a guard that ends leaves protected guests: watched until that time since the machine's boot, milliseconds,
-    /// unless there is a guard in another process than that.
+    /// Run as the lease enforcer for an exiting guard (process GUARD): watch protected guests until UNTIL, in
+    /// milliseconds since boot, unless another guard takes over.
     #[arg(long, num_args = 2, value_names = ["UNTIL", "GUARD"], hide = true)]
     lookout: Option<Vec<u64>>,
 }
@@ -33,7 +34,7 @@ pub fn run(args: GuardArgs) -> anyhow::Result<ExitCode> {
         .context("can't start the guard's runtime")?;
     let outcome = runtime.block_on(watch(args));
     writer.flush();
-    // A disk that hangs must not hold up the end.
+    // A hung disk must not delay the exit.
     runtime.shutdown_background();
     outcome.map(|()| ExitCode::SUCCESS)
 }
@@ -46,7 +47,7 @@ async fn watch(args: GuardArgs) -> anyhow::Result<()> {
             .await
             .context("can't watch guests until their lease expires");
     }
-    // Now: when the daemon is started anew the file may be another one, of a newer version, under the same name.
+    // Resolve the path now: by the time the daemon is restarted, an upgrade may have replaced the file.
     let program = std::env::current_exe().context("can't find this program's file")?;
     let options: Vec<OsString> = std::env::args_os().skip(2).collect();
     let command = |word: &str, more: &[&str]| {

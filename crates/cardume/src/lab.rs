@@ -1,4 +1,4 @@
-//! `cardume lab`, `cardume bench` and `cardume sim`: they are in the program `cardume-lab`, which replaces this process.
+//! `cardume lab`, `cardume bench` and `cardume sim`, which replace this process with the program `cardume-lab`.
 
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -9,14 +9,15 @@ use anyhow::{Context as _, bail};
 
 const PROGRAM: &str = "cardume-lab";
 
-/// Whether a command line, with the program's name, is one for `cardume-lab`: `cardume lab …`, `cardume help sim …`.
+/// Returns whether a command line, including the program's name, is for `cardume-lab`: `cardume lab …`,
+/// `cardume help sim …`.
 pub fn handles(args: &[OsString]) -> bool {
     let word = args.iter().skip(1).find(|word| *word != "help");
     word.is_some_and(|word| word == "lab" || word == "bench" || word == "sim")
 }
 
-/// Executes `cardume-lab` with this command line: the one beside this program's file, else the one on the `PATH`. Returns
-/// only if that fails.
+/// Executes `cardume-lab` with this command line, from this program's directory or else from the `PATH`. Returns only
+/// on failure.
 pub fn exec(args: &[OsString]) -> anyhow::Result<ExitCode> {
     let beside = std::env::current_exe().context("can't find this program's file")?.with_file_name(PROGRAM);
     let program = if beside.exists() { beside.as_os_str() } else { PROGRAM.as_ref() };

@@ -1,7 +1,8 @@
-//! The product: every command, and the daemon of a node. It is a library so that manual pages and completions can be made
-//! from its [`definition`] without being part of it.
+//! The `cardume` program: every command, and a node's guard and daemon. It is a library so that manual pages and
+//! completions can be generated from its [`definition`] by a separate tool.
 //!
-//! Under the name of one of Ganeti's tools (`gnt-instance`, a symlink) it is that tool; `cardume instance …` is the same.
+//! Invoked under the name of a Ganeti tool (through a symlink such as `gnt-instance`), it acts as that tool;
+//! `cardume instance …` is equivalent.
 
 mod daemon;
 #[cfg(test)]
@@ -20,9 +21,9 @@ use clap::{CommandFactory, Parser, Subcommand};
 
 /// A high-availability virtualisation cluster.
 ///
-/// Two ordinary servers and a small witness become one place where virtual machines keep running. The commands of
-/// Ganeti are here under their own names (gnt-cluster, gnt-node, gnt-instance, gnt-group and so on) and as words of this
-/// one: 'cardume instance list' is 'gnt-instance list'.
+/// Cardume keeps virtual machines running on as few as two ordinary servers and a small witness. Ganeti's commands are
+/// available under their own names (gnt-cluster, gnt-node, gnt-instance, gnt-group and so on) and as subcommands:
+/// 'cardume instance list' is 'gnt-instance list'.
 #[derive(Parser)]
 #[command(name = "cardume", version, arg_required_else_help = true, after_help = EXAMPLES)]
 struct Cardume {
@@ -44,15 +45,15 @@ const EXAMPLES: &str = "Examples:
 enum Command {
     /// Run the daemon of this node.
     Daemon(daemon::DaemonArgs),
-    /// Run the guard of this node: it starts the daemon, and stops guests when the node's lease runs out.
+    /// Run the guard of this node: it supervises the daemon, and pauses guests when the node's lease expires.
     Guard(guard::GuardArgs),
-    /// Empty this node because its machine is shutting down. The init system runs this before it stops the guard.
+    /// Evacuate this node because its machine is shutting down. The init system runs this before it stops the guard.
     PrepareShutdown(shutdown::ShutdownArgs),
-    /// A whole cluster on this machine, in network namespaces: up, status, exec, kill, cut, heal, demo, down.
+    /// Run a test cluster on this machine, in network namespaces, and inject faults into it.
     Lab,
-    /// Measure: commands, jobs, change of master, what daemons cost; beside a named peer's figures.
+    /// Benchmark commands, migration, disks and failover on a temporary lab.
     Bench,
-    /// Look for faults: thousands of simulated runs of the decisions that ship. One seed is one run.
+    /// Search for defects with deterministic simulations. Each seed is one run.
     Sim,
     /// Users of the remote API (port 5080): add, list, modify, remove, history. See 'cardume user --help'.
     #[command(disable_help_flag = true)]
@@ -68,9 +69,9 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
         args: Vec<OsString>,
     },
-    /// Make, change or remove a user in this node's users file. 'cardume user' does that for the whole cluster.
+    /// Create, change or remove a user in this node's users file. 'cardume user' does this for the whole cluster.
     RapiUser(rapi_user::RapiUserArgs),
-    /// The kernel's DRBD asks whether the other node of a disk is outdated.
+    /// The fence-peer handler, through which kernel DRBD asks whether a disk's peer is outdated.
     #[command(hide = true)]
     DrbdFence {
         /// The daemon's socket.
@@ -99,14 +100,14 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
         args: Vec<OsString>,
     },
-    /// Directories in which the remote API may name files: add, remove, list. See 'cardume allowed-path --help'.
+    /// Directories in which remote API requests may name files: add, remove, list. See 'cardume allowed-path --help'.
     #[command(disable_help_flag = true)]
     AllowedPath {
         /// See 'cardume allowed-path --help'.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
         args: Vec<OsString>,
     },
-    /// Make this machine a node of a cluster, with the token that 'gnt-node add' printed on the master.
+    /// Join this machine to a cluster, with the token that 'gnt-node add' printed on the master.
     #[command(disable_help_flag = true)]
     Join {
         /// See 'cardume join --help'.
@@ -118,8 +119,9 @@ enum Command {
     Tool(Vec<OsString>),
 }
 
-/// The definition of all command lines, those of [`cli`] and the words for Ganeti's tools included: for manual pages and
-/// completions. Parsing leaves the latter to [`cli`]. `lab`, `bench` and `sim` are only named: `cardume-lab` defines them.
+/// Returns the definition of all commands, including those of [`cli`] and the subcommands for Ganeti's tools, for
+/// manual pages and completions. At run time [`cli`] parses those itself. `lab`, `bench` and `sim` are only named:
+/// `cardume-lab` defines them.
 pub fn definition() -> clap::Command {
     let mut command = Cardume::command().disable_help_subcommand(true);
     for (word, tool) in cli::tools() {
@@ -133,7 +135,7 @@ pub fn definition() -> clap::Command {
     command
 }
 
-/// The program.
+/// Runs the program.
 pub fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     let name = args.first().and_then(|name| Path::new(name).file_name()).and_then(OsStr::to_str);

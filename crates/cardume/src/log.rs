@@ -1,4 +1,4 @@
-//! The log on standard error.
+//! Logging to standard error.
 
 use std::io::{self, Write};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -7,19 +7,19 @@ use clap::ValueEnum;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Lines that may wait to be written by [`Aside`]; what comes beyond that is lost.
+/// Maximum number of lines queued in a [`BackgroundWriter`]; further lines are dropped.
 const WAITING: usize = 1024;
 
-/// How it is written.
+/// The format of the log.
 #[derive(Clone, Copy, ValueEnum)]
 pub enum LogFormat {
-    /// Lines for people.
+    /// Human-readable lines.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Begins the log.
+/// Initializes logging.
 pub fn begin<W>(format: LogFormat, writer: W)
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
@@ -32,13 +32,13 @@ where
     }
 }
 
-/// Writes to standard error in a thread of its own: who logs never waits for a disk or a full pipe.
+/// Writes to standard error from its own thread, so that logging never blocks on a disk or a full pipe.
 #[derive(Clone)]
 pub struct Aside(SyncSender<Order>);
 
 enum Order {
     Write(Vec<u8>),
-    /// Answer when everything before is written.
+    /// Acknowledge once all earlier lines are written.
     Answer(SyncSender<()>),
 }
 
@@ -50,11 +50,11 @@ impl Aside {
         Self(sender)
     }
 
-    /// Waits until what was said so far is written, but not for long.
+    /// Waits up to one second for the queued lines to be written.
     pub fn flush(&self) {
         let (answer, written) = sync_channel(1);
         if self.0.try_send(Order::Answer(answer)).is_ok() {
-            // Whoever reads the log may be stuck.
+            // The log's reader may be stuck.
             let _ = written.recv_timeout(std::time::Duration::from_secs(1));
         }
     }
@@ -63,7 +63,7 @@ impl Aside {
 fn write(orders: Receiver<Order>) {
     for order in orders {
         match order {
-            // There is nobody to tell that it failed.
+            // A failure to log cannot be reported anywhere.
             Order::Write(line) => drop(io::stderr().write_all(&line)),
             Order::Answer(answer) => drop(answer.send(())),
         }
@@ -72,7 +72,7 @@ fn write(orders: Receiver<Order>) {
 
 impl Write for Aside {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        // Lost where too many wait.
+        // The line is dropped if the queue is full.
         let _ = self.0.try_send(Order::Write(line.to_vec()));
         Ok(line.len())
     }

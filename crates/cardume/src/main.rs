@@ -1,4 +1,4 @@
-//! The program `cardume`, and `gnt-instance` and the others by their links.
+//! The `cardume` binary, which is also `gnt-instance` and the other tools through symlinks.
 
 fn main() -> std::process::ExitCode {
     cardume::main()

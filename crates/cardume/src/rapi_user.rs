@@ -1,4 +1,4 @@
-//! `cardume rapi-user`: who may use the remote API of this node.
+//! `cardume rapi-user`: manages the users of this node's remote API.
 
 use std::fs::DirBuilder;
 use std::io::{self};
@@ -16,36 +16,36 @@ use fsutil::{Durability, atomic_write};
 pub struct RapiUserArgs {
     /// Name of the user.
     name: String,
-    /// What the user may do [default: as before; for a new user: read].
+    /// The user's role [default: unchanged; for a new user: read].
     #[arg(long, value_enum)]
     role: Option<Allowed>,
-    /// Take the user away.
+    /// Remove the user.
     #[arg(long, conflicts_with = "role")]
     remove: bool,
-    /// The daemon's folder; the users are in its file rapi/users.
+    /// The daemon's state directory; the users are in its file rapi/users.
     #[arg(long, value_name = "DIR", default_value = "/var/lib/cardume", env = "CARDUME_STATE_DIR")]
     state_dir: PathBuf,
 }
 
-/// What a user may do.
+/// A user's role.
 #[derive(Clone, Copy, ValueEnum)]
 enum Allowed {
-    /// Look at everything.
+    /// View everything.
     Read,
-    /// Also start, stop and move what is there.
+    /// Also start, stop and move existing instances.
     Operate,
-    /// Everything.
+    /// Full access.
     Admin,
 }
 
-/// Makes a user, or gives one another password and role. The daemon sees it at once.
+/// Creates or removes a user, or changes its password and role. The daemon sees the change at once.
 pub fn run(args: RapiUserArgs) -> anyhow::Result<ExitCode> {
     let file = users_file(&args.state_dir);
     let read = || match std::fs::read_to_string(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         text => text.with_context(|| format!("can't read {}", file.display())),
     };
-    // Whether it can be done is found out before anybody types a password.
+    // Validate the request before prompting for a password.
     let before = read()?;
     with_user(&before, &args.name, None).map_err(anyhow::Error::msg)?;
     let name = &args.name;
@@ -74,7 +74,7 @@ pub fn run(args: RapiUserArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Puts a new file in the place of the old one, for root's eyes only.
+/// Replaces the file atomically, readable only by its owner.
 fn write(file: &Path, text: &str) -> io::Result<()> {
     let folder = file.parent().unwrap_or(Path::new("."));
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;

@@ -1,4 +1,4 @@
-//! `cardume prepare-shutdown`: what the init system runs when the machine shuts down, before it stops the guard.
+//! `cardume prepare-shutdown`, which the init system runs when the machine shuts down, before it stops the guard.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -11,27 +11,27 @@ use protocol::wire::Request;
 use crate::daemon::DaemonArgs;
 use crate::log;
 
-/// How long a daemon that is being restarted may take to listen again.
+/// Timeout for a restarting daemon to listen again.
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// What the daemon may take beyond the two timeouts: for the master role and the leave.
+/// Additional time, beyond the two timeouts, for handing over the master role and leaving.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Options of `cardume prepare-shutdown`: the daemon's, and two timeouts. Their limits keep the whole below the 30 minutes
-/// after which systemd ends a shutdown by force.
+/// Options of `cardume prepare-shutdown`: the daemon's, and two timeouts. Their limits keep the total below the 30
+/// minutes after which systemd forces a shutdown.
 #[derive(Args)]
 pub struct ShutdownArgs {
     #[command(flatten)]
     daemon: DaemonArgs,
-    /// How long the cluster has to empty this node, at most 1200. Guests that are left then are shut down locally.
+    /// Time allowed for evacuating this node, at most 1200. Guests that remain are then shut down locally.
     #[arg(long, value_name = "SECONDS", default_value = "900", env = "CARDUME_EVACUATION_TIMEOUT")]
     evacuation_timeout: String,
-    /// How long a guest has to shut down by itself, at most 300.
+    /// Time allowed for a guest to shut down by itself, at most 300.
     #[arg(long, value_name = "SECONDS", default_value = "120", env = "CARDUME_SHUTDOWN_TIMEOUT")]
     shutdown_timeout: String,
 }
 
-/// A wrong setting is no reason to refuse: the machine goes down in any case.
+/// Parses a timeout. An invalid value falls back to the limit, because the machine shuts down in any case.
 fn seconds(name: &str, text: &str, limit: u32) -> u32 {
     text.parse().ok().filter(|seconds| *seconds <= limit).unwrap_or_else(|| {
         tracing::warn!("the {name} '{text}' is not a number of seconds from 0 to {limit}; using {limit}");
@@ -39,7 +39,7 @@ fn seconds(name: &str, text: &str, limit: u32) -> u32 {
     })
 }
 
-/// Empties the node.
+/// Evacuates the node.
 pub fn run(args: ShutdownArgs) -> anyhow::Result<ExitCode> {
     let ShutdownArgs { daemon, evacuation_timeout, shutdown_timeout } = args;
     log::begin(daemon.log_format, std::io::stderr);

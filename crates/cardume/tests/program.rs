@@ -1,4 +1,5 @@
-//! The program itself. Cargo builds a package's programs only for its integration tests, so the lab's tests need this file.
+//! A smoke test of the binary. Cargo builds a package's binaries only for its integration tests, so the lab's tests
+//! need this file.
 
 #[test]
 fn it_names_its_version() {

@@ -1,6 +1,6 @@
-//! Commands of Ganeti's that there are not, each with one sentence that says why or what to use.
+//! Ganeti commands that are not supported, each with the reason or the alternative.
 
-/// Tool, command, sentence.
+/// Tool, command, explanation.
 pub(crate) const ABSENT: &[(&str, &str, &str)] = &[
     ("gnt-cluster", "activate-master-ip", "The master IP is always up on the master, so there is nothing to activate"),
     (
@@ -30,10 +30,10 @@ pub(crate) const ABSENT: &[(&str, &str, &str)] = &[
     ("gnt-storage", "info", "There are no external storage providers (disk template 'ext')"),
 ];
 
-/// Other names of some of them.
+/// Aliases of unsupported commands: tool, alias, command.
 const ALIASES: &[(&str, &str, &str)] = &[("gnt-debug", "allocator", "iallocator")];
 
-/// What is said about a command that there is not; `None`: nothing is known of one.
+/// Returns the explanation for an unsupported command, or `None` if it is not a Ganeti command.
 pub(crate) fn why(tool: &str, command: &str) -> Option<&'static str> {
     let alias = ALIASES.iter().find(|(of, alias, _)| *of == tool && *alias == command);
     let command = alias.map_or(command, |(_, _, command)| command);

@@ -32,13 +32,13 @@ pub(crate) enum Command {
     /// Allow directories, with everything below them
     #[command(after_help = HELP)]
     Add(ChangeArgs),
-    /// Take directories off the list; parameters that are set stay as they are
+    /// Remove directories from the list; parameters that are already set are not affected
     #[command(after_help = HELP)]
     Remove(ChangeArgs),
-    /// Show the directories, one a line
+    /// List the allowed directories
     #[command(after_help = HELP)]
     List {
-        /// Write JSON
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },

@@ -21,23 +21,23 @@ pub(crate) struct Tool {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Copies an instance's disks and configuration into a folder of a node
+    /// Export an instance's disks and configuration to a node
     #[command(
         after_help = "The instance is stopped while its disks are copied. Exports are stored in /srv/ganeti/export; an older \
              export of the instance is replaced.\n\nEXAMPLES\n  gnt-backup export -n node02 vm1"
     )]
     Export(ExportArgs),
-    /// Makes an instance from an export
+    /// Create an instance from an export
     #[command(
         after_help = "Omitted settings are taken from the export.\n\nEXAMPLES\n  gnt-backup import -n node01 vm1\n  gnt-backup \
          import --src-dir=vm1 -t drbd -n node01:node02 vm1copy"
     )]
     Import(Box<ImportArgs>),
-    /// Lists the exports
+    /// List the exports
     List(ExportsArgs),
-    /// Lists the columns that 'list' can show
+    /// List the fields that 'list' can show
     ListFields(ListFieldsArgs),
-    /// Removes the exports of an instance
+    /// Remove the exports of an instance
     Remove(RemoveArgs),
 }
 
@@ -54,10 +54,10 @@ pub(crate) struct ExportArgs {
 
 #[derive(Args)]
 pub(crate) struct ImportArgs {
-    /// The node that has the export; any unless given
+    /// Node that holds the export (default: any)
     #[arg(long, value_name = "NODE")]
     src_node: Option<String>,
-    /// Name of the instance that was exported; that of the new one unless given
+    /// Name of the exported instance (default: the name of the new instance)
     #[arg(long, value_name = "NAME")]
     src_dir: Option<String>,
     #[command(flatten)]
@@ -66,7 +66,7 @@ pub(crate) struct ImportArgs {
 
 #[derive(Args)]
 pub(crate) struct ExportsArgs {
-    /// Only those on this node; may be given several times
+    /// Only exports on this node; may be repeated
     #[arg(short, long, value_name = "NODE", conflicts_with = "names")]
     node: Vec<String>,
     #[command(flatten)]
@@ -75,7 +75,7 @@ pub(crate) struct ExportsArgs {
 
 #[derive(Args)]
 pub(crate) struct RemoveArgs {
-    /// Name that the instance had
+    /// Name of the exported instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
     #[command(flatten)]

@@ -24,7 +24,7 @@ use protocol::{Failure, FailureKind};
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 
-/// Environment variable that names another socket than the usual one.
+/// Environment variable that overrides the socket path.
 pub const SOCKET_VARIABLE: &str = "CARDUME_SOCKET";
 
 /// Stream of a console: bytes to and from the guest's serial port.
@@ -33,31 +33,31 @@ pub type Console = TokioIo<hyper::upgrade::Upgraded>;
 /// Why a call has no reply.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// Nobody listens on the socket.
+    /// No daemon is listening on the socket.
     #[error("The Cardume daemon does not answer on {} {}", socket.display(), no_daemon(source, why.as_deref()))]
     NoDaemon {
         /// The socket.
         socket: PathBuf,
-        /// What the system says.
+        /// The connection error.
         source: io::Error,
-        /// Why the last daemon ended, if it could not go on.
+        /// The fatal error of the last daemon, if it recorded one.
         why: Option<String>,
     },
-    /// The socket is for others.
+    /// The user has no permission to connect to the socket.
     #[error("No permission to talk to the Cardume daemon on {}; run this as root", socket.display())]
     Permission {
         /// The socket.
         socket: PathBuf,
-        /// Why.
+        /// The connection error.
         source: io::Error,
     },
-    /// The connection broke. Whether the request was carried out is unknown.
+    /// The connection broke, so the outcome of the request is unknown.
     #[error(
         "The connection to the Cardume daemon broke before it replied. The request may have been executed; check with \
          'gnt-job list'"
     )]
     Lost(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The daemon refuses.
+    /// The daemon returned an error.
     #[error(transparent)]
     Refused(Failure),
     /// The reply is not what was expected.
@@ -66,7 +66,7 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Whether the same question may be answered later: the daemon restarts, or the cluster has no master just now.
+    /// Returns whether a retry may succeed: the daemon is restarting, or the cluster temporarily has no master.
     pub fn is_passing(&self) -> bool {
         match self {
             CallError::NoDaemon { .. } | CallError::Lost(_) => true,
@@ -76,7 +76,7 @@ impl CallError {
     }
 }
 
-/// A client. It holds no connection: each call makes one, so a daemon that restarts in between does no harm.
+/// An API client. Each call opens its own connection, so the daemon may restart between calls.
 #[derive(Clone, Debug)]
 pub struct Client {
     socket: PathBuf,
@@ -88,7 +88,7 @@ impl Client {
         Self { socket: socket.into() }
     }
 
-    /// A client of this machine's daemon: on the socket that [`SOCKET_VARIABLE`] names, else on the usual one.
+    /// Creates a client of the local daemon, on the socket in [`SOCKET_VARIABLE`] or the default one.
     pub fn local() -> Self {
         Self::new(std::env::var_os(SOCKET_VARIABLE).unwrap_or_else(|| SOCKET.into()))
     }
@@ -98,7 +98,7 @@ impl Client {
         &self.socket
     }
 
-    /// Asks something. `T` is the reply that is named at the request; `()` for null.
+    /// Sends a request. `T` is the reply type documented at the request; `()` for null.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -201,7 +201,7 @@ fn reply<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<T, Call
     }
 }
 
-/// Escapes what can't stand in a path.
+/// Percent-encodes a path segment.
 fn escape(name: &str) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     utf8_percent_encode(name, RESERVED).to_string()

@@ -1,4 +1,5 @@
-//! docs/reference/ganeti-compatibility.md against the command line. That the commands work is checked by scripts/compatibility.sh.
+//! Checks the Ganeti compatibility page against the command line. scripts/compatibility.sh checks that the commands
+//! work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Questions before something that can't be taken back.
+//! Confirmation prompts for irreversible actions.
 
 use std::fs::OpenOptions;
 use std::io::{BufRead, BufReader, Write};
@@ -8,16 +8,16 @@ use protocol::format::wrap;
 use crate::error::Error;
 use crate::session::Session;
 
-/// Columns of a question (Ganeti's).
+/// Line width of a prompt (as in Ganeti).
 const WIDTH: usize = 70;
 
-/// Somebody who answers questions.
+/// A source of answers to prompts.
 pub trait Answers {
-    /// Shows a text and gives the line that is typed then, without its end; `None` if there is nobody.
+    /// Shows a prompt and returns the line entered, without its line ending; `None` if there is no terminal.
     fn ask(&mut self, text: &str) -> Option<String>;
 }
 
-/// The terminal that the command was typed on, also where its standard streams lead elsewhere.
+/// The controlling terminal, even if the standard streams are redirected.
 pub struct Terminal;
 
 impl Answers for Terminal {
@@ -32,7 +32,7 @@ impl Answers for Terminal {
     }
 }
 
-/// The question before instances are taken off a node that does not answer.
+/// Returns the prompt for a forced failover from an unreachable node.
 pub(crate) fn node_is_off(node: &str) -> String {
     format!(
         "With --ignore-consistency, {node} is assumed to be powered off if it does not answer. If it is in fact \
@@ -41,10 +41,10 @@ pub(crate) fn node_is_off(node: &str) -> String {
     )
 }
 
-/// Asks, unless `force`. `skip` is the option that would have answered.
+/// Asks for confirmation, unless `force` is set. `skip` is the option that bypasses the prompt.
 ///
 /// # Errors
-/// [`Error::Declined`] if the answer is no, which it also is where there is no terminal.
+/// [`Error::Declined`] if the answer is no or there is no terminal.
 pub(crate) fn confirm(session: &mut Session, force: bool, question: &str, skip: &str) -> Result<(), Error> {
     if force {
         return Ok(());

@@ -13,10 +13,10 @@ use crate::error::Error;
 use crate::session::Session;
 use crate::terminal::RawMode;
 
-/// Typed on a terminal it detaches from the console: `^]`, as in `virsh` and `telnet`.
+/// The key that detaches from the console on a terminal: `^]`, as in `virsh` and `telnet`.
 const ESCAPE: u8 = 0x1d;
 
-/// Bytes that are moved at once.
+/// Size of the copy buffer in bytes.
 const PIECE: usize = 4096;
 
 /// Why the console ended.
@@ -27,7 +27,7 @@ enum End {
     Detached,
     /// The guest was silent for long enough.
     Idle,
-    /// This process was told to end.
+    /// This process received a signal.
     Signal(i32),
 }
 
@@ -62,7 +62,7 @@ pub(crate) async fn run(session: &mut Session, instance: &str, idle: Option<Dura
     }
 }
 
-/// Moves bytes both ways until something ends it.
+/// Copies bytes in both directions until the console ends.
 async fn copy(
     session: &mut Session,
     console: impl AsyncRead + AsyncWrite,
@@ -75,7 +75,7 @@ async fn copy(
     let mut last_heard = Instant::now();
     loop {
         let has_input = input.is_some();
-        // Counted only after the end of the input: a person may think for as long as they like.
+        // The idle timeout starts only at the end of the input, so an interactive user may pause indefinitely.
         let silent = idle.filter(|_| !has_input).map(|idle| last_heard + idle);
         let silence = pin!(async {
             match silent {
@@ -145,7 +145,7 @@ fn read_in_background(mut input: Box<dyn Read + Send>, interactive: bool) -> mps
     receiver
 }
 
-/// The signals that end a process.
+/// Listeners for the signals that terminate a process.
 struct Signals {
     hangup: Signal,
     interrupt: Signal,
@@ -163,7 +163,7 @@ impl Signals {
         })
     }
 
-    /// Number of the next one that comes.
+    /// Waits for a signal and returns its number.
     async fn next(&mut self) -> i32 {
         let kind = tokio::select! {
             _ = self.hangup.recv() => SignalKind::hangup(),
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
     use std::io::Cursor;
 
-    /// What the guest got, and why the console ended, when this was typed on a terminal.
+    /// Types `text` on a terminal. Returns what the guest received and why the console ended.
     async fn typed(text: &'static [u8]) -> (Vec<u8>, End) {
         let (ours, mut guest) = tokio::io::duplex(PIECE);
         let mut session = Session::standard();

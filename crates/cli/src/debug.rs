@@ -23,22 +23,22 @@ pub(crate) struct Tool {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Runs a job that only waits
+    /// Run a job that only sleeps
     #[command(after_help = "EXAMPLES\n  gnt-debug delay 0\n  gnt-debug delay --no-master -n node02 1.5")]
     Delay(DelayArgs),
-    /// Shows what jobs have locked, and what they wait for
+    /// Show the locks that jobs hold or wait for
     Locks(LocksArgs),
-    /// Submits jobs that are written as JSON: each file has a list of opcodes
+    /// Submit jobs from JSON files, each containing a list of opcodes
     #[command(after_help = "EXAMPLES\n  \
         echo '[{\"OP_ID\": \"OP_TEST_DELAY\", \"duration\": 1}]' | gnt-debug submit-job -")]
     SubmitJob(SubmitArgs),
-    /// Tries the job queue: jobs that succeed, fail, wait for each other and are cancelled
+    /// Test the job queue with jobs that succeed, fail, depend on each other and are cancelled
     TestJobqueue(TestArgs),
 }
 
 #[derive(Args)]
 pub(crate) struct DelayArgs {
-    /// How long, in seconds; fractions are allowed
+    /// Duration in seconds; may be fractional
     #[arg(value_name = "SECONDS", allow_negative_numbers = true)]
     args: Vec<String>,
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub(crate) struct DelayArgs {
 
 #[derive(Args)]
 pub(crate) struct LocksArgs {
-    /// Show them again and again, after so many seconds
+    /// Refresh the list at this interval
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     interval: Option<u64>,
     #[command(flatten)]
@@ -58,16 +58,16 @@ pub(crate) struct LocksArgs {
 
 #[derive(Args)]
 pub(crate) struct SubmitArgs {
-    /// The files; - is the standard input
+    /// Job files; - reads standard input
     #[arg(value_name = "FILE")]
     args: Vec<String>,
-    /// Submit each job so many times
+    /// Submit each job this many times
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     job_repeat: u32,
-    /// Have each job do its opcodes so many times
+    /// Repeat the opcodes of each job this many times
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     op_repeat: u16,
-    /// Say how long it all took
+    /// Print the total elapsed time
     #[arg(long)]
     timing_stats: bool,
     #[command(flatten)]
@@ -126,7 +126,7 @@ async fn submit(session: &mut Session, args: SubmitArgs) -> Result<u8, Error> {
             .map_err(|why| Error::message(format!("'{file}' is not a valid job: {why}")))?;
         Ok::<_, Error>(Submit { ops: vec![job.ops.clone(); args.op_repeat.into()].concat(), ..job })
     };
-    // All are read before any is submitted.
+    // Validate all files before submitting any job.
     let count = texts.len();
     let unknown = vec![JobId(0); count];
     texts.iter().enumerate().try_for_each(|(before, text)| read(text, &unknown[..before]).map(drop))?;
@@ -142,7 +142,7 @@ async fn submit(session: &mut Session, args: SubmitArgs) -> Result<u8, Error> {
     Ok(u8::from(failed > 0))
 }
 
-/// Reads a list of opcodes. `earlier`: the jobs of the files before it.
+/// Parses a list of opcodes. `earlier` lists the jobs of the preceding files.
 fn job(text: &str, options: &JobOptions, earlier: &[JobId]) -> Result<Submit, String> {
     let mut job = follow::job(options);
     for mut one in serde_json::from_str::<Vec<Map<String, Value>>>(text).map_err(|error| error.to_string())? {
@@ -150,7 +150,7 @@ fn job(text: &str, options: &JobOptions, earlier: &[JobId]) -> Result<Submit, St
             return Err("each opcode needs its name as 'OP_ID'".to_owned());
         };
         one.remove("comment");
-        // These wait for nothing, and their 'priority' is that of a rule or of another job.
+        // Queue opcodes have no dependencies, and their 'priority' belongs to a filter or another job.
         if !id.starts_with("OP_QUEUE_") {
             job.take_from(&mut one, earlier)?;
         }
@@ -159,7 +159,7 @@ fn job(text: &str, options: &JobOptions, earlier: &[JobId]) -> Result<Submit, St
     Ok(job)
 }
 
-/// What a job has to come to.
+/// Waits for a job and reports whether it ended with the `wanted` status.
 async fn expect(session: &mut Session, what: &str, id: JobId, wanted: JobStatus) -> Result<bool, Error> {
     let job = follow::follow(session, id, true).await?;
     let good = job.status == wanted;

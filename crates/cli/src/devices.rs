@@ -1,4 +1,4 @@
-//! Disks and network interfaces as they are typed: `--disk 0:size=4g`, `--net 0:ip=10.0.0.10,mac=auto`.
+//! Parsing of disk and NIC options: `--disk 0:size=4g`, `--net 0:ip=10.0.0.10,mac=auto`.
 
 use model::DiskAccess;
 use protocol::op::{DiskChange, DiskRequest, DiskUpdate, ListAction, NicChange, NicRequest};
@@ -7,14 +7,14 @@ use protocol::{ErrorCode, Failure};
 use crate::options;
 use crate::parameters::{Named, Setting, Settings};
 
-/// More than any hypervisor takes; keeps a mistyped index from filling the memory.
+/// Above any hypervisor's limit. Keeps a mistyped index from exhausting memory.
 const MAX_DEVICES: usize = 64;
 
 fn wrong(text: String) -> Failure {
     Failure::refused(ErrorCode::WrongInput, text)
 }
 
-/// Puts what is typed for each index in order: the list is as long as the highest index says.
+/// Orders the settings by index. The highest index determines the length of the list.
 fn by_index<'a>(kind: &str, given: &'a [Named]) -> Result<Vec<Option<&'a Settings>>, Failure> {
     let mut list: Vec<Option<&Settings>> = Vec::new();
     for Named { name, settings } in given {
@@ -31,10 +31,10 @@ fn by_index<'a>(kind: &str, given: &'a [Named]) -> Result<Vec<Option<&'a Setting
     Ok(list)
 }
 
-/// The disks of a new instance.
+/// Parses the disks of a new instance.
 ///
 /// # Errors
-/// Refused with what is wrong.
+/// A setting is invalid.
 pub(crate) fn disks(given: &[Named]) -> Result<Vec<DiskRequest>, Failure> {
     by_index("disk", given)?
         .into_iter()
@@ -72,10 +72,10 @@ pub(crate) fn disks(given: &[Named]) -> Result<Vec<DiskRequest>, Failure> {
         .collect()
 }
 
-/// The network interfaces of a new instance. Without any `--net` it has one, as the cluster's parameters say.
+/// Parses the NICs of a new instance. Without any `--net` it gets one NIC with the cluster's defaults.
 ///
 /// # Errors
-/// Refused with what is wrong.
+/// A setting is invalid.
 pub(crate) fn nics(given: &[Named]) -> Result<Vec<NicRequest>, Failure> {
     if given.is_empty() {
         return Ok(vec![NicRequest::default()]);
@@ -136,7 +136,7 @@ pub(crate) fn disk_changes(given: &[Named]) -> Result<Vec<DiskChange>, Failure> 
     given.iter().map(read).collect()
 }
 
-/// What is to be done with one of a list, with which (−1: the last), and the rest of what is typed.
+/// Splits a device change into its action, its index (−1 for the last) and its remaining settings.
 fn list_change(kind: &str, given: &Named) -> Result<(ListAction, i32, Settings), Failure> {
     let mut settings = given.settings.clone();
     let mut word = |word: &str| settings.0.remove(word).is_some();

@@ -1,4 +1,4 @@
-//! Why a command ends without success, and with which exit code.
+//! Command errors and their exit codes.
 
 use std::io;
 
@@ -6,42 +6,42 @@ use protocol::Failure;
 
 use crate::client::CallError;
 
-/// Exit code of a machine that could not be made a node.
+/// Exit code when a machine could not join the cluster.
 const EXIT_NODE_SETUP: u8 = 12;
-/// Exit code of a command whose question was answered with no.
+/// Exit code when a confirmation was declined.
 pub(crate) const EXIT_DECLINED: u8 = 13;
 /// Exit code of a list with an unknown column.
 pub(crate) const EXIT_UNKNOWN_FIELD: u8 = 14;
 
-/// Why a command ends without success.
+/// The reason for a command's failure.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The daemon can't be asked, or it refuses.
+    /// The daemon is unreachable or returned an error.
     #[error(transparent)]
     Call(#[from] CallError),
-    /// This machine could not be made a node.
+    /// This machine could not join the cluster.
     #[error(transparent)]
     NodeSetup(CallError),
-    /// Refused here, or a job failed.
+    /// Local validation or a job failed.
     #[error(transparent)]
     Failure(#[from] Failure),
-    /// A parameter that can't be set so.
+    /// An invalid parameter.
     #[error("Parameter Error: {0}")]
     Parameter(#[from] model::params::ParamError),
     /// Any other reason, in one sentence.
     #[error("{0}")]
     Message(String),
-    /// What was typed makes no command: text for standard output or standard error, and the exit code.
+    /// A usage error or a help request, with its text and exit code.
     #[error("{text}")]
     Usage {
         /// What to show.
         text: String,
-        /// Shown on standard output, because it was asked for or because Ganeti does it so.
+        /// Whether to print on standard output: for requested help, or where Ganeti does so.
         stdout: bool,
         /// The exit code.
         code: u8,
     },
-    /// A question was answered with no. It was said already.
+    /// A confirmation was declined. This has already been reported.
     #[error("not confirmed")]
     Declined,
     /// A signal ended the command.
@@ -53,10 +53,10 @@ pub enum Error {
     /// The console broke.
     #[error("the connection to the console broke: {0}")]
     Console(#[source] io::Error),
-    /// The terminal can't be set as a console needs it.
+    /// The terminal could not be put into raw mode.
     #[error("can't set the terminal for a console: {0}")]
     Terminal(#[source] io::Error),
-    /// The machine is out of something.
+    /// The async runtime or the signal handlers could not be set up.
     #[error("can't start the command: {0}")]
     Runtime(#[source] io::Error),
 }
@@ -75,13 +75,13 @@ impl Error {
             Error::NodeSetup(_) => EXIT_NODE_SETUP,
             Error::Declined => EXIT_DECLINED,
             Error::Signal(number) => 128u8.saturating_add(u8::try_from(*number).unwrap_or(0)),
-            // As the shell shows a program that was ended by SIGPIPE: the reader went away, nothing else is wrong.
+            // The shell's status for SIGPIPE: the reader has gone, and nothing else is wrong.
             Error::Output(cause) if cause.kind() == io::ErrorKind::BrokenPipe => 141,
             _ => 1,
         }
     }
 
-    /// Whether there is nothing to say about it.
+    /// Returns whether the error needs no message.
     pub(crate) fn is_silent(&self) -> bool {
         match self {
             Error::Declined | Error::Signal(_) => true,

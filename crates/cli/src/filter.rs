@@ -21,62 +21,62 @@ pub(crate) struct Tool {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Makes a rule for the job queue; prints its identity
+    /// Create a job filter and print its UUID
     #[command(after_help = "EXAMPLES\n  \
         gnt-filter add --action=PAUSE --predicates='[[\"jobid\", [\">\", \"id\", \"watermark\"]]]'       new jobs wait\n  \
         gnt-filter add --action='RATE_LIMIT 2' \\\n      \
         --predicates='[[\"opcode\", [\"=\", \"OP_ID\", \"OP_INSTANCE_MIGRATE\"]]]'     two migrations at a time")]
     Add(RuleArgs),
-    /// Puts another rule in the place of one
+    /// Replace a job filter
     Replace(RuleArgs),
-    /// Takes a rule away
+    /// Delete a job filter
     Delete(DeleteArgs),
-    /// Lists the rules
+    /// List the job filters
     List(ListArgs),
-    /// Lists the columns that 'list' can show
+    /// List the fields that 'list' can show
     ListFields(ListFieldsArgs),
-    /// Shows everything about rules
+    /// Show details of job filters
     Info(InfoArgs),
 }
 
 #[derive(Args)]
 pub(crate) struct RuleArgs {
-    /// Identity of the rule that is replaced
+    /// UUID of the filter to replace
     #[arg(value_name = "FILTER")]
     args: Vec<String>,
-    /// What has to hold of a job, as JSON; anything does unless given
+    /// Conditions that a job must meet, as JSON; an empty list matches every job
     #[arg(long, value_name = "JSON", value_parser = predicates, default_value = "[]")]
     predicates: Value,
-    /// What becomes of the job: ACCEPT, PAUSE, REJECT, CONTINUE, or RATE_LIMIT and a number
+    /// Action for a matching job: ACCEPT, PAUSE, REJECT, CONTINUE, or RATE_LIMIT and a number
     #[arg(long, value_name = "ACTION", default_value = "CONTINUE")]
     action: FilterAction,
-    /// Place of the rule: 0 is asked first
+    /// Evaluation order; 0 is evaluated first
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     priority: u32,
-    /// Why there is this rule
+    /// Reason to record for this filter
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Submit the job and end at once; prints "JobID: N"
+    /// Submit the job, print "JobID: N" and exit without waiting
     #[arg(long)]
     submit: bool,
-    /// Print the job's number in a line of its own before following it
+    /// Print the job ID on its own line before following the job
     #[arg(long)]
     print_jobid: bool,
-    /// Only check whether it could be done
+    /// Only run the checks; change nothing
     #[arg(long)]
     dry_run: bool,
 }
 
 #[derive(Args)]
 pub(crate) struct DeleteArgs {
-    /// Identity of the rule
+    /// UUID of the filter
     #[arg(value_name = "FILTER")]
     args: Vec<String>,
 }
 
 #[derive(Args)]
 pub(crate) struct InfoArgs {
-    /// Only these rules
+    /// Only these filters
     #[arg(value_name = "FILTER")]
     names: Vec<String>,
 }

@@ -15,30 +15,31 @@ use crate::error::Error;
 use crate::options::JobOptions;
 use crate::session::Session;
 
-/// Seconds that one question about a job waits for news at the most.
+/// Maximum duration of one long poll of a job, in seconds.
 const POLL: u32 = 20;
 
-/// Pause between attempts to get back to the daemon.
+/// Delay between attempts to reconnect to the daemon.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// How long a daemon that has ended for a cause is waited for. Its guard has started it again by then, in vain.
+/// How long to wait for a daemon that exited with a fatal error. By then its guard has already restarted it without
+/// success.
 const FAILED_DAEMON_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Follows a job to its end; writes the lines of its log as they come, unless `quiet`.
+/// Follows a job to its end and prints its log, unless `quiet`.
 ///
-/// The job goes on without us: if the daemon goes away (it restarts, or the master's role moves on), this tries to get
-/// back to it for as long as the session's patience lasts, or only briefly if it keeps failing.
+/// The job is independent of this command. If the daemon restarts or the master changes, this reconnects until the
+/// session's timeout expires, or only briefly if the daemon keeps failing.
 ///
 /// # Errors
-/// The daemon can't be asked any more. That the job failed is no error here; see [`result`].
+/// The daemon stays unreachable. A failed job is not an error here; see [`result`].
 pub(crate) async fn follow(session: &mut Session, id: JobId, quiet: bool) -> Result<Job, Error> {
     let mut after = 0;
-    // A job that is new is queued, so the first answer comes when there is something to tell.
+    // A new job is queued, so the first poll returns when something changes.
     let mut known = Some(JobStatus::Queued);
     let mut whole: Option<Job> = None;
     let mut said_idle = [false; 2];
     let mut lost_since: Option<Instant> = None;
-    // The daemon may be back for moments: what tells why it is not is kept.
+    // The daemon may come back briefly, so keep the error that explains its failure.
     let mut telling: Option<(CallError, Instant)> = None;
     loop {
         let job = match session.client.job(id, after, known, POLL).await {
@@ -88,7 +89,7 @@ pub(crate) async fn follow(session: &mut Session, id: JobId, quiet: bool) -> Res
     }
 }
 
-/// Says once what a job waits for.
+/// Reports once what a job is waiting for.
 fn say_idle(session: &mut Session, job: &Job, said: &mut [bool; 2]) {
     let (index, text) = match job.status {
         JobStatus::Queued => (0, "is waiting in queue"),
@@ -100,7 +101,7 @@ fn say_idle(session: &mut Session, job: &Job, said: &mut [bool; 2]) {
     }
 }
 
-/// Writes the lines after `after`; gives the serial of the last one.
+/// Prints the log lines after `after`, and returns the serial of the last one.
 fn write_log(session: &mut Session, job: &Job, after: u64, quiet: bool) -> Result<u64, Error> {
     let mut lines: Vec<_> = job.ops.iter().flat_map(|op| &op.log).filter(|line| line.serial > after).collect();
     lines.sort_by_key(|line| line.serial);
@@ -114,7 +115,7 @@ fn write_log(session: &mut Session, job: &Job, after: u64, quiet: bool) -> Resul
     Ok(last)
 }
 
-/// The job as it is now, with the whole log: each reply has only the new lines.
+/// Merges a reply, which has only the new log lines, with the log received so far.
 fn merged(before: Job, mut now: Job) -> Job {
     for (op, before) in now.ops.iter_mut().zip(&before.ops) {
         let known = before.log.last().map_or(0, |line| line.serial);
@@ -124,10 +125,10 @@ fn merged(before: Job, mut now: Job) -> Job {
     now
 }
 
-/// The results of a job's opcodes.
+/// Returns the results of a job's opcodes.
 ///
 /// # Errors
-/// Why it failed.
+/// The job failed or was cancelled.
 pub(crate) fn result(job: &Job) -> Result<Vec<Value>, Failure> {
     match job.status {
         JobStatus::Success => Ok(job.ops.iter().map(|op| op.result.clone()).collect()),
@@ -147,7 +148,7 @@ pub(crate) async fn submit(session: &Session, ops: Vec<Opcode>, options: &JobOpt
     send(session, Submit { ops, ..job(options) }, options).await
 }
 
-/// A job without opcodes, as the options want it.
+/// Returns an empty job with the priority and reason from `options`.
 pub(crate) fn job(options: &JobOptions) -> Submit {
     let reason = options.reason.as_deref().map(Reason::of_user).into_iter().collect();
     Submit { priority: options.priority(), reason, ..Submit::default() }
@@ -158,15 +159,15 @@ pub(crate) async fn send(session: &Session, job: Submit, options: &JobOptions) -
     session.client.call(&if options.dry_run { Request::Try(job) } else { Request::Submit(job) }).await
 }
 
-/// Queues one opcode and follows it. Gives its result, or `None` where the job was only to be submitted, or tried.
+/// Submits one opcode and follows it. Returns its result, or `None` for `--submit` and dry runs.
 ///
 /// # Errors
-/// As [`follow`]; and if the job fails, why.
+/// As [`follow`], or the job's failure.
 pub(crate) async fn one(session: &mut Session, op: Opcode, options: &JobOptions) -> Result<Option<Value>, Error> {
     follow_one(session, vec![op], options, false).await
 }
 
-/// As [`one`], for several opcodes that are done one after the other; gives the result of the last.
+/// Like [`one`], for several opcodes in one job. Returns the result of the last.
 pub(crate) async fn together(
     session: &mut Session,
     ops: Vec<Opcode>,
@@ -198,7 +199,7 @@ async fn follow_one(
     Ok(Some(result(&job)?.pop().unwrap_or(Value::Null)).filter(|result| !(options.dry_run && result.is_null())))
 }
 
-/// Queues one job for each named object and follows them in turn. Gives how many failed.
+/// Submits one job per named object and follows each in turn. Returns the number of failures.
 ///
 /// # Errors
 /// As [`follow`].
@@ -213,7 +214,7 @@ pub(crate) async fn each(
     for (name, ops) in work {
         match submit(session, ops, options).await {
             Ok(id) => jobs.push((id, Some(name))),
-            // What is queued already goes on, so it is followed also when a later one is refused.
+            // Jobs that are already queued will run, so follow them even if a later one is rejected.
             Err(CallError::Refused(failure)) => {
                 session.warn(format_args!("Failed to submit job for {name}: {failure}"));
                 failed += 1;
@@ -224,7 +225,7 @@ pub(crate) async fn each(
     Ok(failed + all(session, jobs, options, announce).await?)
 }
 
-/// Follows jobs that were queued, in turn. Gives how many failed.
+/// Follows queued jobs in turn. Returns the number of failures.
 ///
 /// # Errors
 /// As [`follow`].
@@ -257,8 +258,8 @@ pub(crate) async fn all(
     Ok(failed)
 }
 
-/// The jobs in the result of an opcode that only submits others: `{"jobs": [[true, 75], …]}`. In place of a number stands
-/// why a job was not taken.
+/// Extracts the child jobs from an opcode's result: `{"jobs": [[true, 75], …]}`. A rejected job has the error in place
+/// of its ID.
 ///
 /// # Errors
 /// The result has no such list.
@@ -272,8 +273,8 @@ pub(crate) fn submitted(result: &Value) -> Result<Vec<Result<JobId, String>>, Er
     Ok(jobs.iter().map(job).collect())
 }
 
-/// Queues one opcode that only submits jobs, and follows those in turn. Gives how many there were and how many of them
-/// failed; `None` where the opcode was only to be submitted.
+/// Submits an opcode that only submits child jobs, and follows those in turn. Returns their number and the number of
+/// failures; `None` for `--submit`.
 ///
 /// # Errors
 /// As [`one`].
@@ -299,13 +300,13 @@ pub(crate) async fn submitting(
     Ok(Some((all, failed)))
 }
 
-/// Says which jobs were submitted.
+/// Prints the IDs of submitted jobs.
 pub(crate) fn announce_jobs(session: &mut Session, ids: impl Iterator<Item = JobId>) -> Result<(), Error> {
     let ids: Vec<String> = ids.map(|id| id.to_string()).collect();
     if ids.is_empty() { Ok(()) } else { session.say(format_args!("Submitted jobs {}", ids.join(", "))) }
 }
 
-/// Follows one of several jobs, and says which. Gives its results; `None` if it failed, which was said.
+/// Announces and follows one of several jobs. Returns its results, or prints its error and returns `None`.
 ///
 /// # Errors
 /// As [`follow`].
@@ -322,7 +323,7 @@ pub(crate) async fn wait(session: &mut Session, id: JobId, name: Option<&str>) -
     }
 }
 
-/// Says what an opcode changed: its result is a list of parameters and their new values. Gives whether there was any.
+/// Prints the parameters that an opcode changed, and returns whether there were any.
 pub(crate) fn changed(session: &mut Session, kind: &str, name: &str, result: Option<&Value>) -> Result<bool, Error> {
     let changes = result.and_then(Value::as_array).filter(|changes| !changes.is_empty());
     let Some(changes) = changes else { return Ok(false) };

@@ -1,4 +1,4 @@
-//! Command lines, and the small languages in their options.
+//! Fuzz tests for command lines and option syntaxes.
 
 use std::ffi::OsString;
 use std::io;
@@ -39,7 +39,7 @@ impl Answers for Nobody {
     }
 }
 
-/// Each command of each tool, with some of its options. No daemon is there, so it ends at its first request.
+/// Runs each command with random options. There is no daemon, so it ends at its first request.
 fn command_lines(fuzzer: Fuzzer) {
     let mut commands = Vec::new();
     for (_, tool) in crate::tools() {
@@ -84,7 +84,7 @@ fn command_lines(fuzzer: Fuzzer) {
             ..Session::standard()
         };
         let (tool, words) = line.split_once('\t').unwrap();
-        // 2 is the exit code of a line that is not understood.
+        // 2 is the exit code of a usage error.
         crate::run_in(&mut session, tool, words.split('\t').map(OsString::from).collect()) != 2
     });
 }

@@ -27,42 +27,42 @@ pub(crate) struct Tool {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Makes a node group; it has no nodes yet
+    /// Create an empty node group
     #[command(
         after_help = "EXAMPLES\n  gnt-group add rack2\n  gnt-group add --alloc-policy=last_resort -D drbd:sparse=yes old"
     )]
     Add(ChangeArgs),
-    /// Lists the node groups
+    /// List the node groups
     #[command(after_help = "EXAMPLES\n  gnt-group list\n  gnt-group list -o name,node_list")]
     List(ListArgs),
-    /// Lists the columns that 'list' can show
+    /// List the fields that 'list' can show
     ListFields(ListFieldsArgs),
-    /// Shows everything about node groups
+    /// Show details of node groups
     Info(InfoArgs),
-    /// Changes a node group
+    /// Modify a node group
     #[command(after_help = "EXAMPLES\n  gnt-group modify --alloc-policy=unallocable rack2")]
     Modify(ChangeArgs),
-    /// Gives a node group another name
+    /// Rename a node group
     #[command(after_help = "EXAMPLES\n  gnt-group rename default rack1")]
     Rename(PlainArgs),
-    /// Takes a node group away; it must have no nodes
+    /// Remove an empty node group
     Remove(PlainArgs),
-    /// Puts nodes into a group
+    /// Assign nodes to a group
     #[command(after_help = "EXAMPLES\n  gnt-group assign-nodes rack2 node03 node04")]
     AssignNodes(AssignArgs),
-    /// Moves all instances of a group to others
+    /// Move all instances of a group to other groups
     #[command(
         after_help = "The nodes are chosen by free memory and space. Mirrored instances are migrated live; those with file \
              disks are stopped while they move.\n\nEXAMPLES\n  gnt-group evacuate --to=rack2 rack1"
     )]
     Evacuate(EvacuateArgs),
-    /// Gives tags to a node group
+    /// Add tags to a node group
     AddTags(tags::ChangeArgs),
-    /// Takes tags from a node group
+    /// Remove tags from a node group
     RemoveTags(tags::ChangeArgs),
-    /// Lists the tags of a node group
+    /// List the tags of a node group
     ListTags(tags::ListArgs),
-    /// Prints the 'add' lines that make groups with the same bounds for the sizes of instances
+    /// Print the 'add' commands that recreate the groups' instance size limits
     #[command(after_help = "EXAMPLES\n  gnt-group show-ispecs-cmd rack2")]
     ShowIspecsCmd(SpecsArgs),
 }
@@ -72,10 +72,10 @@ pub(crate) struct ChangeArgs {
     /// Name of the group
     #[arg(value_name = "GROUP")]
     args: Vec<String>,
-    /// Whether new instances go there: preferred, last_resort (if no preferred group has room) or unallocable
+    /// Allocation policy: preferred, last_resort (used if no preferred group has capacity) or unallocable
     #[arg(long, value_name = "POLICY", value_parser = ["preferred", "last_resort", "unallocable"])]
     alloc_policy: Option<String>,
-    /// Parameters of a disk template that differ from the cluster's. Example: -D drbd:sparse=yes
+    /// Disk parameters that differ from the cluster's. Example: -D drbd:sparse=yes
     #[arg(short = 'D', long, value_name = "TEMPLATE:PARAMETERS", value_parser = parameters::named)]
     disk_parameters: Vec<Named>,
     #[command(flatten)]
@@ -101,7 +101,7 @@ pub(crate) struct SpecsArgs {
     /// Only these groups
     #[arg(value_name = "GROUP")]
     names: Vec<String>,
-    /// Also the bounds that a group has from the cluster
+    /// Include limits inherited from the cluster
     #[arg(long)]
     include_defaults: bool,
 }
@@ -118,7 +118,7 @@ pub(crate) struct InfoArgs {
 
 #[derive(Args)]
 pub(crate) struct PlainArgs {
-    /// Name of the group; to rename it, also the new name
+    /// Name of the group; for 'rename', followed by the new name
     #[arg(value_name = "GROUP")]
     args: Vec<String>,
     #[command(flatten)]
@@ -127,10 +127,10 @@ pub(crate) struct PlainArgs {
 
 #[derive(Args)]
 pub(crate) struct AssignArgs {
-    /// Name of the group, then those of the nodes
+    /// Name of the group, followed by the node names
     #[arg(value_name = "GROUP NODE")]
     args: Vec<String>,
-    /// Even if that divides the nodes of a mirrored instance between groups
+    /// Proceed even if this splits the nodes of a mirrored instance across groups
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]
@@ -264,7 +264,7 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
     listing::info(session, &tree, args.json)
 }
 
-/// Parameters by template; `default (…)` where they are the cluster's.
+/// Renders parameters by template, with `default (…)` for those inherited from the cluster.
 fn inherited(filled: &Value, own: &Value) -> Tree {
     let templates = filled.as_object().into_iter().flatten().filter(|(_, params)| params != &&serde_json::json!({}));
     Tree::map(templates.map(|(template, params)| (template.as_str(), with_defaults(params, &own[template]))))

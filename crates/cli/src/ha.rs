@@ -1,4 +1,4 @@
-//! `cardume ha`: automatic failover. What would happen, how long it would take, whether it is on.
+//! `cardume ha`: the status and settings of automatic failover, its plan, and its maximum duration.
 
 use clap::{Args, Parser, Subcommand};
 use model::{Fence, HaSettings};
@@ -97,27 +97,27 @@ pub(crate) struct Tool {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Tells for each instance how long it is without service if its node dies
+    /// Show each instance's maximum downtime if its node dies
     #[command(after_help = BOUND_HELP)]
     Bound(ListArgs),
-    /// Tells for each node where its instances go if it dies now, and what would fit nowhere
+    /// Show where each node's instances would go if it died now, and which would not fit
     #[command(after_help = PLAN_HELP)]
     Plan(PlanArgs),
-    /// Shows the nodes' leases, and which nodes may be declared dead without an operator
+    /// Show the nodes' leases and whether they are armed for automatic failover
     #[command(after_help = STATUS_HELP)]
     Status(ListArgs),
-    /// Says how a node is switched off from outside, or that it can't be
+    /// Configure or remove a node's fence agent
     #[command(after_help = FENCE_HELP)]
     Fence(FenceArgs),
-    /// Asks fence agents whether their machines are on, from every node that may have to switch them off
+    /// Test the fence agents: query the power state from every node that may become master
     FenceTest(PlanArgs),
-    /// Shows or changes how long absent nodes are waited for
+    /// Show or change how long the cluster waits for absent nodes
     #[command(after_help = SET_HELP)]
     Set(SetArgs),
-    /// Switches automatic failover on
+    /// Enable automatic failover
     #[command(after_help = ARM_HELP)]
     Arm(ListArgs),
-    /// Switches automatic failover off
+    /// Disable automatic failover
     #[command(after_help = DISARM_HELP)]
     Disarm(ListArgs),
 }
@@ -143,7 +143,7 @@ pub(crate) struct PlanArgs {
 
 #[derive(Args)]
 pub(crate) struct SetArgs {
-    /// Wait for late nodes after a cold start or a long loss of the majority, 0 to 3600 (default: 120)
+    /// Seconds to wait for late nodes after a cold start or a long loss of quorum, 0 to 3600 (default: 120)
     #[arg(long, value_name = "SECONDS")]
     grace: Option<u32>,
     /// Exempt nodes from their leases after a voter's absence of 0 to 3600 seconds, or never (default: 10)
@@ -163,15 +163,15 @@ fn exempt_after(text: &str) -> Result<ExemptAfter, &'static str> {
 
 #[derive(Args)]
 pub(crate) struct FenceArgs {
-    /// The node
+    /// Name of the node
     node: String,
-    /// The program
+    /// Fence agent program, such as fence_ipmilan
     #[arg(required_unless_present = "none")]
     agent: Option<String>,
-    /// What it is told
+    /// Options for the fence agent
     #[arg(value_name = "NAME=VALUE")]
     options: Vec<String>,
-    /// It can't be switched off from outside (any more)
+    /// Remove the node's fence agent
     #[arg(long, conflicts_with = "agent")]
     none: bool,
 }
@@ -252,7 +252,7 @@ impl Command {
     }
 }
 
-/// An option of a fence agent.
+/// Parses a fence agent option; `@FILE` reads the value from a file.
 fn named(option: &str) -> Result<(String, String), Error> {
     let Some((name, value)) = option.split_once('=').filter(|(name, _)| !name.is_empty()) else {
         return Err(Error::message(format!("'{option}' is not a valid fence agent option: expected NAME=VALUE")));
@@ -302,7 +302,7 @@ fn show<T: Serialize>(
     Ok(0)
 }
 
-/// `vm1 on node01: at the most 2.05 s`, and how that comes about.
+/// Formats an instance's bound, such as `vm1 on node01: at most 2.05 s`, and its terms.
 fn bound(bound: &InstanceBound) -> String {
     let InstanceBound { instance, node, terms, total_ms, note } = bound;
     let note = note.as_deref().unwrap_or_default();
@@ -322,7 +322,7 @@ fn bound(bound: &InstanceBound) -> String {
     text
 }
 
-/// What happens if a node dies, a line for each of its instances.
+/// Formats a node's failover plan, one line per instance.
 fn plan(plan: &NodePlan) -> String {
     let mut text = match (&plan.note, plan.automatic) {
         (_, true) => format!("If {} dies, automatic failover does this:\n", plan.node),

@@ -23,33 +23,33 @@ pub(crate) struct Tool {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Lists the jobs
+    /// List the jobs
     #[command(after_help = "EXAMPLES\n  gnt-job list --running\n  gnt-job list -o +received_ts,end_ts 17 18")]
     List(ListArgs),
-    /// Lists the columns that 'list' can show
+    /// List the fields that 'list' can show
     ListFields(ListFieldsArgs),
-    /// Shows everything about jobs: their opcodes, parameters, results and logs
+    /// Show details of jobs: opcodes, parameters, results and logs
     #[command(visible_alias = "show")]
     Info(InfoArgs),
-    /// Shows a job's log as it grows, until the job ends
+    /// Follow a job's log until the job ends
     Watch(IdArgs),
-    /// Waits until a job ends, and ends as it does
+    /// Wait for a job; exit with 0 if it succeeds
     Wait(IdArgs),
-    /// Cancels jobs that have not begun, or ends such as run
+    /// Cancel pending jobs, or kill running ones
     #[command(
         after_help = "A killed job fails at its next long wait, such as for a script or a copy, and rolls back its \
              changes.\n\nEXAMPLES\n  gnt-job cancel 17 18\n  gnt-job cancel --pending\n  gnt-job cancel --kill 19"
     )]
     Cancel(CancelArgs),
-    /// Takes finished jobs out of the queue
+    /// Archive finished jobs
     Archive(IdArgs),
-    /// Takes all jobs out of the queue that ended some time ago
+    /// Archive all jobs that finished at least AGE ago
     #[command(
         after_help = "Finished jobs are also archived automatically, after six hours at the latest. 'gnt-job info' still shows \
          them.\n\nEXAMPLES\n  gnt-job autoarchive 6h\n  gnt-job autoarchive all"
     )]
     Autoarchive(AgeArgs),
-    /// Gives jobs that have not ended another priority
+    /// Change the priority of unfinished jobs
     #[command(after_help = "EXAMPLES\n  gnt-job change-priority --priority=high 17 18\n  \
         gnt-job change-priority --priority=-15 --queued")]
     ChangePriority(PriorityArgs),
@@ -60,16 +60,16 @@ pub(crate) struct ListArgs {
     /// Only these jobs
     #[arg(value_name = "JOB")]
     ids: Vec<String>,
-    /// Only jobs that have not begun
+    /// Only jobs that have not started
     #[arg(long)]
     pending: bool,
-    /// Only jobs that run
+    /// Only running jobs
     #[arg(long)]
     running: bool,
-    /// Only jobs that failed
+    /// Only failed jobs
     #[arg(long)]
     error: bool,
-    /// Only jobs that have ended
+    /// Only finished jobs
     #[arg(long)]
     finished: bool,
     #[command(flatten)]
@@ -78,7 +78,7 @@ pub(crate) struct ListArgs {
 
 #[derive(Args)]
 pub(crate) struct ListFieldsArgs {
-    /// Only these columns
+    /// Only these fields
     #[arg(value_name = "FIELD")]
     names: Vec<String>,
     #[command(flatten)]
@@ -87,7 +87,7 @@ pub(crate) struct ListFieldsArgs {
 
 #[derive(Args)]
 pub(crate) struct InfoArgs {
-    /// Number of the job
+    /// Job ID
     #[arg(value_name = "JOB")]
     ids: Vec<String>,
     /// Print JSON
@@ -97,14 +97,14 @@ pub(crate) struct InfoArgs {
 
 #[derive(Args)]
 pub(crate) struct IdArgs {
-    /// Number of the job
+    /// Job ID
     #[arg(value_name = "JOB")]
     ids: Vec<String>,
 }
 
 #[derive(Args)]
 pub(crate) struct AgeArgs {
-    /// How long ago: seconds, or 30m, 12h, 2d; all: whenever they ended
+    /// Minimum age: seconds, or 30m, 12h, 2d; 'all' archives every finished job
     #[arg(value_name = "AGE")]
     args: Vec<String>,
 }
@@ -113,10 +113,10 @@ pub(crate) struct AgeArgs {
 pub(crate) struct CancelArgs {
     #[command(flatten)]
     jobs: Chosen,
-    /// Also end jobs that run
+    /// Also kill running jobs
     #[arg(long)]
     kill: bool,
-    /// Nothing is asked; this is for scripts that were written for Ganeti
+    /// Accepted for compatibility with Ganeti; has no effect
     #[arg(short, long, alias = "yes-do-it", alias = "ya-rly", hide = true)]
     force: bool,
 }
@@ -125,24 +125,24 @@ pub(crate) struct CancelArgs {
 pub(crate) struct PriorityArgs {
     #[command(flatten)]
     jobs: Chosen,
-    /// low, normal, high, or a number from -20 (first) to 19 (last)
+    /// low, normal, high, or a number from -20 (highest) to 19 (lowest)
     #[arg(long, value_name = "PRIORITY", value_parser = priority, allow_hyphen_values = true, required = true)]
     priority: Option<i8>,
 }
 
-/// Jobs that have not ended, by number or by state.
+/// A selection of unfinished jobs, by ID or by status.
 #[derive(Args)]
 pub(crate) struct Chosen {
-    /// Number of the job
+    /// Job ID
     #[arg(value_name = "JOB")]
     ids: Vec<String>,
-    /// All jobs that have not begun, whether they wait for locks or not
+    /// All jobs that have not started: queued or waiting for locks
     #[arg(long, conflicts_with = "ids")]
     pending: bool,
-    /// All jobs that nobody has looked at yet
+    /// All queued jobs
     #[arg(long, conflicts_with = "ids")]
     queued: bool,
-    /// All jobs that wait for locks
+    /// All jobs that are waiting for locks
     #[arg(long, conflicts_with = "ids")]
     waiting: bool,
 }
@@ -207,7 +207,7 @@ impl Command {
     }
 }
 
-/// Reads the number of a job.
+/// Parses a job ID.
 fn number(text: &str) -> Result<JobId, Error> {
     match text.parse::<u64>() {
         Ok(id) if id > 0 => Ok(JobId(id)),
@@ -215,7 +215,7 @@ fn number(text: &str) -> Result<JobId, Error> {
     }
 }
 
-/// Reads the numbers of jobs; there has to be one at least.
+/// Parses at least one job ID.
 fn numbers(command: &str, ids: Vec<String>) -> Result<Vec<JobId>, Error> {
     usage::some(command, ids)?.iter().map(|id| number(id)).collect()
 }
@@ -234,7 +234,7 @@ impl ListArgs {
     }
 }
 
-/// Numbers of the jobs in one of these states, with when they ended.
+/// Returns the IDs and end times of the jobs with one of these statuses.
 async fn in_state(session: &Session, words: &[&str]) -> Result<Vec<(JobId, Option<f64>)>, Error> {
     let fields = ["id", "status", "end_ts"].map(str::to_owned);
     let table = listing::query(session, Resource::Job, fields.into(), None).await?;
@@ -255,7 +255,7 @@ async fn autoarchive(session: &mut Session, args: AgeArgs) -> Result<u8, Error> 
     for (id, _) in old {
         match session.client.call::<()>(&Request::ArchiveJob { id }).await {
             Ok(()) => archived += 1,
-            // Somebody else was quicker.
+            // The job was archived concurrently.
             Err(error) if is_unknown_call(&error) => {}
             Err(error) => return Err(error.into()),
         }
@@ -282,14 +282,14 @@ async fn change_priority(session: &mut Session, args: PriorityArgs) -> Result<u8
 }
 
 async fn list(session: &mut Session, args: ListArgs) -> Result<u8, Error> {
-    // A single word that is no number may be a condition.
+    // A single argument that is not a number may be a filter.
     if args.ids.len() > 1 || !args.options.filter && args.ids.iter().all(|id| !id.contains(' ')) {
         args.ids.iter().try_for_each(|id| number(id).map(drop))?;
     }
     let mut columns = listing::columns(Resource::Job, args.options.output.as_deref());
     columns.push("status".into());
     let mut table = listing::chosen(session, Resource::Job, columns, args.ids.clone(), args.options.filter).await?;
-    // The last column is for choosing only.
+    // The last column was added only for filtering.
     table.data.retain(|row| args.shows(listing::text(row.last()).unwrap_or_default()));
     table.fields.pop();
     for row in &mut table.data {
@@ -353,7 +353,7 @@ async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {
                 shown.push(describe(&job, &zone));
                 as_json.push(follow::job_json(&job));
             }
-            // Ganeti ends with success here; a script can't see from that whether there was a job.
+            // Ganeti exits with 0 here, which hides a missing job from scripts.
             Err(error) if is_unknown_call(&error) => {
                 shown.push(Tree::text(format_args!("Job ID {id} not found")));
                 as_json.push(Value::Null);

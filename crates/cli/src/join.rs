@@ -1,4 +1,4 @@
-//! `cardume join`: what is typed on a node that shall become a member.
+//! `cardume join`: run on a machine that is to become a node.
 
 use clap::Parser;
 use protocol::wire::{Join, NodeStatus, Request};
@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::session::Session;
 use crate::usage;
 
-/// Makes this node a member of a cluster. 'gnt-node add' on the master prints the whole line.
+/// Join this machine to a cluster. 'gnt-node add' on the master prints the complete command.
 #[derive(Parser)]
 #[command(after_help = "EXAMPLES\n  cardume join --token 3f9c… 10.0.0.5")]
 pub(crate) struct Tool {

@@ -1,11 +1,11 @@
-//! The commands that administrators type: Ganeti's `gnt-*` tools as names of one binary.
+//! The command-line tools: Ganeti's `gnt-*` commands, as alternative names of one binary.
 //!
-//! `gnt-instance add …` and `cardume instance add …` are the same command: [`run`] takes the tool's name and what follows
-//! it. Words, tables, messages and exit codes are Ganeti's. Everything goes through the daemon's API; there is no back
-//! door, so whatever a command can do another client can do too (see [`client`]).
+//! `gnt-instance add …` and `cardume instance add …` are the same command: [`run`] takes the tool's name and its
+//! arguments. Commands, tables, messages and exit codes are Ganeti's. Everything goes through the daemon's API, so any
+//! other client can do whatever a command can (see [`client`]).
 //!
-//! Exit codes: 0 success, 1 failure, 2 an option that can't be understood, 5 this node is not in a cluster, 11 there is no
-//! master, 12 a node could not join, 13 a question was answered with no, 14 an unknown column was asked for.
+//! Exit codes: 0 success, 1 failure, 2 usage error, 5 this node is not in a cluster, 11 no master, 12 a node could not
+//! join, 13 confirmation declined, 14 unknown field.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -57,11 +57,11 @@ pub use session::Session;
 
 /// A tool: a group of commands under one name.
 struct Tool {
-    /// The word after `cardume`.
+    /// Its subcommand name under `cardume`.
     word: &'static str,
-    /// The name of its own.
+    /// Its standalone name.
     name: &'static str,
-    /// What it is for.
+    /// Its one-line description.
     about: &'static str,
 }
 
@@ -69,7 +69,7 @@ const fn entry(word: &'static str, name: &'static str, about: &'static str) -> T
     Tool { word, name, about }
 }
 
-/// All of them.
+/// All tools.
 const TOOLS: &[Tool] = &[
     entry("cluster", "gnt-cluster", "Initialize, verify and configure the cluster"),
     entry("node", "gnt-node", "Add, modify, evacuate and remove nodes"),
@@ -91,12 +91,12 @@ const TOOLS: &[Tool] = &[
     entry("join", "join", "Join this machine to a cluster"),
 ];
 
-/// The tool that a word names: `instance` and `gnt-instance` both name `gnt-instance`. `None` if it names none.
+/// Resolves a tool name: `instance` and `gnt-instance` both yield `gnt-instance`.
 pub fn tool(word: &str) -> Option<&'static str> {
     TOOLS.iter().find(|tool| word == tool.word || word == tool.name).map(|tool| tool.name)
 }
 
-/// Every tool's word after `cardume`, and its name: those that begin with `gnt-` are commands of their own, by links to the
+/// Returns each tool's subcommand name and standalone name. Names that begin with `gnt-` are installed as links to the
 /// binary.
 pub fn tools() -> impl Iterator<Item = (&'static str, &'static str)> {
     TOOLS.iter().map(|tool| (tool.word, tool.name))
@@ -144,7 +144,7 @@ pub fn join(args: Vec<OsString>) -> ExitCode {
     run("join", args)
 }
 
-/// Runs a command in a session of the caller's, and gives its exit code.
+/// Runs a command in the caller's session and returns its exit code.
 pub fn run_in(session: &mut Session, tool: &str, args: Vec<OsString>) -> u8 {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -160,7 +160,7 @@ pub fn run_in(session: &mut Session, tool: &str, args: Vec<OsString>) -> u8 {
 }
 
 async fn dispatch(session: &mut Session, tool: &str, args: Vec<OsString>) -> Result<u8, Error> {
-    // Boxed: the futures of the tools differ much in size, and one runs only.
+    // Boxed, because the tools' futures differ greatly in size and only one runs.
     match tool {
         "gnt-cluster" => Box::pin(usage::parse::<cluster::Tool>(tool, args)?.command.run(session)).await,
         "gnt-node" => Box::pin(usage::parse::<node::Tool>(tool, args)?.command.run(session)).await,

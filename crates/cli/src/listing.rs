@@ -1,4 +1,4 @@
-//! Lists of objects, and of their columns.
+//! The `list` and `list-fields` commands.
 
 use clap::Args;
 use jiff::tz::TimeZone;
@@ -15,7 +15,7 @@ use crate::session::Session;
 /// Arguments of `list`.
 #[derive(Args)]
 pub(crate) struct ListArgs {
-    /// Only these, in this order; or a condition
+    /// Only these objects, in this order; or a filter expression
     #[arg(value_name = "NAME")]
     pub names: Vec<String>,
     #[command(flatten)]
@@ -25,7 +25,7 @@ pub(crate) struct ListArgs {
 /// Arguments of `list-fields`.
 #[derive(Args)]
 pub(crate) struct ListFieldsArgs {
-    /// Only these columns
+    /// Only these fields
     #[arg(value_name = "FIELD")]
     pub names: Vec<String>,
     #[command(flatten)]
@@ -58,7 +58,7 @@ pub(crate) async fn query(
     Ok(session.client.call(&Request::Query(Query { what, fields, names })).await?)
 }
 
-/// The condition that was given in place of names. What can't be a name is one also without `-F`.
+/// Parses the arguments as a filter if `-F` is given or they cannot be a name.
 fn condition(given: &[String], forced: bool) -> Result<Option<Filter>, Error> {
     let is_condition = |text: &String| forced || text.contains(['=', '!', '<', '>', '(', '"', '\'', ' ']);
     match given {
@@ -72,7 +72,7 @@ fn condition(given: &[String], forced: bool) -> Result<Option<Filter>, Error> {
     }
 }
 
-/// Asks for a table of what is named, or of what fulfils the condition that was given instead.
+/// Queries the named objects, or those that match the filter given instead of names.
 pub(crate) async fn chosen(
     session: &Session,
     what: Resource,
@@ -103,7 +103,7 @@ pub(crate) async fn chosen(
     Ok(table)
 }
 
-/// The names of the objects that have this in a column, or among what is in it.
+/// Returns the names of the objects whose `field` equals or contains one of `wanted`.
 pub(crate) async fn having(
     session: &Session,
     what: Resource,
@@ -117,7 +117,7 @@ pub(crate) async fn having(
     Ok(rows.filter_map(|row| text(row.first())).map(str::to_owned).collect())
 }
 
-/// The names of these objects, or of all; one that is not there is an error.
+/// Checks that the given objects exist and returns their names; all names if none are given.
 pub(crate) async fn existing(session: &Session, what: Resource, given: Vec<String>) -> Result<Vec<String>, Error> {
     let table = query(session, what, vec!["name".into()], names(given)).await?;
     Ok(table.data.iter().filter_map(|row| text(row.first())).map(str::to_owned).collect())
@@ -135,7 +135,7 @@ pub(crate) async fn list(
     show(session, &table, options)
 }
 
-/// Writes a table as the options say.
+/// Prints a table according to the options.
 pub(crate) fn show(session: &mut Session, asked: &Table, options: &ListOptions) -> Result<u8, Error> {
     let unknown = unknown_fields(asked).join(", ");
     if !unknown.is_empty() {
@@ -144,7 +144,7 @@ pub(crate) fn show(session: &mut Session, asked: &Table, options: &ListOptions) 
     if options.table.json {
         session.json(&objects(asked))?;
     } else {
-        // Reading the zone takes time; most lists show none.
+        // Loading the time zone is slow, and most lists show no times.
         let has_times = asked.fields.iter().any(|field| field.kind == FieldKind::Timestamp);
         let zone = if has_times { session.zone() } else { TimeZone::UTC };
         let options = TableOptions {
@@ -159,7 +159,7 @@ pub(crate) fn show(session: &mut Session, asked: &Table, options: &ListOptions) 
     Ok(if unknown.is_empty() { 0 } else { EXIT_UNKNOWN_FIELD })
 }
 
-/// A table as a list of dictionaries; what has no value is null.
+/// Converts a table to a list of JSON objects, with null for missing values.
 fn objects(table: &Table) -> Value {
     let object = |row: &Vec<Cell>| {
         let values = table.fields.iter().zip(row);
@@ -205,7 +205,7 @@ pub(crate) fn info(session: &mut Session, shown: &Tree, json: bool) -> Result<u8
     Ok(0)
 }
 
-/// Nested information as plain JSON: dictionaries, lists and texts.
+/// Converts a tree to plain JSON objects, arrays and strings.
 fn plain(tree: &Tree) -> Value {
     match tree {
         Tree::Text(text) => Value::String(text.clone()),

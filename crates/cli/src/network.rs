@@ -27,37 +27,37 @@ pub(crate) struct Tool {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Makes an IP network, whose addresses instances are given
+    /// Create an IP network with an address pool for instances
     #[command(after_help = "EXAMPLES\n  gnt-network add --network=10.1.0.0/24 --gateway=10.1.0.1 lan\n  \
         gnt-network connect -N link=br1 lan default\n  \
         gnt-instance add --net 0:ip=pool,network=lan ... vm1")]
     Add(Box<AddArgs>),
-    /// Lists the IP networks
+    /// List the IP networks
     List(ListArgs),
-    /// Lists the columns that 'list' can show
+    /// List the fields that 'list' can show
     ListFields(ListFieldsArgs),
-    /// Shows everything about IP networks, and which of their addresses are taken
+    /// Show details of IP networks and their address usage
     Info(InfoArgs),
-    /// Changes an IP network
+    /// Modify an IP network
     #[command(after_help = "EXAMPLES\n  gnt-network modify --add-reserved-ips=10.1.0.7,10.1.0.8 lan\n  \
         gnt-network modify --gateway=none lan")]
     Modify(Box<ModifyArgs>),
-    /// Takes an IP network away; it must not be connected to any group
+    /// Remove an IP network; it must not be connected to any group
     Remove(PlainArgs),
-    /// Gives an IP network another name
+    /// Rename an IP network
     Rename(PlainArgs),
-    /// Lets the instances of groups be in an IP network; of all groups unless some are named
+    /// Connect an IP network to node groups (default: all groups)
     #[command(
         after_help = "EXAMPLES\n  gnt-network connect lan\n  gnt-network connect -N mode=bridged,link=br1 lan rack1"
     )]
     Connect(ConnectArgs),
-    /// Ends that; no instance of the groups may be in it any more
+    /// Disconnect an IP network from node groups; no instance there may be using it
     Disconnect(PlainArgs),
-    /// Gives tags to an IP network
+    /// Add tags to an IP network
     AddTags(tags::ChangeArgs),
-    /// Takes tags from an IP network
+    /// Remove tags from an IP network
     RemoveTags(tags::ChangeArgs),
-    /// Lists the tags of an IP network
+    /// List the tags of an IP network
     ListTags(tags::ListArgs),
 }
 
@@ -66,10 +66,10 @@ pub(crate) struct AddArgs {
     /// Name of the network
     #[arg(value_name = "NETWORK")]
     args: Vec<String>,
-    /// Addresses that others use, with commas between them
+    /// Comma-separated IP addresses to reserve for external use
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     add_reserved_ips: Vec<Ipv4Addr>,
-    /// Tags, with commas between them
+    /// Comma-separated tags
     #[arg(long, value_name = "TAGS", value_delimiter = ',')]
     tags: Vec<String>,
     #[command(flatten)]
@@ -83,10 +83,10 @@ pub(crate) struct ModifyArgs {
     /// Name of the network
     #[arg(value_name = "NETWORK")]
     args: Vec<String>,
-    /// Addresses that others use from now on, with commas between them
+    /// Comma-separated IP addresses to reserve for external use
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     add_reserved_ips: Vec<Ipv4Addr>,
-    /// Addresses that instances may have from now on
+    /// Comma-separated reserved IP addresses to release
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     remove_reserved_ips: Vec<Ipv4Addr>,
     #[command(flatten)]
@@ -104,7 +104,7 @@ pub(crate) struct InfoArgs {
 
 #[derive(Args)]
 pub(crate) struct PlainArgs {
-    /// Name of the network; to rename it, also the new name; to disconnect it, also groups
+    /// Name of the network; followed by the new name for 'rename', or by groups for 'disconnect'
     #[arg(value_name = "NETWORK")]
     args: Vec<String>,
     #[command(flatten)]
@@ -113,13 +113,13 @@ pub(crate) struct PlainArgs {
 
 #[derive(Args)]
 pub(crate) struct ConnectArgs {
-    /// Name of the network, then those of groups
+    /// Name of the network, followed by the group names
     #[arg(value_name = "NETWORK GROUP")]
     args: Vec<String>,
-    /// How interfaces in it are connected there: mode, link, vlan. Example: -N link=br1
+    /// NIC parameters for the network in these groups: mode, link, vlan. Example: -N link=br1
     #[arg(short = 'N', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     nic_parameters: Option<Settings>,
-    /// Even if instances have addresses of it without being in it
+    /// Connect it even if instances outside the network use addresses in its subnet
     #[arg(long)]
     no_conflicts_check: bool,
     #[command(flatten)]
@@ -215,7 +215,8 @@ async fn connect(session: &mut Session, args: ConnectArgs) -> Result<u8, Error> 
     Ok(0)
 }
 
-/// A network and groups: those that are named; else all, or all that it is connected to.
+/// Returns the network and the named groups. Without names, returns all groups, or with `connected` those that the
+/// network is connected to.
 async fn with_groups(
     session: &Session,
     command: &str,
@@ -236,7 +237,7 @@ async fn with_groups(
     Ok((network, groups))
 }
 
-/// Addresses on a line of the map.
+/// Addresses per line of the usage map.
 const WIDTH: usize = 64;
 
 async fn info(session: &mut Session, args: InfoArgs) -> Result<u8, Error> {

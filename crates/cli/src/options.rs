@@ -14,19 +14,19 @@ use crate::parameters::{self, Settings};
 /// Options of commands that submit a job.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct JobOptions {
-    /// Submit the job and end at once; prints "JobID: N"
+    /// Submit the job, print "JobID: N" and exit without waiting
     #[arg(long)]
     pub submit: bool,
-    /// Print the job's number in a line of its own before following it
+    /// Print the job ID on its own line before following the job
     #[arg(long)]
     pub print_jobid: bool,
     /// Priority of the job: low, normal or high
     #[arg(long, value_name = "PRIORITY", value_parser = ["low", "normal", "high"])]
     pub priority: Option<String>,
-    /// Only check whether it could be done
+    /// Only run the checks; change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Why; kept with the job. Of jobs with the same reason rate-limit:N:LABEL, N run at once
+    /// Reason to record with the job. At most N jobs with the same reason rate-limit:N:LABEL run at once
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
 }
@@ -42,10 +42,10 @@ impl JobOptions {
     }
 }
 
-/// The option of the cluster, of groups and of nodes.
+/// The `--node-parameters` option of the cluster, groups and nodes.
 #[derive(Args)]
 pub(crate) struct NodeParameters {
-    /// Parameters of nodes: memory_percent, oob_program, spindle_count. Example: --node-parameters=spindle_count=4
+    /// Node parameters: memory_percent, oob_program, spindle_count. Example: --node-parameters=spindle_count=4
     #[arg(long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     node_parameters: Vec<Settings>,
 }
@@ -56,13 +56,13 @@ impl NodeParameters {
     }
 }
 
-/// Options of lists of columns.
+/// Table output options.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct TableArgs {
-    /// Leave the titles of the columns out
+    /// Omit the column headers
     #[arg(long)]
     pub no_headers: bool,
-    /// Put this between columns instead of aligning them; sizes are then in MiB. Example: --separator=:
+    /// Separate columns with this text instead of aligning them; sizes are then in MiB. Example: --separator=:
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub separator: Option<String>,
     /// Print JSON
@@ -75,17 +75,17 @@ pub(crate) struct TableArgs {
 pub(crate) struct ListOptions {
     #[command(flatten)]
     pub table: TableArgs,
-    /// Unit of sizes: h (as people read them), m (MiB), g (GiB) or t (TiB)
+    /// Unit for sizes: h (human-readable), m (MiB), g (GiB) or t (TiB)
     #[arg(long, value_name = "UNIT", value_parser = ["h", "m", "g", "t"])]
     pub units: Option<String>,
-    /// Columns, with commas between them; with + before them they are shown after the usual ones. Example: -o name,status
+    /// Comma-separated fields to show; a leading + appends them to the default ones. Example: -o name,status
     #[arg(short, long, value_name = "FIELDS", allow_hyphen_values = true)]
     pub output: Option<String>,
-    /// What is named is a condition, and only what fulfils it is listed. One that can't be a name is taken for a condition
-    /// also without this. Example: -F 'role == "M" or offline'
+    /// Treat the argument as a filter expression. This is automatic if it cannot be a name. Example: -F 'role == "M" or
+    /// offline'
     #[arg(short = 'F', long)]
     pub filter: bool,
-    /// Write (nodata), (unavail) and (offline) for what has no value, instead of ?, - and *
+    /// Show missing values as (nodata), (unavail) and (offline) instead of ?, - and *
     #[arg(short, long)]
     pub verbose: bool,
 }
@@ -106,7 +106,7 @@ pub(crate) fn size(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Names of the disk templates, for clap, which shows them where another one is given.
+/// Returns a clap parser for disk template names, which lists them on an error.
 pub(crate) fn template() -> clap::builder::PossibleValuesParser {
     DiskTemplate::ALL.map(DiskTemplate::name).into()
 }

@@ -23,14 +23,14 @@ pub(crate) struct Tool {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Lists the operating systems that instances can be made with
+    /// List the operating systems available for new instances
     List(ListArgs),
-    /// Shows of each operating system whether every node has it, and why not
+    /// Check each OS definition on every node
     Diagnose(DiagnoseArgs),
-    /// Shows everything about operating systems
+    /// Show details of OS definitions
     #[command(visible_alias = "show")]
     Info(InfoArgs),
-    /// Hides an operating system, or sets parameters for its scripts
+    /// Hide or blacklist an OS, or set its parameters
     #[command(
         after_help = "EXAMPLES\n  gnt-os modify --hidden=yes busybox\n  gnt-os modify -O filesystem=ext4 busybox"
     )]
@@ -39,7 +39,7 @@ pub(crate) enum Command {
 
 #[derive(Args)]
 pub(crate) struct ListArgs {
-    /// Leave the title out
+    /// Omit the header
     #[arg(long)]
     no_headers: bool,
     /// Print JSON
@@ -57,30 +57,30 @@ pub(crate) struct DiagnoseArgs {
 
 #[derive(Args)]
 pub(crate) struct InfoArgs {
-    /// Only these, without variants
+    /// Only these OS definitions, named without variants
     #[arg(value_name = "OS")]
     names: Vec<String>,
 }
 
 #[derive(Args)]
 pub(crate) struct ModifyArgs {
-    /// Its name; with a variant, for that alone
+    /// Name of the OS; with a variant, the change applies to that variant only
     #[arg(value_name = "OS")]
     args: Vec<String>,
-    /// Whether it is left out of lists: yes or no
+    /// Whether to hide the OS from lists: yes or no
     #[arg(long, value_name = "YES/NO", value_parser = yes_no)]
     hidden: Option<bool>,
-    /// Whether new instances may not have it: yes or no
+    /// Whether to forbid the OS for new instances: yes or no
     #[arg(long, value_name = "YES/NO", value_parser = yes_no)]
     blacklisted: Option<bool>,
-    /// Parameters of a hypervisor for its instances; name=default gives one back to the cluster's value. Example: -H
+    /// Hypervisor parameters for instances of this OS; name=default restores the cluster's value. Example: -H
     /// kvm:kernel_path=/boot/vmlinuz,root_path=/dev/vda
     #[arg(short = 'H', long, value_name = "NAME:PARAMETERS", value_parser = parameters::named)]
     hypervisor_parameters: Vec<Named>,
-    /// Parameters for its scripts. Example: -O filesystem=ext4
+    /// Parameters for the OS scripts. Example: -O filesystem=ext4
     #[arg(short = 'O', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     os_parameters: Vec<Settings>,
-    /// As -O, but stored encrypted and shown to nobody. Example: --os-parameters-private root_password=word
+    /// Like -O, but stored encrypted and never displayed. Example: --os-parameters-private root_password=word
     #[arg(long, value_name = "PARAMETERS", value_parser = parameters::settings, allow_hyphen_values = true)]
     os_parameters_private: Vec<Settings>,
     #[command(flatten)]
@@ -121,7 +121,7 @@ async fn list(session: &mut Session, args: ListArgs) -> Result<u8, Error> {
     Ok(0)
 }
 
-/// The names, `os+variant`, under which an instance can be made with an operating system.
+/// Returns the `os+variant` names under which an OS is available for new instances.
 fn usable(row: &[Cell]) -> Vec<String> {
     let is = |column: usize| row.get(column).is_some_and(|cell| cell.1 == Value::Bool(true));
     let Some(name) = listing::text(row.first()).filter(|_| is(2) && !is(3) && !is(4)) else { return Vec::new() };
@@ -133,7 +133,7 @@ fn usable(row: &[Cell]) -> Vec<String> {
     }
 }
 
-/// Texts of a list, with commas between them.
+/// Joins the items of a JSON list with commas.
 fn joined(value: &Value) -> String {
     let items = value.as_array().into_iter().flatten();
     items.map(protocol::format::value).collect::<Vec<_>>().join(", ")

@@ -1,4 +1,4 @@
-//! Parameters as they are typed: `memory=128,vcpus=2`, `kvm:kernel_path=/boot/vmlinuz,acpi`.
+//! Parsing of parameter lists: `memory=128,vcpus=2`, `kvm:kernel_path=/boot/vmlinuz,acpi`.
 
 use std::collections::BTreeMap;
 
@@ -7,31 +7,31 @@ use model::private_params::{PrivateChanges, PrivateParams};
 use model::secret::Secret;
 use model::{ParamValue, Params};
 
-/// What is typed for a parameter.
+/// The value given for a parameter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Setting {
     /// `key=value`
     Value(String),
     /// `key` alone, or `no_key`.
     Switch(bool),
-    /// `-key`, or `key=default`: back to the cluster's.
+    /// `-key` or `key=default`: restores the inherited value.
     Default,
 }
 
-/// `key=value` pairs. A later one for the same key is refused, because only one can be meant.
+/// `key=value` pairs. Duplicate keys are rejected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Settings(pub BTreeMap<String, Setting>);
 
-/// Something and its parameters: `kvm:acpi=no`, `0:size=4g`.
+/// A name with parameters: `kvm:acpi=no`, `0:size=4g`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Named {
-    /// What stands before the colon.
+    /// The part before the colon.
     pub name: String,
-    /// What stands after it.
+    /// The part after the colon.
     pub settings: Settings,
 }
 
-/// Divides at a separator; a backslash takes the special meaning from the character after it.
+/// Splits at a separator. A backslash escapes the next character.
 fn split(text: &str, separator: char) -> Vec<String> {
     let mut parts = vec![String::new()];
     let mut chars = text.chars();
@@ -51,7 +51,7 @@ fn push(parts: &mut [String], char: char) {
     }
 }
 
-/// Reads `key=value` pairs with commas between them. In a value, `\,` is a comma.
+/// Parses comma-separated `key=value` pairs. In a value, `\,` is a literal comma.
 pub(crate) fn settings(text: &str) -> Result<Settings, String> {
     let mut settings = BTreeMap::new();
     if text.is_empty() {
@@ -88,7 +88,7 @@ pub(crate) fn named(text: &str) -> Result<Named, String> {
     Ok(Named { name: name.to_owned(), settings: settings(rest)? })
 }
 
-/// A value as it is sent. Where the parameter is known here its value is checked here; else the daemon does it.
+/// Converts a setting to its wire value. It is validated here if `defs` is given, and otherwise by the daemon.
 fn value(defs: Option<&[ParamDef]>, name: &str, setting: &Setting) -> Result<Option<ParamValue>, ParamError> {
     let value = match setting {
         Setting::Default => None,
@@ -96,7 +96,8 @@ fn value(defs: Option<&[ParamDef]>, name: &str, setting: &Setting) -> Result<Opt
         Setting::Value(text) => Some(ParamValue::Text(text.clone())),
     };
     let Some(defs) = defs else { return Ok(value) };
-    // "memory" stands for two parameters of one kind; it travels under its own name, as the daemon's answer shows it.
+    // "memory" stands for two parameters of the same type. It is sent under its own name, which the daemon's reply
+    // repeats.
     let checked = match &value {
         Some(value) => params::check(defs, &Params::from([(name.to_owned(), value.clone())]))?,
         None if name == "memory" => return Ok(None),
@@ -106,7 +107,7 @@ fn value(defs: Option<&[ParamDef]>, name: &str, setting: &Setting) -> Result<Opt
     Ok(checked.into_values().next())
 }
 
-/// Parameters of something new: one that is set to the default is left out.
+/// Returns the parameters for a new object, omitting those set to the default.
 pub(crate) fn params(defs: Option<&[ParamDef]>, given: &Settings) -> Result<Params, ParamError> {
     let changes = changes(defs, given)?;
     Ok(changes.into_iter().filter_map(|(name, value)| Some((name, value?))).collect())
@@ -142,10 +143,10 @@ pub(crate) fn private_changes(given: &[Settings]) -> Result<PrivateChanges, Para
 /// The private and secret OS parameters of an installation.
 #[derive(clap::Args)]
 pub(crate) struct HiddenParameters {
-    /// As -O, but stored encrypted and shown to nobody. Example: --os-parameters-private root_password=word
+    /// Like -O, but stored encrypted and never displayed. Example: --os-parameters-private root_password=word
     #[arg(long, value_name = "PARAMETERS", value_parser = settings)]
     os_parameters_private: Vec<Settings>,
-    /// Likewise, but for this installation alone: they are erased when its job ends
+    /// Like --os-parameters-private, but for this installation only; erased when the job ends
     #[arg(long, value_name = "PARAMETERS", value_parser = settings)]
     os_parameters_secret: Vec<Settings>,
 }
@@ -159,7 +160,7 @@ impl HiddenParameters {
     }
 }
 
-/// Changes of parameters: `None` gives one back to the cluster's value.
+/// Returns parameter changes, where `None` restores the inherited value.
 pub(crate) fn changes(
     defs: Option<&[ParamDef]>,
     given: &Settings,

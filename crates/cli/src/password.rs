@@ -22,7 +22,7 @@ pub fn read_password(session: &mut Session, user: &str) -> Result<String, Error>
     }
     let _no_echo = NoEcho::enter().map_err(|error| Error::message(format!("Can't turn off the echo: {error}")))?;
     let mut ask = |prompt: &str| {
-        // Without its prompt a password can still be typed.
+        // The password can be entered even if the prompt cannot be written.
         let _ = write!(session.err, "{prompt}: ").and_then(|()| session.err.flush());
         let answer = line(&mut input);
         session.warn("");
@@ -53,7 +53,7 @@ fn line(input: &mut impl BufRead) -> Result<String, Error> {
     String::from_utf8(line).map_err(|_| refusal(&"is not UTF-8"))
 }
 
-/// A terminal that does not show what is typed, and can't be left in that state by Ctrl-C.
+/// Guard that disables terminal echo. Ctrl-C cannot leave the terminal in that state.
 struct NoEcho(Termios);
 
 impl NoEcho {
@@ -70,7 +70,7 @@ impl NoEcho {
 
 impl Drop for NoEcho {
     fn drop(&mut self) {
-        // If the terminal is gone there is nobody left to tell.
+        // Ignore errors: the terminal may be gone.
         let _ = tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &self.0);
     }
 }

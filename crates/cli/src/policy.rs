@@ -1,4 +1,4 @@
-//! Instance policies as they are typed, and as the line that sets them.
+//! Parsing of instance policy options, and printing of the commands that recreate a policy.
 
 use std::collections::BTreeMap;
 
@@ -9,51 +9,51 @@ use protocol::{ErrorCode, Failure};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// What clusters and groups have in common.
+/// Policy options common to the cluster and groups.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct PolicyArgs {
-    /// Least and most that an instance may have, sizes in MiB or with a unit: all of cpu-count, disk-count, disk-size,
-    /// memory-size, nic-count and spindle-use. An instance has to be within one of several such pairs, written with // between
-    /// them. 'default' gives a part of the policy back to the level above, here and below. 'show-ispecs-cmd' prints what holds
+    /// Minimum and maximum instance size, each with all of cpu-count, disk-count, disk-size, memory-size, nic-count and
+    /// spindle-use; sizes are in MiB or have a unit. Separate several pairs with //; an instance must fit one of them.
+    /// In every --ipolicy option, 'default' restores the inherited value. 'show-ispecs-cmd' prints the current limits
     /// in this form. Example: --ipolicy-bounds-specs=min:cpu-count=1,…/max:cpu-count=8,…
     #[arg(long, value_name = "BOUNDS")]
     ipolicy_bounds_specs: Option<String>,
-    /// Disk templates that instances may have; all that are enabled unless given. Example: --ipolicy-disk-templates=drbd,plain
+    /// Disk templates that instances may use (default: all enabled ones). Example: --ipolicy-disk-templates=drbd,plain
     #[arg(long, value_name = "NAMES")]
     ipolicy_disk_templates: Option<String>,
-    /// Virtual CPUs for each CPU of a node, where the cluster chooses nodes. Example: --ipolicy-vcpu-ratio=4.0
+    /// Maximum vCPUs per physical CPU, for automatic placement. Example: --ipolicy-vcpu-ratio=4.0
     #[arg(long, value_name = "RATIO")]
     ipolicy_vcpu_ratio: Option<String>,
-    /// The same for shares of disk activity (spindle_use) on each node. Example: --ipolicy-spindle-ratio=32
+    /// Maximum spindle_use per spindle of a node, for automatic placement. Example: --ipolicy-spindle-ratio=32
     #[arg(long, value_name = "RATIO")]
     ipolicy_spindle_ratio: Option<String>,
 }
 
-/// What only a cluster has.
+/// Policy options that only the cluster has.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct StandardArgs {
-    /// Size of a usual instance, for tools that reckon how many more there is room for; what is not named stays.
-    /// Example: --ipolicy-std-specs=memory-size=512,disk-size=10g
+    /// Size of a standard instance, for capacity planning tools; omitted values are unchanged. Example:
+    /// --ipolicy-std-specs=memory-size=512,disk-size=10g
     #[arg(long, value_name = "SPECS")]
     ipolicy_std_specs: Option<String>,
 }
 
-/// The older way to set bounds, one option for each kind of size.
+/// The older policy options, one per resource.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct SplitArgs {
-    /// Virtual CPUs of an instance. Example: --specs-cpu-count=min=1,max=4,std=1
+    /// Limits on an instance's vCPUs. Example: --specs-cpu-count=min=1,max=4,std=1
     #[arg(long, value_name = "SIZES", conflicts_with = "ipolicy_bounds_specs")]
     specs_cpu_count: Option<String>,
-    /// Its disks, likewise
+    /// Limits on an instance's number of disks
     #[arg(long, value_name = "SIZES", conflicts_with = "ipolicy_bounds_specs")]
     specs_disk_count: Option<String>,
-    /// The size of each disk, likewise. Example: --specs-disk-size=max=100g
+    /// Limits on the size of each disk. Example: --specs-disk-size=max=100g
     #[arg(long, value_name = "SIZES", conflicts_with = "ipolicy_bounds_specs")]
     specs_disk_size: Option<String>,
-    /// Its memory, likewise
+    /// Limits on an instance's memory
     #[arg(long, value_name = "SIZES", conflicts_with = "ipolicy_bounds_specs")]
     specs_mem_size: Option<String>,
-    /// Its network interfaces, likewise
+    /// Limits on an instance's number of NICs
     #[arg(long, value_name = "SIZES", conflicts_with = "ipolicy_bounds_specs")]
     specs_nic_count: Option<String>,
 }
@@ -63,7 +63,7 @@ fn wrong(text: String) -> Failure {
 }
 
 impl PolicyArgs {
-    /// What is to change.
+    /// Returns the requested policy change.
     pub fn change(&self) -> Result<PolicyChange, Failure> {
         Ok(PolicyChange {
             minmax: part(self.ipolicy_bounds_specs.as_deref(), bounds)?,
@@ -78,7 +78,7 @@ impl PolicyArgs {
 }
 
 impl StandardArgs {
-    /// Adds what is to change of the standard size.
+    /// Adds the change of the standard size to `change`.
     pub fn add_to(&self, change: &mut PolicyChange) -> Result<(), Failure> {
         change.std = part(self.ipolicy_std_specs.as_deref(), specs)?;
         Ok(())
@@ -86,7 +86,7 @@ impl StandardArgs {
 }
 
 impl SplitArgs {
-    /// Adds these bounds and sizes; what is not named is as built in.
+    /// Adds these limits to `change`. Omitted ones take the built-in defaults.
     pub fn add_to(&self, change: &mut PolicyChange) -> Result<(), Failure> {
         let given = [
             (Spec::CpuCount, &self.specs_cpu_count),
@@ -198,19 +198,19 @@ fn bounds_text(bounds: &[Bounds]) -> String {
     bounds.iter().map(one).collect::<Vec<_>>().join("//")
 }
 
-/// The line that makes a cluster of that name with the same sizes.
+/// Returns the command that initializes a cluster with the same size limits.
 pub(crate) fn init_line(policy: &Policy, name: &str) -> String {
     let (std, bounds) = (specs_text(&policy.std), bounds_text(&policy.minmax));
     format!("gnt-cluster init --ipolicy-std-specs {std} --ipolicy-bounds-specs {bounds} {name}")
 }
 
-/// The line that makes a group of that name with these bounds; `None`: those of the cluster.
+/// Returns the command that creates a group with these limits; `None` inherits the cluster's.
 pub(crate) fn add_line(bounds: Option<&[Bounds]>, name: &str) -> String {
     let bounds = bounds.map_or_else(String::new, |bounds| format!("--ipolicy-bounds-specs {} ", bounds_text(bounds)));
     format!("gnt-group add {bounds}{name}")
 }
 
-/// A policy, or a part of one, as the daemon tells it.
+/// Decodes a policy, or a part of one, from the daemon's reply.
 pub(crate) fn read<T: DeserializeOwned>(value: &Value) -> Result<T, Failure> {
     serde_json::from_value(value.clone())
         .map_err(|error| Failure::failed(format!("the daemon's answer has no instance policy: {error}")))

@@ -1,4 +1,4 @@
-//! `gnt-cluster master-failover --no-voting`: the node goes on alone.
+//! `gnt-cluster master-failover --no-voting`: forced recovery on a single node.
 
 use std::collections::BTreeSet;
 
@@ -8,8 +8,8 @@ use crate::confirm::confirm;
 use crate::error::Error;
 use crate::session::Session;
 
-/// Says who is gone and what may be lost, asks, and has the node go on alone. `off` names the nodes that are off; without it
-/// they are asked for.
+/// Reports the absent nodes and what may be lost, asks for confirmation, and performs the recovery. `off` names the
+/// nodes that are off; if it is `None`, the user is prompted.
 pub(crate) async fn without_voting(session: &mut Session, off: Option<Vec<String>>, force: bool) -> Result<u8, Error> {
     let found: Recovery = session.client.call(&Request::Recover { off: Vec::new(), commit: false }).await?;
     say(session, &found)?;
@@ -59,7 +59,7 @@ fn say(session: &mut Session, found: &Recovery) -> Result<(), Error> {
     Ok(())
 }
 
-/// Has the operator type the names: a question that is answered with a single key is answered too fast.
+/// Makes the operator type the node names, because a single-key confirmation is given too quickly.
 fn ask_for_names(session: &mut Session, found: &Recovery) -> Result<Vec<String>, Error> {
     let wanted: BTreeSet<&str> = found.others.iter().map(String::as_str).collect();
     session.flush()?;

@@ -1,4 +1,4 @@
-//! What a command has around it: the daemon, the streams, somebody to ask.
+//! The environment of a command: the API client, the standard streams and the source of confirmations.
 
 use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Read, Write};
@@ -10,13 +10,13 @@ use crate::client::Client;
 use crate::confirm::{Answers, Terminal};
 use crate::error::Error;
 
-/// Surroundings of a command. Another program, or a test, can put its own streams here.
+/// The environment of a command. A test or another program can substitute its own streams.
 pub struct Session {
-    /// The daemon.
+    /// The API client.
     pub client: Client,
     /// Standard output.
     pub out: Box<dyn Write + Send>,
-    /// Standard output is a terminal: it may get colours, and a picture that is drawn anew in place.
+    /// Whether standard output is a terminal, which allows colours and redrawing in place.
     pub screen: bool,
     /// Standard error.
     pub err: Box<dyn Write + Send>,
@@ -24,20 +24,20 @@ pub struct Session {
     pub input: Option<Box<dyn Read + Send>>,
     /// Standard input is a terminal, so a console sets it to raw mode and `^]` detaches.
     pub interactive: bool,
-    /// Who answers questions.
+    /// The source of answers to prompts.
     pub answers: Box<dyn Answers + Send>,
-    /// Zone of times; `None`: the machine's.
+    /// Time zone for output; `None` means the system's.
     pub zone: Option<TimeZone>,
-    /// How long a command that follows a job tries to get back to a daemon that went away.
+    /// How long a command that follows a job tries to reconnect to the daemon.
     pub patience: Duration,
 }
 
 impl Session {
-    /// The process' own streams, the daemon of this machine.
+    /// Creates a session on the process's standard streams and the local daemon.
     pub fn standard() -> Self {
         Self {
             client: Client::local(),
-            // Lines of a job are flushed one by one; a long table goes out in large pieces.
+            // Job log lines are flushed individually; long tables are written in large blocks.
             out: Box::new(BufWriter::new(io::stdout())),
             screen: io::stdout().is_terminal(),
             err: Box::new(io::stderr()),
@@ -54,7 +54,7 @@ impl Session {
         writeln!(self.out, "{line}").and_then(|()| self.out.flush()).map_err(Error::Output)
     }
 
-    /// Writes text that has its line breaks to standard output.
+    /// Writes text to standard output, without adding a line break.
     pub(crate) fn print(&mut self, text: &str) -> Result<(), Error> {
         self.out.write_all(text.as_bytes()).map_err(Error::Output)
     }
@@ -64,9 +64,9 @@ impl Session {
         self.say(format_args!("{value:#}"))
     }
 
-    /// Writes a line to standard error. That it can't be written changes nothing.
+    /// Writes a line to standard error, ignoring write errors.
     pub(crate) fn warn(&mut self, line: impl fmt::Display) {
-        // What was said before on standard output shall also be read before.
+        // Flush standard output first, to keep the order of the messages.
         let _ = self.out.flush();
         let _ = writeln!(self.err, "{line}");
     }
@@ -76,7 +76,7 @@ impl Session {
         self.zone.get_or_insert_with(TimeZone::system).clone()
     }
 
-    /// Says why a command ends, and gives its exit code.
+    /// Reports an error and returns its exit code.
     pub(crate) fn fail(&mut self, error: &Error) -> u8 {
         match error {
             Error::Usage { text, stdout: true, .. } => {

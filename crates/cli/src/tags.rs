@@ -16,10 +16,11 @@ use crate::{follow, listing, usage};
 
 #[derive(Args)]
 pub(crate) struct ChangeArgs {
-    /// The object (not for the cluster), then its tags. Letters, digits and _ . + * / : @ - are allowed in a tag
+    /// Name of the object (omitted for the cluster), followed by the tags. A tag may contain letters, digits and _
+    /// . + * / : @ -
     #[arg(value_name = "OBJECT TAG")]
     args: Vec<String>,
-    /// Also the tags in this file, one a line; - is the standard input
+    /// Also read tags from this file, one per line; - reads standard input
     #[arg(long, value_name = "FILE")]
     from: Option<String>,
     #[command(flatten)]
@@ -28,7 +29,7 @@ pub(crate) struct ChangeArgs {
 
 #[derive(Args)]
 pub(crate) struct ListArgs {
-    /// The object (not for the cluster)
+    /// Name of the object (omitted for the cluster)
     #[arg(value_name = "OBJECT")]
     args: Vec<String>,
 }
@@ -45,9 +46,9 @@ pub(crate) struct SearchArgs {
 /// What is done to the tags of an object.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// They are added.
+    /// Add them.
     Add,
-    /// They are taken away.
+    /// Remove them.
     Remove,
 }
 
@@ -73,7 +74,7 @@ pub(crate) async fn change(session: &mut Session, kind: TagKind, what: Change, a
     Ok(0)
 }
 
-/// A file's text; `-`: the standard input.
+/// Reads a file, or standard input for `-`.
 pub(crate) fn read(session: &mut Session, file: &str) -> Result<String, Error> {
     let text = match (file, session.input.take()) {
         ("-", Some(input)) => INPUT_FILE_SIZE.read_to_string(input),

@@ -5,7 +5,7 @@ use std::io;
 
 use nix::sys::termios::{self, SetArg, Termios};
 
-/// A terminal in raw mode. It gets its settings back when this is dropped, also while a panic unwinds.
+/// Guard for a terminal in raw mode. Restores the settings on drop, including during a panic.
 pub(crate) struct RawMode {
     terminal: File,
     before: Termios,
@@ -32,8 +32,8 @@ impl RawMode {
 
 impl Drop for RawMode {
     fn drop(&mut self) {
-        // If the terminal is gone there is nobody left to tell. TCSANOW: a terminal that takes no more output must not
-        // hold up the end.
+        // Ignore errors: the terminal may be gone. TCSANOW, so that a terminal that accepts no more output cannot block
+        // the exit.
         let _ = termios::tcsetattr(&self.terminal, SetArg::TCSANOW, &self.before);
     }
 }

@@ -30,12 +30,12 @@ pub(crate) struct Tool {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Creates an API token for a user, and prints it
+    /// Create an API token for a user and print it
     #[command(after_help = CREATE_HELP)]
     Create(CreateArgs),
-    /// Lists the API tokens
+    /// List the API tokens
     List(ListArgs),
-    /// Revokes an API token, on all nodes at once
+    /// Revoke an API token, with immediate effect on all nodes
     Revoke(Target),
 }
 
@@ -53,10 +53,10 @@ pub(crate) struct Target {
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     target: Target,
-    /// The highest role that the token gives; it never gives more than its user has
+    /// Maximum role of the token; it never exceeds its user's role
     #[arg(long, value_enum)]
     role: Option<Role>,
-    /// Its lifetime: seconds, or 30m, 12h, 90d. Without this it does not expire
+    /// Lifetime: seconds, or 30m, 12h, 90d (default: no expiry)
     #[arg(long, value_name = "DURATION")]
     expires_in: Option<String>,
 }
@@ -77,7 +77,7 @@ impl Command {
 async fn create(session: &mut Session, args: CreateArgs) -> Result<u8, Error> {
     let [user, name] = usage::exactly("create", args.target.args)?;
     let lifetime_s = args.expires_in.as_deref().map(cluster::duration).transpose()?;
-    // Made here, so that the daemon sees only its hash.
+    // Generate the token here, so that the daemon sees only its hash.
     let mut random = [0; 32];
     SystemRandom::new().fill(&mut random).map_err(|_| Error::message("The system gives no random numbers"))?;
     let token = format!("{TOKEN_PREFIX}{}", HEXLOWER.encode(&random));

@@ -1,6 +1,6 @@
-//! The command line's conventions: help, lists of commands, and what is said about a line that makes no command.
+//! Command-line conventions: help, command lists and usage errors.
 //!
-//! Ganeti's exit codes: 1 for an unknown command or a wrong number of arguments, 2 for an option that is not understood.
+//! Exit codes are Ganeti's: 1 for an unknown command or a wrong number of arguments, 2 for an invalid option.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -12,15 +12,16 @@ use protocol::format::wrap;
 use crate::error::Error;
 use crate::{absent, foreign};
 
-/// The definition of a tool's command line, under the name that is typed.
+/// Returns a tool's clap definition under the given name.
 pub(crate) fn definition<T: CommandFactory>(tool: &str) -> Command {
     T::command().name(tool.to_owned()).bin_name(tool).disable_help_subcommand(true)
 }
 
-/// Puts the words of `GNT_INSTANCE_LIST`, `GNT_NODE_LIST` or `GNT_GROUP_LIST` before what is typed after `list`.
+/// Inserts the default options from `GNT_INSTANCE_LIST`, `GNT_NODE_LIST` or `GNT_GROUP_LIST` before the arguments of
+/// `list`.
 ///
 /// # Errors
-/// A quote in them does not end.
+/// The variable has an unterminated quote.
 pub(crate) fn with_habits(
     tool: &str,
     mut args: Vec<OsString>,
@@ -37,10 +38,10 @@ pub(crate) fn with_habits(
     Ok(args)
 }
 
-/// Reads a command line; `args` is what follows the tool's name.
+/// Parses a command line; `args` follows the tool's name.
 ///
 /// # Errors
-/// [`Error::Usage`] with what to show: help that was asked for, or what is wrong.
+/// [`Error::Usage`] with the requested help or the usage error.
 pub(crate) fn parse<T: Parser>(tool: &str, args: Vec<OsString>) -> Result<T, Error> {
     let mut command = definition::<T>(tool);
     let has_commands = command.has_subcommands();
@@ -63,7 +64,7 @@ pub(crate) fn parse<T: Parser>(tool: &str, args: Vec<OsString>) -> Result<T, Err
     let mut lacking = Vec::new();
     if let Some(typed) = first.and_then(|name| command.find_subcommand_mut(name)) {
         lacking = foreign::lacking(tool, typed);
-        // What is typed counts for more than a habit.
+        // Explicit options override the defaults from the environment.
         *typed = std::mem::take(typed).args(&lacking).args_override_self(first == Some("list"));
     }
     let line = std::iter::once(OsString::from(tool)).chain(args.iter().cloned());
@@ -84,7 +85,7 @@ fn usage(text: String, stdout: bool, code: u8) -> Error {
     Error::Usage { text, stdout, code }
 }
 
-/// What is said by a tool none of whose commands there are.
+/// Returns the error for a tool that has no supported commands.
 pub(crate) fn only_absent(tool: &str, args: &[OsString]) -> Error {
     let word = args.first().and_then(|word| word.to_str()).unwrap_or_default();
     match absent::why(tool, word) {
@@ -116,14 +117,14 @@ fn commands(command: &mut Command, tool: &str) -> String {
     );
     for (name, about) in list {
         let about = wrap(&about, 76 - width).replace('\n', &format!("\n{}", " ".repeat(width + 4)));
-        // Writing to a string doesn't fail.
+        // Writing to a string cannot fail.
         let _ = writeln!(text, " {name:width$} - {about}");
     }
     text.push('\n');
     text
 }
 
-/// What is wrong with an option, below the usage of its command.
+/// Formats an option error below the usage line of its command.
 fn option_error(command: &mut Command, tool: &str, args: &[OsString], error: &clap::Error) -> String {
     command.build();
     let name = args.first().and_then(|word| word.to_str()).unwrap_or_default();

@@ -41,23 +41,23 @@ pub(crate) struct Tool {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Adds a user of the remote API
+    /// Add a user of the remote API
     #[command(after_help = ADD_HELP)]
     Add(AddArgs),
-    /// Lists the users
+    /// List the users
     List(ListArgs),
-    /// Changes a user's role or password
+    /// Change a user's role or password
     #[command(after_help = MODIFY_HELP)]
     Modify(ModifyArgs),
-    /// Removes a user and revokes the user's API tokens
+    /// Remove a user and revoke the user's API tokens
     Remove(Target),
-    /// Shows who changed which user or API token, and when
+    /// Show who changed which user or API token, and when
     History(ListArgs),
 }
 
 #[derive(Clone, Copy, ValueEnum)]
 pub(crate) enum Role {
-    /// Query
+    /// Run queries
     Read,
     /// Also start, stop and move instances
     Operate,
@@ -89,7 +89,7 @@ pub(crate) struct Target {
 pub(crate) struct AddArgs {
     #[command(flatten)]
     target: Target,
-    /// What the user may do
+    /// The user's role
     #[arg(long, value_enum, default_value = "read")]
     role: Role,
     /// The user logs in with API tokens only
@@ -101,7 +101,7 @@ pub(crate) struct AddArgs {
 pub(crate) struct ModifyArgs {
     #[command(flatten)]
     target: Target,
-    /// What the user may do
+    /// The user's new role
     #[arg(long, value_enum)]
     role: Option<Role>,
     /// Read a new password from the terminal or standard input
@@ -126,7 +126,7 @@ impl ListArgs {
         self.names.is_empty() || self.names.iter().any(|name| name == user)
     }
 
-    /// Asks for the report; each user that is named has to exist.
+    /// Fetches the user report, and fails if a named user does not exist.
     pub(crate) async fn report(&self, session: &Session) -> Result<UserReport, Error> {
         let report = report(session).await?;
         match self.names.iter().find(|name| !has_user(&report, name)) {
@@ -176,7 +176,7 @@ impl Command {
 async fn add(session: &mut Session, args: AddArgs) -> Result<u8, Error> {
     let [user] = usage::exactly("add", args.target.args)?;
     let role = args.role.into();
-    // What can be refused is refused before a password is typed.
+    // Validate first, so that no password is entered in vain.
     UserChange::Add { role, password_hash: None }.check(&user).map_err(Failure::from)?;
     if has_user(&report(session).await?, &user) {
         return Err(Failure::from(Rejection::Exists { kind: "User".into(), name: user }).into());
@@ -248,7 +248,7 @@ pub(crate) async fn change(session: &Session, user: &str, change: UserChange) ->
     Ok(session.client.call(&Request::ChangeUser { user: user.to_owned(), change }).await?)
 }
 
-/// As [`change`], and says what was done.
+/// Like [`change`], and prints the result.
 pub(crate) async fn change_and_tell(
     session: &mut Session,
     user: &str,

@@ -22,7 +22,7 @@ EXAMPLES
   cardume why node02
   cardume why vm1 --json | jq '.events[].text'";
 
-/// Tells what happened to an instance or a node, and why
+/// Explain what happened to an instance or a node, and why
 #[derive(Parser)]
 #[command(after_help = HELP)]
 pub(crate) struct Tool {
@@ -65,7 +65,7 @@ fn story(why: &Why, zone: &TimeZone) -> String {
     text
 }
 
-/// With milliseconds: seconds matter here.
+/// Formats a time with milliseconds, because a takeover lasts only seconds.
 fn moment(at: Timestamp, zone: &TimeZone) -> String {
     format!("{}.{:03}", date_time(at, zone), at.subsec_micros() / 1000)
 }

@@ -1,4 +1,4 @@
-//! Commands that ask and show: tables, information, questions, consoles, and lines that make no command.
+//! Commands that query and print: tables, information, prompts, consoles and usage errors.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
@@ -331,7 +331,7 @@ fn a_console_works_through_pipes() {
         "login: you typed df\r\nyou typed poweroff\r\n",
         "",
     );
-    // ^] means nothing in a pipe.
+    // ^] has no special meaning in a pipe.
     console("a\x1db\npoweroff\n", &["gnt-instance", "console", "--exit-after-idle=60", "vm1"]).is(
         0,
         "login: you typed a\x1db\r\nyou typed poweroff\r\n",

@@ -68,7 +68,7 @@ fn healthy() -> DiskReport {
     }
 }
 
-/// The same while node02 is brought up to date.
+/// The same disk during a resync to node02.
 fn syncing() -> DiskReport {
     let mut disk = healthy();
     disk.in_sync.pop();

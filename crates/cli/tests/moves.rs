@@ -17,7 +17,7 @@ fn ok(value: Value) -> Reply {
     Reply::Ok(value)
 }
 
-/// The opcodes that were submitted, one a job.
+/// Returns the first opcode of each submitted job.
 fn submitted(daemon: &FakeDaemon) -> Vec<Opcode> {
     let ops = daemon.asked().into_iter().filter_map(|request| match request {
         Request::Submit(mut submit) => Some(submit.ops.remove(0)),
@@ -26,20 +26,20 @@ fn submitted(daemon: &FakeDaemon) -> Vec<Opcode> {
     ops.collect()
 }
 
-/// Runs a command that submits one opcode; gives that and the exit code.
+/// Runs a command that must succeed and submit one opcode, and returns that opcode.
 fn opcode(line: &[&str]) -> Opcode {
     let daemon = FakeDaemon::script(vec![ok(json!(7)), success(7)]);
     daemon.run(line).is(0, "", "");
     submitted(&daemon).remove(0)
 }
 
-/// The answer about a node: the instances whose primary or secondary node it is.
+/// Builds the reply to a node query, with the node's primary and secondary instances.
 fn node(primary: &[&str], secondary: &[&str]) -> Reply {
     let fields = ["pinst_list", "sinst_list"].map(|name| query::fields::column(Resource::Node, name));
     ok(json!({"fields": fields, "data": [[[0, primary], [0, secondary]]]}))
 }
 
-/// Runs a command and answers its questions; gives what it did and what it asked.
+/// Runs a command, answering its prompts. Returns its output and the prompts.
 fn answered(daemon: &FakeDaemon, answers: Vec<&'static str>, line: &[&str]) -> (common::Done, String) {
     let asked = Arc::new(Mutex::new(String::new()));
     let mut session = session(daemon.socket());
@@ -137,7 +137,7 @@ fn replicas_are_added_and_removed_by_node() {
     let line = ["disk", "remove-replica", "-f", "vm2", "node03"];
     let Opcode::InstanceRemoveReplica(op) = opcode(&line) else { panic!() };
     assert_eq!((op.instance_name.as_str(), op.node_name.as_str()), ("vm2", "node03"));
-    // Redundancy is not taken away without a question.
+    // Reducing redundancy requires confirmation.
     assert_eq!(alone(&["disk", "remove-replica", "vm2", "node03"]).code, 13);
     alone(&["disk", "add-replica", "vm2"]).is(1, "", "Error: Command add-replica expects 2 argument(s)\n");
 }
@@ -230,7 +230,7 @@ fn all_instances_of_a_node_fail_over_at_once() {
          All 2 instance(s) failed over successfully.\n",
         "",
     );
-    // Both jobs are queued before one is followed.
+    // Both jobs are submitted before either is followed.
     assert!(matches!(&daemon.asked()[1..3], [Request::Submit(_), Request::Submit(_)]));
     let names: Vec<_> = submitted(&daemon)
         .into_iter()

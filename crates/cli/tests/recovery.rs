@@ -1,4 +1,4 @@
-//! `gnt-cluster master-failover --no-voting`: what is said, what is asked, and what is then done.
+//! `gnt-cluster master-failover --no-voting`: its output, its prompts and the requests it sends.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -19,7 +19,7 @@ fn found(answering: &[&str]) -> Recovery {
     }
 }
 
-/// A daemon that looks, and recovers when told to.
+/// Starts a daemon that reports the situation, and recovers if the request has `commit` set.
 fn daemon(answering: &[&str]) -> FakeDaemon {
     let found = found(answering);
     FakeDaemon::start(move |request| {
@@ -37,7 +37,7 @@ const SAID: &str = "The last master that this node knows of is node02.\n\
                     - Disk 0 of instance 'vm1' was in sync here as far as this node knows.\n";
 const DONE: &str = "This node is the master now, in incarnation 2 of the cluster.\n";
 
-/// Runs it with somebody who answers so; what was asked comes out.
+/// Runs the command, answering its prompts. Returns its output and the prompts.
 fn answered(daemon: &FakeDaemon, answers: &[&'static str]) -> (Done, String) {
     let asked = Arc::new(Mutex::new(String::new()));
     let mut session = session(daemon.socket());

@@ -10,7 +10,7 @@ use protocol::users::{PASSWORD_HASH_PREFIX, TokenInfo, UserInfo, UserReport};
 use protocol::wire::Request;
 use serde_json::{Value, json};
 
-/// Knows alice and her token, and accepts every change.
+/// Starts a daemon that has the user alice with one token, and accepts every change.
 fn daemon() -> FakeDaemon {
     let (user, role, ctime) = ("alice".to_owned(), UserRole::Admin, at(0));
     let report = UserReport {

@@ -1,7 +1,7 @@
-//! Comparing the members' states (protocol, U5 to U7).
+//! Detects diverged states among the members (protocol, U5 to U7).
 //!
-//! Each member computes the state from the log by itself, so a bug in `apply`, or a difference between two builds, makes
-//! states differ without any error. Members therefore hash their state at a common index, and the majority decides.
+//! Each member computes the state from the log independently, so a bug in `apply` or a difference between builds would
+//! make states diverge silently. Members therefore hash their state at a common index, and the majority decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,16 +9,16 @@ use std::io;
 use model::{Level, NodeId, State};
 use serde::{Deserialize, Serialize};
 
-/// SHA-256 of a state's JSON, hexadecimal. Builds that support the state's feature level write the same JSON.
+/// The hexadecimal SHA-256 of a state's JSON. All builds that support the state's feature level write the same JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct StateHash(String);
 
 impl StateHash {
-    /// Takes time in proportion to the size of the state.
+    /// Hashes a state, in time proportional to its size.
     ///
     /// # Errors
-    /// The state can't be written as JSON.
+    /// If the state cannot be serialized.
     pub fn of(state: &State) -> serde_json::Result<Self> {
         let digest = ring::digest::digest(&ring::digest::SHA256, &serde_json::to_vec(state)?);
         Ok(Self(data_encoding::HEXLOWER.encode(digest.as_ref())))
@@ -40,8 +40,8 @@ pub struct Checkpoint {
     pub hash: StateHash,
 }
 
-/// The checkpoint that a majority of the voters has, in each of [`Status::configurations`](crate::Status::configurations).
-/// A voter that is missing from `reported` supports no hash and contradicts none.
+/// Returns the checkpoint that a majority of the voters reports in each of
+/// [`Status::configurations`](crate::Status::configurations). A voter missing from `reported` counts for no hash.
 pub fn majority<'a>(
     configurations: &[BTreeSet<NodeId>],
     reported: &'a BTreeMap<NodeId, Checkpoint>,
@@ -54,7 +54,7 @@ pub fn majority<'a>(
     reported.values().find(has_majority)
 }
 
-/// Why a member's state can't be relied on. It still votes and stores the log, but must not be master.
+/// Why a member's state is unreliable. The member still votes and stores the log, but must not be master.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StateFault {
@@ -64,7 +64,7 @@ pub enum StateFault {
          master until it has fetched the majority's copy", .0.index
     )]
     Diverged(Checkpoint),
-    /// The cluster uses what this build does not know.
+    /// The cluster uses features that this build does not support.
     #[error(
         "the cluster runs a newer version of Cardume ({0}; this version supports feature levels up to {max}). This node's \
          data is intact, but it no longer follows the cluster. Install the version that the other nodes run",
@@ -76,12 +76,12 @@ pub enum StateFault {
 /// Why a state was not repaired.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
-    /// The log does not lead from the given state to the present one. A later checkpoint will do.
+    /// The log does not cover the gap from the given state to the current one. A later checkpoint will work.
     #[error("the log entries from index {index} to {applied} are not available")]
     Entries {
         /// Index of the given state.
         index: u64,
-        /// Index of the present one.
+        /// Index of the current state.
         applied: u64,
     },
     /// The store can't be read or written.
@@ -93,7 +93,8 @@ pub enum RepairError {
 mod tests {
     use super::*;
 
-    /// One row: the voters of each configuration; the hashes of nodes 1, 2, … (`-`: none, upper case: at another index).
+    /// Each row has the voters of each configuration, and the hashes of nodes 1, 2, … (`-`: none; upper case: at
+    /// another index).
     #[test]
     fn only_a_majority_of_the_voters_at_one_index_decides() {
         for (configurations, hashes, expected) in [
@@ -107,7 +108,7 @@ mod tests {
             // Learners don't count.
             (vec![vec![1]], "abb", Some("a")),
             (vec![vec![1, 2, 3]], "ab-bb", None),
-            // During a change of the voters, both configurations do.
+            // During a joint change, both configurations need a majority.
             (vec![vec![1], vec![1, 2, 3]], "abb", None),
             (vec![vec![1], vec![1, 2, 3]], "aab", Some("a")),
             (vec![], "aaa", None),

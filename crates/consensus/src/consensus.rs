@@ -1,4 +1,4 @@
-//! [`Log`] by openraft.
+//! The implementation of [`Log`] on openraft.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -46,19 +46,19 @@ pub enum StartError {
     },
 }
 
-/// How long [`Log::bootstrap`] waits until the first voter leads itself.
+/// How long [`Log::bootstrap`] waits for the first voter to become leader.
 const BOOTSTRAP: Duration = Duration::from_secs(5);
 
-/// Delay before a signed snapshot is asked for again.
+/// Delay before a signed snapshot is requested again.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 type Written<Rt> = ClientWriteResponse<Types<Rt>>;
 type WriteError<Rt> = RaftError<Types<Rt>, ClientWriteError<Types<Rt>>>;
 pub(crate) type RaftOf<Rt> = Raft<Types<Rt>, Machine<Rt>>;
 
-/// A member of the group, on runtime `Rt`.
+/// A member of the Raft group, on runtime `Rt`.
 pub struct Consensus<Rt: AsyncRuntime> {
-    /// The timers' tasks hold it weakly, and end with this.
+    /// The timer tasks hold it weakly, and exit when it is dropped.
     raft: Arc<RaftOf<Rt>>,
     store: Store,
     timers: Arc<Timers<Rt>>,
@@ -69,13 +69,14 @@ pub struct Consensus<Rt: AsyncRuntime> {
     status: watch::Receiver<Status>,
     incoming: Incoming,
     pending: Pending,
-    /// Serial number of the last proposal. Locked until that is queued, so that the log has them in this order. Not a
-    /// fair lock, which would be handed to a task whose threads are busy with requests.
+    /// The serial number of the last proposal. It stays locked until the proposal is queued, so that the log has them
+    /// in order. The lock is deliberately unfair: a fair one could be handed to a task whose threads are busy with
+    /// requests.
     serial: Mutex<u64>,
 }
 
 impl<Rt: AsyncRuntime> Consensus<Rt> {
-    /// Starts this member from its store. A new one waits: for [`Log::bootstrap`], or until a leader adds it.
+    /// Starts this member from its store. A new member waits for [`Log::bootstrap`] or to be added by a leader.
     ///
     /// # Errors
     /// [`StartError`].
@@ -128,8 +129,8 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
         matches!(Rt::timeout(self.timers.config().propose_timeout, self.raft.client_write(request)).await, Ok(Ok(_)))
     }
 
-    /// Refuses a write on a leader that no majority answers, so that its outcome is known. One that was elected a moment ago,
-    /// or that missed a heartbeat or two, is waited for.
+    /// Rejects a write on a leader that has lost its quorum, so that the outcome is definite. Waits for a leader that
+    /// was just elected or missed a heartbeat or two.
     async fn check_quorum(&self) -> Result<(), WriteError<Rt>> {
         let lease = self.timers.config().lease;
         let heard = |metrics: &RaftMetrics<Types<Rt>>| {
@@ -150,7 +151,7 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
         let state = self.state();
         *serial = state.signed.last.1.max(*serial) + 1;
         let position = (self.raft.metrics().borrow_watched().current_term, *serial);
-        // A witness: it only relays what others have signed.
+        // A member without the key, such as a witness, only replicates what others have signed.
         let not_leader = || RaftError::APIError(ClientWriteError::ForwardToLeader(ForwardToLeader::empty()));
         let request = request.signed(self.store.signer().map(Arc::as_ref), &state, position).ok_or_else(not_leader)?;
         drop(state);
@@ -158,14 +159,14 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
         self.raft.client_write_ff(request, Some(responder)).await?;
         drop(serial);
         match written.await.map_err(|_| Fatal::Stopped)?.map_err(RaftError::APIError)? {
-            // This member's state was too old to tell how to sign. Nothing has changed.
+            // This member's state was too stale to sign correctly. Nothing has changed.
             done if done.data.0 == Some(Err(Rejection::Unsigned)) => Err(not_leader()),
             done => Ok(done),
         }
     }
 
-    /// Bounds the log in bytes, which openraft bounds by count only. After each [`Config::snapshot_bytes`] it makes a snapshot,
-    /// and purges what the one before covered.
+    /// Bounds the log in bytes, since openraft bounds only the number of entries. After every
+    /// [`Config::snapshot_bytes`] it makes a snapshot and purges what the previous one covered.
     async fn compact(&self) {
         if let Some(covered) = self.store.take_compaction(self.timers.config().snapshot_bytes) {
             // These only queue a command, and fail only when consensus has stopped.
@@ -188,14 +189,14 @@ impl<Rt: AsyncRuntime> Consensus<Rt> {
         }
     }
 
-    /// Waits until the metrics are so; false after `within`, or when consensus stopped.
+    /// Waits until the metrics satisfy `condition`. Returns false after `within`, or if consensus has stopped.
     async fn wait(&self, within: Duration, so: impl Fn(&RaftMetrics<Types<Rt>>) -> bool + Send + Sync) -> bool {
         let mut metrics = self.raft.metrics();
         matches!(Rt::timeout(within, metrics.wait_until(so)).await, Ok(Ok(_)))
     }
 }
 
-/// Has each signed snapshot written, until the member is stopped.
+/// Triggers the writing of each signed snapshot, until the member stops.
 async fn write_signed_snapshots<Rt: AsyncRuntime>(
     raft: Weak<RaftOf<Rt>>,
     mut signed: watch::Receiver<Option<SavedSnapshot>>,
@@ -214,12 +215,12 @@ async fn write_signed_snapshots<Rt: AsyncRuntime>(
 /// Keeps the published status current until the member is stopped.
 async fn follow_status<Rt: AsyncRuntime>(raft: RaftOf<Rt>, publish: watch::Sender<Status>) {
     let mut metrics = raft.metrics();
-    // The task must not keep the member alive.
+    // This task must not keep the member alive.
     drop(raft);
     let mut published = None;
     loop {
         {
-            // They change with each answer to a heartbeat; what a status is made of hardly ever does.
+            // The metrics change with every heartbeat reply, so publish only when a field of the status has changed.
             let now = metrics.borrow_and_update();
             let members = *now.membership_config.log_id();
             let basis = Some((now.current_term, now.current_leader, now.state, members, now.running_state.is_ok()));
@@ -255,7 +256,7 @@ fn status_of<Rt: AsyncRuntime>(metrics: &RaftMetrics<Types<Rt>>) -> Status {
     }
 }
 
-/// What a failed membership change means to the caller.
+/// Converts the error of a membership change.
 fn membership_error<Rt: AsyncRuntime>(error: RaftError<Types<Rt>, ClientWriteError<Types<Rt>>>) -> MembershipError {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
@@ -280,7 +281,7 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
     async fn bootstrap(&self, info: NodeInfo) -> Result<(), MembershipError> {
         let me = self.store.owner();
         match self.raft.initialize(BTreeMap::from([(me.0, info)])).await {
-            // Not allowed where there is a log: then it was done before.
+            // `NotAllowed` means that there is a log, so the bootstrap was done before.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(RaftError::APIError(error)) => return Err(MembershipError::Invalid(error.to_string())),
             Err(RaftError::Fatal(fatal)) => return Err(MembershipError::Stopped(fatal.to_string())),
@@ -312,7 +313,7 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
                 Err(ProposeError::NotLeader { leader: forward.leader_id.map(NodeId) })
             }
             Ok(Err(RaftError::APIError(error))) => Err(ProposeError::Unknown(error.to_string())),
-            // It may have been under way when consensus stopped.
+            // The proposal may have been in flight when consensus stopped.
             Ok(Err(RaftError::Fatal(fatal))) => match self.status().failed {
                 Some(reason) => Err(ProposeError::Stopped(reason)),
                 None => Err(ProposeError::Unknown(fatal.to_string())),
@@ -381,7 +382,7 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
             Ok(Err(error)) => return Err(membership_error(error)),
             Err(_) => return Err(late()),
         };
-        // It has the log when it has the entry that added it.
+        // The learner has caught up once it has the entry that added it.
         let caught_up = |metrics: &RaftMetrics<Types<Rt>>| match &metrics.replication {
             Some(matched) => matched.get(&id.0).copied().flatten().is_some_and(|last| last.index >= added),
             None => true,
@@ -430,7 +431,7 @@ impl<Rt: AsyncRuntime> Log for Consensus<Rt> {
         if !status.voters.contains(&to) {
             return Err(TransferError::NotVoter(to));
         }
-        // Only to one that answers and has the log: from the handover on nobody takes proposals until it leads.
+        // Transfer only to a responsive, up-to-date voter, because no proposals are accepted until it leads.
         let lease = self.timers.config().lease;
         let ready = |metrics: &RaftMetrics<Types<Rt>>| {
             let Some((replicated, heard)) = metrics.replication.as_ref().zip(metrics.heartbeat.as_ref()) else {

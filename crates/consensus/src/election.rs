@@ -1,8 +1,8 @@
 //! Heartbeats, election timeouts and pre-votes (protocol, 8.7).
 //!
-//! openraft's timers are fixed when it starts, and it gives a vote no more time than an election timeout. Ours have to
-//! follow the cluster's lease, and a vote has to be waited for as long as the voter's fsync takes. So openraft's timers are
-//! switched off and these take their place. They decide only when an election begins: no safety rests on them.
+//! openraft's timers are fixed at startup, and it waits for a vote no longer than an election timeout. Ours must scale
+//! with the cluster's lease, and must wait as long as a voter's fsync takes. So openraft's timers are disabled and
+//! replaced by these. They only decide when an election starts; safety does not depend on them.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -22,23 +22,23 @@ use crate::mutant::Mutant;
 use crate::network::Network;
 use crate::types::{LogId, Types, Vote};
 
-/// The longest sleep of a timer: a shorter lease takes effect within this time.
+/// The longest sleep of a timer, so that a shorter lease takes effect within this time.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A member's timings, and what its timers count from.
+/// A member's timing settings and the reference times of its timers.
 pub(crate) struct Timers<Rt: AsyncRuntime>(Mutex<Inner<Rt>>);
 
 struct Inner<Rt: AsyncRuntime> {
     config: Config,
     /// When a leader's message last arrived.
     leader: Option<Rt::Instant>,
-    /// The same, or when a vote for another member, or for this one as the winner, was last stored.
+    /// The same, or when this member last stored a vote for another member or its own victory.
     contact: Option<Rt::Instant>,
-    /// When this member started, or last stood for election.
+    /// When this member started or last stood for election.
     campaign: Rt::Instant,
     /// A vote is being written to disk.
     saving: bool,
-    /// The leader that was last told that this member has its log, and up to where.
+    /// The leader whose entries this member last acknowledged, and up to which log ID.
     acknowledged: Option<(Vote, Option<LogId>)>,
 }
 
@@ -62,7 +62,8 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
         *config = config.with_lease(lease_ms);
     }
 
-    /// A leader's message has arrived. The answer may have to wait for the disk; the election timer must not.
+    /// Records that a leader's message has arrived. The reply may have to wait for the disk, but the election timer is
+    /// reset at once.
     pub(crate) fn heard_leader(&self) {
         let (mut inner, now) = (self.lock(), Some(Rt::Instant::now()));
         (inner.leader, inner.contact) = (now, now);
@@ -72,7 +73,7 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
         self.lock().saving = true;
     }
 
-    /// `is_candidacy`: the vote is this member's for itself, in an election that it has not won yet.
+    /// Records that a vote is durable. `is_candidacy` means a vote for itself in an election that it has not yet won.
     pub(crate) fn saved_vote(&self, is_candidacy: bool) {
         let (mut inner, now) = (self.lock(), Rt::Instant::now());
         inner.saving = false;
@@ -82,7 +83,7 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
         }
     }
 
-    /// This member's log is durable up to `last`, and the same as that of the leader with this vote.
+    /// Records that this member's log is durable and matches this leader's up to `last`.
     pub(crate) fn acknowledge(&self, vote: Vote, last: Option<LogId>) {
         let known = &mut self.lock().acknowledged;
         match known {
@@ -91,27 +92,27 @@ impl<Rt: AsyncRuntime> Timers<Rt> {
         }
     }
 
-    /// Whether that leader was told so before.
+    /// Whether this was already acknowledged to that leader.
     pub(crate) fn has_acknowledged(&self, vote: Vote, last: Option<LogId>) -> bool {
         last.is_none() || self.lock().acknowledged.is_some_and(|(same, upto)| same == vote && last <= upto)
     }
 
-    /// Whether a leader is known to be alive, this member included. Then it votes for nobody else.
+    /// Whether a leader, possibly this member, is known to be alive. If so, this member votes for no other.
     pub(crate) fn has_leader(&self, metrics: &RaftMetrics<Types<Rt>>) -> bool {
         let inner = self.lock();
         inner.leader.is_some_and(|at| at.elapsed() < inner.config.lease)
             || quorum_age(metrics).is_some_and(|age| age < inner.config.lease)
     }
 
-    /// Whether an election that this member takes part in may still succeed. Then it grants no pre-vote: a new term would
-    /// need another fsync, and a slow voter would never catch up.
+    /// Whether an election that this member has voted in may still succeed. If so it grants no pre-vote: a new term
+    /// would need another fsync, and a slow voter would never catch up.
     pub(crate) fn is_electing(&self) -> bool {
         let inner = self.lock();
         let is_voting = inner.saving || inner.contact.is_some_and(|at| at.elapsed() < inner.config.lease);
         is_voting && !inner.config.lacks(Mutant::PreVoteWhileVoting)
     }
 
-    /// How long it is until this member stands for election. `chance`: from 0 to 1.
+    /// Returns the time until this member stands for election. `chance` is a random number from 0 to 1.
     fn until_election(&self, chance: f64) -> Duration {
         let inner = self.lock();
         let config = &inner.config;
@@ -134,7 +135,7 @@ pub(crate) fn quorum_age<Rt: AsyncRuntime>(metrics: &RaftMetrics<Types<Rt>>) -> 
         return None;
     }
     if metrics.membership_config.voter_ids().eq([metrics.id]) {
-        // A sole voter is a majority by itself, also while there is nothing to replicate.
+        // A sole voter is always its own majority, even when there is nothing to replicate.
         return Some(Duration::ZERO);
     }
     Some(metrics.last_quorum_acked?.elapsed())
@@ -162,11 +163,11 @@ pub(crate) async fn send_heartbeats<Rt: AsyncRuntime>(raft: Weak<RaftOf<Rt>>, ti
     }
 }
 
-/// Stands for election whenever no leader was heard for an election timeout, until this member is stopped or dropped.
+/// Stands for election whenever the election timeout expires, until this member is stopped or dropped.
 pub(crate) async fn hold_elections<Rt: AsyncRuntime>(raft: Weak<RaftOf<Rt>>, network: Network<Rt>) {
     let timers = &network.timers;
     let mut chance = Rt::thread_rng().random_range(0.0..1.0);
-    // A member that has a log knows its voters as soon as openraft has read it.
+    // A member with a log knows its voters once openraft has loaded it.
     let mut is_first = network.store.last().is_some();
     if let Some(mut metrics) = raft.upgrade().filter(|_| is_first).map(|raft| raft.metrics()) {
         let is_read = metrics.wait_until(|metrics| metrics.membership_config.log_id().is_some());
@@ -180,13 +181,13 @@ pub(crate) async fn hold_elections<Rt: AsyncRuntime>(raft: Weak<RaftOf<Rt>>, net
             if metrics.running_state.is_err() {
                 return;
             }
-            // One whose removal is not committed yet may have the only log that can be.
+            // A member whose removal is not committed yet may have the only electable log.
             let mut voters =
                 metrics.membership_config.voter_ids().chain(metrics.committed_membership_config.voter_ids());
             let votes = metrics.state != ServerState::Leader && voters.any(|id| id == metrics.id);
             (votes, metrics.membership_config.voter_ids().eq([metrics.id]))
         };
-        // A sole voter that starts has nobody to wait for.
+        // A sole voter need not wait at startup.
         let at_once = std::mem::take(&mut is_first) && is_sole;
         let left = if at_once { Duration::ZERO } else { timers.until_election(chance) };
         if !votes || !left.is_zero() {
@@ -202,7 +203,7 @@ pub(crate) async fn hold_elections<Rt: AsyncRuntime>(raft: Weak<RaftOf<Rt>>, net
     }
 }
 
-/// Asks the voters whether they would elect this member (Raft's pre-vote), and begins an election if a majority would.
+/// Runs Raft's pre-vote, and starts an election if a majority would grant it.
 pub(crate) async fn campaign<Rt: AsyncRuntime>(
     raft: &RaftOf<Rt>,
     network: &Network<Rt>,
@@ -226,12 +227,12 @@ pub(crate) async fn campaign<Rt: AsyncRuntime>(
             None => return Ok(()),
             Some((_, Err(_))) => {}
             Some((id, Ok(answer))) if answer.vote_granted => drop(granted.insert(id)),
-            // A term that exists is adopted. Else a member with the longest log and a low term could never be elected.
+            // Adopt the higher term, or a member with the longest log and a low term could never be elected.
             Some((_, Ok(answer))) if answer.vote.leader_id.term >= vote.leader_id.term => {
                 if !timers.is_electing() {
                     let mut request = VoteRequest::new(Vote { committed: false, ..answer.vote }, last);
                     request.leadership_transfer = true;
-                    // An error says that this member has stopped, which the next step finds out.
+                    // An error means that this member has stopped, which the next step detects.
                     drop(raft.vote(request).await);
                 }
                 return Ok(());

@@ -1,7 +1,7 @@
-//! The JSON in which Raft's own data is stored and sent.
+//! The JSON format in which Raft's own data is stored and sent.
 //!
-//! openraft is built without serde, so none of its types can reach a file or a socket, and an update of it can't change a
-//! format. Each has a record here, whose field names are those of feature level 1.
+//! openraft is built without serde, so its types cannot reach a file or a socket, and upgrading it cannot change a
+//! format. Each type has a record here, with the field names of feature level 1.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::log::NodeInfo;
 use crate::types::{Entry, LeaderId, LogId, Membership, Payload, Request, SnapshotMeta, StoredMembership, Vote};
 
-/// A value of openraft's that is written as a record of ours.
+/// An openraft type that is serialized through one of our records.
 pub(crate) trait Recorded: Sized {
     type Record: Serialize + DeserializeOwned;
 
@@ -31,7 +31,7 @@ pub(crate) fn deserialize<'de, T: Recorded, D: Deserializer<'de>>(from: D) -> Re
     T::from_record(T::Record::deserialize(from)?).map_err(D::Error::custom)
 }
 
-/// Gives serde a [`Recorded`] value in our own format.
+/// Makes a [`Recorded`] value serializable in our format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Own<T: Recorded>(#[serde(with = "self")] pub(crate) T);
@@ -75,7 +75,7 @@ impl Recorded for LogId {
     }
 
     fn from_record(record: LogIdRecord) -> Result<Self, String> {
-        // A term has one leader, so the id of an entry does not name it.
+        // A term has only one leader, so a log ID need not name it.
         Ok(LogId::new(LeaderId::new(record.term, 0).to_committed(), record.index))
     }
 }

@@ -1,4 +1,4 @@
-//! Answers the messages of other members.
+//! Handles the Raft messages of other members.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ pub(crate) async fn answer<Rt: AsyncRuntime>(
         },
         body => body,
     };
-    // TLS has authenticated what comes from a master candidate.
+    // A snapshot from a master candidate is already authenticated by TLS; any other must be signed.
     if let RequestBody::Snapshot { meta, state, .. } = &body
         && let Some(signer) = store.signer().filter(|_| !is_candidate && store.stamped() >= Level::FOURTH).cloned()
     {
@@ -63,8 +63,8 @@ pub(crate) async fn answer<Rt: AsyncRuntime>(
     }
 }
 
-/// Whether a message is for us, of our incarnation and of a feature level that fits. A member that belongs to no cluster yet
-/// belongs to the first that speaks to it: the sender has been authenticated as a member.
+/// Checks that a message is addressed to this member, in its incarnation and at a compatible feature level. A member
+/// that has no incarnation yet adopts the first sender's, who has been authenticated as a member.
 async fn admit(store: &Store, from: NodeId, request: &RaftRequest) -> Result<(), Refusal> {
     if request.to != store.owner() {
         return Err(Refusal::NotMe { me: store.owner(), to: request.to });
@@ -107,8 +107,8 @@ async fn deliver<Rt: AsyncRuntime>(
             let mut answer = std::pin::pin!(raft.append_entries(request));
             let answer = match Rt::timeout(timers.config().heartbeat / 5, &mut answer).await {
                 Ok(answer) => answer,
-                // openraft answers when all entries are flushed. A heartbeat asks only for what is on disk already: that
-                // no later vote was given, and the entries that were acknowledged.
+                // openraft replies only when all entries are flushed. A heartbeat needs only what is already on disk:
+                // that no later vote was given, and the entries acknowledged before.
                 Err(_)
                     if is_heartbeat
                         && !timers.config().lacks(Mutant::HeartbeatWaitsForFlush)
@@ -132,7 +132,7 @@ async fn deliver<Rt: AsyncRuntime>(
         RequestBody::Vote { transfer: false, .. } if has_leader() => Ok(say(false)),
         RequestBody::Vote { vote, last, .. } => {
             let mut request = VoteRequest::<Types<Rt>>::new(vote.0, last.0);
-            // Makes openraft pass over its own lease of the last leader: ours was checked above.
+            // This makes openraft ignore its own leader lease; ours was checked above.
             request.leadership_transfer = true;
             let reply = raft.vote(request).await.map_err(|error| error.to_string())?;
             Ok(ReplyBody::Vote { vote: Own(reply.vote), last: Own(reply.last_log_id), granted: reply.vote_granted })

@@ -1,18 +1,18 @@
-//! Which peers a member exchanges Raft messages with, by their feature levels (protocol, U3).
+//! Decides by feature level which peers a member exchanges Raft messages with (protocol, U3).
 
 use model::Level;
 use serde::{Deserialize, Serialize};
 
-/// What a member states in each request and reply.
+/// The levels that a member includes in each request and reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Levels {
-    /// The highest level that the cluster has reached, as far as it knows.
+    /// The highest level that it knows the cluster to have reached.
     pub(crate) cluster: Level,
     /// The highest level that its build supports.
     pub(crate) supported: Level,
 }
 
-/// Which of two members runs a build that is too old for the cluster, and the cluster's level.
+/// Which of two members runs a build that is too old, with the cluster's level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TooOld {
     Own(Level),
@@ -20,7 +20,7 @@ pub(crate) enum TooOld {
 }
 
 impl Levels {
-    /// The cluster's level, if both builds support it.
+    /// Returns the cluster's level, if both builds support it.
     pub(crate) fn agree(self, peer: Levels) -> Result<Level, TooOld> {
         let level = self.cluster.max(peer.cluster);
         if self.supported < level {

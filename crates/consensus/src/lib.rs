@@ -1,16 +1,19 @@
-//! Consensus: a replicated log of [`model::Proposal`]s behind the trait [`Log`].
+//! Raft consensus: a replicated log of [`model::Proposal`]s behind the trait [`Log`].
 //!
-//! One group of voters, chosen by [`model::voters`], holds the [`model::State`]. Who leads proposes; what a majority has
-//! on disk is applied, in one order, on every member. Raft itself is openraft's; nothing of it shows outside this crate,
-//! and nothing here knows sockets: the node gives a [`Transport`] and hands in what it receives ([`Log::handle`]).
+//! One group of voters, chosen by [`model::voters`], holds the [`model::State`]. The leader proposes, and every member
+//! applies the entries that a majority has on disk, in the same order. Raft itself comes from openraft, whose types do
+//! not leave this crate. The crate has no sockets: the node supplies a [`Transport`] and passes in what it receives
+//! ([`Log::handle`]).
 //!
-//! The rules: a leader may act only in office ([`model::State::office`]), never merely because it leads. Every message
-//! carries the incarnation of the cluster, and members of different incarnations refuse each other. A proposal that was
-//! not answered is unknown, never absent. Nothing is proposed that needs a higher [feature level](model::Level) than the
-//! cluster's, and a member with a [`StateFault`] votes but must not be master.
+//! # Rules
+//! - Raft leadership alone gives no right to act; a leader acts only as the recorded master (`State::office`).
+//! - Every message carries the cluster's incarnation, and members of different incarnations reject each other.
+//! - A proposal without a reply has an unknown outcome; it must never be assumed to have failed.
+//! - Nothing is proposed that needs a higher [feature level](model::Level) than the cluster's.
+//! - A member with a [`StateFault`] votes but must not be master.
 //!
-//! [`Consensus`] is generic over its runtime: tokio in production ([`start`]), a simulated one under test, with the same
-//! code in between.
+//! [`Consensus`] is generic over its runtime, so the same code runs on tokio in production ([`start`]) and on a
+//! simulated runtime in tests.
 
 mod checkpoint;
 mod config;

@@ -1,4 +1,4 @@
-//! What the rest of the daemon sees of consensus: a replicated log of proposals, and the state that they make.
+//! The interface to consensus: a replicated log of proposals, and the state that they produce.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,17 +12,17 @@ use tokio::sync::watch;
 use crate::checkpoint::{Checkpoint, RepairError, StateFault};
 use crate::wire::{RaftReply, RaftRequest};
 
-/// What every member knows of a member.
+/// The information about a member that all members share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
-    /// Where its daemon is reached, as [`crate::Transport`] understands it: `10.0.0.5:5081`.
+    /// The daemon's address, in the form that [`crate::Transport`] expects, e.g. `10.0.0.5:5081`.
     pub address: String,
 }
 
-/// A proposal that is in the state.
+/// A proposal that was committed and applied.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Committed {
-    /// What each of its commands did, in their order.
+    /// The result of each command, in order.
     pub applied: Vec<Applied>,
     /// Index of its log entry.
     pub index: u64,
@@ -37,50 +37,50 @@ pub struct View {
     pub index: u64,
     /// Raft term of that entry.
     pub term: u64,
-    /// The state. Who keeps this for long costs the next change one copy of the state; nothing else.
+    /// The state. Holding it for long only makes the next change copy the state once.
     pub state: Arc<State>,
 }
 
-/// What this member knows of the group.
+/// This member's view of the Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// This member.
     pub id: NodeId,
-    /// Highest Raft term that it knows; durable.
+    /// The highest Raft term that it knows; durable.
     pub term: u64,
-    /// Who leads, as far as it knows. `None` during an election or after a loss of contact that was noticed.
+    /// The leader, as far as it knows. `None` during an election or after a detected loss of contact.
     pub leader: Option<NodeId>,
-    /// Whether it leads itself. No permission to act: that is [`model::State::office`].
+    /// Whether it is the Raft leader. That alone is no permission to act: see `State::office`.
     pub is_leader: bool,
-    /// Who votes; during a joint change the voters of both configurations.
+    /// The voters; during a joint change, those of both configurations.
     pub voters: BTreeSet<NodeId>,
-    /// The same by configuration: a decision needs a majority of each. One, during a joint change two; none before the
-    /// first.
+    /// The voters by configuration, each of which needs a majority: two during a joint change, none before the
+    /// bootstrap, otherwise one.
     pub configurations: Vec<BTreeSet<NodeId>>,
-    /// Who only receives the log.
+    /// The members that only receive the log.
     pub learners: BTreeSet<NodeId>,
-    /// Everybody's [`NodeInfo`], voters and learners.
+    /// The [`NodeInfo`] of all voters and learners.
     pub members: BTreeMap<NodeId, NodeInfo>,
-    /// Whether a change of the voters is under way (both configurations count).
+    /// Whether a joint change of the voters is in progress.
     pub joint: bool,
-    /// Why it has stopped for good, for instance a full disk. It takes no part any more until the daemon is restarted.
+    /// The fatal error that stopped this member, such as a full disk. It stays stopped until the daemon is restarted.
     pub failed: Option<String>,
 }
 
-/// Why a proposal was not answered with [`Committed`].
+/// Why a proposal did not return [`Committed`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// It was refused, by `apply` or for its feature level; nothing changed.
+    /// It was rejected, by `apply` or for its feature level. Nothing changed.
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    /// It was not even appended: another member leads, or nobody. Safe to send to the leader.
+    /// It was not appended, because this member is not the leader. It is safe to send it to the leader.
     #[error("this node does not lead the cluster (leader: {})", .leader.map_or_else(|| "none known".into(), |id| id.to_string()))]
     NotLeader {
-        /// Who leads, if that is known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// It may take effect or not, now or later. Never treat it as absent: read the state behind a
-    /// [`Log::read_barrier`], and propose again only what does no harm twice.
+    /// It may or may not take effect, now or later. Never assume that it failed: read the state after a
+    /// [`Log::read_barrier`], and repeat only idempotent proposals.
     #[error("it is not known whether the change was made: {0}")]
     Unknown(String),
     /// Consensus has stopped on this node; the proposal was not appended here.
@@ -88,13 +88,13 @@ pub enum ProposeError {
     Stopped(String),
 }
 
-/// Why it can't be said that the local state is current.
+/// Why a read barrier failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Another member leads, or nobody.
+    /// This member is not the leader.
     #[error("this node does not lead the cluster (leader: {})", .leader.map_or_else(|| "none known".into(), |id| id.to_string()))]
     NotLeader {
-        /// Who leads, if that is known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// A majority of the voters did not answer in time.
@@ -105,22 +105,22 @@ pub enum ReadError {
     Stopped(String),
 }
 
-/// Why the members were not changed, or may not have been.
+/// Why a membership change failed or has an unknown outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// Another member leads, or nobody.
+    /// This member is not the leader.
     #[error("this node does not lead the cluster (leader: {})", .leader.map_or_else(|| "none known".into(), |id| id.to_string()))]
     NotLeader {
-        /// Who leads, if that is known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// An earlier change is not finished.
     #[error("another change of the voters is under way")]
     Busy,
-    /// What was asked for makes no sense.
+    /// The requested change is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// Not finished in time; it may still happen. Ask for the same again.
+    /// The change timed out and may still take effect. Repeat the request.
     #[error("the change of members was not finished: {0}")]
     Unknown(String),
     /// Consensus has stopped on this node.
@@ -128,24 +128,24 @@ pub enum MembershipError {
     Stopped(String),
 }
 
-/// Why leadership was not handed over.
+/// Why leadership was not transferred.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// This node has no leadership to hand over.
+    /// This member is not the leader.
     #[error("this node does not lead the cluster (leader: {})", .leader.map_or_else(|| "none known".into(), |id| id.to_string()))]
     NotLeader {
-        /// Who leads, if that is known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The other has no vote, so it can't lead.
+    /// The target is not a voter.
     #[error("node {0} is not a voter, it can't lead")]
     NotVoter(NodeId),
-    /// It did not lead in time. Somebody else may lead now: see [`Log::status`].
+    /// The target did not become leader in time. Another member may have; see [`Log::status`].
     #[error("node {to} did not take over within {within:?}")]
     TimedOut {
-        /// Who should have.
+        /// The target.
         to: NodeId,
-        /// How long it was waited for.
+        /// The timeout.
         within: Duration,
     },
     /// Consensus has stopped on this node.
@@ -153,73 +153,73 @@ pub enum TransferError {
     Stopped(String),
 }
 
-/// Consensus, as the rest of the daemon uses it. Kept narrow so that what is behind it can be replaced.
+/// The interface to consensus, kept narrow so that the implementation can be replaced.
 ///
-/// All waits have a bound: `within` where there is one, else that of [`crate::Config`].
+/// Every wait is bounded, by `within` or else by [`crate::Config`].
 #[async_trait]
 pub trait Log: Send + Sync {
-    /// Makes this member, which must be new and empty, the only voter of a new group. On one that is a member of a group
-    /// already it does nothing, so it may be called again after a crash.
+    /// Makes this new, empty member the only voter of a new group. Does nothing if it already belongs to a group, so it
+    /// can be repeated after a crash.
     async fn bootstrap(&self, info: NodeInfo) -> Result<(), MembershipError>;
 
     /// Appends a proposal and waits until it is applied here, at most [`crate::Config::propose_timeout`].
     async fn propose(&self, proposal: Proposal) -> Result<Committed, ProposeError>;
 
-    /// Makes sure that [`Self::state`] contains everything that was committed before the call (Raft's ReadIndex: a
-    /// majority confirms the leader). Returns the index up to which it does. Only the leader can.
+    /// Ensures that [`Self::state`] includes everything committed before the call (Raft's ReadIndex), and returns that
+    /// index. Works only on the leader.
     async fn read_barrier(&self, within: Duration) -> Result<u64, ReadError>;
 
-    /// The newest applied state. Cheap. On a member that lags it is an older one; see [`Self::read_barrier`].
+    /// Returns the latest applied state, cheaply. It is stale on a lagging member; see [`Self::read_barrier`].
     fn view(&self) -> View;
 
-    /// As [`Self::view`], the state only.
+    /// Like [`Self::view`], but returns only the state.
     fn state(&self) -> Arc<State> {
         self.view().state
     }
 
-    /// Follows [`Self::view`]: wakes after each batch of applied entries. Don't hold a borrow across anything slow.
+    /// Returns a watch on [`Self::view`], updated after each batch of applied entries. Do not hold a borrow across slow
+    /// work.
     fn watch(&self) -> watch::Receiver<View>;
 
-    /// As [`Self::watch`], for those who don't look at jobs: it passes over entries that are
-    /// [only about these](model::Proposal::is_only_about_jobs). A member that has the index of this view has the
-    /// whole configuration.
+    /// Like [`Self::watch`], but skips entries that are [only about jobs](model::Proposal::is_only_about_jobs). A
+    /// member that has reached this view's index has the whole configuration.
     fn watch_configuration(&self) -> watch::Receiver<View>;
 
-    /// What this member knows of the group now.
+    /// Returns this member's current view of the group.
     fn status(&self) -> Status;
 
-    /// Follows [`Self::status`].
+    /// Returns a watch on [`Self::status`].
     fn watch_status(&self) -> watch::Receiver<Status>;
 
-    /// On the leader: how long ago the newest contact with a majority began, one that a majority has confirmed. `None`
-    /// on others, and before the first.
+    /// On the leader, returns the time since the start of the latest round that a majority confirmed. `None` on other
+    /// members, and before the first round.
     fn quorum_age(&self) -> Option<Duration>;
 
-    /// From now on heartbeats, elections and proposals are timed as [`crate::Config::for_lease`] has it.
+    /// Rescales heartbeats, elections and proposals as [`crate::Config::for_lease`] does.
     fn set_lease(&self, lease_ms: u32);
 
-    /// How long this member's newest write to its log took, or has taken until now.
+    /// Returns how long this member's latest log write took, or has taken so far.
     fn write_time(&self) -> Duration;
 
-    /// Incarnation that messages to and from this member must carry; `n` is 0 while it belongs to none.
+    /// Returns the incarnation that this member's messages must carry. `n` is 0 while it has none.
     fn incarnation(&self) -> Incarnation;
 
-    /// Adds a member without a vote and waits until it has the log. A known member stays what it is.
+    /// Adds a learner and waits until it has caught up. An existing member keeps its role.
     async fn add_learner(&self, id: NodeId, info: NodeInfo, within: Duration) -> Result<(), MembershipError>;
 
-    /// Replaces the voters by `voters`, who must be members, in one joint change. Who loses the vote stays as a learner.
+    /// Replaces the voters with `voters`, which must be members, in one joint change. Former voters become learners.
     async fn set_voters(&self, voters: BTreeSet<NodeId>, within: Duration) -> Result<(), MembershipError>;
 
-    /// Takes a member, voter or learner, out of the group. The leader can't remove itself. Unknown ones are fine.
+    /// Removes a voter or learner from the group. The leader cannot remove itself. An unknown member is not an error.
     async fn remove(&self, id: NodeId, within: Duration) -> Result<(), MembershipError>;
 
-    /// Hands leadership to `to`, a voter; returns when it leads. While that is under way this node takes no proposals.
+    /// Transfers leadership to the voter `to` and waits until it leads. This node accepts no proposals in the meantime.
     async fn transfer_leader(&self, to: NodeId, within: Duration) -> Result<(), TransferError>;
 
-    /// The same to whichever of these is there first and has the whole log: one of them may be dead.
+    /// Transfers leadership to the first of these voters that is responsive and up to date, since some may be dead.
     ///
     /// # Errors
-    /// Of the one that was tried last; also if there are none.
+    /// That of the last attempt; also if `among` is empty.
     async fn transfer_to_any(&self, among: &BTreeSet<NodeId>, within: Duration) -> Result<(), TransferError> {
         let tries = among.iter().map(|to| self.transfer_leader(*to, within));
         match tries.collect::<Vec<_>>() {
@@ -228,40 +228,41 @@ pub trait Log: Send + Sync {
         }
     }
 
-    /// Starts an election now in which this member is the candidate. For tests and for a voter that knows the leader to
-    /// be gone; the others still judge.
+    /// Starts an election with this member as the candidate. For tests, and for a voter that knows that the leader is
+    /// gone. The other voters apply their usual rules.
     async fn elect(&self) -> Result<(), TransferError>;
 
-    /// Asks for a snapshot now; it is made in the background.
+    /// Requests a snapshot, which is made in the background.
     async fn snapshot(&self) -> Result<(), ReadError>;
 
-    /// Whether the master should sign a snapshot now ([`crate::sign_snapshot`]). While entries are signed, members make no other.
+    /// Whether the master should sign a snapshot now ([`crate::sign_snapshot`]). While entries are signed, members make
+    /// only signed snapshots.
     fn needs_signed_snapshot(&self) -> bool;
 
-    /// The feature level that this member's store is stamped with: builds that support less can't open it.
+    /// Returns the feature level that this member's store is stamped with. Builds that support less cannot open it.
     fn stamped(&self) -> Level;
 
-    /// Stamps the store with `level`, durably and for good. Fails for a level that this build does not support.
+    /// Stamps the store with `level`, durably and irreversibly. Fails for a level that this build does not support.
     async fn stamp(&self, level: Level) -> std::io::Result<()>;
 
-    /// Follows the state at the newest checkpoint: a log entry whose proposal has no commands. It changes nothing in any
-    /// build, and gives all members the same index at which to compare their states. `None`: this member has applied none
-    /// since its last snapshot.
+    /// Returns a watch on the state at the latest checkpoint, or `None` if none was applied since the last snapshot. A
+    /// checkpoint is a proposal without commands: it changes nothing in any build, and gives all members a common index
+    /// at which to compare their states.
     fn watch_checkpoint(&self) -> watch::Receiver<Option<View>>;
 
-    /// Follows why this member's state can't be relied on.
+    /// Returns a watch on this member's state fault.
     fn watch_fault(&self) -> watch::Receiver<Option<StateFault>>;
 
-    /// Records, durably, that this member's state differs from the majority's at that checkpoint. `None`: it agrees again.
+    /// Records durably that this member's state differs from the majority's at this checkpoint. `None` clears that.
     async fn set_diverged(&self, majority: Option<Checkpoint>) -> std::io::Result<()>;
 
-    /// Replaces this member's state by `state`, the majority's at log index `index`, with the later entries applied to it.
-    /// Durable when it returns; ends [`StateFault::Diverged`].
+    /// Replaces this member's state with the majority's `state` at log index `index`, and reapplies the later entries.
+    /// Durable on return; clears [`StateFault::Diverged`].
     async fn repair(&self, index: u64, state: Arc<State>) -> Result<(), RepairError>;
 
-    /// Answers a message of the member `from`, whose identity the caller has checked.
+    /// Handles a message from the member `from`, whose identity the caller has verified.
     async fn handle(&self, from: NodeId, request: RaftRequest) -> RaftReply;
 
-    /// Stops this member: nothing is appended or answered after it returned, and the store is closed.
+    /// Stops this member and closes its store. Nothing is appended or answered afterwards.
     async fn shutdown(&self);
 }

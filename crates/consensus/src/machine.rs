@@ -25,7 +25,7 @@ use crate::store::{SavedSnapshot, Store};
 use crate::transport::{Transport, offload};
 use crate::types::{Entry, LogId, Request, Response, SnapshotMeta, StoredMembership, Types, configures};
 
-/// The state and where in the log it stands. Only the last snapshot of it is on disk: at start the log is applied again.
+/// The state and its position in the log. Only the last snapshot is on disk; the log is replayed at startup.
 pub(crate) struct Machine<Rt> {
     store: Store,
     transport: Arc<dyn Transport>,
@@ -39,13 +39,13 @@ pub(crate) struct Machine<Rt> {
 struct Applier {
     store: Store,
     config: Config,
-    /// Owner of the state.
+    /// Owns and publishes the state.
     view: watch::Sender<View>,
     /// The view after the last batch that was not only about jobs.
     configuration: watch::Sender<View>,
-    /// The view at the newest checkpoint.
+    /// The view at the latest checkpoint.
     checkpoint: watch::Sender<Option<View>>,
-    /// A snapshot that was signed and is not written yet. While entries are signed no other snapshot is made.
+    /// A signed snapshot that is waiting to be written. While entries are signed, no other snapshot is made.
     signed: watch::Sender<Option<SavedSnapshot>>,
 }
 
@@ -54,13 +54,14 @@ struct Applier {
 struct Position {
     /// Log ID and membership at the newest checkpoint.
     at_checkpoint: (Option<LogId>, StoredMembership),
-    /// Set by an entry that this build can't apply. It and all later ones are skipped, so `last` stays before it.
+    /// Set by an entry that this build cannot apply. That entry and all later ones are skipped, so `last` stays before
+    /// it.
     halted: bool,
     last: Option<LogId>,
     membership: StoredMembership,
 }
 
-/// The snapshot that is on disk. A leader asks for it again and again while a member that needs it is away.
+/// A cache of the snapshot on disk. A leader requests it repeatedly while a member that needs it is unreachable.
 #[derive(Clone)]
 struct Kept(Arc<Mutex<Option<SavedSnapshot>>>);
 
@@ -69,8 +70,9 @@ impl Kept {
         self.0.lock().clone()
     }
 
-    /// Writes a snapshot, unless the one that is kept `stays`. Decided and queued under one lock: a builder runs beside the
-    /// state machine, and must not overwrite what was installed or repaired meanwhile.
+    /// Writes a snapshot, unless `keep_current` prefers the cached one. Decides and queues under one lock, because a
+    /// builder runs concurrently with the state machine and must not overwrite a state installed or repaired in the
+    /// meantime.
     async fn save(
         &self,
         store: &Store,
@@ -90,7 +92,7 @@ impl Kept {
     }
 }
 
-/// A view of the state that a snapshot is made from.
+/// The state from which a snapshot is built.
 pub(crate) struct Builder<Rt> {
     store: Store,
     transport: Arc<dyn Transport>,
@@ -169,7 +171,7 @@ impl Applier {
 }
 
 impl<Rt: AsyncRuntime> Machine<Rt> {
-    /// The state as of the last snapshot.
+    /// Restores the state from the last snapshot.
     pub(crate) fn restore(store: Store, config: Config, transport: Arc<dyn Transport>) -> io::Result<Self> {
         let saved = store.read_snapshot()?;
         let applier = Arc::new(Applier {
@@ -198,22 +200,22 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
         Ok(result)
     }
 
-    /// Follows the state.
+    /// Returns a watch on the state.
     pub(crate) fn watch(&self) -> watch::Receiver<View> {
         self.applier.view.subscribe()
     }
 
-    /// Follows the state, but for its jobs.
+    /// Returns a watch on the state that skips changes to jobs.
     pub(crate) fn watch_configuration(&self) -> watch::Receiver<View> {
         self.applier.configuration.subscribe()
     }
 
-    /// Follows the state at checkpoints.
+    /// Returns a watch on the state at checkpoints.
     pub(crate) fn watch_checkpoint(&self) -> watch::Receiver<Option<View>> {
         self.applier.checkpoint.subscribe()
     }
 
-    /// Follows the signed snapshot that waits to be written.
+    /// Returns a watch on the signed snapshot that is waiting to be written.
     pub(crate) fn watch_signed(&self) -> watch::Receiver<Option<SavedSnapshot>> {
         self.applier.signed.subscribe()
     }
@@ -232,7 +234,7 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
         };
         let repaired = offload(&*self.transport, move || Ok(recompute())).await.map_err(io::Error::other)??;
         self.install(SavedSnapshot { state: Arc::new(repaired), ..self.saved() }).await?;
-        // A later checkpoint was taken of the wrong state.
+        // A later checkpoint would be of the diverged state.
         self.applier.checkpoint.send_modify(|checkpoint| {
             *checkpoint = checkpoint.take().filter(|view| view.index == index).map(|view| View { state, ..view });
         });
@@ -254,8 +256,8 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
         }
     }
 
-    /// Follows the state into a new incarnation (`init`, forced recovery). Durable before anybody is told about the
-    /// entry that did it, so that this node never again speaks in an older one.
+    /// Adopts the state's incarnation if that is newer (`init`, forced recovery). It is durable before the entry is
+    /// acknowledged, so this node never uses an older one again.
     async fn follow_incarnation(&self) -> io::Result<()> {
         let incarnation = self.applier.view.borrow().state.incarnation;
         if incarnation.n > self.store.incarnation().n {
@@ -268,14 +270,14 @@ impl<Rt: AsyncRuntime> Machine<Rt> {
 /// Applies the log entry at `index`.
 ///
 /// # Errors
-/// A newer version wrote it; the state is unchanged.
+/// If a newer version wrote it. The state is unchanged.
 pub(crate) fn apply_request(
     state: &mut State,
     index: u64,
     request: &Request,
     config: &Config,
 ) -> Result<Result<Vec<Applied>, Rejection>, StateFault> {
-    // First, or a forged entry that can't be parsed would stop this member.
+    // Check the signature first, or a forged, unparsable entry could halt this member.
     if let Err(rejection) = crate::signing::admit(state, request.json(), config) {
         return Ok(Err(rejection));
     }
@@ -291,7 +293,7 @@ pub(crate) fn apply_request(
     Ok(state.apply(proposal))
 }
 
-/// The snapshot of the state at the last checkpoint, if this proposal has its signature.
+/// Returns the snapshot at the last checkpoint, if this proposal carries its signature.
 fn signed_snapshot(
     proposal: &Proposal,
     checkpoint: Option<&View>,
@@ -325,7 +327,7 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for Machine<Rt> {
         self.store.stamp(level).await?;
         self.store.saw_level(level);
         self.follow_incarnation().await?;
-        // After publishing: who is answered reads his own change.
+        // Reply after publishing, so that proposers read their own writes.
         for (responder, response) in responders.into_iter().zip(responses) {
             if let Some(responder) = responder {
                 responder.send(response);
@@ -340,7 +342,7 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for Machine<Rt> {
             let snapshot = self.applier.signed.send_replace(None)?;
             return Some(Builder { snapshot, ..self.get_snapshot_builder().await });
         }
-        // The entries that were skipped must stay in the log, for the newer version to apply.
+        // Make no snapshot while halted: the skipped entries must stay in the log for a newer version to apply.
         if self.position.halted && !force { None } else { Some(self.get_snapshot_builder().await) }
     }
 

@@ -1,13 +1,14 @@
-//! Deliberate faults, for the tests that show that the simulation finds them. Only the feature `testing` can choose one.
+//! Deliberate protocol bugs, which show that the simulation detects violations. They can be enabled only with the
+//! feature `testing`.
 
-/// A rule that is left out (protocol, 8.7).
+/// A protocol rule to disable (protocol, 8.7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// V1: a vote is requested once, and not waited for as long as an fsync may take.
+    /// V1: a vote is requested only once, without waiting as long as an fsync may take.
     VoteTimesOut,
     /// V2: a voter grants pre-votes while its vote is being stored.
     PreVoteWhileVoting,
-    /// V3: the answer to a heartbeat waits for pending writes.
+    /// V3: the reply to a heartbeat waits for pending writes.
     HeartbeatWaitsForFlush,
     /// A3: an entry without a signature is applied.
     UnsignedEntryApplied,

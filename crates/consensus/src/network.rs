@@ -1,4 +1,4 @@
-//! openraft's network on top of a [`Transport`]: addresses, incarnations, deadlines.
+//! Implements openraft's network on a [`Transport`], adding addresses, incarnations and deadlines.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,18 +26,18 @@ use crate::transport::{Transport, TransportError, offload};
 use crate::types::{LogId, Types, Vote, size};
 use crate::wire::{AppendReply, RaftRequest, ReplyBody, RequestBody};
 
-/// After this long without an answer, entries or a request for a vote are sent again.
+/// Entries and vote requests are resent after this long without a reply.
 const RESEND_INTERVAL: Duration = Duration::from_millis(400);
-/// How long news of jobs is gathered for a learner, and how many entries at the most.
+/// How long job-only entries are batched for a learner. `MAX_LEARNER_BATCH` limits their number.
 const GATHER: Duration = Duration::from_millis(100);
 const GATHERED: usize = 128;
 
-/// How much longer a message of so many bytes may take than a small one: enough for a link of 1 Mbit/s.
+/// Returns the extra time allowed for a message of this size: enough for a 1 Mbit/s link.
 fn transfer_time(bytes: usize) -> Duration {
     Duration::from_millis(125 * (bytes as u64 >> 14))
 }
 
-/// Makes [`Peer`]s.
+/// Creates [`Peer`]s.
 pub(crate) struct Network<Rt: AsyncRuntime> {
     pub(crate) store: Store,
     pub(crate) transport: Arc<dyn Transport>,
@@ -45,16 +45,16 @@ pub(crate) struct Network<Rt: AsyncRuntime> {
     pub(crate) timers: Arc<Timers<Rt>>,
 }
 
-/// One other member.
+/// The client for one other member.
 pub(crate) struct Peer<Rt: AsyncRuntime> {
     to: NodeId,
     address: String,
     store: Store,
     transport: Arc<dyn Transport>,
     status: watch::Receiver<Status>,
-    /// Up to this index it is known to have the log, and to know that it is committed.
+    /// The index up to which the peer is known to have the log and to know that it is committed.
     told: u64,
-    /// The last refusal that was logged; the same again says nothing new.
+    /// The last refusal logged, to avoid repeating it.
     refused: Mutex<Option<String>>,
     timers: Arc<Timers<Rt>>,
 }
@@ -98,7 +98,7 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
         let levels = Some(self.store.levels());
         let request = RaftRequest { incarnation, from: self.store.owner(), to: self.to, body, levels };
         let sent = self.transport.send(self.to, &self.address, request, within);
-        // The transport has the deadline too; a reply that never comes would hold up this follower for ever.
+        // Enforce the deadline here too, since a transport that never replied would stall this follower forever.
         let reply = match Rt::timeout(within, sent).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(TransportError::Timeout)) | Err(_) => {
@@ -107,13 +107,13 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
             Ok(Err(error @ TransportError::Unreachable(_))) => return Err(unreachable(error)),
             Ok(Err(TransportError::Refused(reason))) => return Err(self.refused(reason)),
         };
-        // Before the body: a peer of a higher level says so in its refusal.
+        // Check the levels before the body, because a peer at a higher level states that in its refusal.
         if reply.incarnation == incarnation {
             self.store.admit_peer(self.to, reply.levels).await.map_err(|reason| self.refused(reason))?;
         }
         match reply.body {
             ReplyBody::Refused(refusal) => {
-                // Who recovers must choose a higher number than every one in use (protocol, 11.2).
+                // Forced recovery must choose a higher incarnation than any in use (protocol, 11.2).
                 if let Err(error) = self.store.saw_incarnation(reply.incarnation.n).await {
                     tracing::warn!(%error, "can't record the incarnation of node {}", self.to);
                 }
@@ -129,8 +129,8 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
         }
     }
 
-    /// A call whose answer waits for the peer's fsync. A lost request looks like a slow disk, so it is repeated meanwhile; the
-    /// peer writes nothing twice.
+    /// Makes a call whose reply waits for the peer's fsync. A lost request looks like a slow disk, so the request is
+    /// resent in the meantime; the peer writes nothing twice.
     async fn call_to_write(&self, body: RequestBody) -> Result<ReplyBody, Failure<Rt>> {
         let (begun, within) = (Rt::Instant::now(), RESEND_INTERVAL.max(self.timers.config().election_spread));
         let bytes = match &body {
@@ -147,7 +147,8 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
         }
     }
 
-    /// Sends a snapshot message, and returns the reply to it. Below feature level 4 the peer may not know pieces.
+    /// Sends a snapshot and returns the reply. Below feature level 4 it is sent whole, because the peer may not support
+    /// pieces.
     async fn send_snapshot(&self, vote: Vote, body: RequestBody, within: Duration) -> Result<ReplyBody, Failure<Rt>> {
         if self.store.levels().cluster < Level::FOURTH {
             return self.call(body, within).await;
@@ -156,7 +157,7 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
         let mut offset = 0;
         loop {
             let piece = whole.piece(vote, offset).ok_or_else(odd_reply)?;
-            // The reply to the last piece comes when the whole is parsed and on disk.
+            // The reply to the last piece waits until the snapshot is parsed and on disk.
             let is_last = offset + piece.size() == whole.size();
             let within = if is_last { within + transfer_time(whole.size()) / 16 } else { within };
             match self.call(RequestBody::SnapshotPiece(piece), within).await? {
@@ -166,7 +167,7 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
         }
     }
 
-    /// Asks whether the peer would grant that vote.
+    /// Asks whether the peer would grant this vote.
     pub(crate) async fn ask_pre_vote(
         &self,
         vote: Vote,
@@ -179,9 +180,9 @@ impl<Rt: AsyncRuntime> Peer<Rt> {
         }
     }
 
-    /// Lets entries gather for a learner that lacks nothing but news of jobs. Else each line of a job's log would cost the
-    /// leader two calls a node. What a node acts on is never held back; nor is anything where a lone voter's learner is
-    /// the only other copy.
+    /// Delays job-only entries for a learner, to batch them; otherwise each job log line would cost the leader two
+    /// calls per node. Entries that a node acts on are never delayed, and nothing is delayed with fewer than three
+    /// voters, where a learner may hold the only other copy.
     async fn gather(&self, entries: usize) {
         let is_spare = {
             let status = self.status.borrow();
@@ -222,7 +223,8 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
             entries: Own(request.entries),
             commit: Own(request.leader_commit),
         };
-        // A heartbeat that is late is worth nothing. Entries are: far away, or on a busy disk, they take longer than that.
+        // A late heartbeat is useless, so it times out quickly. Entries may take longer, over distance or on a busy
+        // disk.
         let reply = match empty {
             true => self.call(body, self.timers.config().heartbeat * 3 / 4).await,
             false => self.call_to_write(body).await,
@@ -264,8 +266,8 @@ impl<Rt: AsyncRuntime> RaftNetworkV2<Types<Rt>> for Peer<Rt> {
     ) -> Result<SnapshotResponse<Types<Rt>>, StreamingError<Types<Rt>>> {
         let body = RequestBody::Snapshot { vote: Own(vote), meta: Own(snapshot.meta), state: snapshot.snapshot };
         let sent = async {
-            // To write out the whole state takes long, and would be done twice a second for a member that is away.
-            // The reply also shows that its build supports the level of the state.
+            // Probe first: serializing the state is slow, and would be done twice a second for an unreachable member.
+            // The reply also shows that the peer supports the state's level.
             let probe =
                 RequestBody::Append { vote: Own(vote), prev: Own(None), entries: Own(Vec::new()), commit: Own(None) };
             self.call(probe, option.soft_ttl()).await?;

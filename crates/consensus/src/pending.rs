@@ -1,15 +1,16 @@
-//! The size of the proposals that wait to be applied. It counts towards the limits of the state, or many at once would pass.
+//! Tracks the size of proposals that are not yet applied. It counts towards the state's limits, or concurrent proposals
+//! could exceed them together.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 #[derive(Default)]
 pub(crate) struct Pending(AtomicUsize);
 
-/// One proposal's part, until this is dropped.
+/// One proposal's share, released on drop.
 pub(crate) struct Reservation<'a> {
     pending: &'a Pending,
     bytes: usize,
-    /// Bytes of those that were waiting before it.
+    /// The bytes of the proposals that were pending before it.
     pub(crate) others: usize,
 }
 

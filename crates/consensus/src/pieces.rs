@@ -1,8 +1,8 @@
-//! Snapshots in pieces, from feature level 4 on.
+//! Chunked snapshot transfer, from feature level 4 on.
 //!
-//! The sender cuts the JSON of the whole snapshot message into pieces. The receiver puts them together in memory, and handles
-//! the result as if it had come in one message. Each reply says how much has arrived, so a transfer continues after a lost
-//! or repeated piece, and starts again after a restart of the receiver.
+//! The sender splits the JSON of the snapshot message into pieces. The receiver reassembles them in memory and handles
+//! the result as one message. Each reply states how much has arrived, so a transfer survives lost or repeated pieces,
+//! and starts over if the receiver restarts.
 
 use model::limits::SNAPSHOT_SIZE;
 use parking_lot::{Mutex, MutexGuard};
@@ -13,14 +13,14 @@ use crate::transport::{Transport, offload};
 use crate::types::Vote;
 use crate::wire::{Refusal, ReplyBody, RequestBody};
 
-/// Bytes of a piece of a snapshot, and of a batch of entries.
+/// The size in bytes of a snapshot piece, and of a batch of entries.
 pub(crate) const PIECE_SIZE: usize = 256 << 10;
 
 /// A part of an [`Outgoing`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Piece {
     vote: Own<Vote>,
-    /// SHA-256 of the whole text, hexadecimal. It tells transfers apart.
+    /// The hexadecimal SHA-256 of the whole text, which identifies the transfer.
     digest: String,
     total: usize,
     offset: usize,
@@ -40,7 +40,7 @@ pub(crate) struct Outgoing {
 }
 
 impl Outgoing {
-    /// Takes time in proportion to the size of the state.
+    /// Serializes a snapshot, in time proportional to the state's size.
     pub(crate) fn new(snapshot: &RequestBody) -> Result<Self, String> {
         let text = serde_json::to_string(snapshot).map_err(|error| error.to_string())?;
         let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
@@ -51,7 +51,7 @@ impl Outgoing {
         self.text.len()
     }
 
-    /// The piece that begins at `offset`, if one can.
+    /// Returns the piece at `offset`, if that is a character boundary before the end.
     pub(crate) fn piece(&self, vote: Vote, offset: usize) -> Option<Piece> {
         let rest = self.text.get(offset..).filter(|rest| !rest.is_empty())?;
         let text = rest[..rest.floor_char_boundary(PIECE_SIZE)].to_owned();
@@ -59,7 +59,7 @@ impl Outgoing {
     }
 }
 
-/// The digest of the snapshot that is being received, and its text so far. A member keeps one at a time.
+/// The digest and the text so far of the snapshot being received. A member receives one at a time.
 #[derive(Default)]
 pub(crate) struct Incoming(Mutex<(String, String)>);
 
@@ -68,12 +68,12 @@ impl Incoming {
         self.0.lock()
     }
 
-    /// Frees what an unfinished transfer has left.
+    /// Frees the data of an unfinished transfer.
     pub(crate) fn discard(&self) {
         *self.lock() = Default::default();
     }
 
-    /// Takes a piece. After the last one the result is the whole message, before that the reply to the sender.
+    /// Adds a piece. Returns the whole message after the last piece, and until then the reply for the sender as `Err`.
     pub(crate) async fn receive(
         &self,
         piece: Piece,

@@ -1,4 +1,4 @@
-//! Forced recovery: one member goes on alone, in a new incarnation of the cluster (protocol, section 11).
+//! Forced recovery: one member continues alone, in a new incarnation of the cluster (protocol, section 11).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -20,55 +20,55 @@ use crate::signing::Signer;
 use crate::store::{Op, Store, StoreError};
 use crate::types::{Entry, LeaderId, LogId, Membership, Request, StoredMembership, Vote};
 
-/// What forced recovery has done.
+/// The result of a forced recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
     /// The new incarnation.
     pub incarnation: Incarnation,
-    /// The one before.
+    /// The previous incarnation.
     pub previous: Incarnation,
-    /// The last entry of the old incarnation; this copy of the log is adopted whole up to it.
+    /// The last entry of the old incarnation. The local log is adopted up to it.
     pub fork_point: ForkPoint,
-    /// The other members of the old incarnation, voters and learners: whoever of them returns is refused.
+    /// The other voters and learners of the old incarnation, which are rejected if they return.
     pub others: BTreeMap<NodeId, NodeInfo>,
 }
 
-/// What a store holds, as its own node sees it.
+/// The contents of a store.
 #[derive(Clone, Debug)]
 pub struct Held {
-    /// The incarnation of the cluster that this node speaks in.
+    /// The incarnation that this node belongs to.
     pub incarnation: Incarnation,
-    /// The highest number of an incarnation of which it has heard.
+    /// The highest incarnation number that it has seen.
     pub highest_seen: u64,
-    /// The state after the whole log, entries included that may never have been committed.
+    /// The state after the whole log, including entries that may never have been committed.
     pub state: State,
-    /// Who votes.
+    /// The voters.
     pub voters: BTreeSet<NodeId>,
 }
 
 /// An entry of an older incarnation's log that the newer one does not have.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Surplus {
-    /// Its place in the log.
+    /// Its log index.
     pub index: u64,
     /// Its Raft term.
     pub term: u64,
     /// When it was proposed.
     pub at: Timestamp,
-    /// What it asked for.
+    /// Its commands.
     pub commands: Vec<Command>,
 }
 
-/// Why forced recovery was not done. The store is as it was.
+/// Why forced recovery failed. The store is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// The store can't be opened. A running daemon holds it.
+    /// The store cannot be opened, e.g. because a running daemon holds it.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// There is nothing to go on with.
+    /// The store is empty.
     #[error("this node holds no copy of a cluster; there is nothing to recover")]
     Empty,
-    /// It could not sign.
+    /// This node lacks the key to sign entries.
     #[error("this node has not received the cluster key, so it can't be master; recover on another master candidate")]
     NoKey,
     /// The log has an entry that this build can't apply.
@@ -79,20 +79,20 @@ pub enum RecoverError {
     Io {
         /// The file.
         path: String,
-        /// What it said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
 }
 
-/// Makes node `me` the only voter of a new incarnation, offline: no log is open on its store. `id` is the random identity of
-/// the new incarnation, `at` the time now. The whole local log counts from now on, entries included that were never
-/// committed. The caller has made sure that the others are off: `off` are those that an operator asserts it of.
+/// Makes node `me` the only voter of a new incarnation. The store must not be open. `id` is the new incarnation's
+/// random ID, and `at` the current time. The whole local log is adopted, including uncommitted entries. The caller has
+/// ensured that the other nodes are off; `off` lists those for which an operator asserts that.
 ///
-/// The next start of the log leads alone within some tens of milliseconds.
+/// At its next start the member becomes leader within some tens of milliseconds.
 ///
 /// # Errors
-/// [`RecoverError`]; then nothing was changed.
+/// [`RecoverError`]; nothing is changed.
 pub async fn recover(
     dir: &Path,
     me: NodeId,
@@ -112,12 +112,12 @@ pub async fn recover(
 
 async fn recover_store(store: &Store, id: Uuid, off: Vec<NodeId>, at: Timestamp) -> Result<Recovered, RecoverError> {
     let (recovered, op) = plan(store, id, off, at)?;
-    // One transaction: all of them wait together, behind this one call.
+    // The entries, the vote and the incarnation are written in one transaction.
     store.write(op).await.map_err(failed_at(store))?;
     Ok(recovered)
 }
 
-/// What a store holds.
+/// Reads the contents of a store.
 ///
 /// # Errors
 /// [`RecoverError::Io`].
@@ -125,7 +125,7 @@ pub fn held(store: &Store) -> Result<Held, RecoverError> {
     let read = || -> io::Result<Held> {
         let saved = store.read_snapshot()?.unwrap_or_default();
         let entries = store.entries(saved.last.map_or(0, |last| last.index + 1)..)?;
-        // A member that meets something newer still starts, and serves its disks.
+        // Ignore the fault: a member with entries from a newer version still starts and serves its disks.
         let (state, membership, _) = replay(saved.state, saved.membership, &entries);
         let voters = membership.membership().voter_ids().map(NodeId).collect();
         let (incarnation, highest_seen) = (store.incarnation(), store.highest_incarnation());
@@ -134,12 +134,12 @@ pub fn held(store: &Store) -> Result<Held, RecoverError> {
     read().map_err(failed_at(store))
 }
 
-/// Empties the store of node `me`, offline, so that it can be given the log of the newer incarnation `into`, which its own
-/// one is an ancestor of: from now on it listens to members of that one only. The store as it was is kept in the file
-/// `keep`. Returns the entries that come after `fork_point`, the end of what both have.
+/// Empties the closed store of node `me`, so that it can receive the log of `into`, a descendant of its incarnation. It
+/// then accepts only members of `into`. The old store is copied to the file `keep`. Returns the entries after
+/// `fork_point`, the end of the common history.
 ///
 /// # Errors
-/// [`RecoverError`]; then the store is as it was.
+/// [`RecoverError`]; the store is unchanged.
 pub async fn discard(
     dir: &Path,
     me: NodeId,
@@ -174,7 +174,7 @@ fn surplus(store: &Store, fork_point: ForkPoint) -> io::Result<Vec<Surplus>> {
     let beyond = |id: LogId| id.index > fork_point.index || id.committed_leader_id().term > fork_point.term;
     let entries = store.entries(..)?.into_iter().filter(|entry| beyond(entry.log_id));
     let surplus = entries.filter_map(|entry| match entry.payload {
-        // One that can't be parsed is in the copy of the store all the same.
+        // An unparsable entry is still preserved in the copy of the store.
         EntryPayload::Normal(request) => request.proposal().ok().map(|proposal| Surplus {
             index: entry.log_id.index,
             term: entry.log_id.committed_leader_id().term,
@@ -191,7 +191,7 @@ fn failed_at(store: &Store) -> impl Fn(io::Error) -> RecoverError {
     move |source| RecoverError::Io { path: path.clone(), source }
 }
 
-/// What to write.
+/// Computes the result of a recovery and the write that performs it.
 fn plan(store: &Store, id: Uuid, off: Vec<NodeId>, at: Timestamp) -> Result<(Recovered, Op), RecoverError> {
     let (me, failed) = (store.owner(), failed_at(store));
     let saved = store.read_snapshot().map_err(&failed)?.unwrap_or_default();
@@ -216,7 +216,7 @@ fn plan(store: &Store, id: Uuid, off: Vec<NodeId>, at: Timestamp) -> Result<(Rec
         Command::Found { incarnation: recovered.incarnation, fork_point: recovered.fork_point, node: Some(me), off };
     let proposal = Proposal { incarnation: state.incarnation, office: None, at, commands: vec![found] };
 
-    // As if this node had been elected once more, by itself, and had appended these two entries.
+    // Act as if this node had elected itself in a new term and appended these two entries.
     let term = last.committed_leader_id().term.max(store.vote().map_or(0, |vote| vote.leader_id.term)) + 1;
     let leader = LeaderId::new(term, me.0);
     let next = |step| LogId::new(leader.to_committed(), last.index + step);
@@ -230,7 +230,8 @@ fn plan(store: &Store, id: Uuid, off: Vec<NodeId>, at: Timestamp) -> Result<(Rec
     Ok((recovered, op))
 }
 
-/// The state and the members at the end of the log; or before the first entry that can't be applied, and why not.
+/// Replays entries, and returns the resulting state and membership. Stops before the first entry that cannot be
+/// applied, and returns its fault.
 pub(crate) fn replay(
     state: Arc<State>,
     mut membership: StoredMembership,
@@ -240,7 +241,7 @@ pub(crate) fn replay(
     for entry in entries {
         match &entry.payload {
             EntryPayload::Blank => {}
-            // A rejected one changed nothing then, and changes nothing now.
+            // A rejected entry changes nothing, just as when it was first applied.
             EntryPayload::Normal(request) => {
                 if let Err(fault) = apply_request(&mut state, entry.log_id.index, request, &Config::default()) {
                     return (state, membership, Some(fault));

@@ -1,8 +1,8 @@
 //! Signed entries and snapshots (protocol, A3 to A5).
 //!
-//! A witness votes and may lead, but must not be able to change the state. So a master candidate signs each proposal with the
-//! key of the cluster CA, and every member checks the signature when it applies the entry. The result depends only on the
-//! state and the entry: a forged entry is stored like any other, and rejected on all members alike.
+//! A witness votes and may lead, but must not be able to change the state. So a master candidate signs each proposal
+//! with the cluster CA's key, and every member verifies the signature when it applies the entry. The result depends
+//! only on the state and the entry: a forged entry is stored like any other and rejected by all members alike.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -18,14 +18,15 @@ use crate::mutant::Mutant;
 
 /// A member's access to the key of the cluster CA. Signatures are ECDSA P-256 with SHA-256, in DER.
 pub trait Signer: Send + Sync {
-    /// Signs with the CA that `state` names. `None`: this member does not have its key.
+    /// Signs with the CA that `state` names. Returns `None` if this member lacks its key.
     fn sign(&self, state: &State, message: &[u8]) -> Option<Vec<u8>>;
 
-    /// Public keys of the CAs that this member trusts, whatever its state says. A snapshot is checked against these.
+    /// Returns the public keys of the CAs that this member trusts regardless of its state. Snapshots are verified
+    /// against these.
     fn trusted_keys(&self) -> Vec<Vec<u8>>;
 }
 
-/// A signed proposal, as it stands in the log. The signature comes first, which tells it from an unsigned one.
+/// A signed proposal as stored in the log. The signature comes first, which distinguishes it from an unsigned one.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Envelope<'a> {
     signature: String,
@@ -36,12 +37,12 @@ pub(crate) struct Envelope<'a> {
 }
 
 impl<'a> Envelope<'a> {
-    /// `None`: the entry is not signed.
+    /// Parses an entry; `None` if it is unsigned.
     pub fn parse(json: &'a str) -> Option<Self> {
         json.starts_with(r#"{"signature":"#).then(|| serde_json::from_str(json).ok())?
     }
 
-    /// `None`: the signer lacks the key.
+    /// Signs a proposal; `None` if the signer lacks the key.
     pub fn sign(
         signer: &dyn Signer,
         state: &State,
@@ -53,14 +54,14 @@ impl<'a> Envelope<'a> {
         Some(Self { signature, ..unsigned })
     }
 
-    /// No message begins like DER, so none can pass for a certificate.
+    /// Returns the signed bytes. They never start like DER, so they cannot pass for a certificate.
     fn message(&self) -> Vec<u8> {
         format!("cardume entry {} {} {}", self.term, self.serial, self.proposal.get()).into_bytes()
     }
 }
 
-/// Checks an entry before it is applied, and records its position. That happens also if its commands are then rejected:
-/// else it could be replayed when they would be accepted.
+/// Verifies an entry before it is applied, and records its position. The position is recorded even if its commands are
+/// then rejected, or the entry could be replayed when they would be accepted.
 pub(crate) fn admit(state: &mut State, entry: &str, config: &Config) -> Result<(), Rejection> {
     let Some(keys) = state.keys.as_ref().filter(|_| state.is_authenticated()) else { return Ok(()) };
     let Some(envelope) = Envelope::parse(entry) else {
@@ -83,7 +84,7 @@ fn verify(mut keys: impl Iterator<Item = Vec<u8>>, message: &[u8], signature: &s
     keys.any(|key| UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, key).verify(message, &signature).is_ok())
 }
 
-/// A public key as [`model::Keys::verifying`] has it.
+/// Encodes a public key for [`model::Keys::verifying`].
 pub fn verifying_key(public_key: &[u8]) -> String {
     STANDARD.encode(public_key)
 }
@@ -92,12 +93,12 @@ fn snapshot_message(view: &View) -> Option<Vec<u8>> {
     Some(format!("cardume snapshot {} {} {}", view.term, view.index, StateHash::of(&view.state).ok()?).into_bytes())
 }
 
-/// The signature for [`model::Command::SignSnapshot`], of the state at a checkpoint. Takes time in proportion to the state.
+/// Signs the state at a checkpoint, for [`model::Command::SignSnapshot`]. Takes time proportional to the state's size.
 pub fn sign_snapshot(signer: &dyn Signer, checkpoint: &View) -> Option<String> {
     Some(STANDARD.encode(signer.sign(&checkpoint.state, &snapshot_message(checkpoint)?)?))
 }
 
-/// Whether a trusted CA has signed this snapshot. Takes time in proportion to the state.
+/// Whether a trusted CA has signed this snapshot. Takes time proportional to the state's size.
 pub(crate) fn is_signed(signer: &dyn Signer, snapshot: &View) -> bool {
     let mut state = State::clone(&snapshot.state);
     let Some(signature) = state.signed.signature.take() else { return false };

@@ -1,4 +1,4 @@
-//! For simulations: a disk that may lose, at a crash, any part of what was not synced.
+//! A simulated disk that may lose any unsynced sector in a crash.
 
 use std::io;
 use std::sync::Arc;
@@ -6,26 +6,26 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use redb::StorageBackend;
 
-/// Atomic unit of a write.
+/// The atomic unit of a write, in bytes.
 const SECTOR: usize = 512;
 
 #[derive(Debug, Default)]
 struct Medium {
-    /// What survives a crash for certain.
+    /// The content that is sure to survive a crash.
     durable: Vec<u8>,
-    /// What is read while the power is on.
+    /// The content that reads return.
     cached: Vec<u8>,
     /// Sectors written since the last sync.
     dirty: std::collections::BTreeSet<usize>,
-    /// Counts crashes; who opened it before the last one can't use it any more.
+    /// Counts crashes and restarts, each of which invalidates the open handles.
     life: u64,
 }
 
-/// A disk; outlives its node's crashes.
+/// A simulated disk, which outlives its node's crashes.
 #[derive(Clone, Debug, Default)]
 pub struct Disk(Arc<Mutex<Medium>>);
 
-/// A disk, opened.
+/// An open handle to a disk.
 #[derive(Debug)]
 pub struct Handle {
     disk: Disk,
@@ -37,17 +37,17 @@ impl Disk {
         self.0.lock()
     }
 
-    /// Opens it; until the next crash or restart.
+    /// Opens the disk until the next crash or restart.
     pub fn open(&self) -> Handle {
         Handle { disk: self.clone(), life: self.medium().life }
     }
 
-    /// Who had it open has ended: nothing is lost, but it can't write any more.
+    /// Simulates a process restart: nothing is lost, but open handles stop working.
     pub fn restart(&self) {
         self.medium().life += 1;
     }
 
-    /// The power fails: each sector that was not synced is there or not, as `kept` says.
+    /// Simulates a power loss. `kept` decides for each unsynced sector whether it survives.
     pub fn crash(&self, mut kept: impl FnMut() -> bool) {
         let mut medium = self.medium();
         let medium = &mut *medium;

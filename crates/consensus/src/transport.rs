@@ -1,4 +1,4 @@
-//! How messages reach the other members. The node gives the transport; consensus knows no sockets.
+//! The transport for Raft messages, which the node supplies.
 
 use std::time::Duration;
 
@@ -8,27 +8,27 @@ use model::NodeId;
 use crate::store::Task;
 use crate::wire::{RaftReply, RaftRequest};
 
-/// Why a message was not answered. It may have been received all the same.
+/// Why a message got no reply. It may still have been received.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
-    /// No connection: the other is off, cut off, or its daemon does not run.
+    /// There is no connection: the peer is off or partitioned, or its daemon is not running.
     #[error("can't reach it: {0}")]
     Unreachable(String),
-    /// No answer in time.
+    /// The reply timed out.
     #[error("no answer in time")]
     Timeout,
-    /// It answered that it won't: wrong certificate, not a member, not ready.
+    /// The peer refused the message: wrong certificate, not a member, or not ready.
     #[error("it refused: {0}")]
     Refused(String),
 }
 
-/// Carries requests to other members and brings back their replies.
+/// Sends requests to other members and returns their replies.
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
-    /// Sends `request` to node `to`, reached at `address` (its [`crate::NodeInfo::address`]), and waits at most `within`
-    /// for the reply. On the other side [`crate::Log::handle`] makes the reply.
+    /// Sends `request` to node `to` at `address` (its [`crate::NodeInfo::address`]), and waits at most `within` for the
+    /// reply, which [`crate::Log::handle`] produces on the other side.
     ///
-    /// Requests to one member may overtake each other; consensus copes. They must not wait behind bulk traffic.
+    /// Requests to one member may be reordered, but must not queue behind bulk traffic.
     ///
     /// # Errors
     /// Whenever there is no reply.
@@ -40,14 +40,14 @@ pub trait Transport: Send + Sync + 'static {
         within: Duration,
     ) -> Result<RaftReply, TransportError>;
 
-    /// Runs work that grows with the state, such as encoding a snapshot, where no heartbeat waits for it. By default it
-    /// runs at once, as a simulation needs.
+    /// Runs work that grows with the state, such as encoding a snapshot, where it cannot delay heartbeats. The default
+    /// runs it inline, as a simulation needs.
     fn offload(&self, work: Task) {
         work();
     }
 }
 
-/// [`Transport::offload`] with a result.
+/// Like [`Transport::offload`], but returns a result.
 pub(crate) async fn offload<T: Send + 'static>(
     transport: &dyn Transport,
     work: impl FnOnce() -> Result<T, String> + Send + 'static,

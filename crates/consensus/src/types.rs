@@ -1,4 +1,4 @@
-//! The types with which openraft is used: they are the same on every runtime, only [`Types`] names the runtime.
+//! The type parameters for openraft. Only [`Types`] depends on the runtime.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -25,8 +25,8 @@ pub(crate) type Membership = openraft::Membership<u64, NodeInfo>;
 pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, NodeInfo>;
 pub(crate) type SnapshotMeta = openraft::storage::SnapshotMeta<CommittedLeaderId, u64, NodeInfo>;
 
-/// What a log entry asks for: a proposal, kept as the JSON that its proposer wrote. That is what is stored and sent on, so
-/// a member never drops a field that it does not know, and can replicate an entry that it can't apply.
+/// The payload of a log entry: a proposal, kept as the JSON that its proposer wrote. That JSON is stored and forwarded
+/// verbatim, so a member never drops unknown fields and can replicate entries that it cannot apply.
 #[derive(Clone, Debug)]
 pub(crate) struct Request(Arc<(Box<RawValue>, Result<Proposal, String>)>);
 
@@ -44,15 +44,15 @@ impl Request {
         Self(Arc::new((json, proposal)))
     }
 
-    /// The proposal as it is stored and sent.
+    /// Returns the proposal as it is stored and sent.
     pub(crate) fn json(&self) -> &str {
         self.0.0.get()
     }
 
-    /// Signs it, at a position after all earlier entries. Below feature level 4 it stays as it is. `None`: it would be rejected,
-    /// because this member lacks the key.
+    /// Signs the proposal for a position after all earlier entries. Below feature level 4 it is returned unchanged.
+    /// Returns `None` if a signature is required and this member lacks the key.
     pub(crate) fn signed(self, signer: Option<&dyn Signer>, state: &State, position: (u64, u64)) -> Option<Self> {
-        // Also before signatures are demanded, which may begin while this entry is under way.
+        // Sign even before signatures are required, since that may begin while this entry is in flight.
         let signer = signer.filter(|_| state.level >= Level::FOURTH);
         match signer.and_then(|signer| Envelope::sign(signer, state, position, &self.0.0)) {
             Some(signed) => Some(Self(Arc::new((serde_json::value::to_raw_value(&signed).ok()?, self.0.1.clone())))),
@@ -60,7 +60,7 @@ impl Request {
         }
     }
 
-    /// The proposal, or why this build can't parse it.
+    /// Returns the proposal, or why this build cannot parse it.
     pub(crate) fn proposal(&self) -> Result<&Proposal, &str> {
         self.0.1.as_ref().map_err(String::as_str)
     }
@@ -87,11 +87,11 @@ impl fmt::Display for Request {
     }
 }
 
-/// What came of it. `None`: this member has stopped applying entries.
+/// The result of applying a proposal; `None` if this member has stopped applying entries.
 #[derive(Clone, Debug)]
 pub(crate) struct Response(pub(crate) Option<Result<Vec<Applied>, Rejection>>);
 
-/// openraft's configuration of types, on runtime `Rt`.
+/// openraft's type configuration, on runtime `Rt`.
 pub(crate) struct Types<Rt>(PhantomData<fn() -> Rt>);
 
 impl<Rt: AsyncRuntime> RaftTypeConfig for Types<Rt> {
@@ -116,7 +116,7 @@ impl<Rt: AsyncRuntime> RaftTypeConfig for Types<Rt> {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-// By hand, because a derive would ask the same of the runtime. There is only one value.
+// Implemented by hand, because a derive would require the same traits of `Rt`.
 impl<Rt> Clone for Types<Rt> {
     fn clone(&self) -> Self {
         *self
@@ -150,12 +150,12 @@ impl<Rt> Ord for Types<Rt> {
     }
 }
 
-/// Whether an entry may change the configuration or the members, and not only jobs.
+/// Whether an entry may change the configuration or the membership, rather than only jobs.
 pub(crate) fn configures(entry: &Entry) -> bool {
     !matches!(&entry.payload, Payload::Normal(request) if request.proposal().is_ok_and(Proposal::is_only_about_jobs))
 }
 
-/// About how many bytes an entry has in the store and in a message.
+/// Returns an entry's approximate size in bytes.
 pub(crate) fn size(entry: &Entry) -> usize {
     match &entry.payload {
         Payload::Normal(request) => request.json().len(),

@@ -1,4 +1,4 @@
-//! Messages between members. Each carries the incarnation of the cluster that it belongs to.
+//! Messages between members. Each carries the cluster's incarnation.
 
 use std::sync::Arc;
 
@@ -10,26 +10,25 @@ use crate::level::Levels;
 use crate::pieces::{PIECE_SIZE, Piece};
 use crate::types::{Entry, LogId, SnapshotMeta, Vote, size};
 
-/// A message to another member. What is in it is between the two; the caller only carries it.
+/// A message to another member, opaque to the transport.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RaftRequest {
     pub(crate) incarnation: Incarnation,
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     pub(crate) body: RequestBody,
-    /// The sender's; the first release states none.
+    /// The sender's levels; the first release omits them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) levels: Option<Levels>,
 }
 
 impl RaftRequest {
-    /// Whether it may be large (a snapshot of the whole state), so that a transport can use another connection for it
-    /// and heartbeats don't wait behind it.
+    /// Whether it carries a snapshot, so that a transport can use another connection and not delay heartbeats.
     pub fn is_bulk(&self) -> bool {
         matches!(self.body, RequestBody::Snapshot { .. } | RequestBody::SnapshotPiece(_))
     }
 
-    /// Whether it takes long enough to encode that a transport should do that where no heartbeat waits.
+    /// Whether it is slow enough to encode that a transport should offload that.
     pub fn is_large(&self) -> bool {
         match &self.body {
             RequestBody::Append { entries, .. } => entries.0.iter().map(size).sum::<usize>() > PIECE_SIZE,
@@ -37,7 +36,7 @@ impl RaftRequest {
         }
     }
 
-    /// Kind of message, for logs and fault injection.
+    /// Returns the kind of message, for logs and fault injection.
     pub fn kind(&self) -> &'static str {
         match &self.body {
             RequestBody::Append { entries, .. } if entries.0.is_empty() => "heartbeat",
@@ -61,12 +60,12 @@ pub(crate) enum RequestBody {
     Transfer { leader: Own<Vote>, to: u64, last: Own<Option<LogId>> },
 }
 
-/// The answer to a [`RaftRequest`].
+/// The reply to a [`RaftRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RaftReply {
     pub(crate) incarnation: Incarnation,
     pub(crate) body: ReplyBody,
-    /// The sender's; the first release states none.
+    /// The sender's levels; the first release omits them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) levels: Option<Levels>,
 }
@@ -83,11 +82,11 @@ pub(crate) enum ReplyBody {
     Snapshot {
         vote: Own<Vote>,
     },
-    /// The snapshot is not complete: the offset of the piece that is needed next.
+    /// The snapshot is incomplete; `received` is the offset of the next piece needed.
     SnapshotPiece {
         received: usize,
     },
-    /// `Err`: why it can't take over.
+    /// `Err` says why the member cannot become leader.
     Transfer(Result<(), String>),
     Refused(Refusal),
 }
@@ -101,7 +100,7 @@ pub(crate) enum AppendReply {
     HigherVote(Own<Vote>),
 }
 
-/// Why a message was not even looked at.
+/// Why a message was rejected without being processed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Refusal {
@@ -111,7 +110,7 @@ pub(crate) enum Refusal {
     NotMe { me: NodeId, to: NodeId },
     #[error("it says that it comes from node {said}, but it comes from node {from}")]
     Impostor { said: NodeId, from: NodeId },
-    /// Also for a peer of the wrong feature level: the first release parses no other reason that has a text.
+    /// Also used for an incompatible feature level, because the first release parses no other variant with a text.
     #[error("{0}")]
     Stopped(String),
 }

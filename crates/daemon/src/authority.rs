@@ -1,4 +1,4 @@
-//! The replicated log, as the mirrored disks of a node ask for it.
+//! Gives a node's mirrored disks access to the Raft log.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -20,35 +20,35 @@ pub(crate) const PROPOSE_PATH: &str = "/propose";
 /// Path on the node port: asks the leader for a read index.
 pub(crate) const READ_PATH: &str = "/read";
 
-/// How long one who asks is kept waiting: an election may come in between.
+/// Timeout for a proposal or read barrier; long enough to span an election.
 const PATIENCE: Duration = Duration::from_millis(2500);
-/// Pause before a leader is asked again that was none.
+/// Delay before retrying after the addressed node was not the leader.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// What a disk's primary asks the leader to propose.
+/// A command that a disk's primary asks the leader to propose.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Asked {
-    /// In which it was made; not that of whoever passes it on.
+    /// The incarnation in which the command was made, not that of the forwarding node.
     incarnation: Incarnation,
     command: Command,
 }
 
-/// What became of it.
+/// The outcome of a [`ProposeRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Answer {
     Accepted,
     Rejected(Rejection),
-    /// It was not even appended.
+    /// The command was not appended to the log.
     NotLeader,
     Unknown,
 }
 
-/// The log behind a node's mirrored disks. It ends with the member.
+/// The [`Authority`] of a node's mirrored disks, backed by the Raft log. It stops working when the member is dropped.
 pub struct DiskAuthority {
-    /// The member has the agent, and the agent these disks.
+    /// Weak, because the member owns the agent, which owns the disks.
     member: Weak<Member>,
     states: watch::Receiver<Arc<State>>,
-    /// Passes states on.
+    /// The task that forwards state updates.
     _states: JoinSet<()>,
 }
 
@@ -82,7 +82,7 @@ impl Authority for DiskAuthority {
             match answer {
                 Answer::Accepted => return Outcome::Accepted,
                 Answer::Rejected(why) => return outcome_of(&Err(why)),
-                // Never sent again: what was sent may still come, after what would be sent now.
+                // Never resend: the first attempt could still arrive after the second.
                 Answer::Unknown => return Outcome::Unknown,
                 Answer::NotLeader => sleep(RETRY).await,
             }
@@ -134,7 +134,7 @@ async fn ask_to_propose(member: &Member, leader: NodeId, asked: &Asked, within: 
     }
 }
 
-/// Asks the leader up to which index the log has everything that is committed by now.
+/// Asks the leader for a Raft log index that covers everything committed so far.
 async fn ask_for_read_index(member: &Member, leader: NodeId, within: Duration) -> Option<u64> {
     let address = member.address_of(leader)?;
     let millis = within.as_millis() as u64;
@@ -143,7 +143,7 @@ async fn ask_for_read_index(member: &Member, leader: NodeId, within: Duration) -
     answer.ok().flatten()
 }
 
-/// Who leads, as soon as that is known.
+/// Waits until a leader is known, or until `deadline`.
 async fn leader(member: &Member, deadline: Instant) -> Option<NodeId> {
     if Instant::now() >= deadline {
         return None;
@@ -153,7 +153,7 @@ async fn leader(member: &Member, deadline: Instant) -> Option<NodeId> {
     known.ok()?.ok()?.leader
 }
 
-/// Proposes on this node. These commands belong to no office (protocol, section 3).
+/// Proposes on this node. These commands need no master term (protocol, section 3).
 async fn propose(member: &Member, asked: &Asked) -> Answer {
     let proposal =
         Proposal { incarnation: asked.incarnation, office: None, at: now(), commands: vec![asked.command.clone()] };
@@ -165,13 +165,13 @@ async fn propose(member: &Member, asked: &Asked) -> Answer {
     }
 }
 
-/// Proposes for a peer what a node may ask for without the master.
+/// Proposes, on a peer's behalf, a command that needs no master.
 pub(crate) async fn propose_for(member: &Member, peer: NodeId, asked: Asked) -> Result<Answer, Fault> {
     check(peer, &asked.command)?;
     Ok(propose(member, &asked).await)
 }
 
-/// Whether it is a command of a disk's primary or of a node's shutdown, and in the peer's own name.
+/// Checks that the command is one of a disk's primary or a node's shutdown, and in the peer's own name.
 fn check(peer: NodeId, command: &Command) -> Result<(), Fault> {
     let by = match command {
         Command::Outdate { by, .. } | Command::InSync { by, .. } | Command::Solo { by, .. } => by,
@@ -185,8 +185,8 @@ fn check(peer: NodeId, command: &Command) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The index up to which the log has all of the configuration that was committed before the call; `None` if this node does
-/// not lead, or nobody confirms that it does.
+/// Returns a Raft log index that covers all configuration committed before the call. Returns `None` unless a quorum
+/// confirms this node as leader.
 pub(crate) async fn read_index(member: &Member, within: Duration) -> Option<u64> {
     member.log.read_barrier(within.min(PATIENCE)).await.ok()?;
     Some(member.log.watch_configuration().borrow().index)

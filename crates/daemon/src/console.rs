@@ -10,7 +10,7 @@ use rpc::{CallError, Fault, Lane};
 /// Path on the node port: a console stream; the instance's name follows.
 pub(crate) const CONSOLE_PATH: &str = "/console";
 
-/// How long a console may take to open.
+/// Timeout for opening a console.
 const OPEN: Duration = Duration::from_secs(5);
 
 /// Opens a console on the node that runs the instance.

@@ -1,4 +1,4 @@
-//! Making a cluster: `gnt-cluster init`.
+//! Cluster initialization: `gnt-cluster init`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -19,17 +19,17 @@ const FILE_STORAGE_DIR: &str = "/srv/ganeti/file-storage";
 const CANDIDATE_POOL_SIZE: u32 = 10;
 const MAX_RUNNING_JOBS: u32 = 20;
 
-/// A cluster that is about to be made: what is proposed, and this node's identity in it.
+/// A cluster about to be initialized: the first proposal and this node's identity.
 pub struct Founding {
     pub identity: Identity,
     pub proposal: Proposal,
     pub address: Ipv4Addr,
     pub lease_ms: u32,
-    /// The cluster key, and what puts it to use.
+    /// The cluster key, and the record that activates it.
     pub keys: (KeySet, model::Keys),
 }
 
-/// Checks what is asked for and prepares it. Nothing is changed.
+/// Validates the request and prepares the new cluster, without changing anything.
 pub async fn prepare(config: &Config, init: &Init) -> Result<Founding, Failure> {
     let refused = |text: String| Failure::refused(ErrorCode::WrongInput, text);
     let lookup = async |name: &str| {
@@ -201,7 +201,7 @@ fn check_mac_prefix(prefix: &str) -> Result<(), Failure> {
     }
 }
 
-/// Refuses an interface that is not there or does not carry this host's address, and a cluster address in use.
+/// Checks that the interface exists and has this host's address, and that the master IP is unused.
 async fn check_address(netdev: &str, own: Ipv4Addr, cluster: Ipv4Addr) -> Result<(), Failure> {
     let environment = |text: String| Failure::refused(ErrorCode::EnvironmentError, text);
     let failed = |error: network::Error| environment(crate::chain(&error));
@@ -225,7 +225,7 @@ async fn check_address(netdev: &str, own: Ipv4Addr, cluster: Ipv4Addr) -> Result
     Ok(())
 }
 
-/// Whether some machine has that address: one that takes the connection, or one that refuses it.
+/// Returns whether any machine has the address, judging by an accepted or refused connection.
 async fn is_taken(address: Ipv4Addr, port: u16) -> bool {
     let probe = tokio::net::TcpStream::connect((address, port));
     match tokio::time::timeout(PROBE, probe).await {

@@ -1,4 +1,4 @@
-//! The messages between daemons whose types only this crate knows.
+//! Fuzzes the messages between daemons whose types are private to this crate.
 
 use agent::{migration, tolerance};
 use fuzzer::Fuzzer;

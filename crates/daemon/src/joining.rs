@@ -1,4 +1,4 @@
-//! Joining a cluster by a one-time token, both sides; and what else there is on port 5080.
+//! Both sides of joining a cluster with a one-time token, and the router of port 5080.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -21,21 +21,22 @@ use rpc::{Fault, FaultKind, Identity, JoinReply, JoinRequest, JoinToken, NodeKey
 use serde::{Deserialize, Serialize};
 use tower_service::Service as _;
 
-/// How long a machine may take to send its request. Anybody can connect: nobody shall keep a connection by sending slowly.
+/// Timeout for reading a join request. The port is unauthenticated, so a slow sender must not be able to hold a
+/// connection.
 const REQUEST_TIME: Duration = Duration::from_secs(10);
 
-/// What a machine tells the cluster besides its name. The first release tells nothing.
+/// Details that a joining machine sends with its name. The first release sends none.
 #[derive(Default, Serialize, Deserialize)]
 struct Applicant {
     /// The highest feature level that its build supports.
     supported: Level,
 }
 
-/// What the cluster tells a machine besides its certificate.
+/// Details that the cluster returns with the certificate.
 #[derive(Default, Serialize, Deserialize)]
 struct Extra {
     is_witness: bool,
-    /// Length of the cluster's leases, milliseconds.
+    /// The cluster's lease duration in milliseconds.
     #[serde(default)]
     lease_ms: Option<u32>,
     /// The master candidates, if log entries are signed.
@@ -43,7 +44,7 @@ struct Extra {
     candidates: Option<BTreeSet<NodeId>>,
 }
 
-/// What a machine knows of the cluster that lets it in.
+/// The result of a successful join.
 pub struct LetIn {
     pub identity: Identity,
     pub is_witness: bool,
@@ -52,7 +53,7 @@ pub struct LetIn {
     pub candidates: Option<BTreeSet<NodeId>>,
 }
 
-/// The machine's side: shows the token and gets an identity.
+/// Presents the token to the cluster and obtains an identity.
 pub async fn join(config: &Config, join: &Join) -> Result<LetIn, Failure> {
     let token = JoinToken::parse(&join.token)
         .map_err(|error| Failure::refused(ErrorCode::WrongInput, format!("The join token is not valid: {error}")))?;
@@ -94,13 +95,13 @@ async fn address(text: &str) -> Result<SocketAddr, Failure> {
     Ok(SocketAddr::new(host, port))
 }
 
-/// What a node serves on port 5080 besides joining. Set once, by whoever has the daemon's API, and made when somebody asks for
-/// it first: a witness has to do with little memory.
+/// The routes of port 5080 other than joining. Set once by the owner of the daemon's API, and built on first use to
+/// save memory on witnesses.
 pub type Pages = Arc<OnceLock<LazyLock<Router, MakePages>>>;
-/// Makes them.
+/// Builds the routes of [`Pages`].
 pub type MakePages = Box<dyn FnOnce() -> Router + Send>;
 
-/// The cluster's side of port 5080. A machine that is in no cluster does not open the port.
+/// Returns the router of port 5080. A machine that is in no cluster does not open the port.
 pub fn router(control: Arc<ControlPlane>, pages: Pages) -> Router {
     let others = {
         let member = Arc::clone(&control.member);
@@ -109,7 +110,7 @@ pub fn router(control: Arc<ControlPlane>, pages: Pages) -> Router {
     Router::new().route(rpc::join::JOIN_PATH, post(endpoint)).with_state(control).fallback(others)
 }
 
-/// A witness lets machines in and serves nothing else: it is small, and no user has to be known there.
+/// Serves the remote API. A witness refuses, so that it stays small and needs no user accounts.
 async fn serve_pages(member: &Member, pages: &Pages, request: Request) -> Response {
     let state = member.state();
     let refused = |status: StatusCode, explain: String| {
@@ -137,7 +138,7 @@ async fn endpoint(
     Extension(PeerAddr(from)): Extension<PeerAddr>,
     body: Body,
 ) -> Response {
-    // Guesses are not slowed down: a secret has 128 random bits.
+    // No rate limit is needed: a secret has 128 random bits.
     let outcome = match read(body).await {
         Ok(request) => admit(&control, request).await,
         Err(fault) => Err(fault),
@@ -162,7 +163,7 @@ async fn read(body: Body) -> Result<JoinRequest, Fault> {
     }
 }
 
-/// The cluster's side, on the master: checks the secret, gives the machine its number and its certificate.
+/// Handles a join request on the master: checks the secret, adds the node and issues its certificate.
 async fn admit(control: &ControlPlane, request: JoinRequest) -> Result<JoinReply, Fault> {
     let member = &control.member;
     let Some(office) = control.office.borrow().clone() else {
@@ -199,7 +200,7 @@ async fn admit(control: &ControlPlane, request: JoinRequest) -> Result<JoinReply
     let internal = |text: String| Fault::new(FaultKind::Internal, text);
     let Some(cluster) = &state.cluster else { return Err(internal("there is no cluster here".into())) };
     let ca = member.signer.authority(&state).map_err(|failure| internal(failure.text))?;
-    // Signed for a number that is not given yet only to refuse a request that can't be signed before anything changes.
+    // A trial signature for a dummy id rejects an invalid request before anything is changed.
     let hosts = hosts(&new.name, new.primary_ip, cluster);
     ca.sign_csr_for(&request.csr_pem, cluster.uuid, 0, &hosts)
         .map_err(|error| Fault::new(FaultKind::BadRequest, crate::chain(&error)))?;
@@ -217,7 +218,7 @@ async fn admit(control: &ControlPlane, request: JoinRequest) -> Result<JoinReply
     let is_witness = !new.master_capable && !new.vm_capable;
     let extra = Extra { is_witness, lease_ms: Some(cluster.lease_ms), candidates };
     let extra = serde_json::to_value(extra).map_err(|error| internal(error.to_string()))?;
-    // With the old CA too, while that is being replaced.
+    // Includes the old CA while that is being replaced.
     Ok(JoinReply { cert_pem, ca_pem: member.identity.ca_pem(), extra })
 }
 

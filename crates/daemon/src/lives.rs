@@ -1,5 +1,5 @@
-//! This node's own part in lives and runs: it reports its boot, and ends guests that are not its any more; it reports guests
-//! that have ended.
+//! This node's side of generations and runs: it reports its boot, kills guests that it no longer owns, and reports
+//! guests that have exited.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,22 +19,22 @@ pub(crate) const LIFE_PATH: &str = "/life";
 /// Path on the node port: a node reports that a guest has exited.
 pub(crate) const ENDED_PATH: &str = "/ended";
 
-/// How long it may take to be asked for a new life.
+/// Timeout of the request for a new generation.
 const LIFE: Duration = Duration::from_secs(3);
-/// First pause before it is asked for again; it grows to the greatest.
+/// Initial delay before retrying that request; doubled on each attempt.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Greatest pause.
+/// Upper bound of the retry delay.
 const LONG_PAUSE: Duration = Duration::from_secs(1);
-/// How long the master may take to hear of the end of a guest.
+/// Timeout for reporting a guest's exit to the master.
 const HEAR: Duration = Duration::from_secs(3);
-/// Pause before it is told again.
+/// Delay before repeating a report that the master has postponed.
 const TELL_AGAIN: Duration = Duration::from_secs(1);
-/// Pause before that while there is no master.
+/// Delay before repeating a report while there is no master.
 const NO_MASTER: Duration = Duration::from_millis(100);
-/// How often this node looks for runs of which it missed the end.
+/// Interval for polling for runs whose exit was missed.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// A node's report that it was booted.
+/// A node's request for a new generation.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Booted {
     pub boot: String,
@@ -42,14 +42,14 @@ pub(crate) struct Booted {
     pub runs: Vec<RunId>,
 }
 
-/// Keeps this node's life in the state one of this boot that was not declared dead. Before a new life begins, every guest is
-/// ended that is not this node's any more.
+/// Requests a new generation whenever this node has no live one for the current boot. Guests that it no longer owns are
+/// killed first.
 pub async fn report_boot(member: Arc<Member>) {
     let mut views = member.log.watch_configuration();
     let mut pause = PAUSE;
     loop {
         let state = Arc::clone(&views.borrow_and_update().state);
-        // A shutdown that this daemon knows nothing of did not take place.
+        // A `stopping` flag that this daemon did not set is from a shutdown that was cancelled.
         let is_current = |own: &model::Node| member.life().is_some() && !own.stopping;
         if state.nodes.get(&member.id).is_none_or(is_current) || member.shutdown.has_begun() {
             pause = PAUSE;
@@ -62,7 +62,7 @@ pub async fn report_boot(member: Arc<Member>) {
         if let Err(failure) = begin_life(&member, &state).await {
             tracing::debug!(%failure, "could not report this boot yet");
         }
-        // Until the new life is known here there is nothing else to do.
+        // Wait for the new generation to appear in the local state.
         let news = tokio::time::timeout(pause, views.changed()).await;
         if matches!(news, Ok(Err(_))) {
             return;
@@ -74,7 +74,7 @@ pub async fn report_boot(member: Arc<Member>) {
 async fn begin_life(member: &Arc<Member>, state: &State) -> Result<(), Failure> {
     let Some(own) = state.nodes.get(&member.id) else { return Ok(()) };
     if own.dead {
-        // Others may have what it had, and may run it already.
+        // Other nodes may have taken over its instances, and may already be running them.
         member.agent.end_runs(state, |_, _| true).await?;
     }
     let booted = Booted { boot: member.config.boot.clone(), previous: own.life, runs: member.agent.runs().await };
@@ -95,7 +95,7 @@ async fn begin_life(member: &Arc<Member>, state: &State) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Commits that a node was booted. On the leader.
+/// Commits a new generation for a node. Runs on the leader.
 pub(crate) async fn give_life(member: &Member, node: NodeId, booted: Booted) -> Result<Life, Failure> {
     let Booted { boot, previous, runs } = booted;
     let proposal = Proposal {
@@ -113,8 +113,8 @@ pub(crate) async fn give_life(member: &Member, node: NodeId, booted: Booted) -> 
     }
 }
 
-/// Tells the master of guests that have ended although the state has them here, again and again until it has heard or the
-/// state has changed.
+/// Reports to the master each guest that has exited although the state assigns it to this node. Repeats until the
+/// master acknowledges or the state changes.
 pub async fn report_ends(control: Arc<ControlPlane>) {
     let member = Arc::clone(&control.member);
     let mut ends = member.agent.ends();
@@ -147,7 +147,7 @@ pub async fn report_ends(control: Arc<ControlPlane>) {
     }
 }
 
-/// The runs that are this node's by the state, and not by its hypervisors.
+/// Returns the runs that the state assigns to this node but its hypervisors do not have.
 async fn missing(member: &Member) -> Vec<RunId> {
     let given = given(member);
     if given.is_empty() || member.shutdown.refuses_guests() {
@@ -157,7 +157,7 @@ async fn missing(member: &Member) -> Vec<RunId> {
     given.into_iter().filter(|run| !here.contains(run)).collect()
 }
 
-/// The runs that this life of the node owns.
+/// Returns the runs that this node's current generation owns.
 fn given(member: &Member) -> BTreeSet<RunId> {
     let state = member.state();
     let Some(at) = member.life() else { return BTreeSet::new() };
@@ -165,7 +165,8 @@ fn given(member: &Member) -> BTreeSet<RunId> {
     owned.filter_map(|instance| instance.run).collect()
 }
 
-/// Tells what is still so; what was heard is done. How long to wait before the rest is told again.
+/// Sends the pending reports that still apply, and drops those acknowledged. Returns the delay before retrying the
+/// rest.
 async fn tell(control: &ControlPlane, pending: &mut BTreeMap<RunId, String>) -> Duration {
     let member = &control.member;
     let missing = missing(member).await;

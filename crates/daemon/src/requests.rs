@@ -22,17 +22,17 @@ pub(crate) const HANDOVER_PATH: &str = "/handover";
 const MASTER_PATIENCE: Duration = Duration::from_secs(5);
 /// Delay before a master that could not be reached is tried again.
 const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long a change of master may take altogether.
+/// Overall timeout of a master failover.
 const FAILOVER: Duration = Duration::from_secs(15);
 
-/// A request that another node passes on to the master.
+/// A request that another node forwards to the master.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Forwarded {
     pub request: Request,
     pub user: String,
 }
 
-/// Answers a request that came to this member.
+/// Handles a request that this node received.
 pub async fn answer(control: &ControlPlane, request: Request, user: &str) -> Result<Answer, Failure> {
     let member = &control.member;
     if let Request::Submit(submit) | Request::Try(submit) = &request {
@@ -45,7 +45,7 @@ pub async fn answer(control: &ControlPlane, request: Request, user: &str) -> Res
             let reports = report::collect(member, 0).await;
             to_answer(&upgrade::status::status(&member.state(), &member.log.status().configurations, &reports))
         }
-        // Below that level there are no cluster users, and the master may not understand these requests.
+        // Below this level there are no cluster users, and the master may not understand these requests.
         Request::Credential { .. } if member.state().level < model::Level::FOURTH => Ok(Answer::default()),
         Request::Users | Request::ChangeUser { .. } => {
             member.state().require(model::Level::FOURTH, "Keeping users in the cluster")?;
@@ -55,7 +55,8 @@ pub async fn answer(control: &ControlPlane, request: Request, user: &str) -> Res
     }
 }
 
-/// Answers on the master, wherever that is. While it is being replaced this waits, as long as nothing was sent.
+/// Handles a request on the master, forwarding it if necessary. Waits through a change of master as long as nothing has
+/// been sent.
 async fn ask_master(control: &ControlPlane, request: &Request, user: &str) -> Result<Answer, Failure> {
     let member = &control.member;
     let within = match request {
@@ -78,12 +79,12 @@ async fn ask_master(control: &ControlPlane, request: &Request, user: &str) -> Re
     }
 }
 
-/// Waits for a master, for a while.
+/// Waits until there is a master, or until `deadline`.
 async fn find_master(control: &ControlPlane, deadline: Instant) -> Result<NodeId, Failure> {
     let member = &control.member;
     let mut statuses = member.log.watch_status();
     let mut offices = control.office.subscribe();
-    // Who leads is known before the log has told whether that node may be master.
+    // The Raft leader can be known before the state says whether that node may be master.
     let mut views = member.log.watch_configuration();
     loop {
         let status = statuses.borrow_and_update().clone();
@@ -120,7 +121,7 @@ async fn find_master(control: &ControlPlane, deadline: Instant) -> Result<NodeId
     }
 }
 
-/// What this node is.
+/// Returns this node's status.
 fn status(member: &Member) -> NodeStatus {
     let state = member.state();
     let log = member.log.status();
@@ -176,7 +177,7 @@ async fn master_failover(control: &ControlPlane) -> Result<(), Failure> {
     }
 }
 
-/// Passes a request on to the node that leads. `None`: it could not be reached, and nothing was sent.
+/// Forwards a request to the leader. Returns `None` if it was unreachable and nothing was sent.
 async fn forward(
     member: &Member,
     leader: NodeId,
@@ -200,7 +201,7 @@ async fn forward(
     }
 }
 
-/// Asks the node that leads to hand over to this one. `None`: it could not be reached, and nothing was sent.
+/// Asks the leader to hand over to this node. Returns `None` if it was unreachable and nothing was sent.
 async fn ask_for_handover(member: &Member, leader: NodeId, within: Duration) -> Option<Result<(), Failure>> {
     let address = member.address_of(leader)?;
     let answer: Result<Result<(), Failure>, CallError> =

@@ -1,4 +1,4 @@
-//! What this node answers on the port between nodes.
+//! Dispatches the calls and streams that arrive on the node port.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::lives::{ENDED_PATH, LIFE_PATH, give_life};
 use crate::requests::{Forwarded, HANDOVER_PATH, REQUEST_PATH};
 use crate::transport::RAFT_PATH;
 
-/// The other nodes' side of this node.
+/// This node's RPC service.
 pub struct PeerService(pub Arc<ControlPlane>);
 
 #[async_trait]
@@ -152,8 +152,8 @@ impl rpc::Service for PeerService {
                 return Ok(());
             }
         };
-        // Until either side ends: a guest never does by itself, so the end of what the caller sends has to do. There is nobody
-        // to tell.
+        // Copy until either side closes. A guest never does, so the caller's end of file must suffice. Errors have no
+        // recipient.
         let (mut from_caller, mut to_caller) = tokio::io::split(stream);
         let (mut from_guest, mut to_guest) = tokio::io::split(console);
         tokio::select! {

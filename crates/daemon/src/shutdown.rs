@@ -1,6 +1,6 @@
-//! What a node does before its machine shuts down (protocol, 9.1): it is emptied, hands the master role over, and leaves.
+//! Planned shutdown of a node (protocol, 9.1): it evacuates its instances, hands over the master role, and leaves.
 //!
-//! Every step that needs the cluster may fail or time out. The guests are stopped in any case.
+//! Every step that needs the cluster may fail or time out. The guests are stopped regardless.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -20,16 +20,16 @@ use tokio::time::{Instant, sleep};
 use crate::authority::DiskAuthority;
 use crate::requests;
 
-/// Delay between the announcement and the first migration: servers on one UPS are told to shut down at about the same time.
+/// Delay between the announcement and the first migration, because servers on one UPS shut down at about the same time.
 const EVACUATION_DELAY: Duration = Duration::from_secs(2);
-/// How long there may be no master before the cluster is given up; two leases if that is longer.
+/// How long to wait without a master before proceeding without the cluster; at least two lease durations.
 const MASTER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long each of the steps after the evacuation may take, even when the time for the whole is over.
+/// Timeout of each step after the evacuation, granted even after the overall deadline.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long another node may take to answer.
+/// Timeout for pinging another node.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Of the evacuation's jobs: before those of people, after the watcher's.
+/// Priority of evacuation jobs: ahead of users' jobs, behind the watcher's.
 const PRIORITY: i8 = -5;
 
 /// In seconds; see [`Request::PrepareShutdown`].
@@ -38,7 +38,7 @@ pub(crate) struct Timeouts {
     pub guest: u32,
 }
 
-/// Carries out [`Request::PrepareShutdown`].
+/// Executes [`Request::PrepareShutdown`], and returns its warnings.
 pub(crate) async fn prepare(
     agent: Arc<Agent>,
     control: Option<Arc<ControlPlane>>,
@@ -75,12 +75,13 @@ fn has_guests(state: &State, node: NodeId) -> bool {
 struct Shutdown<'a> {
     control: &'a ControlPlane,
     member: &'a Arc<Member>,
-    /// Until then it waits for jobs and for other nodes.
+    /// Deadline for waiting for jobs and other nodes.
     deadline: Instant,
 }
 
 impl Shutdown<'_> {
-    /// Commits that this node is stopping. Returns the life that is to end; `None` below the feature level that records it.
+    /// Commits that this node is stopping. Returns the generation that will end, or `None` below the feature level that
+    /// records it.
     async fn announce(&self) -> Result<Option<NodeLife>, String> {
         let member = self.member;
         let Some(by) = member.life().filter(|_| member.state().level >= Level::THIRD) else {
@@ -89,7 +90,7 @@ impl Shutdown<'_> {
         self.commit(Command::NodeStopping { by }, |own| own.stopping).await.map(|()| Some(by))
     }
 
-    /// Has the master move or shut down each guest, and waits for those jobs. Returns what went wrong with them.
+    /// Submits jobs that move or shut down each guest, and waits for them. Returns warnings about those that failed.
     async fn evacuate(&self, shutdown_timeout: u32) -> Result<Vec<String>, String> {
         let member = self.member;
         if !has_guests(&member.state(), member.id) {
@@ -115,7 +116,7 @@ impl Shutdown<'_> {
         let status = |id: &JobId| member.state().jobs.get(id).map(|job| job.status);
         let all_ended = || ready(jobs.iter().all(|id| status(id).is_some_and(JobStatus::is_final)));
         if let Err(why) = self.poll(self.remaining(), all_ended).await {
-            // Else they would go on after the next boot. Without a master this has no effect.
+            // Otherwise the jobs would resume after the next boot. Without a master this has no effect.
             let kills =
                 join_all(jobs.iter().map(|id| requests::answer(self.control, Request::KillJob { id: *id }, "root")));
             drop(tokio::time::timeout(PING_TIMEOUT, kills).await);
@@ -126,11 +127,11 @@ impl Shutdown<'_> {
         Ok(warnings)
     }
 
-    /// Everything after the last guest is gone.
+    /// Performs the steps that follow the exit of the last guest.
     async fn leave(&self, life: Option<NodeLife>) -> Result<(), String> {
         let member = self.member;
-        // Guests that are still shutting down elsewhere need this node's vote, and keep their replicas here in sync. Two
-        // nodes whose evacuations have failed must not wait for each other.
+        // Guests that are still shutting down elsewhere need this node's vote and replicas. Two nodes whose evacuations
+        // failed must not wait for each other.
         if !has_guests(&member.state(), member.id) {
             self.wait_for_stopping_nodes(has_guests).await;
         }
@@ -144,7 +145,7 @@ impl Shutdown<'_> {
         handed_over
     }
 
-    /// The leave is committed, and this node still votes. Whatever else needs its vote has to happen now.
+    /// Keeps voting after the leave is committed, until nothing else needs this node's vote.
     async fn stay_while_needed(&self) {
         let voters: Vec<NodeId> = self.member.log.status().voters.into_iter().collect();
         let are_exempt = || ready(!ha_rules::exemption::is_pending(&self.member.state(), &voters));
@@ -186,7 +187,7 @@ impl Shutdown<'_> {
         }
     }
 
-    /// Proposes a command of this node until its effect is in the local state.
+    /// Proposes one of this node's commands repeatedly, until its effect is in the local state.
     async fn commit(&self, command: Command, is_done: fn(&model::Node) -> bool) -> Result<(), String> {
         let member = self.member;
         let log = DiskAuthority::new(member);
@@ -204,7 +205,7 @@ impl Shutdown<'_> {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Waits until something holds. Gives up after `timeout`, or when the cluster stays without a master.
+    /// Waits until `holds` returns true. Gives up after `timeout`, or if the cluster stays without a master.
     async fn poll<F: Future<Output = bool>>(&self, timeout: Duration, holds: impl Fn() -> F) -> Result<(), String> {
         let begun = Instant::now();
         let mut master_seen = begun;
@@ -212,7 +213,7 @@ impl Shutdown<'_> {
             let state = self.member.state();
             let voters = self.member.log.status().voters;
             let absent = voters.iter().filter(|id| state.nodes.get(id).is_none_or(|node| node.left)).count();
-            // No election is to be expected among nodes that have left.
+            // No election is possible once a majority of the voters has left.
             let master_timeout = match absent * 2 > voters.len() {
                 true => Duration::ZERO,
                 false => MASTER_TIMEOUT.max(2 * agent::tolerance::lease(&state)),

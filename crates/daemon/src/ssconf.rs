@@ -1,5 +1,5 @@
-//! Ganeti's `ssconf_*`: small files on every node from which hooks and scripts read what the cluster is, also without a master.
-//! Cardume itself never reads them.
+//! Ganeti's `ssconf_*` files, from which hooks and scripts on every node read the cluster configuration, even without a
+//! master. Cardume itself never reads them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,20 +11,20 @@ use agent::Member;
 use fsutil::{Durability, atomic_write};
 use model::{Node, State};
 
-/// The least time between two looks at the state.
+/// Minimum interval between updates of the files.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// The folder, which is there as long as somebody keeps it true.
+/// The ssconf directory. It is removed on drop, so that stale files are never left.
 struct Folder(PathBuf);
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        // It may never have been made.
+        // It may never have been created.
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-/// Keeps the files as the state is, while this node is a member.
+/// Keeps the files up to date with the state while this node is a member.
 pub async fn keep(member: Arc<Member>) {
     let (folder, mut views) = (Folder(member.config.run_dir.join("ssconf")), member.log.watch_configuration());
     let mut written = BTreeMap::new();

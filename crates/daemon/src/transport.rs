@@ -1,4 +1,4 @@
-//! Carries the log's messages between members, on a lane of their own and on either network.
+//! The Raft transport: carries Raft messages on their own lane, over either network.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -10,13 +10,14 @@ use consensus::{RaftReply, RaftRequest, Transport, TransportError};
 use model::NodeId;
 use rpc::{CallError, Client, Lane};
 
-/// Path of the log's messages on the port between nodes.
+/// Path of Raft messages on the node port.
 pub const RAFT_PATH: &str = "/raft";
 
 /// Sends through the mutually authenticated connections between nodes.
 pub struct Wire {
     pub client: Client,
-    /// The state, once the log has started. Raft's membership keeps the address that a node had when it was added.
+    /// The state, once Raft has started. Used for current addresses, since Raft's membership keeps a node's original
+    /// one.
     pub views: OnceLock<tokio::sync::watch::Receiver<consensus::View>>,
 }
 
@@ -36,7 +37,7 @@ impl Transport for Wire {
         {
             address.set_ip(current.into());
         }
-        // Heartbeats don't wait behind a snapshot of the whole state.
+        // Heartbeats must not queue behind a snapshot.
         let lane = if request.is_bulk() { Lane::Bulk } else { Lane::Raft };
         let (client, is_large) = (self.client.clone(), request.is_large());
         let call = async move { client.call_json(to.0, address, lane, RAFT_PATH, &request, within).await };
@@ -55,7 +56,7 @@ impl Transport for Wire {
     }
 }
 
-/// Tells the member's client both addresses of every node, as the state has them. All its calls use them, not only the log's.
+/// Keeps the RPC client's table of both addresses of every node up to date. All calls use it, not only Raft's.
 pub async fn follow_routes(member: Arc<Member>) {
     let mut views = member.log.watch_configuration();
     loop {

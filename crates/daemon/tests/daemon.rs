@@ -1,5 +1,5 @@
-//! A daemon's life on one node, in a network namespace of its own: founding, crashes, destruction. A crash is the end of
-//! its runtime where it stands.
+//! The lifecycle of a single daemon in its own network namespace: initialization, crashes and destruction. A crash is
+//! simulated by dropping the daemon's runtime.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "helpers of tests are tests too")]
 
 use std::net::Ipv4Addr;
@@ -19,7 +19,7 @@ const BRIDGE: &str = "br0";
 const NODE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 const CLUSTER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
 
-/// A machine with a network of its own.
+/// A machine with its own network namespace.
 struct Machine {
     dir: TempDir,
     net: NetNs,
@@ -45,7 +45,7 @@ impl Machine {
             log_dir: folder("log"),
             os_search_path: Vec::new(),
             qemu: PathBuf::from("/nonexistent/qemu"),
-            // An address is a name that resolves to itself.
+            // An IP address serves as a host name that resolves to itself.
             host_name: NODE.to_string(),
             ..Config::new(folder("state")).unwrap()
         }
@@ -55,14 +55,14 @@ impl Machine {
         loop {
             match daemon::start(self.config()).await {
                 Ok(daemon) => return daemon,
-                // The last one's writer is on its way out: a thread of its own, unlike in a process that was killed.
+                // The previous daemon's writer thread is still exiting, which cannot happen after a real SIGKILL.
                 Err(StartError::Store(consensus::StoreError::InUse { .. })) => tokio::task::yield_now().await,
                 Err(error) => panic!("{error:?}"),
             }
         }
     }
 
-    /// Runs a daemon for as long as the work takes, then ends it as SIGKILL would.
+    /// Runs a daemon until `work` completes, then stops it as SIGKILL would.
     fn run<T: Send>(&self, work: impl AsyncFnOnce(Arc<Daemon>) -> T + Send) -> T {
         self.net
             .run(|| {
@@ -72,7 +72,7 @@ impl Machine {
             .unwrap()
     }
 
-    /// Whether the cluster's address is on this machine.
+    /// Returns whether the master IP is on this machine.
     fn has_address(&self) -> bool {
         self.net.configure(|net: Netlink| async move { address::has(&net, BRIDGE, CLUSTER).await }).unwrap()
     }
@@ -138,7 +138,7 @@ fn a_daemon_that_dies_while_it_founds_or_destroys_goes_on_or_begins_anew() {
         });
         machine.run(async |daemon| drop(tokio::time::timeout(moment, destroy(&daemon)).await));
         machine.run(async |daemon| {
-            // A destruction that had begun may come to its end by itself, also between these two lines.
+            // An interrupted destruction may complete by itself, even between these two calls.
             if cluster(&daemon).await.is_some()
                 && let Err(failure) = destroy(&daemon).await
             {
@@ -191,7 +191,7 @@ fn a_bad_token_costs_a_member_nothing() {
     machine.run(async |daemon| assert!(cluster(&daemon).await.is_some()));
 }
 
-/// As when other listings take long.
+/// Occupies all offload slots, as slow listings would.
 #[test]
 fn a_listing_waits_for_its_turn_and_nothing_waits_for_a_listing() {
     Machine::new().run(async |daemon| {
@@ -210,7 +210,7 @@ fn a_listing_waits_for_its_turn_and_nothing_waits_for_a_listing() {
             let handle = daemon.handle();
             tokio::spawn(async move { handle.call(request, "root").await })
         });
-        // Each has the master confirmed, as a listing does.
+        // Each call confirms the master, as a listing does.
         for _ in 0..3 {
             daemon.handle().call(Request::ClusterInfo, "root").await.unwrap();
         }

@@ -1,4 +1,5 @@
-//! One disk of the kernel's DRBD on this node: what the log says is told to the kernel, what the kernel sees to the log.
+//! Controls one kernel DRBD disk on this node: applies the replicated state to the kernel, and commits what the kernel
+//! observes.
 
 use std::fs;
 use std::path::PathBuf;
@@ -20,23 +21,23 @@ use super::{Part, Place, SOCKET, content};
 use mirror::engine::Outcome;
 use mirror::keeper::{Connection, DiskState, KeeperError, KernelDisk, PeerStatus, ReplicaStatus, Role, views};
 
-/// How often the kernel is looked at, which does not tell what happens.
+/// How often `/proc/drbd` is polled; it sends no notifications.
 const LOOK: Duration = Duration::from_millis(300);
-/// The same at most, where leases are long.
+/// Upper bound on the polling interval, which grows with the lease duration.
 const RAREST_LOOK: Duration = Duration::from_secs(1);
-/// Pause after a step that failed, and the longest one after it has failed again and again.
+/// Initial delay after a failed step. It doubles up to `MAX_RETRY_DELAY`.
 const AGAIN: Duration = Duration::from_millis(500);
 const AGAIN_LATER: Duration = Duration::from_secs(8);
-/// How long a step may take that is under way when a disk is given up.
+/// How long stopping a disk waits for the step in progress.
 const STEP: Duration = Duration::from_secs(20);
-/// Where drbdadm notes by which configuration a device was made.
+/// Where drbdadm records the configuration file that each device was created from.
 const DRBDADM: &str = "/run/drbd";
 
-/// How a disk is doing.
+/// The current status of a disk.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Progress {
     seen: Option<Seen>,
-    /// The run that can use the device here, and as what.
+    /// The run that may use the device on this node.
     part: Option<Part>,
     /// Why the last step failed.
     failed: Option<String>,
@@ -44,29 +45,29 @@ pub(crate) struct Progress {
     forked: bool,
 }
 
-/// A disk, and who looks after it.
+/// A kernel DRBD disk and its control task.
 pub(crate) struct Disk {
     pub id: DiskId,
     pub replica: ReplicaId,
     minor: u32,
-    /// Where its data are.
+    /// The backing device.
     device: PathBuf,
     progress: watch::Sender<Progress>,
-    /// The last run that is over: the device is given back though the log has not heard of it.
+    /// The last run known to have ended. The device is released even before the replicated state reflects that.
     over: watch::Sender<Option<RunId>>,
     stop: watch::Sender<bool>,
     task: tokio::sync::Mutex<JoinSet<()>>,
 }
 
-/// What the log says of a disk, for its replica on this node.
+/// The replicated state of a disk, from the perspective of this node's replica.
 struct View {
     mirror: Mirror,
     kernel: KernelDrbd,
     own: ReplicaId,
-    /// The other one, its node, and the life that this is in.
+    /// The peer replica, with its node and that node's generation.
     peer: (ReplicaId, NodeLife),
     config: Config,
-    /// As whom this node asks for something; `None` while it has no life in this boot.
+    /// The identity under which this node proposes; `None` until it has joined in this boot.
     me: Option<NodeLife>,
     part: Option<Part>,
     known: Known,
@@ -125,7 +126,7 @@ impl View {
         })
     }
 
-    /// Commits something as the disk's primary, on exactly this knowledge of it.
+    /// Commits a command as the disk's primary, conditional on this view's epoch and version.
     async fn commit(&self, place: &Place, disk: DiskId, make: impl FnOnce(Proposer) -> Command) -> Result<(), String> {
         let by = self.me.ok_or("this node has not joined the cluster since it booted")?;
         let (epoch, ver) = (self.mirror.epoch, self.mirror.ver);
@@ -137,8 +138,8 @@ impl View {
         }
     }
 
-    /// Commits that the other replica is outdated, and notes since which version this one goes on without it: before anything
-    /// is answered so.
+    /// Commits that the peer is outdated and records the version from which this replica continues alone. Both must
+    /// precede any write acknowledged without the peer.
     async fn outdate_peer(&self, place: &Place, disk: DiskId) -> Result<(), String> {
         let replicas = vec![self.peer.0];
         self.commit(place, disk, |(disk, by, epoch, ver)| Command::Outdate { disk, by, epoch, ver, replicas }).await?;
@@ -149,19 +150,20 @@ impl View {
 
 type Proposer = (DiskId, NodeLife, model::Epoch, model::Version);
 
-/// What this life of the node is to a disk.
+/// Returns the role that this node generation has for a disk.
 fn part(instance: &Instance, mirror: &Mirror, me: NodeLife) -> Option<Part> {
     let coming = instance.migration.filter(|migration| migration.to == me).map(|migration| Part::Coming(migration.run));
     views::run_of(mirror, me).map(Part::Serving).or(coming)
 }
 
-/// Bytes of a device; what isn't there has none.
+/// Returns a DRBD device's size in bytes, or 0 if it does not exist.
 fn device_size(minor: u32) -> u64 {
     let sectors = fs::read_to_string(format!("/sys/block/drbd{minor}/size")).ok();
     sectors.and_then(|text| text.trim().parse::<u64>().ok()).unwrap_or(0) * 512
 }
 
-/// What DRBD runs when it has lost the other node. This program's file may have another name by then, if it is replaced.
+/// Returns the fence-peer handler's command line. The executable's path is cached, because it changes when an upgrade
+/// replaces the file.
 fn fence_command(place: &Place, disk: DiskId) -> String {
     static PROGRAM: std::sync::LazyLock<PathBuf> =
         std::sync::LazyLock::new(|| std::env::current_exe().unwrap_or_else(|_| "cardume".into()));
@@ -169,8 +171,8 @@ fn fence_command(place: &Place, disk: DiskId) -> String {
 }
 
 impl Place {
-    /// Commits that the other replica of a disk is outdated. Also if it is already: what was sent before, and says that it is
-    /// in sync, is void then (protocol, J5). Returns when it is known how that ended, however long it takes.
+    /// Commits that a disk's peer replica is outdated. Commits even if it already is, to invalidate any delayed
+    /// `InSync` (protocol, J5). Returns only when the outcome is known, however long that takes.
     pub async fn fence(&self, disk: DiskId) -> Fenced {
         let begun = Instant::now();
         loop {
@@ -182,13 +184,13 @@ impl Place {
             };
             let Some(view) = View::of(&state, self, disk, None) else { return Fenced::Deposed };
             match view.part {
-                // One whose medium has failed has nothing to go on with.
+                // A primary whose backing device has failed cannot continue alone.
                 Some(Part::Serving(_)) if !has_data(view.kernel.minor) => {}
                 Some(Part::Serving(_)) => match view.outdate_peer(self, disk).await {
                     Ok(()) => return Fenced::Outdated,
                     Err(why) => tracing::debug!(%disk, why, "cannot yet commit that the peer is outdated"),
                 },
-                // Whose the disk is, is being decided.
+                // A live migration is still deciding who owns the disk.
                 Some(Part::Coming(_)) => {}
                 None => return Fenced::Deposed,
             }
@@ -196,7 +198,8 @@ impl Place {
         }
     }
 
-    /// In manual mode a primary goes on without the log (protocol, 7.2), and knows that also after a loss of power.
+    /// Continues without the Raft log if the mode allows it (protocol, 7.2), recording that durably. Returns whether it
+    /// did.
     fn goes_on_alone(&self, disk: DiskId) -> bool {
         let state = self.authority.watch().borrow().clone();
         let Some(view) = View::of(&state, self, disk, None) else { return false };
@@ -217,14 +220,14 @@ impl Place {
     }
 }
 
-/// Whether the kernel can read the device's own replica.
+/// Whether the kernel can read the local replica.
 fn has_data(minor: u32) -> bool {
     let text = fs::read_to_string(seen::PROC).unwrap_or_default();
     seen::find(&text, minor).is_some_and(|seen| !matches!(seen.disk, DiskState::Diskless | DiskState::Failed))
 }
 
 impl Disk {
-    /// Begins to look after a replica.
+    /// Starts the control task of a replica.
     pub fn start(place: Arc<Place>, id: DiskId, replica: ReplicaId, minor: u32) -> Arc<Self> {
         let (progress, over) = (watch::Sender::default(), watch::Sender::default());
         let device = place.file(id, replica, "data");
@@ -246,7 +249,7 @@ impl Disk {
         Arc::new(Self { id, replica, minor, device, progress, over, stop, task: task.into() })
     }
 
-    /// Nobody looks after it any more, and nothing that was begun comes later; the kernel goes on.
+    /// Stops the control task and waits for its current step. The device keeps running.
     pub async fn stop(&self) {
         self.stop.send_replace(true);
         let mut task = self.task.lock().await;
@@ -256,7 +259,7 @@ impl Disk {
         }
     }
 
-    /// The log has no such disk any more, and its device is not kept for it.
+    /// Stops the control task and takes the device down, once the disk is gone from the replicated state.
     pub async fn end(&self, place: &Place) {
         self.stop().await;
         if let Err(why) = Resource::new(&place.run_dir, self.id).down().await {
@@ -292,7 +295,7 @@ impl KernelDisk for Disk {
 
     async fn release(&self, run: Option<RunId>, within: Duration) -> Result<(), KeeperError> {
         self.over.send_replace(run);
-        // What was answered alone has to be in the log before the disk is nobody's.
+        // Writes acknowledged alone must be recorded in the Raft log before the disk is disowned.
         let is_primary = |progress: &Progress| progress.seen.as_ref().is_some_and(|seen| seen.role == Role::Primary);
         self.wait("released", within, |progress| !is_primary(progress) && !progress.alone).await
     }
@@ -370,21 +373,21 @@ impl Progress {
     }
 }
 
-/// The task that looks after a disk.
+/// The control task of one disk.
 struct Minder {
     place: Arc<Place>,
     resource: Resource,
     id: DiskId,
     progress: watch::Sender<Progress>,
     over: watch::Receiver<Option<RunId>>,
-    /// Whether both nodes may be primary, as far as the kernel was told.
+    /// The `allow-two-primaries` setting last given to the kernel.
     two: Option<bool>,
-    /// The shared secret when that was told.
+    /// The shared secret last given to the kernel.
     secret: Option<model::Uuid>,
-    /// The last step that was done.
+    /// The last step executed.
     last: Option<Step>,
     stopped: watch::Receiver<bool>,
-    /// The device with the disk's number was seen to be the disk's.
+    /// The device with this minor number was verified to belong to this disk.
     is_own: bool,
 }
 
@@ -393,13 +396,14 @@ impl Minder {
         let mut states = self.place.authority.watch();
         let mut again = AGAIN;
         while !*self.stopped.borrow_and_update() {
-            // The log first: what is committed about what is seen after that is void if the other node was lost in between.
+            // Read the state before the kernel's status: if the peer is lost in between, the version has moved and a
+            // commit based on that status is rejected.
             let state = states.borrow_and_update().clone();
             let over = *self.over.borrow_and_update();
             let view = View::of(&state, &self.place, self.id, over);
             let outcome = match &view {
                 Some(view) => self.go_on(view).await,
-                // Its replica is not noted yet, or the key of its secret has not come.
+                // The replica is not recorded yet, or the key for its shared secret has not arrived.
                 None => Ok(false),
             };
             let pause = match outcome {
@@ -425,7 +429,7 @@ impl Minder {
         }
     }
 
-    /// Does one step; whether there was one.
+    /// Executes the next step. Returns whether there was one.
     async fn go_on(&mut self, view: &View) -> Result<bool, String> {
         let text = tokio::fs::read_to_string(seen::PROC).await.map_err(|_| seen::ModuleError::Missing.to_string())?;
         seen::check(&text).map_err(|error| error.to_string())?;
@@ -453,12 +457,12 @@ impl Minder {
             write(&split, &generations).map_err(|error| format!("{}: {error}", split.display()))?;
         }
         if self.secret.replace(view.config.kernel.secret) != Some(view.config.kernel.secret) {
-            // The step that follows from this gives the kernel the secret too. An open connection stays.
+            // Force an `AllowTwo` step, which also sets the secret. An open connection stays up.
             self.two = None;
         }
         let step = rules::next(view.known, &seen, self.two);
         if step.is_none() || std::mem::replace(&mut self.last, step) == step {
-            // The kernel needs a moment for what it was told; what had no effect then is tried again.
+            // Give the kernel time to act. A step that had no effect is repeated after the next poll.
             self.last = None;
             return Ok(false);
         }
@@ -473,7 +477,7 @@ impl Minder {
         self.resource.configure(&view.config).map_err(|error| format!("cannot write the DRBD configuration: {error}"))
     }
 
-    /// Refuses to touch a device that is another disk's. One of ours that the log does not know any more is taken away.
+    /// Fails if the device belongs to another disk. A device left by one of our removed disks is taken down.
     async fn claim(&self, minor: u32) -> Result<(), String> {
         let Ok(file) = fs::read_link(format!("{DRBDADM}/drbd-minor-{minor}.conf")) else { return Ok(()) };
         let name = file.file_stem().and_then(|name| name.to_str()).unwrap_or_default();
@@ -511,10 +515,10 @@ impl Minder {
         }
         match step {
             Step::AllowTwo(two) => {
-                // Without a connection there is nothing that has options; the next one has them from the file.
+                // Net options exist only on a connection; the next connection reads them from the file.
                 if seen.connection != Connection::StandAlone {
                     let option = format!("--allow-two-primaries={}", if two { "yes" } else { "no" });
-                    // It sets only the options that are named. Its failure would repeat them.
+                    // `net-options` sets only the options given. Its error message echoes them, so redact the secret.
                     let secret = view.config.kernel.secret.to_string();
                     let set = self.resource.run(&["net-options", &option, &format!("--shared-secret={secret}")]).await;
                     set.map_err(|why| why.replace(&secret, "<redacted>"))?;
@@ -530,7 +534,7 @@ impl Minder {
                 Fenced::Deposed => Ok(()),
             },
             Step::Attach => self.resource.run(&["attach"]).await,
-            // A living primary would otherwise have this node outdated first.
+            // Without `--force`, a live primary would first have this node outdated.
             Step::Disconnect => self.resource.run(&["disconnect", "--force"]).await,
             Step::Connect { discard: false } => self.resource.run(&["connect"]).await,
             Step::Connect { discard: true } => self.resource.run(&["connect", "--discard-my-data"]).await,
@@ -538,7 +542,7 @@ impl Minder {
                 Fenced::Outdated if seen.suspended => self.resource.run(&["resume-io"]).await,
                 Fenced::Outdated | Fenced::Deposed => Ok(()),
             },
-            // DRBD copies what is new, and does not ask about a node that it is copying to.
+            // DRBD resyncs the new area, and does not call the fence-peer handler for a sync target.
             Step::Grow => {
                 view.outdate_peer(&place, disk).await?;
                 self.resource.run(&["resize"]).await

@@ -1,29 +1,29 @@
-//! The way of DRBD's question "is the other node outdated?" to the log: the kernel runs `drbdadm`, that our command, which
-//! asks the daemon on a socket and tells the kernel by its exit code.
+//! DRBD's fence-peer handler. The kernel runs `drbdadm`, which runs `cardume drbd-fence`; that asks the daemon over a
+//! socket to outdate the peer and reports the result in its exit code.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-/// DRBD's code for "it is outdated": the guest goes on.
+/// DRBD's exit code for "peer is outdated": I/O resumes.
 const OUTDATED: u8 = 4;
-/// Any other that it does not know: everything stands still.
+/// An exit code that DRBD does not recognize: I/O stays suspended.
 const UNKNOWN: u8 = 1;
-/// Pause before a daemon is asked again that is not there.
+/// Delay before retrying when the daemon is not running.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
-/// The daemon's answer.
+/// The daemon's reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fenced {
-    /// It is committed that the other one is outdated.
+    /// The Raft log has committed that the peer is outdated.
     Outdated,
-    /// This node is the primary no more.
+    /// This node is no longer the primary.
     Deposed,
 }
 
 impl Fenced {
-    /// As it is written on the socket.
+    /// Returns the reply as it is sent on the socket.
     pub(super) fn word(self) -> &'static str {
         match self {
             Self::Outdated => "outdated\n",
@@ -32,8 +32,8 @@ impl Fenced {
     }
 }
 
-/// Asks the daemon behind `socket` until it answers, and returns the exit code for DRBD. It may take as long as the log can't be
-/// reached: until then nobody knows which of the two nodes is to go on. Blocking.
+/// Asks the daemon at `socket` until it replies, and returns the exit code for DRBD. Blocks for as long as there is no
+/// quorum, since only the Raft log can decide which node continues.
 pub fn ask(socket: &Path, disk: &str) -> u8 {
     loop {
         let answer = UnixStream::connect(socket).and_then(|mut stream| {
@@ -45,7 +45,7 @@ pub fn ask(socket: &Path, disk: &str) -> u8 {
         match answer {
             Ok(line) if line == Fenced::Outdated.word() => return OUTDATED,
             Ok(line) if line == Fenced::Deposed.word() => return UNKNOWN,
-            // It is being restarted.
+            // The daemon is restarting.
             _ => std::thread::sleep(ASK_AGAIN),
         }
     }

@@ -1,16 +1,17 @@
-//! The other driver of mirrored disks: the kernel's DRBD 8.4, for those who have the module.
+//! Mirrored disks on the kernel's DRBD 8.4, as an alternative to the user-space engine.
 //!
-//! The kernels copy the data; when which node is primary, and goes on without the other, is decided by the same log as for the
-//! disks of this program. So kernel DRBD can't split its brain either:
+//! The kernel replicates the data. Which node is primary, and whether it may continue without its peer, is decided
+//! through the Raft log as for any other mirrored disk, which rules out split brain:
 //!
 //! ```text
-//!  log ──► rules ──► drbdadm ──► kernel ◄──── replication ────► kernel of the other node
-//!   ▲        ▲                    │  │
-//!   │        └──── /proc/drbd ◄───┘  │ "I have lost the other node"
-//!   └── Outdate ◄── daemon ◄── `cardume drbd-fence` ◄┘
+//! Raft ──► rules ──► drbdadm ──► kernel ◄──── replication ────► peer's kernel
+//!  ▲        ▲                     │  │
+//!  │        └──── /proc/drbd ◄────┘  │ fence-peer handler
+//!  └── Outdate ◄── daemon ◄── `cardume drbd-fence`
 //! ```
 //!
-//! Devices go on without the daemon. What was to be decided meanwhile waits for the next one, and the guest with it.
+//! The devices keep working while the daemon is down. If a decision is needed in the meantime, guest I/O waits until
+//! the daemon is back.
 
 mod content;
 mod disk;
@@ -40,41 +41,41 @@ use disk::Disk;
 use mirror::driver::Authority;
 use mirror::keeper::{KeeperConfig, KeeperError, KernelDisk, KernelDriver, Part};
 
-/// The socket on which is asked whether the other node is outdated, in the run directory.
+/// Name of the socket, in the run directory, on which the fence-peer handler reaches the daemon.
 const SOCKET: &str = "drbd.sock";
 
-/// Whether this node's kernel has the DRBD that is known here.
+/// Checks that this node's kernel has a supported DRBD version.
 ///
 /// # Errors
-/// [`ModuleError`] with what is missing.
+/// [`ModuleError`] if the module is missing or of another version.
 pub fn check() -> Result<(), ModuleError> {
     let text = std::fs::read_to_string(seen::PROC).map_err(|_| ModuleError::Missing)?;
     seen::check(&text)
 }
 
-/// MiB of a block device for a disk of so many: DRBD keeps its own data behind those of the guest, a bit for each 4 KiB and a
-/// little more.
+/// Returns the backing device size in MiB for a disk of `size_mib`. DRBD keeps its internal metadata after the data:
+/// one bit per 4 KiB plus a small fixed part.
 pub fn with_metadata(size_mib: u64) -> u64 {
     size_mib + size_mib / (32 * 1024) + 1
 }
 
-/// What all disks of a node's kernel need.
+/// The context shared by all kernel DRBD disks of a node.
 pub(crate) struct Place {
     pub node: NodeId,
-    /// Name of its boot, as the state has it.
+    /// The node's boot ID, as recorded in the replicated state.
     pub boot: String,
-    /// Where it is written down what replicas there are: `<disk>/<replica>.drbd`.
+    /// Directory in which replicas are recorded, as `<disk>/<replica>.drbd`.
     pub folder: PathBuf,
-    /// What doesn't outlive the kernel.
+    /// Directory for files that do not survive a reboot.
     pub run_dir: PathBuf,
     pub authority: Arc<dyn Authority>,
-    /// Whether all replicas are strict, whatever the log says (protocol, 7.3).
+    /// Whether all replicas are strict, regardless of the replicated state (protocol, 7.3).
     pub strict: watch::Receiver<bool>,
     /// Whether the node is exempt from its lease (protocol, 7.5).
     pub exempt: watch::Receiver<bool>,
-    /// How long a primary in manual mode waits for the log before it goes on alone; `None`: for ever.
+    /// How long a primary in manual mode waits for the Raft log before continuing alone; `None` waits forever.
     pub alone_after: Option<Duration>,
-    /// Replicas that were removed, or are being: they are left alone, whatever an old state says.
+    /// Replicas that were or are being removed. They are ignored even if a stale state still lists them.
     pub removed: Mutex<BTreeSet<ReplicaId>>,
 }
 
@@ -84,7 +85,7 @@ impl Place {
     }
 }
 
-/// The disks of a node that its kernel replicates. Dropping it ends nothing but the decisions.
+/// The manager of a node's kernel DRBD disks. Dropping it stops the control tasks; the devices keep running.
 pub(crate) struct Drbd {
     place: Arc<Place>,
     disks: watch::Sender<BTreeMap<DiskId, Arc<Disk>>>,
@@ -178,14 +179,14 @@ impl KernelDriver for Drbd {
     }
 }
 
-/// The replicas of the kernel's DRBD that the state gives to a node, with the numbers of their devices.
+/// Returns the kernel DRBD replicas that the state assigns to a node, with their minor numbers.
 fn replicas_on(state: &State, node: NodeId) -> BTreeMap<DiskId, (ReplicaId, u32)> {
     let disks = state.instances.values().flat_map(|instance| &instance.disks);
     let mirrors = disks.filter_map(|disk| Some((disk.id, disk.mirror.as_ref()?)));
     mirrors.filter_map(|(disk, mirror)| Some((disk, (mirror.replica_on(node)?.0, mirror.kernel?.minor)))).collect()
 }
 
-/// Looks after the disks that the state gives to this node, and no others.
+/// Starts and stops disk tasks to match the replicated state.
 async fn follow(place: Arc<Place>, disks: watch::Sender<BTreeMap<DiskId, Arc<Disk>>>) {
     let mut states = place.authority.watch();
     let mut ending = JoinSet::new();
@@ -212,13 +213,13 @@ async fn follow(place: Arc<Place>, disks: watch::Sender<BTreeMap<DiskId, Arc<Dis
         });
         while ending.try_join_next().is_some() {}
         if states.changed().await.is_err() {
-            // The log is gone, and the daemon with it.
+            // Consensus has stopped, so the daemon is shutting down.
             std::future::pending::<()>().await;
         }
     }
 }
 
-/// Answers who asks whether the other node of a disk is outdated.
+/// Serves requests from the fence-peer handler.
 async fn answer(listener: UnixListener, place: Arc<Place>) {
     let mut asked = JoinSet::new();
     loop {
@@ -233,7 +234,7 @@ async fn answer(listener: UnixListener, place: Arc<Place>) {
         while asked.try_join_next().is_some() {}
         let place = place.clone();
         asked.spawn(async move {
-            // Who got no answer asks again.
+            // The handler retries if it gets no reply.
             if let Err(error) = answer_one(stream, &place).await {
                 tracing::debug!(%error, "cannot reply to DRBD's fence-peer handler");
             }

@@ -1,4 +1,4 @@
-//! What a node writes down about its replica of a disk, beside what DRBD knows: small files that outlive a loss of power.
+//! Marker files: small durable records that a node keeps about a replica in addition to DRBD's own metadata.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,18 +10,18 @@ use super::Place;
 use super::resource::Resource;
 use mirror::keeper::KeeperError;
 
-/// What is written down of a replica that was noted, and of one that DRBD knows.
+/// Content of the `.drbd` file before and after DRBD's metadata is created.
 pub(super) const NEW: &str = "new\n";
 pub(super) const MADE: &str = "made\n";
-/// A mark that writes were answered here without the other node and without the log.
+/// Marks that writes were acknowledged here without the peer and without the Raft log.
 pub(super) const ALONE: &str = "alone";
-/// The version since which writes were answered here without the other node. Where that was promoted by force with an older
-/// one, they are no part of the disk's history.
+/// Holds the version since which writes were acknowledged here without the peer. If the peer was force-promoted from an
+/// older version, those writes are not part of the disk's history.
 pub(super) const LAST: &str = "last";
-/// A mark that this node was made primary by the log, and not seen equal to the other one as a secondary since. What it has
-/// beyond the other's history, and [`ALONE`] and [`LAST`] don't speak for, was never answered.
+/// Marks that the Raft log made this node primary and that it has not been seen as an up-to-date secondary since.
+/// Writes that only this replica has were never acknowledged, unless [`ALONE`] or [`LAST`] says otherwise.
 pub(super) const SERVED: &str = "served";
-/// DRBD has found a split brain; this replica's generation identifiers at that moment.
+/// Marks that DRBD detected a split brain, and holds this replica's generation identifiers at that time.
 pub(super) const SPLIT: &str = "split";
 
 pub(super) fn noted_version(place: &Place, disk: DiskId, replica: ReplicaId) -> Option<Version> {
@@ -36,12 +36,12 @@ impl Place {
     }
 }
 
-/// Writes a small file, durably, as a whole.
+/// Writes a small file atomically and durably.
 pub(super) fn write(path: &Path, text: &str) -> std::io::Result<()> {
     atomic_write(path, text, 0o644, Durability::Durable)
 }
 
-/// Notes a new replica, and where its data are.
+/// Records a new replica and its backing device.
 pub(super) fn note_new(place: &Place, disk: DiskId, replica: ReplicaId, device: &Path) -> Result<(), KeeperError> {
     let mark = place.file(disk, replica, "drbd");
     let failed = |source| KeeperError::Folder { attempt: "write", path: mark.clone(), source };
@@ -57,28 +57,28 @@ pub(super) fn note_new(place: &Place, disk: DiskId, replica: ReplicaId, device: 
     make().map_err(failed)
 }
 
-/// Whether it was noted and not forgotten.
+/// Whether the replica is recorded on this node.
 pub(super) fn is_noted(place: &Place, disk: DiskId, replica: ReplicaId) -> bool {
     place.file(disk, replica, "drbd").exists()
 }
 
-/// The block device of a replica.
+/// Returns the backing device of a replica.
 pub(super) fn device_of(place: &Place, disk: DiskId, replica: ReplicaId) -> Option<PathBuf> {
     fs::read_link(place.file(disk, replica, "data")).ok()
 }
 
-/// Takes a disk from the kernel and forgets that it was here.
+/// Takes a disk's DRBD resource down and removes its marker files.
 pub(super) async fn forget(place: &Place, disk: DiskId, replica: ReplicaId) -> Result<(), KeeperError> {
     let resource = Resource::new(&place.run_dir, disk);
     resource.down().await.map_err(|why| KeeperError::Drbd { disk, why })?;
     resource.forget();
     remove(place, disk, replica, &["drbd", ALONE, LAST, SERVED, SPLIT, "data"])?;
-    // The other kind of replicas may have something there.
+    // The directory may still hold a user-space replica.
     let _ = fs::remove_dir(place.folder.join(disk.to_string()));
     Ok(())
 }
 
-/// Removes marks, as far as they are there.
+/// Removes those of the given marker files that exist.
 pub(super) fn remove(place: &Place, disk: DiskId, replica: ReplicaId, kinds: &[&str]) -> Result<(), KeeperError> {
     for kind in kinds {
         let path = place.file(disk, replica, kind);
@@ -92,7 +92,7 @@ pub(super) fn remove(place: &Place, disk: DiskId, replica: ReplicaId, kinds: &[&
     Ok(())
 }
 
-/// From now on what only this replica has counts as never answered.
+/// Declares the writes that only this replica has as never acknowledged, so that they are discarded.
 pub(super) fn give_up(place: &Place, disk: DiskId, replica: ReplicaId) -> Result<(), KeeperError> {
     let path = place.file(disk, replica, SERVED);
     write(&path, "").map_err(|source| KeeperError::Folder { attempt: "write", path, source })?;

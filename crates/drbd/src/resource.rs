@@ -1,5 +1,4 @@
-//! A disk as DRBD's own tools know it: a resource with a configuration file, made from the replicated state each time that it
-//! is needed.
+//! A disk as a DRBD resource. Its configuration file is regenerated from the replicated state whenever it is needed.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -8,36 +7,36 @@ use fsutil::{Durability, atomic_write};
 use model::{DiskId, KernelDrbd};
 use tokio::process::Command;
 
-/// DRBD's unit of rates is 1 KiB a second; it takes no more than this.
+/// The highest rate that DRBD accepts, in KiB/s.
 const FASTEST: u64 = 4 << 20;
 
-/// A disk's resource; it has the disk's identity as its name.
+/// The DRBD resource of a disk, named after the disk's ID.
 #[derive(Clone, Debug)]
 pub(super) struct Resource {
     disk: DiskId,
     file: PathBuf,
 }
 
-/// What its configuration says.
+/// The content of a resource's configuration file.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Config {
     pub kernel: KernelDrbd,
-    /// The block device with the data. The other node has its own name for its own, and does not read this one.
+    /// The local backing device. Each node writes its own configuration file, so the peer never sees this path.
     pub device: PathBuf,
-    /// MiB of the disk. Left to itself DRBD offers all that the block device has, and what a guest writes beyond the disk's
-    /// size is in no export.
+    /// Disk size in MiB. By default DRBD exposes the whole backing device, and anything a guest wrote past the disk's
+    /// size would be missing from exports.
     pub size_mib: u64,
-    /// The nodes' addresses, this one's first.
+    /// The nodes' addresses, this node's first.
     pub nodes: [Ipv4Addr; 2],
-    /// Whether both may be primary.
+    /// DRBD's `allow-two-primaries`.
     pub two: bool,
-    /// Bytes a second of a resync: while the guest uses the disk, and at the most; 0: no limit.
+    /// Resync rates in bytes per second: during guest I/O, and the maximum. 0 means unlimited.
     pub rates: (u64, u64),
-    /// How many times as long as usual the cluster waits for its nodes ([`model::stretch`]).
+    /// The factor by which the cluster's timeouts are scaled ([`model::stretch`]).
     pub stretch: f64,
-    /// The command that commits that the other node is outdated.
+    /// The fence-peer handler, which commits that the peer is outdated.
     pub fence: String,
-    /// The file that is made when a split brain is found. DRBD waits for that, so it can't be asked anything meanwhile.
+    /// The file that the split-brain handler creates. DRBD waits for the handler, so the handler cannot query DRBD.
     pub split: PathBuf,
 }
 
@@ -48,7 +47,8 @@ impl Config {
         let (two, device, split) = (if *two { "yes" } else { "no" }, device.display(), split.display());
         let rate = |bytes: u64| if bytes == 0 { FASTEST } else { (bytes / 1024).clamp(1, FASTEST) };
         let (least, most) = (rate(rates.0), rate(rates.1));
-        // After three seconds of silence the other node is asked. It has a second to answer, in tenths; DRBD allows 30 s.
+        // DRBD pings after three idle seconds. The timeout is in tenths of a second: 1 s, scaled, up to DRBD's maximum
+        // of 30 s.
         let answer = (10.0 * stretch).clamp(10.0, 300.0) as u32;
         let mut text = format!(
             "# Made by Cardume; changes are lost.\n\
@@ -71,25 +71,25 @@ impl Config {
 }
 
 impl Resource {
-    /// That of a disk, with its configuration in `folder`.
+    /// Returns the resource of a disk whose configuration file is in `dir`.
     pub fn new(folder: &Path, disk: DiskId) -> Self {
         Self { disk, file: folder.join(format!("{disk}.res")) }
     }
 
-    /// Writes its configuration. Whoever reads it in the same moment has the one before.
+    /// Replaces the configuration file atomically.
     pub fn configure(&self, config: &Config) -> std::io::Result<()> {
         atomic_write(&self.file, config.text(self.disk), 0o600, Durability::Volatile)
     }
 
-    /// Runs `drbdadm` on it.
+    /// Runs `drbdadm` on the resource.
     ///
     /// # Errors
-    /// What it says.
+    /// Returns drbdadm's error output.
     pub async fn run(&self, words: &[&str]) -> Result<(), String> {
         self.ask(words).await.map(drop)
     }
 
-    /// As [`Self::run`], with what it prints.
+    /// Like [`Self::run`], but returns the standard output.
     pub async fn ask(&self, words: &[&str]) -> Result<String, String> {
         let mut command = Command::new("drbdadm");
         command.arg("-c").arg(&self.file).args(words).arg(self.disk.to_string());
@@ -106,10 +106,10 @@ impl Resource {
         Err(failed(&said.lines().map(str::trim).collect::<Vec<_>>().join("; ")))
     }
 
-    /// Takes it from the kernel, with its configuration or without. One that the kernel doesn't know is no error.
+    /// Takes the resource down; no configuration file is needed. An unknown resource is not an error.
     ///
     /// # Errors
-    /// What `drbdsetup` says; somebody may have the device open.
+    /// Returns the error output of `drbdsetup`, e.g. if the device is open.
     pub async fn down(&self) -> Result<(), String> {
         let mut command = Command::new("drbdsetup");
         command.arg("down").arg(self.disk.to_string()).env("LC_ALL", "C").stdin(std::process::Stdio::null());
@@ -124,9 +124,9 @@ impl Resource {
         }
     }
 
-    /// Forgets its configuration.
+    /// Removes the configuration file.
     pub fn forget(&self) {
-        // It is in memory and made anew when it is needed.
+        // The file is on a tmpfs and is regenerated when needed.
         let _ = std::fs::remove_file(&self.file);
     }
 }

@@ -1,98 +1,98 @@
-//! What is to be done with a device of the kernel's DRBD, by what the log says of its disk and what `/proc/drbd` shows. No
-//! clock, no I/O: asked again and again, each time for one step.
+//! Decides the next step for a kernel DRBD device, from the replicated state and `/proc/drbd`. The function is pure and
+//! is called repeatedly, for one step at a time.
 //!
-//! DRBD writes on both nodes before it answers, like the mirror, and stands still when it loses the other node. What it does
-//! not know is who may go on. That is in the log:
+//! Like the user-space mirror, DRBD acknowledges a write once both nodes have it, and suspends I/O when it loses its
+//! peer. It cannot know which node may continue. The Raft log decides that:
 //!
-//! - Primary is who the log names. Both are only while a live migration is under way.
-//! - A primary that has lost the other goes on when it is committed that the other is outdated. Who was deposed meanwhile
-//!   gets no such entry, so what it has written since was never answered, and is discarded when it is back.
-//! - Any other second history is kept until an operator gives it up.
-//! - The other is in sync again when that is committed, after it was seen to be connected and up to date.
+//! - The primary is the node that the replicated state names. Both nodes are primary only during a live migration.
+//! - A primary that has lost its peer resumes once the peer is committed as outdated. A deposed primary cannot commit
+//!   that, so its later writes were never acknowledged and are discarded when it reconnects.
+//! - Any other diverged replica is preserved until an operator discards it.
+//! - The peer is committed as in sync again after it has been seen connected and up to date.
 
 use mirror::keeper::{Connection, DiskState, Role};
 
 use super::seen::Seen;
 
-/// What the log says, as far as this node's replica is concerned.
+/// What the replicated state and the marker files say about this node's replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Known {
-    /// This life of the node is the disk's primary.
+    /// This node generation is the disk's primary.
     pub owns: bool,
-    /// It serves the disk, or is to: its run is not over.
+    /// It is the primary, and its run has not ended.
     pub serves: bool,
-    /// A guest's memory is on its way to this node, or prepared to be.
+    /// This node is the target of a live migration.
     pub comes: bool,
-    /// A live migration between the two nodes is not decided.
+    /// A live migration between the two nodes is undecided.
     pub moves: bool,
     /// This node's replica is in sync.
     pub own_in_sync: bool,
-    /// The other one is.
+    /// The peer replica is in sync.
     pub peer_in_sync: bool,
-    /// The other node was started anew since that was committed.
+    /// The peer node has rebooted since it was committed as in sync.
     pub peer_shaken: bool,
-    /// Writes were answered here that the other node has not, and the log does not know that.
+    /// Writes were acknowledged here without the peer, and the Raft log does not record that.
     pub alone: bool,
-    /// Such writes are no part of the disk's history: the other node was promoted by force without them.
+    /// Such writes are not part of the disk's history, because the peer was force-promoted without them.
     pub forked: bool,
-    /// The disk is larger by now than the device.
+    /// The disk has grown larger than the device.
     pub grown: bool,
-    /// The log has made this node primary, and it was not seen to be an equal secondary since.
+    /// The Raft log made this node primary, and it has not been seen as an up-to-date secondary since.
     pub served: bool,
-    /// DRBD has found that the two replicas have different histories.
+    /// DRBD has detected a split brain.
     pub split: bool,
 }
 
 impl Known {
-    /// Whether somebody wrote to this replica of whom the log knows nothing.
+    /// Whether this replica has writes that the Raft log does not account for.
     pub fn is_strange(self) -> bool {
         self.split && !self.served && !self.own_in_sync
     }
 }
 
-/// A step.
+/// An action on the device or the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Whether both nodes may be primary.
+    /// Set whether both nodes may be primary.
     AllowTwo(bool),
-    /// Two new replicas are equal: nothing has to be copied.
+    /// Declare two new replicas identical, skipping the initial sync.
     Begin,
-    /// This node becomes primary. If the other one is away, DRBD asks whether it is outdated.
+    /// Become primary. If the peer is disconnected, DRBD calls the fence-peer handler.
     Promote,
-    /// The same though DRBD takes this node for the outdated one, which the log does not.
+    /// Force promotion: DRBD considers this node outdated, but the Raft log does not.
     PromoteOutdated,
-    /// This node becomes secondary, as soon as nobody has the device open.
+    /// Become secondary, which succeeds once the device is closed.
     Demote,
-    /// The connection ends, without a word to the other one.
+    /// Drop the connection without negotiating with the peer.
     Disconnect,
-    /// The device gets its disk back.
+    /// Reattach the backing device.
     Attach,
-    /// The nodes look for each other.
+    /// Connect to the peer.
     Connect {
-        /// If both have written, the other one is right.
+        /// On split brain, discard the local changes.
         discard: bool,
     },
-    /// It is committed that the other one is outdated; then the guest goes on.
+    /// Commit that the peer is outdated, then resume I/O.
     Fence,
-    /// The device gets as large as both replicas allow.
+    /// Grow the device as far as both replicas allow.
     Grow,
-    /// What stands still ends, and nobody sees how.
+    /// Resume suspended I/O on a deposed primary; no guest sees the result.
     LetGo,
-    /// It is committed that the other one is in sync.
+    /// Commit that the peer is in sync.
     CommitInSync,
-    /// It is committed that this node's replica is not in sync: its medium has failed.
+    /// Commit that the local replica is out of sync because its backing device failed.
     CommitFailed,
-    /// It is committed that this node has gone on without the other one.
+    /// Commit that this node continued without its peer.
     CommitAlone,
-    /// What was answered here alone is on the other node, too.
+    /// Clear the marker: the writes acknowledged alone have reached the peer.
     ForgetAlone,
-    /// The two have one history again.
+    /// Clear the marker: the split brain is resolved.
     ForgetSplit,
-    /// Nothing is left of this node's time as a primary that the other one lacks.
+    /// Clear the marker: the peer has everything that this node wrote as primary.
     ForgetServed,
 }
 
-/// The next step, if there is one. `two`: whether both may be primary, if that is known.
+/// Returns the next step, if any. `two` is the kernel's `allow-two-primaries` setting, if known.
 pub fn next(known: Known, seen: &Seen, two: Option<bool>) -> Option<Step> {
     let primary = seen.role == Role::Primary;
     if known.owns && known.alone {
@@ -104,7 +104,7 @@ pub fn next(known: Known, seen: &Seen, two: Option<bool>) -> Option<Step> {
     }
     if (known.serves || known.comes) && !primary {
         let empty = [seen.disk, seen.peer_disk] == [DiskState::Inconsistent; 2] && seen.is_connected();
-        // DRBD has not noticed yet that the last primary is gone.
+        // DRBD has not yet noticed that the previous primary is gone.
         let stale = seen.is_connected() && seen.peer_role == Role::Primary && !known.moves;
         let outdated = seen.disk == DiskState::Outdated && !seen.is_connected() && known.own_in_sync;
         return Some(match (empty && known.own_in_sync && known.peer_in_sync, stale) {
@@ -124,10 +124,11 @@ pub fn next(known: Known, seen: &Seen, two: Option<bool>) -> Option<Step> {
     }
     if known.serves {
         if both && !known.moves && !known.peer_in_sync {
-            // It died, or was deposed, while a migration was under way. What its kernel may still send is not the disk's.
+            // The peer died or was deposed during a migration. Writes that its kernel still sends must not reach the
+            // disk.
             return Some(Step::Disconnect);
         }
-        // Without data of its own this node can't go on without the other one.
+        // Without local data this node cannot continue alone.
         if !seen.is_connected() && seen.disk == DiskState::UpToDate && (seen.suspended || known.peer_in_sync) {
             return Some(Step::Fence);
         }
@@ -152,9 +153,9 @@ pub fn next(known: Known, seen: &Seen, two: Option<bool>) -> Option<Step> {
     if known.served && equal && !primary {
         return Some(Step::ForgetServed);
     }
-    // What nobody but this node has is kept until an operator gives it up.
+    // Writes that only this node has are preserved until an operator discards them.
     let is_fork = (known.alone || known.forked || known.is_strange()) && !known.owns;
-    // One that has failed while it was in use is asked again when the log knows that.
+    // A device that failed while in use is reattached only after the failure is committed.
     if seen.disk == DiskState::Diskless && !(primary && known.own_in_sync) {
         return Some(Step::Attach);
     }
@@ -167,8 +168,8 @@ mod tests {
     use super::*;
     use crate::seen;
 
-    /// Each row: what the log says, as the initials of what is true in [`Known`]; a line of `/proc/drbd`; the steps one after
-    /// the other, each of which has the effect that is in the next row.
+    /// Checks a table. Each row has the [`Facts`] that are true, the `allow-two-primaries` setting, a line of
+    /// `/proc/drbd` and the expected step. The next row usually shows the effect of that step.
     fn check(table: &str) {
         for row in table.lines().filter(|line| !line.trim().is_empty()) {
             let [known, two, state, step] = row.split('|').map(str::trim).collect::<Vec<_>>()[..] else {

@@ -1,36 +1,36 @@
-//! How the kernel's DRBD is doing: `/proc/drbd`, as 8.4 writes it.
+//! Parser for `/proc/drbd` in the format of DRBD 8.4.
 
 use mirror::driver::{Counters, Resync};
 use mirror::keeper::{Connection, DiskState, Role};
 
-/// Where the kernel tells it.
+/// The kernel's status file.
 pub(super) const PROC: &str = "/proc/drbd";
 
-/// A device.
+/// The status of one DRBD device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// The connection to the other node.
+    /// The connection state.
     pub connection: Connection,
     /// This node's role.
     pub role: Role,
-    /// The other's, if that is known.
+    /// The peer's role, if known.
     pub peer_role: Role,
-    /// This node's data.
+    /// The local disk state.
     pub disk: DiskState,
-    /// The other's, if that is known.
+    /// The peer's disk state, if known.
     pub peer_disk: DiskState,
-    /// Whether what the guest asks for stands still until it is known that the other node is outdated.
+    /// Whether I/O is suspended until the peer is known to be outdated.
     pub suspended: bool,
-    /// Bytes in which the two may differ.
+    /// Bytes in which the replicas may differ.
     pub out_of_sync: u64,
-    /// What was moved since the device was made.
+    /// Bytes transferred since the device was created.
     pub counters: Counters,
-    /// The resync that is under way.
+    /// The resync in progress.
     pub resync: Option<Resync>,
 }
 
 impl Seen {
-    /// Whether the nodes talk to each other about the disk.
+    /// Whether the replication link is established.
     pub fn is_connected(&self) -> bool {
         matches!(self.connection, Connection::Connected | Connection::SyncSource | Connection::SyncTarget)
     }
@@ -39,25 +39,25 @@ impl Seen {
 /// Why `/proc/drbd` can't be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ModuleError {
-    /// There is none.
+    /// The file does not exist.
     #[error("the DRBD kernel module is not loaded: run 'modprobe drbd'; its tools are in Debian's drbd-utils")]
     Missing,
-    /// It is another one.
+    /// The DRBD version is not supported.
     #[error("this kernel has DRBD {0}, but only 8.4 is supported")]
     Version(String),
 }
 
-/// Checks which DRBD wrote it.
+/// Checks the DRBD version in the text of `/proc/drbd`.
 pub fn check(text: &str) -> Result<(), ModuleError> {
     let version = text.lines().next().and_then(|line| line.strip_prefix("version: ")).unwrap_or_default();
     let version = version.split(' ').next().unwrap_or_default();
     if version.starts_with("8.4.") { Ok(()) } else { Err(ModuleError::Version(version.to_owned())) }
 }
 
-/// The numbers of this machine's devices that have a disk or a network, whoever made them.
+/// Returns the minor numbers of all configured DRBD devices on this machine, including those created by other software.
 ///
 /// # Errors
-/// There is no DRBD that can be used.
+/// Fails if no supported DRBD module is loaded.
 pub fn minors_in_use() -> Result<Vec<u32>, ModuleError> {
     let text = std::fs::read_to_string(PROC).map_err(|_| ModuleError::Missing)?;
     check(&text)?;
@@ -65,7 +65,7 @@ pub fn minors_in_use() -> Result<Vec<u32>, ModuleError> {
     Ok(minors.filter(|minor| find(&text, *minor).is_some()).collect())
 }
 
-/// The device with that number; `None` if there is none.
+/// Returns the status of the device with this minor number, if it is configured.
 pub fn find(text: &str, minor: u32) -> Option<Seen> {
     let begins =
         |line: &str| line.trim_start().split_once(": cs:").map(|(number, rest)| (number.parse(), rest.to_owned()));
@@ -78,7 +78,7 @@ pub fn find(text: &str, minor: u32) -> Option<Seen> {
     }
     let (role, peer_role) = words.next()?.strip_prefix("ro:")?.split_once('/')?;
     let (disk, peer_disk) = words.next()?.strip_prefix("ds:")?.split_once('/')?;
-    // The protocol, which a device without a network has not, and flags.
+    // The flags come last, after the protocol letter, which a standalone device lacks.
     let flags = words.next_back().unwrap_or_default();
     let rest: Vec<&str> = lines.take_while(|line| begins(line).is_none()).collect();
     let number = |name: &str| {
@@ -104,7 +104,7 @@ pub fn find(text: &str, minor: u32) -> Option<Seen> {
     })
 }
 
-/// `sync'ed: 41.2% (44032/65536)K` and, on the next line, `speed: 21,504 (21,504) K/sec`.
+/// Parses `sync'ed: 41.2% (44032/65536)K` and, on the next line, `speed: 21,504 (21,504) K/sec`.
 fn resync(lines: &[&str]) -> Option<Resync> {
     let text = lines.join(" ");
     let (_, after) = text.split_once("sync'ed:")?;
@@ -128,7 +128,7 @@ fn connection_of(word: &str) -> Connection {
         "SyncSource" | "PausedSyncS" | "WFBitMapS" | "StartingSyncS" => Connection::SyncSource,
         "SyncTarget" | "PausedSyncT" | "WFBitMapT" | "StartingSyncT" | "WFSyncUUID" => Connection::SyncTarget,
         "StandAlone" => Connection::StandAlone,
-        // What a connection goes through before it is there, and when it ends.
+        // The transient states of connecting and disconnecting.
         _ => Connection::WFConnection,
     }
 }
@@ -149,7 +149,7 @@ fn disk_of(word: &str) -> DiskState {
         "Inconsistent" => DiskState::Inconsistent,
         "Failed" => DiskState::Failed,
         "Diskless" => DiskState::Diskless,
-        // Also what a disk goes through while it is attached.
+        // Includes the transient states of attaching.
         _ => DiskState::DUnknown,
     }
 }

@@ -1,20 +1,19 @@
-//! The clock of leases.
+//! The clock used for leases.
 
 use ha_rules::Now;
 use nix::time::{ClockId, clock_gettime};
 
-/// Time since this machine's boot, sleep included. The same for all processes of the machine.
+/// Returns the time since boot, including suspend. All processes on the machine share this clock.
 pub fn boottime() -> Now {
-    // The clock is there since Linux 2.6.39, and no argument can be wrong.
+    // Cannot fail: the clock has existed since Linux 2.6.39.
     clock_gettime(ClockId::CLOCK_BOOTTIME).map(Now::from).unwrap_or_default()
 }
 
-/// Identity of this boot: the kernel's, and when the first process was started. The second matters in a container or in
-/// the lab, where a node that is killed and started again is on the same kernel: everything that ran on it is gone all the
-/// same.
+/// Returns the identity of this boot: the kernel's boot id and the start time of process 1. The latter matters in
+/// containers and in the lab, where a restarted node has the same kernel but has lost all its processes.
 ///
 /// # Errors
-/// When `/proc` can't be read.
+/// If `/proc` can't be read.
 pub fn boot_id() -> std::io::Result<String> {
     let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
     let stat = std::fs::read_to_string("/proc/1/stat")?;

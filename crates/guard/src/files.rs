@@ -4,29 +4,28 @@ use std::fs::{File, TryLockError};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-/// Where a node's identity is in its state directory.
+/// Returns the identity directory within a state directory.
 pub fn identity_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("identity")
 }
 
-/// A file in a node's state directory with the length of the cluster's leases: elections, and how patient a guard is, follow
-/// from it.
+/// Returns the path of the file with the lease duration, from which election and guard timeouts are derived.
 pub fn lease_mark(state_dir: &Path) -> PathBuf {
     state_dir.join("lease")
 }
 
-/// How long leases are, milliseconds, as far as the node with this state directory knows.
+/// Returns the lease duration recorded in a state directory, in milliseconds.
 pub fn noted_lease(state_dir: &Path) -> u32 {
     let noted = std::fs::read_to_string(lease_mark(state_dir)).ok().and_then(|text| text.trim().parse().ok());
     noted.unwrap_or(model::LEASE_MS)
 }
 
-/// The file that is locked where two daemons may not share a folder.
+/// Returns the path of a directory's lock file.
 pub fn lock_file(dir: &Path) -> PathBuf {
     dir.join("lock")
 }
 
-/// Locks a file that is there for that, and writes down who did. `None`: somebody has it.
+/// Locks a lock file and writes this process's id to it. Returns `None` if it is already locked.
 pub fn try_lock(path: &Path) -> io::Result<Option<File>> {
     let mut file = File::options().create(true).truncate(false).write(true).open(path)?;
     match file.try_lock() {
@@ -39,7 +38,7 @@ pub fn try_lock(path: &Path) -> io::Result<Option<File>> {
     Ok(Some(file))
 }
 
-/// Who has [locked](try_lock) a file, if somebody has: the process, if it has come to write that down.
+/// Returns `Some` if a file is [locked](try_lock), with the holder's process id if that has been written yet.
 pub(crate) fn holder(path: &Path) -> io::Result<Option<Option<i32>>> {
     let file = match File::options().read(true).write(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

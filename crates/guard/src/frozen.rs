@@ -1,4 +1,5 @@
-//! The guard's file and lines of released builds (`frozen/README.md`). After an upgrade an old guard runs the new daemon.
+//! Compatibility with the guard's file and messages in released builds (`frozen/README.md`). After an upgrade, an old
+//! guard supervises the new daemon.
 
 use super::guests::LeftBehind;
 use super::wire::{ToDaemon, ToGuard};

@@ -1,4 +1,4 @@
-//! The lines on the guard's socket, and the file that a guard leaves for the next one.
+//! Fuzzes the messages on the guard's socket, and the file that a guard leaves for its successor.
 
 use fuzzer::{Corpus, Fuzzer};
 

@@ -1,4 +1,4 @@
-//! What the guard knows from its daemon: the guests that it watches, as whom it asks for the lease, and whom.
+//! The guard's view from its daemon: the watched guests, the node's identity, and the possible masters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,9 +14,9 @@ use tokio::sync::mpsc;
 use super::process::Input;
 use super::wire::{As, Standing, Surroundings, Watched};
 
-/// They, with a hold on what carries them.
+/// The watched guests, with handles to their VMs.
 pub(super) struct Guests {
-    /// Where they are written down: the next guard takes them over before any daemon tells it.
+    /// The file from which the next guard adopts them, before any daemon connects.
     path: PathBuf,
     boot: String,
     identity: Option<As>,
@@ -26,16 +26,16 @@ pub(super) struct Guests {
     inbox: mpsc::UnboundedSender<Input>,
 }
 
-/// What a guard leaves for the next one.
+/// The state that a guard saves for its successor.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct LeftBehind {
-    /// In which boot.
+    /// The boot in which it was saved.
     boot: String,
-    /// As whom it asked.
+    /// The identity under which the guard renewed.
     pub identity: Option<As>,
-    /// Whom it asked.
+    /// The possible masters and the master IP.
     pub around: Surroundings,
-    /// What it watched. Some of them may have ended since.
+    /// The watched runs, some of which may have exited since.
     pub runs: Vec<Watched>,
     /// The watchdog that it fed.
     #[serde(default)]
@@ -43,7 +43,7 @@ pub(super) struct LeftBehind {
 }
 
 impl LeftBehind {
-    /// Of this boot; of an earlier one everything is gone.
+    /// Reads the file. The state of an earlier boot is ignored.
     pub fn read(path: &Path, boot: &str) -> Self {
         let read = std::fs::read(path).and_then(|text| Ok(serde_json::from_slice::<Self>(&text)?));
         match read {
@@ -60,20 +60,20 @@ impl LeftBehind {
 
 struct Guest {
     watched: Watched,
-    /// `None`: nothing carries it.
+    /// `None` if the run has no VM.
     grip: Option<Arc<Grip>>,
-    /// It may have been stopped by somebody before: it is told to go on with the next lease that lists it.
+    /// The guest may have been paused by a predecessor, so the next lease that lists it resumes it.
     may_be_stopped: bool,
 }
 
 impl Guests {
-    /// None yet.
+    /// Creates an empty set.
     pub fn new(path: PathBuf, boot: String, watchdog: Option<PathBuf>, inbox: mpsc::UnboundedSender<Input>) -> Self {
         let around = Surroundings::default();
         Self { path, boot, identity: None, around, watchdog, guests: BTreeMap::new(), inbox }
     }
 
-    /// Notes where the node stands, and answers as whom the lease is to be asked for.
+    /// Records the node's membership, and returns the identity under which to renew.
     pub fn identify(&mut self, standing: Standing) -> Option<As> {
         let identity = match standing {
             Standing::Unknown => self.identity,
@@ -87,12 +87,12 @@ impl Guests {
         identity
     }
 
-    /// Whom to ask, and what may have to be taken off the node.
+    /// Returns the possible masters, and the master IP that may have to be removed.
     pub fn around(&self) -> &Surroundings {
         &self.around
     }
 
-    /// Notes that.
+    /// Updates the possible masters and the master IP.
     pub fn surround(&mut self, around: Surroundings) {
         if self.around != around {
             self.around = around;
@@ -100,12 +100,12 @@ impl Guests {
         }
     }
 
-    /// Whether the run is watched in another process or domain.
+    /// Returns whether the run is already watched in a different process or domain.
     pub fn is_another(&self, watched: &Watched) -> bool {
         self.guests.get(&watched.run).is_some_and(|guest| guest.watched.carrier != watched.carrier)
     }
 
-    /// Watches a run from now on.
+    /// Starts watching a run.
     pub fn add(&mut self, watched: Watched) -> Result<(), String> {
         let known = self.guests.get(&watched.run).filter(|guest| guest.watched.carrier == watched.carrier);
         let grip = match (known, &watched.carrier) {
@@ -130,7 +130,7 @@ impl Guests {
         let grip = Arc::new(grip);
         let (watched, inbox) = (Arc::clone(&grip), self.inbox.clone());
         tokio::spawn(async move {
-            // One that can't be watched is taken for alive.
+            // A VM whose exit can't be observed is assumed to be alive.
             if let Some(process) = watched.process()
                 && process.exited().await.is_ok()
             {
@@ -140,13 +140,13 @@ impl Guests {
         grip
     }
 
-    /// A process has ended; whether it was that of the run until now.
+    /// Handles the exit of a process. Returns whether it was the run's current one.
     pub fn gone(&mut self, run: RunId, process: &Arc<Grip>) -> bool {
         let is_it = |guest: &Guest| guest.grip.as_ref().is_some_and(|it| Arc::ptr_eq(it, process));
         self.guests.get(&run).is_some_and(is_it) && self.remove(run)
     }
 
-    /// A run that is not carried by a process is over, by the daemon's word; whether it was there.
+    /// Handles the daemon's report that a run without a process has ended. Returns whether it was watched.
     pub fn ended(&mut self, run: RunId) -> bool {
         let without = |guest: &Guest| guest.grip.as_ref().is_none_or(|grip| grip.process().is_none());
         self.guests.get(&run).is_some_and(without) && self.remove(run)
@@ -172,8 +172,7 @@ impl Guests {
         self.tell(runs, "killed", Grip::kill);
     }
 
-    /// Lets those of these runs go on that somebody else may have stopped: an earlier guard, or the daemon while there was
-    /// none.
+    /// Resumes those of `runs` that an earlier guard, or the daemon in its absence, may have paused.
     pub fn go_on_if_stopped(&mut self, runs: &BTreeSet<RunId>) {
         let may_be = |run: &&RunId| self.guests.get(run).is_some_and(|guest| guest.may_be_stopped);
         let runs: BTreeSet<RunId> = runs.iter().filter(may_be).copied().collect();
@@ -183,7 +182,7 @@ impl Guests {
     fn tell(&mut self, runs: &BTreeSet<RunId>, what: &str, order: fn(&Grip) -> io::Result<()>) {
         for run in runs {
             let Some(guest) = self.guests.get_mut(run) else { continue };
-            // From here on it is as the last order says.
+            // From now on, this guard's last action determines the guest's state.
             guest.may_be_stopped = false;
             if let Some(grip) = &guest.grip
                 && let Err(error) = order(grip)
@@ -193,12 +192,12 @@ impl Guests {
         }
     }
 
-    /// Those that are to be stopped when the lease runs out.
+    /// Returns the runs that must be paused when the lease expires.
     pub fn protected(&self) -> BTreeSet<RunId> {
         self.guests.values().filter(|guest| guest.watched.protected).map(|guest| guest.watched.run).collect()
     }
 
-    /// Whether nothing runs that must not run without a lease.
+    /// Returns whether all protected guests are paused or gone.
     pub fn stand_still(&self) -> bool {
         let protected = self.guests.values().filter(|guest| guest.watched.protected);
         protected.filter_map(|guest| guest.watched.carrier.as_ref()).all(Carrier::is_still)

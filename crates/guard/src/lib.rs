@@ -48,12 +48,12 @@ pub use wire::{ClusterAddress, Surroundings};
 
 /// The guard's socket in the run directory.
 const SOCKET: &str = "guard.sock";
-/// What the guard watches, in the run directory: for the guard that comes after it.
+/// The file, in the run directory, in which the guard saves its runs for its successor.
 const RUNS: &str = "guard.runs";
-/// Locked by the guard that watches, in the run directory.
+/// The file, in the run directory, that the active guard locks.
 const LOCK: &str = "guard.lock";
 
-/// The times by which the guard of a node begins: those of its cluster's leases, as its daemon has noted their length.
+/// Returns the guard's initial times, from the lease duration that the daemon last recorded.
 pub fn times(state_dir: &std::path::Path) -> Times {
     Times::for_lease(std::time::Duration::from_millis(crate::files::noted_lease(state_dir).into()))
 }

@@ -22,20 +22,20 @@ use super::SOCKET;
 use super::wire::{ClusterAddress, Standing, Surroundings, ToDaemon, ToGuard, VERSION, Watched, line};
 use crate::clock::boottime;
 
-/// How often the daemon gives a sign of life.
+/// Interval between the daemon's heartbeats.
 const TICK: Duration = Duration::from_millis(100);
-/// The same where leases are longer than usual.
+/// With longer leases the interval grows, to keep this many heartbeats per lease.
 const TICKS_A_LEASE: u32 = 13;
 const RAREST_TICK: Duration = Duration::from_millis(500);
-/// A guard that has said nothing for that long after the lease ended has not stopped the guests either. It says something at
-/// each tick.
+/// A guard that stays silent this long after the lease expired has not paused the guests either. It answers every
+/// heartbeat.
 const SILENCE: Duration = Duration::from_millis(150);
-/// Pause before the guard is looked for again.
+/// Delay before reconnecting to the guard.
 const CONNECT_AGAIN: Duration = Duration::from_millis(50);
-/// How long the guard may take to answer a request.
+/// Timeout for the guard's answer to a request.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// Why the guard does not do what it is asked for.
+/// Why a request to the guard failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GuardError {
     /// There is no connection.
@@ -43,22 +43,22 @@ pub enum GuardError {
         "this node's guard is not running; it is the process 'cardume guard', which a service manager keeps running"
     )]
     NotConnected,
-    /// It did not answer.
+    /// The guard did not answer in time.
     #[error("this node's guard did not answer in time")]
     Late,
-    /// It refused.
+    /// The guard refused the request.
     #[error("this node's guard refuses: {0}")]
     Refused(String),
 }
 
-/// The daemon's connection to the guard of its node; it connects again by itself.
+/// The daemon's connection to its node's guard. It reconnects automatically.
 ///
-/// While no guard gives a sign of life this stops the protected guests itself when the last known lease ends, and ends a
-/// guard that hangs, so that the service manager starts another one.
+/// While no guard responds, the link itself pauses the protected guests when the last known lease expires. It kills a
+/// hung guard, so that the service manager starts another.
 pub struct GuardLink {
     socket: PathBuf,
     times: Times,
-    /// Until when the guard says that the lease lasts; zero if it never said so.
+    /// The lease's expiry time as last reported by the guard; zero before the first report.
     until: watch::Sender<Now>,
     connected: watch::Sender<bool>,
     standing: watch::Sender<Standing>,
@@ -69,27 +69,27 @@ pub struct GuardLink {
 
 #[derive(Default)]
 struct Known {
-    /// What the guard watches, or is to watch as soon as it is there.
+    /// The runs that the guard watches, or must watch once it connects.
     runs: BTreeMap<RunId, Run>,
-    /// To the guard that is connected.
+    /// The channel to the connected guard.
     out: Option<mpsc::UnboundedSender<ToGuard>>,
-    /// Requests that were not answered.
+    /// Outstanding requests.
     waiting: BTreeMap<u64, oneshot::Sender<Result<(), String>>>,
-    /// When the guard last gave a sign of life.
+    /// Time of the guard's last message.
     heard: Now,
-    /// The version of its messages, if it has named one.
+    /// The guard's protocol version, if it has stated one.
     version: Option<u32>,
 }
 
 struct Run {
     watched: Watched,
     grip: Option<Arc<Grip>>,
-    /// Stopped by this daemon, for want of a guard.
+    /// Paused by this daemon because no guard responded.
     stopped: bool,
 }
 
 impl GuardLink {
-    /// Looks for the guard of this run directory from now on.
+    /// Starts connecting to the guard of `run_dir`.
     pub fn start(run_dir: &std::path::Path, times: Times) -> Arc<Self> {
         let link = Arc::new(Self {
             socket: run_dir.join(SOCKET),
@@ -106,41 +106,41 @@ impl GuardLink {
         link
     }
 
-    /// Whether a guard answers.
+    /// Returns whether a guard is connected and has responded.
     pub fn connected(&self) -> bool {
         *self.connected.borrow()
     }
 
-    /// Whether the guard is of an older version than this daemon, and so ignores some of what it is told.
+    /// Returns whether the guard is older than this daemon, and therefore ignores some messages.
     pub fn is_outdated(&self) -> bool {
         self.connected() && self.lock().version < Some(VERSION)
     }
 
-    /// Until when the node's lease lasts, by [`boottime`]; past if it has none. It ends without a word: compare it with
+    /// Subscribes to the lease's expiry time, by [`boottime`]. Expiry causes no notification: compare the value with
     /// the clock.
     pub fn lease(&self) -> watch::Receiver<Now> {
         self.until.subscribe()
     }
 
-    /// Whether the lease holds now.
+    /// Returns whether the lease is valid now.
     pub fn holds(&self) -> bool {
         boottime() < *self.until.borrow()
     }
 
-    /// Waits for a lease that holds; whether there is one.
+    /// Waits for a valid lease. Returns false on timeout.
     pub async fn gets_lease(&self, within: Duration) -> bool {
         let mut until = self.until.subscribe();
         tokio::time::timeout(within, until.wait_for(|until| boottime() < *until)).await.is_ok()
     }
 
-    /// Tells the guard as whom to ask for the lease; `None` if the node is in no cluster. Until this was called everything is
-    /// as the guard knows it from the daemon before this one.
+    /// Sets the identity under which the guard renews; `None` outside a cluster. Until the first call, the guard keeps
+    /// the identity from the previous daemon.
     pub fn identify(&self, identity: Option<ha_rules::guard::Identity>) {
         let standing = identity.map_or(Standing::Outside, |identity| Standing::Inside(identity.into()));
         self.standing.send_if_modified(|told| std::mem::replace(told, standing) != standing);
     }
 
-    /// Tells the guard whom to ask.
+    /// Sends the guard the addresses of the possible masters.
     pub fn surround(&self, around: Surroundings) {
         self.around.send_if_modified(|told| {
             let changed = *told != around;
@@ -149,13 +149,13 @@ impl GuardLink {
         });
     }
 
-    /// Has the guard watch a run, and returns when it does. `carrier` is `None` for a run that nothing carries (the fake
-    /// hypervisor's). Repeatable; also to change `protection`.
+    /// Registers a run with the guard, and returns once it is watched. The VM identity is `None` for a run of the fake
+    /// hypervisor. May be repeated, also to change `protection`.
     ///
-    /// The run is known from now on even if there is no guard now: it is registered with the next one.
+    /// The run is remembered even if no guard is connected, and is registered with the next one.
     ///
     /// # Errors
-    /// See [`GuardError`]; a protected run must not go on then.
+    /// See [`GuardError`]. A protected run must then not be resumed.
     pub async fn register(
         self: &Arc<Self>,
         run: RunId,
@@ -165,10 +165,10 @@ impl GuardLink {
         answered(self.send(Watched::new(run, carrier, protection))?).await
     }
 
-    /// Has the guard put the cluster's address on this node, as on that of the master of `term`.
+    /// Asks the guard to add the master IP for the master of `term`.
     ///
     /// # Errors
-    /// See [`GuardError`]: it is not to be put on then.
+    /// See [`GuardError`]. The address must then not be added.
     pub async fn put_address_on(&self, term: u64, address: ClusterAddress) -> Result<(), GuardError> {
         let answer = self.request(&mut self.lock(), |number| ToGuard::PutAddressOn { number, term, address })?;
         answered(answer).await
@@ -187,22 +187,23 @@ impl GuardLink {
         Ok(answer)
     }
 
-    /// The same without waiting, where something of it is news: for runs that go on whatever the guard says.
+    /// Registers a run without waiting, if anything about it has changed. For runs that continue regardless of the
+    /// guard's answer.
     pub fn know(self: &Arc<Self>, run: RunId, carrier: Option<Carrier>, protection: Protection) {
         let watched = Watched::new(run, carrier, protection);
         let is_news = self.lock().runs.get(&run).is_none_or(|known| known.watched != watched);
         if is_news {
-            // With the next guard, if there is none.
+            // Without a guard, the run is registered with the next one.
             let _ = self.send(watched);
         }
     }
 
-    /// How a run was registered last.
+    /// Returns the protection with which a run was last registered.
     pub fn protection(&self, run: RunId) -> Option<Protection> {
         self.lock().runs.get(&run).map(|known| known.watched.protection())
     }
 
-    /// Forgets the runs that are not among these and not carried by a process, whose end is seen without being told.
+    /// Forgets the runs that are not in `here` and have no process. The exit of a process is detected directly.
     pub fn retain(&self, here: &BTreeSet<RunId>) {
         let mut known = self.lock();
         let without = |it: &Run| it.grip.as_ref().is_none_or(|grip| grip.process().is_none());
@@ -233,7 +234,7 @@ impl GuardLink {
         self.request(&mut known, |number| ToGuard::Register { number, watched })
     }
 
-    /// Forgets the run when its process ends; the guard sees that by itself.
+    /// Forgets the run when its process exits. The guard detects that independently.
     fn follow(self: &Arc<Self>, run: RunId, grip: Grip) -> Arc<Grip> {
         let grip = Arc::new(grip);
         let (watched, link) = (Arc::clone(&grip), Arc::downgrade(self));
@@ -256,13 +257,13 @@ impl GuardLink {
         self.known.lock()
     }
 
-    /// A guard is there: it hears of everything.
+    /// Sends the full state to a newly connected guard.
     fn greet(&self, out: mpsc::UnboundedSender<ToGuard>) {
         let mut known = self.lock();
         known.heard = boottime();
         known.version = None;
         let _ = out.send(ToGuard::Hello(VERSION));
-        // Before the runs, so that the guard asks for a lease while it takes the rest.
+        // Before the runs, so that the guard can request a lease while it processes them.
         let _ = out.send(ToGuard::Tick(*self.standing.borrow()));
         let _ = out.send(ToGuard::Surroundings(self.around.borrow().clone()));
         known.out = Some(out);
@@ -285,7 +286,8 @@ impl GuardLink {
             ToDaemon::Hello(version) => known.version = Some(version),
             ToDaemon::Lease(until) => {
                 if boottime() < until {
-                    // It was only late: what was stopped in its place is its own again, and goes on with the next lease.
+                    // The guard was only late. Hand back the guests paused in its place; they resume with the next
+                    // lease.
                     self.register_again(&mut known, |run| run.stopped);
                 }
                 drop(known);
@@ -294,7 +296,7 @@ impl GuardLink {
             }
             ToDaemon::Answered { number, outcome } => {
                 if let Some(waiting) = known.waiting.remove(&number) {
-                    // Who asked may have gone.
+                    // The caller may have given up.
                     let _ = waiting.send(outcome);
                 }
             }
@@ -309,7 +311,7 @@ impl GuardLink {
         self.connected.send_if_modified(|connected| std::mem::replace(connected, false));
     }
 
-    /// In the guard's place (L9): it has not been heard of since the lease ended.
+    /// Pauses the protected guests in the guard's place if the lease has expired and the guard is silent (L9).
     fn stop_if_nobody_does(&self, now: Now) {
         let mut known = self.lock();
         if now < *self.until.borrow() || now < known.heard + SILENCE {
@@ -343,7 +345,7 @@ async fn answered(answer: oneshot::Receiver<Result<(), String>>) -> Result<(), G
     }
 }
 
-/// Connects, and connects again.
+/// Maintains the connection to the guard.
 async fn connect(link: Weak<GuardLink>) {
     while let Some(link) = link.upgrade() {
         if let Ok(stream) = UnixStream::connect(&link.socket).await {
@@ -358,9 +360,9 @@ async fn connect(link: Weak<GuardLink>) {
     }
 }
 
-/// Talks to a guard until one of both ends. A guard that hangs is killed.
+/// Runs one connection to a guard until either side closes it. Kills a hung guard.
 async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
-    // That of the process that listens there; the connection keeps it from being another's by now.
+    // The listening process. The open connection ensures that its pid has not been reused.
     let guard = match stream.peer_cred()?.pid() {
         Some(pid) if pid > 0 => Some(Pidfd::open(pid)?),
         _ => None,
@@ -372,12 +374,12 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut lines = BufReader::new(reader).lines();
-    // When this daemon last looked, and since when it has done so without a break.
+    // Time of this daemon's last tick, and since when it has ticked without a stall.
     let (mut looked, mut awake) = (boottime(), boottime());
     loop {
         let message = tokio::select! {
             biased;
-            // First whatever the guard has said: a daemon that is late itself must not take it for dead.
+            // Read the guard's messages first, so that a delayed daemon does not take it for dead.
             said = lines.next_line() => {
                 let Some(text) = said? else { return Ok(()) };
                 match serde_json::from_str(&text) {
@@ -391,11 +393,11 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
             Ok(()) = standing.changed() => ToGuard::Tick(*standing.borrow_and_update()),
             _ = ticks.tick() => {
                 let now = boottime();
-                // One that stood still itself has not read yet what was said meanwhile.
+                // After a stall of its own, the daemon has not yet read the messages sent meanwhile.
                 if now.saturating_sub(looked) > link.times.guard_silence / 2 {
                     awake = now;
                 }
-                // Where leases are long, machines are slow: a guard that has answered is left in peace for longer.
+                // Long leases indicate slow machines, so send fewer heartbeats to a responsive guard.
                 if link.lock().heard >= looked {
                     ticks.reset_after((link.until.borrow().saturating_sub(now) / TICKS_A_LEASE).clamp(TICK, RAREST_TICK));
                 }
@@ -407,13 +409,13 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
                     }
                     return Err(io::Error::from(io::ErrorKind::TimedOut));
                 }
-                // In a task of its own: a sign of life of a runtime that still takes on work.
+                // Running a task proves that the runtime still schedules work.
                 let _ = tokio::spawn(async {}).await;
                 ToGuard::Tick(*link.standing.borrow())
             }
         };
         let message = line(&message);
-        // A guard that hangs does not read either.
+        // A hung guard does not read either.
         match tokio::time::timeout(link.times.guard_silence, writer.write_all(&message)).await {
             Ok(written) => written?,
             Err(_) => return Err(io::Error::from(io::ErrorKind::TimedOut)),
@@ -421,12 +423,12 @@ async fn session(link: &GuardLink, stream: UnixStream) -> io::Result<()> {
     }
 }
 
-/// Stops protected guests when nobody else does.
+/// Pauses protected guests whenever the guard fails to.
 async fn look_after(link: Weak<GuardLink>) {
     while let Some(link) = link.upgrade() {
         let (mut until, now) = (link.lease(), boottime());
         link.stop_if_nobody_does(now);
-        // Nothing is to be done while the lease holds. The limit is for a machine that sleeps, which timers do not count.
+        // Nothing to do while the lease is valid. The upper bound covers a suspend, which timers do not count.
         let due = (link.lock().heard + SILENCE).max(*until.borrow());
         let left = due.saturating_sub(now).clamp(TICK / 4, link.times.guard_silence);
         drop(link);

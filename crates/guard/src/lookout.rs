@@ -1,8 +1,9 @@
-//! What is left when the guard is ended on purpose: protected guests go on, but not beyond their lease.
+//! The lease enforcer: a process that outlives a cleanly stopped guard, so that protected guests keep running, but not
+//! beyond their lease.
 //!
-//! A guard that is restarted by an operator or a package is back within a second, and its guests should not notice. One that
-//! is not back when the lease ends must not leave guests running that another node takes over. A guard can't wait for either
-//! itself: service managers start the next one only when it has ended.
+//! A guard restarted by an operator or a package upgrade is back within a second, and its guests should not notice. If
+//! it is not back when the lease expires, no guest that another node takes over may keep running. The guard cannot wait
+//! for that itself, because service managers start the next guard only after it has exited.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
@@ -19,25 +20,25 @@ use super::{LOCK, RUNS};
 use crate::clock::boottime;
 use crate::files;
 
-/// How often it is looked whether the next guard is there.
+/// Interval for checking whether the next guard has started.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Starts [`lookout`] in a process of its own, which outlives this one.
+/// Starts [`enforce_lease`] in a separate process that outlives this one.
 pub(super) fn start(command: &[OsString], until: Now) -> std::io::Result<u32> {
     let mut process = Command::new(&command[0]);
     process.args(&command[1..]).arg(until.as_millis().to_string()).arg(std::process::id().to_string());
-    // A signal to the whole group of the guard is not for it.
+    // Keep it out of reach of signals to the guard's process group.
     process.stdin(Stdio::null()).process_group(0).spawn().map(|child| child.id())
 }
 
-/// Waits for the end of the lease and stops the guests that the last guard watched, unless there is a new one by then. The
-/// last one was process `guard`, which may not have ended yet.
+/// Waits for the lease to expire and pauses the previous guard's protected guests, unless a new guard starts first.
+/// `guard` is the previous guard's pid; it may not have exited yet.
 ///
 /// # Errors
-/// When the run directory or a timer can't be used.
+/// If the run directory or a timer can't be used.
 pub async fn lookout(run_dir: &Path, until: Now, guard: i32) -> std::io::Result<()> {
     let alarm = Alarm::new()?;
-    // Handles first: what has its number by then may be another process.
+    // Open the handles now, since a pid could be reused by the time the lease expires.
     let left = LeftBehind::read(&run_dir.join(RUNS), &crate::clock::boot_id()?);
     let protected = left.runs.into_iter().filter(|watched| watched.protected);
     let guests: Vec<_> = protected.filter_map(|it| Some((it.run, it.carrier?.open().ok()??))).collect();
@@ -50,7 +51,7 @@ pub async fn lookout(run_dir: &Path, until: Now, guard: i32) -> std::io::Result<
         }
         let now = boottime();
         if now >= until {
-            // With the lock: no new guard lets go on what is stopped after that.
+            // Hold the lock, so that a new guard cannot resume a guest that is then paused here.
             let locked = files::try_lock(&lock)?;
             for (run, grip) in &guests {
                 if let Err(error) = grip.stop() {
@@ -59,7 +60,7 @@ pub async fn lookout(run_dir: &Path, until: Now, guard: i32) -> std::io::Result<
             }
             drop(locked);
             if let Some(mut watchdog) = watchdog {
-                // It has to be opened to be stopped.
+                // The watchdog must be opened before it can be stopped.
                 watchdog.feed(now);
                 watchdog.stop();
             }

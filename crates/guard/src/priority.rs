@@ -1,18 +1,19 @@
-//! What the guard and the daemon ask of the kernel for themselves: to run before others, and that the guard's memory stays.
+//! Scheduling priority for the guard and the daemon, and memory locking for the guard.
 #![allow(unsafe_code)] // MCL_ONFAULT, sched_setscheduler and setpriority have no safe wrappers in nix.
 
 use nix::errno::Errno;
 
-/// Of the daemon's threads: three times the share of an ordinary process. Guests wait for it at each write, and other nodes
-/// take one that says nothing for dead; but a resync may keep it busy for hours, and guests need their share, too.
+/// Nice value of the daemon's threads, for three times the CPU share of a normal process. Guests wait for the daemon on
+/// every write, and other nodes declare a silent one dead. It is not higher because a resync can keep it busy for
+/// hours.
 const NICE: libc::c_int = -5;
-/// Of the guard: above everything that is not realtime, below what the kernel itself runs so.
+/// Real-time priority of the guard: above all normal processes, below the kernel's real-time threads.
 const PRIORITY: libc::c_int = 10;
 
-/// Locks this process's memory as it comes into use, and gives this thread realtime priority; its children and other
-/// threads do not inherit that. What is refused is said once in the log: the guard works without.
+/// Locks this process's memory as it is faulted in, and gives this thread real-time priority, which children and other
+/// threads do not inherit. Failures are only logged, since the guard works without either.
 pub fn guard() {
-    // Only what is touched: all of the program would be tens of MiB, of which the guard uses little.
+    // Lock only touched pages: the whole executable is tens of MiB, of which the guard uses little.
     let flags = libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT;
     // SAFETY: the call takes an integer and no memory.
     if let Err(error) = Errno::result(unsafe { libc::mlockall(flags) }) {
@@ -26,8 +27,7 @@ pub fn guard() {
     }
 }
 
-/// Gives this thread of the daemon a larger share of the processors; processes that it starts do not inherit that. What is
-/// refused changes nothing.
+/// Raises the CPU share of this daemon thread; child processes do not inherit it. Failure is harmless.
 pub fn daemon_thread() {
     let param = libc::sched_param { sched_priority: 0 };
     // SAFETY: the pointer is to a value that outlives the call, which only reads it. Zero is this thread.

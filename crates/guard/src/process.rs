@@ -1,4 +1,4 @@
-//! The guard's one task: it is told what happened, and does what [`ha_rules::guard::Guard`] wants done.
+//! The guard's event loop: feeds events to [`ha_rules::guard::Guard`] and executes its effects.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -28,27 +28,27 @@ use super::{LOCK, RUNS, SOCKET, lookout, server};
 use crate::clock::boottime;
 use crate::files;
 
-/// How long the daemon may take for an orderly end.
+/// Timeout for the daemon's clean shutdown.
 const LAST_WORDS: Duration = Duration::from_secs(8);
-/// How long the guard before this one may take to end.
+/// Timeout for the previous guard to exit.
 const PREDECESSOR: Duration = Duration::from_secs(3);
-/// The alarm is never set closer than this: what is due at once is done without it.
+/// Minimum distance of the alarm; anything due sooner is handled by that tick.
 const SHORTEST: Duration = Duration::from_micros(500);
-/// Nor farther than this.
+/// Maximum distance of the alarm.
 const LONGEST: Duration = Duration::from_secs(1);
 
-/// What a guard has to know.
+/// The guard's configuration.
 #[derive(Clone, Debug)]
 pub struct GuardConfig {
-    /// The node's folder for what must survive a reboot.
+    /// The node's state directory.
     pub state_dir: PathBuf,
-    /// The node's folder for what must not.
+    /// The node's run directory.
     pub run_dir: PathBuf,
     /// Program and arguments of the daemon.
     pub daemon: Vec<OsString>,
-    /// Program and arguments of [`lookout`], without the time.
+    /// Program and arguments of the lease enforcer, without the expiry time and pid.
     pub lookout: Vec<OsString>,
-    /// The times of leases.
+    /// The lease timing parameters.
     pub times: Times,
     /// The device of a watchdog to feed.
     pub watchdog: Option<PathBuf>,
@@ -57,7 +57,7 @@ pub struct GuardConfig {
 /// Why the guard does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum GuardStartError {
-    /// Another one is there.
+    /// Another guard is running.
     #[error("another guard already watches {}; stop it first", .0.display())]
     InUse(PathBuf),
     /// The run directory can't be used.
@@ -65,35 +65,36 @@ pub enum GuardStartError {
     Files {
         /// The run directory.
         path: PathBuf,
-        /// The system's reason.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// The system refuses a timer or signals.
+    /// A timer or signal handler can't be set up.
     #[error("cannot set up the guard's timer or signal handlers")]
     System(#[from] io::Error),
 }
 
-/// What happens around the guard.
+/// An input to the guard's event loop.
 pub(super) enum Input {
-    /// A daemon connected; the number is that of the connection.
+    /// A daemon connected; carries the connection number.
     Connected(u64, mpsc::UnboundedSender<ToDaemon>),
-    /// It said something.
+    /// A message from a daemon.
     Said(u64, ToGuard),
-    /// The connection is over.
+    /// The connection was closed.
     Disconnected(u64),
-    /// Somebody answered a request for the lease.
+    /// An answer to a renewal request.
     Answer(u64, Answer),
-    /// The node's identity was read.
+    /// The node's identity was loaded.
     Identity(Whose, Result<Client, String>),
-    /// A guest's process has ended.
+    /// A guest's process has exited.
     Gone(RunId, Arc<Grip>),
 }
 
-/// Runs the guard of this node until a signal ends it; to be called on a single-threaded runtime. See [`crate::priority::guard`].
+/// Runs this node's guard until a signal stops it. Call it on a single-threaded runtime; see
+/// [`crate::priority::guard`].
 ///
-/// At the end the daemon is ended in good order; protected guests go on under [`lookout`] until their lease ends, or the next
-/// guard watches them.
+/// On exit, the daemon is shut down cleanly. Protected guests keep running under the lease enforcer until their lease
+/// expires or the next guard adopts them.
 ///
 /// # Errors
 /// See [`GuardStartError`].
@@ -124,11 +125,11 @@ pub async fn run(config: GuardConfig) -> Result<(), GuardStartError> {
     };
     process.guests.surround(left.around);
     for watched in left.runs {
-        // One that has ended meanwhile is no news.
+        // A guest that has exited meanwhile is simply dropped.
         let _ = process.watch(watched).await;
     }
-    // Behind the guests, so that the first lease lets them go on: it is asked for after they were stopped. The daemon may be
-    // the one that hangs: it has to be heard within the usual time from now on.
+    // After the guests, so that the first request follows their pause and its grant resumes them. This also starts the
+    // heartbeat timeout, since the daemon may be hung.
     process.hear(ToGuard::Tick(left.identity.map_or(Standing::Outside, Standing::Inside))).await;
     tokio::spawn(server::accept(listener, sender));
     process.work(inbox, &alarm, signals).await?;
@@ -136,7 +137,7 @@ pub async fn run(config: GuardConfig) -> Result<(), GuardStartError> {
     Ok(())
 }
 
-/// The right to be the guard of this node. One that is about to end may have it yet.
+/// Takes the guard's lock, waiting briefly for a predecessor that is exiting.
 async fn lock(config: &GuardConfig) -> Result<File, GuardStartError> {
     let give_up = Instant::now() + PREDECESSOR;
     loop {
@@ -149,7 +150,7 @@ async fn lock(config: &GuardConfig) -> Result<File, GuardStartError> {
     }
 }
 
-/// Goes through the motions once with nothing at stake: what is to be done when the node is in distress is in memory then.
+/// Runs the lease expiry code once on dummy data, so that its pages are resident when the node is under pressure.
 fn rehearse(times: Times) {
     let (now, mut out) = (boottime(), Vec::new());
     let mut machine = Guard::new(times, now);
@@ -157,7 +158,7 @@ fn rehearse(times: Times) {
     machine.step(now + times.park, Event::Tick, &mut out);
     let own = i32::try_from(std::process::id()).ok().and_then(|pid| hypervisor::ProcessId::of(pid).ok());
     if let Some(Ok(Some(process))) = own.map(|own| own.open()) {
-        // It runs already.
+        // This process is already running, so the signal has no effect.
         let _ = process.signal(nix::sys::signal::Signal::SIGCONT);
     }
 }
@@ -169,13 +170,13 @@ struct Process {
     guests: Guests,
     renewals: Renewals,
     daemon: Supervisor,
-    /// The newest connection of a daemon: older ones do not count.
+    /// The daemon's newest connection. Older ones are ignored.
     connection: Option<(u64, mpsc::UnboundedSender<ToDaemon>)>,
-    /// What the daemon was told last of the lease.
+    /// The lease expiry time last sent to the daemon.
     until: Now,
-    /// The cluster's address was taken off when it had to be. As long as not, nobody is told so.
+    /// Whether the last removal of the master IP succeeded. Until it does, renewals do not report the IP as gone.
     address_is_gone: bool,
-    /// The daemon is ending, and is killed then.
+    /// Set during shutdown: when the daemon will be killed.
     ending: Option<Instant>,
     out: Vec<Effect>,
 }
@@ -198,7 +199,7 @@ impl Process {
                     rang?;
                     self.step(Event::Tick).await;
                 }
-                // The sender is kept by those who listen for the daemon.
+                // The channel never closes, since the accept task holds a sender.
                 Some(input) = inbox.recv() => self.take(input).await,
                 () = self.daemon.step() => {}
                 _ = terminate.recv() => self.begin_end(),
@@ -213,8 +214,8 @@ impl Process {
         Ok(())
     }
 
-    /// The watchdog is fed while the node has a lease, and while nothing runs that needs one: a node that has only lost the
-    /// others is not reset.
+    /// Feeds the watchdog while the lease is valid or no protected guest is running, so that a merely isolated node is
+    /// not reset.
     fn feed_watchdog(&mut self, now: Now) {
         if let Some(watchdog) = &mut self.watchdog
             && (self.machine.holds(now) || self.guests.stand_still())
@@ -245,7 +246,7 @@ impl Process {
                     _ => BTreeSet::new(),
                 };
                 self.step(Event::Answer { q, answer }).await;
-                // A grant that was of no use leaves the lease as it was, and that may have run out.
+                // A grant that was rejected leaves the lease unchanged, and possibly expired.
                 if self.machine.holds(boottime()) {
                     self.guests.go_on_if_stopped(&granted);
                 }
@@ -294,11 +295,11 @@ impl Process {
         }
     }
 
-    /// Watches a run; it is stopped already when this returns, if it must not go on.
+    /// Starts watching a run. If it must not execute, it is paused on return.
     async fn watch(&mut self, watched: Watched) -> Result<(), String> {
         let (run, protection) = (watched.run, watched.protection());
         if self.guests.is_another(&watched) {
-            // The end of the first one was not seen yet.
+            // The exit of the run's previous VM has not been seen yet.
             self.step(Event::Ended(run)).await;
         }
         self.guests.add(watched)?;
@@ -308,7 +309,7 @@ impl Process {
 
     fn tell(&self, message: ToDaemon) {
         if let Some((_, out)) = &self.connection {
-            // It may be over; the daemon connects again.
+            // If the connection has closed, the daemon reconnects.
             let _ = out.send(message);
         }
     }
@@ -323,7 +324,7 @@ impl Process {
                     }
                     let without_address = if self.address_is_gone { without_address } else { 0 };
                     let ha_rules::guard::Identity { inc, node, life } = identity;
-                    // What must not run without a lease was told to stand still, so it may begin.
+                    // Protected guests without a lease have been paused, so the watchdog may start.
                     if let Some(watchdog) = &mut self.watchdog
                         && !watchdog.start(boottime).await
                     {
@@ -358,7 +359,7 @@ impl Process {
         }
     }
 
-    /// Says in the log when the lease comes and goes.
+    /// Logs when the lease is acquired or lost.
     fn note(&mut self, until: Now) {
         let (now, before) = (boottime(), std::mem::replace(&mut self.until, until));
         match (before > now, until > now) {
@@ -377,10 +378,10 @@ impl Process {
         added.map_err(|error| crate::chain(&error))
     }
 
-    /// Takes the cluster's address off this node.
+    /// Removes the master IP from this node.
     async fn drop_address(&mut self) {
         self.address_is_gone = match &self.guests.around().address {
-            // No daemon has said where it would be, so none of this guard's time has put it there.
+            // No daemon has reported the address, so none has added it under this guard.
             None => true,
             Some(it) => match take_off(it).await {
                 Ok(()) => true,
@@ -401,7 +402,7 @@ impl Process {
         }
     }
 
-    /// The last thing: protected guests are not left alone.
+    /// Hands the protected guests to the lease enforcer before exiting.
     fn end(mut self) {
         let protected = self.guests.protected();
         let watchdog = self.watchdog.take();
@@ -409,7 +410,7 @@ impl Process {
             watchdog.into_iter().for_each(Watchdog::stop);
             return;
         }
-        // It can be opened once at a time, and goes on when it is closed.
+        // Only one process can have it open, and it keeps running when closed.
         drop(watchdog);
         match lookout::start(&self.config.lookout, self.machine.until()) {
             Ok(pid) => {
@@ -439,7 +440,7 @@ async fn at(when: Option<Instant>) {
     }
 }
 
-/// Runs, for the log.
+/// Formats run ids for the log.
 fn list(runs: &BTreeSet<RunId>) -> String {
     runs.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }

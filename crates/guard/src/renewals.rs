@@ -1,4 +1,4 @@
-//! Asking for the lease.
+//! Sends the guard's renewal requests.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,23 +12,23 @@ use tokio::sync::mpsc;
 use super::process::Input;
 use super::wire::Surroundings;
 
-/// Where the master answers a [`Renew`], on the port between nodes.
+/// Path of [`Renew`] requests on the node port.
 pub const LEASE_PATH: &str = "/lease";
 
-/// Asks over the port between nodes, as the node that the state directory says this is.
+/// The client for renewal requests, which uses the identity in the state directory.
 pub(super) struct Renewals {
     identity_dir: PathBuf,
     client: Option<(Whose, Client)>,
-    /// Read from the disk beside everything else.
+    /// The identity that is being loaded in the background.
     loading: Option<Whose>,
-    /// The files have changed since they were read. The old client is used until the new one is there.
+    /// The files have changed since they were loaded. The old client is used until the new one is ready.
     is_stale: bool,
-    /// To be sent as soon as it was read.
+    /// A request to send once the identity is loaded.
     waiting: Option<(Renew, Option<NodeId>)>,
     inbox: mpsc::UnboundedSender<Input>,
 }
 
-/// Whose identity it is.
+/// The incarnation and node that an identity belongs to.
 pub(super) type Whose = (Incarnation, NodeId);
 
 impl Renewals {
@@ -36,12 +36,12 @@ impl Renewals {
         Self { identity_dir, client: None, loading: None, is_stale: false, waiting: None, inbox }
     }
 
-    /// Has the identity read again before the next request.
+    /// Causes the identity to be reloaded before the next request.
     pub fn reload(&mut self) {
         self.is_stale = true;
     }
 
-    /// Gets ready to ask in that name.
+    /// Starts loading the identity for `key`, unless it is current.
     pub fn prepare(&mut self, whose: Whose) {
         let is_loaded = !self.is_stale && self.client.as_ref().is_some_and(|(loaded, _)| *loaded == whose);
         if self.loading == Some(whose) || is_loaded {
@@ -55,12 +55,12 @@ impl Renewals {
                 Ok(_) => Err("it belongs to another node".to_owned()),
                 Err(error) => Err(crate::chain(&error)),
             };
-            // The guard may have ended.
+            // The guard may have exited.
             let _ = inbox.send(Input::Identity(whose, loaded));
         });
     }
 
-    /// What came of [`Self::prepare`]. The rest is for a request that waited for it.
+    /// Handles the result of [`Self::prepare`], and sends any request that was waiting for it.
     pub fn loaded(&mut self, whose: Whose, loaded: Result<Client, String>, around: &Surroundings, within: Duration) {
         self.loading = self.loading.filter(|loading| *loading != whose);
         match loaded {
@@ -77,9 +77,9 @@ impl Renewals {
         }
     }
 
-    /// Asks the master if it is known, else everybody who may be it, on both networks. Each in a task of its own: nobody who
-    /// hangs holds up the next request. An answer is waited for as long as a lease: one that comes later would grant
-    /// what has run out.
+    /// Sends a request to the master or, if it is unknown, to every possible master, on both networks. Each call has
+    /// its own task, so a hung peer delays nothing. The timeout is one lease duration, since a later grant would
+    /// already have expired.
     pub fn ask(&mut self, renew: &Renew, master: Option<NodeId>, around: &Surroundings, within: Duration) {
         let whose = (renew.inc, renew.node);
         self.prepare(whose);
@@ -95,7 +95,7 @@ impl Renewals {
                 let asked: Result<Answer, CallError> =
                     client.call_json(node.0, address, Lane::Raft, LEASE_PATH, &renew, within).await;
                 match asked {
-                    // The guard may have ended.
+                    // The guard may have exited.
                     Ok(answer) => drop(inbox.send(Input::Answer(renew.q, answer))),
                     Err(error) => tracing::debug!(%node, error = crate::chain(&error), "no answer to a lease renewal"),
                 }

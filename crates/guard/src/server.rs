@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use super::process::Input;
 use super::wire::{ToDaemon, ToGuard, line};
 
-/// Opens the socket, for this user alone. What an earlier guard left is removed.
+/// Opens the socket, accessible only to this user, replacing any left by an earlier guard.
 pub(super) fn bind(path: &Path) -> io::Result<UnixListener> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -23,7 +23,7 @@ pub(super) fn bind(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Hands daemons to the guard as they connect.
+/// Accepts connections from daemons, and forwards their messages to the event loop.
 pub(super) async fn accept(listener: UnixListener, inbox: mpsc::UnboundedSender<Input>) {
     let own = nix::unistd::geteuid().as_raw();
     let mut number = 0;
@@ -36,7 +36,7 @@ pub(super) async fn accept(listener: UnixListener, inbox: mpsc::UnboundedSender<
                 continue;
             }
         };
-        // The socket's mode says the same, unless somebody changed it.
+        // The socket's mode enforces this too, unless it was changed.
         match stream.peer_cred() {
             Ok(peer) if peer.uid() == own || peer.uid() == 0 => {}
             _ => continue,
@@ -49,7 +49,7 @@ pub(super) async fn accept(listener: UnixListener, inbox: mpsc::UnboundedSender<
 async fn serve(stream: UnixStream, number: u64, inbox: mpsc::UnboundedSender<Input>) {
     let (reader, mut writer) = stream.into_split();
     let (out, mut messages) = mpsc::unbounded_channel::<ToDaemon>();
-    // The guard may have ended; so does this then.
+    // If the guard has exited, this task ends too.
     let _ = inbox.send(Input::Connected(number, out));
     let mut lines = BufReader::new(reader).lines();
     loop {
@@ -62,7 +62,7 @@ async fn serve(stream: UnixStream, number: u64, inbox: mpsc::UnboundedSender<Inp
                 }
             }
             message = messages.recv() => {
-                // None: a newer connection counts.
+                // `None`: a newer connection has replaced this one.
                 let Some(message) = message else { break };
                 if writer.write_all(&line(&message)).await.is_err() {
                     break;

@@ -1,7 +1,7 @@
-//! Protected guests at a shutdown of the machine (protocol, 9.1).
+//! Kills protected guests when the machine shuts down (protocol, 9.1).
 //!
-//! systemd sends SIGCONT to every process that is left at the end. A guest that was paused for lack of a lease may run on
-//! another node by then, so it has to be gone before.
+//! At the end of a shutdown, systemd sends SIGCONT to every remaining process. A guest that was paused for lack of a
+//! lease may be running on another node by then, so it must be killed first.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ pub fn kill_paused(run_dir: &Path, boot: &str) {
     kill(run_dir, boot, Carrier::is_still);
 }
 
-/// Kills all protected guests: one that still runs would be paused when the guard has ended.
+/// Kills all protected guests, since those still running would be paused once the guard exits.
 pub fn kill_protected(run_dir: &Path, boot: &str) {
     kill(run_dir, boot, |_| true);
 }

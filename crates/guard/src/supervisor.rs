@@ -1,4 +1,4 @@
-//! Keeps the daemon running.
+//! Supervises the daemon: starts, adopts and restarts it.
 
 use std::ffi::OsString;
 use std::io;
@@ -15,35 +15,35 @@ use tokio::time::Instant;
 
 use crate::files;
 
-/// A daemon that has run this long was well: the next one is started without delay.
+/// A daemon that ran this long was healthy, and is restarted without delay.
 const WELL: Duration = Duration::from_secs(10);
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 const LONGEST_DELAY: Duration = Duration::from_secs(3);
-/// How long a daemon that was just started may take for its first word.
+/// Timeout for a new daemon's first message.
 const FIRST_WORD: Duration = Duration::from_secs(10);
-/// How often it is looked whether a daemon still has the run directory that can't be watched.
+/// Interval for polling the run directory's lock while its holder can't be watched.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// The daemon of this node: ours, or one that an earlier guard started.
+/// The supervisor of this node's daemon, whether started by this guard or an earlier one.
 pub(super) struct Supervisor {
     /// Program and arguments.
     command: Vec<OsString>,
     run_dir: PathBuf,
     daemon: Daemon,
-    /// Before the next start, if this daemon ends before it was well.
+    /// Delay before the next start if this daemon exits early.
     delay: Duration,
-    /// This one has said something.
+    /// Whether the current daemon has sent a message.
     lives: bool,
-    /// No other one is started.
+    /// Set during shutdown, when no new daemon is started.
     ending: bool,
 }
 
 enum Daemon {
-    /// None; the next one is started then.
+    /// No daemon; the next one is started at `start`.
     None {
         start: Instant,
     },
-    /// It is being started: the program has to be read from a disk, which must hold up nothing else.
+    /// Being spawned on another thread, since reading the executable from disk must not block the guard.
     Starting(JoinHandle<io::Result<Child>>),
     Child {
         child: Box<Child>,
@@ -61,8 +61,8 @@ impl Supervisor {
         Self { command, run_dir, daemon, delay: Duration::ZERO, lives: false, ending: false }
     }
 
-    /// Starts a daemon where there is none, when it is time, and waits for its end. Returns whenever something of that was
-    /// done; to be called again and again. Cancelling it does no harm.
+    /// Advances supervision by one event: starts a daemon when due, or waits for it to exit. Call it in a loop.
+    /// Cancel-safe.
     pub async fn step(&mut self) {
         match &mut self.daemon {
             Daemon::None { .. } if self.ending => std::future::pending().await,
@@ -101,13 +101,13 @@ impl Supervisor {
         }
     }
 
-    /// The daemon has said something.
+    /// Records that the daemon has sent a message.
     pub fn lives(&mut self) {
         self.lives = true;
     }
 
     fn give_up(&mut self) {
-        // Once: a process in the middle of its end can't be hurried.
+        // Signal only once: a dying process can't be hurried.
         self.lives = true;
         tracing::error!("the daemon has not responded since it was started; killing and restarting it");
         self.signal(Signal::SIGKILL);
@@ -121,7 +121,7 @@ impl Supervisor {
         };
     }
 
-    /// The daemon that has the run directory, if there is one.
+    /// Returns the daemon that holds the run directory's lock, if any.
     fn living(&self) -> Option<Daemon> {
         let lock = files::lock_file(&self.run_dir);
         let again = || Daemon::None { start: Instant::now() + LOOK };
@@ -132,7 +132,7 @@ impl Supervisor {
                 return Some(again());
             }
         };
-        // Still held after it was opened: so this is its holder, and not somebody who got its number.
+        // The lock is still held after opening the pidfd, so the pid was not reused.
         match holder.map(Pidfd::open) {
             Some(Ok(process)) if matches!(files::holder(&lock), Ok(Some(still)) if still == holder) => {
                 tracing::info!(pid = holder, "adopted a running daemon");
@@ -172,12 +172,12 @@ impl Supervisor {
         self.delay = (self.delay * 2).clamp(FIRST_DELAY, LONGEST_DELAY);
     }
 
-    /// Ends a daemon that hangs, unless it was started less than `age` ago; [`Self::step`] starts another one.
+    /// Kills a hung daemon, unless it was started less than `age` ago. [`Self::step`] then starts another.
     pub fn replace(&mut self, age: Duration) {
         let is_old = match &self.daemon {
             Daemon::None { .. } | Daemon::Starting(_) => false,
             Daemon::Child { since, .. } => since.elapsed() >= age,
-            // It was there before this guard.
+            // It predates this guard.
             Daemon::Adopted { .. } => true,
         };
         if is_old {
@@ -186,18 +186,18 @@ impl Supervisor {
         }
     }
 
-    /// Has the daemon end in good order, and starts no other one.
+    /// Asks the daemon to shut down cleanly, and starts no other.
     pub fn end(&mut self) {
         self.ending = true;
         self.signal(Signal::SIGTERM);
     }
 
-    /// Ends it at once.
+    /// Kills the daemon.
     pub fn kill(&mut self) {
         self.signal(Signal::SIGKILL);
     }
 
-    /// Whether there is none.
+    /// Returns whether no daemon is running.
     pub fn is_gone(&self) -> bool {
         matches!(self.daemon, Daemon::None { .. })
     }
@@ -205,7 +205,7 @@ impl Supervisor {
     fn signal(&mut self, signal: Signal) {
         let sent = match &self.daemon {
             Daemon::None { .. } | Daemon::Starting(_) => Ok(()),
-            // It has its number until it is waited for.
+            // The pid stays valid until the child is reaped.
             Daemon::Child { child, .. } => match child.id().map(i32::try_from) {
                 Some(Ok(pid)) => kill(Pid::from_raw(pid), signal).map_err(io::Error::from),
                 _ => Ok(()),

@@ -1,7 +1,7 @@
-//! Real guards with real processes: a daemon that does nothing but talk to its guard, `sleep`s as guests, and a master that
-//! says what the test wants.
+//! Tests with real processes: a guard, a daemon that only talks to it, `sleep` processes as guests, and a scripted
+//! master.
 //!
-//! A test is the service manager. Guard, daemon and lookout are this very program in other roles.
+//! The test acts as service manager. Guard, daemon and lease enforcer are this same executable in other roles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,11 +26,11 @@ use super::wire::Surroundings;
 use super::{GuardConfig, GuardLink, LOCK, RUNS};
 use crate::files;
 
-/// A bound for what has to happen at once: only a fault makes a test wait for its end.
+/// Timeout for events that should be immediate; only a failing test reaches it.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Says in which role this program runs.
+/// Environment variable with this process's role.
 const ROLE: &str = "CARDUME_TEST_GUARD_ROLE";
-/// And in which folder.
+/// Environment variable with the test's directory.
 const DIR: &str = "CARDUME_TEST_GUARD_DIR";
 
 const NODE: NodeId = NodeId(1);
@@ -39,14 +39,14 @@ const LIFE: Life = Life(3);
 const PROTECTED: RunId = RunId(7);
 const UNPROTECTED: RunId = RunId(8);
 
-/// What the daemon of a test is to tell its guard.
+/// What the test's daemon reports to its guard.
 #[derive(Serialize, Deserialize)]
 struct Orders {
     master: SocketAddr,
     runs: Vec<(RunId, ProcessId, bool)>,
 }
 
-/// No test by itself: the other processes of the tests below.
+/// Not a test: the entry point of the other tests' helper processes.
 #[test]
 fn another_process() {
     let (Ok(role), Ok(dir)) = (std::env::var(ROLE), std::env::var(DIR)) else { return };
@@ -74,7 +74,7 @@ fn another_process() {
     }
 }
 
-/// This program in a role.
+/// Returns the command line that runs this executable in `role`.
 fn command(role: &str, dir: &Path) -> Vec<std::ffi::OsString> {
     let role = format!("{ROLE}={role}");
     let dir = format!("{DIR}={}", dir.display());
@@ -101,7 +101,7 @@ async fn daemon(dir: &Path) {
     std::future::pending::<()>().await;
 }
 
-/// Whether and for which runs the master gives leases.
+/// Whether the master grants leases, and for which runs.
 #[derive(Clone, Debug)]
 enum Mood {
     Grants(BTreeSet<RunId>),
@@ -146,19 +146,19 @@ struct Node {
 }
 
 impl Node {
-    /// Everything runs, under a lease.
+    /// Starts all processes and waits for a lease.
     async fn start() -> Self {
         Self::start_in(tempfile::tempdir_in("/dev/shm").unwrap()).await
     }
 
-    /// The same with a file that stands for a watchdog.
+    /// Like `start`, with a file standing in for a watchdog.
     async fn with_watchdog() -> Self {
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         std::fs::write(dir.path().join("watchdog"), "").unwrap();
         Self::start_in(dir).await
     }
 
-    /// What the watchdog was given.
+    /// Returns what was written to the watchdog.
     fn fed(&self) -> String {
         std::fs::read_to_string(self.dir.path().join("watchdog")).unwrap()
     }
@@ -204,7 +204,7 @@ impl Node {
         self.dir.path().join("run")
     }
 
-    /// Both guests are watched, and go on under a lease.
+    /// Waits until both guests are watched and running under a lease.
     async fn settles(&self) {
         until("both guests are watched", || {
             let watched = std::fs::read_to_string(self.run_dir().join(RUNS)).unwrap_or_default();
@@ -220,16 +220,16 @@ impl Node {
         self.master.mood.send_replace(mood);
     }
 
-    /// Waits for a lease that is asked for from now on.
+    /// Waits for the grant of a request sent after this call.
     async fn is_granted(&self) {
         let mut granted = self.master.granted.subscribe();
         let before = *granted.borrow_and_update();
-        // The second one was asked for after this began.
+        // The second grant must answer a request sent after this point.
         let granted = granted.wait_for(|granted| *granted >= before + 2);
         tokio::time::timeout(PATIENCE, granted).await.expect("no lease is asked for").unwrap();
     }
 
-    /// What the kernel calls the guest's state; none if it has ended.
+    /// Returns the guest's process state, or `None` if it has exited.
     fn state(&self, run: RunId) -> Option<char> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.guests[&run].id())).ok()?;
         stat.rsplit_once(')')?.1.trim_start().chars().next().filter(|state| *state != 'Z')
@@ -243,7 +243,7 @@ impl Node {
         until("the guest runs", || self.state(run) == Some('S')).await;
     }
 
-    /// Another daemon than that one lives.
+    /// Waits for a daemon other than `before`.
     async fn daemon_other_than(&self, before: Option<i32>) -> i32 {
         let lock = files::lock_file(&self.run_dir());
         let mut found = None;
@@ -263,7 +263,7 @@ impl Node {
         self.guard.as_ref().unwrap().id() as i32
     }
 
-    /// Waits for the guard's end.
+    /// Waits for the guard to exit.
     async fn guard_ends(&mut self) -> ExitStatus {
         let guard = self.guard.as_mut().unwrap();
         let mut status = None;
@@ -426,14 +426,14 @@ async fn the_watchdog_is_fed_while_nothing_runs_that_must_not() {
     // Cut off from the master, but nothing runs there: no reason for a reset.
     let fed = node.fed().len();
     until("it is fed without a lease", || node.fed().len() > fed + 1).await;
-    // Somebody lets the guest go on behind the guard's back.
+    // Resume the guest behind the guard's back.
     kill(Pid::from_raw(node.guests[&PROTECTED].id() as i32), Signal::SIGCONT).unwrap();
     node.runs(PROTECTED).await;
     let fed = node.fed().len();
     tokio::time::sleep(Duration::from_millis(2500)).await;
     assert!(node.fed().len() <= fed + 1, "it would keep the machine from being reset");
     kill(Pid::from_raw(node.guests[&PROTECTED].id() as i32), Signal::SIGSTOP).unwrap();
-    // The guard's successor in an orderly end, the lookout, stops it: nothing is left that must not go on.
+    // After a clean exit of the guard, the lease enforcer stops the watchdog, since no protected guest is running.
     kill(Pid::from_raw(node.guard()), Signal::SIGTERM).unwrap();
     node.guard_ends().await;
     until("it is stopped", || node.fed().ends_with('V')).await;

@@ -1,5 +1,5 @@
-//! An alarm by the clock of leases.
-#![allow(unsafe_code)] // tokio wants a promise to watch a descriptor.
+//! A timer on the lease clock.
+#![allow(unsafe_code)] // Registering a descriptor with tokio is unsafe.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
@@ -9,8 +9,7 @@ use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use tokio::io::unix::AsyncFd;
 
-/// Goes off at a time by `CLOCK_BOOTTIME`; at once when the machine wakes from a sleep that outlasted it, which the
-/// runtime's own timers do not.
+/// A `CLOCK_BOOTTIME` timer. Unlike the runtime's timers, it fires immediately after a suspend that outlasted it.
 pub(super) struct Alarm(AsyncFd<Fd>);
 
 struct Fd(TimerFd);
@@ -25,19 +24,19 @@ impl Alarm {
     pub fn new() -> io::Result<Self> {
         let flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
         let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, flags)?;
-        // SAFETY: the timer gives the same descriptor for its whole life, and keeps it open.
+        // SAFETY: the timer always returns the same descriptor, and keeps it open for its whole lifetime.
         Ok(Self(unsafe { AsyncFd::register(Fd(timer)) }?))
     }
 
-    /// Returns at that time. Cancelling it does no harm.
+    /// Waits until `when`. Cancel-safe.
     pub async fn at(&self, when: Now) -> io::Result<()> {
-        // Zero would switch it off.
+        // Zero would disarm the timer.
         let when = when.max(Now::from_nanos(1));
         let timer = &self.0.get_ref().0;
         timer.set(Expiration::OneShot(TimeSpec::from(when)), TimerSetTimeFlags::TFD_TIMER_ABSTIME)?;
         loop {
             let mut guard = self.0.readable().await?;
-            // What went off before it was set anew counts for nothing: setting it forgets that.
+            // Setting the timer clears earlier expirations, so stale readiness gives `WouldBlock`.
             let read = guard.try_io(|fd| {
                 let mut count = [0u8; 8];
                 nix::unistd::read(fd.get_ref().0.as_fd(), &mut count).map(drop).map_err(io::Error::from)
@@ -63,7 +62,7 @@ mod tests {
         alarm.at(when).await.unwrap();
         assert!(boottime() >= when);
         alarm.at(Now::ZERO).await.unwrap();
-        // Set anew after it went off unread.
+        // Set it again after an unread expiration.
         let soon = boottime() + Duration::from_millis(1);
         let never = tokio::time::timeout(Duration::from_millis(20), std::future::pending::<()>());
         tokio::select! { biased; _ = never => {}, _ = async { let _ = alarm.at(soon).await; std::future::pending::<()>().await } => {} }

@@ -1,5 +1,5 @@
-//! The machine's watchdog: a timer in hardware that resets the machine when nobody feeds it (protocol, L9 and 8.5).
-#![allow(unsafe_code)] // An ioctl is an unsafe call to nix.
+//! The hardware watchdog, which resets the machine unless it is fed (protocol, L9 and 8.5).
+#![allow(unsafe_code)] // The ioctl wrappers of nix are unsafe.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -10,15 +10,15 @@ use std::time::Duration;
 use ha_rules::Now;
 use nix::errno::Errno;
 
-/// How often it is fed.
+/// Interval between feeds.
 const EVERY: Duration = Duration::from_secs(1);
-/// How long the process that fed it before may take to close it. The device can be open only once.
+/// Timeout for the previous process to close the device, which only one process can have open.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often it is tried to be opened meanwhile.
+/// Interval between attempts to open it meanwhile.
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(2);
-/// So many of these attempts are waited for at one time: the guard has guests to stop.
+/// Attempts per call, bounded because the guard must remain able to pause guests.
 const HANDOVER_ATTEMPTS: u32 = 25;
-/// How long it waits if the device does not say. Only a plain file does not, which stands in for one in tests.
+/// Timeout assumed if the device reports none, which happens only with the plain file used in tests.
 const SILENT_DEVICE_S: u32 = 10;
 
 nix::ioctl_read!(
@@ -33,25 +33,26 @@ nix::ioctl_read!(
 pub(super) struct Watchdog {
     path: PathBuf,
     open: Option<(File, u32)>,
-    /// When it is fed next, or tried to be opened.
+    /// When to feed it, or to try opening it, next.
     due: Now,
     /// Since when another process has it open.
     busy_since: Option<Now>,
 }
 
 impl Watchdog {
-    /// It runs from when it is fed first.
+    /// Creates the handle. The watchdog starts at the first feed.
     pub fn new(path: PathBuf) -> Self {
         Self { path, open: None, due: Now::ZERO, busy_since: None }
     }
 
-    /// Seconds after which it resets the machine; `None` while it does not run.
+    /// Returns the timeout in seconds, or `None` while the watchdog is not running.
     pub fn seconds(&self) -> Option<u32> {
         self.open.as_ref().map(|(_, seconds)| *seconds)
     }
 
-    /// Starts it, if it does not run. `false`: the lookout of the guard before still has it. No lease may be asked for then:
-    /// the request would say that there is no watchdog, and the instances that run would lose its protection for good.
+    /// Starts the watchdog if necessary. Returns false while the previous guard's lease enforcer still has the device.
+    /// No lease may be requested then: the request would report no watchdog, and the running instances would lose its
+    /// protection permanently.
     pub async fn start(&mut self, clock: impl Fn() -> Now) -> bool {
         for _ in 0..HANDOVER_ATTEMPTS {
             if self.open.is_none() {
@@ -69,7 +70,7 @@ impl Watchdog {
         self.open.is_none() && self.busy_since.is_some_and(|since| now < since + HANDOVER_TIMEOUT)
     }
 
-    /// Feeds it, if it is due. A device that can't be opened is tried again: who fed it before may have it yet.
+    /// Feeds the watchdog if due. Opening is retried, since the previous process may still have the device.
     pub fn feed(&mut self, now: Now) {
         if now < self.due {
             return;
@@ -92,9 +93,9 @@ impl Watchdog {
         }
     }
 
-    /// Stops it: nothing is left that must not go on.
+    /// Stops the watchdog. Call this only when no protected guest is running.
     pub fn stop(self) {
-        // 'V' tells the driver that it is closed on purpose.
+        // 'V' is the magic close, which disarms the device.
         if let Some((mut device, _)) = self.open
             && let Err(error) = device.write_all(b"V")
         {
@@ -110,7 +111,7 @@ fn open(path: &Path) -> io::Result<(File, u32)> {
     // SAFETY: the descriptor is open, and the kernel writes one int to where the pointer points.
     match unsafe { get_timeout(device.as_raw_fd(), &raw mut seconds) } {
         Ok(_) => Ok((device, u32::try_from(seconds).unwrap_or(SILENT_DEVICE_S))),
-        // Like a device, the file is open once at a time.
+        // Like a device, the file may be open only once.
         Err(Errno::ENOTTY) => device.try_lock().map(|()| (device, SILENT_DEVICE_S)).map_err(|_| Errno::EBUSY.into()),
         Err(error) => Err(error.into()),
     }
@@ -149,7 +150,7 @@ mod tests {
         assert!(guard.start(|| at(20)).await);
         assert_eq!(guard.seconds(), Some(SILENT_DEVICE_S));
 
-        // One that another program keeps does not cost the node its lease.
+        // A watchdog held by another program does not cost the node its lease.
         assert!(!third.start(|| at(30)).await);
         assert!(third.start(|| at(30) + HANDOVER_TIMEOUT).await);
         assert_eq!(third.seconds(), None);

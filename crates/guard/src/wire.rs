@@ -1,4 +1,4 @@
-//! What the daemon and the guard say to each other: a line of JSON each.
+//! The messages between daemon and guard, one line of JSON each.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,8 +9,8 @@ use hypervisor::Carrier;
 use model::{Incarnation, Life, NodeId, RunId};
 use serde::{Deserialize, Serialize};
 
-/// The version of these messages. A guard starts whichever daemon is installed, so the two may differ; each has to work with
-/// every older one.
+/// The protocol version. A guard starts whichever daemon is installed, so the two may differ, and each must work with
+/// every older version.
 ///
 /// | version | adds |
 /// |---|---|
@@ -18,59 +18,59 @@ use serde::{Deserialize, Serialize};
 /// | 2 | [`Watched::mirrored`] |
 pub(super) const VERSION: u32 = 2;
 
-/// Said by the daemon.
+/// A message from the daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum ToGuard {
     /// The first line, with the daemon's [`VERSION`]; answered by [`ToDaemon::Hello`].
     Hello(u32),
-    /// It lives, and knows that of the node; answered by [`ToDaemon::Lease`].
+    /// A heartbeat with the node's membership; answered by [`ToDaemon::Lease`].
     Tick(Standing),
-    /// Whom the guard may have to ask.
+    /// The possible masters and the master IP.
     Surroundings(Surroundings),
-    /// This node is the master of that term: put the cluster's address on it; answered by [`ToDaemon::Answered`]. It is the
-    /// guard that does it, because a daemon that stands still for a while could do it when another node has it already.
+    /// Add the master IP for the master of `term`; answered by [`ToDaemon::Answered`]. The guard does this because a
+    /// stalled daemon could add it after another node has taken it.
     PutAddressOn {
-        /// Of this request.
+        /// The request number.
         number: u64,
         /// The term.
         term: u64,
         /// The address.
         address: ClusterAddress,
     },
-    /// A run is there; answered by [`ToDaemon::Answered`].
+    /// Watch a run; answered by [`ToDaemon::Answered`].
     Register {
-        /// Of this registration.
+        /// The request number.
         number: u64,
         /// The run.
         watched: Watched,
     },
-    /// A run that is not carried by a process is over.
+    /// A run without a process has ended.
     Ended(RunId),
 }
 
-/// Said by the guard.
+/// A message from the guard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum ToDaemon {
     /// The guard's [`VERSION`].
     Hello(u32),
-    /// It lives, and the lease lasts until then.
+    /// A heartbeat with the lease's expiry time.
     Lease(Now),
-    /// What became of a request.
+    /// The result of a request.
     Answered {
-        /// Its number.
+        /// The request number.
         number: u64,
-        /// Why not.
+        /// Success, or the reason for the refusal.
         outcome: Result<(), String>,
     },
 }
 
-/// Where the node stands, as far as its daemon knows.
+/// The node's membership, as far as its daemon knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Standing {
-    /// It has only just started: it is as it was.
+    /// The daemon has just started; keep the previous value.
     #[default]
     Unknown,
     /// In no cluster.
@@ -79,7 +79,7 @@ pub(super) enum Standing {
     Inside(As),
 }
 
-/// [`ha_rules::guard::Identity`], to be sent.
+/// The serialized form of [`ha_rules::guard::Identity`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct As {
     pub inc: Incarnation,
@@ -105,12 +105,12 @@ impl From<As> for ha_rules::guard::Identity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Watched {
     pub run: RunId,
-    /// What carries it; a fake run has nothing. Its name in messages is that of the time when all were processes.
+    /// The VM; `None` for a fake run. Serialized as `process` for compatibility.
     #[serde(rename = "process")]
     pub carrier: Option<Carrier>,
-    /// It is to be stopped when the lease runs out.
+    /// Whether the run must be paused when the lease expires.
     pub protected: bool,
-    /// It may stay paused without a time limit.
+    /// Whether it may stay paused indefinitely.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub mirrored: bool,
 }
@@ -129,35 +129,35 @@ impl Watched {
     }
 }
 
-/// The guard's way to the master, and what it may have to take off the node.
+/// The addresses of the possible masters, and the master IP that the guard may have to remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Surroundings {
-    /// The nodes that may be master, with their ports for other nodes.
+    /// The nodes that may be master, with their node port addresses.
     pub nodes: BTreeMap<NodeId, SocketAddr>,
     /// The same on the secondary network, for those that have one. Guards before version 0.3.0 ignore it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secondary: BTreeMap<NodeId, SocketAddr>,
-    /// The cluster's address, as it would be on this node.
+    /// The master IP, as it would be configured on this node.
     pub address: Option<ClusterAddress>,
-    /// When this changes, the node's certificate or trusted CAs have. Guards before version 0.4.0 ignore it.
+    /// Changes whenever the node's certificate or trusted CAs do. Guards before version 0.4.0 ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<model::Uuid>,
 }
 
-/// The cluster's address.
+/// The master IP.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterAddress {
     /// The master IP.
     pub address: Ipv4Addr,
-    /// Length of its prefix.
+    /// The prefix length.
     pub netmask: u8,
-    /// Interface that carries it.
+    /// The interface.
     pub netdev: String,
 }
 
-/// One message, as it is sent.
+/// Serializes a message as one line.
 pub(super) fn line(message: &impl Serialize) -> Vec<u8> {
-    // These types have no maps but with numbers as keys, and nothing else that JSON does not know.
+    // Cannot fail: all map keys are numbers, and all values are representable in JSON.
     let mut line = serde_json::to_vec(message).unwrap_or_default();
     line.push(b'\n');
     line

@@ -1,4 +1,4 @@
-//! Which nodes may be declared dead without an operator (protocol, 7.3).
+//! Arming: which nodes may be declared dead without an administrator (protocol, 7.3).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,17 +11,17 @@ use protocol::agent::calls;
 
 use crate::{Failover, lock};
 
-/// How often the master looks after nodes that could be armed, or were.
+/// Interval between checks for nodes to arm or disarm.
 const LOOK: Duration = Duration::from_millis(250);
-/// How long a node may take to get ready: its replicas store it.
+/// Timeout for a node to prepare for being armed, which its replicas must persist.
 const GET_READY: Duration = Duration::from_secs(10);
-/// How long a node may take to hear that it is not armed any more.
+/// Timeout for notifying a node that it is disarmed.
 const HEAR: Duration = Duration::from_secs(2);
-/// Pause before a node is asked again that did not get ready.
+/// Delay before retrying a node that could not be armed.
 const AGAIN: Duration = Duration::from_secs(2);
 
 impl Failover<'_> {
-    /// Arms what can be armed, and disarms what must not be, until it is dropped.
+    /// Arms and disarms nodes as the configuration requires, until dropped.
     pub(crate) async fn keep_armed(&self) {
         let mut again = BTreeMap::new();
         loop {
@@ -74,7 +74,8 @@ impl Failover<'_> {
         }
     }
 
-    /// Arms a node if it is not, or ends its revoked exemption. The node has to confirm the same for both (E4).
+    /// Arms a node that is not armed, or ends its revoked exemption. Both need the same confirmation from the node
+    /// (E4).
     async fn arm(&self, state: &State, id: NodeId) -> Result<(), Unarmed> {
         let not_asked = |text: &str| Unarmed { text: text.into(), asked: false };
         let revoked = match state.exemptions.get(id) {
@@ -106,10 +107,10 @@ impl Failover<'_> {
         Ok(())
     }
 
-    /// Disarms every node: committed first, then told.
+    /// Disarms every node: commits the change, then notifies the nodes.
     ///
     /// # Errors
-    /// When it could not be committed.
+    /// The change could not be committed.
     pub async fn disarm_all(&self) -> Result<(), Failure> {
         let state = self.master.state();
         let armed: Vec<NodeId> = state.nodes.iter().filter(|(_, node)| node.armed).map(|(id, _)| *id).collect();
@@ -124,7 +125,7 @@ impl Failover<'_> {
             .map(|id| self.master.request(id, calls::Disarm, HEAR));
         for outcome in futures::future::join_all(told).await {
             if let Err(error) = outcome {
-                // It reads it in the state; until then its disks are stricter than they have to be.
+                // The node will see it in the state; until then its disks are merely stricter than necessary.
                 tracing::info!(?error, "could not notify a node that it is disarmed");
             }
         }
@@ -132,9 +133,9 @@ impl Failover<'_> {
     }
 }
 
-/// Why a node is not armed.
+/// The reason why a node is not armed.
 struct Unarmed {
     text: String,
-    /// It was asked, so it is not asked again at once.
+    /// Whether the node was called, in which case the next attempt is delayed.
     asked: bool,
 }

@@ -1,5 +1,5 @@
-//! Exempting nodes from their leases while voters are absent (protocol, 7.5). [`ha_rules::exemption::due`] decides; the node's
-//! confirmation of a revocation is asked for in [`crate::arming`].
+//! Exempts nodes from their leases while voters are absent (protocol, 7.5). [`ha_rules::exemption::due`] decides;
+//! [`crate::arming`] obtains a node's confirmation of a revocation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use protocol::agent::calls;
 
 use crate::{Failover, lock};
 
-/// How often the voters are probed.
+/// Interval between probes of the voters.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the decision is repeated while the state does not change.
+/// Interval between decisions while no node leaves.
 const DECIDE_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Failover<'_> {
-    /// Records which voters no voter reaches, until it is dropped.
+    /// Records which voters no other voter reaches, until dropped.
     pub(crate) async fn probe_voters(&self) {
         loop {
             let state = self.master.state();
@@ -34,7 +34,8 @@ impl Failover<'_> {
         }
     }
 
-    /// A voter that only the master can't reach can still be part of a majority without the master, so the others are asked.
+    /// Returns the voters that no other voter reaches. One that only the master cannot reach could still form a
+    /// majority without the master, so the others are asked too.
     async fn unreachable_voters(&self, timeout: Duration) -> Vec<NodeId> {
         let voters = self.master.quorum().voters;
         let answers = join_all(voters.iter().map(|id| self.master.request(*id, calls::Ping, timeout))).await;
@@ -49,7 +50,7 @@ impl Failover<'_> {
         join_all(silent.into_iter().map(confirm)).await.into_iter().flatten().collect()
     }
 
-    /// Commits exemptions and revocations as they become due, until it is dropped.
+    /// Commits exemptions and revocations as they become due, until dropped.
     pub(crate) async fn update_exemptions(&self) {
         loop {
             let (state, votes) = (self.master.state(), self.master.votes());
@@ -74,7 +75,7 @@ impl Failover<'_> {
         }
     }
 
-    /// Returns when one more node has begun an orderly stop. It waits for the exemptions.
+    /// Returns when another node has begun an orderly stop, during which it waits for the exemptions.
     async fn a_node_leaves(&self) {
         let left = |state: &model::State| state.nodes.values().filter(|node| node.left).count();
         let mut state = self.master.state();

@@ -1,5 +1,5 @@
-//! Making sure that a dead node is off (protocol, 8.5). Mirrored instances need no such proof; those that nothing but a lease
-//! keeps from running twice wait for it.
+//! Fencing of dead nodes (protocol, 8.5). Mirrored instances need no proof that the node is off; instances that only a
+//! lease keeps from running twice wait for it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,27 +14,27 @@ use protocol::agent::{FenceAction, calls};
 use crate::starting::Starts;
 use crate::{Failover, Sentence, should_run};
 
-/// How long an agent may take. Management boards are slow, and `reboot` waits until the machine is off.
+/// Timeout for a fence agent. BMCs are slow, and `reboot` waits until the machine is off.
 pub const FENCE_PATIENCE: Duration = Duration::from_secs(90);
-/// A guard feeds its watchdog at least this often, with what signals and clocks may add.
+/// Upper bound on the interval at which a guard feeds its watchdog, including signal and clock delays.
 const FED: Duration = Duration::from_secs(2);
-/// How soon an agent that failed is asked again.
+/// Delay before a failed attempt is repeated.
 const AGAIN: Duration = Duration::from_secs(10);
-/// How often it is looked what is due.
+/// Interval between checks while a dead node is unfenced.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// A node that is dead and not known to be off.
+/// A node that is declared dead but not known to be off.
 struct Doubtful {
-    /// When this master saw that it is dead. Its last lease had ended by then.
+    /// When this master first saw the node dead. Its last lease had expired by then.
     since: Now,
-    /// When its agent is asked next; `None`: it is being asked.
+    /// When its fence agent runs next; `None` while it is running.
     due: Option<Now>,
-    /// When it was last said that its watchdog has reset it.
+    /// When this master last proposed that the watchdog has reset the node.
     counted: Option<Now>,
 }
 
 impl<'a> Failover<'a> {
-    /// Sees to it until it is dropped.
+    /// Fences dead nodes, by watchdog timeout or fence agent, until dropped.
     pub(crate) async fn keep_off(&self) {
         let mut doubtful: BTreeMap<(NodeId, Life), Doubtful> = BTreeMap::new();
         let mut asked = FuturesUnordered::new();
@@ -84,7 +84,7 @@ impl<'a> Failover<'a> {
             agent = fence.agent,
             "powering off a dead node, so that its instances can be taken over"
         );
-        // Another node may reach what this one does not.
+        // Another node may reach a fence device that this one cannot.
         let state = self.master.state();
         let own = state.office.map(|office| office.node);
         let others = state.nodes.keys().copied().filter(|by| Some(*by) != own && state.live(*by).is_some());
@@ -92,7 +92,7 @@ impl<'a> Failover<'a> {
         for by in own.into_iter().chain(others) {
             let now = self.master.state();
             if now.nodes.get(&id).is_none_or(|node| node.life != life || !node.dead || node.off) {
-                // Agents can be slow: it is back, and must not be struck now.
+                // Agents can be slow: the node has rejoined or is off by now, and must not be powered off.
                 break;
             }
             match self.fence(by, fence.clone(), FenceAction::Off).await {
@@ -106,16 +106,16 @@ impl<'a> Failover<'a> {
         (id, life)
     }
 
-    /// Asks the agent of a silent node whether its machine is on. One that has lost its power is declared dead without the wait
-    /// for its lease (L7). Nothing is ever switched off on suspicion.
+    /// Queries the power status of a silent node. If it has lost power, it is declared dead without waiting for its
+    /// lease (L7). No node is ever powered off on suspicion.
     pub(crate) async fn look_at_power(&self, node: NodeId, starts: &Starts<'a>) {
-        // The life is read first: a machine that is off afterwards has ended it, however late the answer is.
+        // Read the generation first: a machine found off afterwards has ended that generation, however late the answer.
         let state = self.master.state();
         let fence = state.nodes.get(&node).and_then(|it| it.sound_fence().cloned());
         let (Some(fence), Some(silent), Some(office)) = (fence, state.live(node), state.office) else { return };
         let evidence = Evidence::FoundOff { agent: fence.agent.clone() };
         if self.fence(office.node, fence, FenceAction::Status).await == Ok(false) {
-            // Where this comes to nothing, its lease still ends.
+            // If this fails, the lease still expires.
             self.carry_out(&Sentence { node, life: silent.life, evidence }, starts).await;
         }
     }
@@ -126,10 +126,10 @@ impl<'a> Failover<'a> {
         }
     }
 
-    /// Has a node run a fence agent. Whether the machine is on.
+    /// Runs a fence agent on node `by`, and returns whether the target machine is on.
     ///
     /// # Errors
-    /// Why that is not known.
+    /// The reason why the power status is unknown.
     pub async fn fence(&self, by: NodeId, fence: Fence, action: FenceAction) -> Result<bool, String> {
         match self.master.request(by, calls::Fence { fence, action }, FENCE_PATIENCE + Duration::from_secs(5)).await {
             Ok(on) => Ok(on),
@@ -142,8 +142,8 @@ impl<'a> Failover<'a> {
     }
 }
 
-/// Whether somebody gains from a dead node's being switched off: an instance that nobody may take over before. A node that is
-/// only cut off is left alone otherwise.
+/// Returns whether an instance cannot be taken over until this dead node is fenced. Otherwise a node that may only be
+/// partitioned is left running.
 fn is_waited_for(state: &State, node: NodeId) -> bool {
     let waits = |it: &Instance| {
         let there = it.owner.is_some_and(|owner| owner.node == node && !state.is_over(owner));

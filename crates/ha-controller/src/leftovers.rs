@@ -1,5 +1,5 @@
-//! What jobs leave behind when a node is away longer than they wait for it: guests that stand still, processes that nobody
-//! needs, instances between two runs. Nobody has to type anything for these.
+//! Cleans up what jobs leave behind when a node is away for longer than they wait: paused guests, stray processes, and
+//! instances between two runs. None of it needs an administrator.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,15 +13,15 @@ use crate::resuming::Resuming;
 use crate::watching::job;
 use crate::{Failover, runs_of, should_run};
 
-/// How often it is looked for them.
+/// Interval between checks for leftovers.
 const LOOK: Duration = Duration::from_secs(2);
-/// Pause before a cleanup that failed is tried again.
+/// Delay before a cleanup is repeated.
 const AGAIN: Duration = Duration::from_secs(30);
-/// How long the end of a process is waited for; the next look finds what is still there.
+/// Timeout for stopping a stray process; the next poll finds any that remain.
 const STOP: Duration = Duration::from_secs(2);
 
 impl Failover<'_> {
-    /// Sees to what the state tells of, until it is dropped.
+    /// Cleans up the leftovers that the state shows, until dropped.
     pub(crate) async fn keep_settled(&self) {
         let mut pauses = BTreeMap::new();
         let mut resuming = Resuming::default();
@@ -43,7 +43,7 @@ impl Failover<'_> {
         }
     }
 
-    /// Queues `gnt-instance migrate --cleanup`. Whether that was committed.
+    /// Queues `gnt-instance migrate --cleanup`. Returns whether that was committed.
     async fn clean_up(&self, instance: &Instance) -> bool {
         tracing::warn!(instance = instance.name, "cleaning up an interrupted migration");
         let cleanup = InstanceMigrate { instance_name: instance.name.clone(), cleanup: true, ..Default::default() };
@@ -51,14 +51,14 @@ impl Failover<'_> {
         self.submit(vec![Command::SubmitJob(job)]).await.is_ok()
     }
 
-    /// Ends the processes that a node has just told of whose runs are over: such a run never comes back.
+    /// Stops the processes in a node's report whose runs have ended. An ended run never becomes valid again.
     pub(crate) async fn end_strays(&self, node: NodeId, facts: &Facts) {
         let state = self.master.state();
         let Some(life) = state.live(node) else { return };
         let rightful = runs_of(&state, life);
         for stray in facts.instances.iter().filter(|it| it.run.0 <= state.last_run && !rightful.contains(&it.run)) {
             let Some(instance) = state.instance_by_name(&stray.instance) else { continue };
-            // Only what a migration or a preparation can have left; anything else is for an operator.
+            // Only states that a migration or a standby can leave behind; anything else is for the administrator.
             if matches!(stray.state.as_str(), "incoming" | "paused" | "post-migrate") && self.is_free(&state, instance)
             {
                 let ended = self.master.request(node, jobs::ops::stop_call(instance, stray.run, 0, false), STOP).await;
@@ -68,7 +68,8 @@ impl Failover<'_> {
     }
 }
 
-/// Whether an instance was between two runs when its node died, so that no takeover had it, and another node could run it.
+/// Returns whether an instance was between two runs when its node died, so that no takeover covered it, and another
+/// node could run it.
 fn is_marooned(state: &State, instance: &Instance) -> bool {
     let dead = state.nodes.get(&instance.primary).is_some_and(|node| node.dead);
     let waits = dead && instance.owner.is_none() && should_run(instance);

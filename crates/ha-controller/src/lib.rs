@@ -1,9 +1,9 @@
-//! What the master does about lives that end and guests that end: takeover, starting, watching, arming (protocol, 7.3 and 9).
+//! Automatic failover on the master: takeover, starting, watching and arming (protocol, 7.3 and 9).
 //!
-//! The decisions are in [`ha`] and in the state; here they are carried out. Nothing here waits for a job or a
-//! lock, with one exception: an instance on which an unfinished job works is the job's, unless its node has died.
+//! [`ha_rules`] and the state machine make the decisions; this crate executes them. It never waits for a job or a lock,
+//! with one exception: an instance that an unfinished job works on is left to that job, unless its node has died.
 //!
-//! The log, the nodes and the clock are reached through [`Master`] alone, so the simulator runs this very code.
+//! The Raft log, the nodes and the clock are reached only through [`Master`], so the simulator runs this same code.
 
 mod arming;
 mod exemptions;
@@ -34,18 +34,18 @@ pub use lives::Sentence;
 pub use master::{Master, Votes};
 pub use watching::{Ended, Heard};
 
-/// The failover of one term in office.
+/// The failover controller of one master term.
 #[derive(Clone, Copy)]
 pub struct Failover<'a> {
-    /// Its way to the outside.
+    /// Access to the cluster.
     pub master: &'a dyn Master,
-    /// What it keeps; the same for the whole term.
+    /// In-memory state, shared for the whole term.
     pub memory: &'a Memory,
 }
 
 impl Failover<'_> {
-    /// Keeps instances running until it is dropped. The leases tell it which lives have ended (`sentences`) and which nodes are
-    /// silent for unusually long (`doubts`).
+    /// Keeps instances running until dropped. The lease server reports expired leases (`expiries`), and the failure
+    /// detector nodes that have been silent for unusually long (`suspicions`).
     pub async fn run(
         self,
         sentences: UnboundedReceiver<Sentence>,
@@ -73,41 +73,41 @@ impl Failover<'_> {
         })
     }
 
-    /// Waits until every earlier proposal has taken effect or never will. A read barrier does not tell that: it passes entries
-    /// that are still being stored. An empty entry comes after them.
+    /// Waits until every earlier proposal has taken effect or never will. A read barrier is not enough, because it
+    /// ignores entries that are still being stored; an empty entry is ordered after them.
     async fn await_outcomes(&self) {
         while self.master.propose(Vec::new()).await.is_err() {
-            // Out of office this is dropped.
+            // This future is dropped when the master term ends.
             self.master.sleep(std::time::Duration::from_millis(50)).await;
         }
     }
 }
 
-/// What one term in office knows for this.
+/// The failover controller's in-memory state for one master term.
 #[derive(Default)]
 pub struct Memory {
     rooms: Mutex<BTreeMap<NodeId, Host>>,
-    /// A node has got something that it lacked: an instance that fitted nowhere may fit now.
+    /// Signalled when a node gains something that it lacked, so that an instance that fitted nowhere may fit now.
     need_met: tokio::sync::Notify,
-    /// Instances whose runs are being started without a job, and the newest of these runs.
+    /// Instances that are being started without a job, each with its newest run.
     starting: Mutex<BTreeMap<InstanceId, RunId>>,
     /// Instances that were shut down as planned and whose start has been queued.
     resumed: Mutex<BTreeSet<InstanceId>>,
-    /// Held while it is judged what becomes of a guest that has ended, so that nobody judges it twice.
+    /// Held while deciding about a guest that has exited, so that it is not handled twice.
     judging: tokio::sync::Mutex<()>,
-    /// Why nodes are not armed, one sentence each.
+    /// The reason why each unarmed node is not armed.
     unarmed: Mutex<BTreeMap<NodeId, String>>,
     /// The voters that no voter reaches, and since when. `None` until they have been probed.
     unreachable: Mutex<Option<BTreeMap<NodeId, ha_rules::Now>>>,
 }
 
 impl Memory {
-    /// What the nodes have room for, as they told last.
+    /// Returns the capacity of each node, as last reported.
     pub fn rooms(&self) -> BTreeMap<NodeId, Host> {
         lock(&self.rooms).clone()
     }
 
-    /// Why a node is not armed, as far as that is known: one sentence.
+    /// Returns why a node is not armed, if known.
     pub fn why_unarmed(&self, node: NodeId) -> Option<String> {
         lock(&self.unarmed).get(&node).cloned()
     }
@@ -121,16 +121,16 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock()
 }
 
-/// Whether an instance is one that should run now.
+/// Returns whether an instance should be running now.
 fn should_run(instance: &Instance) -> bool {
     instance.want == AdminState::Up && instance.provision == Provision::Ready
 }
 
-/// Names of the instances on which unfinished jobs work, or will.
+/// Returns the names of the instances that unfinished jobs work on, or will.
 fn worked_on(state: &State) -> BTreeSet<String> {
     let jobs = state.jobs.values().filter(|job| !job.status.is_final());
     let ops = jobs.flat_map(|job| &job.ops).filter(|op| !op.status.is_final());
-    // Of an opcode that this version does not know its job is refused.
+    // An opcode that this version does not know is skipped: its job will be refused.
     let opcodes = ops.filter_map(|op| serde_json::from_value::<Opcode>(op.input.clone()).ok());
     let names = opcodes.flat_map(|opcode| jobs::ops::locks(&opcode, state)).filter_map(|(lock, _)| match lock {
         Lock::Instance(name) => Some(name),
@@ -139,7 +139,7 @@ fn worked_on(state: &State) -> BTreeSet<String> {
     names.collect()
 }
 
-/// The newest record about an instance.
+/// Returns the latest history event about an instance.
 fn newest_of(state: &State, id: InstanceId) -> Option<&Happening> {
     let about = |what: &Happening| match what {
         Happening::TakenOver { instance, .. }
@@ -155,7 +155,8 @@ fn newest_of(state: &State, id: InstanceId) -> Option<&Happening> {
     state.history.iter().rev().map(|record| &record.what).find(|what| about(what))
 }
 
-/// The runs that a life of a node has the right to: its own, and those that are prepared there for migrations and takeovers.
+/// Returns the runs that a node generation is entitled to: those that it owns, and those prepared on it for migrations
+/// and takeovers.
 pub fn runs_of(state: &State, at: NodeLife) -> BTreeSet<RunId> {
     let runs = state.instances.values().flat_map(|instance| {
         let own = instance.run.filter(|_| instance.owner == Some(at));

@@ -1,4 +1,4 @@
-//! What follows when a life has ended, or is to be declared dead (protocol, T4).
+//! Declares node generations dead, and takes over the instances of generations that have ended (protocol, T4).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,33 +11,35 @@ use tokio::sync::mpsc;
 use crate::starting::{Given, Starts};
 use crate::{Failover, newest_of, should_run, worked_on};
 
-/// How often it is looked for instances whose owner's life has ended, besides whenever a life begins or ends.
+/// Interval between sweeps for instances whose owner's generation has ended. A sweep also runs whenever a generation
+/// begins or ends.
 const SWEEP: Duration = Duration::from_secs(30);
-/// The same while a job works on one of them, or it is still being started where it was.
+/// The sweep interval while such an instance waits for a job, a start or a node.
 const SOON: Duration = Duration::from_secs(2);
-/// How often a sentence is proposed anew that was rejected though its life goes on.
+/// Maximum number of attempts to declare a generation dead.
 const TRIES: usize = 5;
 
-/// What of the nodes decides about owners: life, dead, surely off, offline.
+/// The node fields that affect ownership: generation, dead, fenced and offline.
 type Lives = BTreeMap<NodeId, (Life, bool, bool, bool)>;
 
 fn lives_in(state: &State) -> Lives {
     state.nodes.iter().map(|(id, node)| (*id, (node.life, node.dead, node.off, node.offline))).collect()
 }
 
-/// A life that is to be declared dead.
+/// A node generation that is to be declared dead.
 #[derive(Clone, Debug)]
 pub struct Sentence {
     /// The node.
     pub node: NodeId,
-    /// Its life.
+    /// The generation.
     pub life: Life,
-    /// Why that is safe.
+    /// The evidence that makes it safe.
     pub evidence: Evidence,
 }
 
 impl<'a> Failover<'a> {
-    /// Carries out sentences, and sees to instances whose owner's life has ended in another way, until it is dropped.
+    /// Acts on lease expiries, and takes over instances whose owner's generation has ended in another way, until
+    /// dropped.
     pub(crate) async fn mind_lives(&self, mut sentences: mpsc::UnboundedReceiver<Sentence>, starts: Starts<'a>) {
         self.start_all(unreported(&self.master.state()), &starts);
         let mut seen = None;
@@ -67,8 +69,8 @@ impl<'a> Failover<'a> {
         }
     }
 
-    /// Declares a life dead and gives away what it had, in one entry. `false`: that was not committed and never will be, and
-    /// this office goes on.
+    /// Declares a generation dead and reassigns its instances, in one Raft entry. Returns `false` if that was not
+    /// committed and never will be, while this node is still master.
     pub(crate) async fn carry_out(&self, sentence: &Sentence, starts: &Starts<'a>) -> bool {
         let Sentence { node, life, evidence } = sentence;
         let death = Command::NodeDead { node: *node, life: *life, evidence: evidence.clone() };
@@ -76,7 +78,7 @@ impl<'a> Failover<'a> {
             let state = self.master.state();
             let name = state.node_name(*node);
             let lives = state.nodes.get(node).is_some_and(|it| it.life == *life && !it.dead);
-            // As it will be.
+            // Plan against the state as it will be after the node's death.
             let mut next = State::clone(&state);
             let (incarnation, office) = (state.incarnation, state.office.map(|office| office.term));
             let trial = Proposal { incarnation, office, at: self.master.now(), commands: vec![death.clone()] };
@@ -114,10 +116,10 @@ impl<'a> Failover<'a> {
         false
     }
 
-    /// Plans takeovers without the nodes that are silent and yet not about to be declared dead. An instance that is given to
-    /// one of them would wait for it.
+    /// Plans takeovers, avoiding nodes that are silent but not about to be declared dead: an instance assigned to one
+    /// would have to wait for it.
     fn plan(&self, state: &State) -> Vec<Choice> {
-        // One that owns instances in an ended life has only just joined; its guard asks in a moment.
+        // A node that owns instances in an ended generation has just rejoined; its guard will request a lease shortly.
         let owners = state.instances.values().filter_map(|instance| instance.owner);
         let joined: BTreeSet<NodeId> = owners.filter(|owner| state.is_void(*owner)).map(|owner| owner.node).collect();
         let is_silent =
@@ -126,7 +128,7 @@ impl<'a> Failover<'a> {
         plan_without(state, &self.memory.rooms(), &silent)
     }
 
-    /// Looks which choices took effect.
+    /// Returns the choices that took effect, after a proposal with an unknown outcome.
     async fn find_out(&self, before: &State, choices: &[Choice]) -> Vec<Given> {
         self.await_outcomes().await;
         let now = self.master.state();
@@ -141,7 +143,7 @@ impl<'a> Failover<'a> {
         given.collect()
     }
 
-    /// After a batch was committed: starts what it gave, and notes what it refused.
+    /// Starts the runs that a committed batch has assigned, and records the takeovers that it refused.
     async fn go_on_with(&self, commands: &[Command], applied: &[Applied], starts: &Starts<'a>) {
         let state = self.master.state();
         let mut runs = Vec::new();
@@ -167,8 +169,9 @@ impl<'a> Failover<'a> {
         self.note(refused).await;
     }
 
-    /// Takes over what an ended life owned that was not declared dead by this office: its node was booted anew, or an operator
-    /// asserted it off, or nobody could take it before. Whether it has to wait for a job, or for the end of a start.
+    /// Takes over the instances of ended generations that are still unassigned: the node rebooted, an administrator
+    /// declared it off, or no node could take them before. Returns whether any has to wait for a job, a start or a
+    /// node.
     async fn take_in_orphans(&self, starts: &Starts<'a>) -> bool {
         let state = self.master.state();
         let orphans: BTreeSet<InstanceId> = {
@@ -189,19 +192,19 @@ impl<'a> Failover<'a> {
                 continue;
             }
             if self.memory.is_starting(instance.id) {
-                // In the life that has ended: that start is given up in a moment, and nothing else tells of it.
+                // A start in the ended generation is about to be abandoned, and no event will signal that.
                 waits = true;
                 continue;
             }
             let home = state.live(instance.primary);
             match &choice.to {
                 _ if busy.contains(&instance.name) => waits = true,
-                // Nobody takes it over, but its node is back and can start it: the watcher's.
+                // No other node can take it, but its own node is back: leave it to the watcher.
                 Err(_) if home.is_some() => {
                     let how = format!("its node '{}' was restarted", state.node_name(instance.primary));
                     self.hear_of_orphan(instance.id, &how).await;
                 }
-                // It may go to a node that has not been heard yet.
+                // It may fit on a node that has not reported yet.
                 Err(_) if is_any_awaited => waits = true,
                 _ => choices.push(choice),
             }
@@ -223,7 +226,8 @@ impl<'a> Failover<'a> {
     }
 }
 
-/// The commands of a plan: takeovers, and a note for each instance that stays where it is, if that is news.
+/// Turns a plan into commands: takeovers, and a history note for each instance that stays, unless the note repeats the
+/// last one.
 pub(crate) fn takeovers(state: &State, choices: &[Choice]) -> Vec<Command> {
     let commands = choices.iter().filter_map(|choice| match &choice.to {
         Ok((to, reason)) => Some(Command::Takeover { instance: choice.instance, to: *to, reason: reason.clone() }),
@@ -236,7 +240,7 @@ pub(crate) fn takeovers(state: &State, choices: &[Choice]) -> Vec<Command> {
     commands.collect()
 }
 
-/// Whether the history does not end with the same already.
+/// Returns whether an event differs from the latest one about its instance.
 fn is_news(state: &State, what: &Happening) -> bool {
     match what {
         Happening::NotTakenOver { instance, .. } => newest_of(state, *instance) != Some(what),
@@ -244,7 +248,8 @@ fn is_news(state: &State, what: &Happening) -> bool {
     }
 }
 
-/// Runs that an earlier master gave away and did not report as started: it may have died before it ordered that.
+/// Returns the runs that an earlier master assigned but did not report as started: it may have died before starting
+/// them.
 pub(crate) fn unreported(state: &State) -> Vec<Given> {
     let mut runs: Vec<(RunId, Given)> = Vec::new();
     for record in state.history.iter() {

@@ -1,4 +1,4 @@
-//! What failover needs of the master on which it runs.
+//! The interface that the failover controller needs from the master.
 
 use std::time::Duration;
 
@@ -8,28 +8,29 @@ use jobs::CallError;
 use model::{Life, NodeId};
 use protocol::agent::{Call, NodeRpc, Reply};
 
-/// One term in office: what jobs get of it, and its leases.
+/// One master term: the jobs' view of it, plus its leases.
 #[async_trait]
 pub trait Master: jobs::World {
-    /// Asks a node something that belongs to no job.
+    /// Calls a node outside any job.
     ///
     /// # Errors
     /// See [`CallError`].
     async fn ask(&self, node: NodeId, call: Call, within: Duration) -> Result<Reply, CallError>;
 
-    /// A [`Sentence`](crate::Sentence) was not carried out and never will be: that life may get leases again.
+    /// Reports that a [`LeaseExpiry`](crate::LeaseExpiry) was not committed and never will be, so the generation may
+    /// get leases again.
     async fn pardon(&self, node: NodeId, life: Life);
 
-    /// Whether the node's guard gets leases.
+    /// Returns whether the node's guard is being granted leases.
     fn is_served(&self, node: NodeId) -> bool;
 
-    /// Whether the node has not been heard since the majority formed, and is still within its grace period (L11).
+    /// Returns whether the node has been silent since the majority formed, and is still within its grace period (L11).
     fn is_awaited(&self, node: NodeId) -> bool;
 
-    /// Who decides in the log.
+    /// Returns the Raft voter configuration.
     fn votes(&self) -> Votes;
 
-    /// A clock that is never set.
+    /// Returns the time of a monotonic clock.
     fn uptime(&self) -> Now;
 }
 
@@ -45,11 +46,11 @@ impl dyn Master + '_ {
     }
 }
 
-/// The voters of the log.
+/// A summary of the Raft voter configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct Votes {
-    /// How many there are.
+    /// The number of voters.
     pub count: usize,
-    /// They are being changed.
+    /// Whether a change of voters is in progress (joint consensus).
     pub joint: bool,
 }

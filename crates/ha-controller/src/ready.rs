@@ -1,7 +1,7 @@
-//! Getting ready for the death of a node that is silent: its guests' successors are made, and stand still.
+//! Prepares for the death of a silent node by creating paused standby VMs for its instances.
 //!
-//! Nothing is decided by that. When the node's lease has run out, the takeover gives each instance the run that stands ready,
-//! and it only has to be let go on. If the node is heard again, they are ended.
+//! This decides nothing. When the node's lease expires, the takeover assigns each instance its standby run, which then
+//! only has to be resumed. If the node responds again, the standby VMs are stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,19 +16,19 @@ use tokio::sync::mpsc;
 use crate::starting::{AT_ONCE, Given, Starts};
 use crate::{Failover, should_run, worked_on};
 
-/// How long it may take to make a process that stands ready; much later the node is dead, or lives.
+/// Timeout for creating a standby VM. By then the node is either dead or responding again.
 const MAKE: Duration = Duration::from_secs(10);
-/// How often it is looked for what stands ready for nothing.
+/// Interval between sweeps for standby VMs that are no longer needed.
 const SWEEP: Duration = Duration::from_secs(10);
 
 impl<'a> Failover<'a> {
-    /// Gets ready, and stands down, as the doubts about nodes come and go; until it is dropped.
+    /// Creates and cancels standby VMs as nodes become suspected and recover, until dropped.
     pub(crate) async fn mind_doubts(&self, mut doubts: mpsc::UnboundedReceiver<Effect>, starts: Starts<'a>) {
         let mut silent = BTreeSet::new();
-        // Beside the loop: a node that is heard again stops it.
+        // Polled alongside the loop, so that a node's recovery is handled meanwhile.
         let mut making = FuturesUnordered::new();
         loop {
-            // Also what an earlier master has prepared.
+            // This includes standbys that an earlier master has prepared.
             self.stand_down(&silent).await;
             tokio::select! {
                 biased;
@@ -88,7 +88,8 @@ impl<'a> Failover<'a> {
         futures::stream::iter(runs).for_each_concurrent(AT_ONCE, make).await;
     }
 
-    /// Ends what stands ready though the owner lives and was heard. The nodes end the processes when they see that.
+    /// Cancels the standby runs of instances whose owner is not suspected. The nodes stop the processes when they see
+    /// the change.
     async fn stand_down(&self, silent: &BTreeSet<NodeId>) {
         let state = self.master.state();
         let is_over = |instance: &&Instance| {
@@ -106,7 +107,7 @@ impl<'a> Failover<'a> {
     }
 }
 
-/// What is to stand ready if `node` dies. Instances on which jobs work are theirs.
+/// Returns the commands that prepare standby runs for the death of `node`. Skips instances that jobs work on.
 pub(crate) fn preparations(state: &State, node: NodeId, rooms: &BTreeMap<NodeId, placement::Host>) -> Vec<Command> {
     let busy = worked_on(state);
     let choices = ha_rules::takeover::rehearse(state, node, rooms).into_iter().filter_map(|choice| {
@@ -114,9 +115,9 @@ pub(crate) fn preparations(state: &State, node: NodeId, rooms: &BTreeMap<NodeId,
         let (to, _) = choice.to.ok()?;
         let idle = should_run(instance)
             && instance.migration.is_none()
-            // The kernel's DRBD lets only one of two nodes open a disk.
+            // Kernel DRBD lets only one of the two nodes open a disk.
             && !instance.disks.iter().any(Disk::is_in_kernel)
-            // Its successor is made of a checkpoint.
+            // A fault-tolerant instance resumes from its checkpoint instead.
             && state.tolerance(instance).is_none()
             && !busy.contains(&instance.name);
         idle.then_some(Command::StandBy { instance: instance.id, to })

@@ -1,4 +1,4 @@
-//! Guests that were shut down for a planned absence of their node: they wait for it, and are started when it is back.
+//! Restarts guests that were shut down for a planned absence of their node, once the node is back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,15 +11,16 @@ use protocol::op::InstanceRestart;
 use crate::watching::job;
 use crate::{Failover, lock, newest_of, should_run};
 
-/// What one master remembers for this.
+/// One master's record of planned absences.
 #[derive(Default)]
 pub(crate) struct Resuming {
-    /// When it first saw that a node has left.
+    /// When this master first saw that each node had left.
     left: BTreeMap<NodeId, Now>,
 }
 
 impl Resuming {
-    /// Whether the node's guests still wait for its return: for the grace period, before they are started on other nodes.
+    /// Returns whether the node's guests still wait for its return. After the grace period they are started on other
+    /// nodes.
     pub(crate) fn awaits(&self, state: &State, node: NodeId, now: Now) -> bool {
         let has_left = state.nodes.get(&node).is_some_and(|it| it.left);
         let grace = Duration::from_secs(state.ha_settings.grace_s.into());
@@ -27,7 +28,7 @@ impl Resuming {
     }
 }
 
-/// Whether the watcher has to leave an instance alone, because its node is going out of service.
+/// Returns whether the watcher must leave an instance alone, because its node is going out of service.
 pub(crate) fn waits_for_its_node(state: &State, instance: &Instance) -> bool {
     let waits = |node: &model::Node| {
         node.is_shutting_down() || !node.dead && node.maintenance.is_some() && instance.owner.is_none()
@@ -44,7 +45,8 @@ fn was_shut_down(state: &State, instance: &Instance) -> bool {
 }
 
 impl Failover<'_> {
-    /// Whether [`Self::resume`] has yet to queue the instance's start. The watcher sees to it only if that start fails.
+    /// Returns whether [`Self::resume`] has yet to queue the instance's start. The watcher steps in only if that start
+    /// fails.
     pub(crate) fn is_to_be_resumed(&self, state: &State, instance: &Instance) -> bool {
         was_shut_down(state, instance) && !lock(&self.memory.resumed).contains(&instance.id)
     }

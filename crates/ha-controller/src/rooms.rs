@@ -1,4 +1,4 @@
-//! What the nodes have for instances: asked in the background, because nobody has the time when a node has died.
+//! Tracks the nodes' capacity in the background, because there is no time to query it during a takeover.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,16 +9,16 @@ use protocol::agent::{Facts, calls};
 
 use crate::{Failover, lock};
 
-/// How often the nodes are asked, or once a lease: where that is long, machines are slow.
+/// Interval between polls, or the lease duration if that is longer: a long lease implies slow machines.
 const EVERY: Duration = Duration::from_secs(5);
-/// How often they look at their volumes, too. No takeover needs those, and LVM reads all disks to answer; but where that takes
-/// long, a listing shows what was found last.
+/// Interval between polls that include volumes. No takeover needs them, and LVM reads all disks to answer; but where
+/// that is slow, listings show the last result.
 const VOLUMES: Duration = Duration::from_secs(60);
-/// How long one may take to answer.
+/// Timeout for a node to answer.
 const ANSWER: Duration = Duration::from_secs(2);
 
 impl Failover<'_> {
-    /// Keeps account of it until it is dropped.
+    /// Polls the nodes' capacity, and stops the stray runs that they report, until dropped.
     pub(crate) async fn keep_rooms(&self) {
         let mut volumes_due = self.master.uptime();
         loop {
@@ -46,7 +46,8 @@ impl Failover<'_> {
         }
     }
 
-    /// Asks the nodes at once, for who is about to predict a takeover. Returns the answers that came `within` that time.
+    /// Queries all nodes now, for a caller that is about to predict a takeover. Returns the answers that arrive in
+    /// time.
     pub async fn refresh_rooms(&self, state: &State, within: Duration) -> Vec<(NodeId, Facts)> {
         let call = survey(state).without_volumes();
         let ask = |node| {
@@ -56,7 +57,7 @@ impl Failover<'_> {
         futures::future::join_all(hosts(state).map(ask)).await.into_iter().flatten().collect()
     }
 
-    /// Asks a node and remembers its answer. Without one, what it had last is a better guess than nothing.
+    /// Queries a node and caches its answer. Without an answer the previous one is kept, as the best guess.
     async fn ask_host(&self, node: NodeId, call: calls::Facts, within: Duration) -> Option<Facts> {
         let facts = self.master.request(node, call, within).await.ok()?;
         let mut host = facts.host();
@@ -77,7 +78,7 @@ fn hosts(state: &State) -> impl Iterator<Item = NodeId> {
     state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline && !node.dead).map(|(id, _)| *id)
 }
 
-/// The question for everything that any instance needs.
+/// Returns the query for everything that any instance needs.
 fn survey(state: &State) -> calls::Facts {
     let needs: BTreeSet<Need> = state.instances.values().flat_map(|it| placement::needs_of(state, it)).collect();
     calls::Facts::quick(state).with_survey(needs.into_iter().collect(), false)

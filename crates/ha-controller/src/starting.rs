@@ -1,4 +1,4 @@
-//! Starting runs that were taken over (protocol, T6): no job, no lock, the important ones first.
+//! Starts runs that were taken over (protocol, T6): without jobs or locks, in order of priority.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,30 +13,30 @@ use protocol::agent::calls;
 
 use crate::{Failover, Memory, lock};
 
-/// How many guests are started on one node at the same time.
+/// Maximum number of guests that start concurrently on one node.
 pub(crate) const AT_ONCE: usize = 4;
-/// How long a start may take.
+/// Timeout for a start.
 const START: Duration = Duration::from_secs(60);
-/// The same from a checkpoint, and a boot if that fails.
+/// Timeout for a start from a checkpoint, including a boot if that fails.
 const REVIVE: Duration = Duration::from_secs(300);
-/// How long the end of a run may take that did not start.
+/// Timeout for stopping a run that failed to start.
 const STOP: Duration = Duration::from_secs(30);
-/// How often a start is tried on one node.
+/// Maximum number of attempts to start a run on one node.
 const TRIES: usize = 2;
-/// How long a node is asked again that does not answer; it is declared dead before that, if it is.
+/// How long an unreachable node is retried. A dead node is declared dead sooner.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Pause before the end of a run is ordered again.
+/// Delay before a failed stop is retried.
 const STOP_AGAIN: Duration = Duration::from_secs(1);
-/// Pause before a node is asked again that does not answer.
+/// Delay before an unreachable node is called again.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// How long a start waits for the dead node's lock on a shared file. NFSv4 releases it with that node's lease, usually after
-/// 90 s; NFSv3 when that node has booted again.
+/// How long a start waits for the dead node's lock on a shared file. NFSv4 releases it when that node's NFS lease
+/// expires, usually after 90 s; NFSv3 when that node has rebooted.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(900);
-/// How often the start is tried meanwhile.
+/// Interval between attempts while the file is locked.
 const LOCK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// A run that was given to a node.
+/// A run that a takeover has assigned to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Given {
     pub instance: InstanceId,
@@ -44,22 +44,22 @@ pub(crate) struct Given {
     pub run: RunId,
 }
 
-/// What became of a run.
+/// The outcome of a start.
 enum Outcome {
     Started,
-    /// It is not to be started any more: the state says otherwise, or another master gives the orders.
+    /// The run should no longer be started: the state has changed, or another node is master.
     Over,
     Failed(String),
 }
 
-/// Keeps an instance from being judged by the watcher while a run of it is being started.
+/// Hides an instance from the watcher while one of its runs is being started.
 pub(crate) struct Starting<'a>(&'a Memory, Given);
 
-/// Takes the runs that are to be started on one node, in their order.
+/// The queue of starts. Each item is the ordered list of runs for one node.
 pub(crate) type Starts<'a> = UnboundedSender<Vec<Starting<'a>>>;
 
 impl<'a> Starting<'a> {
-    /// `None`: that run is being started already.
+    /// Marks the run as starting; `None` if it is starting already.
     fn begin(memory: &'a Memory, given: Given) -> Option<Self> {
         let before = lock(&memory.starting).insert(given.instance, given.run);
         (before != Some(given.run)).then(|| Self(memory, given))
@@ -69,7 +69,7 @@ impl<'a> Starting<'a> {
 impl Drop for Starting<'_> {
     fn drop(&mut self) {
         let mut starting = lock(&self.0.starting);
-        // A later run has begun to be started meanwhile: its node has died, too.
+        // Keep the entry if a later run has replaced it, because this run's node has died too.
         if starting.get(&self.1.instance) == Some(&self.1.run) {
             starting.remove(&self.1.instance);
         }
@@ -77,29 +77,29 @@ impl Drop for Starting<'_> {
 }
 
 impl<'a> Failover<'a> {
-    /// Starts runs in this order, several at once on each node.
+    /// Queues the runs to be started in this order, several at a time on each node.
     pub(crate) fn start_all(&self, runs: Vec<Given>, starts: &Starts<'a>) {
         let mut by_node: BTreeMap<NodeId, Vec<Starting<'a>>> = BTreeMap::new();
         for starting in runs.into_iter().filter_map(|given| Starting::begin(self.memory, given)) {
             by_node.entry(starting.1.node).or_default().push(starting);
         }
         for runs in by_node.into_values() {
-            // Who takes them ends with who gives them.
+            // The receiver lives as long as the senders.
             let _ = starts.unbounded_send(runs);
         }
     }
 
-    /// Carries out what [`Self::start_all`] wants, until it is dropped.
+    /// Executes the starts that [`Self::start_all`] queues, until dropped.
     pub(crate) fn mind_starts(self, queued: UnboundedReceiver<Vec<Starting<'a>>>) -> BoxFuture<'a, ()> {
         let on_node = move |runs: Vec<Starting<'a>>| {
             let starts = futures::stream::iter(runs).map(move |run| self.see_to_start(run, true));
-            // Those that wait for a lock don't hold up the others.
+            // Starts that wait for a lock don't hold up the others.
             starts.buffer_unordered(AT_ONCE).for_each_concurrent(None, move |locked| self.wait_for_lock(locked))
         };
         Box::pin(queued.for_each_concurrent(None, on_node))
     }
 
-    /// Tries a start again and again while a disk is locked. That is no crash, and another node would meet the same lock.
+    /// Retries a start while a disk is locked. That is not a crash, and another node would meet the same lock.
     async fn wait_for_lock(self, mut locked: Option<Starting<'a>>) {
         let deadline = self.master.uptime() + LOCK_TIMEOUT;
         while let Some(starting) = locked {
@@ -108,8 +108,8 @@ impl<'a> Failover<'a> {
         }
     }
 
-    /// Starts a run; where that fails for good, on another node that has the data. With `may_wait` it returns a run whose
-    /// shared disk is still locked.
+    /// Starts a run; if that keeps failing, moves on to another node that has the data. With `may_wait`, returns a run
+    /// whose shared disk is still locked.
     async fn see_to_start(self, first: Starting<'a>, may_wait: bool) -> Option<Starting<'a>> {
         let mut starting = first;
         let mut tried = BTreeSet::new();
@@ -140,13 +140,13 @@ impl<'a> Failover<'a> {
                 Outcome::Failed(reason) => reason,
             };
             tracing::warn!(instance = name, node, run = %given.run, reason, "did not start");
-            // Before it is reported: what is reported the next master does not look after.
+            // Stop it before recording the failure: the next master ignores runs whose outcome is recorded.
             if !self.end_rest(given).await {
                 return None;
             }
             let (id, at, run) = (given.instance, given.node, given.run);
             self.note(vec![Happening::NotStarted { instance: id, name, node: at, run, reason }]).await;
-            // Without another node it stays where it is, and the watcher's.
+            // If no other node fits, the instance stays here and is left to the watcher.
             starting = Starting::begin(self.memory, self.give_elsewhere(given, &tried).await?)?;
         }
     }
@@ -163,7 +163,7 @@ impl<'a> Failover<'a> {
             let answer = tokio::select! {
                 biased;
                 answer = self.master.request(given.node, call, within) => answer,
-                // Its node has died, too: an answer will never come.
+                // This node has died too, so no answer will come.
                 () = self.no_longer(given) => return Outcome::Over,
             };
             match answer {
@@ -184,7 +184,7 @@ impl<'a> Failover<'a> {
         }
     }
 
-    /// Adds to the history which CDs the node has left out of a run.
+    /// Records in the history which CD-ROMs the node has omitted from a run.
     async fn note_missing_cdroms(&self, given: Given) {
         let state = self.master.state();
         let Some(instance) = still(&state, given) else { return };
@@ -196,7 +196,7 @@ impl<'a> Failover<'a> {
         self.note(missing).await;
     }
 
-    /// Resolves when the state does not give the run to its node any more.
+    /// Resolves when the state no longer assigns the run to its node.
     async fn no_longer(&self, given: Given) {
         let mut state = self.master.state();
         while still(&state, given).is_some() {
@@ -204,8 +204,8 @@ impl<'a> Failover<'a> {
         }
     }
 
-    /// Ends what is left of a run that did not start: a process that was made and not let go on looks as if it ran. `false`: the
-    /// run is not this office's any more.
+    /// Stops the remains of a run that failed to start: a process that was created but never resumed looks like a
+    /// running one. Returns `false` if the run is no longer this master's concern.
     async fn end_rest(&self, given: Given) -> bool {
         loop {
             let state = self.master.state();
@@ -227,7 +227,7 @@ impl<'a> Failover<'a> {
         }
     }
 
-    /// Gives the instance of a run that did not start to another node, if there is one that can have it.
+    /// Reassigns the instance of a run that failed to start to another node, if one fits.
     async fn give_elsewhere(&self, given: Given, tried: &BTreeSet<NodeId>) -> Option<Given> {
         let state = self.master.state();
         let instance = still(&state, given)?;
@@ -254,7 +254,7 @@ impl<'a> Failover<'a> {
         }
     }
 
-    /// Adds to the history. What can't be added is lost: nothing depends on it.
+    /// Appends events to the history, best effort: nothing depends on them.
     pub(crate) async fn note(&self, what: Vec<Happening>) {
         if what.is_empty() {
             return;
@@ -266,20 +266,20 @@ impl<'a> Failover<'a> {
     }
 }
 
-/// Whether QEMU refused to start because another process has a lock on a shared disk (`block/file-posix.c`).
+/// Returns whether QEMU refused to start because another process has locked a shared disk (`block/file-posix.c`).
 fn is_locked(instance: &Instance, reason: &str) -> bool {
     let phrases = ["\" lock", "Failed to lock byte"];
     instance.disk_template == DiskTemplate::SharedFile && phrases.iter().any(|phrase| reason.contains(phrase))
 }
 
-/// The instance, if the run is its and its node's.
+/// Returns the instance, if the run is still its current one and the node still owns it.
 fn still(state: &State, given: Given) -> Option<&Instance> {
     let instance = state.instances.get(&given.instance)?;
     let owner = instance.owner.filter(|owner| owner.node == given.node && !state.is_void(*owner));
     (instance.run == Some(given.run) && owner.is_some()).then_some(instance)
 }
 
-/// A node that can run the instance and was not tried.
+/// Returns a node that can run the instance and has not been tried.
 pub(crate) fn next_node(
     state: &State,
     instance: &Instance,

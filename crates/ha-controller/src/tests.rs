@@ -1,4 +1,4 @@
-//! What is read from the state and its history.
+//! Tests of the functions that read the state and its history.
 
 use ha_rules::takeover::Choice;
 use model::{
@@ -13,7 +13,8 @@ use super::ready::preparations;
 use super::starting::{Given, next_node};
 use super::{newest_of, worked_on};
 
-/// Two nodes and a witness; vm1 is mirrored on both, vm3 is a file on the first. Nobody owns them.
+/// Builds two servers and a witness. vm1 is mirrored on both servers, and vm3 has a file on the first. Neither has an
+/// owner.
 fn cluster() -> State {
     let mut state = testing::mirrored("ccw", 2);
     let mut vm3 = find(&state, "vm1").clone();
@@ -54,11 +55,11 @@ fn what_was_taken_over_and_not_reported_is_started() {
     let started = Happening::Started { instance: vm1.id, name: vm1.name.clone(), node, run: RunId(21) };
     note(&mut state, started);
     assert_eq!(unreported(&state), [given(&vm3, 22)]);
-    // It is the watcher's then.
+    // A failed start is left to the watcher.
     let failed = Happening::NotStarted { instance: vm3.id, name: vm3.name.clone(), node, run: RunId(22), reason };
     note(&mut state, failed);
     assert_eq!(unreported(&state), []);
-    // Later runs count for themselves.
+    // A later run is tracked separately.
     note(&mut state, taken_over(&vm1, 23));
     assert_eq!(unreported(&state), [given(&vm1, 23)]);
 }

@@ -1,4 +1,4 @@
-//! The watcher's work: a guest that ended although it should run is started again, or moved, or left alone at last.
+//! The watcher: when a guest that should be running exits, restarts it, moves it, or eventually gives up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,53 +12,53 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Failover, newest_of, should_run, worked_on};
 
-/// When a new master looks for the first time: what was under way has been taken up by then.
+/// Delay before a new master's first sweep, by which time interrupted work has been resumed.
 const FIRST: Duration = Duration::from_secs(5);
-/// How often it looks after that. Nodes report what ends; this finds what nobody could report.
+/// Interval between later sweeps. Nodes report exits themselves; the sweep finds those that went unreported.
 const SWEEP: Duration = Duration::from_secs(30);
-/// How long a node may take to tell what runs there.
+/// Timeout for a node to list its runs.
 const LOOK: Duration = Duration::from_secs(5);
-/// Its jobs go before those of people: something should run and does not.
+/// Priority of the watcher's jobs, ahead of users' jobs, because an instance is down.
 const PRIORITY: i8 = -10;
 
-/// How every decision begins that is not to give up.
+/// The prefix of every recorded decision other than giving up.
 const STARTED: &str = "it is started ";
 
-/// A node's report that a run has ended there, of which the state says that it is there.
+/// A node's report that a run has exited although the state still assigns it to that node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Ended {
     /// The run.
     pub run: RunId,
-    /// How, as far as is known: one sentence without a full stop.
+    /// How it exited, as far as known: one sentence without a full stop.
     pub how: String,
 }
 
-/// The master's answer to [`Ended`].
+/// The master's response to [`RunEnded`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Heard {
-    /// It is seen to, or does not matter any more.
+    /// The exit has been handled, or no longer matters.
     Seen,
-    /// Somebody works on the instance: report it again, if it is still so after a while.
+    /// The exit cannot be handled now: report it again later if it still applies.
     Later,
 }
 
-/// An instance that is not as it should be.
+/// An instance that should be running and is not.
 struct Case<'a> {
     instance: &'a Instance,
-    /// The run that has ended, if it was in one.
+    /// The run that has exited, if there was one.
     run: Option<RunId>,
-    /// Where.
+    /// The node on which the instance was.
     node: NodeId,
     how: &'a str,
 }
 
 impl Failover<'_> {
-    /// Hears a node's report.
+    /// Handles a node's report that a run has exited.
     pub async fn hear_of_end(&self, node: NodeId, ended: &Ended) -> Heard {
         let _turn = self.memory.judging.lock().await;
         let state = self.master.state();
         if ended.run.0 > state.last_run {
-            // The node is ahead of what is applied here.
+            // The node has applied more of the Raft log than this master has.
             return Heard::Later;
         }
         let Some(instance) = state.instances.values().find(|instance| instance.run == Some(ended.run)) else {
@@ -75,7 +75,7 @@ impl Failover<'_> {
         if self.see_to(&state, &case).await { Heard::Seen } else { Heard::Later }
     }
 
-    /// Sees to an instance that no life owns, and that nobody takes over.
+    /// Handles an instance that has no live owner and that no node takes over.
     pub(crate) async fn hear_of_orphan(&self, id: InstanceId, how: &str) {
         let _turn = self.memory.judging.lock().await;
         let state = self.master.state();
@@ -85,7 +85,7 @@ impl Failover<'_> {
         }
     }
 
-    /// Whether nobody else works on an instance, and the watcher is not to leave it alone.
+    /// Returns whether the watcher may act on an instance: it is not paused, and nothing else works on the instance.
     pub(crate) fn is_free(&self, state: &State, instance: &Instance) -> bool {
         if state.watcher_pause.is_some_and(|until| self.master.now() < until) {
             return false;
@@ -97,7 +97,8 @@ impl Failover<'_> {
         instance.migration.is_none() && !starting && !worked_on(state).contains(&instance.name)
     }
 
-    /// Judges, and queues what was decided, in one entry. Whether that was committed.
+    /// Decides what to do, and commits the history event together with the restart job. Returns whether the incident is
+    /// handled.
     async fn see_to(&self, state: &State, case: &Case<'_>) -> bool {
         let Case { instance, run, node, how } = *case;
         if self.is_to_be_resumed(state, instance) {
@@ -130,7 +131,7 @@ impl Failover<'_> {
             _ => false,
         });
         if target.is_none() && given_up {
-            // Every further record would only make it longer.
+            // Giving up is already recorded; don't repeat it in the history.
             return true;
         }
         let mut commands = vec![Command::Note(Box::new(what.clone()))];
@@ -158,7 +159,7 @@ impl Failover<'_> {
         }
     }
 
-    /// Looks for what should run and does not, until it is dropped.
+    /// Sweeps for instances that should be running and are not, until dropped.
     pub(crate) async fn keep_watch(&self) {
         self.master.sleep(FIRST).await;
         loop {
@@ -191,7 +192,7 @@ impl Failover<'_> {
             futures::future::join_all(asked).await.into_iter().flatten().collect();
         for before in candidates {
             let Some(runs) = runs.get(&at(before)) else { continue };
-            // What was started or stopped meanwhile is not judged by an old answer.
+            // An instance that was started or stopped meanwhile must not be judged by the stale answer.
             let _turn = self.memory.judging.lock().await;
             let state = self.master.state();
             let Some(instance) = state.instances.get(&before.id) else { continue };
@@ -208,7 +209,7 @@ impl Failover<'_> {
     }
 }
 
-/// A job of the watcher's.
+/// Builds a watcher job.
 pub(crate) fn job(op: &Opcode) -> serde_json::Result<NewJob> {
     let ops = vec![(serde_json::to_value(op)?, op.summary())];
     Ok(NewJob { ops, priority: PRIORITY, depends: Vec::new(), user: model::WATCHER.into() })

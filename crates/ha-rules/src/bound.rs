@@ -1,4 +1,4 @@
-//! The arithmetic of a takeover, per instance (section 9): `max(election, W) + commit + promote + start`.
+//! The upper bound on an instance's takeover time (protocol, section 9): `max(election, W) + commit + promote + start`.
 
 use std::time::Duration;
 
@@ -6,28 +6,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::Times;
 
-/// The terms of the sum, milliseconds.
+/// The terms of the bound, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bound {
-    /// `E`: a new master is in office.
+    /// `E`: time to elect a new master.
     pub election_ms: u64,
-    /// `W`: the dead node's lease has surely ended. In parallel with the election.
+    /// `W`: time until the dead node's lease has certainly expired. Overlaps with the election.
     pub wait_ms: u64,
-    /// The decision is in the log.
+    /// Time to commit the decision to the Raft log.
     pub commit_ms: u64,
-    /// The disks are served on the other node.
+    /// Time to promote the replicas on the target node.
     pub promote_ms: u64,
-    /// The hypervisor runs there.
+    /// Time to start the hypervisor on the target node.
     pub start_ms: u64,
 }
 
 impl Bound {
-    /// The sum.
+    /// Returns the bound.
     pub fn total(&self) -> Duration {
         Duration::from_millis(self.election_ms.max(self.wait_ms) + self.commit_ms + self.promote_ms + self.start_ms)
     }
 
-    /// With these times, and what was measured or is allowed for the rest.
+    /// Builds a bound from the lease times and the measured or budgeted durations of the other phases.
     pub fn new(times: &Times, commit: Duration, promote: Duration, start: Duration) -> Self {
         let ms = |duration: Duration| duration.as_millis() as u64;
         Self {
@@ -44,7 +44,7 @@ impl Bound {
 mod tests {
     use super::*;
 
-    /// The longer of election and wait counts: they run side by side.
+    /// Election and wait overlap, so only the longer one counts.
     #[test]
     fn the_sum_has_the_longer_of_what_runs_side_by_side() {
         let ms = Duration::from_millis;

@@ -1,7 +1,8 @@
-//! Which nodes are exempt from their leases, and what a node knows of its own exemption (protocol, 7.5).
+//! Decides which nodes are exempt from their leases, and tracks a node's view of its own exemption (protocol, 7.5).
 //!
-//! If the other voters are no majority without a node, no takeover from it can be committed, and pausing its guests protects
-//! nothing. The log has to say so beforehand: a node that has lost the majority can't tell whether the others have one.
+//! If the other voters cannot form a majority without a node, no takeover from it can be committed, so pausing its
+//! guests protects nothing. The Raft log must record this in advance, because a node that has lost quorum cannot tell
+//! whether the others still have it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,8 +11,8 @@ use model::{Command, Exemption, Exemptions, Level, NodeId, State};
 
 use crate::Now;
 
-/// What a node knows of its own exemption. It is stored, because the node's copy of the state can be older after a restart
-/// (E3). Ordered by time.
+/// A node's view of its own exemption, ordered from old to new. It is persisted, because the node's copy of the state
+/// may be older after a restart (E3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mark {
     /// Number of the cluster's incarnation.
@@ -23,20 +24,21 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// What committed exemptions say of a node.
+    /// Returns a node's mark according to the committed exemptions.
     pub fn of(incarnation: u64, exemptions: &Exemptions, node: NodeId) -> Self {
         let exempt = matches!(exemptions.get(node), Some(Exemption::Active { .. }));
         Self { incarnation, serial: exemptions.serial(), exempt }
     }
 }
 
-/// What the master has to commit now (E1, E4). `unreachable`: the voters that no voter reaches, and since when.
+/// Returns the commands that the master must commit now (E1, E4). `unreachable` maps each voter that no other voter
+/// reaches to the start of its absence.
 pub fn due(state: &State, voters: &[NodeId], unreachable: &BTreeMap<NodeId, Now>, now: Now) -> Vec<Command> {
     let delay = state.ha_settings.exempt_after_s.filter(|_| state.level >= Level::THIRD);
     let has_left = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.left);
     let absent: BTreeSet<NodeId> =
         voters.iter().copied().filter(|id| has_left(id) || unreachable.contains_key(id)).collect();
-    // A voter that has left and still answers is about to stop, and the majority may end with it.
+    // A voter that has left but still responds is about to stop, which may cost the quorum.
     let is_urgent = absent.iter().any(|id| !unreachable.contains_key(id));
     let is_overdue = |id: &NodeId| match (delay, unreachable.get(id)) {
         (Some(seconds), Some(since)) => {
@@ -63,7 +65,8 @@ pub fn due(state: &State, voters: &[NodeId], unreachable: &BTreeMap<NodeId, Now>
     state.nodes.iter().filter_map(command).collect()
 }
 
-/// Whether a node has yet to be exempted because voters have left. A voter that has left waits for that before it stops.
+/// Returns whether a node still has to be exempted because voters have left. A departing voter waits for this before it
+/// stops.
 pub fn is_pending(state: &State, voters: &[NodeId]) -> bool {
     let is_active = |node: NodeId| matches!(state.exemptions.get(node), Some(Exemption::Active { .. }));
     let due = due(state, voters, &BTreeMap::new(), Now::ZERO);
@@ -78,7 +81,7 @@ mod tests {
 
     const NOW: Now = Duration::from_secs(100);
 
-    /// A letter a node, as [`cluster_of`] takes them; all servers are armed.
+    /// Builds a cluster with [`cluster_of`] and arms all servers.
     fn armed(kinds: &str) -> State {
         let mut state = cluster_of(kinds);
         state.level = Level::THIRD;
@@ -86,7 +89,8 @@ mod tests {
         state
     }
 
-    /// Commits what is due when these voters have been unreachable for so many seconds, and describes it.
+    /// Commits and describes the commands that are due once the given voters have been unreachable for the given
+    /// seconds.
     fn commit(state: &mut State, unreachable: &[(u64, u64)]) -> String {
         let voters: Vec<NodeId> = state.nodes.keys().copied().take(5).collect();
         let unreachable = unreachable.iter().map(|(id, s)| (NodeId(*id), NOW - Duration::from_secs(*s))).collect();

@@ -1,7 +1,7 @@
-//! The grace period: a majority that has just formed waits for the other nodes before it declares them dead (L11).
+//! The grace period: a newly formed majority waits for the other nodes before declaring them dead (L11).
 //!
-//! After a power cut servers boot minutes apart, and after a switch's reboot its ports come up one by one. A node that is
-//! late then has not failed, and its paused guests still have their memory.
+//! After a power cut, servers boot minutes apart; after a switch reboots, its ports come up one by one. A node that is
+//! late in these cases has not failed, and its paused guests still have their memory.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::{Now, Times};
 /// One master's grace period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Grace {
-    /// The setting. It applies to a running period too, so an operator can cut that short.
+    /// The configured duration. It also applies to a running period, so an operator can cut that short.
     pub length: Duration,
     period: Option<Period>,
 }
@@ -18,17 +18,17 @@ pub(crate) struct Grace {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Period {
     start: Now,
-    /// A node that was granted a lease in a round that began at this time or later is back, and gets no more grace.
+    /// A node that was granted a lease in a round begun at or after this time has returned, and gets no further grace.
     back_since: Now,
 }
 
-/// Whether a time without a majority was too long to have been an election, also on slow disks.
+/// Returns whether a period without quorum was too long for an election, even on slow disks.
 pub(crate) fn is_outage(times: &Times, without_majority: Duration) -> bool {
     without_majority > Duration::from_secs(10) + times.lease * 4
 }
 
 impl Grace {
-    /// A majority has formed after an outage or a cold start.
+    /// Starts the period, when a majority forms after an outage or a cold start.
     pub fn begin(&mut self, now: Now, back_since: Now) {
         if !self.length.is_zero() {
             let back_since = self.period.map_or(back_since, |period| period.back_since.max(back_since));
@@ -36,7 +36,7 @@ impl Grace {
         }
     }
 
-    /// Until when a node is waited for, whose last lease was granted in a round that began at `granted`.
+    /// Returns the end of the grace period for a node whose last lease came from a round begun at `granted`.
     pub fn until(&self, granted: Option<Now>) -> Now {
         let period = self.period.filter(|period| granted < Some(period.back_since));
         period.map_or(Now::ZERO, |period| period.start + self.length)

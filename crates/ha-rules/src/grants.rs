@@ -1,4 +1,5 @@
-//! The master's part: leases in confirmed rounds, the fence of older terms, and when a life may be declared dead (L2, L5–L7).
+//! The master's side of the lease protocol: granting leases in confirmed rounds, the term barrier, and lease expiry
+//! (L2, L5–L7).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,36 +11,36 @@ use crate::message::Renew;
 use crate::mutant::{Broken, Mutant};
 use crate::{Now, Times};
 
-/// A node, as the master's state has it.
+/// A node's status in the master's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Standing {
-    /// Its life; zero: it has not joined.
+    /// Its generation; zero if it has not joined.
     pub life: Life,
-    /// That life was declared dead.
+    /// Whether that generation was declared dead.
     pub dead: bool,
-    /// It may be declared dead without an operator. Never the master itself.
+    /// Whether it may be declared dead without an operator. Always false for the master.
     pub armed: bool,
 }
 
-/// What the master's leases react to.
+/// An input to [`Grants`].
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The nodes as the newest applied state has them. The first one comes after the office entry was applied.
+    /// The nodes in the latest applied state. First sent after the entry that begins the master term is applied.
     Nodes(BTreeMap<NodeId, Standing>),
-    /// Who votes; two sets during a joint change.
+    /// The voters; two sets during joint consensus.
     Voters(Vec<BTreeSet<NodeId>>),
-    /// The length of the grace period (L11); there is none until this comes.
+    /// The duration of the grace period (L11), which is zero until this event arrives.
     Grace(Duration),
-    /// The next [`Self::Fenced`] is from a voter that has confirmed no older master since it started.
+    /// The next [`Self::TermBarrierAck`] is from a voter that has confirmed no earlier master since it started.
     ColdVoter,
-    /// The length of leases was changed in the applied state (L12).
+    /// The lease duration changed in the applied state (L12).
     Lease {
-        /// The times from now on.
+        /// The new times.
         times: Times,
-        /// See [`model::OldLease::change`]; `None` if no longer lease is left.
+        /// See [`model::OldLease::change`]; `None` if no longer lease can still be valid.
         change: Option<u64>,
     },
-    /// A guard asks.
+    /// A guard requests a renewal.
     Renew(Renew),
     /// A voter confirmed a round (its answer to [`Effect::Confirm`]).
     Confirmed {
@@ -48,65 +49,65 @@ pub enum Event {
         /// The round.
         round: u64,
     },
-    /// A voter's answer to [`Effect::Fence`], as it came in.
+    /// A voter's answer to [`Effect::TermBarrier`].
     Fenced {
         /// The voter.
         voter: NodeId,
         /// Age of its last confirmation of a lower term.
         age: Duration,
     },
-    /// What was proposed for [`Effect::Condemn`] was rejected: the life goes on, or has ended another way.
+    /// The proposal for an [`Effect::Expire`] was rejected: the generation continues, or has ended in another way.
     Pardoned {
         /// The node.
         node: NodeId,
-        /// Its life.
+        /// Its generation.
         life: Life,
     },
-    /// Time has passed. At the latest [`Grants::next`].
+    /// A timer tick, due no later than [`Grants::next`].
     Tick,
 }
 
-/// What the master's leases want done.
+/// An action that [`Grants`] requests.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Ask all voters to confirm this round, the master's own [`Voter`](crate::voter::Voter) included: it has to remember that
-    /// it confirmed, and it may have followed a later term already. The answers come as [`Event::Confirmed`].
+    /// Ask all voters to confirm this round. This includes the master's own [`Voter`](crate::voter::Voter), which must
+    /// remember the confirmation and may already follow a later term. Answers arrive as [`Event::Confirmed`].
     Confirm {
         /// The round.
         round: u64,
     },
-    /// Ask these voters how long ago they confirmed a lower term, the master's own [`Voter`](crate::voter::Voter) included;
-    /// again after a while those that did not answer. The answers come as [`Event::Fenced`].
+    /// Ask these voters, including the master's own [`Voter`](crate::voter::Voter), how long ago they confirmed a lower
+    /// term. Repeated for those that do not answer. Answers arrive as [`Event::TermBarrierAck`].
     Fence {
-        /// Those that have not answered.
+        /// The voters that have not answered.
         voters: BTreeSet<NodeId>,
     },
-    /// Answer the request `q` of a node's guard with a grant; the runs are to be read from the state *now*.
+    /// Answer a guard's request `q` with a grant. The runs must be read from the state *now*.
     Grant {
         /// The node.
         node: NodeId,
-        /// Its life.
+        /// Its generation.
         life: Life,
         /// The request.
         q: u64,
     },
-    /// Tell a node's guard that its life has ended. A life that is only about to be declared dead gets no answer.
+    /// Tell a guard that its generation has ended. A generation that is only about to be declared dead gets no answer.
     Refuse {
         /// The node.
         node: NodeId,
         /// The request.
         q: u64,
-        /// The life that the node has in the state.
+        /// The node's current generation.
         now: Life,
     },
-    /// Propose [`model::Command::NodeDead`] with the takeovers; that life gets no lease any more. Comes once, and again
-    /// only after [`Event::Pardoned`].
+    /// Propose [`model::Command::NodeDead`] and the takeovers. The generation gets no further leases. Emitted once, and
+    /// again only after [`Event::ExpiryCancelled`].
     Condemn {
         /// The node.
         node: NodeId,
-        /// Its life.
+        /// Its generation.
         life: Life,
-        /// Why it is safe.
+        /// Evidence that this is safe.
         evidence: Evidence,
     },
 }
@@ -117,68 +118,69 @@ struct Request {
     node: NodeId,
     life: Life,
     q: u64,
-    /// When it came in.
+    /// Arrival time.
     came: Now,
 }
 
-/// A round: it shows that a majority follows this master at a time after its begin.
+/// A confirmation round, which proves that a majority still followed this master after the round began.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Round {
     number: u64,
     begun: Now,
-    /// What it grants, all of it from before its begin.
+    /// The requests that the round grants, all received before it began.
     requests: Vec<Request>,
     confirmed: BTreeSet<NodeId>,
 }
 
-/// What older masters may have granted, as the voters remember it (L6).
+/// The term barrier, which bounds what earlier masters may have granted (L6).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Fence {
-    /// By voter, when it last confirmed an older master; by this node's clock.
+    /// Collecting answers: when each voter last confirmed an earlier master, by this node's clock.
     Asking { answers: BTreeMap<NodeId, Now>, again: Now },
-    /// `H`: no older master began a confirmed round after that.
+    /// `H`: no earlier master began a confirmed round after this time.
     Done(Now),
 }
 
-/// A node's claim on being heard.
+/// A node's renewal history in this term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Heard {
-    /// Begin of the newest round that granted it a lease.
+    /// Start of the latest round that granted it a lease.
     granted: Option<Now>,
-    /// From when on its silence counts: when a new life of it was seen, or it was armed.
+    /// Start of failure detection: when its current generation or armed flag was first seen.
     since: Now,
     /// See [`Grants::without_address`].
     without_address: u64,
 }
 
-/// The leases of one term in office.
+/// The lease state machine of one master term.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Grants {
     times: Times,
-    /// The shortening of the lease that is not complete, and since when this master knows of it.
+    /// The pending shortening of the lease duration, and when this master learned of it.
     shortened: Option<(u64, Now)>,
     inc: Incarnation,
     voters: Vec<BTreeSet<NodeId>>,
-    /// The nodes, once in office, and since when it is.
+    /// The nodes; `None` until the master term has begun, at `master_since`.
     nodes: Option<BTreeMap<NodeId, Standing>>,
     office: Now,
     heard: BTreeMap<NodeId, Heard>,
     waiting: Vec<Request>,
     round: Option<Round>,
     rounds: u64,
-    /// Begin of the newest confirmed round, and who confirmed it.
+    /// Start of the latest confirmed round, and the voters that confirmed it.
     proof: Option<(Now, BTreeSet<NodeId>)>,
     fence: Fence,
     grace: Grace,
-    /// Lives that are about to be declared dead.
+    /// Generations whose lease has expired, and that are about to be declared dead.
     condemned: BTreeMap<NodeId, Life>,
-    /// When it last looked around.
+    /// Time of the latest step.
     now: Now,
     broken: Broken,
 }
 
 impl Grants {
-    /// Of a master that was just elected. It grants nothing before the first [`Event::Nodes`], which says that it is in office.
+    /// Creates the state of a newly elected leader. It grants nothing until the first [`Event::Nodes`] signals that it
+    /// is master.
     pub fn new(times: Times, inc: Incarnation, now: Now) -> Self {
         Self {
             times,
@@ -200,7 +202,7 @@ impl Grants {
         }
     }
 
-    /// The same with a rule left out.
+    /// Injects a mutant.
     #[cfg(feature = "mutants")]
     pub fn with(mut self, mutant: Option<Mutant>) -> Self {
         self.broken = mutant.into();
@@ -210,7 +212,7 @@ impl Grants {
         self
     }
 
-    /// Takes an event.
+    /// Handles an event and appends the resulting effects to `out`.
     pub fn step(&mut self, now: Now, event: Event, out: &mut Vec<Effect>) {
         self.now = now;
         match event {
@@ -236,7 +238,7 @@ impl Grants {
             Event::Pardoned { node, life } => {
                 if self.condemned.get(&node) == Some(&life) {
                     self.condemned.remove(&node);
-                    // Not in a tight circle, should it be rejected again.
+                    // Delay the next attempt, in case it is rejected too.
                     self.heard.entry(node).or_default().since =
                         (now + self.times.renew).saturating_sub(self.times.wait());
                 }
@@ -249,14 +251,14 @@ impl Grants {
         self.begin_round(now, unproved, out);
     }
 
-    /// When [`Event::Tick`] is due at the latest.
+    /// Returns the deadline for the next [`Event::Tick`].
     pub fn next(&self) -> Option<Now> {
         let round = self.round.as_ref().map(|round| round.begun + self.patience());
         let fence = match &self.fence {
             Fence::Asking { again, .. } => Some(*again).filter(|_| !self.voters.is_empty()),
             Fence::Done(_) => None,
         };
-        // Who has lapsed already waits for a round.
+        // A node that is already overdue waits for a round.
         let lapses = self.candidates().map(|(node, _)| self.lapse(node)).map(|lapse| match lapse > self.now {
             true => Some(lapse),
             false if self.round.is_none() => Some(self.now + self.times.renew),
@@ -265,44 +267,45 @@ impl Grants {
         [round, fence, lapses.flatten().min()].into_iter().flatten().min()
     }
 
-    /// Up to which term a node is surely without the cluster's address, by its own word ([`Renew::without_address`]).
+    /// Returns the term up to which a node has reported that it does not hold the master IP
+    /// ([`Renew::without_address`]).
     pub fn without_address(&self, node: NodeId) -> u64 {
         self.heard.get(&node).map_or(0, |heard| heard.without_address)
     }
 
-    /// Whether a node has surely no lease of any master at that time (L7), or never had one that counts.
+    /// Returns whether a node is certain to hold no lease from any master at `now` (L7).
     pub fn has_lapsed(&self, node: NodeId, now: Now) -> bool {
         self.fenced().is_some() && self.last(node).is_some_and(|last| now >= last + self.times.wait())
     }
 
-    /// The times that it grants and waits by.
+    /// Returns the times in effect.
     pub fn times(&self) -> Times {
         self.times
     }
 
-    /// The shortening that [`model::Command::EndOldLease`] may be proposed for: all longer leases have ended, this master's
-    /// and those of older ones (L12).
+    /// Returns the change for which [`model::Command::EndOldLease`] may be proposed, once all longer leases from this
+    /// and earlier masters have expired (L12).
     pub fn old_leases_ended(&self, now: Now) -> Option<u64> {
         let (change, since) = self.shortened?;
         (now >= since.max(self.fenced()?) + self.times.wait()).then_some(change)
     }
 
-    /// How long ago the newest round began that could have granted the node a lease, for reports.
+    /// Returns the age of the latest round that could have granted the node a lease. For reports.
     pub fn age(&self, node: NodeId, now: Now) -> Option<Duration> {
         self.last(node).map(|last| now.saturating_sub(last))
     }
 
-    /// Whether a node is within its grace period, or may turn out to be: the voters have not answered yet (L11).
+    /// Returns whether a node is within its grace period, or may be because the voters have not answered yet (L11).
     pub fn is_awaited(&self, node: NodeId, now: Now) -> bool {
         self.last(node).is_none() || !self.grace_left(node, now).is_zero()
     }
 
-    /// How much longer a node is waited for that has not been heard since the majority formed (L11).
+    /// Returns the remaining grace period of a node that has not renewed since the majority formed (L11).
     pub fn grace_left(&self, node: NodeId, now: Now) -> Duration {
         self.grace.until(self.heard.get(&node).and_then(|heard| heard.granted)).saturating_sub(now)
     }
 
-    /// How long an answer of voters is waited for.
+    /// Returns how long to wait for the voters' answers.
     fn patience(&self) -> Duration {
         self.times.renew * 2
     }
@@ -318,15 +321,15 @@ impl Grants {
         self.fenced().max(self.heard.get(&node).and_then(|heard| heard.granted))
     }
 
-    /// When a node may be declared dead that is not heard again. Not before every guard that lives has had the time to find
-    /// this master: after a long election all leases have ended.
+    /// Returns when a node that stays silent may be declared dead. Every live guard first gets time to find this
+    /// master, because a long election lets all leases expire.
     fn lapse(&self, node: NodeId) -> Now {
         let heard = self.heard.get(&node).copied().unwrap_or_default();
         let last = self.last(node).unwrap_or_default().max(heard.since);
         (last + self.times.wait()).max(self.office + self.times.renew * 3).max(self.grace.until(heard.granted))
     }
 
-    /// The nodes that can be declared dead.
+    /// Returns the nodes that can be declared dead.
     fn candidates(&self) -> impl Iterator<Item = (NodeId, Life)> {
         let fenced = self.fenced().is_some();
         let nodes = self.nodes.iter().flatten().filter(move |_| fenced);
@@ -395,7 +398,7 @@ impl Grants {
         }
     }
 
-    /// Grants what the round has collected, if it is confirmed.
+    /// Grants the current round's requests once a majority has confirmed it.
     fn end_round(&mut self, out: &mut Vec<Effect>) {
         let confirmed = |round: &Round| self.is_majority(|voter| round.confirmed.contains(voter));
         if !self.round.as_ref().is_some_and(confirmed) {
@@ -412,7 +415,7 @@ impl Grants {
         self.proof = Some((round.begun, round.confirmed));
     }
 
-    /// `begun`: of the round that permits it.
+    /// Answers one request. `begun` is the start of the round that authorizes it.
     fn grant(&mut self, begun: Now, request: Request, out: &mut Vec<Effect>) {
         let Request { node, life, q, .. } = request;
         let known = self.nodes.as_ref().and_then(|nodes| nodes.get(&node)).copied();
@@ -426,7 +429,8 @@ impl Grants {
             out.push(Effect::Refuse { node, q, now: standing.life });
             return;
         }
-        // A life that the state does not have yet asks again. One that is about to be declared dead gets nothing (L7).
+        // A generation that is not yet in the state will retry. One that is about to be declared dead gets nothing
+        // (L7).
         let condemned = self.condemned.get(&node) == Some(&life) && !self.broken.is(Mutant::GrantToCondemned);
         if life == standing.life && !condemned {
             let heard = self.heard.entry(node).or_default();
@@ -435,9 +439,10 @@ impl Grants {
         }
     }
 
-    /// Condemns who has lapsed. Whether somebody has for whom that is not proved yet: a round that began after his time has
-    /// to be confirmed, which shows that it is not this master that is cut off or was asleep, and until then everything that
-    /// had come in was looked at.
+    /// Expires the leases of overdue nodes, and returns whether any expiry still lacks proof.
+    ///
+    /// The proof is a confirmed round that began after the deadline. It shows that this master was not itself cut off
+    /// or suspended, and that all earlier requests were processed.
     fn judge(&mut self, now: Now, out: &mut Vec<Effect>) -> bool {
         let mut unproved = false;
         let mut lapsed = Vec::new();
@@ -467,13 +472,13 @@ impl Grants {
         unproved
     }
 
-    /// A request of that life is here, and will be granted by the next round.
+    /// Returns whether a request of this generation is waiting to be granted.
     fn is_heard(&self, node: NodeId, life: Life) -> bool {
         let collected = self.round.iter().flat_map(|round| &round.requests);
         self.waiting.iter().chain(collected).any(|request| request.node == node && request.life == life)
     }
 
-    /// `needed`: even if nobody asks for a lease.
+    /// Starts a round if requests are waiting, or if `needed` for an expiry.
     fn begin_round(&mut self, now: Now, needed: bool, out: &mut Vec<Effect>) {
         if self.nodes.is_none() && !self.broken.is(Mutant::GrantBeforeOffice) {
             return self.forget(now);
@@ -491,7 +496,7 @@ impl Grants {
         out.push(Effect::Confirm { round: self.rounds });
     }
 
-    /// A grant of what was asked for that long ago would be worth nothing.
+    /// Drops requests so old that the resulting lease would already have expired.
     fn forget(&mut self, now: Now) {
         self.waiting.retain(|request| now < request.came + self.times.lease);
     }

@@ -1,4 +1,4 @@
-//! The guard of a node: asks for its lease, and stops guests when it runs out (L1, L4, L8, L9).
+//! The guard's state machine: renews the node's lease, and pauses guests when it expires (L1, L4, L8, L9).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,93 +9,95 @@ use crate::message::{Answer, Grant};
 use crate::mutant::{Broken, Mutant};
 use crate::{Now, Times};
 
-/// Requests that an answer is waited for; older ones could not give a lease any more.
+/// Maximum number of outstanding requests; older ones could no longer yield a lease.
 const MAX_ASKED: usize = 64;
 
-/// Even with nothing to do the guard looks around this often.
+/// Maximum interval between ticks.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// As whom the guard asks: what its daemon told it last.
+/// The identity under which the guard renews, as last reported by its daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
     /// Incarnation of the cluster.
     pub inc: Incarnation,
     /// The node.
     pub node: NodeId,
-    /// Its life; zero: it has not joined, nothing is asked for.
+    /// Its generation. Zero means that it has not joined, and no lease is requested.
     pub life: Life,
 }
 
-/// What happens to a run when the lease ends (L8).
+/// What happens to a run when the lease expires (L8).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Protection {
     /// Nothing: no other node can take its instance over.
     None,
-    /// It is paused until a grant names it or the log gives it away. Its mirrored disks fence it meanwhile (class A).
+    /// It is paused until a grant lists it or the Raft log reassigns it. Its mirrored disks fence it meanwhile (class
+    /// A).
     Mirrored,
-    /// It is paused, and killed after [`Times::park`]: nothing else would keep it from a successor's disks (class C).
+    /// It is paused, and killed after [`Times::park`], since nothing else protects a successor's disks from it (class
+    /// C).
     Unfenced,
 }
 
 impl Protection {
-    /// Whether the run must not go on without a lease.
+    /// Returns whether the run must be paused without a lease.
     pub fn needs_lease(self) -> bool {
         self != Self::None
     }
 }
 
-/// What a guard reacts to.
+/// An input to [`Guard`].
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A daemon begins to talk: a new one, or the same once more.
+    /// A daemon has connected or reconnected.
     DaemonBegins,
-    /// The daemon gives a sign of life, and says who the node is. `None`: it is in no cluster.
+    /// A heartbeat from the daemon, with the node's identity; `None` outside a cluster.
     Daemon(Option<Identity>),
-    /// A run is there, still paused or adopted.
+    /// Registers a run whose process is still paused, or was adopted.
     Register {
         /// The run.
         run: RunId,
-        /// What happens to it when the lease ends.
+        /// What happens to it when the lease expires.
         protection: Protection,
     },
-    /// The run's process has ended.
+    /// The run's process has exited.
     Ended(RunId),
     /// The master's answer to request `q`.
     Answer {
         /// The request.
         q: u64,
-        /// What it said.
+        /// The answer.
         answer: Answer,
     },
-    /// Time has passed. At the latest [`Guard::next`].
+    /// A timer tick, due no later than [`Guard::next`].
     Tick,
 }
 
-/// What a guard wants done.
+/// An action that [`Guard`] requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Ask the master for the lease, with this number; everybody who may be the master, when it is not known.
+    /// Send a renewal request to the master, or to every possible master if it is unknown.
     Renew {
-        /// The request.
+        /// Number of the request.
         q: u64,
-        /// As whom.
+        /// The requesting node.
         identity: Identity,
         /// See [`crate::message::Renew::without_address`].
         without_address: u64,
         /// The master, if it is known.
         master: Option<NodeId>,
     },
-    /// Tell the daemon until when the lease lasts (it has, if that is past).
+    /// Notify the daemon of the lease's expiry time, which may be in the past.
     Lease(Now),
-    /// Stop these runs: their guests must not go on.
+    /// Pause these runs.
     Stop(BTreeSet<RunId>),
-    /// Let these stopped runs go on.
+    /// Resume these paused runs.
     Continue(BTreeSet<RunId>),
-    /// End these runs: they are not this node's any more.
+    /// Kill these runs, which the node no longer owns.
     Kill(BTreeSet<RunId>),
-    /// Take the cluster's address off this node. It is done before the next [`Self::Renew`] is sent, which reports it.
+    /// Remove the master IP from this node. Must complete before the next [`Self::Renew`] is sent, which reports it.
     DropAddress,
-    /// The daemon hangs: end it, and start it anew.
+    /// Kill and restart the hung daemon.
     ReplaceDaemon,
 }
 
@@ -108,11 +110,11 @@ struct Run {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
-    /// As its daemon has it.
+    /// Not paused by the guard.
     Free,
-    /// Stopped at that time; requests from that number on were sent after it.
+    /// Paused at `since`. Requests numbered `before` and higher were sent afterwards.
     Stopped { since: Now, before: u64 },
-    /// To be killed; its end was not seen yet.
+    /// Being killed; its exit has not been seen yet.
     Ending,
 }
 
@@ -120,53 +122,54 @@ enum Phase {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Guard {
     times: Times,
-    /// As whom it asks; nobody: nothing is asked for, and nothing enforced.
+    /// The node's identity. While `None`, no lease is requested or enforced.
     identity: Option<Identity>,
-    /// When the daemon last gave a sign of life.
+    /// Time of the daemon's last heartbeat.
     heard: Option<Now>,
-    /// When this daemon began to talk.
+    /// When the current daemon connected.
     began: Now,
-    /// When one last gave a sign of life that did its work; see [`Times::daemon_settles`].
+    /// Time of the last heartbeat from a daemon that had settled; see [`Times::daemon_settles`].
     settled: Now,
-    /// When it hangs, if it gives none until then. One that is starting, or was there before the guard, has twice the time.
+    /// The daemon counts as hung without a heartbeat by this time. One that is starting, or predates the guard, gets
+    /// twice as long.
     hangs: Now,
-    /// The daemon is being replaced, and was not heard since.
+    /// The daemon is being replaced, and has sent no heartbeat since.
     replacing: bool,
     until: Now,
-    /// The lease held when it was last looked at.
+    /// Whether the lease was valid at the last step.
     held: bool,
-    /// Highest term of a master that was heard, in this incarnation.
+    /// Highest master term seen in this incarnation.
     term: u64,
     /// See [`crate::message::Renew::without_address`].
     without_address: u64,
     /// The master, if a grant or a node named it.
     master: Option<NodeId>,
-    /// When it last was granted a lease.
+    /// Time of the last grant.
     granted: Option<Now>,
     /// Number of the next request.
     q: u64,
     /// The last request that was granted.
     granted_q: Option<u64>,
-    /// When requests were sent.
+    /// Send times, by request number.
     asked: BTreeMap<u64, Now>,
     next_renew: Now,
-    /// The request of this period went to a second address already.
+    /// This interval's request has already been redirected once.
     redirected: bool,
     runs: BTreeMap<RunId, Run>,
-    /// When it last looked around.
+    /// Time of the latest step.
     now: Now,
     broken: Broken,
 }
 
 impl Guard {
-    /// One that has just started: no lease, no daemon yet.
+    /// Creates a guard that has neither a lease nor a daemon.
     pub fn new(times: Times, now: Now) -> Self {
         Self {
             times,
             identity: None,
             heard: None,
             began: now,
-            // What was before this guard is not known.
+            // The daemon's history before this guard started is unknown.
             settled: now,
             hangs: now + times.daemon_hung * 2,
             replacing: false,
@@ -187,14 +190,14 @@ impl Guard {
         }
     }
 
-    /// The same with a rule left out.
+    /// Injects a mutant.
     #[cfg(feature = "mutants")]
     pub fn with(mut self, mutant: Option<Mutant>) -> Self {
         self.broken = mutant.into();
         self
     }
 
-    /// Takes an event.
+    /// Handles an event and appends the resulting effects to `out`.
     pub fn step(&mut self, now: Now, event: Event, out: &mut Vec<Effect>) {
         self.now = now;
         match event {
@@ -223,28 +226,28 @@ impl Guard {
         self.renew(out);
     }
 
-    /// How long leases are, as far as it knows.
+    /// Returns the last known lease duration.
     pub fn lease(&self) -> Duration {
         self.times.lease
     }
 
-    /// Until when the node has a lease; past if it has none.
+    /// Returns the lease's expiry time, which is in the past if there is no lease.
     pub fn until(&self) -> Now {
         self.until
     }
 
-    /// Whether the lease holds.
+    /// Returns whether the lease is valid.
     pub fn holds(&self, now: Now) -> bool {
         now < self.until
     }
 
-    /// Whether the cluster's address may be put on as the master of `term`: not after the guard has told a later one, or will
-    /// tell it, that this node is without it.
+    /// Returns whether this node may configure the master IP as master of `term`. It may not once the guard has
+    /// reported, or is about to report, that it is without the IP in that or a later term.
     pub fn may_have_address(&self, term: u64, now: Now) -> bool {
         self.holds(now) && self.without_address < term
     }
 
-    /// When [`Event::Tick`] is due at the latest.
+    /// Returns the deadline for the next [`Event::Tick`].
     pub fn next(&self) -> Now {
         let parked = self.runs.values().filter_map(|run| self.parked_until(run));
         [
@@ -258,8 +261,8 @@ impl Guard {
         .fold(self.now + IDLE, Now::min)
     }
 
-    /// Who the node is from now on. Another life or incarnation has no lease yet; nor has a guard that has just started, and
-    /// the one before it may have left the address on.
+    /// Sets the node's identity. A new generation or incarnation starts without a lease. So does a new guard, whose
+    /// predecessor may have left the master IP configured.
     fn identify(&mut self, identity: Option<Identity>, out: &mut Vec<Effect>) {
         if identity == self.identity {
             return;
@@ -292,7 +295,7 @@ impl Guard {
                 let over = self.runs.iter().filter(|(_, run)| over(run)).map(|(id, _)| *id).collect();
                 self.end(over, out);
             }
-            // Only who has heard less than a master that granted a later request could say so wrongly.
+            // Ignore redirects for requests older than the last granted one: their sender may be out of date.
             Answer::NotMaster(hint) if self.granted_q.is_none_or(|granted| granted < q) && hint.is_some() => {
                 if hint != self.master && !self.redirected {
                     self.redirected = true;
@@ -330,7 +333,7 @@ impl Guard {
                 out.push(Effect::Lease(until));
             }
         }
-        // A guest that was stopped: the master was asked after that whether it still is this life's.
+        // A paused guest resumes only if the grant answers a request sent after the pause, and still lists the run.
         let unasked = self.broken.is(Mutant::ContinuedWithoutAsking);
         let asked_after = |run: &Run| match run.phase {
             Phase::Stopped { before, .. } => grant.q >= before || unasked,
@@ -358,7 +361,7 @@ impl Guard {
         }
     }
 
-    /// Those of the runs that were in another phase.
+    /// Moves runs to `phase`, and returns those whose phase changed.
     fn change(&mut self, runs: BTreeSet<RunId>, phase: Phase) -> BTreeSet<RunId> {
         let mut change = |id: &RunId| {
             let run = self.runs.get_mut(id)?;
@@ -367,7 +370,7 @@ impl Guard {
         runs.iter().filter_map(&mut change).collect()
     }
 
-    /// Stops what must not run without a lease.
+    /// Pauses the protected runs if there is no lease.
     fn enforce(&mut self, out: &mut Vec<Effect>) {
         let holds = self.holds(self.now);
         let lapsed = std::mem::replace(&mut self.held, holds) && !holds;
@@ -388,7 +391,7 @@ impl Guard {
         }
     }
 
-    /// Ends what was stopped for too long.
+    /// Kills the runs that have been paused for too long.
     fn park(&mut self, out: &mut Vec<Effect>) {
         let now = self.now;
         let over = |run: &Run| self.parked_until(run).is_some_and(|until| now >= until);
@@ -399,7 +402,7 @@ impl Guard {
         }
     }
 
-    /// When a stopped run is ended at the latest.
+    /// Returns when a paused run is killed, if ever.
     fn parked_until(&self, run: &Run) -> Option<Now> {
         let park = if self.broken.is(Mutant::ContinuedOnTimeout) { self.times.lease } else { self.times.park };
         let is_limited = match run.protection {
@@ -415,7 +418,7 @@ impl Guard {
         }
     }
 
-    /// Ends the daemon if it hangs.
+    /// Replaces the daemon if it hangs.
     fn look_after_daemon(&mut self, out: &mut Vec<Effect>) {
         if self.now >= self.hangs && !self.replacing {
             self.replacing = true;
@@ -423,7 +426,7 @@ impl Guard {
         }
     }
 
-    /// Whether it asks for leases at all (L9).
+    /// Returns whether the guard may request leases (L9).
     fn may_ask(&self) -> bool {
         let lives = self.identity.is_some_and(|identity| identity.life != Life(0));
         let works = self.now < self.settled + self.times.daemon_unsettled;
@@ -434,7 +437,7 @@ impl Guard {
         if !self.may_ask() || self.now < self.next_renew {
             return;
         }
-        // Who did not grant the last ones is perhaps not the master any more.
+        // A master that has not granted the last requests may have been replaced.
         if self.granted.is_none_or(|granted| self.now >= granted + self.times.renew * 2) {
             self.master = None;
         }

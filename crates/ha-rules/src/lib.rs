@@ -1,8 +1,9 @@
-//! High availability: who may run what, until when, and who takes over. Decisions only: no clock, no thread, no socket.
+//! The rules of high availability: which node may run which guest, until when, and which node takes over. Pure decision
+//! code, without clocks, threads or sockets.
 //!
-//! The rules are the protocol's, sections 7 to 9 (`L1` … `L10`, `T1` … `T6`). Every machine here has the same shape: an
-//! event goes in together with the time, effects come out, and somebody else carries them out. Times are [`Now`]: since
-//! the boot of the node that judges, by the clock that goes on while the machine sleeps (`CLOCK_BOOTTIME`).
+//! The rules are in the protocol, sections 7 to 9 (`L1` … `L10`, `T1` … `T6`). Every state machine here takes an event
+//! and the current time, and emits effects for the caller to execute. Times are [`Now`] values: the time since the
+//! local node booted, including suspend (`CLOCK_BOOTTIME`).
 
 pub mod bound;
 pub mod exemption;
@@ -21,10 +22,10 @@ pub mod times;
 pub mod uplink;
 pub mod voter;
 
-/// Voters without whom nobody can be declared dead.
+/// Minimum number of voters for declaring a node dead.
 pub const STRICT_VOTERS: usize = 3;
 
-/// Time since the boot of this node, sleep included.
+/// Time since this node booted, including suspend.
 pub type Now = std::time::Duration;
 
 #[cfg(feature = "mutants")]

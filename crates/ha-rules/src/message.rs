@@ -1,4 +1,4 @@
-//! What guards, the master and voters say to each other about leases.
+//! The lease messages between guards, the master and voters.
 
 use std::collections::BTreeSet;
 
@@ -12,14 +12,14 @@ pub struct Renew {
     pub inc: Incarnation,
     /// The node.
     pub node: NodeId,
-    /// Its life.
+    /// Its generation.
     pub life: Life,
-    /// Number of the request; grows. The guard knows when it was sent, nobody else needs to.
+    /// Increasing request number. Only the guard needs to know when it was sent.
     pub q: u64,
-    /// Raft term up to which this node surely does not have the cluster's address as a master of that term: it was taken
-    /// off, or never put on, after a [`Grant`] of that term had said that another node leads.
+    /// The Raft term up to which this node is certain not to hold the master IP: it removed the IP, or never configured
+    /// it, after a [`Grant`] of that term named another master.
     pub without_address: u64,
-    /// Seconds after which the watchdog resets the machine if this guard does not feed it. `None`: it feeds none.
+    /// Timeout of the watchdog that this guard feeds, if any.
     #[serde(default)]
     pub watchdog_s: Option<u32>,
 }
@@ -31,16 +31,16 @@ pub struct Grant {
     pub inc: Incarnation,
     /// Term of the master that grants it.
     pub term: u64,
-    /// The node's life.
+    /// The node's generation.
     pub life: Life,
     /// The request that is answered.
     pub q: u64,
-    /// Length, milliseconds.
+    /// Lease duration in milliseconds.
     pub lease_ms: u32,
-    /// The master: everybody else drops the cluster's address.
+    /// The master. Every other node removes the master IP.
     pub master: NodeId,
-    /// The runs that this life of the node has the right to, read behind the confirmed round: those that it owns and those
-    /// that migrations prepare for it. A guest that was stopped goes on only if it is among them (L8).
+    /// The runs that this generation owns or is a migration target for, read after the round was confirmed. A paused
+    /// guest resumes only if it is listed (L8).
     pub runs: BTreeSet<RunId>,
 }
 
@@ -48,18 +48,18 @@ pub struct Grant {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// Here it is.
+    /// The lease is granted.
     Granted(Grant),
-    /// This node is not the master in office; who is, as far as it knows.
+    /// This node is not the master; carries the master, if known.
     NotMaster(Option<NodeId>),
-    /// That life has ended, or is about to be declared dead: no lease for it any more. The node has to join anew.
+    /// The generation has ended and gets no further leases. The node must rejoin.
     Ended {
-        /// The life that the node has in the state.
+        /// The node's current generation.
         now: Life,
-        /// Term of the master that says so.
+        /// Term of the answering master.
         term: u64,
     },
-    /// The master could not get a round confirmed in time, or has not taken office yet.
+    /// The master could not confirm a round in time, or its term has not begun yet.
     NotYet,
 }
 
@@ -74,7 +74,7 @@ pub struct Confirm {
     pub round: u64,
 }
 
-/// A new master asks a voter how long ago it confirmed an older one (L6).
+/// A new master asks a voter how long ago it confirmed an earlier master (L6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     /// Incarnation of the cluster.
@@ -83,10 +83,10 @@ pub struct Fence {
     pub term: u64,
 }
 
-/// The answer to a [`Fence`].
+/// The answer to a [`TermBarrier`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fenced {
-    /// Age of the voter's last confirmation of a lower term, milliseconds, rounded down; at the most the age of its process.
+    /// Milliseconds, rounded down, since the voter last confirmed a lower term; at most the age of its process.
     pub age_ms: u64,
     /// It has confirmed none since its process started (L11).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

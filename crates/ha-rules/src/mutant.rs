@@ -1,35 +1,35 @@
-//! Deliberate faults, for the tests of the tests: a simulation that does not find them proves nothing. They can be chosen only
+//! Mutants: deliberate faults that the simulation must detect, which shows that it can find real ones. Selectable only
 //! with the feature `mutants`.
 
-/// A rule that is left out.
+/// A deliberately violated rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(not(feature = "mutants"), allow(dead_code, reason = "nothing can choose one"))]
 pub enum Mutant {
-    /// L3: a voter confirms a master whatever term it is in itself.
+    /// L3: a voter confirms a master regardless of its own term.
     ConfirmsAnyTerm,
-    /// L6: a voter that was restarted does not count what it forgot.
+    /// L6: a restarted voter ignores the confirmations it has forgotten.
     VoterForgets,
     /// L2: a request is granted at once.
     GrantWithoutRound,
     /// L2: a request joins the round that is in flight, which began before the request was sent.
     JoinsRoundInFlight,
-    /// L5: leases are granted before the office entry is applied.
+    /// L5: leases are granted before the entry that begins the master term is applied.
     GrantBeforeOffice,
-    /// L6: what older masters granted is not asked for.
+    /// L6: the term barrier is skipped.
     NoFenceWait,
-    /// L7: a life that is about to be declared dead still gets leases.
+    /// L7: a generation that is about to be declared dead still gets leases.
     GrantToCondemned,
-    /// L7: nodes are declared dead without a round that shows that this master's network is good.
+    /// L7: nodes are declared dead without a round that proves this master's connectivity.
     CondemnUnproved,
-    /// L4: a lease is counted from the moment at which the grant comes in.
+    /// L4: a lease is counted from the arrival of the grant.
     RenewedByAnswering,
-    /// L8: a guest that was stopped goes on with any new lease.
+    /// L8: a paused guest resumes on any new lease.
     ContinuedWithoutAsking,
-    /// L8: a guest that was stopped goes on after a while.
+    /// L8: a paused guest resumes after a timeout.
     ContinuedOnTimeout,
-    /// L8: a run that is registered while there is no lease runs on.
+    /// L8: a run registered without a lease keeps running.
     RunSlipsIn,
-    /// L8: a paused guest is killed after a while, although its disks fence it.
+    /// L8: a paused guest is killed after a timeout, although its disks fence it.
     KilledOnTimeout,
     /// L11: a majority that has just formed does not wait for the other nodes.
     NoGrace,
@@ -39,7 +39,7 @@ pub enum Mutant {
     UplinkMovesAtOnce,
 }
 
-/// Which rule is left out, if one is.
+/// The injected mutant, if any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Broken {
     #[cfg(feature = "mutants")]
@@ -47,7 +47,7 @@ pub(crate) struct Broken {
 }
 
 impl Broken {
-    /// Whether that rule is left out.
+    /// Returns whether `mutant` is injected.
     pub fn is(self, mutant: Mutant) -> bool {
         #[cfg(feature = "mutants")]
         return self.mutant == Some(mutant);

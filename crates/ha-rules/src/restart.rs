@@ -1,4 +1,4 @@
-//! What becomes of a guest that crashed: restarted on its node, moved after repeated crashes, given up in the end.
+//! The restart policy for crashed guests: restart in place, move after repeated crashes, and finally give up.
 
 use std::collections::BTreeMap;
 
@@ -7,28 +7,28 @@ use placement::Host;
 
 use crate::takeover::{candidates, fits};
 
-/// Crashes longer ago are forgotten, microseconds.
+/// Older crashes are not counted.
 const WINDOW: u64 = 10 * 60 * 1_000_000;
-/// So often it is restarted on a node, before it is moved.
+/// Restarts on one node before the instance is moved.
 const RESTARTS: usize = 2;
-/// With this crash it is given up.
+/// Number of crashes at which restarts stop.
 const LAST: usize = 6;
 
-/// What to do about a guest that ended although it should run.
+/// The action for a guest that stopped unexpectedly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Start it again on its node.
     Restart,
     /// Start it on another node that has its data.
     Move(NodeId),
-    /// The same, because its own node can't have it: that is dead, or its replicas are not in sync.
+    /// Like `Move`, because its own node is dead or has no in-sync replicas.
     Leave(NodeId),
-    /// Leave it alone: it crashed too often. For people, one sentence.
+    /// Stop restarting it. Carries one sentence for the administrator.
     GiveUp(String),
 }
 
-/// Judges by the crashes that the history has of it: two restarts on a node within ten minutes, then the other node, and so
-/// on; given up after six crashes in ten minutes. The crash that is judged is not in the history yet.
+/// Decides from the instance's recorded crashes: two restarts on a node within ten minutes, then a move to another
+/// node, and no restart after six crashes in ten minutes. The current crash is not in the history yet.
 pub fn judge(state: &State, instance: InstanceId, now: Timestamp, rooms: &BTreeMap<NodeId, Host>) -> Verdict {
     let Some(instance) = state.instances.get(&instance) else {
         return Verdict::GiveUp("it is not in the cluster any more".into());
@@ -49,7 +49,7 @@ pub fn judge(state: &State, instance: InstanceId, now: Timestamp, rooms: &BTreeM
             instance.name
         ));
     }
-    // In manual mode a node that was restarted under it may have writes that no other has (7.2).
+    // In manual mode, a node that restarted while serving the disk may have writes that no other node has (7.2).
     if instance.disks.iter().filter_map(|disk| disk.mirror.as_ref()).any(|it| state.may_be_ahead(it).is_some()) {
         return Verdict::Restart;
     }

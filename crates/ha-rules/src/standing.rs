@@ -1,9 +1,9 @@
-//! What stands between the cluster and automatic failover: the warning that does not go away.
+//! The persistent warning that explains why automatic failover is not fully available.
 
 use model::State;
 
-/// Why not every mirrored instance is taken over by itself when its node dies, and what would change that: one sentence
-/// without a full stop. `None` where it is, and in a cluster of one node, which has nothing to fail over to.
+/// Explains why some mirrored instances would not fail over automatically, and how to fix that. The text has no final
+/// full stop. Returns `None` if all would, or if the cluster has only one node that can run instances.
 pub fn standing_warning(state: &State) -> Option<String> {
     let cluster = state.cluster.as_ref()?;
     if state.nodes.values().filter(|node| node.vm_capable).count() < 2 {

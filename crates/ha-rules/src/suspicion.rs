@@ -1,12 +1,12 @@
-//! Which nodes have been silent for so long that it is worth getting ready to take over from them.
+//! Detects nodes that have been silent long enough to justify preparing a takeover.
 //!
-//! An accrual failure detector, after Hayashibara, Défago, Yared and Katayama, "The φ accrual failure detector" (SRDS 2004): it
-//! knows how long the gaps between signs of life usually are, and how much they differ, so that what counts as silence
-//! follows from the network and the processors as they are. Its level is in standard deviations, which needs no logarithm and
-//! says the same as φ.
+//! An accrual failure detector, after Hayashibara, Défago, Yared and Katayama, "The φ accrual failure detector" (SRDS
+//! 2004). It tracks the mean and variance of the intervals between heartbeats, so that its threshold adapts to the
+//! network and CPU load. The level is expressed in standard deviations, which is equivalent to φ and needs no
+//! logarithm.
 //!
-//! Nothing depends on it but time: whoever is suspected keeps everything, and only the end of a lease is a death (L7). So
-//! it may be wrong, and costs a few processes when it is.
+//! Suspicion affects only takeover time, never safety: a suspected node keeps everything, and only lease expiry can
+//! declare it dead (L7). A false positive costs a few standby processes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -15,80 +15,79 @@ use model::NodeId;
 
 use crate::Now;
 
-/// The level from which on the master gets ready; `cardume sim suspicion` shows what others would cost.
+/// The suspicion level at which the master prepares a takeover. `cardume sim suspicion` shows the cost of other levels.
 pub const LEVEL: f64 = 8.0;
 
-/// Gaps that are remembered of each node.
+/// Heartbeat intervals remembered per node.
 const GAPS: usize = 64;
-/// Gaps that have to be known before they say more than the usual interval does.
+/// Samples needed before they replace the nominal interval.
 const ENOUGH: usize = 8;
-/// After the first useless preparation for a node there is none for this long, after the next one twice as long, and so on.
+/// Initial backoff after a false positive; doubled after each further one.
 const CALM: Duration = Duration::from_secs(10);
-/// Most of such doublings: about ten minutes.
+/// Caps the backoff at about ten minutes.
 const DOUBLINGS: u32 = 6;
 
-/// What happens around the master.
+/// An input to [`Suspicion`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Who may be declared dead. Others are not suspected.
+    /// The nodes that may be declared dead. No others are suspected.
     Nodes(BTreeSet<NodeId>),
-    /// A node gave a sign of life.
+    /// A heartbeat from a node.
     Heard(NodeId),
-    /// For how much of the last seconds some process of this machine waited for a processor, percent (Linux' pressure stall
-    /// information).
+    /// Percentage of the last seconds in which some local process waited for a CPU (Linux pressure stall information).
     Pressure(u8),
-    /// Time has passed. At the latest [`Suspicion::next`].
+    /// A timer tick, due no later than [`Suspicion::next`].
     Tick,
 }
 
-/// What is to be done.
+/// An action that [`Suspicion`] requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Prepare what that node's death would need.
+    /// Prepare to take over from this node.
     GetReady(NodeId),
-    /// It lives, or its death was declared: what was prepared and not used is of no use.
+    /// The node is alive or was declared dead: discard unused preparations.
     StandDown(NodeId),
 }
 
-/// What is known of a node.
+/// Heartbeat statistics of one node.
 #[derive(Clone, Debug)]
 struct Known {
-    /// When it last gave a sign of life, or would have been heard if this machine had not been late itself.
+    /// Time of the last heartbeat, advanced if this machine itself was stalled.
     heard: Now,
     gaps: VecDeque<Duration>,
     suspected: bool,
-    /// Useless preparations in a row.
+    /// Consecutive false positives.
     useless: u32,
-    /// It is not suspected before.
+    /// The node is not suspected before this time.
     calm: Now,
 }
 
-/// The doubts of one master.
+/// One master's failure detector.
 #[derive(Clone, Debug)]
 pub struct Suspicion {
     level: f64,
-    /// How often a node gives a sign of life.
+    /// The nominal heartbeat interval.
     usual: Duration,
     nodes: BTreeMap<NodeId, Known>,
     pressure: u8,
-    /// When it wanted to look around next.
+    /// When the next tick was due.
     due: Option<Now>,
 }
 
 impl Suspicion {
-    /// Of a master that has just taken office. `usual`: how often nodes give signs of life; `level`: see [`LEVEL`].
+    /// Creates the detector of a new master, for the nominal heartbeat `interval`. For `level`, see [`LEVEL`].
     pub fn new(usual: Duration, level: f64) -> Self {
         Self { level, usual, nodes: BTreeMap::new(), pressure: 0, due: None }
     }
 
-    /// Nodes give signs of life at another interval from now on: the gaps that were seen say nothing any more.
+    /// Sets the nominal heartbeat interval. A change discards the samples.
     pub fn set_usual(&mut self, usual: Duration) {
         if std::mem::replace(&mut self.usual, usual) != usual {
             self.nodes.values_mut().for_each(|known| known.gaps.clear());
         }
     }
 
-    /// Takes an event.
+    /// Handles an event and appends the resulting effects to `out`.
     pub fn step(&mut self, now: Now, event: Event, out: &mut Vec<Effect>) {
         self.excuse(now);
         match event {
@@ -107,13 +106,13 @@ impl Suspicion {
         self.due = self.next();
     }
 
-    /// When [`Event::Tick`] is due at the latest; `None`: there is nobody to be suspected.
+    /// Returns the deadline for the next [`Event::Tick`], or `None` if no node is left to suspect.
     pub fn next(&self) -> Option<Now> {
         let open = self.nodes.values().filter(|known| !known.suspected);
         open.map(|known| (known.heard + patience(known, self.usual, self.level, self.pressure)).max(known.calm)).min()
     }
 
-    /// This machine was late itself: what has come meanwhile waits to be heard.
+    /// Compensates for a local stall, during which heartbeats may have queued up unprocessed.
     fn excuse(&mut self, now: Now) {
         let late = self.due.map_or(Duration::ZERO, |due| now.saturating_sub(due));
         if late > self.usual / 4 {
@@ -151,8 +150,8 @@ impl Suspicion {
     }
 }
 
-/// How long a silence is nothing special: the mean gap and `level` standard deviations, more where this machine's own
-/// processes wait.
+/// Returns the longest unsuspicious silence: the mean interval plus `level` standard deviations, increased under local
+/// CPU pressure.
 fn patience(known: &Known, usual: Duration, level: f64, pressure: u8) -> Duration {
     let least = usual.as_secs_f64() / 4.0;
     let (mean, deviation) = if known.gaps.len() < ENOUGH {
@@ -192,7 +191,8 @@ mod tests {
             out
         }
 
-        /// It is heard after each of these gaps, and nobody gets ready. Returns when it was heard last.
+        /// Feeds heartbeats at these intervals and asserts that none causes suspicion. Returns the time of the last
+        /// one.
         fn hears(&mut self, mut at: u64, gaps: &[u64]) -> u64 {
             for gap in gaps {
                 at += gap;
@@ -201,7 +201,7 @@ mod tests {
             at
         }
 
-        /// After how long a silence it gets ready.
+        /// Returns the silence after which the node is suspected.
         fn patience(&self, since: u64) -> u64 {
             self.0.next().unwrap().as_millis() as u64 - since
         }
@@ -231,7 +231,7 @@ mod tests {
     fn what_this_machine_misses_itself_is_nobodys_silence() {
         let mut master = Master::new();
         let at = master.hears(0, &[150; 20]);
-        // It wanted to look after 300 ms, and could only after 2000.
+        // The tick was due after 300 ms, but ran only after 2000.
         assert_eq!(master.at(at + 2000, Event::Tick), []);
         assert_eq!(master.at(at + 2010, Event::Heard(NODE)), []);
         let due = master.patience(0);

@@ -1,4 +1,4 @@
-//! Who takes over what, in which order (T4, 8.5).
+//! Takeover planning: which node takes over each instance, and in which order (T4, 8.5).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,23 +6,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{AdminState, Instance, InstanceId, NodeId, Provision, State};
 use placement::{Demand, Host, Loss, Obstacle, Purpose, Target};
 
-/// What becomes of one instance.
+/// The decision for one instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
-    /// It.
+    /// The instance.
     pub instance: InstanceId,
-    /// Where it goes and why there, or why it goes nowhere; each one sentence for people.
+    /// The target node and the reason for choosing it, or the reason why there is none; one sentence each.
     pub to: Result<(NodeId, String), String>,
 }
 
-/// Where every instance goes that should run and whose owner's life has ended, the important ones first (parameter
-/// `ha_priority`, then the name). `state` is as it will be: with the dead node's death applied. Nodes that are dead, offline or
-/// not `vm_capable` get nothing; drained ones only if there is nobody else.
+/// Places every instance that should run and whose owner's generation has ended, by descending `ha_priority` and then
+/// by name. `state` must already include the node's death. Dead, offline and non-`vm_capable` nodes are never chosen,
+/// and drained ones only as a last resort.
 pub fn plan(state: &State, rooms: &BTreeMap<NodeId, Host>) -> Vec<Choice> {
     plan_without(state, rooms, &BTreeSet::new())
 }
 
-/// As [`plan`], but the nodes that the master does not hear get nothing either.
+/// Like [`plan`], but also excludes the `silent` nodes, which the master cannot reach.
 pub fn plan_without(state: &State, rooms: &BTreeMap<NodeId, Host>, silent: &BTreeSet<NodeId>) -> Vec<Choice> {
     let mut orphans: Vec<&Instance> = state.instances.values().filter(|instance| is_orphan(state, instance)).collect();
     orphans.sort_by_key(|instance| (Reverse(priority(state, instance)), &instance.name));
@@ -40,12 +40,12 @@ pub fn plan_without(state: &State, rooms: &BTreeMap<NodeId, Host>, silent: &BTre
     orphans.into_iter().map(place).collect()
 }
 
-/// What [`plan`] would do if `node` died now; for a node that is dead already, or owns nothing, empty.
+/// Returns what [`plan`] would do if `node` died now. Empty if the node is already dead or owns nothing.
 pub fn rehearse(state: &State, node: NodeId, rooms: &BTreeMap<NodeId, Host>) -> Vec<Choice> {
     rehearse_without(state, node, rooms, &BTreeSet::new())
 }
 
-/// As [`rehearse`], for [`plan_without`].
+/// Like [`rehearse`], using [`plan_without`].
 pub fn rehearse_without(
     state: &State,
     node: NodeId,
@@ -61,18 +61,19 @@ pub fn rehearse_without(
     choices
 }
 
-/// A node on which an instance could run without the one that it is on, or was.
+/// A node that could run an instance without its current or former owner.
 pub struct Candidate {
-    /// It.
+    /// The node.
     pub node: NodeId,
-    /// It should take nothing new.
+    /// The node is drained or in maintenance.
     pub drained: bool,
-    /// It was booted since its replicas became members: what was not flushed before may be missing (protocol, section 4).
+    /// The node has rebooted since its replicas joined the in-sync set, so unflushed writes may be missing (protocol,
+    /// section 4).
     pub shaken: bool,
 }
 
-/// The nodes that live, may run guests, and have a replica in sync of each of an instance's disks, if it has any that are not
-/// on all nodes.
+/// Returns the live, `vm_capable` nodes that have an in-sync replica of each of an instance's disks, or can access them
+/// on shared storage.
 pub fn candidates(state: &State, instance: &Instance) -> Vec<Candidate> {
     let suits = |(id, node): (&NodeId, &model::Node)| {
         let anywhere = instance.disk_template.is_anywhere();
@@ -86,7 +87,7 @@ pub fn candidates(state: &State, instance: &Instance) -> Vec<Candidate> {
     state.nodes.iter().filter_map(suits).collect()
 }
 
-/// Whether the instance could be booted on a node now, by what that has reported.
+/// Returns whether the instance could boot on a node now, according to the node's report.
 pub fn fits(state: &State, instance: &Instance, node: NodeId, rooms: &BTreeMap<NodeId, Host>) -> bool {
     let target = Target::new(state, node, rooms.get(&node), Some(&instance.name));
     placement::check(state, &Demand::new(state, instance, Purpose::Takeover), &target).is_ok()
@@ -128,7 +129,7 @@ fn place(
     };
     let best = able.iter().min_by_key(|(candidate, losses)| {
         let memory = has(candidate).unwrap_or(u64::MAX);
-        // After a loss of power everywhere it stays at home, if its data is as good there.
+        // After a cluster-wide power loss, prefer the primary node if its data is equally good.
         let (away, boots) = (candidate.node != instance.primary, Some(candidate.node) != backup);
         let lacks = (is_slower(candidate.node), losses.len());
         (candidate.drained, candidate.shaken, away, boots, lacks, Reverse(memory), candidate.node)
@@ -156,7 +157,7 @@ fn place(
     Ok((best.node, reason))
 }
 
-/// `unable`: the nodes that have its data.
+/// Explains why no node can take an instance. `unable` lists the nodes that have its data but cannot run it.
 fn why_nowhere(state: &State, instance: &Instance, unable: &[(NodeId, Obstacle)], silent: &BTreeSet<NodeId>) -> String {
     if !unable.is_empty() {
         let clause = |(node, obstacle): &(NodeId, Obstacle)| match obstacle {
@@ -185,7 +186,7 @@ fn why_nowhere(state: &State, instance: &Instance, unable: &[(NodeId, Obstacle)]
     }
 }
 
-/// Nodes with replicas, but for the one that the instance was on.
+/// Returns the nodes with replicas of an instance, except its owner.
 fn other_nodes(instance: &Instance, owner: Option<NodeId>) -> Vec<NodeId> {
     let mirrors = instance.disks.iter().filter_map(|disk| disk.mirror.as_ref());
     let mut nodes: Vec<NodeId> =
@@ -196,7 +197,7 @@ fn other_nodes(instance: &Instance, owner: Option<NodeId>) -> Vec<NodeId> {
     nodes
 }
 
-/// Why a node with a replica can't run an instance: one clause.
+/// Explains in one clause why a node with a replica cannot run an instance.
 fn lacks(state: &State, instance: &Instance, id: NodeId, silent: &BTreeSet<NodeId>) -> String {
     let name = state.node_name(id);
     let Some(node) = state.nodes.get(&id) else { return format!("{name} was removed") };

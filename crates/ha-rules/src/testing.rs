@@ -44,7 +44,7 @@ pub fn cluster() -> State {
     state
 }
 
-/// A node begins another life, without its guests.
+/// Reboots a node, which loses its guests.
 pub fn boot(state: &mut State, number: u64, boot: &str) {
     let node = NodeId(number);
     let previous: Life = state.nodes[&node].life;
@@ -122,7 +122,7 @@ pub fn add(state: &mut State, number: u64, mib: i64, priority: i64, nodes: &[u64
     run(state, Command::Own { instance: vm(number), node: on });
 }
 
-/// The primary of an instance's disk goes on without the replica on a node.
+/// Outdates the replica of an instance's disk on `node`.
 pub fn outdate(state: &mut State, number: u64, node: u64) {
     let mirror = state.instances[&vm(number)].disks[0].mirror.as_ref().unwrap();
     let (by, epoch, ver) = (mirror.primary.unwrap(), mirror.epoch, mirror.ver);

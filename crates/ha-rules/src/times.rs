@@ -1,39 +1,41 @@
-//! All times of leases and takeover, in one place (protocol, section 8).
+//! All timing parameters of leases and takeover (protocol, section 8).
 
 use std::time::Duration;
 
-/// The times by which a cluster lives. The same on all of its nodes: they are made from [`model::Cluster::lease_ms`].
+/// A cluster's timing parameters. Derived from [`model::Cluster::lease_ms`], and therefore identical on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Times {
-    /// `h`: how often a guard asks for its node's lease.
+    /// `h`: the interval between a guard's renewal requests.
     pub renew: Duration,
-    /// `L`: how long a lease lasts, from the moment at which it was asked for.
+    /// `L`: the lease duration, counted from when the request was sent.
     pub lease: Duration,
     /// After a shortening of [`Self::lease`], the longest lease that may still be held (L12); otherwise zero.
     pub old_lease: Duration,
-    /// `g`: what the guard may take to stop its guests after the lease has ended.
+    /// `g`: the time allowed for the guard to pause its guests after the lease expires.
     pub slack: Duration,
-    /// `rho`: by how much the rate of a clock may err, in parts per million.
+    /// `rho`: the maximum clock rate error, in parts per million.
     pub rho_ppm: u32,
-    /// `E`: the longest that an election takes once nobody leads.
+    /// `E`: the maximum duration of an election.
     pub election: Duration,
-    /// `t_daemon`: how long a guard goes on asking for leases without a sign of life of its daemon (L9).
+    /// `t_daemon`: how long a guard keeps renewing without a heartbeat from its daemon (L9).
     pub daemon_silence: Duration,
-    /// After this long without a sign of life a daemon is ended and started anew: earlier than [`Self::daemon_silence`],
-    /// so that the new one is there before the lease suffers.
+    /// A daemon without a heartbeat for this long is restarted. Shorter than [`Self::daemon_silence`], so that the new
+    /// daemon is up before renewals stop.
     pub daemon_hung: Duration,
-    /// A daemon that has given signs of life for this long does its work. One that can't ends sooner, as when its log has no room.
+    /// A daemon that has sent heartbeats for this long has *settled*. A broken one, for example with no space for its
+    /// Raft log, exits sooner.
     pub daemon_settles: Duration,
-    /// How long a guard goes on asking for leases while no daemon settles: they end again and again, and serve nobody.
+    /// How long a guard keeps renewing while no daemon settles, as in a crash loop.
     pub daemon_unsettled: Duration,
-    /// How long the daemon waits for a sign of life of its guard before it replaces it and stops guests itself (L9).
+    /// How long the daemon waits for a heartbeat from its guard before it replaces the guard and pauses guests itself
+    /// (L9).
     pub guard_silence: Duration,
-    /// `t_park`: how long paused guests without a storage fence are kept for a lease that may come back (L8).
+    /// `t_park`: how long paused guests without storage fencing wait for a new lease before they are killed (L8).
     pub park: Duration,
 }
 
 impl Times {
-    /// The times for leases of that length; the protocol's figures for the usual [`model::LEASE_MS`].
+    /// Returns the times for a lease duration. The default, [`model::LEASE_MS`], gives the protocol's figures.
     pub fn for_lease(lease: Duration) -> Self {
         let stretch = model::stretch(u32::try_from(lease.as_millis()).unwrap_or(u32::MAX));
         Self {
@@ -43,7 +45,7 @@ impl Times {
             slack: Duration::from_millis(150),
             rho_ppm: 500,
             election: Duration::from_millis(650).mul_f64(stretch),
-            // Where leases are long, machines are slow.
+            // Long leases indicate slow machines.
             daemon_silence: Duration::from_secs(5).max(lease),
             daemon_hung: Duration::from_secs(3).max(lease.mul_f64(0.6)),
             daemon_settles: Duration::from_secs(3),
@@ -53,14 +55,15 @@ impl Times {
         }
     }
 
-    /// The times of a cluster in that state.
+    /// Returns the times in effect in `state`.
     pub fn of(state: &model::State) -> Self {
         let ms = |ms: u32| Duration::from_millis(ms.into());
         Self { old_lease: ms(state.old_lease.map_or(0, |old| old.lease_ms)), ..Self::for_lease(ms(state.lease_ms())) }
     }
 
-    /// The shortest lease, in steps of 100 ms, that passes [`Self::check`] where a voter is that slow. Before its first grant
-    /// a new master waits for four writes in turn: its vote, the voter's, its first entry and the one that makes it master.
+    /// Returns the shortest lease, in steps of 100 ms, that passes [`Self::check`] for a voter with these latencies.
+    /// Before its first grant, a new master waits for four sequential writes: its vote, the voter's vote, its first
+    /// entry, and the entry that makes it master.
     pub fn fitting_lease(fsync: Duration, rtt: Duration) -> Duration {
         let mut lease = Duration::from_millis((*model::LEASE_RANGE.start()).into());
         while Self::for_lease(lease).check(4 * (fsync + rtt), rtt).is_err() {
@@ -69,19 +72,19 @@ impl Times {
         lease
     }
 
-    /// `W`: after how long since the last confirmed round that could have granted it a lease a node is surely stopped:
-    /// `L·(1+rho)/(1−rho) + g`.
+    /// Returns `W = L·(1+rho)/(1−rho) + g`: the time after the last confirmed round that could have renewed a node's
+    /// lease by which its guests are certainly paused.
     pub fn wait(&self) -> Duration {
         let rho = f64::from(self.rho_ppm) / 1e6;
         self.lease.max(self.old_lease).mul_f64((1.0 + rho) / (1.0 - rho)) + self.slack
     }
 
-    /// Whether a lease outlasts the death of a master: `L >= E + commit + 2·h + 2·RTT`. Otherwise it is safe still, but healthy
-    /// guests pause until the new master is in office. `commit`: how long the log takes for one entry; `rtt`: from a
-    /// master to a majority of the voters and back.
+    /// Checks that a lease outlasts a master failure: `L >= E + commit + 2·h + 2·RTT`. A shorter lease is still safe,
+    /// but healthy guests pause until there is a new master. `commit` is the latency of one Raft log entry, and `rtt`
+    /// the round trip from the master to a majority of voters.
     ///
     /// # Errors
-    /// [`ShortLease`], which says so with all terms.
+    /// [`ShortLease`], with all terms of the sum.
     pub fn check(&self, commit: Duration, rtt: Duration) -> Result<(), ShortLease> {
         let needed = self.election + commit + 2 * self.renew + 2 * rtt;
         if self.lease >= needed {
@@ -99,7 +102,7 @@ impl Times {
     }
 }
 
-/// A lease may end before a new master is there to renew it. All in milliseconds.
+/// A lease may expire before a new master can renew it. All values are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "a lease of {lease_ms} ms can end before a new master renews it: that may take {needed_ms} ms ({election_ms} ms \
@@ -107,9 +110,9 @@ impl Times {
      and healthy guests would pause when a master dies"
 )]
 pub struct ShortLease {
-    /// The lease.
+    /// The lease duration.
     pub lease_ms: u64,
-    /// What it would have to be.
+    /// The required duration.
     pub needed_ms: u64,
     /// For an election.
     pub election_ms: u64,
@@ -117,7 +120,7 @@ pub struct ShortLease {
     pub commit_ms: u64,
     /// For two renewals.
     pub renewals_ms: u64,
-    /// For two ways to a majority and back.
+    /// For two round trips to a majority.
     pub way_ms: u64,
 }
 
@@ -148,7 +151,7 @@ mod tests {
         }
     }
 
-    /// Each row: the lease, a commit, the way to a majority and back; whether the death of a master goes unnoticed.
+    /// Each row: lease, commit latency, round trip, and whether guests keep running through a master failure.
     #[test]
     fn a_lease_outlasts_an_election() {
         for (lease, commit, rtt, enough) in [

@@ -10,13 +10,13 @@ use crate::mutant::{Broken, Mutant};
 
 /// How long one server must have been without its uplink, and another with one, before anything moves.
 pub const MOVE_DELAY: Duration = Duration::from_secs(10);
-/// How often it is tried again for what could not be moved.
+/// Interval between attempts to move what is still on the node.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// One round of probes: for each node that reported, the nodes that it reached on the primary network.
 pub type Probes = BTreeMap<NodeId, BTreeSet<NodeId>>;
 
-/// What is to move.
+/// The moves to make.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Moves {
     /// Instances to migrate, and where to.
@@ -25,25 +25,25 @@ pub struct Moves {
     pub master: Option<NodeId>,
 }
 
-/// What a master knows of the nodes' uplinks.
+/// The master's view of the nodes' uplinks.
 #[derive(Clone, Debug, Default)]
 pub struct Uplinks {
-    /// Whether a node has its uplink, and since when every round has said so.
+    /// Whether each node has its uplink, and since when that has been stable.
     known: BTreeMap<NodeId, (bool, Now)>,
-    /// When something was last moved off a node that is still without one.
+    /// Time of the last evacuation attempt, for each node that is still without an uplink.
     tried: BTreeMap<NodeId, Now>,
     broken: Broken,
 }
 
 impl Uplinks {
-    /// The same with a rule left out.
+    /// Injects a mutant.
     #[cfg(feature = "mutants")]
     pub fn with(self, mutant: Option<Mutant>) -> Self {
         Self { broken: mutant.into(), ..self }
     }
 
-    /// Takes a round of probes. A node has its uplink if it reached another node or was reached; it has lost it if it
-    /// reported and neither is so.
+    /// Handles a round of probes. A node has its uplink if it reached, or was reached by, another node. It has lost the
+    /// uplink if it reported and neither is the case.
     pub fn step(&mut self, now: Now, probes: &Probes, state: &State) -> Moves {
         let mut round: BTreeMap<NodeId, bool> = probes.iter().map(|(node, seen)| (*node, !seen.is_empty())).collect();
         round.extend(probes.values().flatten().map(|node| (*node, true)));
@@ -86,14 +86,14 @@ fn is_available(node: &model::Node) -> bool {
     !node.dead && !node.offline && node.why_unavailable().is_none()
 }
 
-/// Whether it runs, and a migration would not reboot it.
+/// Returns whether an instance is running and can be migrated without a reboot.
 fn can_migrate(state: &State, instance: &Instance) -> bool {
     let reboots = state.filled_beparams(&instance.beparams).get("always_failover") == Some(&ParamValue::Bool(true));
     let runs = instance.want == AdminState::Up && instance.provision == Provision::Ready && instance.run.is_some();
     runs && instance.migration.is_none() && !reboots
 }
 
-/// Of the connected nodes that have its disks, the one that gets the fewest other instances.
+/// Picks, among the connected nodes that have the instance's disks, the one that receives the fewest other instances.
 fn destination(state: &State, instance: &Instance, connected: &BTreeSet<NodeId>, moves: &Moves) -> Option<NodeId> {
     let suits = |id: &NodeId| {
         let usable = state.nodes.get(id).is_some_and(|it| is_available(it) && it.vm_capable && !it.drained);
@@ -126,10 +126,10 @@ mod tests {
     const BOTH_LOST: &[(u64, &[u64])] = &[(1, &[]), (2, &[])];
     const TWO_SILENT: &[(u64, &[u64])] = &[(1, &[4])];
 
-    /// So many seconds of rounds with these probes.
+    /// A number of seconds during which every round has these probes.
     type Phase<'a> = (u64, &'a [(u64, &'a [u64])]);
 
-    /// What moves in which second.
+    /// Returns the moves, with the second in which each occurs.
     fn play(state: &State, phases: &[Phase<'_>]) -> Vec<(u64, Moves)> {
         let mut uplinks = Uplinks::default();
         let rounds = phases.iter().flat_map(|(seconds, probes)| (0..*seconds).map(move |_| probes));

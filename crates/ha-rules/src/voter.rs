@@ -1,30 +1,31 @@
-//! A voter's part in leases (L3, L6). It needs no disk: after a restart the age of its process stands for what it forgot.
+//! A voter's side of the lease protocol (L3, L6). It persists nothing: after a restart, the age of the process bounds
+//! the confirmations it has forgotten.
 
 use std::time::Duration;
 
 use crate::Now;
 use crate::mutant::{Broken, Mutant};
 
-/// What a voter remembers of the masters that it confirmed.
+/// A voter's record of the masters that it has confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Voter {
     /// Highest term that it confirmed, and when it last did.
     newest: Option<(u64, Now)>,
-    /// When it last confirmed a lower term than that; at the latest when its process started, because what it did before
-    /// that is forgotten.
+    /// When it last confirmed a lower term, or else when its process started, since earlier confirmations are
+    /// forgotten.
     before: Now,
-    /// [`Self::before`] is the time of a confirmation, and not of the start.
+    /// Whether [`Self::before`] is the time of a confirmation rather than of the start.
     has_older: bool,
     broken: Broken,
 }
 
 impl Voter {
-    /// A voter whose process has just started.
+    /// Creates the voter of a process that started at `started`.
     pub fn new(started: Now) -> Self {
         Self { newest: None, before: started, has_older: false, broken: Broken::default() }
     }
 
-    /// The same with a rule left out.
+    /// Injects a mutant.
     #[cfg(feature = "mutants")]
     pub fn with(mut self, mutant: Option<Mutant>) -> Self {
         self.broken = mutant.into();
@@ -34,7 +35,7 @@ impl Voter {
         self
     }
 
-    /// Whether it confirms the master of `term`, its durable Raft term being `durable`: only if they are the same (L3).
+    /// Confirms the master of `term` if that equals the voter's `durable` Raft term (L3). Returns whether it did.
     pub fn confirm(&mut self, term: u64, durable: u64, now: Now) -> bool {
         if term != durable && !self.broken.is(Mutant::ConfirmsAnyTerm) {
             return false;
@@ -54,8 +55,8 @@ impl Voter {
         !self.has_older && self.newest.is_none_or(|(newest, _)| newest >= term)
     }
 
-    /// How long ago it last confirmed a master of a lower term than `term`; the age of its process if it does not remember
-    /// one. `None`: its durable term is lower, it can't promise anything yet (L6).
+    /// Returns how long ago the voter last confirmed a term below `term`, or the age of its process if it remembers
+    /// none. Returns `None` while its durable term is lower, since it could still confirm such a term (L6).
     pub fn fence(&self, term: u64, durable: u64, now: Now) -> Option<Duration> {
         let last = match self.newest {
             Some((newest, last)) if newest < term => last,
@@ -73,7 +74,7 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// What happens, in order: its durable term, when, who is confirmed or asked after, and the answer.
+    /// The rows, in order, give the durable term, the time, the term asked about, and the expected answer.
     #[test]
     fn a_voter_confirms_only_the_term_that_it_is_in_and_remembers_when() {
         let mut voter = Voter::new(at(1000));

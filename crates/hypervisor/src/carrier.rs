@@ -1,4 +1,5 @@
-//! What carries a guest, for those who must be able to stop it whatever its driver does: a process or a Xen domain.
+//! Identifies and controls a VM's process or Xen domain directly, so that it can be stopped independently of its
+//! driver.
 
 use std::fmt;
 use std::io;
@@ -9,21 +10,21 @@ use serde::{Deserialize, Serialize};
 use crate::process::{Pidfd, ProcessId};
 use crate::xen::Domain;
 
-/// Names what carries a run, so that nothing later is taken for it.
+/// The identity of a run's VM, which no later process or domain can share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Carrier {
-    /// QEMU's process.
+    /// A QEMU process.
     Process(ProcessId),
-    /// A domain of Xen.
+    /// A Xen domain.
     Domain(Domain),
 }
 
 impl Carrier {
-    /// A hold on it, or `None` if it is gone.
+    /// Opens a handle to the VM, or returns `None` if it is gone. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// Those of the system, other than that it is gone. To be called within a tokio runtime.
+    /// Any other system error.
     pub fn open(&self) -> io::Result<Option<Grip>> {
         match self {
             Carrier::Process(process) => Ok(process.open()?.map(Grip::Process)),
@@ -31,7 +32,7 @@ impl Carrier {
         }
     }
 
-    /// Whether the guest does nothing now, nor will before somebody lets it go on: it is stopped, or gone.
+    /// Whether the VM is stopped or gone, and so executes nothing until it is resumed.
     pub fn is_still(&self) -> bool {
         match self {
             Carrier::Process(process) => process.is_still(),
@@ -55,20 +56,20 @@ impl fmt::Display for Carrier {
     }
 }
 
-/// A hold on what carries a guest. None of its calls waits for anything, and one that is gone takes them without an error.
+/// A handle to a VM. Its methods never block, and succeed if the VM is gone.
 #[derive(Debug)]
 pub enum Grip {
-    /// A process, by a handle that stays with it.
+    /// A process, by its pidfd.
     Process(Pidfd),
     /// A domain.
     Domain(Domain),
 }
 
 impl Grip {
-    /// Stops the guest where it is, whatever its driver does with it. Repeatable.
+    /// Freezes the VM, regardless of its driver. Idempotent.
     ///
     /// # Errors
-    /// Those of the system or of Xen.
+    /// A system or Xen error.
     pub fn stop(&self) -> io::Result<()> {
         match self {
             Grip::Process(process) => process.signal(Signal::SIGSTOP),
@@ -76,10 +77,10 @@ impl Grip {
         }
     }
 
-    /// Takes [`stop`](Self::stop) back, whoever did it. What the driver has paused stays so.
+    /// Undoes [`stop`](Self::stop), even that of another process. A VM that its driver has paused stays paused.
     ///
     /// # Errors
-    /// Those of the system or of Xen.
+    /// A system or Xen error.
     pub fn go_on(&self) -> io::Result<()> {
         match self {
             Grip::Process(process) => process.signal(Signal::SIGCONT),
@@ -87,10 +88,10 @@ impl Grip {
         }
     }
 
-    /// Ends the guest.
+    /// Kills the VM.
     ///
     /// # Errors
-    /// Those of the system or of Xen.
+    /// A system or Xen error.
     pub fn kill(&self) -> io::Result<()> {
         match self {
             Grip::Process(process) => process.signal(Signal::SIGKILL),
@@ -98,8 +99,8 @@ impl Grip {
         }
     }
 
-    /// The process, whose end can be waited for. That of a domain is its driver's to tell: a guest that reboots has none for
-    /// a while.
+    /// Returns the process, whose exit can be awaited. Only the driver can tell when a Xen guest has exited, because a
+    /// rebooting guest briefly has no domain.
     pub fn process(&self) -> Option<&Pidfd> {
         match self {
             Grip::Process(process) => Some(process),

@@ -1,4 +1,4 @@
-//! Serial consoles: one line to the guest, any number of people on it.
+//! Serial consoles, multiplexed to any number of clients.
 
 use std::collections::VecDeque;
 use std::io;
@@ -11,15 +11,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream
 use tokio::sync::{broadcast, mpsc};
 use tokio::task::AbortHandle;
 
-/// Output that a newcomer sees of what was before, in bytes: a few screens.
+/// Bytes of recent output that a new client sees: a few screens.
 pub(crate) const BACKLOG: usize = 16 * 1024;
-/// Chunks of output that a slow reader may fall behind before it misses some. The guest never waits for readers.
+/// Number of chunks that a slow reader may fall behind before it loses output. The guest never waits for readers.
 const LAG: usize = 1024;
-/// Bytes under way to or from one reader.
+/// Buffer size per client and direction, in bytes.
 const PIPE: usize = 64 * 1024;
 
-/// An attachment to a serial console. Reading gives the guest's output, with the last of what was before first, and
-/// ends when the run ends. Writing types. Dropping it detaches.
+/// A client's connection to a serial console. Reading yields the recent and then the live output, and ends when the run
+/// ends. Writing sends input. Dropping it detaches.
 #[derive(Debug)]
 pub struct ConsoleStream {
     io: DuplexStream,
@@ -52,7 +52,7 @@ impl AsyncWrite for ConsoleStream {
     }
 }
 
-/// The place where a run's console and its readers meet.
+/// Multiplexes a run's console to its clients.
 #[derive(Debug)]
 pub(crate) struct Hub {
     output: Mutex<Output>,
@@ -62,12 +62,12 @@ pub(crate) struct Hub {
 #[derive(Debug)]
 struct Output {
     backlog: VecDeque<u8>,
-    /// `None` after the end of the console.
+    /// `None` once the console is closed.
     readers: Option<broadcast::Sender<Arc<[u8]>>>,
 }
 
 impl Hub {
-    /// A hub, and what people type into it.
+    /// Creates a hub and the receiver for its clients' input.
     pub fn new(backlog: &[u8]) -> (Arc<Hub>, mpsc::Receiver<Vec<u8>>) {
         let (input, typed) = mpsc::channel(16);
         let output =
@@ -79,19 +79,19 @@ impl Hub {
         self.output.lock()
     }
 
-    /// Shows output to everybody.
+    /// Sends output to all clients.
     pub fn publish(&self, bytes: &[u8]) {
         let mut output = self.output();
         output.backlog.extend(bytes);
         let excess = output.backlog.len().saturating_sub(BACKLOG);
         output.backlog.drain(..excess);
         if let Some(readers) = &output.readers {
-            // Nobody reading is no error.
+            // Having no readers is not an error.
             let _ = readers.send(bytes.into());
         }
     }
 
-    /// The console is over: readers see the end after what is still under way.
+    /// Closes the console. Readers see end of file after the buffered output.
     pub fn close(&self) {
         self.output().readers = None;
     }
@@ -99,7 +99,7 @@ impl Hub {
     /// Attaches a reader.
     pub fn attach(&self) -> ConsoleStream {
         let (near, far) = tokio::io::duplex(PIPE);
-        // One lock for both: no byte is shown twice or missed between backlog and live output.
+        // Take both under one lock, so that no byte is duplicated or lost between backlog and live output.
         let (backlog, live) = {
             let output = self.output();
             let backlog = output.backlog.iter().copied().collect();
@@ -110,7 +110,7 @@ impl Hub {
     }
 }
 
-/// Carries bytes between the hub and one reader.
+/// Copies bytes between the hub and one client.
 async fn pump(
     far: DuplexStream,
     backlog: Vec<u8>,
@@ -136,11 +136,11 @@ async fn pump(
                 break;
             }
         }
-        // The end of typing (a pipe as input, say) is not the end of reading.
+        // End of input, e.g. from a pipe, does not end the output.
         std::future::pending::<()>().await;
     };
     tokio::select! {
-        // A reader that went away is no error to anybody.
+        // A client that disconnects is not an error.
         _ = show => {}
         () = type_in => {}
     }

@@ -1,4 +1,4 @@
-//! What can go wrong when a guest is run.
+//! Errors of the hypervisor drivers.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,12 +13,12 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The machine can't exist as it was described.
+    /// The machine specification is invalid.
     #[error("can't run instance {instance}: {problem}")]
     BadSpec {
         /// The instance's name.
         instance: String,
-        /// What is wrong with the description.
+        /// What is wrong with the specification.
         problem: String,
     },
     /// The instance has another run on this node.
@@ -26,7 +26,7 @@ pub enum Error {
     AlreadyRunning {
         /// The instance's name.
         instance: String,
-        /// Its present run.
+        /// Its current run.
         run: String,
     },
     /// No such run: it has ended, or was never here.
@@ -35,77 +35,77 @@ pub enum Error {
         /// The run that was asked for.
         run: String,
     },
-    /// The hypervisor's program is not there.
+    /// The hypervisor's executable is missing.
     #[error("{binary} is not installed: install the package {package}")]
     MissingBinary {
-        /// The program that was looked for.
+        /// The missing executable.
         binary: PathBuf,
-        /// The distribution's package that has it.
+        /// The distribution package that provides it.
         package: &'static str,
     },
-    /// The hypervisor did not come up.
+    /// The hypervisor failed to start.
     #[error("{hypervisor} for instance {instance} did not start: {reason}{}", quoted(.log))]
     Start {
-        /// What did not: `QEMU`, `xl`.
+        /// The program that failed: `QEMU` or `xl`.
         hypervisor: &'static str,
         /// The instance's name.
         instance: String,
-        /// How it ended.
+        /// How it failed.
         reason: String,
-        /// The last lines of the hypervisor's own log of this start; empty if it wrote none.
+        /// The last lines that the hypervisor logged during this start, if any.
         log: String,
     },
     /// The hypervisor refused a command or did not answer it.
     #[error(transparent)]
     Qmp(#[from] QmpError),
-    /// `xl`, by which Xen is commanded, failed.
+    /// Xen's `xl` tool failed.
     #[error("'xl {command}' failed{}", quoted(.said))]
     Xl {
         /// Its arguments.
         command: String,
-        /// What it said, or why it could not be started.
+        /// Its error output, or why it could not be run.
         said: String,
     },
-    /// QEMU could not be asked what it is able to do.
+    /// QEMU's capabilities could not be queried.
     #[error("can't query {binary} for its version and machine types{}", quoted(.said))]
     Capabilities {
-        /// The program that was asked.
+        /// The executable that was queried.
         binary: PathBuf,
-        /// What it said instead; empty if nothing.
+        /// Its error output, if any.
         said: String,
         /// What went wrong.
         #[source]
         source: Box<QmpError>,
     },
-    /// A migration did not come to its end.
+    /// A migration failed.
     ///
-    /// A source's guest goes on with what it did, unless its run has ended; one that was to receive is over, or waits
-    /// in vain and is to be destroyed. [`list`](crate::Hypervisor::list) tells.
+    /// On the source the guest continues as before, unless its run has ended. On the destination the run has exited, or
+    /// is still waiting and must be destroyed; [`list`](crate::Hypervisor::list) shows which.
     #[error("migration of instance {instance} failed (run {run}, phase {phase}): {reason}")]
     Migration {
         /// The instance's name.
         instance: String,
         /// The run on this node.
         run: String,
-        /// How far it was.
+        /// The phase that it had reached.
         phase: MigrationPhase,
-        /// The hypervisor's own words, or what was waited for in vain.
+        /// The hypervisor's error message, or what timed out.
         reason: String,
     },
-    /// A migration was cancelled by [`migrate_cancel`](crate::Hypervisor::migrate_cancel); the guest goes on.
+    /// A migration was cancelled by [`migrate_cancel`](crate::Hypervisor::migrate_cancel); the guest keeps running.
     #[error("migration of instance {instance} was cancelled (run {run}, phase {phase})")]
     Cancelled {
         /// The instance's name.
         instance: String,
         /// The run on this node.
         run: String,
-        /// How far it was.
+        /// The phase that it had reached.
         phase: MigrationPhase,
     },
-    /// The run is in a state in which this can't be done.
+    /// The run's state does not allow the operation.
     #[error("can't {what} instance {instance}: its run {run} is in state {state}")]
     WrongState {
-        /// What was to be done.
+        /// The operation.
         what: &'static str,
         /// The instance's name.
         instance: String,
@@ -120,7 +120,7 @@ pub enum Error {
         /// The instance's name.
         instance: String,
     },
-    /// A killed process or domain did not end.
+    /// A killed process or domain did not exit.
     #[error(
         "{what} of instance {instance} was killed {seconds} s ago and is still there: it is stuck in the kernel; check \
          its disks"
@@ -128,21 +128,21 @@ pub enum Error {
     NotGone {
         /// The instance's name.
         instance: String,
-        /// What doesn't end: `process 12`, `domain 5`.
+        /// The process or domain, e.g. `process 12` or `domain 5`.
         what: String,
-        /// How long it was waited for.
+        /// How long the driver waited.
         seconds: u64,
     },
-    /// The operating system refused something.
+    /// A system call failed.
     #[error("can't {what}")]
     Io {
         /// What was attempted, on which object.
         what: String,
-        /// The system's reason.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
-    /// The driver was dropped, or a task of it died, while the operation ran.
+    /// The driver was dropped, or one of its tasks died, during the operation.
     #[error("the operation on instance {instance} was interrupted")]
     Interrupted {
         /// The instance's name.
@@ -150,7 +150,7 @@ pub enum Error {
     },
 }
 
-/// Why a QMP command failed. Each says for which instance.
+/// Why a QMP command failed.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum QmpError {
@@ -163,45 +163,45 @@ pub enum QmpError {
         command: String,
         /// QEMU's class of error, such as `GenericError` or `CommandNotFound`.
         class: String,
-        /// QEMU's own words.
+        /// QEMU's error message.
         desc: String,
     },
-    /// The connection ended before the answer came. Whether the command was carried out is unknown.
+    /// The connection ended before the reply arrived. The command may or may not have been executed.
     #[error("lost the connection to QEMU of instance {instance} during {command}: {reason}")]
     Lost {
         /// The instance's name.
         instance: String,
         /// The command.
         command: String,
-        /// Why it ended.
+        /// Why the connection ended.
         reason: String,
     },
-    /// No answer in time. Whether the command was, or will be, carried out is unknown.
+    /// The reply timed out. The command may have been executed, or may still be.
     #[error("QEMU of instance {instance} did not answer {command} within {after:?}")]
     TimedOut {
         /// The instance's name.
         instance: String,
         /// The command.
         command: String,
-        /// How long it was waited for.
+        /// The timeout.
         after: Duration,
     },
 }
 
 impl Error {
-    /// For `map_err`: an operating system's error with what was attempted.
+    /// Returns a closure for `map_err` that adds what was attempted to an I/O error.
     pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> Error {
         let what = what.into();
         move |source| Error::Io { what, source }
     }
 }
 
-/// A program's own words, set off from the sentence before.
+/// Formats a program's output as the suffix of an error message.
 fn quoted(words: &str) -> String {
     if words.is_empty() { String::new() } else { format!("; its last output:\n{words}") }
 }
 
-/// An error with its causes, in one line.
+/// Formats an error and its causes on one line.
 pub(crate) fn with_causes(error: &Error) -> String {
     let mut text = error.to_string();
     let mut source = std::error::Error::source(error);

@@ -1,10 +1,10 @@
-//! The node's memory and CPUs, as the kernel tells them.
+//! Reads the node's memory and CPUs from the kernel.
 
 use std::collections::BTreeSet;
 
 use crate::error::{Error, Result};
 
-/// A node's resources without regard to guests. Memory is in MiB.
+/// A node's resources, regardless of guests. Memory is in MiB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Host {
     pub memory_total_mib: u64,
@@ -34,13 +34,13 @@ pub(crate) fn read() -> Result<Host> {
     })
 }
 
-/// Memory that a process holds, in MiB; 0 if it is gone.
+/// Returns a process's resident memory in MiB, or 0 if it is gone.
 pub(crate) fn resident_mib(pid: i32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"));
     status.map_or(0, |status| field_mib(&status, "VmRSS"))
 }
 
-/// A field of `/proc/meminfo` or `/proc/PID/status`, `Name:  123 kB`, in MiB; 0 if it is not there.
+/// Parses a `Name:  123 kB` field of `/proc/meminfo` or `/proc/PID/status` into MiB; 0 if it is missing.
 fn field_mib(text: &str, name: &str) -> u64 {
     text.lines()
         .filter_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
@@ -48,7 +48,7 @@ fn field_mib(text: &str, name: &str) -> u64 {
         .map_or(0, |kib| kib / 1024)
 }
 
-/// What ZFS would give back of its cache, which `MemAvailable` does not count. Lines are `name type bytes`.
+/// Returns the reclaimable part of the ZFS ARC, which `MemAvailable` does not count. Lines are `name type bytes`.
 fn reclaimable_arc_mib(arcstats: &str) -> u64 {
     let bytes = |name: &str| {
         let mut rows = arcstats.lines().map(|line| line.split_ascii_whitespace().collect::<Vec<_>>());
@@ -61,7 +61,7 @@ fn is_numa_node(name: &str) -> bool {
     name.strip_prefix("node").is_some_and(|number| !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit()))
 }
 
-/// Logical CPUs and sockets. Virtual machines often tell no socket: then it is one.
+/// Counts logical CPUs and sockets. Virtual machines often report no socket, which counts as one.
 fn count_cpus(cpuinfo: &str) -> (u32, u32) {
     let fields = cpuinfo.lines().filter_map(|line| line.split_once(':'));
     let mut cpus = 0;

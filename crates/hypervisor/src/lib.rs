@@ -1,11 +1,11 @@
 //! Runs virtual machines on this node.
 //!
-//! A [`Hypervisor`] starts, pauses, stops and watches *runs*. A run is one life of an instance on one node: it has an
-//! id of its own, so that what belongs to an earlier life (a process, a socket, a disk connection) can't be taken for
-//! the present one. [`Qemu`] and [`Xen`] are the drivers that carry guests, [`Fake`] one that only remembers them.
+//! A [`Hypervisor`] starts, pauses, stops and monitors *runs*. A run is one execution of an instance on one node. Its
+//! unique ID keeps the leftovers of an earlier run (a process, a socket, a disk connection) from being mistaken for the
+//! current one's. [`Qemu`] and [`Xen`] are the real drivers; [`Fake`] only records state.
 //!
-//! Guests don't depend on the daemon: QEMU is a process of its own session, a domain of Xen is nobody's, and everything that
-//! a later daemon needs to take it over ([`Hypervisor::adopt`]) is in the run's directory.
+//! Guests do not depend on the daemon: QEMU runs in its own session, Xen domains belong to the hypervisor, and the
+//! run's directory has everything that a later daemon needs to [adopt](Hypervisor::adopt) them.
 
 pub mod accel;
 mod carrier;
@@ -45,86 +45,88 @@ pub use qemu::{Offer, Qemu, QemuConfig, run_of_process};
 pub use state::{Adopted, Event, EventKind, Gone, LiveState, NodeInfo, Running, Shutdown, StopReason};
 pub use xen::{Backup, Checkpoint, Domain, Xen, XenConfig};
 
-/// A way to run virtual machines on this node.
+/// A driver that runs virtual machines on this node.
 ///
-/// Runs are named by their run id. All methods may be called at the same time from several tasks; an operation whose
-/// future is dropped half-way leaves no half-made run.
+/// Runs are identified by their run ID. All methods may be called concurrently, and dropping a future never leaves a
+/// half-created run.
 ///
-/// A live migration is a conversation between a source ([`migrate_out`](Self::migrate_out)) and a destination
-/// ([`start_incoming`](Self::start_incoming), [`accept`](Self::accept)). Its bytes go over a connected stream socket
-/// that the caller gives to either, the same one or two that somebody carries bytes between, in both directions and
-/// with their ends. When both sides are done the guest runs on neither: who may say so resumes one and destroys the
-/// other.
+/// A live migration has a source ([`migrate_out`](Self::migrate_out)) and a destination
+/// ([`start_incoming`](Self::start_incoming), [`accept`](Self::accept)). The caller gives each a connected stream
+/// socket, either directly connected or relayed in both directions, including end of stream. When both sides are done
+/// the guest runs on neither: the caller resumes one and destroys the other.
 #[async_trait]
 pub trait Hypervisor: Send + Sync {
-    /// The driver's name as in Ganeti's `-H`: `kvm`, `xen-pvm`, `xen-hvm`, `fake`.
+    /// Returns the driver's name as in Ganeti's `-H`: `kvm`, `xen-pvm`, `xen-hvm`, `fake`.
     fn name(&self) -> &'static str;
 
-    /// Creates the machine, *paused*, and returns when it can be commanded.
+    /// Creates the machine, *paused*, and returns when it accepts commands.
     ///
-    /// No guest instruction runs before [`resume`](Self::resume), so that the run can be registered with those who
-    /// may have to stop it. Starting a run that is already there returns it as it is.
+    /// No guest instruction runs before [`resume`](Self::resume), so the run can first be registered with the guard.
+    /// Starting an existing run returns it unchanged.
     ///
     /// # Errors
     /// [`Error::AlreadyRunning`] if the instance has another run here; [`Error::BadSpec`]; [`Error::Start`] with the
-    /// hypervisor's last words. After an error nothing of the run is left.
+    /// end of the hypervisor's log. After an error nothing of the run is left.
     async fn start(&self, spec: &MachineSpec) -> Result<Running>;
 
-    /// Lets the guest run on. Resuming a running guest does nothing.
+    /// Resumes the guest. Does nothing if it is running.
     ///
     /// # Errors
-    /// [`Error::WrongState`] if its memory isn't all here.
+    /// [`Error::WrongState`] if an incoming migration is incomplete.
     async fn resume(&self, run: &str) -> Result<()>;
 
-    /// Stops the guest's virtual CPUs; memory and devices stay. Pausing a paused guest does nothing.
+    /// Stops the guest's vCPUs, keeping its memory and devices. Does nothing if it is paused.
     ///
     /// # Errors
-    /// [`Error::WrongState`] during a migration: cancel that first.
+    /// [`Error::WrongState`] during a migration, which must be cancelled first.
     async fn pause(&self, run: &str) -> Result<()>;
 
-    /// Asks the guest to shut down (ACPI power button) and waits until it is gone, at most for `timeout`.
+    /// Asks the guest to shut down (ACPI power button) and waits up to `timeout` for it to exit.
     ///
-    /// After [`Shutdown::TimedOut`] the guest still runs; it may yet obey.
+    /// After [`Shutdown::TimedOut`] the guest is still running and may shut down later.
     async fn shutdown(&self, run: &str, timeout: Duration) -> Result<Shutdown>;
 
     /// Resets the machine, as its reset button would.
     async fn reset(&self, run: &str) -> Result<()>;
 
-    /// Shows the guest the new size of a disk that has grown, while it runs. `disk` is what the run was started with, of
-    /// which the source has `bytes` already. Can be repeated.
+    /// Notifies the running guest that a disk has grown. `disk` is the disk as the run was started with it; its source
+    /// must already have `bytes`. Idempotent.
     ///
     /// # Errors
-    /// [`Error::Qmp`]: the guest goes on with the old size, or sees the new one already.
+    /// [`Error::Qmp`]; the guest keeps running and may see either size.
     async fn resize_disk(&self, run: &str, disk: &DiskSpec, bytes: u64) -> Result<()>;
 
-    /// Asks the guest to give memory back, or to take it again, until it has `mib`. It does so afterwards, if it has a driver
-    /// for it; [`Running::balloon_mib`] follows.
+    /// Sets the guest's balloon target to `mib`. The guest complies asynchronously if it has a balloon driver, and
+    /// [`Running::balloon_mib`] follows.
     ///
     /// # Errors
-    /// [`Error::BadSpec`] for more than it was started with.
+    /// [`Error::BadSpec`] if `mib` is more than the guest was started with.
     async fn balloon(&self, run: &str, mib: u64) -> Result<()>;
 
-    /// Gives the running guest one more device, in a free slot.
+    /// Hot-plugs a device into a free slot.
     ///
     /// # Errors
-    /// [`Error::Qmp`], after which it is to be [unplugged](Self::unplug); [`Error::Io`] if this hypervisor can't.
+    /// [`Error::Qmp`], after which the device must be [unplugged](Self::unplug); [`Error::Io`] if the hypervisor does
+    /// not support it.
     async fn plug(&self, _run: &str, _what: Plug<'_>) -> Result<()> {
         Err(Error::io(format!("add a device under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
     }
 
-    /// Asks the guest to let go of an interface or a disk, and returns when nothing is left of it. Can be repeated.
+    /// Asks the guest to release a NIC or a disk, and waits until the device is removed. Idempotent.
     ///
     /// # Errors
-    /// [`Error::Io`] if the guest does not, or this hypervisor can't.
+    /// [`Error::Io`] if the guest does not release it or the hypervisor does not support it.
     async fn unplug(&self, _run: &str, _id: &str) -> Result<()> {
         Err(Error::io(format!("remove a device under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
     }
 
-    /// Sends checkpoints of the running guest over a connected stream socket to a [`Backup`], and tells `stored` when that has
-    /// one. Ends when nobody listens to `stored` any more, or when the run is needed for something else; the guest goes on.
+    /// Streams checkpoints of the running guest to a [`Backup`] over a connected socket, and updates `stored` whenever
+    /// the backup has one. Stops when `stored` has no receiver or another operation needs the run; the guest keeps
+    /// running.
     ///
     /// # Errors
-    /// [`Error::Io`] if the backup is lost, or this hypervisor makes none; [`Error::WrongState`] if the guest does not run.
+    /// [`Error::Io`] if the backup is lost or the hypervisor does not support checkpoints; [`Error::WrongState`] if the
+    /// guest is not running.
     async fn send_checkpoints(
         &self,
         _run: &str,
@@ -135,39 +137,39 @@ pub trait Hypervisor: Send + Sync {
         Err(Error::io(format!("make checkpoints under {}", self.name()))(std::io::ErrorKind::Unsupported.into()))
     }
 
-    /// Ends the run at once, without asking the guest, and returns when it is gone. A run that is not there is gone. A start
-    /// of it that is under way is aborted.
+    /// Kills the run without asking the guest, and waits until it is gone. Aborts a start in progress. An unknown run
+    /// is not an error.
     ///
     /// # Errors
-    /// [`Error::NotGone`] if even a killed process does not end (it hangs in the kernel).
+    /// [`Error::NotGone`] if the killed process does not exit because it is stuck in the kernel.
     async fn destroy(&self, run: &str) -> Result<()>;
 
-    /// Creates the destination of a migration, in [`LiveState::Incoming`]. Otherwise as [`start`](Self::start).
+    /// Creates the destination of a migration, in [`LiveState::Incoming`]. Otherwise like [`start`](Self::start).
     ///
-    /// The machine must be the source's in all that the guest can see; `spec.machine` is the source's
-    /// [`Running::machine`]. Disks are opened, and their beginnings read, but not written to until the run is resumed.
+    /// Everything that the guest can see must match the source, and `spec.machine` must be the source's
+    /// [`Running::machine`]. Disks are opened and probed, but not written until the run is resumed.
     ///
     /// # Errors
     /// Those of `start`; [`Error::BadSpec`] if `spec.machine` is not set.
     async fn start_incoming(&self, spec: &MachineSpec) -> Result<Running>;
 
-    /// Receives the guest's memory over a connected stream socket, and returns when it is all here and the run can be
-    /// resumed. It isn't resumed by itself.
+    /// Receives the guest's memory over a connected stream socket, and returns when the run can be resumed. It does not
+    /// resume it.
     ///
     /// # Errors
-    /// [`Error::Migration`] if the source went away, sent what doesn't fit, or was not done within `timeout`. A run
-    /// that received something and failed is over; what is left of one that waited in vain is to be destroyed.
+    /// [`Error::Migration`] if the source disconnected, sent an incompatible stream, or exceeded `timeout`. A run that
+    /// failed after receiving data has exited; one that timed out must be destroyed.
     async fn accept(&self, run: &str, stream: OwnedFd, timeout: Duration) -> Result<()>;
 
-    /// Sends the guest's memory over a connected stream socket to a run that [`accept`](Self::accept)s it, while the
-    /// guest goes on, and returns when the destination has it all. Then the guest is stopped here
-    /// ([`LiveState::PostMigrate`]), its writes are on its disks, and nothing goes on by itself.
+    /// Sends the running guest's memory over a connected stream socket to a run that [`accept`](Self::accept)s it, and
+    /// returns when the destination has all of it. The guest is then paused here ([`LiveState::PostMigrate`]) with its
+    /// writes on its disks, and neither side resumes by itself.
     ///
-    /// `progress` is told a few times a second. The migration doesn't end if the future is dropped.
+    /// `progress` is updated a few times per second. Dropping the future does not cancel the migration.
     ///
     /// # Errors
-    /// [`Error::Migration`] if it failed or took too long, [`Error::Cancelled`]: the guest goes on here, unless its
-    /// run has ended. [`Error::WrongState`] if it is not in a state to be sent.
+    /// After [`Error::Migration`] (failure or timeout) or [`Error::Cancelled`] the guest keeps running here, unless its
+    /// run has ended. [`Error::WrongState`] if it cannot be migrated in its current state.
     async fn migrate_out(
         &self,
         run: &str,
@@ -176,37 +178,36 @@ pub trait Hypervisor: Send + Sync {
         progress: watch::Sender<MigrationProgress>,
     ) -> Result<Migrated>;
 
-    /// Cancels the run's sending, and returns when that is over; the guest goes on. Nothing happens to a run that
-    /// isn't [`LiveState::Migrating`]; it may just have become [`LiveState::PostMigrate`].
+    /// Cancels an outgoing migration and waits for it to stop; the guest keeps running. Does nothing unless the run is
+    /// [`LiveState::Migrating`], so it may just have reached [`LiveState::PostMigrate`].
     ///
     /// # Errors
-    /// [`Error::Migration`] if it doesn't end within a few seconds.
+    /// [`Error::Migration`] if the migration does not stop within a few seconds.
     async fn migrate_cancel(&self, run: &str) -> Result<()>;
 
-    /// Sends frames that tell switches where the guest's interfaces are, for a guest that runs here now.
+    /// Announces the guest's MAC addresses, so that switches learn that it now runs on this node.
     async fn announce(&self, run: &str) -> Result<()>;
 
-    /// The runs on this node, in the order of their ids, with the state that they are in now.
+    /// Returns the runs on this node with their current states, sorted by ID.
     async fn list(&self) -> Vec<Running>;
 
-    /// Attaches to the serial console. Several may be attached: all see the output, all may type. The stream begins
-    /// with the last output before it was attached and ends when the run ends.
+    /// Attaches to the serial console. All attached clients see the output and may type. The stream starts with recent
+    /// output and ends when the run ends.
     async fn console(&self, run: &str) -> Result<ConsoleStream>;
 
-    /// What happens to runs from now on. A receiver that falls far behind is told so by `Lagged`: it then reads
-    /// [`list`](Self::list).
+    /// Subscribes to run events. A receiver that gets `Lagged` should resynchronize with [`list`](Self::list).
     fn events(&self) -> broadcast::Receiver<Event>;
 
-    /// What the node has for guests.
+    /// Returns the node's resources.
     async fn node_info(&self) -> Result<NodeInfo>;
 
-    /// What is wrong with this node for running guests, one sentence each; empty if nothing is.
+    /// Returns the problems that keep this node from running guests, one sentence each.
     async fn verify(&self) -> Vec<String>;
 
-    /// The hypervisor's version, for people: `10.0.2 (Debian 1:10.0.2+ds-2)`.
+    /// Returns the hypervisor's version for display, e.g. `10.0.2 (Debian 1:10.0.2+ds-2)`.
     async fn version(&self) -> Result<String>;
 
-    /// Takes over what an earlier daemon left: runs that still live are in [`list`](Self::list) afterwards, leftovers
-    /// of others are removed. Called once, before anything is started.
+    /// Adopts the runs of a previous daemon: live ones appear in [`list`](Self::list), and the leftovers of the others
+    /// are removed. Called once, before any start.
     async fn adopt(&self) -> Result<Adopted>;
 }

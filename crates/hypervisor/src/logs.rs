@@ -1,4 +1,4 @@
-//! The drivers' logs: one of the hypervisor's words and one of the console for each instance.
+//! The per-instance log files: the hypervisor's output and the console.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use crate::error::{Error, Result};
 
-/// Lines of the hypervisor's log that an error carries.
+/// Number of log lines included in an error.
 const LOG_LINES: usize = 10;
-/// The length in bytes from which a log is rotated.
+/// The size in bytes above which a log is rotated.
 const LONG_LOG: u64 = 1024 * 1024;
 
-/// The hypervisor's log since some moment.
+/// The part of the hypervisor's log written after some point.
 #[derive(Debug, Clone)]
 pub(crate) struct StartLog {
     path: PathBuf,
@@ -20,13 +20,13 @@ pub(crate) struct StartLog {
 }
 
 impl StartLog {
-    /// What it says from now on.
+    /// Starts at the current end of the log.
     pub fn from_now(path: PathBuf) -> StartLog {
         let from = path.metadata().map_or(0, |metadata| metadata.len());
         StartLog { path, from }
     }
 
-    /// What it said since then, its last lines.
+    /// Returns the last lines written since then.
     pub fn last_lines(&self) -> String {
         let text = tail(&self.path, self.from, 16 * 1024).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
@@ -35,14 +35,14 @@ impl StartLog {
     }
 }
 
-/// A file's last bytes, at most `limit` of them and none before `from`. A file that isn't there is empty.
+/// Returns up to `limit` bytes from the end of a file, but none before `from`. A missing file counts as empty.
 pub(crate) fn tail(path: &Path, from: u64, limit: u64) -> io::Result<Vec<u8>> {
     let mut file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         other => other?,
     };
     let length = file.metadata()?.len();
-    // It was rotated since.
+    // The log was rotated in the meantime.
     let from = if from > length { 0 } else { from };
     file.seek(SeekFrom::Start(from.max(length.saturating_sub(limit))))?;
     let mut bytes = Vec::new();
@@ -50,12 +50,12 @@ pub(crate) fn tail(path: &Path, from: u64, limit: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Makes a directory of the driver's, if it isn't there.
+/// Creates a directory for the driver, if it does not exist.
 pub(crate) fn make_dir(path: &Path) -> Result<()> {
     DirBuilder::new().recursive(true).mode(0o750).create(path).map_err(Error::io(format!("create {}", path.display())))
 }
 
-/// Puts a log aside that has become long, in place of the one before.
+/// Renames a log that is too large to `.1`, replacing the previous one.
 pub(crate) fn rotate(path: &Path) -> Result<()> {
     if path.metadata().is_ok_and(|metadata| metadata.len() > LONG_LOG) {
         let mut old = path.as_os_str().to_owned();
@@ -65,8 +65,8 @@ pub(crate) fn rotate(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Rotates the long logs in a drivers' log directory while they are being written: the last MiB of each replaces its `.1`
-/// file, and the log starts empty. Writers append, so they need not be told. Blocks.
+/// Rotates the large logs in a directory while they are being written: the last MiB of each replaces its `.1` file, and
+/// the log is truncated. Writers append, so they need no notification. Blocks.
 pub fn cap_logs(dir: &Path) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
@@ -82,14 +82,14 @@ pub fn cap_logs(dir: &Path) {
 
 fn copy_and_truncate(path: &Path) -> io::Result<()> {
     let last = tail(path, 0, LONG_LOG)?;
-    // First, so that there is room on a file system that the log has filled.
+    // Truncate first, to free space if the log has filled the file system.
     OpenOptions::new().write(true).open(path)?.set_len(0)?;
     let mut old = path.as_os_str().to_owned();
     old.push(".1");
     OpenOptions::new().write(true).create(true).truncate(true).mode(0o640).open(old)?.write_all(&last)
 }
 
-/// Opens a log to be written on.
+/// Opens a log for appending.
 pub(crate) fn append(path: &Path) -> Result<File> {
     OpenOptions::new()
         .append(true)

@@ -1,4 +1,4 @@
-//! The description of a machine: what the caller decides, independent of how a hypervisor is told.
+//! The hypervisor-independent specification of a virtual machine.
 
 use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use crate::error::{Error, Result};
 
-/// The most disks that a machine has, as in Ganeti.
+/// Maximum number of disks per machine, as in Ganeti.
 pub const MAX_DISKS: usize = 16;
-/// The most network interfaces that a machine has, as in Ganeti.
+/// Maximum number of NICs per machine, as in Ganeti.
 pub const MAX_NICS: usize = 8;
 
 /// A machine to be started.
@@ -17,15 +17,15 @@ pub const MAX_NICS: usize = 8;
 pub struct MachineSpec {
     /// The instance's name.
     pub instance: String,
-    /// The id of this run: unique over all runs of all instances. Letters, digits, `-`, `_` and `.`.
+    /// The run ID, unique across all runs of all instances. It consists of letters, digits, `-`, `_` and `.`.
     pub run: String,
-    /// The instance's UUID, which the guest sees in its firmware; it stays over all runs.
+    /// The instance's UUID, which the firmware shows to the guest. It is the same in all runs.
     pub uuid: Option<String>,
     /// Memory in MiB.
     pub memory_mib: u64,
     /// Virtual CPUs.
     pub vcpus: u32,
-    /// Where the guest's system comes from.
+    /// How the guest boots.
     pub boot: Boot,
     /// Disks, in the order of their slots.
     pub disks: Vec<DiskSpec>,
@@ -35,39 +35,39 @@ pub struct MachineSpec {
     pub cpu_type: Option<String>,
     /// The versioned machine type; `None` is the newest `pc` of the installed QEMU. See [`Running`](crate::Running).
     pub machine: Option<String>,
-    /// ACPI tables and power button. Without, the guest can't be asked to shut down.
+    /// ACPI tables and power button. Without them the guest cannot be asked to shut down.
     pub acpi: bool,
-    /// A serial console.
+    /// Whether it has a serial console.
     pub serial: bool,
     /// What a reboot of the guest does.
     pub reboot: RebootBehavior,
-    /// Images of CDs, readable for the user that QEMU runs as. Their ids are `cdrom0` and so on. `None` is an empty drive.
+    /// CD-ROM images, readable by QEMU's user, with the IDs `cdrom0` and so on. `None` is an empty drive.
     pub cdroms: Vec<Option<PathBuf>>,
-    /// Where its screen is shown.
+    /// The VNC console.
     pub vnc: Option<Vnc>,
-    /// Its clock has the node's local time.
+    /// Whether the guest's clock uses the node's local time instead of UTC.
     pub localtime: bool,
-    /// What only QEMU knows.
+    /// QEMU-specific options.
     pub qemu: QemuOptions,
-    /// Further arguments for QEMU, as they are (Ganeti's `kvm_extra`).
+    /// Extra arguments passed verbatim to QEMU (Ganeti's `kvm_extra`).
     pub extra_args: Vec<String>,
-    /// What only Xen knows.
+    /// Xen-specific options.
     pub xen: XenOptions,
 }
 
-/// A server for a guest's screen, keyboard and mouse.
+/// The settings of a guest's VNC server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Vnc {
-    /// Where it listens; the port is 5900 or above.
+    /// The listening address; the port is 5900 or above.
     pub address: std::net::SocketAddr,
-    /// What viewers have to know. Only QEMU asks.
+    /// The password for viewers. QEMU only.
     pub password: Option<String>,
-    /// How it is encrypted. Only QEMU can.
+    /// The encryption. QEMU only.
     pub tls: Option<VncTls>,
 }
 
 impl Vnc {
-    /// `host:display`.
+    /// Returns the address as `host:display`.
     pub(crate) fn display(&self) -> String {
         std::net::SocketAddr::new(self.address.ip(), self.address.port().saturating_sub(5900)).to_string()
     }
@@ -76,92 +76,92 @@ impl Vnc {
 /// How VNC is encrypted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VncTls {
-    /// Without certificates: good against who listens, not against who stands in between.
+    /// Without certificates: protects against eavesdropping, but not against a man in the middle.
     Anonymous,
     /// With certificates.
     X509 {
-        /// Where they are, readable for the user that QEMU runs as.
+        /// The certificate directory, readable by QEMU's user.
         folder: PathBuf,
-        /// Viewers need one, too.
+        /// Whether viewers must present a client certificate.
         verify: bool,
     },
 }
 
-/// What only QEMU knows of a machine. Words are those of its command line.
+/// QEMU-specific options. Values are those of its command line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct QemuOptions {
-    /// Sockets, cores in each, threads in each; 0 leaves one to QEMU.
+    /// Sockets, cores per socket and threads per core; 0 lets QEMU choose.
     pub topology: [u64; 3],
-    /// What the guest sees of its disks.
+    /// The disk controller that the guest sees.
     pub disk_bus: DiskBus,
-    /// In the place of the BIOS.
+    /// Firmware to use instead of the default BIOS.
     pub firmware: Option<PathBuf>,
-    /// Graphics card: `std`.
+    /// The graphics adapter, e.g. `std`.
     pub vga: Option<String>,
-    /// Pointing device on USB: `tablet`, `mouse`.
+    /// The USB pointing device: `tablet` or `mouse`.
     pub pointer: Option<String>,
-    /// Layout of the viewer's keyboard: `de`.
+    /// The viewer's keyboard layout, e.g. `de`.
     pub keymap: Option<String>,
-    /// Virtual CPUs up to which more can be plugged in; 0: none can.
+    /// Maximum number of vCPUs after hot-plugging; 0 disables CPU hot-plug.
     pub max_vcpus: u64,
-    /// Those that were plugged into the source of a migration, beyond [`MachineSpec::vcpus`].
+    /// The vCPUs hot-plugged on the source of a migration, in addition to [`MachineSpec::vcpus`].
     pub added_vcpus: u32,
-    /// CPUs of the node that it may use; empty: all.
+    /// The host CPUs that it may use; empty means all.
     pub cpus: Vec<usize>,
-    /// Whom it runs as. Its group is always the driver's.
+    /// The user that QEMU runs as. The group is always the driver's.
     pub user: QemuUser,
 }
 
-/// Whom QEMU runs as (Ganeti's `security_model`).
+/// The user that QEMU runs as (Ganeti's `security_model`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum QemuUser {
-    /// The driver's user, as other guests do.
+    /// The driver's configured user, shared with other guests.
     #[default]
     Shared,
-    /// The user of that id.
+    /// The user with this UID.
     Own(u32),
-    /// The first id of these ranges, each with its first and its last, that no process has.
+    /// The first UID in these inclusive ranges that no process uses.
     Pool(Vec<(u32, u32)>),
 }
 
-/// What a guest sees of its disks (Ganeti's `disk_type`).
+/// The disk controller that a guest sees (Ganeti's `disk_type`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum DiskBus {
     /// virtio-blk: `paravirtual`.
     #[default]
     Virtio,
-    /// For systems without drivers. It has four places, CDs included.
+    /// IDE, for guests without virtio drivers. It has four slots, including CD-ROM drives.
     Ide,
-    /// Behind one controller of virtio-scsi.
+    /// One virtio-scsi controller for all disks.
     Scsi,
 }
 
-/// What only Xen knows of a machine. Names are those of `xl.cfg`.
+/// Xen-specific options. Names are those of `xl.cfg`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct XenOptions {
-    /// A paravirtualised guest runs in a container of the hardware (PVH).
+    /// Whether a paravirtualised guest runs in PVH mode.
     pub pvh: bool,
-    /// Finds the kernel of a paravirtualised guest that has none on the node: the program and its arguments.
+    /// The bootloader and its arguments, for a paravirtualised guest whose kernel is not on the node.
     pub bootloader: (String, String),
-    /// The beginning of the disks' names in the guest: `xvd`.
+    /// The prefix of disk names in the guest, e.g. `xvd`.
     pub disk_prefix: String,
-    /// CPUs of the node that it may use: `all`, `0-3,5`.
+    /// The host CPUs that it may use, e.g. `all` or `0-3,5`.
     pub cpus: String,
-    /// Its share of CPU time when there is not enough; 256 is usual.
+    /// Its scheduler weight under contention; the default is 256.
     pub cpu_weight: u32,
-    /// The most CPU time that it gets, in percent of one CPU; 0 is no limit.
+    /// Its CPU limit in percent of one CPU; 0 means unlimited.
     pub cpu_cap: u32,
-    /// Hardware assistance for the guest's page tables.
+    /// Hardware-assisted paging.
     pub hap: bool,
     /// How the guest reads the time stamp counter: `default`, `native`, `always_emulate`.
     pub tsc_mode: String,
-    /// A fully virtualised guest has PAE.
+    /// Whether an HVM guest has PAE.
     pub pae: bool,
-    /// A fully virtualised guest sees what makes Windows faster.
+    /// Whether an HVM guest gets the Hyper-V enlightenments, which speed up Windows.
     pub viridian: bool,
-    /// What it is told of the CPU: `host,avx2=0`.
+    /// CPUID overrides, e.g. `host,avx2=0`.
     pub cpuid: Option<String>,
-    /// What connects its interfaces.
+    /// The script that connects its NICs.
     pub vif_script: String,
 }
 
@@ -184,10 +184,10 @@ impl Default for XenOptions {
     }
 }
 
-/// Where the guest's system comes from.
+/// How the guest boots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Boot {
-    /// A kernel from the node's file system, readable for the user that QEMU runs as.
+    /// Direct boot of a kernel on the node's file system, readable by QEMU's user.
     Kernel {
         /// The kernel image.
         kernel: PathBuf,
@@ -196,46 +196,45 @@ pub enum Boot {
         /// The kernel's command line.
         args: String,
     },
-    /// The firmware tries these devices, by the ids of disks, CDs and network interfaces, in this order.
+    /// Boot through the firmware, from disks, CD-ROMs or NICs.
     Disk {
         /// Device ids, first choice first.
         order: Vec<String>,
     },
 }
 
-/// A disk, of the format raw.
+/// A disk in raw format.
 #[derive(Debug, Clone)]
 pub struct DiskSpec {
-    /// Its id in the machine and in events: a letter, then letters, digits, `-`, `_` and `.`.
+    /// Its ID in the machine and in events: a letter, then letters, digits, `-`, `_` and `.`.
     pub id: String,
-    /// Its place under QEMU, below [`MAX_DISKS`]: it keeps that while others come and go.
+    /// Its slot under QEMU, below [`MAX_DISKS`]. It is stable while other disks are added and removed.
     pub slot: u8,
-    /// Where its content is.
+    /// Its storage.
     pub source: DiskSource,
     /// The guest can't write to it.
     pub read_only: bool,
 }
 
-/// Where a disk's content is.
+/// The storage behind a disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DiskSource {
-    /// A file or block device, opened by the daemon: QEMU itself needs no right to it. Xen takes it as it is: `direct` and
-    /// `aio` mean nothing there.
+    /// A file or block device. The daemon opens it, so QEMU needs no permission on it. Xen ignores `direct` and `aio`.
     File {
         /// Its path.
         path: PathBuf,
-        /// Past the node's page cache (`O_DIRECT`). Off only where a file system can't.
+        /// Bypass the node's page cache (`O_DIRECT`). Off only where the file system does not support it.
         direct: bool,
         /// How requests are submitted.
         aio: Aio,
     },
-    /// An NBD server on a unix socket that the user that QEMU runs as may connect to.
+    /// An NBD server on a Unix socket that QEMU's user may connect to.
     Nbd {
         /// The server's socket.
         socket: PathBuf,
         /// The export's name.
         export: String,
-        /// How long a lost server is waited for before requests fail, in seconds; the guest's requests hang meanwhile.
+        /// Seconds to wait for a lost server before requests fail. Guest I/O blocks in the meantime.
         reconnect_delay_s: u32,
     },
 }
@@ -255,34 +254,34 @@ pub enum Aio {
 /// A network interface.
 #[derive(Debug, Clone)]
 pub struct NicSpec {
-    /// Its id in the machine; the same alphabet as a disk's.
+    /// Its ID in the machine, with the same syntax as a disk's.
     pub id: String,
-    /// Its place, below [`MAX_NICS`]: it keeps that while others come and go.
+    /// Its slot, below [`MAX_NICS`]. It is stable while other NICs are added and removed.
     pub slot: u8,
-    /// Its hardware address, `aa:00:00:fa:3a:3f`.
+    /// Its MAC address, e.g. `aa:00:00:fa:3a:3f`.
     pub mac: String,
-    /// The node's end.
+    /// The host side.
     pub port: NicPort,
-    /// What the guest sees.
+    /// The model that the guest sees.
     pub model: NicModel,
 }
 
-/// The node's end of a network interface.
+/// The host side of a NIC.
 #[derive(Debug, Clone)]
 pub enum NicPort {
-    /// For QEMU: a tap's descriptors, one a queue. QEMU gets copies; drop all others after the start, for a tap that isn't persistent
-    /// vanishes with its last descriptor.
+    /// For QEMU: a tap device's descriptors, one per queue. QEMU inherits duplicates. Drop all others after the start,
+    /// so that a non-persistent tap disappears with QEMU.
     Tap(Arc<[OwnedFd]>),
-    /// For Xen, whose kernel makes the node's end itself.
+    /// For Xen, which creates the host interface itself.
     Bridge {
         /// The bridge that it is added to.
         bridge: String,
-        /// Its name.
+        /// The host interface's name.
         interface: String,
     },
 }
 
-/// The network card that a guest sees (Ganeti's `nic_type`).
+/// The NIC model that a guest sees (Ganeti's `nic_type`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum NicModel {
     /// virtio: `paravirtual`.
@@ -294,21 +293,21 @@ pub enum NicModel {
     Rtl8139,
 }
 
-/// What is given to a running guest.
+/// A device to hot-plug.
 #[derive(Debug, Clone, Copy)]
 pub enum Plug<'a> {
     /// A network interface.
     Nic {
-        /// It.
+        /// The NIC.
         nic: &'a NicSpec,
-        /// Its firmware could boot from it.
+        /// Whether the firmware may boot from it.
         boots: bool,
     },
-    /// A disk, on the bus that the machine has.
+    /// A disk, on the machine's disk bus.
     Disk(&'a DiskSpec, DiskBus),
-    /// The virtual CPU with that number, from 0, unless it is there.
+    /// The vCPU with this index, unless it is present.
     Cpu(u32),
-    /// Another CD, or none, for the drive with that number, from 0.
+    /// A new medium, or none, for the CD-ROM drive with this index.
     Cdrom(usize, Option<&'a std::path::Path>),
 }
 
@@ -322,7 +321,7 @@ pub enum RebootBehavior {
     Exit,
 }
 
-/// Refuses more memory than a guest was started with: a balloon only takes some away, and gives that back.
+/// Rejects a balloon target above the memory that the guest was started with.
 pub(crate) fn check_balloon(instance: &str, mib: u64, most: u64) -> Result<()> {
     if mib <= most {
         return Ok(());
@@ -332,7 +331,7 @@ pub(crate) fn check_balloon(instance: &str, mib: u64, most: u64) -> Result<()> {
 }
 
 impl MachineSpec {
-    /// A machine that boots as said, without disks and network, with ACPI and a serial console.
+    /// Returns a machine with ACPI and a serial console, but no disks or NICs.
     pub fn new(
         instance: impl Into<String>,
         run: impl Into<String>,
@@ -363,17 +362,17 @@ impl MachineSpec {
         }
     }
 
-    /// The ids of [`Self::cdroms`].
+    /// Returns the IDs of [`Self::cdroms`].
     pub fn cdrom_ids(&self) -> Vec<String> {
         (0..self.cdroms.len()).map(|index| format!("cdrom{index}")).collect()
     }
 
-    /// Refuses what no hypervisor could run, or what would mean something else in a path or in an option.
+    /// Rejects a specification that no hypervisor could run, or with values that are unsafe in a path or an option.
     pub(crate) fn check(&self) -> Result<()> {
         self.problem().map_or(Ok(()), |problem| Err(Error::BadSpec { instance: self.instance.clone(), problem }))
     }
 
-    /// Refuses what can't be the destination of a migration, whoever runs it.
+    /// Like [`Self::check`], with the extra requirements on a migration's destination.
     pub(crate) fn check_incoming(&self) -> Result<()> {
         if self.machine.is_none() {
             let problem = "the destination of a migration needs the source's machine type".into();
@@ -417,7 +416,7 @@ impl MachineSpec {
             return Some(format!("{:?} is not a MAC address", nic.mac));
         }
         for word in [&self.uuid, &self.cpu_type, &self.machine].into_iter().flatten() {
-            // Features follow a CPU model after commas, so commas are part of this alphabet.
+            // Commas are allowed, because they separate a CPU model from its features.
             let known = |c: char| c.is_ascii_alphanumeric() || "-_.,+=".contains(c);
             if word.is_empty() || !word.chars().all(known) {
                 return Some(format!("{word:?} is not a UUID, CPU or machine type"));
@@ -432,7 +431,7 @@ impl MachineSpec {
     }
 }
 
-/// Whether it can be a directory's name and an option's value with no second meaning.
+/// Whether `name` is safe as a directory name and as an option value.
 pub(crate) fn is_name(name: &str) -> bool {
     let known = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     !name.is_empty() && name.len() <= 255 && !name.starts_with(['.', '-']) && name.chars().all(known)

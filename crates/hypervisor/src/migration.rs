@@ -1,4 +1,4 @@
-//! Live migration in words that all hypervisors share.
+//! Hypervisor-independent types for live migration.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use crate::state::LiveState;
 /// How a run is migrated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MigrateOptions {
-    /// The most bytes a second that are sent; `None` is as fast as it goes.
+    /// The bandwidth limit in bytes per second; `None` means unlimited.
     pub max_bandwidth: Option<u64>,
-    /// The guest is stopped for the switch as soon as the rest of its memory can be sent in this time. In whole
-    /// milliseconds. It grows while the migration makes no progress.
+    /// The guest is paused for switchover once its remaining memory can be sent in this time, in whole milliseconds.
+    /// The limit grows while the migration makes no progress.
     pub downtime_limit: Duration,
-    /// How far it may grow. A migration that does not converge even then is cancelled. Only QEMU heeds it.
+    /// The cap on that growth. A migration that still does not converge is cancelled. QEMU only.
     pub max_downtime: Duration,
-    /// A guest that changes its memory faster than it is sent is slowed down. Only QEMU can.
+    /// Throttle a guest that dirties memory faster than it is sent (auto-converge). QEMU only.
     pub throttle: bool,
     /// A migration that isn't done after this time is cancelled.
     pub timeout: Duration,
@@ -26,55 +26,54 @@ pub struct MigrateOptions {
 /// How a run's checkpoints are made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointOptions {
-    /// How long the guest runs between two.
+    /// How long the guest runs between checkpoints.
     pub interval: Duration,
-    /// A backup that is silent for this long is given up; the guest may stand still meanwhile.
+    /// A backup that is silent for this long is abandoned. The guest may be paused in the meantime.
     pub silence: Duration,
 }
 
-/// How far the sending of a guest's memory is.
+/// The progress of an outgoing migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct MigrationProgress {
     /// Bytes sent.
     pub transferred: u64,
-    /// Bytes of memory still to be sent, as far as the guest has not changed more since.
+    /// Bytes of memory still to be sent, as of the last measurement.
     pub remaining: u64,
-    /// Bytes of memory that the guest has. Less than that is sent if the guest doesn't use it all, more if it changes
-    /// what was sent.
+    /// The guest's memory in bytes. Less is sent if some is unused, more if the guest dirties pages that were sent.
     pub total: u64,
-    /// Bytes of memory that the guest changes in a second, by the last measurement.
+    /// Bytes of memory that the guest dirties per second, as of the last measurement.
     pub dirty_rate: u64,
-    /// Whether the guest was stopped for the switch: it does nothing here any more, unless the migration fails. Told at
-    /// once. A guest that was paused is not stopped again.
+    /// Whether the guest was paused for switchover; it will not run here again unless the migration fails. Reported at
+    /// once, but not for a guest that was already paused.
     pub switching: bool,
 }
 
-/// A migration that is complete on the source's side: all is at the destination, and the source rests.
+/// The result of a migration on the source, where the guest is now paused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Migrated {
-    /// Milliseconds that all of it took.
+    /// Total duration in milliseconds.
     pub total_ms: u64,
-    /// Milliseconds of it in which the guest stood still; the time until it is resumed comes on top.
+    /// Milliseconds for which the guest was paused, not counting the time until it is resumed.
     pub downtime_ms: u64,
-    /// Milliseconds of it before the first memory was sent.
+    /// Milliseconds before the first memory was sent.
     pub setup_ms: u64,
     /// Bytes of memory sent.
     pub bytes: u64,
-    /// What the guest did when it was stopped for the switch: whether it is to be resumed at the destination.
+    /// The guest's state before switchover, which decides whether the destination resumes it.
     pub guest: LiveState,
 }
 
-/// How far a migration was.
+/// The phase of a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MigrationPhase {
-    /// Before any memory moved.
+    /// Before any memory is sent.
     Setup,
-    /// The source sent memory, and its guest ran on meanwhile.
+    /// The source sends memory while the guest runs.
     Transfer,
-    /// The source's guest stood still, and the rest was sent.
+    /// The source sends the rest while the guest is paused.
     Switchover,
-    /// The destination waited for memory or received it.
+    /// The destination waits for or receives memory.
     Receive,
 }
 

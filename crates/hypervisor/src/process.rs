@@ -1,4 +1,4 @@
-//! Processes, named so that a later one with the same number is never taken for them.
+//! Process identities and handles that are safe against PID reuse.
 #![allow(unsafe_code)] // Registering a descriptor with tokio is unsafe.
 
 use std::fmt;
@@ -14,22 +14,22 @@ use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// A process of this boot of the machine: its number alone may be given to another one after its end.
+/// The identity of a process. A PID alone is not enough, because it may be reused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessId {
-    /// Its number, in the PID namespace of the daemon.
+    /// Its PID, in the daemon's PID namespace.
     pub pid: i32,
     /// When it was started, in clock ticks since the machine's boot.
     pub start_time: u64,
-    /// The machine's boot, as the kernel calls it.
+    /// The kernel's boot ID.
     pub boot_id: String,
 }
 
 impl ProcessId {
-    /// Names the process that has this number now.
+    /// Returns the identity of the process that has this PID now.
     ///
     /// # Errors
-    /// `NotFound` if there is none, or if it has ended and only waits to be reaped.
+    /// `NotFound` if there is none or it is a zombie.
     pub fn of(pid: i32) -> io::Result<ProcessId> {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
         let (state, start_time) =
@@ -41,12 +41,12 @@ impl ProcessId {
         Ok(ProcessId { pid, start_time, boot_id: boot_id.trim_end().to_owned() })
     }
 
-    /// A handle on this very process, or `None` if it is gone, whatever has its number now.
+    /// Opens a pidfd for exactly this process, or returns `None` if it is gone. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// Those of the system, other than that the process is gone. To be called within a tokio runtime.
+    /// Any other system error.
     pub fn open(&self) -> io::Result<Option<Pidfd>> {
-        // The handle first, the comparison second: the handle can't change hands after it was compared.
+        // Open first and compare second, so that the pidfd is known to refer to the process that was compared.
         let pidfd = match Pidfd::open(self.pid) {
             Ok(pidfd) => pidfd,
             Err(error) if error.raw_os_error() == Some(libc::ESRCH) => return Ok(None),
@@ -61,24 +61,24 @@ impl ProcessId {
         }
     }
 
-    /// Whether a signal has stopped it where it is: it answers nobody then. False if it is gone.
+    /// Whether a signal has stopped the process. False if it is gone.
     pub fn is_stopped(&self) -> bool {
         self.state() == Some('T')
     }
 
-    /// Whether it does nothing now, nor will before somebody lets it go on: it is stopped, or gone.
+    /// Whether the process is stopped or gone, and so executes nothing until it is resumed.
     pub fn is_still(&self) -> bool {
         self.state().is_none_or(|state| matches!(state, 'T' | 't' | 'Z' | 'X'))
     }
 
-    /// The kernel's letter for what it does; `None` if it is gone.
+    /// Returns the state letter from `/proc`, or `None` if the process is gone.
     fn state(&self) -> Option<char> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid)).ok()?;
         parse_stat(&stat).filter(|(_, start_time)| *start_time == self.start_time).map(|(state, _)| state)
     }
 }
 
-/// `pid start_time boot_id`: the number is the first word, for shell scripts.
+/// Formats as `pid start_time boot_id`. The PID comes first, for shell scripts.
 impl fmt::Display for ProcessId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {}", self.pid, self.start_time, self.boot_id)
@@ -104,8 +104,8 @@ impl FromStr for ProcessId {
     }
 }
 
-/// The state and the start time (field 22) of a line of `/proc/PID/stat`. The second field is the program's name in
-/// parentheses, which may itself have spaces and parentheses.
+/// Parses the state and the start time (field 22) from `/proc/PID/stat`. The second field is the program's name in
+/// parentheses, and may itself contain spaces and parentheses.
 fn parse_stat(stat: &str) -> Option<(char, u64)> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_ascii_whitespace();
@@ -114,28 +114,28 @@ fn parse_stat(stat: &str) -> Option<(char, u64)> {
     Some((state, start_time))
 }
 
-/// A handle on a process: stays with it also after its end.
+/// A pidfd, which keeps referring to its process after that has exited.
 #[derive(Debug)]
 pub struct Pidfd(AsyncFd<OwnedFd>);
 
 impl Pidfd {
-    /// A handle on the process that has this number now. Only sure for a child that hasn't been reaped; for others
-    /// see [`ProcessId::open`]. To be called within a tokio runtime.
+    /// Opens a pidfd for the process that has this PID now. That is race-free only for an unreaped child; otherwise use
+    /// [`ProcessId::open`]. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// `ESRCH` if there is none, others as the system gives them.
+    /// `ESRCH` if there is no such process, or another system error.
     pub fn open(pid: i32) -> io::Result<Pidfd> {
         let pid = Pid::from_raw(pid.max(0)).ok_or(Errno::EINVAL)?;
         let fd = pidfd_open(pid, PidfdFlags::NONBLOCK)?;
-        // SAFETY: an OwnedFd gives the same descriptor for its whole life, and keeps it open.
+        // SAFETY: an `OwnedFd` returns the same descriptor for its whole lifetime and keeps it open.
         let fd = unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }?;
         Ok(Pidfd(fd))
     }
 
-    /// Sends a signal. A process that has ended takes it without an error, as a killed one needn't be killed again.
+    /// Sends a signal. Succeeds if the process has already exited.
     ///
     /// # Errors
-    /// Those of the system, such as `EPERM`.
+    /// A system error such as `EPERM`.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         let signal = rustix::process::Signal::from_named_raw(signal as i32).ok_or(io::ErrorKind::InvalidInput)?;
         match pidfd_send_signal(self.0.get_ref(), signal) {
@@ -144,15 +144,15 @@ impl Pidfd {
         }
     }
 
-    /// Returns when the process has ended.
+    /// Waits until the process has exited.
     ///
     /// # Errors
-    /// If the descriptor can't be watched, which is a failure of the runtime.
+    /// If the runtime cannot poll the descriptor.
     pub async fn exited(&self) -> io::Result<()> {
         self.0.readable().await.map(drop)
     }
 
-    /// Takes the exit status of an ended process, if it is our child. Another's is told to its parent alone.
+    /// Reaps the exited process and returns its status, if it is our child.
     pub(crate) fn reap(&self) -> Option<WaitStatus> {
         waitid(Id::PIDFd(self.0.get_ref().as_fd()), WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG).ok()
     }

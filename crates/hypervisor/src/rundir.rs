@@ -1,4 +1,4 @@
-//! The directories of runs: what a later daemon needs to take the guests over. They don't outlive the machine's boot.
+//! Run directories, which hold what a later daemon needs to adopt the guests. They do not survive a reboot.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -18,17 +18,17 @@ pub(crate) struct RunDir {
 }
 
 impl RunDir {
-    /// The one with that path.
+    /// Wraps an existing path.
     pub fn at(path: PathBuf) -> RunDir {
         RunDir { path }
     }
 
-    /// Where the run's directory is, whether it is there or not.
+    /// Returns the directory of `run`, which need not exist.
     pub fn of(run_dir: &Path, run: &str) -> RunDir {
         RunDir { path: run_dir.join(run) }
     }
 
-    /// The directories of all runs, live or not.
+    /// Lists the directories of all runs, live or not.
     pub fn all(run_dir: &Path) -> Result<Vec<RunDir>> {
         let what = || format!("list the runs in {}", run_dir.display());
         let entries = match fs::read_dir(run_dir) {
@@ -51,12 +51,12 @@ impl RunDir {
         &self.path
     }
 
-    /// Makes the directory; only root may look into it. It must not be there: it could be a live run's.
+    /// Creates the directory, accessible only to root. Fails if it exists, since it could belong to a live run.
     pub fn create(&self) -> Result<()> {
         DirBuilder::new().mode(0o700).create(&self.path).map_err(Error::io(format!("create {}", self.path.display())))
     }
 
-    /// Removes the directory and all in it. One that isn't there is removed.
+    /// Removes the directory recursively. A missing directory is not an error.
     pub fn remove(&self) -> io::Result<()> {
         match fs::remove_dir_all(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -64,14 +64,14 @@ impl RunDir {
         }
     }
 
-    /// Writes a file of the directory, as JSON.
+    /// Writes a JSON file in the directory.
     pub fn write(&self, name: &str, content: &impl Serialize) -> Result<()> {
         let text = serde_json::to_string_pretty(content).map_err(io::Error::from);
         let path = self.path.join(name);
         text.and_then(|text| replace(&path, &text)).map_err(Error::io(format!("write {}", path.display())))
     }
 
-    /// What was written; `None` if it never was.
+    /// Reads a JSON file in the directory; `None` if it does not exist.
     pub fn read_back<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         let path = self.path.join(name);
         optional(&path)
@@ -80,7 +80,7 @@ impl RunDir {
     }
 }
 
-/// A file's text; `None` if it isn't there.
+/// Reads a text file; `None` if it does not exist.
 pub(crate) fn optional(path: &Path) -> io::Result<Option<String>> {
     match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -88,7 +88,7 @@ pub(crate) fn optional(path: &Path) -> io::Result<Option<String>> {
     }
 }
 
-/// Writes a file as a whole or not at all. The directory doesn't outlive the machine's boot, so no fsync.
+/// Replaces a file atomically. No fsync is needed, because the directory does not survive a reboot.
 pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
     atomic_write(path, text, 0o644, Durability::Volatile)
 }

@@ -1,4 +1,4 @@
-//! What runs, and what happens to it.
+//! The states and events of runs.
 
 use std::fmt;
 use std::time::SystemTime;
@@ -15,24 +15,25 @@ pub struct Running {
     pub instance: String,
     /// The run's id.
     pub run: String,
-    /// What it is doing now.
+    /// Its current state.
     pub state: LiveState,
     /// Memory that the guest was started with, in MiB.
     pub memory_mib: u64,
-    /// What of that it has given back, in MiB.
+    /// Memory currently reclaimed by the balloon, in MiB.
     #[serde(default)]
     pub balloon_mib: u64,
     /// Virtual CPUs.
     pub vcpus: u32,
-    /// What carries it; a fake run has nothing.
+    /// Its process or domain; `None` for a fake run.
     pub carrier: Option<Carrier>,
-    /// The versioned machine type, such as `pc-i440fx-10.0`, or Xen's type of domain. A migration's destination needs the same.
+    /// The versioned machine type, such as `pc-i440fx-10.0`, or the Xen domain type. A migration's destination needs
+    /// the same.
     pub machine: String,
     /// When the run was started.
     pub since: SystemTime,
 }
 
-/// What a run is doing.
+/// The state of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LiveState {
@@ -40,20 +41,19 @@ pub enum LiveState {
     Running,
     /// The virtual CPUs are stopped: not yet resumed, or paused on purpose.
     Paused,
-    /// The virtual CPUs are stopped because a disk failed; [`resume`](crate::Hypervisor::resume) tries the disk again.
+    /// The vCPUs are stopped because a disk failed; [`resume`](crate::Hypervisor::resume) retries the I/O.
     IoError,
-    /// The guest has shut down; its process is about to end.
+    /// The guest has shut down, and its process is about to exit.
     Shutdown,
     /// The guest panicked, or the emulation failed.
     Crashed,
-    /// Its memory is being sent to another node. The guest goes on with what it did, but for the last moment before
-    /// it is all there.
+    /// Its memory is being sent to another node. The guest keeps its previous state until switchover.
     Migrating,
-    /// Its memory was sent to another node, all of it, and its disks are let go. It never runs again by itself:
-    /// [`destroy`](crate::Hypervisor::destroy) it, or, if the copy will never run, let it go on by
-    /// [`resume`](crate::Hypervisor::resume).
+    /// All its memory was sent and its disks are released. It never resumes by itself:
+    /// [`destroy`](crate::Hypervisor::destroy) it or, if the destination will never run,
+    /// [`resume`](crate::Hypervisor::resume) it.
     PostMigrate,
-    /// A migration's destination, whose memory isn't all here. It can't be resumed.
+    /// A migration's destination that has not received all memory. It cannot be resumed.
     Incoming,
 }
 
@@ -72,7 +72,7 @@ impl fmt::Display for LiveState {
     }
 }
 
-/// How an orderly shutdown ended.
+/// The result of a graceful shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shutdown {
     /// The run is gone.
@@ -81,12 +81,12 @@ pub enum Shutdown {
     TimedOut,
 }
 
-/// Something that happened to a run.
+/// An event of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     /// The instance's name.
     pub instance: String,
-    /// The run that it happened to.
+    /// The run's ID.
     pub run: String,
     /// What happened.
     pub kind: EventKind,
@@ -107,7 +107,7 @@ pub enum EventKind {
         /// The guest did it itself (a reboot).
         by_guest: bool,
     },
-    /// A disk failed, and the guest was stopped rather than told.
+    /// A disk failed, and the guest was paused instead of seeing the error.
     IoError {
         /// The disk's id.
         disk: String,
@@ -118,27 +118,27 @@ pub enum EventKind {
     MigratedOut,
     /// The destination's side of a migration is complete: all memory is here, and the run can be resumed.
     MigratedIn,
-    /// The run is over and nothing of it is left.
+    /// The run has ended and is cleaned up.
     Stopped(StopReason),
 }
 
 /// How a run ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StopReason {
-    /// The guest powered itself off, asked or not.
+    /// The guest powered off, on request or by itself.
     GuestShutdown,
     /// The guest rebooted, and its reboot behaviour is to exit.
     GuestReset,
-    /// Somebody ended it from outside, in the hypervisor's own way: `destroy`, or a termination signal.
+    /// It was terminated from outside, by `destroy` or a termination signal.
     Killed,
-    /// It ended as nobody wanted.
+    /// It ended unexpectedly.
     Crashed {
-        /// What is known about it: the signal, the exit status, the guest's panic.
+        /// The signal, the exit status or the guest's panic, as far as known.
         how: String,
     },
 }
 
-/// What a node has for guests. Memory is in MiB.
+/// A node's resources. Memory is in MiB.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
     /// Physical memory.
@@ -153,20 +153,20 @@ pub struct NodeInfo {
     pub cpu_nodes: u32,
     /// CPU sockets.
     pub cpu_sockets: u32,
-    /// How guest code is run, and why so.
+    /// The accelerator in use, and why it was chosen.
     pub accelerator: Accelerator,
 }
 
-/// What a daemon found of an earlier one.
+/// The result of adopting a previous daemon's runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Adopted {
-    /// Runs that live and are now this daemon's.
+    /// Live runs, which this daemon now manages.
     pub running: Vec<Running>,
-    /// Runs that ended while no daemon watched; nothing of them is left.
+    /// Runs that ended while no daemon was running. They are cleaned up.
     pub gone: Vec<Gone>,
 }
 
-/// A run that ended while no daemon watched.
+/// A run that ended while no daemon was running.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gone {
     /// The instance's name.

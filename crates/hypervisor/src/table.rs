@@ -1,4 +1,4 @@
-//! Which runs there are. An instance has at most one here, also while it starts.
+//! The table of runs. An instance has at most one run on this node, including one that is starting.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,15 +6,15 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-/// What a driver knows of a live run.
+/// A driver's record of a live run.
 pub(crate) trait Entry {
-    /// The run's id.
+    /// Returns the run's ID.
     fn run(&self) -> &str;
-    /// The instance's name.
+    /// Returns the instance's name.
     fn instance(&self) -> &str;
 }
 
-/// The runs by their ids.
+/// The runs, by ID.
 #[derive(Debug)]
 pub(crate) struct Table<R> {
     slots: Mutex<BTreeMap<String, Slot<R>>>,
@@ -23,9 +23,9 @@ pub(crate) struct Table<R> {
 
 #[derive(Debug)]
 enum Slot<R> {
-    /// Being started, for this instance.
+    /// Being started for this instance.
     Starting(String),
-    /// The same, but it is to be destroyed: the start should give up.
+    /// Being started, but the start should abort because the run is to be destroyed.
     Aborted(String),
     Up(Arc<R>),
 }
@@ -45,12 +45,12 @@ impl<R> Default for Table<R> {
     }
 }
 
-/// What became of the wish to start a run.
+/// The result of claiming a run for starting.
 #[derive(Debug)]
 pub(crate) enum Claim<R> {
-    /// The caller starts it, and then inserts or removes it.
+    /// The caller must start the run and then insert or remove it.
     Granted,
-    /// It is there.
+    /// The run already exists.
     Present(Arc<R>),
     /// The instance has this other run.
     Instance { run: String },
@@ -61,7 +61,7 @@ impl<R: Entry> Table<R> {
         self.slots.lock()
     }
 
-    /// Asks for the right to start a run. Waits if just this run is being started by somebody else.
+    /// Claims the right to start a run. Waits if another task is starting the same run.
     pub async fn claim(&self, instance: &str, run: &str) -> Claim<R> {
         loop {
             if let Some(run) = self.settled(run).await {
@@ -69,7 +69,7 @@ impl<R: Entry> Table<R> {
             }
             let mut slots = self.slots();
             if slots.contains_key(run) {
-                continue; // Somebody was faster.
+                continue; // Another task claimed it first.
             }
             let mut others = slots.iter().filter(|(_, slot)| slot.instance() == instance);
             if let Some((run, _)) = others.next() {
@@ -80,7 +80,7 @@ impl<R: Entry> Table<R> {
         }
     }
 
-    /// A run that is up.
+    /// Returns a run if it is up.
     pub fn get(&self, run: &str) -> Option<Arc<R>> {
         match self.slots().get(run) {
             Some(Slot::Up(run)) => Some(Arc::clone(run)),
@@ -88,10 +88,10 @@ impl<R: Entry> Table<R> {
         }
     }
 
-    /// A run that is up, or `None`, but not before it is clear which if it is being started.
+    /// Like [`Self::get`], but first waits for a start in progress.
     pub async fn settled(&self, run: &str) -> Option<Arc<R>> {
         loop {
-            // Made before the look: what changes after it is not missed.
+            // Subscribe before checking, so that no change is missed.
             let changed = self.changed.notified();
             match self.slots().get(run) {
                 None => return None,
@@ -102,7 +102,7 @@ impl<R: Entry> Table<R> {
         }
     }
 
-    /// As [`Self::settled`], but a start that is under way is told to give up.
+    /// Like [`Self::settled`], but aborts a start in progress.
     pub async fn abort_start(&self, run: &str) -> Option<Arc<R>> {
         if let Some(slot) = self.slots().get_mut(run)
             && let Slot::Starting(instance) = slot
@@ -113,7 +113,7 @@ impl<R: Entry> Table<R> {
         self.settled(run).await
     }
 
-    /// Resolves when the start of this run is to give up.
+    /// Resolves when the start of this run should abort.
     pub async fn aborted(&self, run: &str) {
         loop {
             let changed = self.changed.notified();
@@ -124,7 +124,7 @@ impl<R: Entry> Table<R> {
         }
     }
 
-    /// The runs that are up, in the order of their ids.
+    /// Returns the runs that are up, sorted by ID.
     pub fn all(&self) -> Vec<Arc<R>> {
         let slots = self.slots();
         let up = slots.values().filter_map(|slot| match slot {
@@ -134,13 +134,13 @@ impl<R: Entry> Table<R> {
         up.collect()
     }
 
-    /// Puts a run in that is up.
+    /// Inserts a run that is up.
     pub fn insert(&self, run: Arc<R>) {
         self.slots().insert(run.run().to_owned(), Slot::Up(run));
         self.changed.notify_waiters();
     }
 
-    /// Takes a run out that is over or did not start.
+    /// Removes a run that has ended or failed to start.
     pub fn remove(&self, run: &str) {
         self.slots().remove(run);
         self.changed.notify_waiters();

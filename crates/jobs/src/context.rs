@@ -1,4 +1,4 @@
-//! What an operation is given: its record, the state, the nodes.
+//! The execution context of an operation: its step records, its job log, the replicated state, and RPCs to nodes.
 
 use std::future::Future;
 use std::net::Ipv4Addr;
@@ -18,25 +18,25 @@ use crate::entry::Entry;
 use crate::reservations::{Locked, Reservation, Reservations};
 use crate::world::{ProposeError, World, decode_reply};
 
-/// How long an operation goes on asking a node that does not answer. A daemon that is started again is back in a second.
+/// How long an operation retries an RPC to an unreachable node. A restarting daemon is back within a second.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// How long it goes on asking while something stands still for the answer, or where it can do without: long enough for a
-/// daemon that is started again.
+/// The retry period while something is paused for the reply, or when the reply is optional. Long enough for a daemon
+/// restart.
 const BRIEFLY: Duration = Duration::from_secs(5);
-/// How long a single call may take, unless the operation says otherwise. Longer work must obey `gnt-job cancel --kill`: see
-/// [`Context::unless_killed`] and [`Context::call_to_its_end`].
+/// Default timeout of a single RPC. Longer work must honour `gnt-job cancel --kill`: see [`Context::unless_killed`] and
+/// [`Context::call_to_completion`].
 const CALL_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Name of the step that records that an operation was told to end.
+/// Name of the step that records that an operation was killed.
 const KILLED: &str = "killed";
 
-/// Why an operation does not go on.
+/// Why an operation stopped early.
 #[derive(Clone, Debug)]
 pub enum Halt {
-    /// It failed; what it had begun has to be undone.
+    /// The operation failed and must roll back.
     Failed(Failure),
-    /// This master is out of office, or does not know whether its last proposal was committed. Nothing is undone and
-    /// nothing recorded: the next master goes on from the record.
+    /// This node is no longer master, or does not know whether its last proposal was committed. Nothing is rolled back
+    /// or recorded; the operation is resumed from its step records.
     Interrupted,
 }
 
@@ -46,24 +46,24 @@ impl From<Failure> for Halt {
     }
 }
 
-/// The surroundings of one run of one opcode.
+/// The context of one attempt to execute an opcode.
 #[derive(Clone)]
 pub struct Context {
     world: Arc<dyn World>,
     job: JobId,
     op: usize,
-    /// Stands before the name of each step: see [`Self::within`].
+    /// Prefix of each step name: see [`Self::within`].
     part: String,
-    /// Only warnings are told.
+    /// Whether only warnings are written to the job log.
     quiet: bool,
     earlier: Arc<Mutex<Option<Earlier>>>,
     reservations: Arc<Reservations>,
 }
 
-/// What earlier runs of the operation have said.
+/// The job log lines written by earlier attempts.
 struct Earlier {
     lines: Vec<String>,
-    /// How many of them this run has come past.
+    /// How many of them this attempt has passed.
     passed: usize,
 }
 
@@ -72,7 +72,7 @@ impl Context {
         Self { world, job, op, part: String::new(), quiet: false, earlier: Arc::default(), reservations }
     }
 
-    /// The memory that jobs have reserved, and the state that goes with it.
+    /// Locks the memory reservations and returns them with a matching snapshot of the state.
     pub(crate) fn reservations(&self) -> (Locked<'_>, Arc<State>) {
         self.reservations.lock(|| self.state())
     }
@@ -82,13 +82,13 @@ impl Context {
         Reservation { job: self.job, op: self.op, instance: instance.to_owned(), node, memory_mib }
     }
 
-    /// The same in another world.
+    /// Returns a copy of this context that uses another [`World`].
     pub(crate) fn in_world(&self, world: Arc<dyn World>) -> Self {
         Self { world, ..self.clone() }
     }
 
-    /// The same surroundings for a part of the operation that is an operation by itself: its steps have names of their own, and
-    /// of what it tells only warnings come through, because the administrator has not asked for it.
+    /// Returns a context for a nested operation. Its step names are prefixed with `part`, and only its warnings are
+    /// logged, because the administrator did not request it directly.
     pub fn within(&self, part: &str) -> Self {
         Self {
             world: Arc::clone(&self.world),
@@ -106,17 +106,18 @@ impl Context {
         Self { quiet: self.quiet, ..self.within(part) }
     }
 
-    /// The name under which a step is recorded.
+    /// Returns the name under which a step is recorded.
     pub(crate) fn full_name(&self, step: &str) -> String {
         format!("{}{step}", self.part)
     }
 
-    /// Who asked for the job.
+    /// Returns the user who submitted the job.
     pub fn user(&self) -> String {
         self.state().jobs.get(&self.job).map_or_else(String::new, |job| job.user.clone())
     }
 
-    /// What queues a job for the same user, with the same priority and reasons, after those that it `depends` on.
+    /// Builds the command that submits a child job with this job's user, priority and reason trail. The child runs
+    /// after the jobs in `depends`.
     pub fn offspring(&self, opcodes: Vec<Opcode>, depends: &[JobId]) -> Command {
         let (mut trail, name) = self
             .with_op(|op| (Reason::trail(&op.input), op.input["OP_ID"].as_str().unwrap_or_default().to_lowercase()))
@@ -134,7 +135,7 @@ impl Context {
         Command::SubmitJob(model::NewJob { ops: ops.collect(), priority, depends, user: self.user() })
     }
 
-    /// The job that it belongs to.
+    /// Returns the job's ID.
     pub fn job(&self) -> JobId {
         self.job
     }
@@ -144,7 +145,7 @@ impl Context {
         self.world.state()
     }
 
-    /// The time.
+    /// Returns the current time.
     pub fn now(&self) -> Timestamp {
         self.world.now()
     }
@@ -153,20 +154,20 @@ impl Context {
         self.op
     }
 
-    /// A fresh identity. Choose inside a [step](Self::step), or a repetition chooses anew.
+    /// Generates a UUID. Call it inside a [step](Self::step), or a replay generates a different one.
     pub fn new_uuid(&self) -> Uuid {
         self.world.new_uuid()
     }
 
-    /// A one-time token for joining, and the SHA-256 of its secret. Choose inside a step.
+    /// Generates a one-time join token and the SHA-256 of its secret. Call it inside a step.
     ///
     /// # Errors
-    /// When the system has no randomness to give.
+    /// The system's random number generator failed.
     pub fn new_token(&self) -> Result<(String, String), Halt> {
         self.world.new_token().map_err(|why| Halt::Failed(Failure::failed(why)))
     }
 
-    /// The outside, for what has no step of its own.
+    /// Returns the [`World`], for calls that need no step.
     pub fn world(&self) -> &Arc<dyn World> {
         &self.world
     }
@@ -196,17 +197,17 @@ impl Context {
         self.with_op(|op| op.steps.get(&name).is_some_and(|step| step.done.is_some())).unwrap_or(false)
     }
 
-    /// Whether an earlier run has begun a step of which it is not known whether it was done.
+    /// Returns whether an earlier attempt began a step without recording its completion.
     pub fn is_open(&self, step: &str) -> bool {
         let name = self.full_name(step);
         self.with_op(|op| op.steps.get(&name).is_some_and(|step| step.done.is_none())).unwrap_or(false)
     }
 
-    /// Does a step, unless the record says that it is done. `work` may be run again after an interruption, so it has to
-    /// find work that is already done as it would have left it.
+    /// Runs a step, unless it is recorded as done. `work` may run again after an interruption, so it must be
+    /// idempotent.
     ///
     /// # Errors
-    /// What `work` fails with, or [`Halt::Interrupted`].
+    /// The error of `work`, or [`Halt::Interrupted`].
     pub async fn step<T, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, Halt>
     where
         T: Serialize + DeserializeOwned,
@@ -224,8 +225,8 @@ impl Context {
         Ok(output)
     }
 
-    /// A step that only changes the replicated state: the change and its record are one log entry, so it happens exactly
-    /// once. Returns what the commands did, then or now.
+    /// Runs a step that only changes the replicated state. The change and its record share one Raft entry, so it
+    /// happens exactly once. Returns the commands' results, also on replay.
     ///
     /// # Errors
     /// [`Halt::Failed`] with the rejection, or [`Halt::Interrupted`].
@@ -233,7 +234,7 @@ impl Context {
         self.entry(name, commands).commit().await
     }
 
-    /// As [`Self::commit`], with more in the same log entry.
+    /// Like [`Self::commit`], but returns a builder for adding more to the same Raft entry.
     pub fn entry(&self, name: &str, commands: Vec<Command>) -> Entry<'_> {
         Entry::new(self, name, commands)
     }
@@ -257,9 +258,9 @@ impl Context {
         let command = Command::RecordJob { job: self.job, changes };
         match self.propose(vec![command]).await {
             Ok(_) => Ok(()),
-            // It exceeds a limit, and would again in a repetition.
+            // The record exceeds a limit, and would do so again on replay.
             Err(Halt::Failed(failure)) if failure.code == Some(ErrorCode::WrongInput) => Err(Halt::Failed(failure)),
-            // The job has ended or is gone: whoever did that decided it; this run has nothing more to say.
+            // The job has been ended or removed elsewhere, so this attempt must stop without recording anything.
             Err(Halt::Failed(failure)) => {
                 tracing::warn!(job = %self.job, %failure, "a job record was rejected");
                 Err(Halt::Interrupted)
@@ -268,7 +269,7 @@ impl Context {
         }
     }
 
-    /// Tells the administrator something. A line that an earlier run has said is not said again.
+    /// Writes a line to the job log, unless an earlier attempt has already written it.
     ///
     /// # Errors
     /// [`Halt::Interrupted`].
@@ -276,7 +277,7 @@ impl Context {
         if self.quiet { Ok(()) } else { self.tell(message.into()).await }
     }
 
-    /// Whether it is a part that tells nothing but warnings.
+    /// Returns whether this context logs only warnings.
     pub(crate) fn is_quiet(&self) -> bool {
         self.quiet
     }
@@ -288,8 +289,8 @@ impl Context {
         self.record(vec![JobChange::Log { op: self.op, message }]).await
     }
 
-    /// Looks for a line among those of earlier runs, after the last one that was found. A repetition says fewer of them
-    /// where it leaves out what is done, so lines in between are passed over.
+    /// Searches the lines of earlier attempts, starting after the previous match. A replay skips completed steps and
+    /// their lines, so matches need not be adjacent.
     fn was_said(&self, message: &str) -> bool {
         let mut earlier = self.earlier.lock();
         let earlier = earlier.get_or_insert_with(|| {
@@ -305,7 +306,7 @@ impl Context {
         }
     }
 
-    /// Tells the administrator of something that is not as it should be, but does not stop the operation.
+    /// Writes a warning to the job log.
     ///
     /// # Errors
     /// [`Halt::Interrupted`].
@@ -313,10 +314,10 @@ impl Context {
         self.tell(format!(" - WARNING: {message}")).await
     }
 
-    /// Asks a node, again and again for a while if it does not answer.
+    /// Sends an RPC to a node, and retries for a while if the node is unreachable.
     ///
     /// # Errors
-    /// [`Halt::Failed`] with the node's own failure, or saying that the node does not answer.
+    /// [`Halt::Failed`] with the node's error, or because the node is unreachable.
     pub async fn call<R: NodeRpc>(&self, node: NodeId, call: R) -> Result<R::Response, Halt> {
         self.call_within(node, call, CALL_DEADLINE).await
     }
@@ -337,12 +338,12 @@ impl Context {
         }
     }
 
-    /// Does something that may last. If somebody wants the job to end meanwhile this fails: once, so that what was begun is
-    /// undone as after any other failure. A node may still be at work afterwards; where that matters, see
-    /// [`Self::call_to_its_end`].
+    /// Awaits long-running work, and fails if the job is killed meanwhile. It fails only once, so that the rollback can
+    /// run as after any other error. A node may still be working afterwards; if that matters, use
+    /// [`Self::call_to_completion`].
     ///
     /// # Errors
-    /// [`Halt::Failed`] if somebody wants that, or [`Halt::Interrupted`].
+    /// [`Halt::Failed`] if the job was killed, or [`Halt::Interrupted`].
     pub async fn unless_killed<T>(&self, work: impl Future<Output = T>) -> Result<T, Halt> {
         self.race(work, self.wait_for_kill()).await
     }
@@ -374,8 +375,9 @@ impl Context {
         }
     }
 
-    /// As [`Self::call_within`], for long work that must be over before anything is undone. If somebody wants the job to end
-    /// meanwhile, the node sees that in the state and aborts the work; one of an older version finishes it. Then this fails.
+    /// Like [`Self::call_within`], for long work that must have stopped before the rollback begins. If the job is
+    /// killed, the node sees that in the state and aborts the work (an older version finishes it); then this call
+    /// fails.
     ///
     /// # Errors
     /// As [`Self::call`] and [`Self::unless_killed`].
@@ -392,12 +394,12 @@ impl Context {
         }
     }
 
-    /// Whether a wait of this operation was ended by `gnt-job cancel --kill`. No later one will be.
+    /// Returns whether `gnt-job cancel --kill` has aborted a wait of this operation. Later waits are not aborted.
     pub fn was_killed(&self) -> bool {
         self.with_op(|op| op.steps.contains_key(KILLED)).unwrap_or(false)
     }
 
-    /// Whether somebody wants this job to end, and it has not begun to.
+    /// Returns whether a kill was requested and has not yet been acted on.
     fn is_to_end(&self, state: &State) -> bool {
         let is_wanted = |job: &Job| job.cancel && !job.ops[self.op].steps.contains_key(KILLED);
         state.jobs.get(&self.job).is_some_and(is_wanted)
@@ -445,10 +447,10 @@ impl Context {
         }
     }
 
-    /// As [`Self::call_within`], for who has to tell a node that does not answer from one that fails.
+    /// Like [`Self::call_within`], for callers that must distinguish an unreachable node from a failed RPC.
     ///
     /// # Errors
-    /// As [`World::call`]; the node was asked again and again before it counts as one that can't be reached.
+    /// As [`World::call`]. The node counts as unreachable only after retries.
     pub async fn ask<R: NodeRpc>(&self, node: NodeId, call: R, deadline: Duration) -> Result<R::Response, CallError> {
         self.ask_for(node, call, deadline, PATIENCE).await
     }
@@ -466,7 +468,7 @@ impl Context {
         self.ask_for(node, call, deadline, BRIEFLY).await
     }
 
-    /// As [`Self::ask`], for as long as `patience` lasts.
+    /// Like [`Self::ask`], with an explicit retry period.
     pub(crate) async fn ask_for<R: NodeRpc>(
         &self,
         node: NodeId,
@@ -491,15 +493,15 @@ impl Context {
             let outcome = tokio::select! {
                 biased;
                 outcome = self.world.call(node, call.clone(), self.job, deadline) => outcome,
-                // Its life has ended with whatever it was doing.
+                // The node's generation has ended, and any work in progress with it.
                 why = self.ended(node) => Err(CallError::Unreachable(why)),
             };
             if self.is_dead(node) {
-                // It answers nobody before it has joined again, and nobody waits for that.
+                // A dead node answers nothing until it has rejoined, so don't retry.
                 return outcome;
             }
-            // From the first attempt that came to nothing, because the others take their time, too. Only a clock that is
-            // set back must not make this endless.
+            // Measure from the first failed attempt, because attempts take time too. `waited` bounds the loop if the
+            // clock is set back.
             let now = self.now();
             let since = now.0.saturating_sub(lost_at.get_or_insert(now).0);
             let elapsed = Duration::from_micros(since).max(waited);
@@ -519,7 +521,7 @@ impl Context {
         self.state().nodes.get(&node).is_some_and(|node| node.dead)
     }
 
-    /// Resolves when the life that a node has now ends, or at once where it is dead: why it will not answer.
+    /// Resolves, with the reason, when the node's current generation ends; immediately if the node is dead.
     async fn ended(&self, node: NodeId) -> String {
         let first = self.state().nodes.get(&node).map(|node| node.life);
         loop {
@@ -536,7 +538,7 @@ impl Context {
         }
     }
 
-    /// Asks a node once.
+    /// Sends an RPC to a node without retrying.
     ///
     /// # Errors
     /// As [`World::call`].
@@ -549,10 +551,10 @@ impl Context {
         decode_reply::<R>(self.world.call(node, call.into(), self.job, deadline).await)
     }
 
-    /// Looks a name up.
+    /// Resolves a host name.
     ///
     /// # Errors
-    /// Ganeti's refusal of a name that does not resolve.
+    /// Ganeti's error for a name that does not resolve.
     pub async fn resolve(&self, name: &str) -> Result<Ipv4Addr, Halt> {
         self.world.resolve(name).await.map_err(|why| {
             Halt::Failed(Failure::refused(

@@ -1,5 +1,5 @@
-//! One log entry of an operation: commands with the record of their step, and whatever else has to be known exactly if they
-//! were accepted. An entry costs a write to disks of several nodes, so what belongs together goes in one.
+//! Builder for one Raft entry of an operation: commands, their step record, and anything else that must be recorded
+//! atomically with them. Each entry costs a disk write on several nodes, so related changes share one.
 
 use model::{Applied, Command, JobChange};
 use protocol::Failure;
@@ -35,7 +35,7 @@ impl<'a> Entry<'a> {
         Ok(self)
     }
 
-    /// Tells the administrator something.
+    /// Adds a line to the job log.
     pub fn say(mut self, message: impl Into<String>) -> Self {
         if !self.ctx.is_quiet() {
             self.changes.push(JobChange::Log { op: self.ctx.op(), message: message.into() });
@@ -53,7 +53,7 @@ impl<'a> Entry<'a> {
         }
         self.commands.push(Command::RecordJob { job: self.ctx.job(), changes: self.changes });
         let mut applied = self.ctx.propose(self.commands).await?;
-        // what the record itself did
+        // Drop the result of the `RecordJob` command.
         applied.pop();
         Ok(applied)
     }

@@ -1,4 +1,4 @@
-//! Rules for the job queue (`gnt-filter`): which jobs wait, and which are refused. No I/O.
+//! Job filters (`gnt-filter`): decides which jobs wait and which are rejected. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,16 +7,16 @@ use protocol::filter::Filter;
 use protocol::reason::Reason;
 use serde_json::{Value, json};
 
-/// Refuses predicates that can't be understood.
+/// Validates a filter's predicates.
 ///
 /// # Errors
-/// What is wrong.
+/// A description of the invalid predicate.
 pub fn check(predicates: &[Value]) -> Result<(), String> {
     Filter::check_size(predicates).map_err(|why| format!("The filter can't be used: {why}"))?;
     predicates.iter().try_for_each(|predicate| read(predicate, JobId(0)).map(drop))
 }
 
-/// A predicate that was read.
+/// A parsed predicate.
 enum Predicate {
     Job(Filter),
     Opcode(Filter),
@@ -39,7 +39,7 @@ fn read(predicate: &Value, watermark: JobId) -> Result<Predicate, String> {
     }
 }
 
-/// The word `watermark` stands for the number of the newest job when the rule was made.
+/// Replaces the word `watermark` with the ID of the newest job at the time the filter was created.
 fn with_watermark(condition: &Value, watermark: JobId) -> Value {
     match condition {
         Value::String(word) if word == "watermark" => json!(watermark),
@@ -48,28 +48,28 @@ fn with_watermark(condition: &Value, watermark: JobId) -> Value {
     }
 }
 
-/// What is to be done with a job that could begin.
+/// The filters' decision on a job that is ready to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Let it begin.
+    /// Start the job.
     Begin,
-    /// Let it wait.
+    /// Keep the job queued.
     Wait,
-    /// End it, with this reason.
+    /// Fail the job with this reason.
     Refuse(String),
 }
 
-/// The rules of a cluster, read.
+/// The cluster's job filters, parsed.
 #[derive(Default)]
 pub struct Rules {
     source: BTreeMap<Uuid, JobFilter>,
-    /// In the order in which they are asked.
+    /// In evaluation order.
     read: Vec<(Uuid, FilterAction, Vec<Predicate>)>,
 }
 
 impl Rules {
-    /// Reads the state's rules if they have changed: that compiles their patterns. A rule that this version does not understand
-    /// counts for nothing.
+    /// Parses the filters, and compiles their patterns, if they have changed. A filter that this version cannot parse
+    /// is ignored.
     pub fn update(&mut self, state: &State) {
         if self.source == state.filters {
             return;
@@ -83,7 +83,7 @@ impl Rules {
         *self = Self { source: state.filters.clone(), read: rules.collect() };
     }
 
-    /// What is to be done with a job, while those in `running` run.
+    /// Applies the filters to a job, given the jobs that are `running`.
     pub fn judge(&self, state: &State, job: &Job, running: &BTreeSet<JobId>) -> Verdict {
         for (id, action, predicates) in &self.read {
             if !applies(predicates, job) {

@@ -1,4 +1,4 @@
-//! How fast the voters' disks and networks are, and what that means for the lease.
+//! Disk and network latency of the voters, and the minimum lease that follows from it.
 
 use std::time::Duration;
 
@@ -6,21 +6,21 @@ use model::{LEASE_RANGE, NodeId, State};
 
 use crate::context::{Context, Halt};
 
-/// What was measured of one node.
+/// The measurements of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Latency {
-    /// An fsync beside its Raft log.
+    /// Duration of an fsync on the file system of its Raft log.
     pub fsync: Duration,
-    /// From the master to it and back.
+    /// Round-trip time from the master.
     pub round_trip: Duration,
 }
 
-/// What was measured of the voters.
+/// The measurements of all voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Latencies {
     /// Each node's figures, or why there are none.
     pub nodes: Vec<(NodeId, Result<Latency, String>)>,
-    /// The shortest lease that outlasts the death of a master with the slowest of them.
+    /// The shortest lease that outlasts a master election, given the slowest voter.
     pub fitting_lease: Option<Duration>,
 }
 
@@ -45,7 +45,7 @@ impl Latencies {
         self.nodes.iter().map(node).chain(self.fitting_lease.map(lease)).collect()
     }
 
-    /// What is wrong with the cluster's lease, if it is too short.
+    /// Returns a warning if the cluster's lease is too short.
     pub(crate) fn warning(&self, state: &State) -> Option<String> {
         let lease = state.lease_ms();
         let fitting = self.fitting_lease?.as_millis();
@@ -53,7 +53,7 @@ impl Latencies {
             true => format!("run 'gnt-cluster modify --lease={fitting}', or give the slowest voter a faster disk"),
             false => "no lease is long enough, so the slowest voter needs a faster disk or network".to_owned(),
         };
-        // Without a second node no master is ever elected under running guests.
+        // A single node never holds an election while guests are running.
         (fitting > u128::from(lease) && self.nodes.len() > 1).then(|| {
             format!(
                 "the lease of {lease} ms can end before a new master is elected, which pauses healthy guests until then; \

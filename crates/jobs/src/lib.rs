@@ -1,10 +1,9 @@
 //! Jobs: the queue, its locks, and the operations.
 //!
-//! *Decisions without I/O*: [`queue`] says which job starts next, [`locks`] who may hold what. *Carrying out*: [`Runner`]
-//! runs jobs on the master; each [operation](ops) is an `async fn` whose effects are [steps](Context::step), recorded in the
-//! replicated state before and after they are done. A new master runs the function again from its beginning; what is
-//! recorded as done is not done again, and what was under way is repeated. So every request to a node ([`protocol::agent`]) is
-//! written to be repeatable.
+//! [`queue`] decides which job starts next and [`locks`] which job may hold which lock; neither does I/O. [`Runner`]
+//! executes jobs on the master. Each [operation](ops) is an `async fn` whose side effects are [steps](Context::step),
+//! recorded in the replicated state before and after they run. A new master replays the function from the start: it
+//! skips completed steps and repeats the one that was in progress. Every node RPC must therefore be idempotent.
 
 mod context;
 mod entry;

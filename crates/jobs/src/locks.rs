@@ -1,7 +1,7 @@
-//! Who may work on what at the same time. No I/O: a table that is asked and told.
+//! The job lock table. No I/O.
 //!
-//! An opcode gets all its locks at once or none, so there are no deadlocks. Who waits keeps its place: a later request of
-//! the same or lower priority does not overtake an earlier one that it conflicts with, so nobody starves.
+//! An opcode acquires all its locks at once or none, so deadlock is impossible. A request never overtakes an earlier
+//! conflicting request of the same or higher priority, which prevents starvation within a priority.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,11 +14,11 @@ pub use protocol::locks::{LockRow, Mode};
 pub enum Lock {
     /// The cluster as a whole (Ganeti's BGL). Everything holds it shared.
     Cluster,
-    /// An instance, by name, also one that is about to be made.
+    /// An instance, by name; it need not exist yet.
     Instance(String),
     /// A node.
     Node(NodeId),
-    /// The name of a node, also of one that is about to be added.
+    /// A node name; the node need not exist yet.
     NodeName(String),
     /// A node group, by name.
     Group(String),
@@ -46,7 +46,7 @@ pub type Wants = BTreeMap<Lock, Mode>;
 struct Waiting {
     job: JobId,
     priority: i8,
-    /// Place in the line.
+    /// Arrival order.
     ticket: u64,
     wants: Wants,
 }
@@ -66,8 +66,9 @@ fn conflict(one: &Wants, other: &Wants) -> bool {
 }
 
 impl LockTable {
-    /// Asks for locks. `true`: granted at once. Otherwise the job waits, and a later [`Self::release`] names it.
-    /// A job that holds or waits for locks has to [release](Self::release) them before it asks again.
+    /// Requests locks, and returns `true` if they are granted immediately. Otherwise the job waits until a later
+    /// [`Self::release`] returns its ID. A job must [release](Self::release) what it holds or waits for before it
+    /// requests again.
     pub fn request(&mut self, job: JobId, priority: i8, wants: Wants) -> bool {
         self.tickets += 1;
         self.waiting.push(Waiting { job, priority, ticket: self.tickets, wants });
@@ -75,7 +76,7 @@ impl LockTable {
         self.grant().contains(&job)
     }
 
-    /// Gives back what a job holds or waits for. Returns the jobs that have got their locks through that.
+    /// Releases what a job holds or waits for. Returns the jobs that are granted their locks as a result.
     pub fn release(&mut self, job: JobId) -> Vec<JobId> {
         self.held.remove(&job);
         self.waiting.retain(|waiting| waiting.job != job);
@@ -99,7 +100,7 @@ impl LockTable {
         granted
     }
 
-    /// Gives jobs that wait the priorities that they have by now. Returns the jobs that have got their locks through that.
+    /// Updates the priorities of waiting jobs. Returns the jobs that are granted their locks as a result.
     pub fn reorder(&mut self, priority: impl Fn(JobId) -> Option<i8>) -> Vec<JobId> {
         let mut changed = false;
         for waiting in &mut self.waiting {
@@ -114,7 +115,7 @@ impl LockTable {
         self.grant()
     }
 
-    /// What is held and waited for, by lock: how it is held, by whom, and who waits for it.
+    /// Returns the holders and waiters of each lock.
     pub fn rows(&self) -> BTreeMap<&Lock, LockRow> {
         let mut rows: BTreeMap<&Lock, LockRow> = BTreeMap::new();
         for (job, wants) in &self.held {
@@ -165,9 +166,9 @@ mod tests {
         let mut table = LockTable::default();
         assert!(table.request(JobId(1), 0, wants(&[("a", S)])));
         assert!(!table.request(JobId(2), 0, wants(&[("a", X)])));
-        // would be compatible with the holder, but would keep job 2 waiting for ever
+        // Compatible with the holder, but would starve job 2.
         assert!(!table.request(JobId(3), 0, wants(&[("a", S)])));
-        // but a job of higher priority goes first
+        // A job of higher priority does go first.
         assert!(table.request(JobId(4), -10, wants(&[("a", S)])));
         assert_eq!(table.release(JobId(1)), []);
         assert_eq!(table.release(JobId(4)), [JobId(2)]);
@@ -197,8 +198,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is asked and given back in whatever order: no two holders conflict, and when nobody holds anything
-        /// nobody waits.
+        /// For any sequence of requests and releases, no two holders conflict, and no job waits while no lock is held.
         #[test]
         fn holders_never_conflict_and_nobody_waits_for_nothing(
             actions in prop::collection::vec((0u64..12, 0i8..3, prop::collection::btree_map(0u8..4, any::<bool>(), 1..4)), 1..80)

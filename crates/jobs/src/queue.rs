@@ -1,4 +1,4 @@
-//! Which job is begun next. No I/O: asked with the replicated state, answers with decisions.
+//! The scheduler: decides from the replicated state which jobs start next. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -6,23 +6,23 @@ use model::{Job, JobId, JobStatus, State};
 
 use crate::filters::{Rules, Verdict};
 
-/// What is to be done about a job.
+/// A scheduling decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Run it.
+    /// Start the job.
     Start(JobId),
-    /// End it, with this reason: a job that it depends on ended otherwise than it demands, or a rule refuses it.
+    /// Fail the job with this reason: a dependency ended with the wrong status, or a filter rejects it.
     Refuse(JobId, String),
 }
 
-/// What to do now, given the jobs that this master runs already: by priority, then by number, at most
+/// Decides which jobs to start, given those that this master already runs: by priority, then by ID, and at most
 /// `max_running_jobs` at once.
 ///
-/// A job that an earlier master ran is started too, before all others: it may have left half-done work, and gets its locks
-/// back before anybody else can ask for them. Its record tells how far it had come.
+/// Jobs that an earlier master was running come first: they may have left work half done, and must regain their locks
+/// before any other job can take them. They resume from their step records.
 pub fn decide(state: &State, rules: &Rules, running: &BTreeSet<JobId>) -> Vec<Decision> {
     let limit = state.cluster.as_ref().map_or(0, |cluster| cluster.max_running_jobs as usize);
-    // The cluster's own restarts have as many places again, so that they don't wait for long jobs of users.
+    // Automatic restarts have a separate pool of slots of the same size, so that they don't wait behind long user jobs.
     let is_restart = |job: &Job| job.user == model::WATCHER;
     let restarts = running.iter().filter_map(|id| state.jobs.get(id)).filter(|job| is_restart(job)).count();
     let mut rooms = [running.len() - restarts, restarts].map(|taken| limit.saturating_sub(taken));
@@ -32,7 +32,7 @@ pub fn decide(state: &State, rules: &Rules, running: &BTreeSet<JobId>) -> Vec<De
     let mut running = running.clone();
     let mut decisions = Vec::new();
     for job in candidates {
-        // What an earlier master has begun goes on, and what is about the queue itself waits for nothing there.
+        // Filters apply neither to resumed jobs nor to jobs that manage the queue itself.
         let free = job.status == JobStatus::Running || job.is_about_queue();
         let verdict = if free { Verdict::Begin } else { rules.judge(state, job, &running) };
         let room = &mut rooms[usize::from(is_restart(job))];
@@ -63,7 +63,7 @@ enum Dependency {
 
 fn dependency(state: &State, job: &Job) -> Dependency {
     for (id, wanted) in &job.depends {
-        // A job that was archived is taken to have ended well: its end is not known any more.
+        // The status of an archived job is no longer known, so it is assumed to have succeeded.
         let status = state.jobs.get(id).map_or(JobStatus::Success, |other| other.status);
         if !status.is_final() {
             return Dependency::Pending;

@@ -1,5 +1,5 @@
-//! Memory that jobs have found free and are about to use. Without this, jobs that run at the same time would all find the same
-//! memory free. A reservation ends with its opcode; by then the replicated state has the instance on that node.
+//! Memory reservations, which keep concurrent jobs from claiming the same free memory. A reservation ends with its
+//! opcode; by then the replicated state places the instance on that node.
 
 use std::collections::BTreeMap;
 
@@ -19,11 +19,12 @@ pub struct Reservation {
     pub memory_mib: u64,
 }
 
-/// The reservations, which nobody else can change meanwhile.
+/// Exclusive access to the reservations.
 pub struct Locked<'a>(MutexGuard<'a, Vec<Reservation>>);
 
 impl Reservations {
-    /// Locks them. `state` is called afterwards, so that it shows whatever an ended reservation was for.
+    /// Locks the reservations. `state` is called afterwards, so that it reflects whatever an expired reservation was
+    /// for.
     pub fn lock<S: AsRef<State>>(&self, state: impl FnOnce() -> S) -> (Locked<'_>, S) {
         let mut all = self.0.lock();
         let state = state();
@@ -36,12 +37,12 @@ impl Reservations {
 }
 
 impl Locked<'_> {
-    /// What is reserved on a node, MiB by instance.
+    /// Returns the reservations on a node, in MiB by instance.
     pub fn on(&self, node: NodeId) -> BTreeMap<String, u64> {
         self.0.iter().filter(|it| it.node == node).map(|it| (it.instance.clone(), it.memory_mib)).collect()
     }
 
-    /// Adds one, in place of an earlier one for the same instance and node.
+    /// Adds a reservation, replacing any earlier one for the same instance and node.
     pub fn add(&mut self, new: Reservation) {
         self.0.retain(|old| (&old.instance, old.node) != (&new.instance, new.node));
         self.0.push(new);

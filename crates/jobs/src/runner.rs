@@ -1,4 +1,15 @@
-//! Runs jobs, on the master, for as long as it is in office.
+//! Job runner: executes jobs on the master for one master term.
+//!
+//! The runner owns the lock table and the memory reservations. Neither is replicated; a new master rebuilds both as it
+//! resumes jobs. All other job state is in the replicated state.
+//!
+//! Its loop wakes when the state changes or a job ends, asks the scheduler which jobs to start, and polls them all in
+//! one task. A job runs its opcodes in order: acquire the locks, execute behind the preflight gate, record the result.
+//!
+//! Invariants:
+//! - Locks are requested in scheduling order, so resumed jobs regain theirs first.
+//! - An interrupted opcode keeps its locks and is replayed from its step records.
+//! - Dropping the runner rolls nothing back; the next master resumes every job.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
@@ -22,10 +33,11 @@ use crate::reservations::Reservations;
 use crate::threshold::{DRY_RUN, Threshold};
 use crate::world::World;
 
-/// How long an interrupted job waits before it is tried again.
+/// How long an interrupted job waits before it is replayed.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Runs jobs. Dropping its [`run`](Self::run) ends it: every job stops where it is, and the next master goes on from there.
+/// The job runner. Dropping the future of [`run`](Self::run) stops every job where it is; the next master resumes it
+/// from there.
 pub struct Runner {
     world: Arc<dyn World>,
     locks: Mutex<Locks>,
@@ -38,7 +50,7 @@ struct Locks {
     waiting: BTreeMap<JobId, oneshot::Sender<()>>,
 }
 
-/// Locks that a job holds or waits for; given back when it is dropped.
+/// Guard for the locks that a job holds or waits for; releases them on drop.
 struct Holding {
     runner: Arc<Runner>,
     job: JobId,
@@ -50,14 +62,14 @@ impl Drop for Holding {
         locks.waiting.remove(&self.job);
         for granted in locks.table.release(self.job) {
             if let Some(waiter) = locks.waiting.remove(&granted) {
-                // A waiter that is gone gives its locks back by its own drop.
+                // If the waiter is gone, its own guard releases the locks.
                 let _ = waiter.send(());
             }
         }
     }
 }
 
-/// An opcode that is about to be carried out.
+/// An opcode that is scheduled for execution.
 struct Turn {
     job: JobId,
     op: usize,
@@ -65,14 +77,15 @@ struct Turn {
     opcode: Result<Opcode, Failure>,
     /// Set while it waits for its locks.
     granted: Option<oneshot::Receiver<()>>,
-    /// An earlier master had its locks already.
+    /// Whether an earlier master had already started it.
     resumed: bool,
     /// Its locks.
     _holding: Holding,
 }
 
 impl Runner {
-    /// A runner for one office. `world` proposes in the name of that office, and is refused when it has ended.
+    /// Creates a runner for one master term. `world` proposes on behalf of that term, and is rejected once the term has
+    /// ended.
     pub fn new(world: Arc<dyn World>) -> Arc<Self> {
         Arc::new(Self { world, locks: Mutex::default(), reservations: Arc::default() })
     }
@@ -84,7 +97,7 @@ impl Runner {
     }
 
     async fn run_jobs(self: Arc<Self>) {
-        // Not tasks of a runtime: the simulator runs this, too.
+        // Futures rather than runtime tasks, because the simulator runs this code too.
         let mut tasks = FuturesUnordered::new();
         let mut running = BTreeSet::new();
         let mut rules = Rules::default();
@@ -97,7 +110,8 @@ impl Runner {
                     Decision::Start(id) => (id, None),
                     Decision::Refuse(id, why) => (id, Some(Failure::failed(why))),
                 };
-                // The first locks are asked for here: in the order of the decisions, not in that of the tasks.
+                // Request the first locks here, so that they follow the order of the decisions and not the order of
+                // polling.
                 if let Some(turn) = self.turn(&state, id, refusal) {
                     running.insert(id);
                     let job = AssertUnwindSafe(Arc::clone(&self).job(turn)).catch_unwind();
@@ -115,18 +129,18 @@ impl Runner {
         }
     }
 
-    /// Who waits for locks does so with the priority that its job has by now.
+    /// Applies priority changes to the jobs that are waiting for locks.
     fn reorder(&self, state: &State) {
         let mut locks = self.locks();
         for granted in locks.table.reorder(|job| state.jobs.get(&job).map(|job| job.priority)) {
             if let Some(waiter) = locks.waiting.remove(&granted) {
-                // A waiter that is gone gives its locks back by its own drop.
+                // If the waiter is gone, its own guard releases the locks.
                 let _ = waiter.send(());
             }
         }
     }
 
-    /// What is locked and waited for: the names of locks, each with who has it and who waits.
+    /// Returns the name of each lock in use, with its holders and waiters.
     pub fn lock_rows(&self) -> Vec<(String, LockRow)> {
         let locks = self.locks();
         locks.table.rows().into_iter().map(|(lock, row)| (lock.to_string(), row)).collect()
@@ -137,7 +151,7 @@ impl Runner {
         self.locks.lock()
     }
 
-    /// The first opcode of a job that has not ended, with its locks asked for; `None` if there is none.
+    /// Requests the locks for a job's first unfinished opcode and returns it, or `None` if there is none.
     fn turn(self: &Arc<Self>, state: &State, id: JobId, refusal: Option<Failure>) -> Option<Turn> {
         let job = state.jobs.get(&id)?;
         let op = job.ops.iter().position(|op| !op.status.is_final())?;
@@ -167,9 +181,9 @@ impl Runner {
                 if self.is_over(&turn) {
                     return;
                 }
-                // Out of office, then this is dropped soon; or an outcome is not known. In that case the job goes on from
-                // its record as it would under a new master, with its locks kept: an entry that is committed now comes
-                // after all that were proposed before.
+                // Either the master term has ended and this future is about to be dropped, or a proposal's outcome is
+                // unknown. In that case replay the job from its records, as a new master would, but keep its locks: any
+                // entry committed now is ordered after all earlier proposals.
                 tracing::info!(job = %turn.job, op = turn.op, "a job was interrupted");
                 self.world.sleep(AGAIN).await;
             }
@@ -182,14 +196,14 @@ impl Runner {
         }
     }
 
-    /// Whether somebody else has ended the opcode or taken its job away.
+    /// Returns whether the opcode has been ended, or its job removed, elsewhere.
     fn is_over(&self, turn: &Turn) -> bool {
         let state = self.world.state();
         let op = state.jobs.get(&turn.job).and_then(|job| job.ops.get(turn.op));
         op.is_none_or(|op| op.status.is_final())
     }
 
-    /// Carries out one opcode and records its end.
+    /// Executes one opcode and records its result.
     async fn op(&self, turn: &mut Turn) -> Result<(), Halt> {
         let op = turn.op;
         let context = Context::new(Arc::clone(&self.world), turn.job, op, Arc::clone(&self.reservations));
@@ -219,7 +233,7 @@ impl Runner {
         }
     }
 
-    /// Whether an opcode is only to be tried.
+    /// Returns whether the opcode is a dry run.
     fn is_dry(&self, turn: &Turn) -> bool {
         let state = self.world.state();
         let op = state.jobs.get(&turn.job).and_then(|job| job.ops.get(turn.op));

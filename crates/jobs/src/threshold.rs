@@ -1,5 +1,5 @@
-//! An operation may look at everything. Before its first change it stands on the threshold: there a dry run ends, and there
-//! hooks may refuse it.
+//! The preflight gate. An operation may read freely, but its first change must pass the gate: a dry run ends there, and
+//! pre hooks may veto the operation.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use crate::world::{ProposeError, Quorum, World};
 /// The parameter of an opcode that asks for a dry run.
 pub const DRY_RUN: &str = "dry_run";
 
-/// The outside, as an operation sees it. Where it may not change anything it ends with its first change, as if the master had
-/// lost its office; whoever runs it knows better.
+/// A [`World`] wrapper that intercepts an operation's first change. If the change is not allowed, the operation stops
+/// as if the master term had ended, and [`PreflightGate::finish`] substitutes the real outcome.
 pub struct Threshold {
     world: Arc<dyn World>,
     ctx: Context,
-    /// `None`: it is a dry run.
+    /// The opcode's hooks; `None` for a dry run.
     hooks: Option<Hooks>,
     /// Unset before the first change.
     passage: OnceCell<Passage>,
 }
 
-/// Whether an operation may change anything.
+/// The gate's decision on an operation's changes.
 enum Passage {
     Free,
     Dry,
@@ -38,13 +38,13 @@ enum Passage {
 }
 
 impl Threshold {
-    /// For one run of an opcode.
+    /// Creates the gate for one attempt to execute an opcode.
     pub fn new(ctx: &Context, opcode: &Opcode, dry: bool) -> Arc<Self> {
         let hooks = (!dry).then(|| Hooks::new(ctx.clone(), opcode.clone()));
         Arc::new(Self { world: Arc::clone(ctx.world()), ctx: ctx.clone(), hooks, passage: OnceCell::new() })
     }
 
-    /// Whether it may change something; the first time this asks the hooks.
+    /// Returns whether changes are allowed. The first call runs the pre hooks.
     async fn is_free(&self) -> Result<bool, Halt> {
         let ask = || async {
             let Some(hooks) = &self.hooks else { return Ok(Passage::Dry) };
@@ -57,22 +57,22 @@ impl Threshold {
         Ok(matches!(self.passage.get_or_try_init(ask).await?, Passage::Free))
     }
 
-    /// Whether it was stopped.
+    /// Returns whether the gate has stopped the operation.
     fn is_over(&self) -> bool {
         !matches!(self.passage.get(), None | Some(Passage::Free))
     }
 
-    /// What becomes of an operation that has ended so.
+    /// Maps the operation's outcome to the opcode's result, and runs the post hooks.
     ///
     /// # Errors
     /// See [`Halt`].
     pub async fn leave(&self, outcome: Result<Value, Halt>) -> Result<Value, Halt> {
         if self.passage.get().is_none() && self.hooks.as_ref().is_some_and(Hooks::have_agreed) {
-            // A master before this one has left nothing to change, and may not have run those that come after it.
+            // An earlier master made all the changes, but may not have run the post hooks.
             self.is_free().await?;
         }
         match (self.passage.get(), &self.hooks) {
-            // Whatever it made of being stopped.
+            // Ignore how the operation reacted to being stopped.
             (Some(Passage::Dry), _) => {
                 self.ctx.say("Dry run: all checks are passed, and nothing was changed").await?;
                 Ok(Value::Null)
@@ -84,7 +84,7 @@ impl Threshold {
     }
 }
 
-/// Whether a command only records what an operation has looked at.
+/// Returns whether a command only updates the job's own record.
 fn is_record(command: &Command) -> bool {
     match command {
         Command::RecordJob { changes, .. } => {
@@ -120,7 +120,7 @@ impl World for Threshold {
         }
     }
 
-    // Members of the log change only after the state has.
+    // Raft membership changes only after a state change, which has passed the gate.
     async fn enrol(&self, node: NodeId) -> Result<(), String> {
         self.world.enrol(node).await
     }

@@ -1,4 +1,4 @@
-//! What a user sees of jobs.
+//! Redaction of jobs for the user who views them.
 
 use model::private_params::{REDACTED, has_private_params};
 use model::{Job, JobStatus, Op, State};
@@ -12,18 +12,18 @@ pub const ROOT: &str = "root";
 const FOR_ROOT: [&str; 4] =
     ["OP_CLUSTER_COPY_FILE", "OP_CLUSTER_RUN_COMMAND", "OP_OOB_COMMAND", "OP_RESTRICTED_COMMAND"];
 
-/// Its messages have the token with which a machine can join.
+/// The opcode whose log contains the join token.
 const NODE_ADD: &str = "OP_NODE_ADD";
 
-/// What stands before the token in that message.
+/// The prefix of the log line that contains the token.
 pub(crate) const JOIN_LINE: &str = "  cardume join --token ";
 
 fn id(op: &Op) -> &str {
     op.input["OP_ID"].as_str().unwrap_or_default()
 }
 
-/// Takes out of a job what `user` may not see. Nobody sees private OS parameters, and only root sees steps: they hold what
-/// the job has chosen, such as the secret of a DRBD disk.
+/// Removes from a job what `user` may not see. Private OS parameters are hidden from everyone. Only root sees steps,
+/// because they hold generated values such as a DRBD secret.
 pub fn conceal(job: &mut Job, user: &str) {
     job.redact_private_params();
     for op in job.ops.iter_mut().filter(|_| user != ROOT) {
@@ -55,7 +55,8 @@ pub fn decrypt_join_token(job: &mut Job, decrypt: &dyn Fn(&str) -> Option<String
     }
 }
 
-/// The state from which `user`'s table of jobs is made. A table has no steps, so most jobs need no copy.
+/// Returns the redacted state from which `user`'s job table is built. Tables show no steps, so most jobs need not be
+/// copied.
 pub fn for_job_table(state: &State, user: &str, decrypt: &dyn Fn(&str) -> Option<String>) -> State {
     let hides = |op: &Op| has_private_params(&op.input) || id(op) == NODE_ADD || FOR_ROOT.contains(&id(op));
     let mut seen = state.clone();

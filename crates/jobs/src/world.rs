@@ -1,4 +1,4 @@
-//! What running a job needs of the outside: the log, the nodes, the clock.
+//! The job runner's interface to its environment: the Raft log, the nodes and the clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 pub enum ProposeError {
     /// It was refused; nothing changed.
     Rejected(Rejection),
-    /// This node is not the master in office any more, or the outcome is unknown. The job stops here without a word; the
-    /// next master finds out from the record.
+    /// This node is no longer master, or the outcome is unknown. The job stops without recording anything, and is later
+    /// resumed from its step records.
     Interrupted,
 }
 
@@ -27,10 +27,10 @@ pub fn decode_reply<R: NodeRpc>(outcome: Result<Reply, CallError>) -> Result<R::
     R::decode(outcome?).map_err(CallError::Failed)
 }
 
-/// What only the master knows of votes and leases.
+/// The master's view of voters and leases.
 #[derive(Clone, Debug, Default)]
 pub struct Quorum {
-    /// Who votes.
+    /// The voters.
     pub voters: Vec<NodeId>,
     /// Nodes whose guards have not renewed their leases in time.
     pub unleased: Vec<NodeId>,
@@ -47,38 +47,38 @@ pub struct Authority {
     pub public_key: String,
 }
 
-/// The outside.
+/// The environment in which jobs run.
 #[async_trait]
 pub trait World: Send + Sync + 'static {
     /// The newest applied state.
     fn state(&self) -> Arc<State>;
 
-    /// Waits until the state is another one than `seen`.
+    /// Waits until the state differs from `seen`.
     async fn changed(&self, seen: &Arc<State>) -> Arc<State>;
 
-    /// Commits a batch in the name of the office for which the runner was made.
+    /// Commits a batch of commands on behalf of the runner's master term.
     ///
     /// # Errors
     /// See [`ProposeError`].
     async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Applied>, ProposeError>;
 
-    /// Asks a node's agent, in the name of a job.
+    /// Sends an RPC to a node's agent on behalf of a job.
     ///
     /// # Errors
     /// See [`CallError`].
     async fn call(&self, node: NodeId, call: Call, job: JobId, deadline: Duration) -> Result<Reply, CallError>;
 
-    /// Makes a machine that has joined a member of the replicated log; returns when it has the log.
+    /// Adds a joined node to the Raft membership, and returns when it has caught up.
     ///
     /// # Errors
-    /// What went wrong, in a sentence.
+    /// A description of the failure.
     async fn enrol(&self, node: NodeId) -> Result<(), String>;
 
-    /// Takes a node that was removed from the state out of the replicated log as well, then tells it that it has to leave.
-    /// Returns why it could not be told, if it could not.
+    /// Removes a deleted node from the Raft membership, then notifies it. Returns the error if it could not be
+    /// notified.
     ///
     /// # Errors
-    /// What went wrong with the log, in a sentence.
+    /// The membership change failed.
     async fn expel(&self, node: NodeId, address: std::net::Ipv4Addr) -> Result<Option<String>, String>;
 
     /// Looks a name up on this node.
@@ -87,10 +87,10 @@ pub trait World: Send + Sync + 'static {
     /// The resolver's text.
     async fn resolve(&self, name: &str) -> Result<std::net::Ipv4Addr, String>;
 
-    /// An index in the log up to which it has all of the configuration that is applied here.
+    /// Returns a Raft log index that covers all the configuration applied on this node.
     fn applied_index(&self) -> u64;
 
-    /// How votes and leases are.
+    /// Returns the current voters and lease status.
     fn quorum(&self) -> Quorum {
         Quorum::default()
     }
@@ -100,7 +100,7 @@ pub trait World: Send + Sync + 'static {
         crate::Latencies::default()
     }
 
-    /// What an operator has to decide about nodes that went apart from this one by forced recovery.
+    /// Describes each split brain after a forced recovery that an operator has to resolve.
     fn conflicts(&self) -> Vec<String> {
         Vec::new()
     }
@@ -125,16 +125,16 @@ pub trait World: Send + Sync + 'static {
     /// This node lacks the key.
     fn reveal(&self, secret: &Secret) -> Result<String, Failure>;
 
-    /// Makes a cluster key, and gives it to the nodes that may have it.
+    /// Generates a cluster key and distributes it to the nodes that may hold it.
     ///
     /// # Errors
-    /// A node that is not offline has not stored it.
+    /// An online node has not stored it.
     async fn new_key(&self) -> Result<Uuid, Failure>;
 
-    /// Makes a CA, which nobody trusts yet.
+    /// Generates a CA, which is not yet trusted.
     ///
     /// # Errors
-    /// It could not be made, or encrypted.
+    /// It could not be generated or encrypted.
     fn new_authority(&self) -> Result<Authority, Failure>;
 
     /// Encrypts every secret of the state with the current key.
@@ -151,18 +151,18 @@ pub trait World: Send + Sync + 'static {
         false
     }
 
-    /// Makes a one-time token for joining; returns the word to type, encrypted, and the SHA-256 of its secret.
+    /// Generates a one-time join token. Returns the encrypted token and the SHA-256 of its secret.
     ///
     /// # Errors
-    /// When the system has no randomness to give.
+    /// The system's random number generator failed.
     fn new_token(&self) -> Result<(String, String), String>;
 
-    /// The time.
+    /// Returns the current time.
     fn now(&self) -> Timestamp;
 
-    /// Waits.
+    /// Sleeps for `duration`.
     async fn sleep(&self, duration: Duration);
 
-    /// A fresh identity.
+    /// Generates a UUID.
     fn new_uuid(&self) -> Uuid;
 }

@@ -1,4 +1,4 @@
-//! Whose disks are compared next. No clock, no I/O: asked with the state and the time.
+//! Schedules the periodic comparison (scrub) of replicas. Pure: the caller supplies the state and the time.
 
 use std::collections::BTreeSet;
 
@@ -6,14 +6,13 @@ use model::{DiskTemplate, Instance, Mirror, NewJob, Provision, State, Timestamp}
 use protocol::Opcode;
 use protocol::op::InstanceVerifyDisks;
 
-/// Ganeti's priority "low": whatever an administrator orders comes first.
+/// Ganeti's priority "low", so that administrators' jobs go first.
 const PRIORITY: i8 = 10;
 /// Microseconds of a day.
 const DAY: u64 = 86_400 * 1_000_000;
 
-/// The instance in use whose disks were not compared for the longest time, if that is longer than the cluster wants. None
-/// while another comparison is under way. One whose comparison did not come to its end has its turn again when that job has
-/// left the queue.
+/// Returns the running instance whose last comparison is oldest, if it is older than `verify-interval`. Returns `None`
+/// while a comparison is in progress. An instance whose comparison failed is skipped until that job is archived.
 pub fn due(state: &State, now: Timestamp) -> Option<&Instance> {
     let interval = |instance: &Instance| {
         let params = state.filled_diskparams(DiskTemplate::Drbd, state.group_of(instance.primary));
@@ -44,9 +43,9 @@ pub fn due(state: &State, now: Timestamp) -> Option<&Instance> {
     untried.min_by_key(|(at, instance)| (*at, instance.id)).map(|(_, it)| it)
 }
 
-/// Whether an instance's disks are served, and each has another replica in sync.
+/// Returns whether each of an instance's disks has a primary and at least two in-sync replicas.
 fn is_comparable(state: &State, instance: &Instance) -> bool {
-    // The kernel's DRBD compares by itself, if it is told to.
+    // Kernel DRBD has its own online verification.
     let served =
         |mirror: &Mirror| mirror.kernel.is_none() && mirror.primary.is_some_and(|primary| !state.is_void(primary));
     instance.provision == Provision::Ready
@@ -82,7 +81,7 @@ mod tests {
         state.instances.values_mut().find(|instance| instance.name == "vm5").unwrap()
     }
 
-    /// vm5's disk is served.
+    /// Returns a cluster in which vm5's disk has a primary.
     fn cluster() -> State {
         let mut state = testing::cluster();
         let primary = state.live(model::NodeId(1));
@@ -116,7 +115,7 @@ mod tests {
         assert_eq!(name(&testing::cluster(), days(100)), None);
     }
 
-    /// A pass over the jobs for each instance would parse more than ten million opcodes here.
+    /// Scanning the jobs once per instance would parse more than ten million opcodes here.
     #[test]
     fn one_instance_is_found_among_thousands_that_were_tried() {
         let mut state = cluster();

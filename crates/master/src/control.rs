@@ -18,9 +18,9 @@ use crate::office::Office;
 pub struct ControlPlane {
     /// The handles of this node.
     pub member: Arc<Member>,
-    /// What the master does here, while this node is in office.
+    /// The master's services, while this node is master.
     pub office: watch::Sender<Option<Arc<Office>>>,
-    /// This process as a voter about leases.
+    /// This process's voter state in the lease protocol.
     pub voting: Arc<Voting>,
     /// This node's archive of finished jobs.
     pub archive: Arc<Archive>,
@@ -41,7 +41,7 @@ impl ControlPlane {
         office.hand_over(to).await
     }
 
-    /// Answers a guard that asks for its node's lease.
+    /// Answers a guard's renewal request.
     pub async fn lease(&self, peer: NodeId, renew: Renew) -> Result<ha_rules::message::Answer, Fault> {
         if renew.node != peer {
             let text = format!("node {peer} can't ask for the lease of node {}", renew.node);
@@ -64,7 +64,7 @@ impl ControlPlane {
         })
     }
 
-    /// Takes note of when this node gets a vote, for as long as the log goes on.
+    /// Tracks when this node gains or loses its vote, until the Raft log closes.
     pub async fn watch_vote(self: Arc<Self>) {
         let mut statuses = self.member.log.watch_status();
         loop {

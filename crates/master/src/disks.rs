@@ -12,10 +12,10 @@ use query::disks::{Said, report};
 
 use crate::office::Office;
 
-/// How long a node may take to say how its replicas are, before the report goes on without it.
+/// Timeout for a node's replica status, after which the report omits it.
 const LOOK: Duration = Duration::from_millis(1500);
 
-/// The mirrored disks of these instances, or of all.
+/// Reports on the mirrored disks of the named instances, or of all if `names` is empty.
 pub async fn reports(office: &Office, state: &State, names: &[String]) -> Result<Vec<DiskReport>, Failure> {
     let mut instances: Vec<&Instance> = if names.is_empty() {
         state.instances.values().collect()

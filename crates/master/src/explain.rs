@@ -8,10 +8,10 @@ use query::explain::Known;
 
 use crate::office::Office;
 
-/// How long a node may take to tell what it runs, before it counts as one that does not answer.
+/// Timeout after which a node counts as not answering.
 const LOOK: Duration = Duration::from_millis(900);
 
-/// What is known at once.
+/// Returns the observations that are available without querying any node.
 pub fn at_hand(office: &Office, state: &State) -> Known {
     let nodes = || state.nodes.keys().copied();
     Known {
@@ -25,7 +25,7 @@ pub fn at_hand(office: &Office, state: &State) -> Known {
     }
 }
 
-/// Also what the nodes have and run at this moment. If one does not answer, that costs [`LOOK`].
+/// Also queries the nodes' current resources and guests. An unresponsive node costs [`NODE_QUERY_TIMEOUT`].
 pub async fn asked(office: &Office, state: &State) -> Known {
     let facts = office.failover().refresh_rooms(state, LOOK).await.into_iter().collect();
     Known { facts, ..at_hand(office, state) }

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-/// How long a machine on the same network may take to answer. An address that nobody has is silent for longer.
+/// Timeout for probing an address on the local network. An unused address stays silent for longer.
 pub const PROBE: Duration = Duration::from_millis(300);
 
 /// Looks up the IPv4 address of a name.

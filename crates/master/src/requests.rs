@@ -20,23 +20,23 @@ use crate::ControlPlane;
 use crate::explain::{asked, at_hand};
 use crate::office::Office;
 
-/// How long a node may take to tell what it runs, before a listing goes on without it.
+/// Timeout for a node's live data, after which a listing omits it.
 const LOOK: Duration = Duration::from_millis(900);
-/// How long the majority may take to confirm the master before it answers from its state.
+/// Timeout for a quorum to confirm the master before it answers from its state.
 const CONFIRM: Duration = Duration::from_secs(3);
-/// Pause before something that may work a moment later is tried again.
+/// Delay before retrying after a transient failure.
 const RETRY: Duration = Duration::from_millis(100);
-/// The longest that a client may wait for news of a job in one request.
+/// Maximum time that one request may wait for a job to change.
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
-/// How long nodes may take to be armed, before the answer is that they are asked.
+/// How long `ha arm` waits for the nodes to be armed before it returns anyway.
 const FOLLOW: Duration = Duration::from_secs(5);
 
-/// How long a client waits that asks for so many seconds.
+/// Converts a client's wait in seconds to a bounded timeout.
 pub fn patience(seconds: u32) -> Duration {
     Duration::from_secs(u64::from(seconds)).min(LONGEST_WAIT)
 }
 
-/// The refusal where there is no master, or none that a majority follows. Nothing was changed.
+/// Returns the error for a cluster without a master that a majority follows.
 pub fn no_master(member: &Member) -> Failure {
     let state = member.state();
     let status = member.log.status();
@@ -60,7 +60,7 @@ pub fn no_master(member: &Member) -> Failure {
     ))
 }
 
-/// The refusal to make this node the master at all.
+/// Returns the error for a node that is not a master candidate.
 pub fn no_candidate(state: &State) -> Failure {
     let candidates: Vec<&str> =
         state.nodes.values().filter(|node| node.may_be_master()).map(|node| node.name.as_str()).collect();
@@ -79,8 +79,8 @@ pub fn is_master(member: &Member) -> bool {
     member.log.status().leader == Some(member.id) && has_master(member, &member.state())
 }
 
-/// Whether somebody in office is followed, as far as this node knows. A leader that is cut off goes on calling itself one,
-/// so of itself this node asks whether a majority has answered it lately.
+/// Returns whether the cluster has a working master, as far as this node knows. A partitioned leader still considers
+/// itself leader, so the master itself also checks that a majority has answered recently.
 pub fn has_master(member: &Member, state: &State) -> bool {
     let leader = member.log.status().leader;
     let in_office = leader.is_some() && leader == state.office.map(|office| office.node);
@@ -88,13 +88,13 @@ pub fn has_master(member: &Member, state: &State) -> bool {
     in_office && followed
 }
 
-/// Answers on the node that is the master.
+/// Handles a request as the master.
 pub async fn as_master(control: &ControlPlane, request: Request, user: &str) -> Result<Answer, Failure> {
     let member = &control.member;
     let Some(office) = control.office.borrow().clone() else {
         return Err(Failure::no_master(format!("'{}' is not the master any more; try again", member.name())));
     };
-    // Again, for the node that passed it on may be of an older version.
+    // Check again, since the forwarding node may run an older version.
     request.check_limits()?;
     match request {
         Request::Submit(submit) => to_answer(&queue(&office, submit, user, false).await?),
@@ -191,7 +191,7 @@ pub async fn as_master(control: &ControlPlane, request: Request, user: &str) -> 
         }
         Request::HaSwitch { on } => switch_ha(member, &office, on).await.map(|()| Answer::default()),
         Request::UpgradeFinish => to_answer(&office.finish_upgrade().await?),
-        // The node that gets these answers them.
+        // These are handled by the receiving node.
         Request::Status
         | Request::UpgradeStatus
         | Request::Init(_)
@@ -204,7 +204,7 @@ pub async fn as_master(control: &ControlPlane, request: Request, user: &str) -> 
     }
 }
 
-/// Switches automatic failover on or off. On: waits for a while until the nodes that answer have followed.
+/// Switches automatic failover on or off. When switching on, waits briefly for the reachable nodes to be armed.
 async fn switch_ha(member: &Arc<Member>, office: &Office, on: bool) -> Result<(), Failure> {
     office.switch_ha(on).await?;
     if !on || member.log.status().voters.len() < STRICT_VOTERS {
@@ -225,7 +225,7 @@ async fn switch_ha(member: &Arc<Member>, office: &Office, on: bool) -> Result<()
     }
 }
 
-/// The state, after a majority has confirmed that it is the newest.
+/// Returns the state after a quorum has confirmed that it is current.
 pub async fn confirmed(member: &Arc<Member>) -> Result<Arc<State>, Failure> {
     let deadline = Instant::now() + CONFIRM;
     loop {
@@ -237,10 +237,10 @@ pub async fn confirmed(member: &Arc<Member>) -> Result<Arc<State>, Failure> {
     }
 }
 
-/// Queues a job; a dry one only checks.
+/// Queues a job; with `is_dry`, as a dry run.
 async fn queue(office: &Arc<Office>, submit: Submit, user: &str, is_dry: bool) -> Result<JobId, Failure> {
     protocol::reason::Reason::check(&submit.reason)?;
-    // Before each opcode gets a copy of the trail.
+    // Check this before the reason trail is copied into each opcode.
     JOB_OPCODES
         .check(submit.ops.len())
         .map_err(|limit| Failure::refused(ErrorCode::WrongInput, format!("The job {limit}")))?;
@@ -270,7 +270,7 @@ async fn queue(office: &Arc<Office>, submit: Submit, user: &str, is_dry: bool) -
     }
 }
 
-/// Waits for news of a job.
+/// Waits until a job has new log entries or another status, and returns it.
 async fn follow(
     control: &ControlPlane,
     id: JobId,
@@ -296,7 +296,8 @@ async fn follow(
     }
 }
 
-/// Asks the nodes for what a table needs, all at once. One that does not answer costs [`LOOK`].
+/// Queries the nodes in parallel for the live data that a table needs. An unresponsive node costs
+/// [`NODE_QUERY_TIMEOUT`].
 async fn look(office: &Office, state: &State, query: &Query) -> Live {
     let needs = tables::needs(query);
     let nodes: Vec<NodeId> = tables::nodes_to_ask(state, query).into_iter().collect();

@@ -1,19 +1,19 @@
-//! The master's answers about users and API tokens.
+//! The master's handling of requests about users and API tokens.
 
 use model::user::UserChange;
 use model::{Command, Happening, State, Timestamp};
 use protocol::users::{Claim, Credential, PASSWORD_HASH_PREFIX, TokenInfo, UserEvent, UserInfo, UserReport};
 use protocol::{ErrorCode, Failure};
 
-/// Most bytes of a password's hash.
+/// Maximum length of a password hash.
 const MAX_HASH_BYTES: usize = 256;
 
-/// The command for a change that `by` asks for.
+/// Builds the command for a change that `by` requests.
 ///
 /// # Errors
-/// `by` is not root on a node, or the change is malformed.
+/// If `by` is not root on a node, or the change is malformed.
 pub fn command(user: String, mut change: UserChange, by: &str) -> Result<Command, Failure> {
-    // An admin of the remote API who could add users or tokens would outlast their own removal.
+    // A remote API admin who could add users or tokens could retain access after being removed.
     if by != "root" {
         let text = "Only root on a node may change users and API tokens. Nothing was changed";
         return Err(Failure::refused(ErrorCode::WrongState, text));
@@ -30,7 +30,7 @@ pub fn command(user: String, mut change: UserChange, by: &str) -> Result<Command
     Ok(Command::ChangeUser { user, change, by: by.to_owned() })
 }
 
-/// `None`: there is no such user, or no such token that is valid.
+/// Looks up the credential for a claim. Returns `None` for an unknown user, or an unknown or expired token.
 pub fn credential(state: &State, claim: &Claim, now: Timestamp) -> Option<Credential> {
     let accounts = &state.accounts;
     match claim {

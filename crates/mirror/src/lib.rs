@@ -1,20 +1,18 @@
-//! The replicated disk: what DRBD does, in user space (protocol, sections 2 to 6, 10 and 13).
+//! Synchronous block replication in user space, comparable to DRBD (protocol, sections 2 to 6, 10 and 13).
 //!
-//! | module | what it holds | I/O? |
+//! | module | contents | I/O? |
 //! |---|---|---|
 //! | [`engine`] | one replica of one disk as a state machine: roles, epochs, the in-sync set, writes, flushes, resync, handover | none |
-//! | [`wire`] | the frames between replicas and their encoding | none |
-//! | [`backing`] | the medium of a replica: data, superblock, bitmaps; the record that outlives the daemon, not the kernel | yes |
-//! | [`nbd`] | the export for QEMU | yes |
-//! | [`fuse`] | the disk as a file, for scripts and rescue | yes |
-//! | [`driver`] | carries out what a replica's engine wants: medium, connections, proposals, answers | yes |
-//! | [`keeper`] | all replicas of a node, in line with the replicated state | yes |
-//! | [`drbd`] | the other driver: disks that the kernel's DRBD replicates, by the same log | yes |
+//! | [`wire`] | the frames exchanged between replicas and their encoding | none |
+//! | [`backing`] | a replica's backing storage: data, superblock, bitmaps, and the record that survives a daemon restart but not a reboot | yes |
+//! | [`fuse`] | exports a disk as a file, for scripts and rescue | yes |
+//! | [`driver`] | executes an engine's effects: disk I/O, connections, proposals, replies | yes |
+//! | [`manager`] | reconciles all replicas of a node with the replicated state | yes |
 //!
-//! The room asks for epochs through [`driver::Authority`]; it does not know consensus.
+//! The crate requests epochs through [`driver::Authority`] and does not depend on the consensus crate.
 
-// `clippy.toml` bans clocks, threads, sockets and hash maps for the sake of `engine` and `wire`, which are proved by
-// simulation. The shell around them is there to do just that.
+// `clippy.toml` bans clocks, threads, sockets and hash maps so that `engine` and `wire` stay deterministic for the
+// simulator. The modules that do I/O are exempt.
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
 pub mod backing;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types)]

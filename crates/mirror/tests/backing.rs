@@ -1,4 +1,4 @@
-//! The medium of a replica on a real file system and a real block device.
+//! Tests of the backing storage on a real file system and a real block device.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -38,7 +38,7 @@ struct Lab {
 
 impl Lab {
     fn new() -> Self {
-        // Beside what is built: a temporary directory may be on a tmpfs, and this is about disks.
+        // Use the build directory: the system's temporary directory may be a tmpfs.
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let paths = Paths::beside(directory.path().join("disk0.raw"));
         let boot = BootPlace { directory: directory.path().to_owned(), boot: Uuid::from_u128(1) };
@@ -106,7 +106,7 @@ async fn parts_of_blocks_are_written_beside_each_other() {
     let mut plain = noise(MIB as usize, 3);
     backing.write(range(0, MIB), Content::Data(plain.clone().into()), true).await.unwrap();
     let mut writes = Vec::new();
-    // None overlaps another, all share blocks with their neighbours.
+    // The writes do not overlap, but each shares blocks with its neighbours.
     for number in 0..100u64 {
         let (offset, len) = (number * 1000 + 13, 900);
         let new = noise(len as usize, 100 + number);
@@ -170,7 +170,7 @@ async fn the_lock_lasts_until_the_end_of_io_whose_future_is_gone() {
     for number in 0..4 {
         let mut write =
             Box::pin(backing.write(range(number * 32 * MIB, 32 * MIB), Content::Data(content.clone().into()), true));
-        // Begun, and given up.
+        // Start the write, then drop its future.
         tokio::select! {
             biased;
             result = &mut write => result.unwrap(),
@@ -178,7 +178,7 @@ async fn the_lock_lasts_until_the_end_of_io_whose_future_is_gone() {
         }
     }
     drop(backing);
-    // Whoever gets the lock sees all of it or a part that will not grow.
+    // The next lock holder sees data that no longer changes.
     let patient = Limits { lock: Duration::from_secs(60), ..LIMITS };
     let Opened { backing, .. } = Backing::open(&lab.paths, &lab.boot, patient).await.unwrap();
     let seen = bytes(&backing, range(0, 128 * MIB)).await;
@@ -202,7 +202,7 @@ async fn what_cannot_be_a_disk_is_refused_with_the_reason() {
     assert_eq!(fs::read_dir(lab.directory.path()).unwrap().count(), 0);
     assert!(matches!(lab.open().await, Err(BackingError::Io { .. })));
 
-    // A creation that was interrupted before it had a meta file: the data is not overwritten, nor the disk opened.
+    // After a creation that was interrupted before the meta file, the data is neither overwritten nor opened.
     fs::write(&lab.paths.data, "somebody's").unwrap();
     assert!(matches!(Backing::create(&lab.paths, &newborn(MIB)).await, Err(BackingError::Exists { .. })));
     assert_eq!(fs::read(&lab.paths.data).unwrap(), b"somebody's");
@@ -250,17 +250,17 @@ async fn superblocks_alternate_and_the_newest_whole_one_counts() {
     }
     drop(backing);
     assert_eq!(lab.open().await.unwrap().stored.superblock, stored(5));
-    // The sixth is torn: the fifth is there.
+    // The sixth store is torn, so the fifth is loaded.
     let meta = fs::OpenOptions::new().read(true).write(true).open(&lab.paths.meta).unwrap();
     let before = fs::read(&lab.paths.meta).unwrap();
     meta.write_all_at(&[0x55; 100], 0).unwrap();
     assert_eq!(lab.open().await.unwrap().stored.superblock, stored(5));
-    // Its slot is the one that is written next.
+    // The torn slot is the one written next.
     let Opened { backing, .. } = lab.open().await.unwrap();
     backing.store_superblock(&stored(6)).await.unwrap();
     drop(backing);
     assert_eq!(lab.open().await.unwrap().stored.superblock, stored(6));
-    // The newer one is damaged later: the older one counts, as it has to for a crash.
+    // If the newer slot is corrupted later, the older one is loaded, as after a crash.
     meta.write_all_at(&before[..4096], 0).unwrap();
     assert_eq!(lab.open().await.unwrap().stored.superblock, stored(5));
     meta.write_all_at(&[0; 8], 0).unwrap();
@@ -288,8 +288,8 @@ async fn a_newer_format_is_refused_and_nothing_is_changed() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
-    /// Whatever becomes of the sectors of the last store at a power loss, and of a byte somewhere: what is found is what
-    /// was stored last or just before it, or nothing.
+    /// After a torn last store and a corrupted byte anywhere, opening finds a recent superblock intact or none at all,
+    /// never garbage.
     #[test]
     fn torn_slots_are_never_garbage(
         stores in 1u64..6,
@@ -321,7 +321,7 @@ proptest! {
                 raw[at as usize] ^= change;
             }
             fs::write(&lab.paths.meta, &raw).unwrap();
-            // The last store is lost as a whole, and the byte is in the slot of the one before: what it replaces is left.
+            // If the last store is lost entirely and the byte hits the one before it, the third-newest is left.
             let oldest = stores.saturating_sub(if flip.is_some() && lost.contains(&true) { 2 } else { 1 });
             let expected = oldest..=stores;
             match lab.open().await {
@@ -339,7 +339,7 @@ proptest! {
     }
 }
 
-/// Blocks of stored bitmaps are larger than those in memory.
+/// Stored bitmaps have larger blocks than in-memory ones.
 const STORED_BLOCK: u64 = 64 << 10;
 
 fn marks(seed: u64) -> Vec<(u8, MarkRecord)> {
@@ -362,12 +362,12 @@ async fn stored_bitmaps_come_back_and_damaged_ones_are_all_dirty() {
     let wanted: BTreeMap<_, _> = marks(2).into_iter().collect();
     assert_eq!(lab.open().await.unwrap().stored.saved_marks, wanted);
     let meta = fs::OpenOptions::new().write(true).open(&lab.paths.meta).unwrap();
-    // In the first page after the head.
+    // Corrupt the first page after the header.
     meta.write_all_at(b"x", (4 << 20) + 4096 + 100).unwrap();
     let found = lab.open().await.unwrap().stored.saved_marks;
     assert_eq!(found[&0].bits, Bitmap::full(64 * MIB));
     assert_eq!(found[&2], wanted[&2]);
-    // A head that is not whole was not written to its end, so nobody counted on it: the store before it is there.
+    // An invalid header means an incomplete store, so the previous one is loaded.
     meta.write_all_at(b"x", (4 << 20) + 20).unwrap();
     assert_eq!(lab.open().await.unwrap().stored.saved_marks, marks(1).into_iter().collect());
 }
@@ -411,7 +411,7 @@ async fn the_boot_scoped_record_outlives_the_process_but_not_the_boot() {
         BootChange::Bits(1, range(200 * MIB, 56 * MIB), true),
         BootChange::Marks(2, Some((ReplicaId(Uuid::from_u128(6)), Version { n: 1, v: 7 }))),
         BootChange::Bits(2, range(0, 256 * MIB), true),
-        // Begun anew: what was marked for the one before does not count for this one.
+        // Restarting a bitmap drops the previous owner's bits.
         BootChange::Marks(2, Some((ReplicaId(Uuid::from_u128(7)), Version { n: 1, v: 8 }))),
         BootChange::Bits(2, range(BLOCK, BLOCK), true),
         BootChange::Marks(0, Some((ReplicaId(Uuid::from_u128(8)), Version { n: 1, v: 9 }))),
@@ -425,7 +425,7 @@ async fn the_boot_scoped_record_outlives_the_process_but_not_the_boot() {
         boot.change(change).unwrap();
         wanted.change(change);
     }
-    // Nothing is closed in good order: the file is read as another process would find it.
+    // No clean shutdown: the file is read as after a crash of the process.
     drop(backing);
     let again = lab.open().await.unwrap();
     assert_eq!(again.stored.boot, Some(wanted.clone()));
@@ -435,7 +435,7 @@ async fn the_boot_scoped_record_outlives_the_process_but_not_the_boot() {
     drop(again);
     assert_eq!(lab.open().await.unwrap().stored.boot, Some(wanted));
 
-    // A cell that is not what was written: nothing of the record is believed.
+    // One corrupt cell invalidates the whole record.
     let file = fs::OpenOptions::new().write(true).open(boot.path()).unwrap();
     file.write_all_at(b"x", 4096 + 20).unwrap();
     let damaged = lab.open().await.unwrap();
@@ -450,7 +450,6 @@ async fn the_boot_scoped_record_outlives_the_process_but_not_the_boot() {
     assert!(BootPlace::of_this_boot(lab.directory.path()).unwrap().boot != Uuid::nil());
 }
 
-/// A loop device on a file, detached also when the test fails.
 #[tokio::test(flavor = "multi_thread")]
 async fn reserved_space_is_there_from_the_beginning_and_stays() {
     let lab = Lab::new();
@@ -470,7 +469,7 @@ async fn reserved_space_is_there_from_the_beginning_and_stays() {
     assert!(bytes(&backing, range(0, 16 * MIB)).await.iter().all(|byte| *byte == 0));
     assert!(has(16), "space was given back");
 
-    // More than there is: nothing changes, and the replica goes on.
+    // Growing beyond the free space changes nothing and does not fail the replica.
     let all = backing.grow(1 << 43).await;
     assert!(
         matches!(&all, Err(BackingError::Io { source, .. }) if source.kind() == std::io::ErrorKind::StorageFull),
@@ -478,7 +477,7 @@ async fn reserved_space_is_there_from_the_beginning_and_stays() {
     );
     assert_eq!((backing.size(), backing.failure().borrow().clone()), (16 * MIB, None));
     drop(backing);
-    // Another daemon knows it too.
+    // The reservation survives reopening.
     let Opened { backing, .. } = lab.open().await.unwrap();
     backing.grow(32 * MIB).await.unwrap();
     backing.write_zeroes(range(0, 32 * MIB), true, true).await.unwrap();

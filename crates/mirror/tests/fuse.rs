@@ -1,4 +1,5 @@
-//! A disk as a file: with file system tools directly on it, through loop devices, and as a medium that fails on demand.
+//! Tests of the FUSE export: with file system tools, through loop devices, and as a backing device that fails on
+//! demand.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -28,13 +29,13 @@ use nix::mount::{MntFlags, umount2};
 use tempfile::TempDir;
 
 const MIB: usize = 1 << 20;
-/// More than anything that ends by itself takes.
+/// A timeout that only a hang can reach.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A mounted disk; everything is taken away with it, also when the test fails.
+/// A mounted disk. Dropping it cleans up everything, even if the test fails.
 struct Lab {
     mount: Option<Mount>,
-    /// What was mounted on a loop device on the file.
+    /// File systems mounted from a loop device on the file.
     mounted: Vec<PathBuf>,
     loops: Vec<PathBuf>,
     disk: Arc<MemoryDisk>,
@@ -99,7 +100,7 @@ impl Drop for Lab {
     }
 }
 
-/// File operations wait for this very process to answer: they must not stop the runtime.
+/// Runs file operations off the runtime, since this same process must serve them.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work).await.unwrap()
 }
@@ -141,7 +142,7 @@ async fn whatever_is_written_is_on_the_disk_also_unaligned() {
         std::thread::scope(|scope| {
             for number in 0..8 {
                 let file = file.clone();
-                // Neighbours that share blocks.
+                // Adjacent writes that share blocks.
                 scope.spawn(move || {
                     for step in 0..50 {
                         let offset = (step * 8 + number) * 1000 + 7;
@@ -223,7 +224,7 @@ async fn dd_without_conv_notrunc_writes_as_to_a_device() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_system_is_made_and_checked_on_it() {
     let lab = Lab::new(32 * MIB).await;
-    // What was there before must not shine through where mkfs counts on zeroes.
+    // Old content must not show through where mkfs relies on zeroes.
     lab.disk.content.lock().unwrap().fill(0xa5);
     run("mkfs.ext4", &["-q", "-F", &lab.text()]).await;
     run("e2fsck", &["-f", "-n", &lab.text()]).await;
@@ -274,7 +275,7 @@ async fn who_still_has_the_file_is_cut_off() {
     })
     .await;
     assert_eq!(lab.disk.snapshot()[..512], [1; 512]);
-    // The mount point is free for the next one while the old file is still open.
+    // The mount point can be reused while the old file is still open.
     lab.mount = Some(Mount::new(lab.mountpoint(), "disk0", lab.disk.clone()).await.unwrap());
     let path = lab.file();
     blocking(move || read_write(&path).write_all_at(&[3; 512], 0).unwrap()).await;
@@ -296,7 +297,7 @@ async fn a_name_is_a_name_and_a_live_mount_is_left_alone() {
     assert!(lab.is_mounted());
 }
 
-/// This test program, started again as a daemon that is killed, leaves a dead mount.
+/// Runs this test binary again as a daemon and kills it, which leaves a stale mount.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_killed_daemon_left_is_cleared_away() {
     const CHILD: &str = "CARDUME_TEST_MOUNT_AT";
@@ -333,7 +334,7 @@ async fn what_a_killed_daemon_left_is_cleared_away() {
         let at = lab.mountpoint();
         let dead = blocking(move || fs::metadata(at).unwrap_err()).await;
         assert_eq!(dead.raw_os_error(), Some(libc::ENOTCONN));
-        // The second daemon cleared away what the first one left.
+        // The second daemon removed the first one's stale mount.
     }
     lab.mount = Some(Mount::new(lab.mountpoint(), "disk0", lab.disk.clone()).await.unwrap());
     let path = lab.file();
@@ -342,7 +343,7 @@ async fn what_a_killed_daemon_left_is_cleared_away() {
     assert!(!lab.is_mounted());
 }
 
-/// A replica whose data file is such a file: its medium hangs and fails when the test says so.
+/// Opens a backing on the FUSE file, so that the test can make its I/O hang or fail.
 async fn failing_medium(lab: &Lab) -> Opened {
     let id = |n| Uuid::from_u128(n);
     let size = MIB as u64;
@@ -353,7 +354,7 @@ async fn failing_medium(lab: &Lab) -> Opened {
     let limits = Limits { concurrency: 2, lock: Duration::ZERO };
     Backing::adopt(&paths, &superblock).await.unwrap();
     let opened = Backing::open(&paths, &boot, limits).await.unwrap();
-    // The open file is all that is needed from now on.
+    // The open descriptor is enough from here on.
     fs::remove_file(&paths.meta).unwrap();
     opened
 }
@@ -383,7 +384,7 @@ async fn a_failed_write_or_sync_fails_the_replica_for_good() {
         let failed = if sync { backing.sync().await } else { backing.write(page(4096), data(), false).await };
         assert!(matches!(failed, Err(BackingError::Io { .. })), "{failed:?}");
         assert!(backing.failure().borrow().is_some());
-        // The medium is well again, and is not asked.
+        // The device works again, but gets no more I/O.
         *lab.disk.refusal.lock().unwrap() = None;
         let flushes = lab.disk.flushes.load(Ordering::SeqCst);
         for result in

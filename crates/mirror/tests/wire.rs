@@ -1,4 +1,4 @@
-//! Frames survive their encoding, and nothing that arrives does harm.
+//! Frames survive a round trip, and malformed input is harmless.
 
 #[path = "frozen/frames.rs"]
 mod frozen;
@@ -46,7 +46,7 @@ fn mode() -> impl Strategy<Value = MirrorMode> {
     any::<bool>().prop_map(|strict| if strict { MirrorMode::Strict } else { MirrorMode::Manual })
 }
 
-/// Content with the range that it is for.
+/// Generates content with a matching range.
 fn placed() -> impl Strategy<Value = (Range, Content)> {
     let data = (0u64..1 << 50, proptest::collection::vec(any::<u8>(), 1..2000))
         .prop_map(|(offset, data)| (Range::new(offset, data.len() as u64), Content::Data(Bytes::from(data))));
@@ -158,7 +158,7 @@ proptest! {
         prop_assert_eq!(decode(&mut bytes), Ok(None));
     }
 
-    /// A part of a frame is no frame, and stays where it is.
+    /// A partial frame is left in the buffer.
     #[test]
     fn a_part_waits_for_the_rest(frame in frame(), cut in any::<prop::sample::Index>()) {
         let whole = bytes_of(&frame);
@@ -168,7 +168,7 @@ proptest! {
         prop_assert_eq!(part, before);
     }
 
-    /// One flipped bit is noticed wherever it is; in a length it may also read as a frame that is not complete.
+    /// Any flipped bit is detected. In a length field it may instead look like an incomplete frame.
     #[test]
     fn damage_is_noticed(frame in frame(), at in any::<prop::sample::Index>(), bit in 0u8..8) {
         let mut bytes = bytes_of(&frame);
@@ -187,7 +187,7 @@ proptest! {
         let _ = decode(&mut BytesMut::from(&noise[..]));
     }
 
-    /// Nor do bodies that are not what their kind wants, with a right checksum.
+    /// Malformed bodies with a valid checksum are harmless too.
     #[test]
     fn arbitrary_bodies_do_no_harm(kind in any::<u8>(), body in proptest::collection::vec(any::<u8>(), 0..300)) {
         let mut bytes = BytesMut::from(&[0xCA, 0x4D, PROTOCOL_VERSION, kind][..]);
@@ -200,7 +200,7 @@ proptest! {
     }
 }
 
-/// Lengths beyond the limits are refused by the header alone: nobody waits, or makes room, for what they promise.
+/// Excessive lengths are rejected from the header alone, without waiting or allocating.
 #[test]
 fn impossible_lengths_are_refused_at_once() {
     let header = |body: u32, data: u32| {

@@ -1,7 +1,8 @@
-//! What may enter the log (`docs/reference/input-limits.md`).
+//! Admission control: the size limits on what may enter the Raft log.
 //!
-//! The leader checks a proposal before it appends it. In `apply` the check would come too late: the entry would be stored and
-//! sent already. It also means that members need not agree on these limits, and that a state above them still opens.
+//! The leader checks a proposal before appending it. A check in `apply` would be too late, since the entry would
+//! already be stored and replicated. As a result, members need not agree on these limits, and a state that exceeds them
+//! still opens.
 
 use serde_json::Value;
 
@@ -11,9 +12,10 @@ use crate::job::{Job, JobChange, JobStatus, NewJob};
 use crate::limits::{self, Exceeded, json_size};
 use crate::state::State;
 
-/// Bytes of a job that a full queue still takes, if the job removes something or is about the queue.
+/// Largest job, in bytes, that a full queue still accepts if it removes something or manages the queue.
 const SMALL_JOB: usize = 4 << 10;
-/// Bytes that a full configuration may still grow by in one change, as when an instance is stopped, and in all.
+/// Bytes by which a full configuration may still grow in one change (stopping an instance, say); `RESERVE` bounds the
+/// total.
 const SMALL_CHANGE: usize = 256;
 const RESERVE: usize = 8 << 20;
 
@@ -69,7 +71,7 @@ fn invalid(what: &'static str) -> impl Fn(Exceeded) -> Rejection {
     move |limit| Rejection::Invalid(format!("{what} {limit}"))
 }
 
-/// `queued`: the size of the jobs before this one, to which it is added.
+/// Checks a client's job. `queued` is the size of the jobs ahead of it, and is increased by this job's size.
 fn check_job(job: &NewJob, state: &State, queued: &mut usize) -> Result<(), Rejection> {
     let full =
         |limit| Rejection::Queue(format!("With this job the queue {limit}; wait for jobs to end, or cancel some"));
@@ -96,7 +98,8 @@ fn check_job(job: &NewJob, state: &State, queued: &mut usize) -> Result<(), Reje
     limits::QUEUE_SIZE.check(*queued).map_err(full)
 }
 
-/// An opcode that has begun may record all that it does, or it could not undo it. So the next one is refused.
+/// Refuses to start the next opcode of an oversized job. A running opcode may always record its steps, which it needs
+/// for rollback.
 fn check_record(id: JobId, changes: &[JobChange], state: &State) -> Result<(), Rejection> {
     let Some(job) = state.jobs.get(&id) else { return Ok(()) };
     let begins = |change: &JobChange| match change {
@@ -117,21 +120,22 @@ fn is_query<'a>(user: &str, mut inputs: impl Iterator<Item = &'a Value>) -> bool
 }
 
 impl Job {
-    /// Whether it came from one of the two reading routes of the remote API that answer with a job.
+    /// Returns whether the job came from one of the two read-only remote API routes that respond with a job.
     pub fn is_query(&self) -> bool {
         is_query(&self.user, self.ops.iter().map(|op| &op.input))
     }
 }
 
 impl NewJob {
-    /// Clients are `root`, `uid:N` and `rapi:NAME`. Other names are the cluster's own.
+    /// Returns whether a client (`root`, `uid:N` or `rapi:NAME`) submitted the job. Other user names are internal.
     fn is_of_client(&self) -> bool {
         self.user == "root" || self.user.contains(':')
     }
 }
 
 impl Command {
-    /// Whether it stores data of a client's choice. Takeovers, leases and mirrors use none of these.
+    /// Returns whether the command stores client-supplied data. Takeovers, leases and mirrors use none of these
+    /// commands.
     fn adds_configuration(&self) -> bool {
         matches!(
             self,
@@ -152,7 +156,7 @@ impl Command {
 }
 
 impl State {
-    /// Bytes of the state without jobs and history. Only the instances that changed since the last call are measured again.
+    /// Returns the size of the state in bytes, without jobs and history. Sizes of unchanged instances are cached.
     pub fn configuration_size(&self) -> usize {
         let (instances, jobs, history) = Default::default();
         self.instances.size() + json_size(&State { instances, jobs, history, ..self.clone() })
@@ -215,7 +219,7 @@ mod tests {
             assert_eq!(check(&state, job("root", id, 1, 10), 0), Ok(()), "{id}");
         }
 
-        // The opcode that runs ends, and the next one is not begun.
+        // The running opcode may finish, but the next one may not start.
         let record = |change| Command::RecordJob { job: JobId(1), changes: vec![change] };
         let end = record(JobChange::Ended { op: 0, end: JobEnd::Success(Value::Null) });
         assert_eq!(check(&state, end, 0), Ok(()));

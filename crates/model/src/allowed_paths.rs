@@ -10,7 +10,7 @@ use crate::limits::{ALLOWED_PATHS, NAME_LENGTH};
 
 const ROOT: &str = "/";
 
-/// Absolute paths of directories. The default, which upgraded clusters have, is `/`; a new cluster begins with none.
+/// Absolute directory paths. The default, which upgraded clusters have, is `/`; a new cluster starts with none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct AllowedPaths(BTreeSet<String>);
@@ -21,7 +21,7 @@ impl Default for AllowedPaths {
     }
 }
 
-/// The path without repeated and trailing slashes or `.`; `None` unless it is absolute and has no `..`.
+/// Removes `.` and repeated or trailing slashes. Returns `None` if the path is relative or contains `..`.
 fn normalized(path: &str) -> Option<String> {
     let parts = Path::new(path.strip_prefix('/')?.trim_start_matches('/')).components();
     let names = parts.filter(|part| *part != Component::CurDir).map(|part| match part {
@@ -36,17 +36,18 @@ impl AllowedPaths {
         self.0.len() == 1 && self.is_unrestricted()
     }
 
-    /// Whether `/` is listed, so that the remote API may do what root may.
+    /// Returns whether `/` is listed, which makes the remote API as powerful as root.
     pub fn is_unrestricted(&self) -> bool {
         self.0.contains(ROOT)
     }
 
-    /// The directories, sorted.
+    /// Returns the directories, sorted.
     pub fn directories(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(String::as_str)
     }
 
-    /// Whether a path is one of the directories or lies below one, as it is written. Only a node can follow symbolic links.
+    /// Returns whether `path` is in or below a listed directory. The check is lexical: only a node can resolve symbolic
+    /// links.
     pub fn contains(&self, path: &str) -> bool {
         normalized(path).is_some_and(|path| self.0.iter().any(|directory| Path::new(&path).starts_with(directory)))
     }

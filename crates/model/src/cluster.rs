@@ -1,4 +1,4 @@
-//! The cluster as a whole: its name, its address, and what holds unless a group, node or instance says otherwise.
+//! Cluster-wide configuration: name, master IP, and the defaults that groups, nodes and instances may override.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -12,12 +12,12 @@ use crate::params::{ParamValue, Params};
 use crate::policy::{OwnPolicy, PolicyChange};
 use crate::uid_pool::UidPool;
 
-/// Usual length of a lease, milliseconds (protocol, section 8).
+/// Default lease duration in milliseconds (protocol, section 8).
 pub const LEASE_MS: u32 = 1300;
 
-/// How much more patient than usual everybody is with others where leases have that length: never less.
+/// Returns the factor, at least 1, by which peer timeouts are scaled for leases of `lease_ms`.
 ///
-/// Who chooses longer leases does so because nodes or networks stand still for longer; then elections must not begin earlier.
+/// Longer leases are chosen where nodes or networks stall for longer, so election timeouts must grow with them.
 pub fn stretch(lease_ms: u32) -> f64 {
     f64::from(lease_ms.max(LEASE_MS)) / f64::from(LEASE_MS)
 }
@@ -25,23 +25,23 @@ pub fn stretch(lease_ms: u32) -> f64 {
 /// Configuration of the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Cluster {
-    /// Its name, as given to `gnt-cluster init`.
+    /// Cluster name, as given to `gnt-cluster init`.
     pub name: String,
     /// Identity of the cluster; part of every node's certificate.
     pub uuid: Uuid,
-    /// When it was made.
+    /// Creation time.
     pub ctime: Timestamp,
-    /// When its configuration was last changed.
+    /// Time of the last modification.
     pub mtime: Timestamp,
-    /// Grows with each change.
+    /// Incremented by each modification.
     pub serial_no: u64,
-    /// The address that follows the master.
+    /// The master IP.
     pub address: Ipv4Addr,
     /// Prefix length of [`Self::address`] on the master's interface.
     pub netmask: u8,
-    /// Interface that carries [`Self::address`].
+    /// Interface on which [`Self::address`] is configured.
     pub netdev: String,
-    /// First three octets of the hardware addresses given to instances, `aa:00:00`.
+    /// First three octets of generated MAC addresses, such as `aa:00:00`.
     pub mac_prefix: String,
     /// Enabled hypervisors; the first is the default.
     pub hypervisors: Vec<String>,
@@ -49,7 +49,7 @@ pub struct Cluster {
     pub hvparams: BTreeMap<String, Params>,
     /// Back-end parameters that differ from the built-in defaults.
     pub beparams: Params,
-    /// Default parameters of network interfaces.
+    /// Default NIC parameters.
     pub nicparams: Params,
     /// Parameters of disk templates that differ from the built-in defaults.
     #[serde(default)]
@@ -61,49 +61,51 @@ pub struct Cluster {
     pub ipolicy: OwnPolicy,
     /// Enabled disk templates; the first is the default.
     pub disk_templates: Vec<DiskTemplate>,
-    /// Folder for disks of the template `file`.
+    /// Directory for disks of the template `file`.
     pub file_storage_dir: String,
-    /// Folder for disks of the template `sharedfile`: the same on all nodes, by NFS or a cluster file system. Empty: none.
+    /// Directory for disks of the template `sharedfile`, shared by all nodes over NFS or a cluster file system. Empty
+    /// if unset.
     #[serde(default)]
     pub shared_file_storage_dir: String,
-    /// Volume group for disks of the template `plain`, and for replicas of mirrored disks. Empty: none, and replicas are files.
+    /// Volume group for `plain` disks and for replicas of mirrored disks. If empty, replicas are files.
     #[serde(default)]
     pub volume_group: String,
-    /// How many nodes are master candidates at the most.
+    /// Maximum number of master candidates.
     pub candidate_pool_size: u32,
-    /// How many jobs run at once.
+    /// Maximum number of concurrently running jobs.
     pub max_running_jobs: u32,
-    /// Whom guests with `security_model=pool` run as.
+    /// User ids for guests with `security_model=pool`.
     #[serde(default)]
     pub uid_pool: UidPool,
     /// Tags of the cluster.
     #[serde(default)]
     pub tags: BTreeSet<String>,
-    /// What is set for single operating systems.
+    /// Per-OS settings.
     #[serde(default)]
     pub os: BTreeMap<String, OsSettings>,
-    /// Whether no new jobs are taken.
+    /// Whether the job queue rejects new jobs.
     #[serde(default)]
     pub drained: bool,
-    /// Whether nodes are armed for automatic failover as soon as they can be; `cardume ha disarm` takes it away.
+    /// Whether nodes are armed for automatic failover as soon as possible. Cleared by `cardume ha disarm`.
     #[serde(default = "yes")]
     pub ha: bool,
-    /// Length of a lease, milliseconds. See also [`crate::State::old_lease`].
+    /// Lease duration in milliseconds. See also [`crate::State::old_lease`].
     #[serde(default = "usual_lease")]
     pub lease_ms: u32,
     /// The cluster's certificate authority, PEM. Every node's certificate is signed by it.
     pub ca_certificate: String,
-    /// The same with its private key, PEM; [encrypted](crate::secret) from feature level 4 on.
+    /// The CA certificate with its private key, PEM; [encrypted](crate::secret) from feature level 4 on.
     pub ca_key: String,
 }
 
 impl Cluster {
-    /// The folder in which a node has the disks of a template; `/dev/<volume group>` for volumes. Empty if there is none.
+    /// Returns the directory that holds a template's disks (`/dev/<volume group>` for volumes), or an empty string if
+    /// there is none.
     pub fn folder(&self, template: DiskTemplate) -> String {
         match template {
             DiskTemplate::SharedFile => self.shared_file_storage_dir.clone(),
             DiskTemplate::File | DiskTemplate::Diskless => self.file_storage_dir.clone(),
-            // Without a volume group, replicas are files in a folder of the node's own.
+            // Without a volume group, replicas are files in a directory that the node chooses.
             DiskTemplate::Plain | DiskTemplate::Drbd if self.volume_group.is_empty() => String::new(),
             DiskTemplate::Plain | DiskTemplate::Drbd => format!("/dev/{}", self.volume_group),
         }
@@ -118,7 +120,7 @@ fn usual_lease() -> u32 {
     LEASE_MS
 }
 
-/// What is set for one operating system.
+/// Settings of one OS definition.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OsSettings {
     /// Not shown in lists.
@@ -127,26 +129,26 @@ pub struct OsSettings {
     pub blacklisted: bool,
     /// Parameters for its scripts.
     pub osparams: Params,
-    /// Parameters of hypervisors, by their names, for instances that have it; those of the instance count for more.
+    /// Parameters, by hypervisor name, for instances with this OS. An instance's own parameters override them.
     #[serde(default)]
     pub hvparams: BTreeMap<String, Params>,
 }
 
-/// A change of [`Cluster`]; absent fields stay.
+/// A change of [`Cluster`]; absent fields are left unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClusterChange {
-    /// Whether no new jobs are taken.
+    /// See [`Cluster::drained`].
     pub drained: Option<bool>,
     /// See [`Cluster::ha`].
     #[serde(default)]
     pub ha: Option<bool>,
-    /// Parameters of disk templates to set (`Some`) or to give back to the built-in defaults (`None`).
+    /// Disk template parameters to set (`Some`) or reset to the built-in default (`None`).
     #[serde(default)]
     pub diskparams: BTreeMap<DiskTemplate, BTreeMap<String, Option<ParamValue>>>,
     /// See [`Cluster::name`].
     #[serde(default)]
     pub name: Option<String>,
-    /// See [`Cluster::address`]. Only while nobody holds it.
+    /// See [`Cluster::address`]. Allowed only while no node holds the master IP.
     #[serde(default)]
     pub address: Option<Ipv4Addr>,
     /// See [`Cluster::mac_prefix`].
@@ -176,28 +178,28 @@ pub struct ClusterChange {
     /// See [`Cluster::volume_group`].
     #[serde(default)]
     pub volume_group: Option<String>,
-    /// Parameters of hypervisors to set (`Some`) or to give back to the built-in defaults (`None`).
+    /// Hypervisor parameters to set (`Some`) or reset to the built-in default (`None`).
     #[serde(default)]
     pub hvparams: BTreeMap<String, BTreeMap<String, Option<ParamValue>>>,
-    /// Back-end parameters likewise.
+    /// Back-end parameters to set or reset.
     #[serde(default)]
     pub beparams: BTreeMap<String, Option<ParamValue>>,
-    /// Parameters of network interfaces likewise.
+    /// NIC parameters to set or reset.
     #[serde(default)]
     pub nicparams: BTreeMap<String, Option<ParamValue>>,
     /// See [`Cluster::ipolicy`].
     #[serde(default)]
     pub ipolicy: Box<PolicyChange>,
-    /// What is set for single operating systems, by their names; what is set for the others stays.
+    /// Settings to replace, by OS name. Other OS definitions keep theirs.
     #[serde(default)]
     pub os: BTreeMap<String, OsSettings>,
     /// Tags to add.
     #[serde(default)]
     pub add_tags: BTreeSet<String>,
-    /// Tags to take away.
+    /// Tags to remove.
     #[serde(default)]
     pub remove_tags: BTreeSet<String>,
-    /// Node parameters to set (`Some`) or to give back to the level above (`None`).
+    /// Node parameters to set (`Some`) or reset to the built-in default (`None`).
     #[serde(default)]
     pub ndparams: BTreeMap<String, Option<ParamValue>>,
     /// See [`Cluster::file_storage_dir`].
@@ -206,13 +208,13 @@ pub struct ClusterChange {
     pub shared_file_storage_dir: Option<String>,
 }
 
-/// Permission for one machine to join as one node, used once.
+/// Single-use permission for one machine to join the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JoinToken {
-    /// SHA-256 of the secret, hexadecimal. The secret itself is known only to who typed the command.
+    /// SHA-256 of the secret, in hexadecimal. Only the administrator who ran the command knows the secret.
     pub secret_sha256: String,
-    /// What the node will be.
+    /// Configuration of the new node.
     pub node: NewNode,
-    /// Proposer's time after which it is refused.
+    /// Expiry time, compared with the proposer's clock.
     pub expires: Timestamp,
 }

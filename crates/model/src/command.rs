@@ -19,14 +19,14 @@ use crate::node::{Fence, NewNode, NodeChange};
 pub use crate::outcome::{Applied, Rejection};
 use crate::secret::{Keys, Secret};
 
-/// A change of the state that somebody asks for.
+/// A requested change to the state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[allow(clippy::large_enum_variant, reason = "a batch holds few commands, and is short-lived")]
 pub enum Command {
-    /// Makes the cluster, with its first node. The first entry of a log.
+    /// Initializes the cluster with its first node. The first entry of the Raft log.
     Init {
-        /// Its configuration.
+        /// The cluster's configuration.
         cluster: Box<Cluster>,
         /// Identity of the first incarnation.
         incarnation: Uuid,
@@ -35,48 +35,48 @@ pub enum Command {
         /// The first node; it gets number 1.
         node: NewNode,
     },
-    /// Forgets everything but the numbers that must never be given again. Only for a cluster without instances.
+    /// Clears everything except the counters of ids that must never be reused. Requires a cluster without instances.
     Destroy,
     /// Changes the cluster's configuration.
     ModifyCluster(ClusterChange),
     /// Changes [`State::allowed_paths`](crate::State::allowed_paths).
     SetAllowedPaths {
-        /// Directories to list.
+        /// Directories to add.
         add: Vec<String>,
-        /// Directories to take off the list first.
+        /// Directories to remove, before any are added.
         remove: Vec<String>,
     },
-    /// All leases that were granted before the lease was shortened have ended.
+    /// Records that all leases granted before the lease duration was shortened have expired.
     EndOldLease {
         /// See [`crate::OldLease::change`].
         change: u64,
     },
-    /// `node` leads from now on, in Raft term `term`: it may run jobs and act on nodes.
+    /// Makes `node` the master for Raft term `term`, which allows it to run jobs and act on nodes.
     TakeOffice {
-        /// The leader.
+        /// The Raft leader.
         node: NodeId,
-        /// Its term.
+        /// The Raft term.
         term: u64,
     },
-    /// Who holds the cluster's address. `None`: nobody, its last holder has dropped it.
+    /// Sets the holder of the master IP; `None` once the last holder has released it.
     SetAddressOwner(Option<NodeId>),
-    /// A new incarnation of the cluster, after forced recovery (protocol, section 11).
+    /// Starts a new incarnation of the cluster after forced recovery (protocol, section 11).
     Found {
-        /// It; `n` is higher than every one seen.
+        /// The new incarnation; its `n` is higher than any seen before.
         incarnation: Incarnation,
-        /// End of the old one's log.
+        /// End of the old incarnation's Raft log.
         fork_point: ForkPoint,
-        /// The node that goes on alone.
+        /// The node that continues alone.
         #[serde(default)]
         node: Option<NodeId>,
-        /// The nodes that an operator asserts to be off: their lives end.
+        /// The nodes that an operator asserts to be powered off. Their generations end.
         #[serde(default)]
         off: Vec<NodeId>,
     },
 
     /// Changes which keys are in use (protocol, section 16).
     SetKeys(Keys),
-    /// Replaces the cluster CA. Join tokens end.
+    /// Replaces the cluster CA and invalidates all join tokens.
     SetAuthority {
         /// See [`Cluster::ca_certificate`].
         certificate: String,
@@ -85,7 +85,7 @@ pub enum Command {
     },
     /// Replaces each secret whose [digest](crate::secret::digest) is named.
     Reencrypt(BTreeMap<u64, Secret>),
-    /// Lets every member make a snapshot that others accept from it.
+    /// Records a signature that lets every member produce a snapshot that other members accept.
     SignSnapshot {
         /// Log index of the last checkpoint.
         index: u64,
@@ -95,21 +95,21 @@ pub enum Command {
 
     /// Permits one machine to join.
     AddToken {
-        /// Name of the token, to watch it.
+        /// Identity of the token, by which its use is tracked.
         id: Uuid,
         /// SHA-256 of its secret, hexadecimal.
         secret_sha256: String,
-        /// What the node will be.
+        /// Configuration of the new node.
         node: NewNode,
-        /// When it expires.
+        /// Expiry time.
         expires: Timestamp,
     },
-    /// Withdraws the permission.
+    /// Revokes a join token.
     DropToken {
-        /// Its name.
+        /// The token.
         id: Uuid,
     },
-    /// A machine has shown the secret: the node gets its number. Consumes the token.
+    /// Adds the node of a machine that presented the secret, assigns its id and consumes the token.
     AddNode {
         /// The token that permits it.
         token: Uuid,
@@ -118,42 +118,44 @@ pub enum Command {
     ModifyNode {
         /// The node.
         node: NodeId,
-        /// What changes.
+        /// The change.
         change: NodeChange,
     },
-    /// Takes a node away. It must have no instances.
+    /// Removes a node, which must have no instances.
     RemoveNode {
         /// The node.
         node: NodeId,
     },
-    /// A node starts a new life (protocol, section 3): its kernel was booted, or its old life was ended.
+    /// Starts a new generation of a node, after a reboot or after its previous generation ended (protocol, section 3).
     JoinNode {
         /// The node.
         node: NodeId,
-        /// Identity of its boot.
+        /// Kernel boot id.
         boot: String,
-        /// The life that it knew of; a delayed join of an older boot must not end a newer life.
+        /// The generation that the node last saw, so that a delayed join from an older boot cannot end a newer
+        /// generation.
         previous: Life,
-        /// The runs that its hypervisors still have; what it owns with other runs is no longer its.
+        /// The runs still present in its hypervisors. The node loses ownership of all other runs.
         runs: Vec<RunId>,
     },
-    /// Ends a node's life (protocol, section 3): its replicas leave every in-sync set that has another member, its migrations
-    /// end, and what it owns may be taken over. Of a node that is armed; of others only with [`Evidence::AssertedOff`].
+    /// Ends a node's generation (protocol, section 3). Its replicas leave every in-sync set that has another member,
+    /// its migrations are cancelled, and its instances may be taken over. An unarmed node requires
+    /// [`Evidence::AssertedOff`].
     NodeDead {
         /// The node.
         node: NodeId,
-        /// Its life.
+        /// The generation that ends.
         life: Life,
-        /// Why that is safe.
+        /// Evidence that this is safe.
         evidence: Evidence,
     },
-    /// A life that was declared dead surely runs nothing any more: see [`Node::off`](crate::Node::off).
+    /// Records that a dead node is fenced and can no longer run anything: see [`Node::off`](crate::Node::off).
     NodeOff {
         /// The node.
         node: NodeId,
-        /// Its life.
+        /// The generation that was declared dead.
         life: Life,
-        /// How that is known.
+        /// Evidence of the fencing.
         evidence: Evidence,
     },
     /// A node announces that its machine is shutting down (protocol, 9.1): see [`Node::stopping`](crate::Node::stopping).
@@ -162,7 +164,7 @@ pub enum Command {
         /// The node, which proposes this itself.
         by: NodeLife,
     },
-    /// A stopping node runs no guest any more, and ends its life: see [`Node::left`](crate::Node::left).
+    /// Ends the generation of a stopping node that has no guests left: see [`Node::left`](crate::Node::left).
     NodeLeft {
         /// The node, which proposes this itself.
         by: NodeLife,
@@ -171,53 +173,55 @@ pub enum Command {
     SetMaintenance {
         /// The node.
         node: NodeId,
-        /// Which of the two.
+        /// Whether maintenance begins.
         on: bool,
     },
     /// Begins or cancels the shutdown of the cluster: see [`Node::halted`](crate::Node::halted). Migrations are cancelled.
     Halt(bool),
-    /// The node's guard feeds a watchdog, or does not any more. Committed before the guard gets a lease on it.
+    /// Records whether the node's guard feeds a watchdog. Committed before the guard is granted a lease that relies on
+    /// it.
     SetWatchdog {
         /// The node.
         node: NodeId,
         /// See [`Node::watchdog_s`](crate::Node::watchdog_s).
         seconds: Option<u32>,
     },
-    /// How a node is switched off from outside.
+    /// Configures power fencing for a node.
     SetFence {
         /// The node.
         node: NodeId,
-        /// `None`: nobody can.
+        /// The fence agent; `None` disables power fencing.
         fence: Option<Fence>,
     },
-    /// The node's guard enforces leases and its replicas know it: it may be declared dead without an operator (protocol,
-    /// 7.3). A mirrored disk is strict while all nodes with replicas of it are armed.
+    /// Records that the node's guard and replicas enforce leases, so that it may be declared dead without an operator
+    /// (protocol, 7.3). A mirrored disk is strict while all nodes that hold its replicas are armed.
     Arm {
         /// The node.
         node: NodeId,
-        /// The life in which that was found.
+        /// The generation in which enforcement was confirmed.
         life: Life,
     },
-    /// The contrary. Committed first, then told to the node.
+    /// Reverses [`Self::Arm`]. Committed before the node is notified.
     Disarm {
         /// The node.
         node: NodeId,
     },
-    /// The node is not declared dead automatically, and runs its guests without a lease once it has read this (protocol, 7.5).
+    /// Exempts a node: it is not declared dead automatically, and runs its guests without a lease once it has applied
+    /// this command (protocol, 7.5).
     Exempt {
         /// The node.
         node: NodeId,
-        /// The voters without which the others are no majority.
+        /// The absent voters, without which the remaining ones are not a majority.
         absent: BTreeSet<NodeId>,
     },
-    /// The node is to enforce its lease again. It counts as exempt until [`Self::EndExemption`].
+    /// Orders the node to enforce its lease again. It counts as exempt until [`Self::EndExemption`].
     RevokeExemption {
         /// The node.
         node: NodeId,
     },
-    /// The node has confirmed that it enforces its lease, and that the log knows of all that it wrote alone.
+    /// Records the node's confirmation that it enforces its lease and that all its solo writes are in the Raft log.
     EndExemption {
-        /// The node, in the life in which it did.
+        /// The node and generation that confirmed.
         by: NodeLife,
         /// The revocation that it confirmed.
         serial: u64,
@@ -225,42 +229,42 @@ pub enum Command {
     /// Replaces the settings of automatic failover.
     SetHa(crate::HaSettings),
 
-    /// Adds a node group; it has no nodes yet.
+    /// Adds an empty node group.
     AddGroup {
         /// A fresh identity.
         id: GroupId,
-        /// It.
+        /// The new group.
         group: Box<Group>,
     },
     /// Changes a node group.
     ModifyGroup {
-        /// It.
+        /// The group.
         group: GroupId,
-        /// What changes.
+        /// The change.
         change: Box<GroupChange>,
     },
-    /// Takes a node group away. It must have no nodes, and must not be the last one.
+    /// Removes a node group, which must be empty and not the last one.
     RemoveGroup {
-        /// It.
+        /// The group.
         group: GroupId,
     },
     /// Adds an IP network.
     AddNetwork {
         /// A fresh identity.
         id: NetworkId,
-        /// It.
+        /// The new network.
         network: Box<Network>,
     },
     /// Changes an IP network.
     ModifyNetwork {
-        /// It.
+        /// The network.
         network: NetworkId,
-        /// What changes.
+        /// The change.
         change: Box<NetworkChange>,
     },
-    /// Takes an IP network away. It must not be connected to any group.
+    /// Removes an IP network, which must not be connected to any group.
     RemoveNetwork {
-        /// It.
+        /// The network.
         network: NetworkId,
     },
 
@@ -270,17 +274,17 @@ pub enum Command {
     ModifyInstance {
         /// The instance.
         instance: InstanceId,
-        /// What changes.
+        /// The change.
         change: Box<InstanceChange>,
     },
     /// Changes the private OS parameters of an instance or an operating system.
     SetPrivateOsParams {
-        /// Whose.
+        /// The instance or OS definition.
         scope: crate::private_params::OsScope,
-        /// What changes.
+        /// The changes.
         changes: crate::private_params::PrivateChanges,
     },
-    /// Takes an instance away. It must not be owned.
+    /// Removes an instance, which must have no owner.
     RemoveInstance {
         /// The instance.
         instance: InstanceId,
@@ -292,31 +296,30 @@ pub enum Command {
         /// The node.
         node: NodeId,
     },
-    /// Gives the right back: the hypervisor's process is gone.
+    /// Releases ownership after the hypervisor process has exited.
     Disown {
         /// The instance.
         instance: InstanceId,
         /// The run that ended.
         run: RunId,
-        /// What is wanted of the instance from now on, where that changes too.
+        /// The new admin state, if it changes too.
         want: Option<AdminState>,
     },
 
-    /// Gives an instance whose owner's life has ended to a node whose replicas are in sync (protocol, sections 3 and 9). An
-    /// item of its own in a batch: where it can't be done the answer is [`Applied::Refused`], and the rest of the batch takes
-    /// effect.
+    /// Assigns an instance whose owner's generation has ended to a node with in-sync replicas (protocol, sections 3 and
+    /// 9). If that is impossible, the result is [`Applied::Refused`] and the rest of the batch still takes effect.
     Takeover {
         /// The instance.
         instance: InstanceId,
         /// The node.
         to: NodeId,
-        /// Why that one: for people, one sentence.
+        /// One sentence for the administrator on why this node was chosen.
         reason: String,
     },
 
-    /// A disk's primary goes on without some replicas (protocol, section 5.4). At least one member has to stay. Naming its
-    /// own replica, replicas that are no members, or none, is fine: the version grows all the same, which ends every
-    /// older proposal.
+    /// Removes replicas from a disk's in-sync set (protocol, section 5.4); at least one member must remain. The primary
+    /// may name its own replica, non-members or no replica: the version is incremented regardless, which invalidates
+    /// all older proposals.
     Outdate {
         /// The disk.
         disk: DiskId,
@@ -324,12 +327,12 @@ pub enum Command {
         by: NodeLife,
         /// Its epoch.
         epoch: Epoch,
-        /// The version that it knows.
+        /// The expected version.
         ver: Version,
         /// The replicas.
         replicas: Vec<ReplicaId>,
     },
-    /// A disk's primary found a replica to hold every acknowledged write: it joins the in-sync set.
+    /// Adds a replica to the in-sync set, after the primary has established that it holds every acknowledged write.
     InSync {
         /// The disk.
         disk: DiskId,
@@ -337,14 +340,15 @@ pub enum Command {
         by: NodeLife,
         /// Its epoch.
         epoch: Epoch,
-        /// The version that it knows.
+        /// The expected version.
         ver: Version,
         /// The replica.
         replica: ReplicaId,
-        /// The life of the replica's node in which that was found.
+        /// The generation of the replica's node during the resync.
         life: Life,
     },
-    /// As [`Self::Outdate`], afterwards: the primary of a disk in manual mode has gone on alone already (protocol, 7.2).
+    /// Like [`Self::Outdate`], but after the fact: the primary of a disk in manual mode has already continued alone
+    /// (protocol, 7.2).
     Solo {
         /// The disk.
         disk: DiskId,
@@ -352,136 +356,137 @@ pub enum Command {
         by: NodeLife,
         /// Its epoch.
         epoch: Epoch,
-        /// The version that it knows.
+        /// The expected version.
         ver: Version,
-        /// The replicas that it went on without.
+        /// The replicas that the primary dropped.
         replicas: Vec<ReplicaId>,
     },
-    /// Begins a live migration. Its new run is the answer.
+    /// Begins a live migration. The result is the new run.
     Prepare {
         /// The instance.
         instance: InstanceId,
         /// A fresh identity for the migration.
         migration: Uuid,
-        /// Where to; a member of each disk's in-sync set lies there.
+        /// The target node, which must hold an in-sync replica of each disk.
         to: NodeId,
     },
-    /// Decides a live migration: the destination has the instance and its disks from now on.
+    /// Commits a live migration: the target node now owns the instance and its disks.
     Handover {
         /// The migration.
         migration: Uuid,
     },
-    /// Decides a live migration: the instance stays where it is.
+    /// Aborts a live migration: the instance stays on the source node.
     Cancel {
         /// The migration.
         migration: Uuid,
     },
-    /// Lets a process be made for an instance on another node, in case the owner's life ends. Its run is the answer, or
-    /// [`Applied::Refused`]. An earlier one is over.
+    /// Allocates a run for a standby VM on another node, for use if the owner's generation ends. Replaces any earlier
+    /// standby. The result is the run, or [`Applied::Refused`].
     StandBy {
-        /// The instance; it runs elsewhere and does not migrate.
+        /// The instance, which must be running on another node and not migrating.
         instance: InstanceId,
-        /// Where; a member of each disk's in-sync set lies there.
+        /// The standby node, which must hold an in-sync replica of each disk.
         to: NodeId,
     },
-    /// It is not needed any more. Nothing changes where there is none.
+    /// Drops an instance's standby, if it has one.
     StandDown {
         /// The instance.
         instance: InstanceId,
     },
-    /// Gives a disk one more replica, which is not in sync yet.
+    /// Adds an out-of-sync replica to a disk.
     AddReplica {
         /// The disk.
         disk: DiskId,
-        /// The version that the proposer knows.
+        /// The expected version.
         ver: Version,
-        /// A fresh identity for it.
+        /// A fresh identity for the replica.
         replica: ReplicaId,
         /// Its node.
         node: NodeId,
         /// Its slot, not taken by another replica.
         slot: u8,
     },
-    /// Takes a replica away. One that is in sync goes only if another one stays that is, and not from the instance's primary
+    /// Removes a replica. An in-sync replica may be removed only if another remains in sync, and never from the primary
     /// node.
     RemoveReplica {
         /// The disk.
         disk: DiskId,
-        /// The version that the proposer knows.
+        /// The expected version.
         ver: Version,
         /// The replica.
         replica: ReplicaId,
     },
-    /// Makes a disk larger. Every member has grown already.
+    /// Records a disk's larger size, after every member has grown.
     Grow {
         /// The disk.
         disk: DiskId,
-        /// The version that the proposer knows; of a disk without replicas it does not matter.
+        /// The expected version; ignored for a disk without replicas.
         ver: Version,
         /// The new size.
         size_mib: u64,
     },
-    /// The replicas of a disk that are in sync were compared as a whole.
+    /// Records a complete comparison of a disk's in-sync replicas.
     Compared {
         /// The disk.
         disk: DiskId,
         /// Bytes that differ, and were not repaired.
         differing: u64,
     },
-    /// Promotes the replicas on one node whatever the state says about them (protocol, section 11). An operator's word.
+    /// Force-promotes one node's replicas on an operator's command, regardless of the in-sync sets (protocol, section
+    /// 11).
     Force {
         /// The instance.
         instance: InstanceId,
         /// The node.
         node: NodeId,
-        /// Per disk the version up to which that node's replica had followed; its `left` if it is inconsistent.
+        /// For each disk, the last version that the node's replica followed; its `left` if it is inconsistent.
         bases: Vec<(DiskId, Version)>,
-        /// The operator asserts that the node which owns the instance in the state is off.
+        /// Whether the operator asserts that the instance's recorded owner is powered off.
         asserted_off: bool,
     },
 
-    /// Adds to the history what is no command.
+    /// Adds an event to the history without changing anything else.
     Note(Box<Happening>),
 
     /// Queues a job.
     SubmitJob(NewJob),
-    /// Records what happened to a job. Only the master in office may.
+    /// Records a job's progress. Accepted only from the current master.
     RecordJob {
         /// The job.
         job: JobId,
-        /// What happened, in order.
+        /// The changes, in order.
         changes: Vec<JobChange>,
     },
-    /// Asks for the cancellation of a job. One that has not begun ends at once.
+    /// Requests cancellation of a job. A job that has not started ends immediately.
     CancelJob {
         /// The job.
         job: JobId,
     },
-    /// Asks for the end of a job that runs. It fails where it would wait for long, and undoes what it has begun.
+    /// Requests that a running job abort. It fails at its next long wait and rolls back.
     KillJob {
         /// The job.
         job: JobId,
     },
-    /// Takes a finished job out of the queue.
+    /// Removes a finished job from the queue.
     ArchiveJob {
         /// The job.
         job: JobId,
     },
-    /// Gives a job that has not ended another priority.
+    /// Changes the priority of an unfinished job.
     SetPriority {
         /// The job.
         job: JobId,
         /// −20 (first) to 19 (last).
         priority: i8,
     },
-    /// Makes a rule for the queue, or another one in its place. Its watermark is set here.
+    /// Adds or replaces a job filter, and sets its watermark.
     SetFilter {
         /// Its identity.
         id: Uuid,
-        /// It.
+        /// The filter.
         filter: Box<JobFilter>,
     },
-    /// Takes a rule for the queue away.
+    /// Removes a job filter.
     DropFilter {
         /// Its identity.
         id: Uuid,
@@ -490,12 +495,12 @@ pub enum Command {
     ChangeUser {
         /// The user's name.
         user: String,
-        /// What is done.
+        /// The change.
         change: crate::user::UserChange,
-        /// Who asked for it.
+        /// The requesting user.
         by: String,
     },
-    /// Until then instances that ended although they should run are left alone; `None`: they are seen to again.
+    /// Suspends automatic restarts of stopped instances until the given time; `None` resumes them.
     PauseWatcher(Option<Timestamp>),
     /// Raises the feature level (protocol, section 15). No job may be in progress.
     SetLevel {
@@ -509,19 +514,19 @@ pub enum Command {
 /// A batch of commands, accepted or rejected as a whole: one log entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Proposal {
-    /// Incarnation in which it was made. Another one than the state's is rejected.
+    /// The proposer's incarnation. The proposal is rejected if the state's differs.
     pub incarnation: Incarnation,
-    /// Term of the office in which it was made, for what only the master may do. Another one is rejected, so that what an
-    /// old master had under way can't take effect under the new one.
+    /// The proposer's master term, for commands that only the master may issue. Any other term is rejected, so that a
+    /// former master's in-flight proposals cannot take effect under its successor.
     pub office: Option<u64>,
-    /// Time of the proposer.
+    /// The proposer's wall-clock time.
     pub at: Timestamp,
-    /// What to do.
+    /// The commands, in order.
     pub commands: Vec<Command>,
 }
 
 impl Proposal {
-    /// Whether it leaves the configuration as it is, which is everything but the jobs. Most entries of a log do.
+    /// Returns whether the proposal changes nothing but jobs, as most Raft log entries do.
     pub fn is_only_about_jobs(&self) -> bool {
         use Command::{ArchiveJob, RecordJob, SubmitJob};
         self.commands.iter().all(|command| matches!(command, SubmitJob(_) | RecordJob { .. } | ArchiveJob { .. }))

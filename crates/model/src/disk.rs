@@ -1,4 +1,4 @@
-//! Mirrored disks: what the cluster agrees on about each (protocol, sections 2 and 3).
+//! The replicated record of each mirrored disk (protocol, sections 2 and 3).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{NodeId, ReplicaId, RunId, Timestamp, Uuid};
 use crate::instance::NodeLife;
 
-/// Most replicas that a disk can have: the number of slots.
+/// Maximum number of replicas of a disk, which is the number of slots.
 pub const MAX_REPLICAS: usize = 3;
 
-/// Generation of a disk: grows with each change of its primary. Ordered as a pair.
+/// Epoch of a disk, incremented whenever its primary changes. Ordered lexicographically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Epoch {
     /// The cluster's incarnation in which it began.
@@ -26,8 +26,8 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// Version of a disk's configuration: grows with every accepted command on the disk, also with one that changes nothing
-/// else. Ordered as a pair.
+/// Version of a disk's configuration, incremented by every accepted command on the disk, even one that changes nothing
+/// else. Ordered lexicographically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Version {
     /// The cluster's incarnation in which it was reached.
@@ -37,7 +37,7 @@ pub struct Version {
 }
 
 impl Version {
-    /// The one after it.
+    /// Returns the following version.
     pub fn next(self) -> Self {
         Self { n: self.n, v: self.v + 1 }
     }
@@ -49,96 +49,98 @@ impl fmt::Display for Version {
     }
 }
 
-/// By which rules a disk's primary goes on alone (protocol, section 7).
+/// The rules under which a disk's primary may continue without a peer (protocol, section 7).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MirrorMode {
-    /// Three voters or more: nothing is acknowledged alone before the log says so.
+    /// With three or more voters: no write is acknowledged without a member until the Raft log has outdated that
+    /// member.
     Strict,
-    /// Everything else: the primary may go on alone without the log where it is told to, and an operator decides what
-    /// happens to an instance whose node is gone.
+    /// Otherwise: the primary may, if so configured, continue alone without the Raft log, and an operator decides what
+    /// happens to the instances of a lost node.
     #[default]
     Manual,
 }
 
-/// One node's copy of a mirrored disk.
+/// One node's replica of a mirrored disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MirrorReplica {
-    /// The node that has it.
+    /// The node that holds the replica.
     pub node: NodeId,
     /// Its place in the other replicas' bitmaps: 0 to 2, unique within the disk.
     pub slot: u8,
-    /// Set while it is a member of the in-sync set: the node's boot when it became one. With a newer boot the member is
-    /// *shaken*: it may have lost writes that were not flushed.
+    /// The node's boot id when the replica joined the in-sync set; `None` for a non-member. A member whose node has
+    /// rebooted since is *shaken*: it may have lost unflushed writes.
     pub member: Option<String>,
     /// The last version in which it was a member.
     pub left: Version,
 }
 
-/// A forced promotion: what was acknowledged between these two versions anywhere else is a fork.
+/// A forced promotion. Writes that another replica acknowledged between these two versions constitute a split brain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forced {
-    /// Up to which version the promoted replica had followed.
+    /// The last version that the promoted replica had followed.
     pub base: Version,
-    /// The version that the promotion made.
+    /// The version that the promotion created.
     pub at: Version,
 }
 
-/// The newest comparison of a disk's replicas.
+/// The latest comparison of a disk's replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Comparison {
-    /// When it ended.
+    /// Completion time.
     pub at: Timestamp,
-    /// Bytes that differ between replicas since; what was repaired does not count.
+    /// Bytes that differ between the replicas, excluding those repaired.
     pub differing: u64,
 }
 
-/// A disk that the kernel's DRBD replicates, and not this program: as what the kernels know it.
+/// Parameters of a disk that is replicated by the kernel's DRBD instead of the built-in mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KernelDrbd {
-    /// Number of its device on both nodes: `/dev/drbd<minor>`. No two disks of the cluster have the same; it is chosen when
-    /// the disk gets into the state.
+    /// Minor number of `/dev/drbd<minor>` on both nodes. Unique in the cluster, and assigned when the disk is added to
+    /// the state.
     pub minor: u32,
-    /// The TCP port on which the nodes' kernels talk about it.
+    /// TCP port for replication.
     pub port: u16,
-    /// What they prove to each other that they know.
+    /// Shared secret for peer authentication.
     pub secret: Uuid,
 }
 
 impl KernelDrbd {
-    /// The port of the device with the number 0; Ganeti's, too.
+    /// The port of minor 0, as in Ganeti.
     const FIRST_PORT: u16 = 11_000;
-    /// So many ports are for these disks, and so there can be no more of them.
+    /// Size of the port range, and hence the maximum number of such disks.
     const MOST: u16 = 4_000;
 
-    /// One with the lowest number that is free, if there is one.
+    /// Assigns the lowest free minor number and its port. Returns `None` if none is free.
     pub(crate) fn numbered(self, used: &BTreeSet<u32>) -> Option<Self> {
         let number = (0..Self::MOST).find(|number| !used.contains(&u32::from(*number)))?;
         Some(Self { minor: number.into(), port: Self::FIRST_PORT + number, ..self })
     }
 }
 
-/// What the cluster agrees on about a mirrored disk.
+/// The replicated record of a mirrored disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mirror {
     /// Its mode.
     pub mode: MirrorMode,
-    /// Its generation.
+    /// Its epoch.
     pub epoch: Epoch,
     /// Version of this record.
     pub ver: Version,
-    /// The node that serves the guest, in which of its lives.
+    /// The node and generation that serve the guest.
     pub primary: Option<NodeLife>,
     /// The run that may write.
     pub run: Option<RunId>,
-    /// After forced recovery: the in-sync set proves nothing, only [`Force`](crate::Command::Force) promotes.
+    /// Set after forced recovery: the in-sync set cannot be trusted, and only [`Force`](crate::Command::Force) promotes
+    /// a replica.
     pub doubtful: bool,
     /// The replicas.
     pub replicas: BTreeMap<ReplicaId, MirrorReplica>,
     /// Forced promotions, in order.
     #[serde(default)]
     pub forces: Vec<Forced>,
-    /// When its replicas were last compared, and whether they were equal.
+    /// Result of the latest comparison of the replicas.
     #[serde(default)]
     pub compared: Option<Comparison>,
     /// Set if the kernel's DRBD replicates it.
@@ -147,8 +149,8 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// A new disk: nobody's, all its replicas (node and its boot) in sync, because they all read as zeroes.
-    /// [`AddInstance`](crate::Command::AddInstance) puts the incarnation into its numbers.
+    /// Creates a disk without a primary. All replicas, given with node and boot id, start in sync because they read as
+    /// zeroes. [`AddInstance`](crate::Command::AddInstance) sets the incarnation in the epoch and version.
     pub fn new(mode: MirrorMode, replicas: impl IntoIterator<Item = (ReplicaId, NodeId, String)>) -> Self {
         let replicas = replicas.into_iter().zip(0u8..).map(|((rid, node, boot), slot)| {
             (rid, MirrorReplica { node, slot, member: Some(boot), left: Version::default() })
@@ -167,7 +169,7 @@ impl Mirror {
         }
     }
 
-    /// The in-sync set: the replicas that hold every acknowledged write.
+    /// Returns the in-sync set: the replicas that hold every acknowledged write.
     pub fn in_sync(&self) -> BTreeSet<ReplicaId> {
         self.replicas.iter().filter(|(_, replica)| replica.member.is_some()).map(|(rid, _)| *rid).collect()
     }
@@ -177,7 +179,7 @@ impl Mirror {
         self.replicas.get(&rid).is_some_and(|replica| replica.member.is_some())
     }
 
-    /// A node's replica.
+    /// Returns the replica on `node`.
     pub fn replica_on(&self, node: NodeId) -> Option<(ReplicaId, &MirrorReplica)> {
         self.replicas.iter().find(|(_, replica)| replica.node == node).map(|(rid, replica)| (*rid, replica))
     }
@@ -188,39 +190,39 @@ impl Mirror {
     }
 }
 
-/// A live migration under way: exactly one of [`Handover`](crate::Command::Handover) and
-/// [`Cancel`](crate::Command::Cancel) ends it.
+/// A live migration in progress, ended by exactly one of [`Handover`](crate::Command::Handover) and
+/// [`Cancel`](crate::Command::Cancel).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Migration {
     /// Its identity.
     pub id: Uuid,
-    /// Where the instance moves.
+    /// The target node.
     pub to: NodeLife,
-    /// The run that it will have there.
+    /// The instance's run on the target node.
     pub run: RunId,
 }
 
-/// Why a command on a mirrored disk was refused, as its primary needs to tell apart.
+/// The reasons for rejecting a command on a mirrored disk that its primary must distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DiskRejection {
-    /// The disk's record has changed since: read it, and propose anew if there still is need.
+    /// The disk's record has changed. The primary must reread it, and propose again if still necessary.
     #[error("the disk's configuration is at version {now}, the command was made for {then}")]
     VersionMoved {
-        /// The state's.
+        /// The current version.
         now: Version,
-        /// The command's.
+        /// The version in the command.
         then: Version,
     },
-    /// The proposer is the primary no more: another epoch has begun, or the disk has no primary.
+    /// The proposer is no longer the primary: a new epoch has begun, or the disk has no primary.
     #[error("the disk is in epoch {now}; the primary of epoch {then} has been replaced")]
     Deposed {
-        /// The state's.
+        /// The current epoch.
         now: Epoch,
-        /// The command's.
+        /// The epoch in the command.
         then: Epoch,
     },
-    /// The proposer's life has ended.
+    /// The proposer's generation has ended.
     #[error("node {} made this request in generation {}, which has ended", .0.node, .0.life)]
     LifeEnded(NodeLife),
 }

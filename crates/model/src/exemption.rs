@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
 
-/// What `cardume ha set` changes.
+/// The settings of `cardume ha set`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HaSettings {
-    /// Seconds that a majority which has just formed waits for the other nodes before it declares them dead (L11).
+    /// Seconds that a newly formed majority waits for the other nodes before declaring them dead (L11).
     pub grace_s: u32,
-    /// Seconds of a voter's absence after which nodes are exempted. `None`: they never are.
+    /// Seconds that a voter must be absent before nodes are exempted. `None` disables exemptions.
     pub exempt_after_s: Option<u32>,
 }
 
 impl HaSettings {
-    /// The valid values of both.
+    /// The valid range of both settings.
     pub const SECONDS: RangeInclusive<u32> = 0..=3600;
 
     pub(crate) fn is_default(&self) -> bool {
@@ -31,10 +31,11 @@ impl Default for HaSettings {
     }
 }
 
-/// The nodes that are not declared dead automatically, so that they need not pause their guests when their lease ends.
+/// The nodes that are not declared dead automatically, and therefore need not pause their guests when their lease
+/// expires.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Exemptions {
-    /// Grows with every change. A node tells old news from new by it.
+    /// Incremented by every change, so that a node can recognize stale information.
     serial: u64,
     nodes: BTreeMap<NodeId, Exemption>,
 }
@@ -48,7 +49,7 @@ pub enum Exemption {
         /// The voters whose absence is the reason.
         absent: BTreeSet<NodeId>,
     },
-    /// The node is to enforce its lease again, and has not confirmed that yet.
+    /// The node must enforce its lease again, but has not yet confirmed that it does.
     Revoked {
         /// [`Exemptions::serial`] of the revocation, which the confirmation has to name.
         serial: u64,

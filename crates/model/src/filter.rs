@@ -1,4 +1,4 @@
-//! Rules for the job queue: which jobs wait, and which are refused.
+//! Job filters: rules that pause, reject or rate-limit jobs.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,21 +9,21 @@ use serde_json::Value;
 
 use crate::ids::JobId;
 
-/// What becomes of a job that a rule is about.
+/// The action for a job that matches a filter.
 ///
-/// As in Ganeti it is written `"PAUSE"` or `["RATE_LIMIT", 10]`.
+/// Serialized as in Ganeti: `"PAUSE"` or `["RATE_LIMIT", 10]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "Value", into = "Value")]
 pub enum FilterAction {
-    /// It is run; no further rule counts.
+    /// Run the job and skip the remaining filters.
     Accept,
-    /// It stays in the queue.
+    /// Keep the job queued.
     Pause,
-    /// It is refused.
+    /// Reject the job.
     Reject,
-    /// The next rule decides.
+    /// Evaluate the next filter.
     Continue,
-    /// It waits while so many others that the rule is about run.
+    /// Keep the job queued while this many matching jobs are running.
     RateLimit(u32),
 }
 
@@ -81,18 +81,19 @@ impl TryFrom<Value> for FilterAction {
     }
 }
 
-/// A rule for the job queue. Rules are asked by ascending priority, watermark and identity.
+/// A job filter. Filters are evaluated in ascending order of priority, watermark and identity.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobFilter {
-    /// Lower ones first.
+    /// Lower values are evaluated first.
     pub priority: u32,
-    /// What has to hold of a job, each of `["jobid", …]`, `["opcode", …]`, `["reason", …]`; none: anything does.
+    /// Conditions that a job must all meet, each `["jobid", …]`, `["opcode", …]` or `["reason", …]`. An empty list
+    /// matches every job.
     pub predicates: Vec<Value>,
-    /// What becomes of it.
+    /// The action for a matching job.
     pub action: FilterAction,
-    /// The highest number of a job when the rule was made.
+    /// The highest job id when the filter was created.
     pub watermark: JobId,
-    /// Why there is the rule: `[source, reason, time]` each.
+    /// The reason trail: a list of `[source, reason, time]`.
     #[serde(default)]
     pub reason_trail: Vec<Value>,
 }

@@ -14,17 +14,17 @@ use crate::policy::{OwnPolicy, PolicyChange};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AllocPolicy {
-    /// Yes.
+    /// Use the group.
     #[default]
     Preferred,
-    /// Only when no preferred group has room.
+    /// Use the group only if no preferred group has capacity.
     LastResort,
-    /// Never.
+    /// Never use the group.
     Unallocable,
 }
 
 impl AllocPolicy {
-    /// Ganeti's word.
+    /// Returns Ganeti's name for the policy.
     pub fn word(self) -> &'static str {
         match self {
             AllocPolicy::Preferred => "preferred",
@@ -50,18 +50,18 @@ pub struct Group {
     /// The part of the instance policy that differs from the cluster's.
     #[serde(default)]
     pub ipolicy: OwnPolicy,
-    /// When it was made.
+    /// Creation time.
     pub ctime: Timestamp,
-    /// When it was last changed.
+    /// Time of the last modification.
     pub mtime: Timestamp,
-    /// Grows with each change.
+    /// Incremented by each modification.
     pub serial_no: u64,
     /// Its tags.
     #[serde(default)]
     pub tags: BTreeSet<String>,
 }
 
-/// A change of [`Group`]; absent fields stay.
+/// A change of [`Group`]; absent fields are left unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct GroupChange {
     /// See [`Group::name`].
@@ -70,7 +70,7 @@ pub struct GroupChange {
     /// See [`Group::alloc_policy`].
     #[serde(default)]
     pub alloc_policy: Option<AllocPolicy>,
-    /// Parameters of disk templates to set (`Some`) or to give back to the cluster's (`None`).
+    /// Disk template parameters to set (`Some`) or reset to the cluster's value (`None`).
     #[serde(default)]
     pub diskparams: BTreeMap<DiskTemplate, BTreeMap<String, Option<ParamValue>>>,
     /// See [`Group::ipolicy`].
@@ -79,10 +79,10 @@ pub struct GroupChange {
     /// Tags to add.
     #[serde(default)]
     pub add_tags: BTreeSet<String>,
-    /// Tags to take away.
+    /// Tags to remove.
     #[serde(default)]
     pub remove_tags: BTreeSet<String>,
-    /// Node parameters to set (`Some`) or to give back to the level above (`None`).
+    /// Node parameters to set (`Some`) or reset to the cluster's value (`None`).
     #[serde(default)]
     pub ndparams: BTreeMap<String, Option<ParamValue>>,
 }

@@ -1,7 +1,7 @@
-//! What happened to nodes and instances, and on what evidence it was decided: what `cardume why` tells.
+//! The history of node and instance events, with the evidence for each decision. `cardume why` reports it.
 //!
-//! Most records are made where commands are applied, so that nothing is decided without one; what is no command is
-//! brought by [`Command::Note`](crate::Command::Note).
+//! Most records are added while a command is applied, so no decision can lack one. Other events arrive through
+//! [`Command::Note`](crate::Command::Note).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{InstanceId, Life, NodeId, RunId, Timestamp};
 
-/// Most records that are kept; the oldest go first.
+/// Maximum number of records; the oldest are dropped first.
 pub const MAX_RECORDS: usize = 1000;
 
 /// The newest records, oldest first.
@@ -32,45 +32,45 @@ impl History {
     }
 }
 
-/// One thing that happened.
+/// One event, with its time and the master at that time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Record {
-    /// When, by the clock of who proposed it.
+    /// Time by the proposer's clock.
     pub at: Timestamp,
-    /// Term of the master in office.
+    /// The master term.
     pub term: u64,
-    /// The master in office.
+    /// The master.
     pub master: Option<NodeId>,
-    /// What.
+    /// The event.
     pub what: Happening,
 }
 
-/// What can happen. Names stand beside numbers: objects may be gone when somebody asks.
+/// An event in the history. Names are stored with ids because the object may be gone when the history is read.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Happening {
-    /// Another master took office.
+    /// A node became master.
     Office {
-        /// It.
+        /// The new master.
         node: NodeId,
     },
-    /// A node's life was declared dead.
+    /// A node was declared dead.
     NodeDead {
         /// The node.
         node: NodeId,
-        /// Its life.
+        /// The generation that ended.
         life: Life,
-        /// Why that was safe.
+        /// Evidence that this was safe.
         evidence: Evidence,
     },
-    /// A dead node surely runs nothing any more.
+    /// A dead node was fenced.
     NodeOff {
         /// The node.
         node: NodeId,
-        /// How that is known.
+        /// Evidence of the fencing.
         evidence: Evidence,
     },
-    /// A node's life ended as planned.
+    /// A node shut down cleanly.
     NodeLeft {
         /// The node.
         node: NodeId,
@@ -87,7 +87,7 @@ pub enum Happening {
         /// Whether it was shut down.
         on: bool,
     },
-    /// A guest was shut down for a planned absence of its node, and is started when that is over.
+    /// A guest was shut down for a planned outage of its node, to be restarted afterwards.
     ShutDown {
         /// The instance.
         instance: InstanceId,
@@ -96,20 +96,20 @@ pub enum Happening {
         /// The node.
         node: NodeId,
     },
-    /// A node began a life.
+    /// A node started a new generation.
     NodeJoined {
         /// The node.
         node: NodeId,
-        /// Its new life.
+        /// The new generation.
         life: Life,
-        /// Whether the old life was declared dead before.
+        /// Whether the previous generation had been declared dead.
         was_dead: bool,
     },
-    /// A node is armed from now on, or not any more.
+    /// A node was armed or disarmed.
     Armed {
         /// The node.
         node: NodeId,
-        /// Whether it is.
+        /// Whether it is now armed.
         armed: bool,
     },
     /// A node was exempted from its lease, or the reason for that has changed.
@@ -124,39 +124,40 @@ pub enum Happening {
         /// The node.
         node: NodeId,
     },
-    /// An instance whose node's life had ended was given to another node, or to the same in its new life.
+    /// An instance whose owner's generation had ended was assigned to another node, or to the same node's new
+    /// generation.
     TakenOver {
         /// The instance.
         instance: InstanceId,
         /// Its name.
         name: String,
-        /// The node that had it.
+        /// The previous owner.
         from: NodeId,
-        /// The node that has it.
+        /// The new owner.
         to: NodeId,
         /// Its new run.
         run: RunId,
-        /// Why that node: for people, one sentence.
+        /// One sentence on why this node was chosen.
         reason: String,
     },
-    /// An instance whose node's life had ended stays where it was.
+    /// An instance whose owner's generation had ended could not be taken over.
     NotTakenOver {
         /// The instance.
         instance: InstanceId,
         /// Its name.
         name: String,
-        /// Why: for people, one sentence.
+        /// The reason, in one sentence.
         reason: String,
     },
-    /// A run that was taken over, or restarted, runs.
+    /// A guest started after a takeover or restart.
     Started {
         /// The instance.
         instance: InstanceId,
         /// Its name.
         name: String,
-        /// Where.
+        /// The node.
         node: NodeId,
-        /// Which run.
+        /// The run.
         run: RunId,
     },
     /// A run was started without a CD, because its node could not read the image.
@@ -165,72 +166,72 @@ pub enum Happening {
         instance: InstanceId,
         /// Its name.
         name: String,
-        /// Where.
+        /// The node.
         node: NodeId,
-        /// Which run.
+        /// The run.
         run: RunId,
         /// The image.
         path: String,
     },
-    /// A run that was taken over, or restarted, did not start.
+    /// A guest failed to start after a takeover or restart.
     NotStarted {
         /// The instance.
         instance: InstanceId,
         /// Its name.
         name: String,
-        /// Where.
+        /// The node.
         node: NodeId,
-        /// Which run.
+        /// The run.
         run: RunId,
-        /// What its node said.
+        /// The node's error message.
         reason: String,
     },
-    /// A guest ended that should run.
+    /// A guest stopped unexpectedly.
     Crashed {
         /// The instance.
         instance: InstanceId,
         /// Its name.
         name: String,
-        /// Where.
+        /// The node.
         node: NodeId,
-        /// Which run.
+        /// The run.
         run: RunId,
-        /// How, as the hypervisor saw it.
+        /// The cause, as reported by the hypervisor.
         how: String,
-        /// What is done about it: for people, one sentence.
+        /// One sentence on the action taken.
         decision: String,
     },
-    /// An instance moved by an operator's job: handed over alive, or given to another node by a start there.
+    /// An operator's job moved an instance, by live migration or by starting it on another node.
     Moved {
         /// The instance.
         instance: InstanceId,
         /// Its name.
         name: String,
-        /// From where.
+        /// The source node.
         from: NodeId,
-        /// Where to.
+        /// The target node.
         to: NodeId,
-        /// Whether it went on running.
+        /// Whether the guest kept running.
         live: bool,
     },
-    /// An operator promoted the replicas on a node, whatever the state said about them.
+    /// An operator force-promoted the replicas on a node.
     Forced {
         /// The instance.
         instance: InstanceId,
         /// Its name.
         name: String,
-        /// The node that had it, if one did.
+        /// The previous owner, if any.
         from: Option<NodeId>,
-        /// The node that has it.
+        /// The new owner.
         to: NodeId,
     },
-    /// A mirrored disk goes on without some of its replicas.
+    /// Replicas left the in-sync set of a mirrored disk.
     Outdated {
         /// The instance.
         instance: InstanceId,
         /// Its name.
         name: String,
-        /// Which of its disks.
+        /// Index of the disk.
         index: usize,
         /// The nodes of the replicas that left.
         nodes: Vec<NodeId>,
@@ -241,7 +242,7 @@ pub enum Happening {
         instance: InstanceId,
         /// Its name.
         name: String,
-        /// Which of its disks.
+        /// Index of the disk.
         index: usize,
         /// The replica's node.
         node: NodeId,
@@ -250,12 +251,12 @@ pub enum Happening {
     UserChanged {
         /// The user's name.
         user: String,
-        /// What was done, for people.
+        /// Human-readable description of the change.
         change: String,
-        /// Who asked for it.
+        /// The requesting user.
         by: String,
     },
-    /// Forced recovery: a node goes on alone, in a new incarnation of the cluster.
+    /// Forced recovery: one node continues alone, in a new incarnation of the cluster.
     Founded {
         /// The node.
         node: NodeId,
@@ -271,41 +272,41 @@ pub enum Happening {
     },
 }
 
-/// Why a node's life could be declared dead: why its lease had surely run out, or it was surely off.
+/// Evidence that a node's lease has expired, or that the node is fenced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Evidence {
-    /// No round that could have granted it a lease began for longer than a lease lasts (rule L7).
+    /// No round that could have renewed the node's lease began for longer than a lease lasts (L7).
     LeaseEnded {
-        /// How long before the decision the last such round had begun, milliseconds.
+        /// Milliseconds from the start of the last such round to the decision.
         silent_ms: u64,
-        /// How long it had to be, `W`, milliseconds.
+        /// The required wait `W`, in milliseconds.
         wait_ms: u64,
-        /// Whether that round was one of an older master, as the voters remember it (rule L6).
+        /// Whether that round belonged to an earlier master, as reported by the voters (L6).
         of_older_master: bool,
-        /// The voters that confirmed at that time that this master leads.
+        /// The voters that confirmed this master's leadership at the time.
         voters: Vec<NodeId>,
     },
-    /// The machine has another boot.
+    /// The machine has rebooted.
     NewBoot {
-        /// It.
+        /// The new boot id.
         boot: String,
     },
-    /// An operator asserted it.
+    /// An operator asserted that the machine is off.
     AssertedOff,
-    /// It was switched off from outside, and that was confirmed.
+    /// A fence agent powered the machine off and confirmed it.
     Fenced {
-        /// By which program.
+        /// The fence agent.
         agent: String,
     },
-    /// It was silent, and its fence agent said that it is off.
+    /// The node was unresponsive, and its fence agent reported it powered off.
     FoundOff {
-        /// Which program.
+        /// The fence agent.
         agent: String,
     },
-    /// Its watchdog was not fed for longer than that lets a machine run.
+    /// The node's watchdog was not fed for longer than its timeout.
     Watchdog {
-        /// Its time, seconds.
+        /// The watchdog timeout.
         seconds: u32,
     },
 }

@@ -1,4 +1,4 @@
-//! Identities. A name can be given anew to another thing; an identity never is.
+//! Identifiers. Unlike names, they are never reused.
 
 use std::fmt;
 
@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use uuid::Uuid;
 
-/// Microseconds since 1970-01-01 00:00 UTC, read by the proposer. For display and logs, and to count how often a guest
-/// crashed lately; what is safe does not depend on it.
+/// Microseconds since the Unix epoch, by the proposer's clock. Used for display, logs and counting recent guest
+/// crashes; safety never depends on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Timestamp(pub u64);
@@ -40,8 +40,8 @@ macro_rules! numbered {
 }
 
 numbered! {
-    /// Number of a node: also its id in Raft. Counts up for the life of the cluster and is never given twice, because
-    /// a voter that comes back under an old number with an empty log could vote twice.
+    /// Id of a node, also used in Raft. Never reused, because a voter that returned under an old id with an empty log
+    /// could vote twice.
     NodeId
 }
 numbered! {
@@ -49,11 +49,12 @@ numbered! {
     JobId
 }
 numbered! {
-    /// Number given to a node for one boot of its kernel; never given twice. Zero: the node has not joined yet.
+    /// Generation of a node: assigned when it joins, and ended by a reboot or by being declared dead. Never reused;
+    /// zero before the first join.
     Life
 }
 numbered! {
-    /// One start of one instance. Never given twice; the names of its sockets and exports contain it.
+    /// One start of one instance. Never reused; part of the names of the instance's sockets and exports.
     RunId
 }
 

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Uuid;
 
-/// Incarnation of a cluster. `n` grows at each forced recovery and `id` is random, so that two recoveries made apart
-/// from each other are told from one another: same `n` with another `id` is a *fork*, and both refuse each other.
+/// Incarnation of a cluster. Each forced recovery increments `n` and draws a random `id`, which distinguishes two
+/// independent recoveries: the same `n` with a different `id` is a *fork*, and the two sides refuse each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Incarnation {
     /// 1 for a new cluster; one more for every forced recovery. 0 only before `init`.
@@ -15,18 +15,18 @@ pub struct Incarnation {
 }
 
 impl Incarnation {
-    /// The first incarnation of a cluster.
+    /// Returns the first incarnation of a cluster.
     pub fn first(id: Uuid) -> Self {
         Self { n: 1, id }
     }
 
-    /// Whether the two can't both be true of one cluster.
+    /// Returns whether the two incarnations are a fork.
     pub fn forks_from(&self, other: &Incarnation) -> bool {
         self.n == other.n && self.id != other.id
     }
 }
 
-/// Where an incarnation ended: the last log entry that was adopted by the one after it.
+/// The end of an incarnation: the last Raft log entry that its successor adopted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForkPoint {
     /// Raft term of the entry.

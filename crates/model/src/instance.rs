@@ -1,4 +1,4 @@
-//! Instances (virtual machines), their disks and network interfaces.
+//! Instances (virtual machines), their disks and NICs.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,29 +11,29 @@ use crate::disk::{Migration, Mirror};
 use crate::ids::{DiskId, InstanceId, JobId, Life, NetworkId, NodeId, RunId, Timestamp, Uuid};
 use crate::params::Params;
 
-/// A node in one of its lives: what owns an instance. When the life ends, the ownership is void.
+/// A node in a specific generation. Instances are owned by these, so ownership lapses when the generation ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeLife {
     /// The node.
     pub node: NodeId,
-    /// Its life at that time.
+    /// The node's generation.
     pub life: Life,
 }
 
-/// What the administrator wants of an instance.
+/// The state that the administrator has requested for an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AdminState {
-    /// It shall run.
+    /// Running.
     Up,
-    /// It shall not run.
+    /// Stopped.
     Down,
-    /// It shall not run, and no memory is kept free for it.
+    /// Stopped, with no memory reserved.
     Offline,
 }
 
 impl AdminState {
-    /// Ganeti's word.
+    /// Returns Ganeti's name for the state.
     pub fn word(self) -> &'static str {
         match self {
             AdminState::Up => "up",
@@ -51,7 +51,7 @@ pub enum DiskTemplate {
     Diskless,
     /// A file on one node.
     File,
-    /// A file in a folder that all nodes share.
+    /// A file in a directory that all nodes share.
     SharedFile,
     /// Mirrored between nodes.
     Drbd,
@@ -60,17 +60,17 @@ pub enum DiskTemplate {
 }
 
 impl DiskTemplate {
-    /// Every template, in the order in which users see them. The first one is the usual one of a new cluster.
+    /// All templates, in display order. The first is the default of a new cluster.
     pub const ALL: [DiskTemplate; 5] =
         [DiskTemplate::Drbd, DiskTemplate::File, DiskTemplate::Diskless, DiskTemplate::SharedFile, DiskTemplate::Plain];
 
-    /// Whether every node can run an instance with what it has of this template. Nothing but its owner's lease keeps two nodes
-    /// from running it at the same time (class C; protocol, 8.5).
+    /// Returns whether any node can run an instance of this template. Only the owner's lease then prevents two nodes
+    /// from running it at once (class C; protocol, 8.5).
     pub fn is_anywhere(self) -> bool {
         matches!(self, DiskTemplate::Diskless | DiskTemplate::SharedFile)
     }
 
-    /// Its name in commands and in the API.
+    /// Returns the name used in commands and the API.
     pub fn name(self) -> &'static str {
         match self {
             DiskTemplate::Diskless => "diskless",
@@ -103,10 +103,10 @@ impl FromStr for DiskTemplate {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DiskAccess {
-    /// It may read and write.
+    /// Read-write.
     #[default]
     Rw,
-    /// It may only read.
+    /// Read-only.
     Ro,
 }
 
@@ -121,9 +121,9 @@ pub struct Disk {
     pub size_mib: u64,
     /// Whether the guest may write.
     pub access: DiskAccess,
-    /// When it was made.
+    /// Creation time.
     pub ctime: Timestamp,
-    /// What the cluster agrees on about its replicas; only of a mirrored disk.
+    /// The replication record, if the disk is mirrored.
     #[serde(default)]
     pub mirror: Option<Mirror>,
     /// Its volume group, if that is not the cluster's.
@@ -145,10 +145,10 @@ pub struct Nic {
     pub uuid: Uuid,
     /// A name given by the administrator.
     pub name: Option<String>,
-    /// Hardware address, lower case.
+    /// MAC address, in lower case.
     pub mac: String,
-    /// Address that the guest is told to use. In a change, [`POOL`](crate::network::POOL) stands for the lowest one that is
-    /// free in its network.
+    /// IP address assigned to the guest. In a change, [`POOL`](crate::network::POOL) selects the lowest free address of
+    /// the network.
     pub ip: Option<String>,
     /// The IP network that it is in.
     #[serde(default)]
@@ -158,18 +158,18 @@ pub struct Nic {
     pub params: Params,
 }
 
-/// Whether an instance is complete.
+/// Provisioning state of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Provision {
-    /// A job is making it. It is started, changed or removed by that job alone; if the job fails, it goes.
+    /// Being created. Only this job may start, modify or remove the instance; it is removed if the job fails.
     Creating(JobId),
-    /// It is complete.
+    /// Fully provisioned.
     Ready,
-    /// A job copies its content into these disks. It is started, changed or removed by that job alone; the disks that it had
-    /// before are kept until the copy is complete, and are its disks again if the job fails.
+    /// Being copied to new disks. Only this job may start, modify or remove the instance. The old disks are kept until
+    /// the copy completes, and restored if the job fails.
     Converting(JobId),
-    /// A job is taking it away.
+    /// Being removed by this job.
     Removing(JobId),
 }
 
@@ -180,26 +180,26 @@ pub struct Instance {
     pub id: InstanceId,
     /// Its name, unique in the cluster.
     pub name: String,
-    /// Whether it is complete.
+    /// Provisioning state.
     pub provision: Provision,
-    /// The node that has it, running or not.
+    /// The primary node, whether or not the instance is running.
     pub primary: NodeId,
     /// Nodes that hold further replicas of its disks.
     #[serde(default)]
     pub secondaries: Vec<NodeId>,
-    /// What the administrator wants.
+    /// The requested state.
     pub want: AdminState,
-    /// The node that may run it now, in which of its lives; committed *before* the hypervisor is started.
+    /// The node and generation allowed to run the instance. Committed *before* the hypervisor is started.
     pub owner: Option<NodeLife>,
-    /// The start that [`Self::owner`] was given it for.
+    /// The run for which [`Self::owner`] was granted.
     pub run: Option<RunId>,
-    /// The live migration that is under way.
+    /// The live migration in progress.
     #[serde(default)]
     pub migration: Option<Migration>,
-    /// A process that stands ready on another node, in case the owner's life ends.
+    /// The standby VM on another node, for use if the owner's generation ends.
     #[serde(default)]
     pub standby: Option<Standby>,
-    /// TCP port of its screen, on whichever node it runs; the cluster gives one to each that can have a screen.
+    /// TCP port of the VNC console, the same on every node. Assigned to each instance that can have one.
     #[serde(default)]
     pub network_port: Option<u16>,
     /// Hypervisor that runs it.
@@ -219,85 +219,85 @@ pub struct Instance {
     pub disk_template: DiskTemplate,
     /// Its disks, in the order in which the guest sees them.
     pub disks: Vec<Disk>,
-    /// Its network interfaces, in the order in which the guest sees them.
+    /// Its NICs, in the order in which the guest sees them.
     pub nics: Vec<Nic>,
-    /// When it was made.
+    /// Creation time.
     pub ctime: Timestamp,
-    /// When its configuration was last changed.
+    /// Time of the last modification.
     pub mtime: Timestamp,
-    /// Grows with each change.
+    /// Incremented by each modification.
     pub serial_no: u64,
     /// Its tags.
     #[serde(default)]
     pub tags: BTreeSet<String>,
 }
 
-/// A process that was made in advance, and stands still until its run is given the instance by a
-/// [`Takeover`](crate::Command::Takeover). It can do nothing before: its disks let it write only then.
+/// A VM created in advance, which stays paused until a [`Takeover`](crate::Command::Takeover) assigns the instance to
+/// its run. Its disks accept no writes before then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standby {
-    /// Where it stands.
+    /// The standby node.
     pub to: NodeLife,
     /// The run that the instance will have there.
     pub run: RunId,
 }
 
-/// Other disks for an instance, stored in another way.
+/// Replacement disks for an instance, possibly of another template.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewStorage {
     /// See [`Instance::disk_template`].
     pub template: DiskTemplate,
     /// See [`Instance::disks`].
     pub disks: Vec<Disk>,
-    /// See [`Instance::primary`]; `None`: the same.
+    /// See [`Instance::primary`]; `None` leaves it unchanged.
     #[serde(default)]
     pub primary: Option<NodeId>,
     /// See [`Instance::secondaries`].
     pub secondaries: Vec<NodeId>,
 }
 
-/// A change of an instance's configuration; absent fields stay.
+/// A change of an instance's configuration; absent fields are left unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct InstanceChange {
-    /// See [`Instance::name`]. Only of an instance that nobody owns.
+    /// See [`Instance::name`]. Requires an instance without an owner.
     #[serde(default)]
     pub name: Option<String>,
     /// See [`Instance::want`].
     pub want: Option<AdminState>,
     /// See [`Instance::provision`].
     pub provision: Option<Provision>,
-    /// One of the secondary nodes, with which the primary node changes places. Only of an instance that nobody owns.
+    /// A secondary node to swap with the primary. Requires an instance without an owner.
     #[serde(default)]
     pub primary: Option<NodeId>,
-    /// Other disks in place of those that it has. Only of an instance that nobody owns.
+    /// Replacement disks. Requires an instance without an owner, unless [`Self::under`] is set.
     #[serde(default)]
     pub storage: Option<NewStorage>,
     /// See [`Instance::os`].
     pub os: Option<String>,
-    /// Hypervisor parameters to set (`Some`) or to give back to the cluster's (`None`).
+    /// Hypervisor parameters to set (`Some`) or reset to the cluster's value (`None`).
     #[serde(default)]
     pub hvparams: std::collections::BTreeMap<String, Option<crate::params::ParamValue>>,
-    /// Back-end parameters likewise.
+    /// Back-end parameters to set or reset.
     #[serde(default)]
     pub beparams: std::collections::BTreeMap<String, Option<crate::params::ParamValue>>,
-    /// Parameters of the operating system likewise.
+    /// OS parameters to set or reset.
     #[serde(default)]
     pub osparams: std::collections::BTreeMap<String, Option<crate::params::ParamValue>>,
-    /// The new list of interfaces.
+    /// The new list of NICs.
     pub nics: Option<Vec<Nic>>,
     /// Tags to add.
     #[serde(default)]
     pub add_tags: BTreeSet<String>,
-    /// Tags to take away.
+    /// Tags to remove.
     #[serde(default)]
     pub remove_tags: BTreeSet<String>,
-    /// The run under which [`Self::storage`] may add disks, which it is given at once, and take away those that its guest has let
-    /// go of. Without it disks change only while nobody owns the instance.
+    /// For hotplug: the run during which [`Self::storage`] may add disks, which that run owns immediately, and remove
+    /// disks that the guest has released.
     pub under: Option<RunId>,
 }
 
 impl InstanceChange {
-    /// Only what is wanted of it changes.
+    /// Returns a change of the admin state only.
     pub fn want(state: AdminState) -> Self {
         Self { want: Some(state), ..Self::default() }
     }

@@ -1,7 +1,7 @@
-//! Jobs: units of work, their opcodes, and the record of every step (docs/internals/architecture.md, "Jobs").
+//! Jobs, their opcodes, and the record of every step.
 //!
-//! A step is recorded before and after it is done. A new master that resumes a job skips the steps that are recorded as
-//! done and repeats the one that was under way; so every step is written to be repeatable.
+//! A step is recorded before and after it executes. A new master that resumes a job skips the completed steps and
+//! repeats the one in progress, so every step must be idempotent.
 
 use std::collections::BTreeMap;
 
@@ -11,25 +11,25 @@ use serde_json::Value;
 use crate::ids::{JobId, Timestamp};
 use crate::shared::SharedList;
 
-/// How many unfinished jobs the queue takes. A constant of the state machine, because all nodes must agree on it.
+/// Maximum number of unfinished jobs. Part of the state machine, because all nodes must agree on it.
 pub const MAX_QUEUED_JOBS: usize = 5000;
 
 /// The user of the jobs with which the cluster restarts instances.
 pub const WATCHER: &str = "watcher";
 
-/// State of a job, derived from its opcodes' (Ganeti's words).
+/// Status of a job, derived from that of its opcodes. The names are Ganeti's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum JobStatus {
-    /// Nobody has looked at it yet.
+    /// Not yet scheduled.
     Queued,
-    /// It waits for locks or for another job.
+    /// Waiting for locks or for another job.
     Waiting,
-    /// It will be cancelled as soon as that is safe.
+    /// To be cancelled as soon as that is safe.
     Canceling,
-    /// It is being carried out.
+    /// Executing.
     Running,
-    /// It was cancelled before it changed anything.
+    /// Cancelled before it changed anything.
     Canceled,
     /// All its opcodes succeeded.
     Success,
@@ -37,11 +37,11 @@ pub enum JobStatus {
     Error,
 }
 
-/// State of an opcode: the same words.
+/// Status of an opcode, with the same values as that of a job.
 pub type OpStatus = JobStatus;
 
 impl JobStatus {
-    /// Ganeti's word.
+    /// Returns Ganeti's name for the status.
     pub fn word(self) -> &'static str {
         match self {
             JobStatus::Queued => "queued",
@@ -54,7 +54,7 @@ impl JobStatus {
         }
     }
 
-    /// Whether nothing more will happen.
+    /// Returns whether the job has finished.
     pub fn is_final(self) -> bool {
         matches!(self, JobStatus::Canceled | JobStatus::Success | JobStatus::Error)
     }
@@ -71,7 +71,7 @@ pub enum LogKind {
 /// A line of an opcode's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LogEntry {
-    /// Number within the job, from 1; a watcher asks for what came after the last one it saw.
+    /// Sequence number within the job, from 1. Clients poll for the entries after the last one they saw.
     pub serial: u64,
     /// When it was written.
     pub at: Timestamp,
@@ -84,18 +84,18 @@ pub struct LogEntry {
 /// A step of an opcode.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Step {
-    /// When it was begun (for the last time).
+    /// Start time of the latest attempt.
     pub begun: Timestamp,
     /// Set once it is done.
     pub done: Option<StepDone>,
 }
 
-/// The end of a [`Step`]. A struct of its own because an output of `null` has to differ from no output in a snapshot.
+/// Completion of a [`Step`]. A separate struct, so that a snapshot distinguishes an output of `null` from no output.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StepDone {
     /// When it was done.
     pub at: Timestamp,
-    /// What the step found out, chose or made. A repetition of the opcode uses it instead of doing the step again.
+    /// The step's result. A resumed opcode uses it instead of repeating the step.
     pub output: Value,
 }
 
@@ -108,7 +108,7 @@ pub struct Op {
     pub summary: String,
     /// Its state.
     pub status: OpStatus,
-    /// What it told the administrator.
+    /// Messages for the administrator.
     pub log: SharedList<LogEntry>,
     /// Its steps, by name.
     pub steps: BTreeMap<String, Step>,
@@ -116,7 +116,7 @@ pub struct Op {
     pub result: Value,
     /// When it was taken from the queue.
     pub start: Option<Timestamp>,
-    /// When it had its locks.
+    /// When it acquired its locks.
     pub exec: Option<Timestamp>,
     /// When it ended.
     pub end: Option<Timestamp>,
@@ -127,15 +127,15 @@ pub struct Op {
 pub struct Job {
     /// Its number.
     pub id: JobId,
-    /// Its opcodes, done one after the other.
+    /// Its opcodes, executed in order.
     pub ops: SharedList<Op>,
     /// Its state.
     pub status: JobStatus,
     /// −20 (first) to 19 (last).
     pub priority: i8,
-    /// Jobs that must have ended before, and in which state.
+    /// Jobs that must finish first, each with its acceptable final statuses.
     pub depends: Vec<(JobId, Vec<JobStatus>)>,
-    /// Who asked for it.
+    /// The submitting user.
     pub user: String,
     /// When it was submitted.
     pub received: Timestamp,
@@ -143,7 +143,7 @@ pub struct Job {
     pub start: Option<Timestamp>,
     /// When it ended.
     pub end: Option<Timestamp>,
-    /// Somebody asked for its cancellation.
+    /// Whether cancellation was requested.
     pub cancel: bool,
     /// Serial of the last line in its log.
     pub log_serial: u64,
@@ -156,10 +156,10 @@ pub struct NewJob {
     pub ops: Vec<(Value, String)>,
     /// −20 (first) to 19 (last).
     pub priority: i8,
-    /// Jobs that must have ended before, and in which state.
+    /// Jobs that must finish first, each with its acceptable final statuses.
     #[serde(default)]
     pub depends: Vec<(JobId, Vec<JobStatus>)>,
-    /// Who asks.
+    /// The submitting user.
     pub user: String,
 }
 
@@ -175,8 +175,8 @@ pub enum JobEnd {
     Canceled,
 }
 
-/// What happened to a job. Recorded by the master that runs it. An opcode goes from queued to waiting to running to its
-/// end, never back; a step that is done stays done.
+/// Progress of a job, recorded by the master that runs it. An opcode only moves forward, from queued through waiting
+/// and running to its end; a completed step stays completed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobChange {
@@ -210,11 +210,11 @@ pub enum JobChange {
         op: usize,
         /// Name of the step.
         step: String,
-        /// What it found out, chose or made.
+        /// The step's result.
         output: Value,
     },
-    /// A step is begun and done by the other commands of the same batch, so it happens exactly once. Its result is what
-    /// those before it [did](crate::Applied).
+    /// A step that consists of the other commands in the same batch, and therefore happens exactly once. Its output is
+    /// the [result](crate::Applied) of the preceding commands.
     Committed {
         /// Index of the opcode.
         op: usize,
@@ -225,7 +225,7 @@ pub enum JobChange {
     Ended {
         /// Index of the opcode.
         op: usize,
-        /// How.
+        /// The outcome.
         end: JobEnd,
     },
 }

@@ -8,10 +8,10 @@ use crate::cluster::LEASE_MS;
 use crate::command::{Applied, Rejection};
 use crate::state::State;
 
-/// How long a lease may last, milliseconds.
+/// Valid lease durations, in milliseconds.
 pub const LEASE_RANGE: RangeInclusive<u32> = 500..=60_000;
 
-/// Leases were shortened, and longer ones that were granted before may not have ended yet.
+/// Marks that the lease duration was shortened, and that longer leases granted earlier may still be valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldLease {
     /// The longest of them, milliseconds.
@@ -37,17 +37,17 @@ pub fn check_lease(lease_ms: u32) -> Result<(), String> {
 }
 
 impl State {
-    /// The length of the leases that are granted now, milliseconds.
+    /// Returns the duration of newly granted leases, in milliseconds.
     pub fn lease_ms(&self) -> u32 {
         self.cluster.as_ref().map_or(LEASE_MS, |cluster| cluster.lease_ms)
     }
 
-    /// The length of the longest lease that a node may hold, milliseconds.
+    /// Returns the duration of the longest lease that a node may still hold, in milliseconds.
     pub fn longest_lease_ms(&self) -> u32 {
         self.lease_ms().max(self.old_lease.map_or(0, |old| old.lease_ms))
     }
 
-    /// Records what may be left of older leases when the length becomes `lease_ms`.
+    /// Records the longer leases that may still be valid when the duration becomes `lease_ms`.
     pub(crate) fn keep_old_lease(&mut self, lease_ms: u32, change: u64) {
         let longest = self.longest_lease_ms();
         self.old_lease = (longest > lease_ms).then_some(OldLease { lease_ms: longest, change });

@@ -25,7 +25,7 @@ use crate::state::State;
 pub struct Level(pub u32);
 
 impl Level {
-    /// The level of the first release, which does not know of levels. A state or a peer that names none has this one.
+    /// The level of the first release, which predates levels. Assumed for a state or peer that states none.
     pub const FIRST: Self = Self(1);
     /// The level of version 0.3.0.
     pub const THIRD: Self = Self(3);
@@ -100,7 +100,7 @@ impl Command {
             | Command::RevokeExemption { .. }
             | Command::EndExemption { .. }
             | Command::SetHa(_) => Level::THIRD,
-            // Its proposer has had every member stamp its store with the new level, which an older build can't do.
+            // The proposer has had every member stamp its store with the new level, which an older build cannot do.
             Command::SetLevel { .. } => Level::FIRST,
             Command::ModifyCluster(change) if change.witness_commands.is_some() => Level::FOURTH,
             Command::ModifyCluster(change) if change.lease_ms.is_some() => Level::THIRD,

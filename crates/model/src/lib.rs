@@ -1,12 +1,12 @@
 //! The replicated state of a cluster, and the commands that change it.
 //!
-//! Everything that must survive the loss of a node and be the same on every voter lives in [`State`]: configuration,
-//! job queue, who owns which instance, who holds the cluster address. It changes only through [`State::apply`], which is
-//! pure and deterministic: the same [`Proposal`]s in the same order give the same state on every node, and each either
-//! takes effect as a whole or is [rejected](Rejection) without a trace. There is no clock, no randomness and no I/O in
-//! this crate; whoever proposes a command puts the time and fresh random ids into it.
+//! [`State`] holds everything that must survive the loss of a node and be identical on every voter: the configuration,
+//! the job queue, and the owners of instances and of the master IP. It changes only through [`State::apply`], which is
+//! pure and deterministic: the same [`Proposal`]s in the same order give the same state on every node, and each one
+//! either takes effect atomically or is [rejected](Rejection) without any effect. This crate has no clock, randomness
+//! or I/O; the proposer supplies the time and any random ids.
 //!
-//! The rules about incarnations, lives, owners and offices are those of the protocol (sections 2, 3 and 7 to 9).
+//! The rules for incarnations, node generations, owners and master terms are in the protocol, sections 2, 3 and 7 to 9.
 
 mod admission;
 mod allowed_paths;

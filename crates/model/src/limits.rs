@@ -12,22 +12,22 @@ use serde::Serialize;
 pub enum Unit {
     /// Bytes.
     Bytes,
-    /// Things, named in the plural: `jobs`, `requests a second`.
+    /// A count of items, named in the plural: `jobs`, `requests a second`.
     Count(&'static str),
 }
 
-/// The largest amount of something that is accepted.
+/// A named upper bound on input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limit {
     /// Its name in messages and in the manual.
     pub name: &'static str,
-    /// The amount.
+    /// The largest accepted amount.
     pub value: usize,
     /// Its unit.
     pub unit: Unit,
 }
 
-/// A refusal that names its limit. The caller puts what was refused before it: `format!("The request {exceeded}")`.
+/// Error for an exceeded limit. The caller prefixes the subject: `format!("The request {exceeded}")`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("exceeds the limit '{}' of {}", .0.name, .0)]
 pub struct Exceeded(pub Limit);
@@ -129,10 +129,10 @@ impl Limit {
         if amount <= self.value { Ok(()) } else { Err(Exceeded(self)) }
     }
 
-    /// Reads text to its end, but stops behind the limit.
+    /// Reads `source` to its end, but no further than the limit.
     ///
     /// # Errors
-    /// Those of the source, or [`io::ErrorKind::FileTooLarge`].
+    /// I/O errors from the source, or [`io::ErrorKind::FileTooLarge`].
     pub fn read_to_string(self, source: impl Read) -> io::Result<String> {
         let mut bytes = Vec::new();
         source.take(self.value as u64 + 1).read_to_end(&mut bytes)?;
@@ -163,7 +163,8 @@ pub fn check_json(text: &[u8]) -> Result<(), Exceeded> {
     JSON_VALUES.check(values)
 }
 
-/// The deepest nesting in a JSON text, and the number of elements and members in it. An empty array or object counts as one.
+/// Returns the maximum nesting depth of a JSON text and its number of elements and members. An empty array or object
+/// counts as one.
 pub(crate) fn json_shape(text: &[u8]) -> (usize, usize) {
     let (mut depth, mut deepest, mut values) = (0_usize, 0, 0);
     let (mut in_string, mut escaped) = (false, false);
@@ -185,7 +186,7 @@ pub(crate) fn json_shape(text: &[u8]) -> (usize, usize) {
     (deepest, values)
 }
 
-/// The length of a value's JSON, without keeping it.
+/// Returns the length of a value's JSON without buffering it.
 pub fn json_size(value: &impl Serialize) -> usize {
     struct Counter(usize);
     impl io::Write for Counter {
@@ -199,7 +200,7 @@ pub fn json_size(value: &impl Serialize) -> usize {
         }
     }
     let mut counter = Counter(0);
-    // What can't be written is refused where it is written.
+    // Serialization errors are reported when the value is actually written.
     let _ = serde_json::to_writer(&mut counter, value);
     counter.0
 }

@@ -1,6 +1,7 @@
-//! IP networks, as in Ganeti: ranges of addresses that interfaces of instances are in, and that the cluster gives out.
+//! IP networks, as in Ganeti: address ranges to which NICs are attached, and from which the cluster allocates
+//! addresses.
 //!
-//! Which addresses are taken is not kept beside the instances: it follows from their interfaces.
+//! Allocations are not stored separately; they are derived from the instances' NICs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,10 +14,10 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{GroupId, Timestamp};
 use crate::params::Params;
 
-/// Shortest and longest prefix of a network with a pool: as in Ganeti, 2^16 addresses at the most and 4 at the least.
+/// Valid prefix lengths for an address pool: from 2^16 down to 4 addresses, as in Ganeti.
 const PREFIXES: std::ops::RangeInclusive<u8> = 16..=30;
 
-/// What stands in place of an address that is to be given out: see [`Nic::ip`](crate::Nic::ip).
+/// Placeholder for an address to allocate from the pool: see [`Nic::ip`](crate::Nic::ip).
 pub const POOL: &str = "pool";
 
 /// A range of IPv4 addresses, `10.0.0.0/24`.
@@ -28,17 +29,17 @@ pub struct Subnet {
 }
 
 impl Subnet {
-    /// How many addresses it has.
+    /// Returns the number of addresses.
     pub fn size(self) -> u32 {
         1 << (32 - self.prefix)
     }
 
-    /// The address at a place, from 0.
+    /// Returns the address at a zero-based offset.
     pub fn address(self, place: u32) -> Ipv4Addr {
         Ipv4Addr::from(u32::from(self.first).wrapping_add(place))
     }
 
-    /// The place of an address; `None`: it is not in the range.
+    /// Returns the offset of an address, or `None` if it is outside the range.
     pub fn place(self, address: Ipv4Addr) -> Option<u32> {
         u32::from(address).checked_sub(u32::from(self.first)).filter(|place| *place < self.size())
     }
@@ -88,10 +89,10 @@ impl FromStr for Subnet {
     }
 }
 
-/// Reads an IPv6 network, and gives it in its usual form.
+/// Parses an IPv6 network and returns its canonical form.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A message if the text is not an IPv6 network.
 pub fn subnet6(text: &str) -> Result<String, String> {
     let (first, prefix) = parts6(text)
         .ok_or_else(|| format!("'{text}' is not an IPv6 network; expected a form such as 2001:db8::/64"))?;
@@ -103,22 +104,22 @@ fn parts6(text: &str) -> Option<(Ipv6Addr, u32)> {
     Some((first.parse().ok()?, prefix.parse().ok().filter(|prefix| *prefix <= 128)?))
 }
 
-/// What can be changed of a network.
+/// The modifiable settings of a network.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NetworkSettings {
-    /// Address of the router; nobody is given it.
+    /// The gateway address, which is never allocated.
     #[serde(default)]
     pub gateway: Option<Ipv4Addr>,
     /// The IPv6 network, `2001:db8::/64`.
     #[serde(default)]
     pub network6: Option<String>,
-    /// Its router.
+    /// The IPv6 gateway.
     #[serde(default)]
     pub gateway6: Option<Ipv6Addr>,
-    /// First three octets of the hardware addresses in it; the cluster's if absent.
+    /// First three octets of MAC addresses in this network; defaults to the cluster's.
     #[serde(default)]
     pub mac_prefix: Option<String>,
-    /// Addresses that others use, so that no instance is given them.
+    /// Addresses in external use, which are never allocated.
     #[serde(default)]
     pub reserved: BTreeSet<Ipv4Addr>,
 }
@@ -128,18 +129,18 @@ pub struct NetworkSettings {
 pub struct Network {
     /// Its name, unique in the cluster.
     pub name: String,
-    /// Its IPv4 addresses; `None`: it has only [`NetworkSettings::network6`].
+    /// The IPv4 range; `None` if there is only [`NetworkSettings::network6`].
     pub subnet: Option<Subnet>,
-    /// What can be changed.
+    /// The modifiable settings.
     pub settings: NetworkSettings,
-    /// The groups whose nodes can reach it, and by which parameters of an interface.
+    /// The connected node groups, each with its NIC parameters.
     #[serde(default)]
     pub groups: BTreeMap<GroupId, Params>,
-    /// When it was made.
+    /// Creation time.
     pub ctime: Timestamp,
-    /// When it was last changed.
+    /// Time of the last modification.
     pub mtime: Timestamp,
-    /// Grows with each change.
+    /// Incremented by each modification.
     pub serial_no: u64,
     /// Its tags.
     #[serde(default)]
@@ -152,19 +153,20 @@ impl Network {
         self.subnet.into_iter().flat_map(|subnet| (0..subnet.size()).map(move |place| subnet.address(place)))
     }
 
-    /// Whether an IPv4 address is one of them.
+    /// Returns whether an IPv4 address is in the network.
     pub fn has(&self, address: Ipv4Addr) -> bool {
         self.subnet.is_some_and(|subnet| subnet.place(address).is_some())
     }
 
-    /// The IPv6 address that an interface gives itself here (RFC 4291, appendix A); `None` unless the prefix leaves 64 bits.
+    /// Returns the EUI-64 address of a NIC in this network (RFC 4291, appendix A); `None` if the prefix is longer than
+    /// 64 bits.
     pub fn eui64(&self, mac: &str) -> Option<Ipv6Addr> {
         let (first, _) = parts6(self.settings.network6.as_deref()?).filter(|(_, prefix)| *prefix <= 64)?;
         let mac = u128::from_str_radix(&mac.replace(':', ""), 16).ok()? ^ (2 << 40);
         Some(((first.to_bits() >> 64 << 64) | (mac >> 24 << 40) | (0xfffe << 24) | (mac & 0xff_ffff)).into())
     }
 
-    /// As [`Self::reason_against`], for an address of either family as an interface has it.
+    /// Like [`Self::unusable_reason_v4`], for a NIC's address of either family.
     pub fn refuses(&self, ip: &str) -> Option<String> {
         let Ok(address) = ip.parse::<Ipv6Addr>() else { return self.reason_against(ip.parse().ok()?) };
         let is_in = |(first, prefix): (Ipv6Addr, u32)| (first.to_bits() ^ address.to_bits()).leading_zeros() >= prefix;
@@ -175,7 +177,7 @@ impl Network {
             .then(|| format!("Address {address} is that of the gateway of network '{}'", self.name))
     }
 
-    /// Why no instance may have that address; `None`: it may, if no other one has it.
+    /// Returns why an address cannot be assigned to any instance. Does not check whether it is already in use.
     pub fn reason_against(&self, address: Ipv4Addr) -> Option<String> {
         let name = &self.name;
         let Some(subnet) = self.subnet else {
@@ -199,7 +201,7 @@ impl Network {
     }
 }
 
-/// A change of [`Network`]; absent fields stay.
+/// A change of [`Network`]; absent fields are left unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NetworkChange {
     /// See [`Network::name`].
@@ -208,7 +210,7 @@ pub struct NetworkChange {
     /// See [`Network::settings`].
     #[serde(default)]
     pub settings: Option<NetworkSettings>,
-    /// Groups to connect, with the parameters of interfaces there.
+    /// Groups to connect, each with its NIC parameters.
     #[serde(default)]
     pub connect: BTreeMap<GroupId, Params>,
     /// Groups to disconnect.
@@ -217,7 +219,7 @@ pub struct NetworkChange {
     /// Tags to add.
     #[serde(default)]
     pub add_tags: BTreeSet<String>,
-    /// Tags to take away.
+    /// Tags to remove.
     #[serde(default)]
     pub remove_tags: BTreeSet<String>,
 }

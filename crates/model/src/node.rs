@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{GroupId, InstanceId, Life, RunId, Timestamp, Uuid};
 use crate::params::{ParamValue, Params};
 
-/// A node, as it is configured, and what the cluster knows of its current boot.
+/// A node's configuration, and the status of its current generation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Node {
     /// Its name.
@@ -27,81 +27,83 @@ pub struct Node {
     pub master_capable: bool,
     /// May run instances.
     pub vm_capable: bool,
-    /// Marked by an operator as being away; not contacted.
+    /// Marked offline by an operator; not contacted.
     pub offline: bool,
     /// Takes no new instances.
     pub drained: bool,
-    /// Switched on, as far as is known.
+    /// Last known power state.
     pub powered: bool,
     /// Node parameters that differ from its group's.
     #[serde(default)]
     pub ndparams: Params,
-    /// When it was added.
+    /// Creation time.
     pub ctime: Timestamp,
-    /// When its configuration was last changed.
+    /// Time of the last modification.
     pub mtime: Timestamp,
-    /// Grows with each change.
+    /// Incremented by each modification.
     pub serial_no: u64,
     /// Its tags.
     #[serde(default)]
     pub tags: BTreeSet<String>,
-    /// Its current life (protocol, section 2); zero until its daemon has joined.
+    /// Its current generation (protocol, section 2); zero until its daemon has joined.
     pub life: Life,
-    /// Identity of the boot to which [`Self::life`] belongs.
+    /// Kernel boot id of the current generation.
     pub boot: String,
-    /// [`Self::life`] was declared dead: what it owned may be taken over. A new life ends this.
+    /// The current generation was declared dead, so its instances may be taken over. Cleared by a new generation.
     #[serde(default)]
     pub dead: bool,
-    /// Its guard enforces leases and its replicas know it (protocol, 7.3): it may be declared dead without an operator.
-    /// Outlives its lives.
+    /// Its guard and replicas enforce leases (protocol, 7.3), so it may be declared dead without an operator. Persists
+    /// across generations.
     #[serde(default)]
     pub armed: bool,
-    /// How often it was disarmed: by this the node tells a disarming from the time before it was armed.
+    /// Number of times it was disarmed. Lets the node distinguish being disarmed from a stale state that predates its
+    /// arming.
     #[serde(default)]
     pub disarmings: u64,
-    /// [`Self::life`] was declared dead, and surely runs nothing any more: its machine was switched off or reset, or its guard
-    /// has ended everything. Instances without a fence of their own wait for this (protocol, 8.5).
+    /// The dead generation is fenced: its machine was powered off or reset, or its guard has killed all guests.
+    /// Takeover of instances whose storage cannot fence the old owner waits for this (protocol, 8.5).
     #[serde(default)]
     pub off: bool,
-    /// Seconds after which its watchdog resets the machine if the guard does not feed it. `None`: it has none.
+    /// Watchdog timeout: the machine is reset if the guard does not feed it for this long. `None` without a watchdog.
     #[serde(default)]
     pub watchdog_s: Option<u32>,
-    /// The newest run of the cluster when it got that watchdog. Of later ones the node knows from their start that they must
-    /// not outlast its lease.
+    /// The cluster's latest run when the watchdog was recorded. For later runs, the node knows from the start that they
+    /// must not outlive its lease.
     #[serde(default)]
     pub watchdog_after: RunId,
-    /// How it is switched off from outside.
+    /// Power fencing configuration.
     #[serde(default)]
     pub fence: Option<Fence>,
-    /// Its machine is shutting down: it is given no instance. Ends when it joins again.
+    /// The machine is shutting down and accepts no instances. Cleared when the node joins again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopping: bool,
-    /// [`Self::life`] has ended as planned (protocol, 9.1). [`Self::dead`] is set too, so whatever holds for an ended life
-    /// holds; only people are not told of a death. Ends when it joins again, also in the same boot.
+    /// The current generation ended in a clean shutdown (protocol, 9.1). [`Self::dead`] is set too, so the same rules
+    /// apply, but no failure is reported. Cleared when the node joins again, even within the same boot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub left: bool,
-    /// The cluster was shut down: it is given no instance until its next boot.
+    /// The cluster was shut down, and the node accepts no instances until its next boot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub halted: bool,
-    /// Set while it is in maintenance: the instances that ran on it, and come back afterwards. Outlives its lives.
+    /// Set during maintenance: the instances that ran on the node and will return to it. Persists across generations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintenance: Option<BTreeSet<InstanceId>>,
 }
 
-/// A program of Debian's `fence-agents` that switches a machine off, by its management board or its socket.
+/// A fence agent from Debian's `fence-agents`, which powers a machine off through its BMC or PDU.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     /// Its name, `fence_ipmilan`, or an absolute path.
     pub agent: String,
-    /// What it is told, by the names of its options: `ip`, `username`, `password`, …
+    /// The agent's options, by name: `ip`, `username`, `password`, …
     pub options: BTreeMap<String, String>,
 }
 
 impl Fence {
-    /// Why this agent can succeed while the machine still runs, so that it proves nothing: a sentence without a full stop.
+    /// Returns why this agent could report success while the machine is still running, as a sentence without a full
+    /// stop.
     pub fn flaw(&self) -> Option<String> {
         self.options.iter().find_map(|(name, value)| {
-            // As the agents' library reads them.
+            // Normalize as the fence-agents library does.
             let (key, word) = (name.trim().replace('-', "_"), value.trim().trim_matches('"').to_lowercase());
             let why = match (key.as_str(), word.as_str()) {
                 _ if name.contains(['=', '\n']) || value.contains('\n') => {
@@ -120,18 +122,19 @@ impl Fence {
 }
 
 impl Node {
-    /// Its fence agent, if that proves anything. Older versions have stored options that are refused now.
+    /// Returns the fence agent, unless its options are unsafe. Older versions stored options that are now refused.
     pub fn sound_fence(&self) -> Option<&Fence> {
         self.fence.as_ref().filter(|fence| fence.flaw().is_none())
     }
 
-    /// Seconds after which its watchdog has surely reset it: twice the timeout, as some (iTCO) count down twice.
+    /// Returns the seconds after which the watchdog is certain to have reset the node: twice the timeout, as some
+    /// devices (iTCO) count down twice.
     pub fn watchdog_reset_s(&self) -> Option<u64> {
         self.watchdog_s.map(|seconds| 2 * u64::from(seconds))
     }
 }
 
-/// What `gnt-node add` asks for.
+/// The parameters of `gnt-node add`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewNode {
     /// Its name.
@@ -150,7 +153,7 @@ pub struct NewNode {
     pub vm_capable: bool,
 }
 
-/// A change of [`Node`]; absent fields stay.
+/// A change of [`Node`]; absent fields are left unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeChange {
     /// See [`Node::master_candidate`].
@@ -177,26 +180,26 @@ pub struct NodeChange {
     /// Tags to add.
     #[serde(default)]
     pub add_tags: BTreeSet<String>,
-    /// Tags to take away.
+    /// Tags to remove.
     #[serde(default)]
     pub remove_tags: BTreeSet<String>,
-    /// Node parameters to set (`Some`) or to give back to the level above (`None`).
+    /// Node parameters to set (`Some`) or reset to the group's value (`None`).
     #[serde(default)]
     pub ndparams: BTreeMap<String, Option<ParamValue>>,
 }
 
-/// What a node is in the cluster, Ganeti's words and letters.
+/// The role of a node, with Ganeti's names and letters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeRole {
-    /// Leads: runs jobs, takes decisions.
+    /// Runs jobs and makes cluster-wide decisions.
     Master,
     /// May become master.
     MasterCandidate,
-    /// Neither.
+    /// Neither master nor master candidate.
     Regular,
     /// Takes no new instances.
     Drained,
-    /// Marked as away.
+    /// Marked offline.
     Offline,
 }
 
@@ -212,7 +215,7 @@ impl NodeRole {
         }
     }
 
-    /// The words used in messages.
+    /// Returns the role's name for messages.
     pub fn words(self) -> &'static str {
         match self {
             NodeRole::Master => "master",
@@ -225,17 +228,17 @@ impl NodeRole {
 }
 
 impl Node {
-    /// A witness votes and does nothing else.
+    /// Returns whether the node is a witness, which only votes.
     pub fn is_witness(&self) -> bool {
         !self.master_capable && !self.vm_capable
     }
 
-    /// Whether its machine or the whole cluster is shutting down. No instance can be given to it.
+    /// Returns whether the node or the whole cluster is shutting down, so that the node accepts no instances.
     pub fn is_shutting_down(&self) -> bool {
         (self.stopping || self.halted) && !self.dead
     }
 
-    /// The planned absence for which no instance is placed on it, as the rest of a sentence that begins with its name.
+    /// Describes the planned outage that prevents placing instances on the node, as a phrase to follow its name.
     pub fn why_unavailable(&self) -> Option<&'static str> {
         if self.left {
             Some("was shut down, and has not come back since")
@@ -250,12 +253,13 @@ impl Node {
         }
     }
 
-    /// Whether it may be given a vote.
+    /// Returns whether the node is eligible to vote.
     pub fn may_vote(&self) -> bool {
         self.is_witness() || self.master_candidate
     }
 
-    /// Whether it may take office as master. A witness that is elected only keeps the log until another can lead.
+    /// Returns whether the node may become master. A witness elected Raft leader only serves the log until another node
+    /// can lead.
     pub fn may_be_master(&self) -> bool {
         self.master_capable && self.master_candidate && !self.offline
     }

@@ -1,23 +1,23 @@
-//! What becomes of a proposal.
+//! The results of applying a proposal.
 
 use serde::{Deserialize, Serialize};
 
 use crate::disk::DiskRejection;
 use crate::ids::{JobId, Life, NodeId, RunId};
 
-/// What a command did.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Applied {
-    /// It is done.
+    /// Success, without a value.
     Done,
-    /// A node got this number.
+    /// The id of a new node.
     Node(NodeId),
-    /// A node got this life.
+    /// A node's new generation.
     Life(Life),
-    /// A job got this number.
+    /// The id of a new job.
     Job(JobId),
-    /// An instance got this run.
+    /// An instance's new run.
     Run(RunId),
     /// This item of the batch was refused, and changed nothing.
     Refused(String),
@@ -30,9 +30,9 @@ pub enum Rejection {
     /// It was made in another incarnation of the cluster.
     #[error("the cluster is in incarnation {now}, the request was made in incarnation {then}")]
     Incarnation {
-        /// The state's.
+        /// The current incarnation.
         now: u64,
-        /// The proposal's.
+        /// The proposal's incarnation.
         then: u64,
     },
     /// It was proposed by the master of an earlier Raft term.
@@ -40,7 +40,7 @@ pub enum Rejection {
     Office {
         /// The Raft term of the current master.
         now: u64,
-        /// The proposal's.
+        /// The proposal's term.
         then: u64,
     },
     /// No master candidate has signed it, or it is a replay.
@@ -49,7 +49,7 @@ pub enum Rejection {
     /// There is no cluster yet.
     #[error("this is not a cluster yet; run 'gnt-cluster init'")]
     NoCluster,
-    /// There is already one.
+    /// The cluster is already initialized.
     #[error("Cluster is already initialised")]
     AlreadyInitialised,
     /// No such object.
@@ -60,7 +60,7 @@ pub enum Rejection {
         /// Its name or number.
         name: String,
     },
-    /// There is already one of that name.
+    /// An object of that name already exists.
     #[error("{kind} '{name}' is already in the cluster")]
     Exists {
         /// `Instance`, `Node`, `MAC address`.
@@ -71,10 +71,10 @@ pub enum Rejection {
     /// The object's state does not allow it.
     #[error("{0}")]
     State(String),
-    /// The value makes no sense.
+    /// A value is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// A command of a mirrored disk's primary came too late.
+    /// A mirrored disk's primary sent a stale command.
     #[error(transparent)]
     Disk(DiskRejection),
     /// The queue is full or drained.

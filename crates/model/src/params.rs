@@ -1,7 +1,7 @@
-//! Parameters: what can be set for hypervisors, back ends and network interfaces, what it means, and its default.
+//! Parameter definitions for hypervisors, back ends, nodes, NICs and disks: type, default and help text.
 //!
-//! A parameter that is not set for an instance has the cluster's value, and one not set there the built-in default. Only
-//! parameters that have an effect are listed here; another name is refused, not ignored.
+//! An unset instance parameter inherits the cluster's value, which in turn defaults to the built-in one. Only
+//! parameters that have an effect are defined; other names are rejected, not ignored.
 
 mod absent;
 mod kvm;
@@ -28,7 +28,7 @@ pub use xen::{XEN_HVM, XEN_PVM};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum ParamValue {
-    /// Yes or no; shown as `True` and `False`, as in Ganeti.
+    /// A boolean; displayed as `True` or `False`, as in Ganeti.
     Bool(bool),
     /// A number; for memory in MiB.
     Int(i64),
@@ -79,7 +79,7 @@ impl ParamValue {
 /// Kind of a parameter's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ParamKind {
-    /// Yes or no.
+    /// A boolean.
     Bool,
     /// A number.
     Int,
@@ -87,7 +87,7 @@ pub enum ParamKind {
     Mib,
     /// Any text.
     Text,
-    /// An IP address on which every node can listen, or nothing.
+    /// An IP address on which every node can listen, or empty.
     Address,
     /// See [`Vlans`].
     Vlan,
@@ -118,7 +118,7 @@ const fn def(name: &'static str, kind: ParamKind, default: &'static str, help: &
 
 use ParamKind::{Address, Bool, Choice, Cpus, Int, Mib, Text, Vlan};
 
-/// What every hypervisor has that shows its guests a whole PC.
+/// Parameters common to the hypervisors that emulate a full PC.
 const CDROM: ParamDef = def("cdrom_image_path", Text, "", "path of a CD image on the node");
 const LOCALTIME: ParamDef =
     def("use_localtime", Bool, "false", "set the guest's clock to the node's local time, as Windows expects");
@@ -128,7 +128,7 @@ const VNC_ADDRESS: ParamDef =
 /// Parameters of the hypervisor `fake`, which runs nothing.
 pub const FAKE: &[ParamDef] = &[];
 
-/// Parameters of an instance's share of a node.
+/// Back-end parameters: an instance's resources and failover behaviour.
 pub const BACKEND: &[ParamDef] = &[
     def("always_failover", Bool, "false", "stop and start instead of migrating"),
     def("auto_balance", Bool, "true", "include the instance in the N+1 memory check"),
@@ -140,7 +140,7 @@ pub const BACKEND: &[ParamDef] = &[
     def("vcpus", Int, "1", "virtual CPUs"),
 ];
 
-/// Parameters of a node; it has its group's, and that the cluster's.
+/// Node parameters, inherited from the group and then the cluster.
 pub const NODE: &[ParamDef] = &[
     ParamDef {
         since: Level::THIRD,
@@ -219,18 +219,18 @@ pub enum ParamError {
     Invalid {
         /// The parameter.
         name: String,
-        /// What was given.
+        /// The rejected value.
         value: String,
-        /// What it takes.
+        /// Description of the valid values.
         wanted: String,
     },
 }
 
 impl ParamDef {
-    /// Reads a value as a user types it.
+    /// Parses a value as typed by a user.
     ///
     /// # Errors
-    /// [`ParamError::Invalid`] with what would have been right.
+    /// [`ParamError::Invalid`], describing the valid values.
     pub fn parse(&self, text: &str) -> Result<ParamValue, ParamError> {
         let invalid = |wanted: String| ParamError::Invalid { name: self.name.into(), value: text.into(), wanted };
         match self.kind {
@@ -268,7 +268,7 @@ impl ParamDef {
         self.parse(self.default).unwrap_or_else(|_| ParamValue::Text(self.default.into()))
     }
 
-    /// Checks a value that came as data (from the API) and brings it into the parameter's own kind.
+    /// Validates a value from the API and converts it to the parameter's type.
     ///
     /// # Errors
     /// As [`Self::parse`].
@@ -298,14 +298,15 @@ pub fn parse_mib(text: &str) -> Option<u64> {
     if whole.is_empty() || !digits(whole) || !digits(fraction) || (fraction.is_empty() && number.contains('.')) {
         return None;
     }
-    // Integers all the way: the same text gives the same size everywhere. What is left of a MiB is rounded up.
+    // Integer arithmetic gives the same result on every node. Fractions of a MiB are rounded up.
     let scale = 10u128.pow(fraction.len() as u32);
     let value = whole.parse::<u128>().ok()? * scale + fraction.parse::<u128>().unwrap_or(0);
     let mib = (value * u128::from(factor)).div_ceil(scale);
     (mib <= 1 << 50).then_some(mib as u64)
 }
 
-/// Reads a list of CPUs, `0-3,5`, each below 1024. The result has each once, in order; `all` is the empty one.
+/// Parses a CPU list such as `0-3,5`, each number below 1024. The result is sorted and has no duplicates; `all` gives
+/// an empty list.
 pub fn parse_cpus(text: &str) -> Option<Vec<usize>> {
     let mut listed = [false; 1024];
     for part in text.split(',').filter(|_| text != "all") {
@@ -316,10 +317,10 @@ pub fn parse_cpus(text: &str) -> Option<Vec<usize>> {
     Some((0..listed.len()).filter(|cpu| listed[*cpu]).collect())
 }
 
-/// Sets parameters, or gives them back to what holds without them (`None`).
+/// Sets parameters (`Some`) or resets them to their inherited value (`None`).
 ///
 /// # Errors
-/// The first one that is unknown or has a value of the wrong kind.
+/// The first parameter that is unknown or has a value of the wrong type.
 pub fn change(
     defs: &[ParamDef],
     params: &mut Params,
@@ -355,7 +356,7 @@ pub fn check(defs: &[ParamDef], given: &Params) -> Result<Params, ParamError> {
     Ok(checked)
 }
 
-/// The values that hold: the built-in defaults, overlaid by each layer in turn.
+/// Returns the effective values: the built-in defaults, overridden by each layer in turn.
 pub fn fill(defs: &[ParamDef], layers: &[&Params]) -> Params {
     defs.iter()
         .map(|def| {

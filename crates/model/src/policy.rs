@@ -1,7 +1,8 @@
-//! Instance policies: how large instances may be, how they may be stored, and how much of a node is given away.
+//! Instance policies: limits on instance sizes, disk templates and overcommitment of nodes.
 //!
-//! A group has the cluster's policy but for what is set for itself, and the cluster the built-in one likewise. A policy is kept to
-//! when instances are made, changed or brought into a group; one that is violated already goes on, and a verification tells of it.
+//! A group inherits from the cluster's policy, and the cluster from the built-in one. A policy is enforced when an
+//! instance is created, modified or moved into a group. Existing violations are tolerated, and reported by cluster
+//! verification.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +16,7 @@ use crate::instance::{DiskTemplate, Instance};
 use crate::params::Params;
 use crate::state::State;
 
-/// Something of which an instance has more or less. Memory and disks are measured in MiB.
+/// A dimension of an instance's size. Memory and disks are measured in MiB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Spec {
@@ -27,14 +28,14 @@ pub enum Spec {
     DiskSize,
     /// Memory.
     MemorySize,
-    /// Network interfaces.
+    /// NICs.
     NicCount,
     /// Its share of a node's disk activity.
     SpindleUse,
 }
 
 impl Spec {
-    /// All, by name.
+    /// All dimensions, sorted by name.
     pub const ALL: [Spec; 6] =
         [Spec::CpuCount, Spec::DiskCount, Spec::DiskSize, Spec::MemorySize, Spec::NicCount, Spec::SpindleUse];
 
@@ -57,30 +58,30 @@ impl fmt::Display for Spec {
     }
 }
 
-/// How much of each.
+/// An amount for each dimension.
 pub type Specs = BTreeMap<Spec, u64>;
 
-/// The least and the most that an instance may have.
+/// Minimum and maximum size of an instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Bounds {
-    /// The least.
+    /// The minimum.
     pub min: Specs,
-    /// The most.
+    /// The maximum.
     pub max: Specs,
 }
 
-/// How many times over something of a node may be given away, in thousandths, so that every node has the same number.
+/// An overcommit ratio, stored in thousandths so that every node computes the same result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "f64", into = "f64")]
 pub struct Ratio(u64);
 
 impl Ratio {
-    /// As many times as that.
+    /// Returns an integer ratio.
     pub const fn whole(times: u32) -> Self {
         Self(times as u64 * 1000)
     }
 
-    /// What may be given away of `count`.
+    /// Returns `count` multiplied by the ratio.
     pub fn of(self, count: u64) -> u64 {
         self.0.saturating_mul(count) / 1000
     }
@@ -109,23 +110,23 @@ impl fmt::Display for Ratio {
     }
 }
 
-/// A policy with all that holds. Names are Ganeti's, also in the API.
+/// An effective policy, with all defaults filled in. The names are Ganeti's, also in the API.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Policy {
     /// An instance has to be within one of these.
     pub minmax: Vec<Bounds>,
-    /// A usual instance, for tools that reckon how many more there is room for. Nothing else looks at it.
+    /// The standard instance size, used only by capacity planning tools.
     pub std: Specs,
-    /// How disks may be stored.
+    /// The allowed disk templates.
     pub disk_templates: Vec<DiskTemplate>,
-    /// Virtual CPUs for each CPU of a node, where the cluster chooses nodes.
+    /// vCPUs per physical CPU, for automatic placement.
     pub vcpu_ratio: Ratio,
-    /// Shares of disk activity for each node, likewise.
+    /// Spindle use per spindle, for automatic placement.
     pub spindle_ratio: Ratio,
 }
 
-/// What of a policy is set for a cluster or a group; the rest is that of the level above.
+/// The parts of a policy that a cluster or group sets itself; the rest is inherited.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct OwnPolicy {
@@ -146,14 +147,15 @@ pub struct OwnPolicy {
     pub spindle_ratio: Option<Ratio>,
 }
 
-/// A change of [`OwnPolicy`]: absent parts stay, `null` and `"default"` give one back to the level above.
+/// A change of [`OwnPolicy`]. Absent parts are left unchanged; `null` or `"default"` resets a part to its inherited
+/// value.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct PolicyChange {
     /// See [`Policy::minmax`].
     #[serde(default, deserialize_with = "part", skip_serializing_if = "Option::is_none")]
     pub minmax: Option<Option<Vec<Bounds>>>,
-    /// See [`Policy::std`]; what is not named stays.
+    /// See [`Policy::std`]; omitted dimensions are left unchanged.
     #[serde(default, deserialize_with = "part", skip_serializing_if = "Option::is_none")]
     pub std: Option<Option<Specs>>,
     /// See [`Policy::disk_templates`].
@@ -175,16 +177,16 @@ fn part<'de, D: Deserializer<'de>, T: DeserializeOwned>(deserializer: D) -> Resu
     }
 }
 
-/// What a policy looks at of an instance.
+/// The properties of an instance that a policy constrains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Size {
     /// Virtual CPUs.
     pub cpus: u64,
-    /// The most memory that it is given, MiB.
+    /// Maximum memory, MiB.
     pub memory_mib: u64,
     /// Its disks, MiB each.
     pub disks_mib: Vec<u64>,
-    /// Network interfaces.
+    /// Number of NICs.
     pub nics: u64,
     /// Its share of a node's disk activity.
     pub spindles: u64,
@@ -192,7 +194,7 @@ pub struct Size {
     pub template: DiskTemplate,
 }
 
-/// The built-in policy: Ganeti's upper bounds. The lower ones are what makes an instance at all.
+/// Returns the built-in bounds: Ganeti's maxima, and the smallest workable instance.
 fn usual_bounds() -> Bounds {
     let specs = |amounts: [u64; 6]| Spec::ALL.into_iter().zip(amounts).collect();
     Bounds { min: specs([1, 0, 1, 1, 0, 1]), max: specs([8, 16, 1 << 20, 32 << 10, 8, 12]) }
@@ -218,7 +220,7 @@ impl Bounds {
         }
     }
 
-    /// What is said where `value` is outside; `which` follows the name.
+    /// Returns a message if `value` is out of bounds. `which` is appended to the dimension's name.
     fn outside(&self, spec: Spec, which: &str, value: u64) -> Option<String> {
         let (min, max) = (*self.min.get(&spec)?, *self.max.get(&spec)?);
         let is_inside = (min..=max).contains(&value);
@@ -232,7 +234,7 @@ impl Bounds {
             (Spec::NicCount, size.nics),
             (Spec::SpindleUse, size.spindles),
         ];
-        // Who may be diskless says so by the templates.
+        // Whether diskless instances are allowed depends on the templates alone.
         if size.template != DiskTemplate::Diskless {
             checked.push((Spec::DiskCount, size.disks_mib.len() as u64));
         }
@@ -245,10 +247,10 @@ impl Bounds {
 }
 
 impl OwnPolicy {
-    /// Changes what is set. Whether the whole makes sense, [`Policy::check`] says.
+    /// Applies a change. [`Policy::check`] validates the resulting policy.
     ///
     /// # Errors
-    /// A template that is to be allowed, but is not among those that the cluster has enabled.
+    /// If the change allows a template that the cluster has not enabled.
     pub fn change(&mut self, change: &PolicyChange, enabled: &[DiskTemplate]) -> Result<(), String> {
         let mut allowed = change.disk_templates.iter().flatten().flatten();
         if let Some(template) = allowed.find(|template| !enabled.contains(template)) {
@@ -274,10 +276,10 @@ fn set<T: Clone>(own: &mut Option<T>, change: &Option<Option<T>>) {
 }
 
 impl Policy {
-    /// What holds for a group, or where `group` says nothing for its cluster, which has these disk templates enabled.
+    /// Returns the effective policy of a group, given the cluster's policy and enabled disk templates.
     pub fn fill(enabled: &[DiskTemplate], cluster: &OwnPolicy, group: &OwnPolicy) -> Self {
         let of_cluster = cluster.minmax.clone().unwrap_or_else(|| vec![usual_bounds()]);
-        // What is not set fits into the first bounds, whatever those are.
+        // Clamp the default standard size to the first bounds.
         let usual = Spec::ALL.into_iter().zip(USUAL_SPECS).map(|(spec, value)| {
             let bound = |end: fn(&Bounds) -> &Specs| of_cluster.first().and_then(|it| end(it).get(&spec)).copied();
             let (min, max) = (bound(|it| &it.min), bound(|it| &it.max));
@@ -295,10 +297,10 @@ impl Policy {
         }
     }
 
-    /// Refuses a policy that makes no sense.
+    /// Checks that the policy is consistent.
     ///
     /// # Errors
-    /// What is wrong, for an administrator.
+    /// A message for the administrator.
     pub fn check(&self) -> Result<(), String> {
         if self.minmax.is_empty() {
             return Err("The policy has no bounds for the sizes of instances".into());
@@ -309,10 +311,10 @@ impl Policy {
         self.minmax.iter().try_for_each(Bounds::check)
     }
 
-    /// As [`Self::check`], also of what only a cluster has.
+    /// Like [`Self::check`], and also checks the standard size, which only a cluster has.
     ///
     /// # Errors
-    /// What is wrong, for an administrator.
+    /// A message for the administrator.
     pub fn check_cluster(&self) -> Result<(), String> {
         self.check()?;
         let outside = |bounds: &Bounds| self.std.iter().find_map(|(spec, value)| bounds.outside(*spec, "", *value));
@@ -322,7 +324,7 @@ impl Policy {
         }
     }
 
-    /// What it does not allow of an instance, in Ganeti's words; of several bounds by those that come closest.
+    /// Returns an instance's violations in Ganeti's wording, measured against the closest bounds.
     pub fn violations(&self, size: &Size) -> Vec<String> {
         let sizes = self.minmax.iter().map(|bounds| bounds.violations(size)).min_by_key(Vec::len);
         let mut found = sizes.unwrap_or_default();
@@ -336,7 +338,7 @@ impl Policy {
 }
 
 impl State {
-    /// The policy that holds in a group; `None`: in one that says nothing.
+    /// Returns the effective policy of a group, or of the cluster for `None`.
     pub fn policy(&self, group: Option<GroupId>) -> Policy {
         let none = OwnPolicy::default();
         let group = group.and_then(|group| self.groups.get(&group)).map_or(&none, |group| &group.ipolicy);
@@ -346,13 +348,13 @@ impl State {
         }
     }
 
-    /// What policies look at of an instance.
+    /// Returns the properties of an instance that policies constrain.
     pub fn size_of(&self, instance: &Instance) -> Size {
         let disks_mib = instance.disks.iter().map(|disk| disk.size_mib).collect();
         self.size(&instance.beparams, disks_mib, instance.nics.len(), instance.disk_template)
     }
 
-    /// The same of an instance that there is not yet, with these back-end parameters of its own.
+    /// Like [`Self::size_of`], for an instance that does not exist yet.
     pub fn size(&self, beparams: &Params, disks_mib: Vec<u64>, nics: usize, template: DiskTemplate) -> Size {
         let filled = self.filled_beparams(beparams);
         let number = |name: &str| filled.get(name).and_then(|value| u64::try_from(value.as_int()?).ok()).unwrap_or(0);
@@ -396,7 +398,7 @@ mod tests {
         let policy = policy(vec![small, large]);
         let of = |memory, disks: &[u64]| policy.violations(&size(memory, disks, DiskTemplate::Drbd));
         assert!(of(512, &[4096]).is_empty() && of(4096, &[65536, 1024]).is_empty());
-        // too large for the one, and too small for the other; what has least against it is told of
+        // Too large for one range and too small for the other: the closest range is reported.
         assert_eq!(of(600, &[4096]), ["memory-size value 600 is not in range [128, 512]"]);
         assert_eq!(of(1024, &[65536, 512]), ["disk-size/1 value 512 is not in range [1024, 65536]"]);
     }
@@ -453,7 +455,7 @@ mod tests {
         for wrong in [r#"{"vcpu-ratio": -1}"#, r#"{"vcpu": 1}"#, r#"{"minmax": {}}"#, r#"{"std": {"memory": 1}}"#] {
             assert!(read(wrong).is_err(), "{wrong}");
         }
-        // What goes into the log comes out as it was.
+        // A change survives serialization to the Raft log.
         let change = read(r#"{"vcpu-ratio": 0.333, "spindle-ratio": null}"#).unwrap();
         assert_eq!(read(&serde_json::to_string(&change).unwrap()).unwrap(), change);
         assert_eq!(change.vcpu_ratio.unwrap().unwrap().of(10), 3);

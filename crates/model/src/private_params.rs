@@ -1,7 +1,7 @@
-//! Private OS parameters: passed to the scripts of an operating system, and shown to nobody.
+//! Private OS parameters: passed to the OS scripts, and never displayed.
 //!
-//! They are kept apart from [`Instance`] and [`OsSettings`](crate::OsSettings), which are copied into the steps of jobs and
-//! into replies.
+//! They are stored apart from [`Instance`] and [`OsSettings`](crate::OsSettings), which are copied into job steps and
+//! replies.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub type PrivateParams = BTreeMap<String, Secret>;
 /// Values to set (`Some`) or to remove (`None`).
 pub type PrivateChanges = BTreeMap<String, Option<Secret>>;
 
-/// What private parameters are set for.
+/// The object to which private parameters apply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OsScope {
@@ -41,9 +41,9 @@ pub enum OsScope {
 /// All private parameters of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PrivateOsParams {
-    /// Those of instances.
+    /// By instance.
     pub instances: SharedMap<InstanceId, PrivateParams>,
-    /// Those of operating systems.
+    /// By OS name.
     pub systems: SharedMap<String, PrivateParams>,
 }
 
@@ -52,7 +52,7 @@ impl PrivateOsParams {
         self.instances.is_empty() && self.systems.is_empty()
     }
 
-    /// Those of one scope, after these changes.
+    /// Returns the parameters of `scope` with `changes` applied.
     pub fn of(&self, scope: &OsScope, changes: &PrivateChanges) -> PrivateParams {
         let stored = match scope {
             OsScope::Instance(id) => self.instances.get(id),
@@ -68,7 +68,7 @@ impl PrivateOsParams {
         params
     }
 
-    /// Those that an instance gets from its operating system: not where it has a public one of the same name.
+    /// Returns the parameters that an instance inherits from its OS, except those it overrides with a public parameter.
     pub fn inherited(&self, instance: &Instance) -> PrivateParams {
         let names = [instance.os.split('+').next().unwrap_or_default(), &instance.os];
         let all = names.into_iter().filter_map(|name| self.systems.get(&name.to_owned())).flatten();

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::private_params::{PrivateOsParams, private_values};
 use crate::{Command, Fence, NodeId, State, Uuid};
 
-/// What an encrypted secret begins with. Text from users that does is refused.
+/// Prefix of an encrypted secret. User input that starts with it is rejected.
 const PREFIX: &str = "$encrypted$";
 
 /// A password or a key. In the state it is [encrypted](Ciphertext); it is never logged.
@@ -38,14 +38,15 @@ impl fmt::Debug for Secret {
 pub struct Ciphertext<'a> {
     /// The key that decrypts it.
     pub key: Uuid,
-    /// It was once stored in the clear, so a witness may know it. The flag is `x` then, and `-` otherwise.
+    /// Whether the secret was once stored in plain text, so that a witness may know it. The flag is `x` if so,
+    /// otherwise `-`.
     pub was_exposed: bool,
     /// Nonce, data and tag, in Base64.
     pub data: &'a str,
 }
 
 impl<'a> Ciphertext<'a> {
-    /// `None`: the text is not encrypted.
+    /// Parses an encrypted secret. Returns `None` for plain text.
     pub fn parse(text: &'a str) -> Option<Self> {
         let (key, rest) = text.strip_prefix(PREFIX)?.split_once('$')?;
         let (flag, data) = rest.split_once('$')?;
@@ -74,13 +75,13 @@ pub fn digest(text: &str) -> u64 {
 pub struct Keys {
     /// The cluster key with which secrets are encrypted.
     pub encryption: Uuid,
-    /// The cluster key from which the shared secrets of kernel DRBD are derived. `None`: they stand in the state.
+    /// The cluster key from which kernel DRBD's shared secrets are derived. If `None`, they are stored in the state.
     pub drbd: Option<Uuid>,
     /// Public keys in Base64, one of which must have signed each log entry: the CA's, and two while it is replaced.
     pub verifying: BTreeSet<String>,
 }
 
-/// How far the log is authenticated.
+/// Progress of Raft log authentication.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signed {
     /// Raft term and serial number of the last signed entry. One that does not come after it is a replay.
@@ -99,7 +100,7 @@ impl Signed {
 }
 
 impl Fence {
-    /// The values that are encrypted: all but those that [`Self::flaw`] has to read.
+    /// Returns the option values to encrypt: all except those that [`Self::unsafe_option`] must read.
     pub fn secrets_mut(&mut self) -> impl Iterator<Item = &mut String> {
         let is_secret = |name: &str, value: &str| {
             let name = name.trim().replace('-', "_");
@@ -120,7 +121,7 @@ impl Fence {
 }
 
 impl Command {
-    /// Every secret in it, for the master to encrypt.
+    /// Returns every secret in the command, for the master to encrypt.
     pub fn secrets_mut(&mut self) -> Vec<&mut String> {
         match self {
             Command::Init { cluster, .. } => vec![&mut cluster.ca_key],
@@ -137,7 +138,8 @@ impl Command {
 }
 
 impl State {
-    /// Every secret in it, to be encrypted again when the key changes. Those in jobs may be left out: old keys are kept.
+    /// Returns the secrets to re-encrypt when the key changes. Secrets in jobs can be skipped, because old keys are
+    /// kept.
     pub fn secrets_mut(&mut self) -> Vec<&mut String> {
         let mut secrets = Vec::new();
         secrets.extend(self.cluster.as_mut().map(|cluster| &mut cluster.ca_key));
@@ -150,8 +152,8 @@ impl State {
         secrets
     }
 
-    /// Whether a node may be sent a secret that it needs, and its word may be acted on: a server, or any node while the state
-    /// has its secrets in the clear.
+    /// Returns whether a node may receive secrets and have its reports acted on. Once secrets are encrypted, witnesses
+    /// may not.
     pub fn trusts(&self, node: NodeId) -> bool {
         self.keys.is_none() || self.nodes.get(&node).is_some_and(|node| !node.is_witness())
     }

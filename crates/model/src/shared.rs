@@ -1,7 +1,8 @@
-//! A map whose copies share what neither has changed.
+//! A copy-on-write map whose clones share unmodified values.
 //!
-//! Readers hold the state while the log goes on, and a batch of commands needs a state to go back to. So it is copied for most
-//! entries of the log, with thousands of jobs and instances of which an entry changes one.
+//! Readers hold a state while further entries are applied, and a batch of commands needs a state to roll back to. The
+//! state is therefore cloned for most Raft log entries, although an entry typically changes one of thousands of jobs or
+//! instances.
 
 mod list;
 
@@ -17,7 +18,7 @@ const PAGE: usize = 64;
 
 type Page<K, V> = Arc<BTreeMap<K, Arc<Slot<V>>>>;
 
-/// A value, and the size of its JSON once somebody has asked for it.
+/// A value and the cached size of its JSON.
 #[derive(Clone)]
 struct Slot<V> {
     value: V,
@@ -44,11 +45,11 @@ impl<V: std::fmt::Debug> std::fmt::Debug for Slot<V> {
     }
 }
 
-/// As a [`BTreeMap`], also when it is written. A copy costs nothing; the first change to it a pointer for each page, and one
-/// for each value of the page that it changes.
+/// Behaves and serializes like a [`BTreeMap`]. Cloning is O(1); the first modification of a clone copies one pointer
+/// per page, and one per value in the modified page.
 #[derive(Clone, Debug)]
 pub struct SharedMap<K, V> {
-    /// In the order of their keys. None is empty.
+    /// Non-empty pages, in key order.
     pages: Arc<Vec<Page<K, V>>>,
 }
 
@@ -87,7 +88,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         Arc::make_mut(Arc::make_mut(&mut self.pages).get_mut(at)?).get_mut(key).map(Slot::make_mut)
     }
 
-    /// Copies each value that it comes past.
+    /// Clones each shared value that the iterator visits.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         Arc::make_mut(&mut self.pages).iter_mut().flat_map(|page| Arc::make_mut(page).values_mut()).map(Slot::make_mut)
     }
@@ -118,7 +119,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         }
     }
 
-    /// Where a key is or would be: the last page that does not begin behind it, or else the first.
+    /// Returns the index of the page for `key`: the last page whose first key is not greater, or else the first page.
     fn page_of(&self, key: &K) -> usize {
         self.pages.partition_point(|page| page.keys().next() <= Some(key)).saturating_sub(1)
     }
@@ -143,7 +144,7 @@ impl<K, V> Default for SharedMap<K, V> {
     }
 }
 
-/// By content: where pages end depends on how a map came to be.
+/// Compares contents, since page boundaries depend on the order of modifications.
 impl<K: Ord + Clone, V: Clone + PartialEq> PartialEq for SharedMap<K, V> {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
@@ -189,7 +190,7 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// Runs of keys come and go, so that pages are split and emptied.
+        /// Inserts and removes ranges of keys, so that pages are split and emptied.
         #[test]
         fn it_is_a_map_and_its_older_copies_stay_as_they_were(
             changes in proptest::collection::vec((0..3u8, 0..400u16, 1..150u16), 0..12),

@@ -22,12 +22,12 @@ use crate::secret::{Keys, Signed};
 use crate::shared::SharedMap;
 use crate::user::Accounts;
 
-/// Who leads. Being Raft's leader is not permission to act: this is.
+/// The current master and its term. Only this record, not Raft leadership, authorizes a node to act as master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Office {
     /// The master.
     pub node: NodeId,
-    /// The Raft term in which it took office.
+    /// The Raft term in which it became master.
     pub term: u64,
 }
 
@@ -41,20 +41,20 @@ pub struct State {
     pub lineage: Vec<(Incarnation, ForkPoint)>,
     /// Configuration; `None` before `init` and after `destroy`.
     pub cluster: Option<Cluster>,
-    /// Who leads.
+    /// The current master.
     pub office: Option<Office>,
-    /// Set from a shortening of the lease until all longer ones have ended.
+    /// Set from the time the lease duration is shortened until all longer leases have expired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub old_lease: Option<crate::OldLease>,
-    /// Who holds the cluster's address.
+    /// The holder of the master IP.
     pub address_owner: Option<NodeId>,
     /// Groups.
     pub groups: BTreeMap<GroupId, Group>,
     /// Nodes.
     pub nodes: BTreeMap<NodeId, Node>,
-    /// Permissions to join that were not used yet.
+    /// Unused join tokens.
     pub tokens: BTreeMap<Uuid, JoinToken>,
-    /// Which node a used token became, while the job that waits for it lives.
+    /// The node that each used token created, kept while the job that waits for it exists.
     #[serde(default)]
     pub joined: BTreeMap<Uuid, NodeId>,
     /// IP networks.
@@ -70,24 +70,24 @@ pub struct State {
     pub allowed_paths: crate::AllowedPaths,
     /// Jobs that are not archived.
     pub jobs: SharedMap<JobId, Job>,
-    /// Highest number of a node given so far.
+    /// Highest node id assigned so far.
     pub last_node: u64,
-    /// Highest number of a job given so far.
+    /// Highest job id assigned so far.
     pub last_job: u64,
-    /// Highest number of a life given so far.
+    /// Highest node generation assigned so far.
     pub last_life: u64,
-    /// Highest number of a run given so far.
+    /// Highest run id assigned so far.
     pub last_run: u64,
     /// Users of the remote API and their tokens.
     #[serde(default, skip_serializing_if = "Accounts::is_empty")]
     pub accounts: Arc<Accounts>,
-    /// Rules for the job queue.
+    /// Job filters.
     #[serde(default)]
     pub filters: BTreeMap<Uuid, JobFilter>,
-    /// Until then instances that ended although they should run are left alone.
+    /// Automatic restarts of stopped instances are suspended until this time.
     #[serde(default)]
     pub watcher_pause: Option<Timestamp>,
-    /// What happened, for `cardume why`.
+    /// Recent events, for `cardume why`.
     #[serde(default)]
     pub history: History,
     /// The nodes that run their guests without a lease.
@@ -102,7 +102,7 @@ pub struct State {
     /// Whether commands that are typed on a witness may change the cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub witness_commands: bool,
-    /// How far the log is authenticated.
+    /// Progress of Raft log authentication.
     #[serde(default, skip_serializing_if = "Signed::is_unused")]
     pub signed: Signed,
     /// The feature level: what every member is known to understand.
@@ -111,17 +111,17 @@ pub struct State {
 }
 
 impl State {
-    /// The node of that name.
+    /// Looks up a node by name.
     pub fn node_by_name(&self, name: &str) -> Option<(NodeId, &Node)> {
         self.nodes.iter().find(|(_, node)| node.name == name).map(|(id, node)| (*id, node))
     }
 
-    /// The instance of that name.
+    /// Looks up an instance by name.
     pub fn instance_by_name(&self, name: &str) -> Option<&Instance> {
         self.instances.values().find(|instance| instance.name == name)
     }
 
-    /// Name of a node; its number if it is gone.
+    /// Returns a node's name, or `#id` if it has been removed.
     pub fn node_name(&self, id: NodeId) -> String {
         self.nodes.get(&id).map_or_else(|| format!("#{id}"), |node| node.name.clone())
     }
@@ -136,7 +136,7 @@ impl State {
         self.jobs.values().filter(|job| job.start.is_some() && !job.status.is_final())
     }
 
-    /// What a node is in the cluster.
+    /// Returns a node's role.
     pub fn role(&self, id: NodeId) -> Option<NodeRole> {
         let node = self.nodes.get(&id)?;
         Some(if self.office.is_some_and(|office| office.node == id) {
@@ -152,28 +152,28 @@ impl State {
         })
     }
 
-    /// Back-end parameters that hold for an instance.
+    /// Returns the effective back-end parameters, given an instance's own.
     pub fn filled_beparams(&self, instance: &Params) -> Params {
         let none = Params::new();
         let cluster = self.cluster.as_ref().map_or(&none, |cluster| &cluster.beparams);
         params::fill(params::BACKEND, &[cluster, instance])
     }
 
-    /// Hypervisor parameters that hold where these are set, whatever the operating system.
+    /// Returns the effective hypervisor parameters, given an instance's own, ignoring per-OS settings.
     pub fn filled_hvparams(&self, hypervisor: &str, instance: &Params) -> Params {
         let none = Params::new();
         let cluster = self.cluster.as_ref().and_then(|cluster| cluster.hvparams.get(hypervisor)).unwrap_or(&none);
         params::fill(params::hypervisor(hypervisor).unwrap_or(&[]), &[cluster, instance])
     }
 
-    /// What is set for an operating system, `os+variant`: for all of its variants, then for this one.
+    /// Returns the settings for `os+variant`: first those of the OS, then those of the variant.
     pub fn os_settings<'a>(&'a self, os: &'a str) -> impl Iterator<Item = &'a OsSettings> {
         let (name, variant) = os.split_once('+').map_or((os, None), |(name, _)| (name, Some(os)));
         let all = self.cluster.as_ref().map(|cluster| &cluster.os);
         [Some(name), variant].into_iter().flatten().filter_map(move |name| all?.get(name))
     }
 
-    /// Parameters that hold for the scripts of an instance's operating system.
+    /// Returns the effective OS parameters of an instance.
     pub fn osparams_of(&self, instance: &Instance) -> Params {
         let mut filled = Params::new();
         for params in self.os_settings(&instance.os).map(|settings| &settings.osparams).chain([&instance.osparams]) {
@@ -182,8 +182,8 @@ impl State {
         filled
     }
 
-    /// Hypervisor parameters that hold for an instance with `own` ones: those of its operating system come between the cluster's
-    /// and its own.
+    /// Returns the effective hypervisor parameters of an instance: the cluster's, overridden by its OS's, then by
+    /// `own`.
     pub fn hvparams_of(&self, instance: &Instance, own: &Params) -> Params {
         let mut params = Params::new();
         for settings in self.os_settings(&instance.os) {
@@ -193,15 +193,15 @@ impl State {
         self.filled_hvparams(&instance.hypervisor, &params)
     }
 
-    /// Parameters that hold for a network interface, of which nothing is known but its own.
+    /// Returns the effective NIC parameters, ignoring the NIC's network.
     pub fn filled_nicparams(&self, nic: &Params) -> Params {
         let none = Params::new();
         let cluster = self.cluster.as_ref().map_or(&none, |cluster| &cluster.nicparams);
         params::fill(params::NIC, &[cluster, nic])
     }
 
-    /// Parameters that hold for an interface of an instance: its network's in the group of the instance's node come between the
-    /// cluster's and its own.
+    /// Returns the effective parameters of an instance's NIC: the cluster's, overridden by its network's in the primary
+    /// node's group, then by its own.
     pub fn nicparams_of(&self, instance: &Instance, nic: &Nic) -> Params {
         let network = nic.network.and_then(|id| self.networks.get(&id));
         let group = self.nodes.get(&instance.primary).map(|node| node.group);
@@ -210,7 +210,7 @@ impl State {
         self.filled_nicparams(&params)
     }
 
-    /// Parameters that hold for the disks of a template on the nodes of a group; `None`: in groups that say nothing.
+    /// Returns the effective parameters of a disk template in a group, or in the cluster for `None`.
     pub fn filled_diskparams(&self, template: DiskTemplate, group: Option<GroupId>) -> Params {
         let none = Params::new();
         let cluster = self.cluster.as_ref().and_then(|cluster| cluster.diskparams.get(&template)).unwrap_or(&none);
@@ -218,14 +218,14 @@ impl State {
         params::fill(params::disk(template), &[cluster, group])
     }
 
-    /// Node parameters that hold in a group, or in the cluster, where these are set.
+    /// Returns the effective node parameters: the cluster's, overridden by the group's, then by `own`.
     pub fn filled_ndparams(&self, group: Option<GroupId>, own: &Params) -> Params {
         let cluster = self.cluster.iter().map(|cluster| &cluster.ndparams);
         let group = group.and_then(|group| self.groups.get(&group)).map(|group| &group.ndparams);
         params::fill(params::NODE, &cluster.chain(group).chain([own]).collect::<Vec<_>>())
     }
 
-    /// The value that a parameter has for a node.
+    /// Returns the effective value of a node parameter.
     pub fn ndparam(&self, node: NodeId, name: &str) -> Option<params::ParamValue> {
         let node = self.nodes.get(&node)?;
         self.filled_ndparams(Some(node.group), &node.ndparams).remove(name)
@@ -236,12 +236,12 @@ impl State {
         self.nodes.get(&node).map(|node| node.group)
     }
 
-    /// The group of that name.
+    /// Looks up a node group by name.
     pub fn group_by_name(&self, name: &str) -> Option<(GroupId, &Group)> {
         self.groups.iter().find(|(_, group)| group.name == name).map(|(id, group)| (*id, group))
     }
 
-    /// The IP network of that name.
+    /// Looks up an IP network by name.
     pub fn network_by_name(&self, name: &str) -> Option<(NetworkId, &Network)> {
         self.networks.iter().find(|(_, network)| network.name == name).map(|(id, network)| (*id, network))
     }

@@ -1,16 +1,16 @@
-//! Tags: words that administrators put on objects.
+//! Tags: labels that administrators attach to objects.
 
 use std::collections::BTreeSet;
 
 use crate::limits::{TAG_LENGTH, TAGS};
 
-/// Most tags of one object (Ganeti's limit).
+/// Maximum number of tags per object, as in Ganeti.
 pub const MAX_TAGS: usize = 4096;
 
-/// Refuses what is no tag.
+/// Validates a tag.
 ///
 /// # Errors
-/// What is wrong with it, for the administrator.
+/// A message for the administrator.
 pub fn check(tag: &str) -> Result<(), String> {
     if tag.is_empty() {
         return Err("Tags cannot be empty".into());
@@ -25,10 +25,10 @@ pub fn check(tag: &str) -> Result<(), String> {
     }
 }
 
-/// Gives tags to an object and takes others from it, all or nothing.
+/// Adds and removes tags atomically.
 ///
 /// # Errors
-/// One of them is no tag, or there would be too many.
+/// If a tag is invalid, or there would be too many.
 pub(crate) fn change(
     tags: &mut BTreeSet<String>,
     add: &BTreeSet<String>,

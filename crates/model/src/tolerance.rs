@@ -1,4 +1,5 @@
-//! Fault tolerance: which instances go on without a boot when their node dies, and where.
+//! Fault tolerance: which instances resume from a checkpoint, without rebooting, when their node fails, and on which
+//! node.
 
 use crate::disk::Mirror;
 use crate::ids::NodeId;
@@ -6,28 +7,28 @@ use crate::instance::Instance;
 use crate::params::{FtWritten, HvParams};
 use crate::state::State;
 
-/// Whatever else is done with a guest waits for its next checkpoint.
+/// Upper bound on the checkpoint interval, because every other operation on the guest waits for the next checkpoint.
 const RAREST_MS: u64 = 10_000;
 
-/// What an instance with `ft=on` asks for.
+/// The effective settings of an instance with `ft=on`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tolerance {
-    /// The node that keeps its checkpoints: the first secondary that lives and is in sync, if there is one.
+    /// The node that receives the checkpoints: the first live, in-sync secondary, if any.
     pub backup: Option<NodeId>,
     /// Milliseconds that the guest runs between two checkpoints.
     pub interval_ms: u64,
-    /// It goes on from a checkpoint also when its disks are newer than that.
+    /// Whether to resume from a checkpoint even if the disks were written after it.
     pub despite_writes: bool,
 }
 
 impl State {
-    /// `None` unless the instance has `ft=on`.
+    /// Returns the fault tolerance settings, or `None` unless the instance has `ft=on`.
     pub fn tolerance(&self, instance: &Instance) -> Option<Tolerance> {
-        // Asked of every instance, and often: most have a hypervisor without it.
+        // Fast path: this is called often for every instance, and most hypervisors have no `ft` parameter.
         crate::params::hypervisor(&instance.hypervisor)?.iter().find(|def| def.name == crate::hv_key!(ft))?;
         let params = HvParams::decode(&self.hvparams_of(instance, &instance.hvparams));
         let despite_writes = params.ft_written == FtWritten::Resume;
-        // The kernel's DRBD does not tell exactly whether it has written.
+        // Kernel DRBD does not report exactly whether a disk was written.
         let suits = |mirror: &&Mirror| mirror.kernel.is_none() || despite_writes;
         let can_take_over = |node: &NodeId| {
             let mut mirrors = instance.disks.iter().map(|disk| disk.mirror.as_ref().filter(suits));

@@ -1,4 +1,4 @@
-//! The numbers of users that guests' processes may run as, each as another (`security_model=pool`).
+//! The pool of user ids from which each guest process gets its own (`security_model=pool`).
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,7 +6,7 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Ranges of user ids, each with its first and its last; none has root. Typed as `4000-4019,5000`.
+/// Inclusive ranges of user ids, never including root. Written as `4000-4019,5000`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "Vec<(u32, u32)>")]
 pub struct UidPool(Vec<(u32, u32)>);
@@ -17,7 +17,7 @@ impl UidPool {
         &self.0
     }
 
-    /// With those of `added` and without those of `removed`, in as few ranges as possible.
+    /// Returns the pool plus `added` and minus `removed`, in as few ranges as possible.
     #[must_use]
     pub fn changed(&self, added: &Self, removed: &Self) -> Self {
         let mut cuts = merged(removed.0.clone()).into_iter().peekable();
@@ -27,7 +27,7 @@ impl UidPool {
                 left.push((first, from - 1));
                 first = first.max(to + 1);
             }
-            // This one may reach into the next range too.
+            // This cut may extend into the next range too.
             left.push((first, cuts.peek().map_or(last, |(from, _)| last.min(from - 1))));
         }
         left.retain(|(first, last)| first <= last);
@@ -35,7 +35,7 @@ impl UidPool {
     }
 }
 
-/// In order, with those joined that overlap or touch.
+/// Sorts ranges and merges those that overlap or are adjacent.
 fn merged(mut ranges: Vec<(u32, u32)>) -> Vec<(u32, u32)> {
     ranges.sort_unstable();
     ranges.dedup_by(|next, kept| {
@@ -52,7 +52,7 @@ impl TryFrom<Vec<(u32, u32)>> for UidPool {
     type Error = String;
 
     fn try_from(ranges: Vec<(u32, u32)>) -> Result<Self, String> {
-        // To the kernel the highest number means "stay who you are", which is root.
+        // The kernel treats the highest id as "leave unchanged", which would leave the process as root.
         match ranges.iter().find(|(first, last)| *first == 0 || first > last || *last == u32::MAX) {
             Some((first, last)) => {
                 Err(format!("{first}-{last} is not a range of user ids between 1 and {}", u32::MAX - 1))

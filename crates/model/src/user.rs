@@ -63,15 +63,15 @@ pub struct User {
 /// An API token.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ApiToken {
-    /// Whose it is.
+    /// The owning user.
     pub user: String,
     /// Unique among that user's tokens.
     pub name: String,
-    /// The highest role that it gives; `None`: the user's, whatever that is.
+    /// The highest role that the token grants; `None` means the user's current role.
     pub max_role: Option<UserRole>,
     /// When it was created.
     pub ctime: Timestamp,
-    /// From when on it is refused.
+    /// Expiry time.
     pub expires: Option<Timestamp>,
 }
 
@@ -106,7 +106,7 @@ pub enum UserChange {
         /// See [`User::password_hash`].
         password_hash: Option<Secret>,
     },
-    /// Changes what is given.
+    /// Changes the given attributes.
     Modify {
         /// A new role.
         role: Option<UserRole>,

@@ -1,15 +1,15 @@
-//! Who votes: chosen for the administrator (protocol, 7.4).
+//! Automatic selection of the Raft voters (protocol, 7.4).
 
 use std::collections::BTreeSet;
 
 use crate::ids::NodeId;
 use crate::state::State;
 
-/// The voters that the cluster should have, given those that it has and its master.
+/// Returns the desired set of voters, given the current set and the master.
 ///
-/// One until three nodes may vote (a witness counts), then three, then five; never two, because then the loss of either
-/// stops the cluster. Who votes already goes on voting while it may: a node that is merely absent keeps its vote, or
-/// absences would shrink the set until a minority could decide. `master` always votes.
+/// There is one voter until three nodes (including witnesses) are eligible, then three, then five. There are never two,
+/// because losing either would stop the cluster. An eligible voter keeps its vote even while unreachable; otherwise
+/// outages could shrink the set until a minority could decide. `master` always votes.
 pub fn voters(state: &State, current: &BTreeSet<NodeId>, master: NodeId) -> BTreeSet<NodeId> {
     let may: Vec<NodeId> = state.nodes.iter().filter(|(_, node)| node.may_vote()).map(|(id, _)| *id).collect();
     let wanted = match may.len() {
@@ -18,7 +18,7 @@ pub fn voters(state: &State, current: &BTreeSet<NodeId>, master: NodeId) -> BTre
         _ => 5,
     };
     let mut chosen = BTreeSet::from([master]);
-    // Keep those who vote, then witnesses (they do nothing else), then the rest by age.
+    // Prefer current voters, then witnesses (which do nothing else), then the oldest nodes.
     let by_preference = may
         .iter()
         .filter(|id| current.contains(id))
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
     use crate::apply::testing;
 
-    /// One row: the nodes in order of age (`c` candidate, `w` witness, `r` regular), who votes now, who should.
+    /// Each row: the nodes by age (`c` candidate, `w` witness, `r` regular), the current voters, the desired voters.
     #[test]
     fn voters_are_chosen_for_the_administrator() {
         for (nodes, current, wanted) in [
@@ -50,7 +50,7 @@ mod tests {
             ("ccc", vec![1], vec![1, 2, 3]),
             // four may vote: three do, the witness among them
             ("cccw", vec![1], vec![1, 2, 4]),
-            // who votes already keeps it
+            // current voters keep their vote
             ("cccw", vec![1, 2, 3], vec![1, 2, 3]),
             ("cccccc", vec![1, 2, 3], vec![1, 2, 3, 4, 5]),
             // a regular node never votes
@@ -67,7 +67,7 @@ mod tests {
         }
     }
 
-    /// Marking a node as away takes its vote; taking the mark away gives it back.
+    /// Marking a node offline removes its vote, and clearing the mark restores it.
     #[test]
     fn a_node_that_is_back_in_service_votes_again() {
         let mut state = testing::cluster_of("ccw");

@@ -1,42 +1,41 @@
-//! What the exports of a disk (NBD, FUSE) ask of it.
+//! The block device interface that the exports (NBD, FUSE) are built on.
 
 use std::io;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 
-/// A disk as its user sees it: `size()` bytes with a volatile write cache.
+/// A block device of `size()` bytes with a volatile write cache.
 ///
-/// The exports check ranges and alignment before they ask, so an implementation is asked only for ranges within
-/// `size()` whose ends are multiples of `block_size()`, and whose length is not zero. Calls run concurrently and may
-/// be answered in any order. *Overlapping* requests that run at the same time have no order but must not tear each
-/// other below a block.
+/// The exports validate every request, so an implementation only sees non-empty ranges within `size()` that are aligned
+/// to `block_size()`. Calls run concurrently and may complete in any order. Concurrent *overlapping* requests are
+/// unordered but must not tear a block.
 ///
-/// # Answers may take long
-/// A call may stay pending without bound: a mirror holds its acknowledgements while it does not know whether they are
-/// safe, and never fails a request for a role it lost (rule W1). The exports put no time limit on a call.
+/// # No timeouts
+/// A call may stay pending indefinitely: a mirror withholds acknowledgements until they are known to be safe, and never
+/// fails a request because it lost its role (rule W1). The exports apply no timeout.
 ///
-/// # Dropped calls
-/// An export that is taken away at once drops the futures of its unanswered calls. That gives up the *answer* only:
-/// whether the operation happens is open, as it is for everything that was not acknowledged. An implementation that
-/// has begun an operation finishes it or accounts for it by itself.
+/// # Cancellation
+/// An export that is removed forcibly drops the futures of its pending calls. That discards only the *reply*: as with
+/// any unacknowledged request, the operation may or may not happen. An implementation that has started an operation
+/// must finish it or account for it.
 #[async_trait]
 pub trait Device: Send + Sync + 'static {
-    /// Bytes. It may grow while the device is exported; it never shrinks.
+    /// Returns the size in bytes. It may grow while the device is exported; it never shrinks.
     fn size(&self) -> u64;
 
-    /// The smallest unit of I/O in bytes, a power of two. `size()` is a multiple of it.
+    /// Returns the smallest unit of I/O in bytes, a power of two. `size()` is a multiple of it.
     fn block_size(&self) -> u32 {
         512
     }
 
-    /// Whether a flush that comes by one connection covers the writes acknowledged on all others.
+    /// Whether a flush on one connection covers the writes acknowledged on all others.
     fn multi_conn(&self) -> bool {
         false
     }
 
-    /// Whether [`Device::write_zeroes`] takes less time than to write as many zeroes as data. Clients that copy an image
-    /// then clear the whole disk first, and write only what is not zero.
+    /// Whether [`Device::write_zeroes`] is faster than writing zeroes as data. If so, clients that copy an image zero
+    /// the whole disk first and write only the non-zero parts.
     fn zeroes_fast(&self) -> bool {
         false
     }
@@ -46,64 +45,64 @@ pub trait Device: Send + Sync + 'static {
         true
     }
 
-    /// Reads `len` bytes; the answer is exactly that long.
+    /// Reads exactly `len` bytes.
     async fn read(&self, offset: u64, len: u32) -> Result<Bytes, IoRefusal>;
 
-    /// Writes `data`. With `fua` it is durable before the answer.
+    /// Writes `data`. With `fua` it is durable before the call returns.
     async fn write(&self, offset: u64, data: Bytes, fua: bool) -> Result<(), IoRefusal>;
 
     /// Makes every write that was acknowledged before this call durable.
     async fn flush(&self) -> Result<(), IoRefusal>;
 
-    /// The user does not need these bytes any more. It is a hint: what is read there afterwards may be the old content
-    /// or zeroes, but is the same each time and on every replica.
+    /// Discards a range. This is a hint: later reads may return the old content or zeroes, but return the same each
+    /// time and on every replica.
     async fn trim(&self, offset: u64, len: u64, fua: bool) -> Result<(), IoRefusal>;
 
-    /// Makes the range read as zeroes. Space may be given back only with `may_unmap`.
+    /// Makes the range read as zeroes. Space may be deallocated only with `may_unmap`.
     async fn write_zeroes(&self, offset: u64, len: u64, fua: bool, may_unmap: bool) -> Result<(), IoRefusal>;
 
-    /// Which parts of a range are holes: extents in their order, the first one at `offset`, without gaps between them. It
-    /// may end early, and does well to do so where there are thousands, but has at least one extent.
+    /// Returns the allocation map of a range: contiguous extents in ascending order, starting at `offset`. The map has
+    /// at least one extent and may end early, which it should do if there are thousands.
     ///
-    /// Who copies the disk doesn't read what is said to be a hole. So a hole is only what reads as zeroes with every write
-    /// that was acknowledged before this call; what is not known is no hole. The default knows of none.
+    /// Clients that copy the disk skip holes. A range may therefore be reported as a hole only if it reads as zeroes
+    /// after every write acknowledged before this call; if in doubt, report data. The default reports no holes.
     async fn map(&self, offset: u64, len: u64) -> Result<Vec<Extent>, IoRefusal> {
         let _ = offset;
         Ok(vec![Extent { len, hole: false }])
     }
 }
 
-/// A part of a disk, in a map of it.
+/// An entry in a disk's allocation map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extent {
-    /// Bytes, a multiple of the disk's block size.
+    /// Length in bytes, a multiple of the disk's block size.
     pub len: u64,
-    /// Nothing is stored for it: it reads as zeroes, and a write to it may find no space.
+    /// The extent is unallocated: it reads as zeroes, and a write to it may run out of space.
     pub hole: bool,
 }
 
-/// Why a device refused a request. What is not known to have failed is not refused but left pending.
+/// Why a device rejected a request. A request whose outcome is unknown stays pending instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IoRefusal {
-    /// The device or the export can only be read.
+    /// The device or the export is read-only.
     #[error("the disk is read-only")]
     ReadOnly,
-    /// The range is outside the disk or not a multiple of its block.
+    /// The range is outside the disk or not aligned to its block size.
     #[error("the range is outside the disk or not aligned to its block size")]
     Range,
     /// There is no space for new data.
     #[error("there is no space left for the disk's data")]
     NoSpace,
-    /// The medium failed, and there is no other copy.
+    /// The backing device failed, and there is no other replica.
     #[error("the backing device failed and there is no other replica of the data")]
     Medium,
-    /// The device is being closed; the request was not begun.
+    /// The device is being closed; the request was not started.
     #[error("the disk is being closed")]
     Closing,
 }
 
 impl IoRefusal {
-    /// The number of the error as the kernel counts them.
+    /// Returns the corresponding `errno` value.
     pub fn errno(self) -> i32 {
         match self {
             IoRefusal::ReadOnly => libc::EPERM,

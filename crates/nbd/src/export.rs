@@ -1,4 +1,4 @@
-//! The exports of a server, and the count of their clients.
+//! The exports of a server and their client counts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,11 +23,11 @@ pub struct ExportOptions {
     pub run: Option<RunId>,
 }
 
-/// Why an export can't be made.
+/// Why an export cannot be created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExportError {
-    /// There is one of that name.
+    /// An export of that name exists.
     #[error("NBD export {name} already exists: remove it first")]
     Exists {
         /// The export's name.
@@ -36,10 +36,10 @@ pub enum ExportError {
     /// The name is too long, or empty.
     #[error("an NBD export name must have 1 to {MAX_NAME} bytes, but this one has {len}")]
     Name {
-        /// Its bytes.
+        /// Its length in bytes.
         len: usize,
     },
-    /// The device has an impossible geometry.
+    /// The device's size or block size is invalid.
     #[error(
         "the disk for NBD export {name} has {size} bytes in blocks of {block}: the block size must be a power of two \
          up to 64 KiB, and the size a multiple of it"
@@ -47,23 +47,23 @@ pub enum ExportError {
     Geometry {
         /// The export's name.
         name: String,
-        /// Bytes.
+        /// Size in bytes.
         size: u64,
-        /// Bytes.
+        /// Block size in bytes.
         block: u32,
     },
 }
 
-/// Who uses an export.
+/// The client counts of an export.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Clients {
-    /// Clients in transmission.
+    /// Clients in the transmission phase.
     pub connected: usize,
-    /// Clients that are gone, but some of whose requests still run in the device.
+    /// Disconnected clients whose requests are still running in the device.
     pub settling: usize,
 }
 
-/// The exports of one server, by name. Clones are the same table.
+/// The exports of one server, by name. Clones share the table.
 #[derive(Clone, Default)]
 pub struct ExportTable {
     exports: Arc<Mutex<BTreeMap<String, Arc<Export>>>>,
@@ -77,17 +77,17 @@ impl fmt::Debug for ExportTable {
 }
 
 impl ExportTable {
-    /// A table without exports, for root and for the hypervisors that `runs` knows.
+    /// Creates an empty table for root and for the hypervisors that `runs` recognizes.
     pub fn for_guests(runs: RunOfProcess) -> Self {
         Self { exports: Arc::default(), runs }
     }
 
-    /// A table without exports, for root alone.
+    /// Creates an empty table for root only.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Offers `device` under `name` to clients that come from now on.
+    /// Exports `device` under `name`.
     pub fn insert(
         &self,
         name: impl Into<String>,
@@ -110,23 +110,23 @@ impl ExportTable {
         Ok(())
     }
 
-    /// Takes the export out: no new client gets it from now on. What becomes of those that it has is said by what is
-    /// done with the answer. `None` if there is no such export.
+    /// Removes an export, so that no new client can open it. The returned value decides what happens to its connected
+    /// clients. Returns `None` if there is no such export.
     pub fn remove(&self, name: &str) -> Option<Removed> {
         self.lock().remove(name).map(|export| Removed { export })
     }
 
-    /// Who uses the export now; `None` if there is no such export.
+    /// Returns an export's client counts, or `None` if there is no such export.
     pub fn clients(&self, name: &str) -> Option<Clients> {
         self.find(name).map(|export| *export.clients.borrow())
     }
 
-    /// Follows who uses the export; `None` if there is no such export.
+    /// Returns a watch on an export's client counts, or `None` if there is no such export.
     pub fn watch_clients(&self, name: &str) -> Option<watch::Receiver<Clients>> {
         self.find(name).map(|export| export.clients.subscribe())
     }
 
-    /// The names of all exports, sorted.
+    /// Returns the names of all exports, sorted.
     pub fn names(&self) -> Vec<String> {
         self.lock().keys().cloned().collect()
     }
@@ -140,7 +140,7 @@ impl ExportTable {
     }
 }
 
-/// An export that was taken out of its table. Dropping this ends its connections at once, without waiting for it.
+/// An export that was removed from its table. Dropping this closes its connections at once, without waiting.
 #[must_use = "dropping this ends the connections at once"]
 pub struct Removed {
     export: Arc<Export>,
@@ -153,15 +153,14 @@ impl fmt::Debug for Removed {
 }
 
 impl Removed {
-    /// Takes no more requests, answers those that were taken, closes the connections, and waits for the end of all
-    /// that. It can take as long as the device holds an answer: put a limit on it and go on with [`Removed::end`].
+    /// Stops accepting requests, answers those in flight, and waits for the connections to close. This blocks for as
+    /// long as the device holds a request, so apply a timeout and then call [`Removed::end`].
     pub async fn drain(&self) {
         self.export.end(Ending::Drain);
         self.export.gone().await;
     }
 
-    /// Closes the connections without answering what was not answered yet, and waits until no request of theirs is
-    /// left waiting at the device.
+    /// Closes the connections without answering pending requests, and waits until those have been dropped.
     pub async fn end(self) {
         self.export.end(Ending::AtOnce);
         self.export.gone().await;
@@ -174,7 +173,7 @@ impl Drop for Removed {
     }
 }
 
-/// How far the end of an export has come. It never goes back.
+/// The shutdown state of an export. It only moves forward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Ending {
     No,
@@ -182,7 +181,7 @@ pub(super) enum Ending {
     AtOnce,
 }
 
-/// A device under a name.
+/// A named device.
 pub(super) struct Export {
     pub name: String,
     pub device: Arc<dyn Device>,
@@ -202,7 +201,7 @@ impl Export {
         }
     }
 
-    /// What a client is told about the export.
+    /// Returns the export's transmission flags.
     pub fn flags(&self, structured: bool) -> u16 {
         let mut flags = flag::HAS_FLAGS | flag::SEND_FLUSH | flag::SEND_FUA | flag::SEND_CACHE;
         if self.options.read_only {
@@ -235,14 +234,14 @@ impl Export {
         let _ = clients.wait_for(|clients| clients.connected == 0 && clients.settling == 0).await;
     }
 
-    /// Waits until the export's end has come as far as `how`.
+    /// Waits until the export's shutdown has reached `how`.
     pub async fn ending(&self, how: Ending) {
         let mut ending = self.ending.subscribe();
         let _ = ending.wait_for(|ending| *ending >= how).await;
     }
 
-    /// Admits a client into transmission, when no request of a vanished one runs any more. `None` if the export was
-    /// taken away meanwhile.
+    /// Admits a client to the transmission phase, once no request of a disconnected client is running. Returns `None`
+    /// if the export was removed in the meantime.
     pub async fn admit(self: Arc<Self>) -> Option<Admission> {
         let mut clients = self.clients.subscribe();
         loop {
@@ -258,7 +257,7 @@ impl Export {
             });
             if admitted {
                 let admission = Admission { export: self, settling: AtomicBool::new(false) };
-                // Who ends the export either sees this client or is seen here.
+                // Check after counting, so that a concurrent shutdown either sees this client or is seen here.
                 let ended = *admission.export.ending.borrow() != Ending::No;
                 return (!ended).then_some(admission);
             }
@@ -266,7 +265,7 @@ impl Export {
     }
 }
 
-/// One client's place in an export's count, held by its connection and by each of its requests.
+/// One client's entry in an export's counts, held by its connection and by each of its requests.
 pub(super) struct Admission {
     export: Arc<Export>,
     settling: AtomicBool,
@@ -277,7 +276,7 @@ impl Admission {
         &self.export
     }
 
-    /// The client is gone; its requests may still run.
+    /// Records that the client has disconnected. Its requests may still be running.
     pub fn settle(&self) {
         if !self.settling.swap(true, Ordering::Relaxed) {
             self.export.clients.send_modify(|clients| {

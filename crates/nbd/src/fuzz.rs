@@ -1,4 +1,4 @@
-//! Whole conversations with clients that do not keep to the protocol, through everything but the listening socket.
+//! Fuzzes whole client sessions, covering everything but the listening socket.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use super::transmission::IN_FLIGHT;
 use super::{Clients, ExportOptions, ExportTable};
 use crate::device::{Device, Extent, IoRefusal};
 
-/// Longer than anything takes that ends by itself.
+/// A timeout that only a hang can reach.
 const FOREVER: Duration = Duration::from_secs(60);
 
-/// A disk of ones and zeroes in turns, which forgets what is written. It wants to be asked for nothing that it doesn't have.
+/// A disk with alternating stripes of zeroes and ones that discards writes and asserts that every request is valid.
 struct Stripes;
 
 const STRIPE: u64 = 4096;
@@ -77,7 +77,7 @@ fn exports() -> ExportTable {
     exports
 }
 
-/// Waits until nothing is left of clients that are gone.
+/// Waits until no export has any client left.
 async fn left_alone(exports: &ExportTable) {
     for name in exports.names() {
         let mut clients = exports.watch_clients(&name).unwrap();
@@ -85,7 +85,7 @@ async fn left_alone(exports: &ExportTable) {
     }
 }
 
-/// Flags, some options, one that leads to transmission, some requests; some of all that damaged.
+/// Generates a client's input: flags, some options, one that enters transmission, and some requests, partly corrupted.
 fn conversation(mutator: &mut fuzzer::Mutator, samples: &[Vec<Vec<u8>>; 3]) -> Vec<u8> {
     let [options, entrances, requests] = samples;
     let (asked, wanted) = (mutator.below(4), mutator.below(12));
@@ -98,8 +98,8 @@ fn conversation(mutator: &mut fuzzer::Mutator, samples: &[Vec<Vec<u8>>; 3]) -> V
 
 fuzzer::tests!(no_conversation_does_harm);
 
-/// Whatever a client says, and whether it listens to the answers: the server panics at nothing, takes no more memory than
-/// a client may have in flight, comes to an end when the client has, and nothing of it stays behind.
+/// Whatever a client sends, and whether or not it reads the replies, the server does not panic, stays within the
+/// in-flight memory limit, ends the session when the client does, and leaks nothing.
 fn no_conversation_does_harm(fuzzer: fuzzer::Fuzzer) {
     let (runtime, exports) = (runtime(), &exports());
     let samples = ["nbd-options", "nbd-entrances", "nbd-requests"].map(|directory| fuzzer::corpus!(directory));
@@ -110,7 +110,7 @@ fn no_conversation_does_harm(fuzzer: fuzzer::Fuzzer) {
                 let (client, server) = UnixStream::pair().unwrap();
                 let (mut answers, mut client) = client.into_split();
                 let talk = async {
-                    // The server may have closed before it has heard all.
+                    // The server may close before it has read everything.
                     let _ = client.write_all(&said).await;
                     drop(client);
                 };
@@ -131,7 +131,7 @@ fn no_conversation_does_harm(fuzzer: fuzzer::Fuzzer) {
     });
 }
 
-/// The client stays connected, but has not said all that it began to say.
+/// The client stays connected but never completes its message.
 #[test]
 fn a_client_that_stops_in_the_middle_is_dropped() {
     let (runtime, exports) = (runtime(), exports());

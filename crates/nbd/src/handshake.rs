@@ -1,4 +1,4 @@
-//! The fixed newstyle handshake: from the greeting until a client may send requests.
+//! The fixed newstyle handshake, from the greeting to the transmission phase.
 
 use std::io;
 use std::time::Duration;
@@ -18,12 +18,12 @@ use super::wire::options::{
 use super::wire::requests::ReplyForm;
 use super::wire::{MAX_PAYLOAD, Misbehaviour};
 
-/// What clients are told to prefer, in bytes.
+/// The preferred block size advertised to clients, in bytes.
 const PREFERRED_BLOCK: u32 = 4096;
 
 const NO_EXPORT: &[u8] = b"there is no export of this name";
 
-/// Why a connection ended before or in transmission.
+/// Why a connection ended with an error.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
     #[error("the client breaks the protocol: {0}")]
@@ -32,16 +32,16 @@ pub(super) enum ConnectionError {
     Io(#[from] io::Error),
 }
 
-/// A client that may send requests.
+/// A client that has completed the handshake.
 pub(super) struct Negotiated {
     pub admission: Admission,
     pub form: ReplyForm,
-    /// Whether it may ask which parts of the disk are holes.
+    /// Whether it negotiated `base:allocation`.
     pub maps: bool,
 }
 
-/// Leads a client through the handshake, for which it has `patience`; waiting for an export to settle does not count.
-/// `None` if it took its leave.
+/// Performs the handshake, which must complete within `timeout`, not counting the wait for admission. Returns `None` if
+/// the client aborts.
 pub(super) async fn negotiate(
     stream: &mut UnixStream,
     exports: &ExportTable,
@@ -84,7 +84,7 @@ struct Handshake<'a> {
     patience: Duration,
     deadline: Instant,
     form: ReplyForm,
-    /// The export whose map the client wants to ask for.
+    /// The export for which the client selected `base:allocation`.
     mapped: Option<String>,
     no_zeroes: bool,
 }
@@ -139,7 +139,7 @@ impl Handshake<'_> {
             }
             ClientOption::Contexts { name, allocation, set } => {
                 if set {
-                    // Also when this fails.
+                    // The protocol clears the selection even if the option fails.
                     self.mapped = None;
                 }
                 if !self.structured() {
@@ -164,7 +164,7 @@ impl Handshake<'_> {
         Ok(Next::Option)
     }
 
-    /// To the client, an export that it may not use does not exist.
+    /// Finds an export. One that the client may not use appears not to exist.
     fn find(&self, exports: &ExportTable, name: &str) -> Option<std::sync::Arc<Export>> {
         static LOG: LogThrottle = LogThrottle::new();
         let export = exports.find(name)?;
@@ -191,7 +191,7 @@ impl Handshake<'_> {
         Ok(Next::Transmission(admission))
     }
 
-    /// Waits for a place in the export, for as long as the client does.
+    /// Waits for admission to the export, unless the client disconnects first.
     async fn admit(&mut self, export: std::sync::Arc<Export>) -> Result<Option<Admission>, ConnectionError> {
         let admission = tokio::select! {
             admission = export.admit() => admission,
@@ -237,7 +237,7 @@ impl Handshake<'_> {
     }
 }
 
-/// Waits until the other side closed, without reading what it may have sent before.
+/// Waits until the peer closes the socket, without reading pending data.
 async fn closed(stream: &UnixStream) {
     super::transmission::read_closed(|interest| stream.ready(interest)).await;
 }

@@ -1,19 +1,18 @@
-//! An NBD server on a unix socket, by which QEMU uses a disk.
+//! An NBD server on a Unix socket, through which QEMU accesses disks.
 //!
-//! One server has several exports, each with its own [`Device`](crate::device::Device). It speaks the fixed newstyle
-//! handshake with simple or structured replies, and tells clients which parts of a disk are holes (`base:allocation`). It
-//! has no TLS and no extended headers. A guest outlives a restart of the daemon: QEMU, started with `reconnect-delay`,
-//! connects again and repeats what was not answered.
+//! A server has several exports, each with its own `Device`. It implements the fixed newstyle handshake, simple and
+//! structured replies, and the `base:allocation` context, but neither TLS nor extended headers. Guests survive a daemon
+//! restart: QEMU, started with `reconnect-delay`, reconnects and repeats its unanswered requests.
 //!
-//! Root may list and open all exports. Any other process opens only those of the run whose hypervisor it is.
+//! Root may list and open all exports. Any other process may open only those of the run whose hypervisor it is.
 //!
-//! What a client may do to the daemon is bounded: connections, bytes in flight, the size of a request, the time of its
-//! handshake and of a pause within a request. One that breaks the rules loses its connection and nothing else.
+//! Each client's resources are bounded: connections, bytes in flight, request size, handshake time, and stalls within a
+//! request. A client that violates the protocol only loses its connection.
 //!
-//! # A repeated request never meets its older self
-//! A request whose client went away goes on in the device. If the client, connected anew, repeated it and then wrote
-//! something newer, the old one could overwrite that. So an export admits no client into transmission while requests
-//! of vanished ones run.
+//! # Ordering across reconnects
+//! A request keeps running in the device after its client disconnects. If the client reconnected, repeated the request
+//! and then wrote newer data, the old request could overwrite that. An export therefore admits no client to the
+//! transmission phase while requests of disconnected clients are still running.
 
 pub mod device;
 mod export;

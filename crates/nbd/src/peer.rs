@@ -1,4 +1,4 @@
-//! Who a client is, by the credentials that the kernel has recorded for its connection.
+//! Identifies a client by its socket's peer credentials.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use tokio::net::UnixStream;
 pub struct RunOfProcess(Arc<dyn Fn(i32) -> Option<RunId> + Send + Sync>);
 
 impl RunOfProcess {
-    /// Wraps the function that does it.
+    /// Wraps a lookup function.
     pub fn new(find: impl Fn(i32) -> Option<RunId> + Send + Sync + 'static) -> Self {
         Self(Arc::new(find))
     }
 }
 
-/// No process belongs to a run.
+/// By default no process belongs to a run.
 impl Default for RunOfProcess {
     fn default() -> Self {
         Self::new(|_| None)
@@ -30,19 +30,19 @@ impl fmt::Debug for RunOfProcess {
     }
 }
 
-/// A client. Its user does not tell guests apart: by default all QEMUs have the same one.
+/// A client's identity. The UID does not distinguish guests, because by default all QEMU processes share one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Peer {
-    /// Root, or the user of this process: lists and opens all exports.
+    /// Root, or the user of this process: may list and open all exports.
     Root,
-    /// The hypervisor of a run: opens that run's exports.
+    /// The hypervisor of a run: may open that run's exports.
     Guest(RunId),
-    /// Gets nothing.
+    /// Any other process: has no access.
     Other,
 }
 
 impl Peer {
-    /// To be asked as soon as a connection is accepted: its pid may belong to another process later.
+    /// Identifies a client. Call this right after accepting, before its pid can be reused.
     pub async fn of(stream: &UnixStream, runs: &RunOfProcess) -> Self {
         let Ok(credentials) = stream.peer_cred() else { return Self::Other };
         if [0, nix::unistd::geteuid().as_raw()].contains(&credentials.uid()) {
@@ -54,7 +54,7 @@ impl Peer {
         tokio::task::spawn_blocking(move || find(pid)).await.ok().flatten().map_or(Self::Other, Self::Guest)
     }
 
-    /// Whether it may use an export that is for that run.
+    /// Whether the client may use an export that belongs to `run`.
     pub fn may_use(self, run: Option<RunId>) -> bool {
         match self {
             Self::Root => true,

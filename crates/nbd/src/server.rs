@@ -1,4 +1,4 @@
-//! The socket, and the clients that come by it.
+//! The listening socket and the accept loop.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,26 +20,26 @@ use super::export::ExportTable;
 use super::handshake::{ConnectionError, negotiate};
 use super::transmission::serve;
 
-/// Connections that a server has at one time, in handshake or transmission. More wait in the kernel.
+/// Maximum number of connections, in handshake or transmission. Further ones wait in the listen backlog.
 const MAX_CLIENTS: usize = 512;
-/// Connections that one process may have; more are closed at once. So none takes all places: a hypervisor has one a disk,
-/// and a copying program a dozen.
+/// Maximum number of connections per process, so that none can use them all. Further ones are closed at once. A
+/// hypervisor needs one per disk, a copy tool about a dozen.
 const MAX_OF_PROCESS: usize = model::limits::NBD_CONNECTIONS_PER_PROCESS.value;
-/// How long a client may take for its handshake, and how long it may stop in the middle of a request.
+/// How long a client may take for its handshake, or stall in the middle of a request.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// For the warnings that a client can cause.
+/// Throttles the warnings that a client can trigger.
 static LOG: LogThrottle = LogThrottle::new();
 
 /// Where a server listens and who may connect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SocketOptions {
-    /// The directory; it must exist, and the user must be able to search it.
+    /// The directory. It must exist and be searchable by the user.
     pub directory: PathBuf,
     /// The socket's name in it.
     pub name: String,
-    /// The user and group that own the socket, and the only ones besides root that may connect: those of QEMU. `None`:
-    /// those of this process.
+    /// The user and group that own the socket, normally QEMU's. Only they and root may connect. `None` means those of
+    /// this process.
     pub owner: Option<(u32, u32)>,
 }
 
@@ -53,16 +53,16 @@ pub enum BindError {
         /// The socket.
         path: PathBuf,
     },
-    /// The file there is not a socket, so it is not ours to replace.
+    /// The path exists but is not a socket, so it is not replaced.
     #[error("{path} is in the way of an NBD socket and is not a socket: remove it")]
     NotASocket {
         /// The file.
         path: PathBuf,
     },
-    /// Something failed.
+    /// A system call failed.
     #[error("cannot {attempt} the NBD socket {path}")]
     Io {
-        /// What was attempted.
+        /// The operation.
         attempt: &'static str,
         /// The socket.
         path: PathBuf,
@@ -72,21 +72,21 @@ pub enum BindError {
     },
 }
 
-/// A server that listens. Dropping it ends its connections and removes its socket.
+/// A listening server. Dropping it closes its connections and removes its socket.
 #[derive(Debug)]
 pub struct Server {
     path: PathBuf,
-    /// Device and inode of our socket: a successor may have put its own there.
+    /// Device and inode of our socket, to avoid removing a successor's.
     identity: (u64, u64),
     exports: ExportTable,
     accepting: JoinSet<()>,
 }
 
 impl Server {
-    /// Listens on a socket and serves `exports` to whoever connects. A socket that nobody listens on is replaced, in
-    /// one step: a client meets the old one, whose connection it is refused, or the new one with its right owner.
+    /// Listens on a socket and serves `exports`. A stale socket is replaced atomically: a client either is refused by
+    /// the old one or reaches the new one, which already has the right owner.
     ///
-    /// To be called within a tokio runtime.
+    /// Must be called within a tokio runtime.
     pub fn bind(options: &SocketOptions, exports: ExportTable) -> Result<Server, BindError> {
         let path = options.directory.join(&options.name);
         replaceable(&path)?;
@@ -108,18 +108,18 @@ impl Server {
         Ok(Server { path, identity, exports, accepting })
     }
 
-    /// The socket.
+    /// Returns the socket's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// What is exported.
+    /// Returns the export table.
     pub fn exports(&self) -> &ExportTable {
         &self.exports
     }
 
-    /// Stops listening, ends all connections at once, waits until no request waits at a device any more, and leaves the
-    /// table of exports empty.
+    /// Stops listening, closes all connections, waits until their requests have been dropped, and empties the export
+    /// table.
     pub async fn close(mut self) {
         self.accepting.shutdown().await;
         for name in self.exports.names() {
@@ -138,7 +138,7 @@ impl Drop for Server {
     }
 }
 
-/// Whether there is nothing at `path`, or only the socket of a process that is gone.
+/// Fails unless `path` is absent or a stale socket.
 fn replaceable(path: &Path) -> Result<(), BindError> {
     use std::os::unix::fs::FileTypeExt;
     let there = match fs::symlink_metadata(path) {
@@ -157,7 +157,7 @@ fn replaceable(path: &Path) -> Result<(), BindError> {
     }
 }
 
-/// A socket that has its owner and mode before it accepts the first client.
+/// Creates a listening socket, setting its owner and mode before it can accept a client.
 fn listening(path: &Path, owner: Option<(u32, u32)>) -> Result<UnixListener, BindError> {
     let _ = fs::remove_file(path);
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
@@ -212,7 +212,7 @@ async fn accept(listener: UnixListener, exports: ExportTable) {
                 });
             }
             Err(error) => {
-                // Most likely there are too many open files: others must end theirs first.
+                // Most likely file descriptors are exhausted; wait for some to be closed.
                 tracing::warn!(%error, "cannot accept an NBD client");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -220,7 +220,7 @@ async fn accept(listener: UnixListener, exports: ExportTable) {
     }
 }
 
-/// Serves one client to its end.
+/// Serves one client until it disconnects.
 pub(super) async fn connection(mut stream: UnixStream, exports: ExportTable, patience: Duration) {
     let result = match negotiate(&mut stream, &exports, patience).await {
         Ok(None) => return,

@@ -1,4 +1,4 @@
-//! Requests of one client: taken in their order, run at the same time, answered as they end.
+//! The transmission phase: a client's requests are read in order, run concurrently and answered as they complete.
 
 use std::future::Future;
 use std::io;
@@ -22,17 +22,17 @@ use super::wire::requests::{
 use super::wire::{MAX_PAYLOAD, Misbehaviour};
 use crate::device::{Extent, IoRefusal};
 
-/// Bytes that one client may have in flight, replies that it has not read included.
+/// Maximum bytes in flight per client, including replies that it has not read.
 pub(super) const IN_FLIGHT: usize = 2 * MAX_PAYLOAD as usize;
-/// What a request without data counts as: it bounds the number of requests too. A map takes less.
+/// Minimum cost of a request in bytes, which also bounds their number. A block status reply is smaller than this.
 const LEAST_COST: u32 = 16 << 10;
-/// Replies up to this many bytes are written together with those before and after them.
+/// Replies are coalesced into writes of up to this many bytes.
 const GATHERED: usize = 64 << 10;
-/// A client that is gone by its own account may still want to read its last replies.
+/// How long a disconnecting client may take to read its last replies.
 const LAST_REPLIES: Duration = Duration::from_secs(10);
 
-/// Serves the requests of one client until it leaves, breaks the protocol, or its export ends. A client that sends nothing
-/// for longer than `patience` in the middle of a request counts as gone: it still has the rest of it, and repeats it.
+/// Serves a client's requests until it disconnects, violates the protocol, or its export is removed. A client that
+/// stalls for longer than `timeout` in the middle of a request is dropped; it will repeat the request.
 pub(super) async fn serve(stream: UnixStream, client: Negotiated, patience: Duration) -> Result<(), ConnectionError> {
     let Negotiated { admission, form, maps } = client;
     let export = admission.export().clone();
@@ -60,7 +60,7 @@ pub(super) async fn serve(stream: UnixStream, client: Negotiated, patience: Dura
         session.admission.settle();
     }
     let Session { admission, replies, mut running, .. } = session;
-    // The writer ends when it has written what is in its box and nobody is left to put more in.
+    // The writer exits once its queue is empty and all senders are gone.
     drop(replies);
     let place = drains.then_some(admission);
     let answer = async {
@@ -76,14 +76,14 @@ pub(super) async fn serve(stream: UnixStream, client: Negotiated, patience: Dura
         () = export.ending(Ending::AtOnce) => {}
         () = answer => {}
     }
-    // What is left of tasks ends here. Each request holds the client's place for itself, until its future is dropped.
+    // Abort the remaining tasks. Each request holds the admission until its future is dropped.
     drop((running, writer, place));
     left.map(drop)
 }
 
-/// Why no more requests are taken, if it is no error.
+/// Why a session ended without an error.
 enum Left {
-    /// The client said so, or closed between two requests.
+    /// The client sent a disconnect, or closed the socket between requests.
     Client,
     ExportEnds,
 }
@@ -126,7 +126,7 @@ impl Session {
         match self.allowed(&request) {
             Err(number) => {
                 let content = Content::Error(number, sentence(number));
-                // Nobody is there to read it when the writer is gone; the reader learns that by itself.
+                // If the writer is gone the connection is broken, which the reader notices by itself.
                 let _ = self.replies.send(Reply { cookie, content, permit });
             }
             Ok(command) => {
@@ -148,7 +148,7 @@ impl Session {
         }
     }
 
-    /// The request's command, or the number of the error if the device is not to be asked.
+    /// Validates a request. Returns its command, or the NBD error code.
     fn allowed(&self, request: &Request) -> Result<Command, u32> {
         let export = self.admission.export();
         let device = &export.device;
@@ -181,18 +181,18 @@ async fn run(export: &Export, command: Command, request: Request, payload: Bytes
         Command::Flush => device.flush().await?,
         Command::Trim { fua } => device.trim(offset, len, fua).await?,
         Command::WriteZeroes { fua, may_unmap, .. } => device.write_zeroes(offset, len, fua, may_unmap).await?,
-        // No device has a cache that could be filled: a client that knows this command saves itself a read.
+        // Devices have no cache to fill. Accepting the command saves the client a read.
         Command::Cache | Command::Disconnect => {}
     }
     Ok(Content::Done)
 }
 
-/// Whether the first byte is zero and every other like the one before it.
+/// Whether `data` is all zeroes: the first byte is zero and each byte equals its predecessor.
 fn is_zero(data: &[u8]) -> bool {
     data.first() == Some(&0) && data[1..] == data[..data.len() - 1]
 }
 
-/// A device that panicked has answered nothing and never will: the client had better repeat its request.
+/// Fails the connection if the device panicked. The request will never be answered, so the client must repeat it.
 fn no_panic(ended: Result<(), JoinError>) -> Result<(), ConnectionError> {
     ended.map_err(|error| io::Error::other(error).into())
 }
@@ -203,8 +203,8 @@ struct Received {
     permit: OwnedSemaphorePermit,
 }
 
-/// Receives one request when there is room for it; `None` at the end. The reader is handed back, so that the future of
-/// the next request can be made while nothing of this one is left.
+/// Receives one request, once the budget allows it; `None` at end of stream. Returns the reader, so that the next
+/// future does not borrow from this one.
 async fn receive(
     mut reader: BufReader<OwnedReadHalf>,
     budget: &Arc<Semaphore>,
@@ -232,7 +232,7 @@ async fn receive_from(
     let cost = request.payload.max(answer).max(LEAST_COST);
     let permit = tokio::select! {
         permit = budget.clone().acquire_many_owned(cost) => permit.map_err(io::Error::other)?,
-        // What a client that is gone left behind may be what we wait for here.
+        // The budget may be held by the requests of a client that has already disconnected.
         () = read_closed(|interest| reader.get_ref().ready(interest)) => {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
@@ -250,12 +250,12 @@ async fn receive_from(
     Ok(Some(Received { request, payload: payload.freeze(), permit }))
 }
 
-/// Waits until the other side of a socket closed it, whatever it sent before.
+/// Waits until the peer closes a socket, ignoring unread data.
 pub(super) async fn read_closed<F>(ready: impl Fn(Interest) -> F)
 where
     F: Future<Output = io::Result<Ready>>,
 {
-    // An interest in urgent data, which a unix socket never has, is told of the end of the stream but not of data.
+    // An interest in urgent data, which a Unix socket never has, wakes on end of stream but not on ordinary data.
     loop {
         match ready(Interest::PRIORITY).await {
             Ok(ready) if !ready.is_read_closed() => {}
@@ -264,7 +264,7 @@ where
     }
 }
 
-/// A reply to be written. Its part of the budget is free when it has been.
+/// A queued reply. Its share of the budget is freed once it is written.
 struct Reply {
     cookie: u64,
     content: Content,
@@ -277,7 +277,7 @@ enum Content {
         offset: u64,
         data: Bytes,
     },
-    /// Read, and all zeroes.
+    /// A read that returned only zeroes.
     Hole {
         offset: u64,
         len: u32,

@@ -1,16 +1,16 @@
-//! The protocol's messages as bytes: numbers, parsers and writers. No I/O.
+//! Encoding and decoding of NBD messages, without I/O.
 //!
-//! [`options`] are what a client says in the handshake, [`requests`] what it says afterwards.
+//! [`options`] covers the handshake, [`requests`] the transmission phase.
 
 pub(super) mod options;
 pub(super) mod requests;
 
-/// Bytes of the largest payload of one request or reply; a client learns it as the export's maximal block size.
+/// Maximum payload of a request or reply in bytes, advertised as the export's maximum block size.
 pub const MAX_PAYLOAD: u32 = model::limits::NBD_REQUEST_SIZE.value as u32;
-/// Bytes of the longest export name, as the protocol has it.
+/// Maximum length of an export name in bytes, per the protocol.
 pub const MAX_NAME: usize = 4096;
 
-/// What a client did that ends its connection.
+/// A protocol violation by the client, which closes its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Misbehaviour {
     #[error("its handshake flags are {0:#x}: it lacks fixed newstyle, or sets unknown flags")]

@@ -1,4 +1,4 @@
-//! IPv4 addresses of interfaces, among them the cluster's address (as a /32 of the master's interface).
+//! IPv4 addresses of interfaces, including the master IP (a /32 on the master's interface).
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -9,15 +9,14 @@ use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
 use crate::netlink::{io_error, unless};
 use crate::{Error, Netlink, link};
 
-/// Adds `address/prefix` to an interface. Repeatable.
+/// Adds `address/prefix` to an interface. Idempotent.
 pub async fn add(net: &Netlink, interface: &str, address: Ipv4Addr, prefix: u8) -> Result<(), Error> {
     let link = link::get(net, interface).await?;
     let answer = net.handle().address().add(link.index, IpAddr::V4(address), prefix).execute().await;
     unless(answer, libc::EEXIST).map_err(Error::address("add", address, interface))
 }
 
-/// Removes `address/prefix` from an interface. Repeatable: an address that is not there is no error, so that
-/// after success the interface does not have it.
+/// Removes `address/prefix` from an interface. Idempotent.
 pub async fn remove(net: &Netlink, interface: &str, address: Ipv4Addr, prefix: u8) -> Result<(), Error> {
     let link = link::get(net, interface).await?;
     let message = AddressMessageBuilder::<Ipv4Addr>::new().index(link.index).address(address, prefix).build();
@@ -25,12 +24,12 @@ pub async fn remove(net: &Netlink, interface: &str, address: Ipv4Addr, prefix: u
     unless(answer, libc::EADDRNOTAVAIL).map_err(Error::address("remove", address, interface))
 }
 
-/// Has the interface this address, whatever its prefix?
+/// Returns whether the interface has this address, with any prefix length.
 pub async fn has(net: &Netlink, interface: &str, address: Ipv4Addr) -> Result<bool, Error> {
     Ok(list(net, interface).await?.iter().any(|(a, _)| *a == address))
 }
 
-/// All IPv4 addresses of an interface with their prefix lengths.
+/// Returns the IPv4 addresses of an interface with their prefix lengths.
 pub async fn list(net: &Netlink, interface: &str) -> Result<Vec<(Ipv4Addr, u8)>, Error> {
     let link = link::get(net, interface).await?;
     let request = net.handle().address().get().set_link_index_filter(link.index);

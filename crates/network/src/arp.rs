@@ -1,4 +1,4 @@
-//! Gratuitous ARP: telling a network that an address has moved to this node.
+//! Gratuitous ARP, which announces that an address has moved to this node.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -8,27 +8,27 @@ use tokio::task::JoinHandle;
 use crate::packet::FrameSocket;
 use crate::{Error, Netlink, link};
 
-/// How often an address is announced. Frames can be lost, and a peer that has just confirmed the old owner may
-/// ignore the first one for up to a second; one announcement is therefore not enough.
+/// The number of frames in an announcement. One is not enough: frames can be lost, and a peer that has just confirmed
+/// the old owner may ignore updates for up to a second.
 pub const REPEATS: u32 = 5;
 
-/// Time between two announcements: all of them take two seconds.
+/// The time between two frames. A whole announcement takes two seconds.
 pub const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Length of an ARP frame for IPv4 over Ethernet, in bytes.
 const FRAME_LEN: usize = 42;
 
-/// An announcement under way. It ends when it has been repeated often enough, or when this is dropped: a node
-/// that gives the address up again must stop claiming it first.
+/// An announcement in progress. It ends after the last frame, or when this is dropped. A node must end it before it
+/// releases the address.
 #[derive(Debug)]
 pub struct Announcement(JoinHandle<Result<(), Error>>);
 
 impl Announcement {
-    /// Waits until all frames are sent. A frame that could not be sent is an error, after the other ones were tried.
+    /// Waits until all frames were attempted, and returns an error if any could not be sent.
     pub async fn finished(mut self) -> Result<(), Error> {
         match (&mut self.0).await {
             Ok(result) => result,
-            // The task is aborted only by our drop; what remains is a runtime that shuts down.
+            // Only our own drop aborts the task, so the runtime is shutting down.
             Err(_) => Ok(()),
         }
     }
@@ -46,8 +46,8 @@ impl Drop for Announcement {
     }
 }
 
-/// Announces in the background that `address` is at the hardware address of `interface`: [`REPEATS`] frames,
-/// the first one at once and before this returns.
+/// Announces that `address` is at the MAC address of `interface`, with [`REPEATS`] frames. The first is sent before
+/// this returns, the others in the background.
 pub async fn announce(net: &Netlink, interface: &str, address: Ipv4Addr) -> Result<Announcement, Error> {
     let link = link::get(net, interface).await?;
     let failed = {
@@ -75,8 +75,8 @@ pub async fn announce(net: &Netlink, interface: &str, address: Ipv4Addr) -> Resu
     })))
 }
 
-/// An ARP request for one's own address, to everybody (RFC 5227 calls it an ARP announcement): peers that know
-/// the address update it, switches learn the port.
+/// Builds a broadcast ARP request for the sender's own address (an ARP announcement, RFC 5227). Peers update their ARP
+/// caches, and switches learn the port.
 fn gratuitous(mac: [u8; 6], address: Ipv4Addr) -> [u8; FRAME_LEN] {
     let mut frame = [0; FRAME_LEN];
     frame[0..6].fill(0xff);
@@ -86,7 +86,7 @@ fn gratuitous(mac: [u8; 6], address: Ipv4Addr) -> [u8; FRAME_LEN] {
     frame[14..22].copy_from_slice(&[0, 1, 8, 0, 6, 4, 0, 1]);
     frame[22..28].copy_from_slice(&mac);
     frame[28..32].copy_from_slice(&address.octets());
-    // The target's hardware address stays zero: it is what a request asks for.
+    // The target MAC address stays zero in a request.
     frame[38..42].copy_from_slice(&address.octets());
     frame
 }

@@ -1,4 +1,4 @@
-//! Where a guest's tap leads: into a bridge, perhaps into some of its VLANs, or to the node as a router.
+//! How a guest's tap is connected: to a bridge, optionally with VLANs, or routed by the node.
 
 use std::net::Ipv4Addr;
 
@@ -9,45 +9,46 @@ use rtnetlink::{LinkBridgeVlan, RouteMessageBuilder};
 use crate::netlink::io_error;
 use crate::{Error, Netlink, bridge, link};
 
-/// The routing table that is asked unless rules say otherwise.
+/// The kernel's main routing table.
 pub const MAIN_TABLE: u32 = libc::RT_TABLE_MAIN as u32;
 
-/// A routed guest knows its router by this address, so it is the same on every node.
+/// The MAC address of a routed guest's gateway. It is the same on every node, so the guest's ARP cache survives a
+/// migration.
 const ROUTER: [u8; 6] = [0xfe, 0xff, 0xff, 0xff, 0xff, 0xff];
 
-/// Where a tap leads.
+/// How a tap is connected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Attachment {
-    /// It is a port of a bridge. Without any VLAN it is as the bridge makes its ports.
+    /// The tap is a bridge port. If no VLAN is given, it keeps the bridge's defaults.
     Bridged {
         /// The bridge.
         bridge: String,
-        /// The VLAN of frames without a tag.
+        /// The VLAN of untagged frames.
         untagged: Option<u16>,
-        /// VLANs whose tags the guest sees.
+        /// The VLANs that the guest receives tagged.
         tagged: Vec<u16>,
     },
-    /// The node answers for everybody whom the guest asks for, and forwards.
+    /// The node answers the guest's ARP requests (proxy ARP) and forwards its packets.
     Routed {
         /// The guest's address.
         address: Ipv4Addr,
-        /// The routing table that leads to it.
+        /// The routing table that holds the route to the guest.
         table: u32,
     },
 }
 
 impl Attachment {
-    /// To a bridge, without VLANs.
+    /// Returns a bridged attachment without VLANs.
     pub fn bridged(bridge: &str) -> Self {
         Self::Bridged { bridge: bridge.to_owned(), untagged: None, tagged: Vec::new() }
     }
 
-    /// Whether any VLAN is named.
+    /// Returns whether any VLAN is configured.
     pub fn has_vlans(&self) -> bool {
         matches!(self, Self::Bridged { untagged, tagged, .. } if untagged.is_some() || !tagged.is_empty())
     }
 
-    /// Refuses what this node does not have.
+    /// Checks that the bridge exists, and that it filters VLANs if any are configured.
     pub async fn check(&self, net: &Netlink) -> Result<(), Error> {
         let Self::Bridged { bridge, .. } = self else { return Ok(()) };
         let found = link::get(net, bridge).await?;
@@ -58,11 +59,12 @@ impl Attachment {
         Ok(())
     }
 
-    /// Lets a tap lead there and nowhere else, and sets it up. Repeatable. A routed one is found only after [`Self::route`].
+    /// Replaces a tap's previous attachment with this one and brings the tap up. Idempotent. A routed guest is
+    /// reachable only after [`Self::route`].
     pub async fn connect(&self, net: &Netlink, tap: &str) -> Result<(), Error> {
         let port = link::get(net, tap).await?;
         if port.up || port.controller.is_some() {
-            // That ends its routes and its VLANs, and no frame passes while it is in the wrong ones.
+            // This removes its routes and VLANs, and no frame passes while it is in the wrong VLANs.
             link::change(net, "disconnect", &port, |it| it.down().nocontroller()).await?;
         }
         match self {
@@ -85,8 +87,8 @@ impl Attachment {
         link::set_up(net, tap).await
     }
 
-    /// Leads a routed guest's packets to its tap. For when it runs here: a route to one that only stands by would take them
-    /// away from the node that has it. Repeatable.
+    /// Adds the route to a routed guest's tap. Idempotent. Call it only once the guest runs here: an earlier route
+    /// would divert packets from the node that still runs it.
     pub async fn route(&self, net: &Netlink, tap: &str) -> Result<(), Error> {
         let Self::Routed { address, table } = *self else { return Ok(()) };
         let route = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32).table_id(table);
@@ -96,7 +98,8 @@ impl Attachment {
     }
 }
 
-/// The guest is not trusted: it can't give its node routes, nor, where the main table knows it, send in another's name.
+/// Enables forwarding and proxy ARP on a tap. The guest is untrusted: it cannot give the node routes and, if its route
+/// is in the main table, cannot spoof its source address.
 fn be_router(tap: &str, table: u32) -> std::io::Result<()> {
     let set = |family, name, on| {
         std::fs::write(format!("/proc/sys/net/{family}/conf/{tap}/{name}"), if on { "1" } else { "0" })
@@ -118,7 +121,7 @@ async fn set_vlans(
 ) -> Result<(), rtnetlink::Error> {
     let (links, plain) = (net.handle().link(), BridgeVlanInfoFlags::empty());
     for setting in bridge {
-        // Every new port is in it, and most often the node itself.
+        // Leave the default VLAN, which contains every new port and usually the node itself.
         if let InfoBridge::VlanDefaultPvid(usual @ 1..) = setting {
             links.del_with_message(LinkBridgeVlan::new(port).vlan(*usual, plain).build()).execute().await?;
         }

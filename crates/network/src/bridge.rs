@@ -1,4 +1,4 @@
-//! Bridges: where guests' tap devices and a node's uplink meet.
+//! Bridges, which connect guests' tap devices to a node's uplink.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use crate::link::{self, Link};
 use crate::netlink::io_error;
 use crate::{Error, Netlink};
 
-/// How long STP may keep a new port from forwarding: twice the longest forward delay, and a margin.
+/// How long STP may block a new port: twice the maximum forward delay, plus a margin.
 const FORWARDING_TIMEOUT: Duration = Duration::from_secs(65);
-/// How often such a port's state is read.
+/// How often the state of a blocked port is polled.
 const FORWARDING_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Is there a bridge of this name? An interface of another kind under that name is an error.
+/// Returns whether a bridge of this name exists. An interface of another kind with that name is an error.
 pub async fn exists(net: &Netlink, name: &str) -> Result<bool, Error> {
     match link::find(net, name).await? {
         Some(found) => is_bridge(&found).map(|()| true),
@@ -22,12 +22,11 @@ pub async fn exists(net: &Netlink, name: &str) -> Result<bool, Error> {
     }
 }
 
-/// Creates a bridge that forwards at once (no forward delay, no spanning tree) and sets it up. Repeatable: a
-/// bridge that exists is only set up.
+/// Creates a bridge without STP or forward delay, and brings it up. Idempotent: an existing bridge is only brought up.
 ///
-/// `mac` is the bridge's own hardware address. Where it is `None` the bridge keeps the random one that it was
-/// born with: an address that was never set changes to the lowest one among the ports, so that each guest that
-/// starts or stops could change the node's own address and make it unreachable until others ask again.
+/// `mac` is the bridge's MAC address. With `None`, its initial random address is pinned. Otherwise the kernel would use
+/// the lowest address among the ports, and starting or stopping a guest could make the node unreachable until peers
+/// refresh their ARP caches.
 pub async fn create(net: &Netlink, name: &str, mac: Option<[u8; 6]>) -> Result<(), Error> {
     if !exists(net, name).await? {
         let message = LinkBridge::new(name).forward_delay(0).build();
@@ -40,7 +39,7 @@ pub async fn create(net: &Netlink, name: &str, mac: Option<[u8; 6]>) -> Result<(
     link::set_up(net, name).await
 }
 
-/// Makes `port` a port of `bridge`; it leaves another bridge for that. Repeatable.
+/// Makes `port` a port of `bridge`, removing it from any other bridge. Idempotent.
 pub async fn attach(net: &Netlink, bridge: &str, port: &str) -> Result<(), Error> {
     let target = link::get(net, bridge).await?;
     is_bridge(&target)?;
@@ -48,8 +47,8 @@ pub async fn attach(net: &Netlink, bridge: &str, port: &str) -> Result<(), Error
     link::change(net, "attach to its bridge", &port, |l| l.controller(target.index)).await
 }
 
-/// How long the kernel's STP keeps a new port of this bridge from forwarding; `None` if it does not run there. It knows no edge
-/// ports, and lets nobody else set a port's state.
+/// Returns how long the kernel's STP blocks a new port of this bridge, or `None` if kernel STP is off. Kernel STP has
+/// no edge ports and does not let user space set a port's state.
 pub async fn stp_delay(net: &Netlink, name: &str) -> Result<Option<Duration>, Error> {
     let settings = link::get(net, name).await?.bridge;
     let delay = settings.iter().find_map(|setting| match setting {
@@ -60,7 +59,7 @@ pub async fn stp_delay(net: &Netlink, name: &str) -> Result<Option<Duration>, Er
     Ok(delay.filter(|_| settings.contains(&InfoBridge::StpState(BridgeStpState::KernelStp))))
 }
 
-/// Waits until STP lets a port forward. Without STP, or for an interface that is in no bridge, it returns at once.
+/// Waits until STP lets a port forward. Returns at once without STP, or if the interface is not a bridge port.
 pub async fn wait_until_forwarding(net: &Netlink, port: &str) -> Result<(), Error> {
     let deadline = tokio::time::Instant::now() + FORWARDING_TIMEOUT;
     while link::get(net, port).await?.is_blocked() {
@@ -73,13 +72,13 @@ pub async fn wait_until_forwarding(net: &Netlink, port: &str) -> Result<(), Erro
     Ok(())
 }
 
-/// Takes `port` out of its bridge. Repeatable.
+/// Removes `port` from its bridge. Idempotent.
 pub async fn detach(net: &Netlink, port: &str) -> Result<(), Error> {
     let port = link::get(net, port).await?;
     link::change(net, "detach from its bridge", &port, |l| l.nocontroller()).await
 }
 
-/// The names of a bridge's ports, sorted.
+/// Returns the sorted names of a bridge's ports.
 pub async fn ports(net: &Netlink, bridge: &str) -> Result<Vec<String>, Error> {
     let target = link::get(net, bridge).await?;
     is_bridge(&target)?;

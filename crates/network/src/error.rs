@@ -1,4 +1,4 @@
-//! Why an operation on the network failed, with the interface and the address that it was about.
+//! Errors of network operations, with the interface and address concerned.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -11,7 +11,7 @@ pub enum Error {
     #[error("can't configure the network through netlink")]
     Netlink(#[source] io::Error),
 
-    /// The name can't be an interface's.
+    /// The name is not a valid interface name.
     #[error("'{0}' is not a valid network interface name (1 to 15 characters, no '/', ':' or white space)")]
     BadName(String),
 
@@ -19,27 +19,27 @@ pub enum Error {
     #[error("there is no network interface {0}; create it, or correct its name in the cluster's parameters")]
     NoSuchInterface(String),
 
-    /// The interface exists, but is no bridge.
+    /// The interface exists, but is not a bridge.
     #[error("network interface {0} is not a bridge")]
     NotABridge(String),
 
-    /// A VLAN is wanted on a bridge that would pass its frames to everybody.
+    /// A VLAN is configured on a bridge without VLAN filtering, which would pass its frames to every port.
     #[error("bridge {0} does not filter VLANs; enable that with 'ip link set {0} type bridge vlan_filtering 1'")]
     NoVlans(String),
 
-    /// An operation on an interface.
+    /// An operation on an interface failed.
     #[error("can't {action} network interface {interface}")]
     Link {
         /// What was attempted, as a verb ("create", "set up").
         action: &'static str,
         /// The interface.
         interface: String,
-        /// The kernel's answer.
+        /// The kernel's error.
         #[source]
         source: io::Error,
     },
 
-    /// An operation on an address of an interface.
+    /// An operation on an interface's address failed.
     #[error("can't {action} address {address} on network interface {interface}")]
     Address {
         /// What was attempted, as a verb ("add", "announce").
@@ -48,17 +48,17 @@ pub enum Error {
         address: Ipv4Addr,
         /// The interface.
         interface: String,
-        /// The kernel's answer.
+        /// The kernel's error.
         #[source]
         source: io::Error,
     },
 
-    /// An operation on a network namespace.
+    /// An operation on a network namespace failed.
     #[error("can't {action} a network namespace")]
     Namespace {
         /// What was attempted, as a verb ("create", "enter").
         action: &'static str,
-        /// The kernel's answer.
+        /// The kernel's error.
         #[source]
         source: io::Error,
     },

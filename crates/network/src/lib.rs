@@ -1,8 +1,8 @@
-//! What a node does to its network: bridges, tap devices for guests, the turning of a guest's frames to its new
-//! node, the cluster's address and its announcement, and network namespaces.
+//! A node's network configuration: bridges, tap devices, redirection of a migrated guest's traffic, the master IP with
+//! its ARP announcement, and network namespaces.
 //!
-//! Everything acts on the network namespace of the calling *thread*, which for a daemon is the namespace of
-//! its process. [`Netlink::open`] binds to it once; what is done through that handle stays there.
+//! Everything acts on the network namespace of the calling *thread*, which in a daemon is that of the process. A handle
+//! from [`Netlink::open`] stays bound to the namespace in which it was opened.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), network::Error> {

@@ -1,4 +1,4 @@
-//! What all interfaces have in common: to be found, set up and down, deleted.
+//! Operations on interfaces of any kind: lookup, up and down, deletion.
 
 use futures::TryStreamExt;
 use rtnetlink::packet_route::link::{
@@ -10,7 +10,7 @@ use rtnetlink::{LinkMessageBuilder, LinkUnspec};
 use crate::netlink::{io_error, unless};
 use crate::{Error, Netlink};
 
-/// The longest name that the kernel takes, in bytes.
+/// The maximum length of an interface name, in bytes.
 pub const NAME_MAX: usize = libc::IFNAMSIZ - 1;
 
 /// A network interface as the kernel describes it.
@@ -18,7 +18,7 @@ pub const NAME_MAX: usize = libc::IFNAMSIZ - 1;
 pub(crate) struct Link {
     pub index: u32,
     pub name: String,
-    /// Hardware address; empty where the kind of interface has none.
+    /// The MAC address; empty if this kind of interface has none.
     pub mac: Vec<u8>,
     pub kind: Option<InfoKind>,
     pub alias: Option<String>,
@@ -28,12 +28,12 @@ pub(crate) struct Link {
     pub mtu: u32,
     /// Its spanning tree state, if it is a port of a bridge.
     pub port_state: Option<BridgePortState>,
-    /// How it is set, if it is a bridge.
+    /// Its bridge settings, if it is a bridge.
     pub bridge: Vec<InfoBridge>,
 }
 
 impl Link {
-    /// Whether it is a port of a bridge that STP does not let forward, or not yet.
+    /// Returns whether it is a bridge port that STP currently keeps from forwarding.
     pub fn is_blocked(&self) -> bool {
         use BridgePortState::{Blocking, Learning, Listening};
         matches!(self.port_state, Some(Blocking | Listening | Learning))
@@ -83,7 +83,7 @@ impl From<LinkMessage> for Link {
     }
 }
 
-/// Refuses a name that the kernel would refuse, before it reaches a place where it would be cut off.
+/// Rejects a name that the kernel would reject, before an ioctl could silently truncate it.
 pub(crate) fn check_name(name: &str) -> Result<(), Error> {
     let usable = !name.is_empty()
         && name.len() <= NAME_MAX
@@ -93,7 +93,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), Error> {
     if usable { Ok(()) } else { Err(Error::BadName(name.to_owned())) }
 }
 
-/// The interface, or `None` where there is none of that name.
+/// Returns the interface, or `None` if it does not exist.
 pub(crate) async fn find(net: &Netlink, name: &str) -> Result<Option<Link>, Error> {
     check_name(name)?;
     let answer = net.handle().link().get().match_name(name.to_owned()).execute().try_next().await;
@@ -114,7 +114,7 @@ pub(crate) async fn all(net: &Netlink) -> Result<Vec<Link>, Error> {
     Ok(messages.into_iter().map(Link::from).collect())
 }
 
-/// Carries out a change to an interface that exists.
+/// Applies a change to an existing interface.
 pub(crate) async fn change(
     net: &Netlink,
     action: &'static str,
@@ -126,33 +126,33 @@ pub(crate) async fn change(
     answer.map_err(|e| Error::link(action, &link.name)(io_error(e)))
 }
 
-/// Is there an interface of this name?
+/// Returns whether an interface of this name exists.
 pub async fn exists(net: &Netlink, name: &str) -> Result<bool, Error> {
     Ok(find(net, name).await?.is_some())
 }
 
-/// Is the interface administratively up?
+/// Returns whether the interface is administratively up.
 pub async fn is_up(net: &Netlink, name: &str) -> Result<bool, Error> {
     Ok(get(net, name).await?.up)
 }
 
-/// Sets an interface up. Repeatable.
+/// Brings an interface up. Idempotent.
 pub async fn set_up(net: &Netlink, name: &str) -> Result<(), Error> {
     change(net, "set up", &get(net, name).await?, LinkMessageBuilder::up).await
 }
 
-/// Sets an interface down. Repeatable.
+/// Brings an interface down. Idempotent.
 pub async fn set_down(net: &Netlink, name: &str) -> Result<(), Error> {
     change(net, "set down", &get(net, name).await?, LinkMessageBuilder::down).await
 }
 
-/// Gives an interface a hardware address of the caller's choice.
+/// Sets an interface's MAC address.
 pub async fn set_mac(net: &Netlink, name: &str, mac: [u8; 6]) -> Result<(), Error> {
     let link = get(net, name).await?;
     change(net, "set the MAC address of", &link, |l| l.address(mac.to_vec())).await
 }
 
-/// Deletes an interface (for a veth pair: both its ends). Repeatable: one that is not there is no error.
+/// Deletes an interface, or both ends of a veth pair. Idempotent.
 pub async fn delete(net: &Netlink, name: &str) -> Result<(), Error> {
     let Some(link) = find(net, name).await? else {
         return Ok(());
@@ -161,7 +161,7 @@ pub async fn delete(net: &Netlink, name: &str) -> Result<(), Error> {
     unless(answer, libc::ENODEV).map_err(Error::link("delete", name))
 }
 
-/// The names of all interfaces of the namespace, sorted.
+/// Returns the sorted names of all interfaces in the namespace.
 pub async fn names(net: &Netlink) -> Result<Vec<String>, Error> {
     let mut names: Vec<String> = all(net).await?.into_iter().map(|link| link.name).collect();
     names.sort();

@@ -1,4 +1,4 @@
-//! The connection to the kernel's network configuration.
+//! The rtnetlink connection to the kernel.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 
 use crate::Error;
 
-/// A netlink connection to one network namespace: the one of the thread that opened it.
+/// A netlink connection to the network namespace of the thread that opened it.
 #[derive(Debug)]
 pub struct Netlink {
     handle: Handle,
@@ -33,7 +33,7 @@ impl Drop for Netlink {
     }
 }
 
-/// The kernel's errno where there is one; callers match on its kind or raw number.
+/// Converts a netlink error and preserves the kernel's errno, on which callers match.
 pub(crate) fn io_error(error: rtnetlink::Error) -> io::Error {
     match error {
         rtnetlink::Error::NetlinkError(message) => message.to_io(),
@@ -41,8 +41,7 @@ pub(crate) fn io_error(error: rtnetlink::Error) -> io::Error {
     }
 }
 
-/// Turns the answer "it exists already" or "it is gone already" into success, for operations that are to be
-/// repeatable.
+/// Treats `errno` ("already exists" or "already gone") as success, which makes an operation idempotent.
 pub(crate) fn unless(result: Result<(), rtnetlink::Error>, errno: i32) -> Result<(), io::Error> {
     match result.map_err(io_error) {
         Err(error) if error.raw_os_error() == Some(errno) => Ok(()),

@@ -1,5 +1,5 @@
-//! Network namespaces that leave no trace: none is given a name under `/run/netns`, each lives as long as a
-//! process in it or a [`NetNs`] that refers to it.
+//! Anonymous network namespaces. They have no entry in `/run/netns`, and each lasts only as long as a process in it or
+//! a [`NetNs`] that refers to it.
 
 use std::fs::File;
 use std::future::Future;
@@ -16,7 +16,7 @@ use crate::{Error, Netlink};
 pub struct NetNs(File);
 
 impl NetNs {
-    /// Makes a new, empty namespace: only a loopback interface, which is down. Needs root.
+    /// Creates a namespace that has only a loopback interface, which is down. Needs root.
     pub fn create() -> Result<NetNs, Error> {
         in_thread(|| {
             unshare(CloneFlags::CLONE_NEWNET).map_err(io::Error::from)?;
@@ -26,23 +26,23 @@ impl NetNs {
         .map_err(Error::namespace("create"))
     }
 
-    /// The namespace of the calling thread.
+    /// Returns the namespace of the calling thread.
     pub fn current() -> Result<NetNs, Error> {
         File::open("/proc/thread-self/ns/net").map(NetNs).map_err(Error::namespace("open"))
     }
 
-    /// The namespace that a process is in.
+    /// Returns the namespace of a process.
     pub fn of_process(pid: i32) -> Result<NetNs, Error> {
         File::open(format!("/proc/{pid}/ns/net")).map(NetNs).map_err(Error::namespace("open"))
     }
 
-    /// The descriptor, for `setns` and for netlink.
+    /// Returns the descriptor, for `setns` and for netlink.
     pub fn fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }
 
-    /// Runs `work` inside the namespace, on a thread of its own, and waits for it. What `work` opens there
-    /// (sockets) stays in the namespace.
+    /// Runs `work` on a new thread inside the namespace, and waits for it. Sockets that `work` opens stay in the
+    /// namespace.
     pub fn run<T, F>(&self, work: F) -> Result<T, Error>
     where
         T: Send,
@@ -55,8 +55,8 @@ impl NetNs {
         .map_err(Error::namespace("enter"))
     }
 
-    /// Runs asynchronous work inside the namespace, with a netlink connection to it, and waits for it. It has a
-    /// small runtime of its own, which ends with it.
+    /// Runs asynchronous `work` inside the namespace, on a temporary runtime and with a netlink connection, and waits
+    /// for it.
     pub fn configure<T, F, Fut>(&self, work: F) -> Result<T, Error>
     where
         T: Send,
@@ -73,8 +73,7 @@ impl NetNs {
     }
 }
 
-/// Namespaces belong to threads: one that has entered another namespace must never be used for anything else,
-/// so each visit gets a thread that ends with it.
+/// Runs `work` on a temporary thread. Namespaces are per thread, so a thread that has entered one must never be reused.
 fn in_thread<T, F>(work: F) -> io::Result<T>
 where
     T: Send,

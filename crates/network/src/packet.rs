@@ -1,4 +1,4 @@
-//! Raw frames: an `AF_PACKET` socket, which neither the standard library nor nix can address.
+//! An `AF_PACKET` socket for raw frames. Neither the standard library nor nix can build its address.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -7,14 +7,14 @@ use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
-/// A socket that sends whole Ethernet frames. It receives nothing that we would have to read: it is never bound.
+/// A send-only socket for whole Ethernet frames. It is never bound, so it receives nothing.
 #[derive(Debug)]
 pub(crate) struct FrameSocket(OwnedFd);
 
 impl FrameSocket {
     /// Opens the socket in the network namespace of the calling thread.
     pub(crate) fn open() -> io::Result<FrameSocket> {
-        // Without a protocol (0) the kernel hands no received frame to the socket.
+        // With protocol 0 the kernel delivers no frames to the socket.
         let none: Option<SockProtocol> = None;
         let fd = socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, none)?;
         Ok(FrameSocket(fd))

@@ -1,8 +1,7 @@
-//! Tap devices: a guest's end of the network.
+//! Tap devices, which connect guests to the network.
 //!
-//! A tap is made by the daemon (which may) and handed to QEMU (which may not) as an open descriptor:
-//! `-netdev tap,fd=N`. It is persistent, so that it stays while a guest is stopped and started again and while
-//! the daemon restarts; what nobody needs any more is found with [`list`].
+//! The daemon creates a tap and passes its descriptor to the unprivileged QEMU (`-netdev tap,fd=N`). Taps are
+//! persistent, so they survive a restart of the guest or of the daemon. [`list`] finds those that are no longer needed.
 
 use std::os::fd::OwnedFd;
 
@@ -11,38 +10,39 @@ use rtnetlink::packet_route::link::InfoKind;
 use crate::attachment::Attachment;
 use crate::{Error, Netlink, link, tun};
 
-/// All our taps' names start with this.
+/// The name prefix of all taps that Cardume creates.
 pub const PREFIX: &str = "gnt";
 
-/// Frames that wait in a tap for QEMU to read them: what comes for a guest while a migration switches it.
+/// The length of a tap's queue, in frames. It buffers a guest's traffic during the switchover of a migration.
 const QUEUE: u32 = 2048;
 
-/// A tap device of ours.
+/// A tap device that Cardume created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tap {
     /// The interface's name.
     pub name: String,
-    /// Id of the instance that it was made for. `None` only while it is being made.
+    /// The id of its instance. `None` only while the tap is being created.
     pub instance: Option<String>,
 }
 
-/// The name of an instance's tap: [`PREFIX`], the start of the instance's UUID, the number of the NIC. An
-/// interface's name is too short for a whole UUID; that one is kept in the interface's alias.
+/// Returns the name of an instance's tap: [`PREFIX`], the start of the instance's UUID and the NIC's index. The whole
+/// UUID does not fit in a name and is stored in the interface's alias.
 pub fn name(instance: &str, nic: u8) -> String {
     let id: String = instance.chars().filter(char::is_ascii_alphanumeric).take(8).collect();
     format!("{PREFIX}{id}-{nic}")
 }
 
-/// Makes a tap for an instance, connects it and sets it up. The descriptor is closed on exec; the
-/// caller lets QEMU inherit it.
+/// Creates a tap for an instance, connects it and brings it up. The descriptor is close-on-exec; the caller passes it
+/// to QEMU.
 ///
-/// Repeatable: a tap that is there already and that no process holds is opened and put in order. One that a
-/// running QEMU holds is refused (`EBUSY`). A tap that could not be completed does not stay behind.
+/// Idempotent: an existing tap that no process has open is reopened and reconfigured. One that a running QEMU has open
+/// is refused (`EBUSY`). A failure leaves no new tap behind.
 pub async fn create(net: &Netlink, name: &str, to: &Attachment, instance: &str) -> Result<OwnedFd, Error> {
     make(net, name, to, instance, false).await
 }
 
-/// As [`create`], with a descriptor for each queue; at least one. A tap with several that a process holds is taken from it.
+/// Like [`create`], but returns one descriptor per queue, and at least one. An existing multiqueue tap is recreated
+/// even if a process has it open.
 pub async fn with_queues(
     net: &Netlink,
     name: &str,
@@ -60,7 +60,8 @@ async fn make(net: &Netlink, name: &str, to: &Attachment, instance: &str, severa
     link::check_name(name)?;
     to.check(net).await?;
     let mut tap = tun::open(name, false);
-    // One with several queues would be shared with whoever holds it still, and no tap changes its kind: it is made anew.
+    // A multiqueue tap would be shared with any process that still has it open, and a tap cannot change between single
+    // queue and multiqueue. Recreate it.
     if tap.as_ref().map_or_else(|error| error.raw_os_error() == Some(libc::EINVAL), |_| several) {
         drop(tap);
         delete(net, name).await?;
@@ -68,7 +69,7 @@ async fn make(net: &Netlink, name: &str, to: &Attachment, instance: &str, severa
     }
     let tap = tap.map_err(Error::link("create", name))?;
     let created = link::get(net, name).await?;
-    // A bridge takes on the lowest address among its ports where its own was never set: keep out of the way.
+    // A bridge without a fixed MAC address adopts the lowest one among its ports, so give the tap a high one.
     let mut mac = created.mac.clone();
     if let Some(first) = mac.first_mut() {
         *first = 0xfe;
@@ -80,12 +81,12 @@ async fn make(net: &Netlink, name: &str, to: &Attachment, instance: &str, severa
     Ok(tap)
 }
 
-/// Deletes a tap, also one that a process still holds. Repeatable.
+/// Deletes a tap, even if a process still has it open. Idempotent.
 pub async fn delete(net: &Netlink, name: &str) -> Result<(), Error> {
     link::delete(net, name).await
 }
 
-/// All taps of ours in this namespace, sorted by name.
+/// Returns Cardume's taps in this namespace, sorted by name.
 pub async fn list(net: &Netlink) -> Result<Vec<Tap>, Error> {
     let links = link::all(net).await?;
     let mut taps: Vec<Tap> = links

@@ -11,8 +11,8 @@ mod ioctl {
     nix::ioctl_write_int_bad!(set_persist, TUNSETPERSIST);
 }
 
-/// Opens the tap device `name`, which is created where it does not exist: Ethernet frames, each behind a
-/// virtio-net header, one queue or one more of `several`. It vanishes with the descriptor unless [`persist`] is called.
+/// Opens the tap device `name`, creating it if necessary. Each frame is preceded by a virtio-net header. With
+/// `multiqueue`, each call adds a queue. The device disappears with its descriptors unless [`persist`] is called.
 ///
 /// `name` must have been checked: at most 15 bytes, no NUL.
 pub(crate) fn open(name: &str, several: bool) -> io::Result<OwnedFd> {

@@ -1,4 +1,4 @@
-//! Virtual cables between network namespaces.
+//! veth pairs between network namespaces.
 
 use std::os::fd::AsRawFd;
 
@@ -8,9 +8,9 @@ use crate::netlink::io_error;
 use crate::netns::NetNs;
 use crate::{Error, Netlink, link};
 
-/// Lays a cable: one end named `here` in this namespace, the other one named `there` in the namespace `peer`.
-/// Both are down. For a moment the name `there` exists in this namespace too. The cable goes when either end is
-/// deleted, or with either namespace.
+/// Creates a veth pair with the end `here` in this namespace and the end `there` in the namespace `peer`. Both are
+/// down. The name `there` briefly exists in this namespace too. The pair disappears with either end or either
+/// namespace.
 pub async fn create(net: &Netlink, here: &str, there: &str, peer: &NetNs) -> Result<(), Error> {
     link::check_name(here)?;
     link::check_name(there)?;
@@ -21,7 +21,7 @@ pub async fn create(net: &Netlink, here: &str, there: &str, peer: &NetNs) -> Res
         Err(error) => Err(error),
     };
     if moved.is_err() {
-        // Half a cable helps nobody, and its name would be in the way of the next attempt.
+        // Delete the incomplete pair, whose name would block the next attempt.
         let _ = link::delete(net, here).await;
     }
     moved

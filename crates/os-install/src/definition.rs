@@ -1,4 +1,4 @@
-//! Definitions of operating systems: folders with scripts and lists.
+//! Discovery and validation of OS definitions.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,69 +8,69 @@ use std::path::{Path, PathBuf};
 
 use crate::error::{Error, Result};
 
-/// The versions of the interface that are spoken, ascending.
+/// The supported OS API versions, in ascending order.
 pub const API_VERSIONS: [u32; 3] = [10, 15, 20];
 
-/// From here on definitions have variants.
+/// The first API version with variants.
 const WITH_VARIANTS: u32 = 15;
-/// From here on definitions have parameters and a script `verify`.
+/// The first API version with parameters and a `verify` script.
 const WITH_PARAMETERS: u32 = 20;
 
-/// A definition of an operating system, usable or not.
+/// An OS definition, which may be invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Definition {
     /// Its name, without a variant.
     pub name: String,
-    /// Its folder.
+    /// Its directory.
     pub path: PathBuf,
     /// Whether it can be used.
     pub valid: bool,
-    /// Why not; empty if it can.
+    /// Why it is invalid; empty if it is valid.
     pub diagnosis: String,
-    /// Its variants; none: it is used by its bare name.
+    /// Its variants. If there are none, it is used by its name alone.
     pub variants: Vec<String>,
-    /// The versions of the interface that it speaks.
+    /// The API versions that it supports.
     pub api_versions: Vec<u32>,
-    /// Its parameters: name and help.
+    /// The name and help text of each parameter.
     pub parameters: Vec<(String, String)>,
 }
 
-/// An operating system that can be put on disks: a usable definition and a variant of it.
+/// An installable operating system: a valid definition and one of its variants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct System {
     /// The definition's name.
     pub name: String,
     /// The variant; empty if the definition has none.
     pub variant: String,
-    /// The definition's folder.
+    /// The definition's directory.
     pub path: PathBuf,
-    /// The version of the interface in which its scripts are called.
+    /// The API version with which its scripts are called.
     pub api_version: u32,
-    /// Its parameters: name and help.
+    /// The name and help text of each parameter.
     pub parameters: Vec<(String, String)>,
 }
 
 impl System {
-    /// Its full name, `busybox+default`.
+    /// Returns the full name, such as `busybox+default`.
     pub fn full_name(&self) -> String {
         if self.variant.is_empty() { self.name.clone() } else { format!("{}+{}", self.name, self.variant) }
     }
 
-    /// Whether it has parameters and a script `verify`.
+    /// Returns whether its API version has parameters and a `verify` script.
     pub(crate) fn has_parameters(&self) -> bool {
         self.api_version >= WITH_PARAMETERS
     }
 }
 
-/// All definitions in the folders of a search path, by name. Where two folders have one of the same name, the first
-/// folder's counts. Reads files: to be called where that may block.
+/// Returns all definitions in the search path, sorted by name. If a name occurs twice, the earlier directory wins.
+/// Blocks on file I/O.
 pub fn discover(search_path: &[PathBuf]) -> Vec<Definition> {
     let mut found = BTreeMap::new();
     for folder in search_path {
         let entries = match fs::read_dir(folder) {
             Ok(entries) => entries,
             Err(error) => {
-                // Not every folder of the usual search path exists.
+                // Some directories of the default search path usually do not exist.
                 if error.kind() != ErrorKind::NotFound {
                     tracing::warn!(folder = %folder.display(), %error, "can't look for OS definitions");
                 }
@@ -89,8 +89,7 @@ pub fn discover(search_path: &[PathBuf]) -> Vec<Definition> {
     found.into_values().collect()
 }
 
-/// The operating system that an instance names: `os+variant`, or `os` where there are no variants. Reads files: to be
-/// called where that may block.
+/// Resolves an instance's OS name: `os+variant`, or `os` if the definition has no variants. Blocks on file I/O.
 ///
 /// # Errors
 /// [`Error::NotFound`], [`Error::Invalid`], [`Error::NoVariant`], [`Error::UnknownVariant`].
@@ -98,10 +97,10 @@ pub fn find(search_path: &[PathBuf], os: &str) -> Result<System> {
     look_up(search_path, os, false)
 }
 
-/// As [`find`], but the variant may be one that the definition does not list: its scripts may know more than it tells.
+/// Like [`find`], but accepts a variant that the definition does not list, since its scripts may still support it.
 ///
 /// # Errors
-/// As [`find`]; [`Error::UnknownVariant`] only where there are no variants at all.
+/// As [`find`]; [`Error::UnknownVariant`] only if the definition has no variants or the name is malformed.
 pub fn find_with_any_variant(search_path: &[PathBuf], os: &str) -> Result<System> {
     look_up(search_path, os, true)
 }
@@ -125,12 +124,12 @@ fn look_up(search_path: &[PathBuf], os: &str, any_variant: bool) -> Result<Syste
     Ok(System { name, variant, path, api_version: spoken(&api_versions).unwrap_or_default(), parameters })
 }
 
-/// A name that is one of a folder in the search path and of nothing else, and can be told from its variant.
+/// Returns whether `name` is a single visible path component without the variant separator `+`.
 fn usable(name: &str) -> bool {
     !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '+', '\0'])
 }
 
-/// The highest version that both sides speak.
+/// Returns the highest API version that both sides support.
 fn spoken(theirs: &[u32]) -> Option<u32> {
     API_VERSIONS.into_iter().rev().find(|version| theirs.contains(version))
 }
@@ -152,7 +151,7 @@ fn read(name: &str, path: &Path) -> Definition {
     definition
 }
 
-/// Fills in what the folder says; an error is the diagnosis.
+/// Reads and validates a definition's files. The error is the diagnosis.
 fn examine(definition: &mut Definition) -> Result<(), String> {
     let folder = &definition.path;
     let file = folder.join("ganeti_api_version");
@@ -198,7 +197,7 @@ fn list(versions: &[u32]) -> String {
     versions.iter().map(u32::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// A list's lines without comments and empty ones; none if there is no such file.
+/// Returns the lines of a list file without comments and empty lines, or `None` if it does not exist.
 fn lines(file: &Path) -> Result<Option<Vec<String>>, String> {
     match fs::File::open(file).and_then(|file| model::limits::INPUT_FILE_SIZE.read_to_string(file)) {
         Ok(text) => Ok(Some(

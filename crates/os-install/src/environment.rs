@@ -1,4 +1,4 @@
-//! What a script is told about its instance: environment variables.
+//! The environment variables that describe an instance to an OS script.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,37 +8,37 @@ use model::{DiskAccess, Params};
 use crate::definition::System;
 use crate::error::{Error, Result};
 
-/// Where scripts find programs; the daemon's own may have anything in it.
+/// The `PATH` of scripts. The daemon's own could contain anything.
 pub(crate) const PATH: &str = "/sbin:/bin:/usr/sbin:/usr/bin";
 
-/// What a script is told about its instance.
+/// The description of an instance for an OS script.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Environment {
     /// The instance's name.
     pub instance: String,
-    /// Its identity.
+    /// Its UUID.
     pub uuid: String,
-    /// Its hypervisor, `kvm`.
+    /// Its hypervisor, such as `kvm`.
     pub hypervisor: String,
-    /// Parameters of its hypervisor that hold. Definitions look at them to know whether there is a serial console.
+    /// The effective hypervisor parameters. Definitions read them to detect a serial console.
     pub hvparams: Params,
-    /// Back-end parameters that hold.
+    /// The effective backend parameters.
     pub beparams: Params,
     /// Name of its primary node.
     pub primary: String,
-    /// Names of the nodes that hold further replicas of its disks.
+    /// The names of its secondary nodes.
     pub secondaries: Vec<String>,
-    /// Its disks, in order; they have to be active.
+    /// Its disks, in order. They must be active.
     pub disks: Vec<DiskEnv>,
     /// Its network interfaces, in order.
     pub nics: Vec<NicEnv>,
-    /// The operating system's parameters that hold.
+    /// The effective OS parameters.
     pub osparams: Params,
-    /// How much the script shall say; 0: the usual.
+    /// The script's verbosity; 0 is normal.
     pub debug_level: u32,
-    /// The instance was there already, and gets its operating system anew.
+    /// Whether an existing instance is being reinstalled.
     pub reinstall: bool,
-    /// The name that the instance had before; for the script `rename`.
+    /// The instance's previous name, for the `rename` script.
     pub old_name: Option<String>,
 }
 
@@ -49,46 +49,46 @@ pub struct DiskEnv {
     pub path: PathBuf,
     /// Size, MiB.
     pub size_mib: u64,
-    /// Its identity.
+    /// Its UUID.
     pub uuid: String,
     /// A name given by the administrator.
     pub name: Option<String>,
-    /// Whether the guest may write; the script may in any case.
+    /// Whether the guest may write to it. The script always may.
     pub access: DiskAccess,
-    /// What the guest sees: `paravirtual`, `ide` … (hypervisor parameter `disk_type`).
+    /// The device type that the guest sees, such as `paravirtual` or `ide` (hypervisor parameter `disk_type`).
     pub frontend: String,
-    /// What `path` is: `block`, or `file:loop` for a file that needs a loop device to be mounted.
+    /// The kind of `path`: `block`, or `file:loop` for a file that is mounted through a loop device.
     pub backend: String,
 }
 
 /// A network interface, as a script sees it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NicEnv {
-    /// Hardware address.
+    /// The MAC address.
     pub mac: String,
-    /// Address that the guest shall use.
+    /// The guest's IP address.
     pub ip: Option<String>,
-    /// `bridged`, `routed`, `openvswitch`.
+    /// The mode: `bridged`, `routed` or `openvswitch`.
     pub mode: String,
-    /// What it is connected to: the bridge, or the routing table.
+    /// The bridge or the routing table.
     pub link: String,
     /// Its VLAN, if it has one.
     pub vlan: Option<String>,
-    /// Its identity.
+    /// Its UUID.
     pub uuid: String,
     /// A name given by the administrator.
     pub name: Option<String>,
-    /// What the guest sees: `paravirtual`, `e1000` … (hypervisor parameter `nic_type`).
+    /// The device type that the guest sees, such as `paravirtual` or `e1000` (hypervisor parameter `nic_type`).
     pub frontend: String,
-    /// Variables of its IP network: `NETWORK_SUBNET`.
+    /// The variables of its IP network, such as `NETWORK_SUBNET`.
     pub network: BTreeMap<String, String>,
 }
 
 impl Environment {
-    /// The variables for the scripts of `system`; a script gets these and no others.
+    /// Returns the complete environment for the scripts of `system`.
     ///
     /// # Errors
-    /// [`Error::UnknownParameters`] if `osparams` has some that the system doesn't.
+    /// [`Error::UnknownParameters`] if `osparams` has a parameter that the OS does not define.
     pub fn variables(&self, system: &System) -> Result<BTreeMap<String, String>> {
         self.check_parameters(system)?;
         let mut all = BTreeMap::new();
@@ -149,7 +149,7 @@ impl Environment {
                 }
             }
         }
-        // Not in the description of the interface, but Ganeti sets them, and definitions rely on it.
+        // These are undocumented, but Ganeti sets them and definitions rely on them.
         for (kind, params) in [("HV", &self.hvparams), ("BE", &self.beparams)] {
             for (name, value) in params {
                 set(format!("INSTANCE_{kind}_{name}"), value.to_string());
@@ -161,7 +161,7 @@ impl Environment {
         Ok(all)
     }
 
-    /// A misspelt parameter would be a setting that is silently not made.
+    /// Rejects unknown parameters, because a misspelt one would be silently ignored.
     fn check_parameters(&self, system: &System) -> Result<()> {
         let known = || system.parameters.iter().map(|(name, _)| name);
         let unknown: Vec<_> =

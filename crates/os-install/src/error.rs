@@ -1,69 +1,69 @@
-//! What can go wrong with an operating system definition.
+//! Errors of OS definitions and their scripts.
 
 use std::path::{Path, PathBuf};
 
 /// The result of an operation on an operating system definition.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why an operating system can't be put on an instance's disks.
+/// Why an operating system cannot be installed on an instance's disks.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// No folder of the search path has it.
+    /// No directory of the search path contains the definition.
     #[error("Directory for OS {name} not found in search path")]
     NotFound {
-        /// The system's name without variant.
+        /// The OS name without a variant.
         name: String,
     },
     /// The definition can't be used.
     #[error("OS {name} can't be used: {diagnosis}")]
     Invalid {
-        /// The system's name without variant.
+        /// The OS name without a variant.
         name: String,
         /// What is wrong with it.
         diagnosis: String,
     },
-    /// The system has variants, and none was named.
+    /// The OS has variants, but none was given.
     #[error("OS {name} needs a variant, such as {name}+{}", .variants.first().map_or("", String::as_str))]
     NoVariant {
-        /// The system's name without variant.
+        /// The OS name without a variant.
         name: String,
-        /// Those that it has; at least one.
+        /// Its variants; at least one.
         variants: Vec<String>,
     },
-    /// The system has no such variant.
+    /// The OS has no such variant.
     #[error("OS {name} has no variant '{variant}'{}", has(.variants))]
     UnknownVariant {
-        /// The system's name without variant.
+        /// The OS name without a variant.
         name: String,
-        /// What was asked for.
+        /// The requested variant.
         variant: String,
-        /// Those that it has; may be none.
+        /// Its variants, if any.
         variants: Vec<String>,
     },
-    /// The system doesn't know these parameters.
+    /// The OS does not define these parameters.
     #[error("OS {name} has no parameter {}{}", .unknown.join(", "), has(.known))]
     UnknownParameters {
-        /// The system's name without variant.
+        /// The OS name without a variant.
         name: String,
-        /// Those that were given and are not its own.
+        /// The unknown parameters.
         unknown: Vec<String>,
-        /// Those that it has; may be none.
+        /// The parameters that it defines, if any.
         known: Vec<String>,
     },
     /// A script ran and failed.
     #[error("OS {script} script failed ({reason}), {}", words(.log.as_deref(), .lines))]
     Script {
-        /// The script's name, `create`.
+        /// The script's name, such as `create`.
         script: &'static str,
-        /// How it ended: `exited with exit code 1`.
+        /// How it ended, such as `exited with exit code 1`.
         reason: String,
-        /// Where all that it wrote is kept, if it is.
+        /// The log file with its full output, if there is one.
         log: Option<PathBuf>,
-        /// The last lines that it wrote; may be none.
+        /// The last lines of its output, if any.
         lines: Vec<String>,
     },
-    /// An earlier run on the same disks was killed and is still there.
+    /// An earlier run on the same disks was killed, but has not exited.
     #[error(
         "an earlier OS script was killed but has not exited after {seconds} s{}: it hangs in the kernel or has left \
          its process group, and holds {lock_file} until it exits",
@@ -72,29 +72,29 @@ pub enum Error {
     Busy {
         /// The lock that it holds.
         lock_file: PathBuf,
-        /// How long it was waited for, seconds.
+        /// The time waited, in seconds.
         seconds: u64,
-        /// The processes that hold it, as far as they can be seen.
+        /// The processes that were found to hold the lock.
         pids: Vec<i32>,
     },
-    /// Somebody has mounted a disk.
+    /// A disk is in use through a loop device, and may be mounted.
     #[error(
         "disk {disk} is in use through {device}, perhaps mounted; unmount it, and detach it with 'losetup -d {device}'"
     )]
     Mounted {
         /// The disk.
         disk: PathBuf,
-        /// The loop device that is on it.
+        /// The loop device.
         device: PathBuf,
     },
-    /// The system refused.
+    /// A system call failed.
     #[error("can't {action} {path}")]
     Io {
         /// What was attempted, as a verb.
         action: &'static str,
-        /// On what.
+        /// The path concerned.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
@@ -120,7 +120,7 @@ fn processes(pids: &[i32]) -> String {
     }
 }
 
-/// Turns an I/O error into ours: `.map_err(io("read", path))`.
+/// Wraps an I/O error: `.map_err(io("read", path))`.
 pub(crate) fn io<E: Into<std::io::Error>>(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(E) -> Error {
     let path = path.into();
     move |source| Error::Io { action, path, source: source.into() }

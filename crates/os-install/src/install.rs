@@ -18,30 +18,30 @@ use crate::error::{Error, Result, io};
 use crate::script::{self, Control, Script};
 use crate::{lock, loops};
 
-/// So many lines of a log are quoted in an error.
+/// The maximum number of log lines quoted in an error.
 const QUOTED_LINES: usize = 20;
-/// They are looked for in so many bytes at its end.
+/// The number of bytes at the end of the log from which those lines are taken.
 const QUOTED_BYTES: u64 = 16 << 10;
 
-/// Puts an operating system on an instance's disks: runs the definition's script `create`, as the user that the daemon
-/// runs as, in its folder, with its output in `log_file` (made with its folders, appended to).
+/// Installs an operating system on an instance's disks by running the definition's `create` script. The script runs as
+/// the daemon's user, in the definition's directory. Its output is appended to `log_file`, which is created with its
+/// parent directories.
 ///
-/// A second run with the same `lock_file` never overlaps with a first one. It ends it: what is left of a run whose
-/// daemon died or whose future was dropped, or even one that somebody still waits for, is killed, and its end is waited
-/// for. When this returns without an error, no process that the script started has a disk open any more, unless it
-/// closed the descriptors that it inherited and left its process group; nothing of a disk is mounted, and no loop device is
-/// on one.
+/// Two runs with the same `lock_file` never overlap: the second kills the first and waits for it to exit, even if the
+/// first still has a caller. On success, no disk is mounted or has a loop device, and no process of the script has a
+/// disk open, unless it both closed its inherited descriptors and left its process group.
 ///
-/// Dropping the future kills the script with its process group.
+/// Dropping the future kills the script's process group.
 ///
 /// # Errors
-/// [`Error::UnknownParameters`]; [`Error::Busy`]; [`Error::Mounted`]; [`Error::Script`] if the script fails; [`Error::Io`].
+/// [`Error::UnknownParameters`]; [`Error::Busy`]; [`Error::Mounted`]; [`Error::Script`] if the script fails;
+/// [`Error::Io`].
 pub async fn create(system: &System, environment: &Environment, log_file: &Path, lock_file: &Path) -> Result<()> {
     change("create", system, environment, log_file, lock_file).await
 }
 
-/// Tells an operating system that is on disks the instance's new name: runs the definition's script `rename`, as [`create`]
-/// does its own.
+/// Sets the instance's new name in the installed operating system by running the `rename` script, in the same way as
+/// [`create`].
 ///
 /// # Errors
 /// As [`create`].
@@ -49,7 +49,7 @@ pub async fn rename(system: &System, environment: &Environment, log_file: &Path,
     change("rename", system, environment, log_file, lock_file).await
 }
 
-/// Waits until nothing is left of a [`create`] or [`rename`] whose future was dropped: no process, and no loop device.
+/// Waits until a [`create`] or [`rename`] whose future was dropped has no process and no loop device left.
 ///
 /// # Errors
 /// [`Error::Busy`]; [`Error::Io`].
@@ -72,7 +72,7 @@ async fn change(
     let (log_file, lock_file) = (log_file.to_owned(), lock_file.to_owned());
     on_a_thread(folder.clone(), move |control| {
         let lock = lock::take(&lock_file, || control.cancelled())?.ok_or_else(|| cancelled(&folder))?;
-        // Of a run that was killed with its daemon.
+        // Detach loop devices left by a run that was killed with its daemon.
         loops::detach(disks.iter().map(PathBuf::as_path))?;
         let log = open_log(&log_file)?;
         let begin = log.metadata().map_err(io("stat", &log_file))?.len();
@@ -93,13 +93,13 @@ async fn change(
     .await
 }
 
-/// Asks a definition whether it can work with the parameters that hold: runs its script `verify`. Definitions of
-/// interface versions below 20 have none and agree.
+/// Validates the effective OS parameters by running the `verify` script. Definitions below API version 20 have no such
+/// script and always pass.
 ///
-/// Dropping the future kills the script with its process group.
+/// Dropping the future kills the script's process group.
 ///
 /// # Errors
-/// [`Error::UnknownParameters`]; [`Error::Script`] if the script refuses; [`Error::Io`].
+/// [`Error::UnknownParameters`]; [`Error::Script`] if the script rejects the parameters; [`Error::Io`].
 pub async fn verify(system: &System, environment: &Environment) -> Result<()> {
     let variables = environment.variables(system)?;
     if !system.has_parameters() {
@@ -124,7 +124,7 @@ pub async fn verify(system: &System, environment: &Environment) -> Result<()> {
     .await
 }
 
-/// What those who dropped the future would be told if they were still there.
+/// Returns the error of a cancelled run. Nobody receives it, since the future was dropped.
 fn cancelled(folder: &Path) -> Error {
     io("finish the script in", folder)(io::Error::from(io::ErrorKind::Interrupted))
 }
@@ -138,8 +138,8 @@ impl Drop for Cancel {
     }
 }
 
-/// Runs `work` on a thread that ends with it: a script dies with the thread that started it, and those of a pool end
-/// when the pool thinks fit.
+/// Runs `work` on a dedicated thread. A script is killed when the thread that started it exits, and a pool's threads
+/// may exit at any time.
 async fn on_a_thread<F>(folder: PathBuf, work: F) -> Result<()>
 where
     F: FnOnce(&Control) -> Result<()> + Send + 'static,
@@ -154,7 +154,7 @@ where
             work(&control)
         })
         .map_err(io("start a thread for the scripts of", folder))?;
-    // Nothing is ever sent: the channel ends with the thread.
+    // Nothing is sent: the channel closes when the thread exits.
     let _ = ended.await;
     drop(cancel);
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -181,14 +181,14 @@ fn judge(
         (None, Some(signal)) => format!("terminated by signal {signal}"),
         (None, None) => status.to_string(),
     };
-    // That the script failed is said also when it can't be said why.
+    // Report the failure even if the log cannot be read.
     let lines = log()
         .and_then(|(log, begin)| last_lines(log, begin))
         .unwrap_or_else(|error| vec![format!("(the log can't be read: {error})")]);
     Err(Error::Script { script: name, reason, log: log_file.map(Path::to_owned), lines })
 }
 
-/// The last lines that were written after `begin`.
+/// Returns the last lines written after the offset `begin`.
 fn last_lines(mut log: File, begin: u64) -> io::Result<Vec<String>> {
     let end = log.metadata()?.len();
     let from = begin.max(end.saturating_sub(QUOTED_BYTES));

@@ -1,8 +1,8 @@
-//! What is on a disk: operating system definitions and their scripts.
+//! OS definitions and their scripts.
 //!
-//! Speaks Ganeti's OS interface (versions 10, 15 and 20): a definition is a folder with scripts that put an operating
-//! system on the disks of an instance. [`discover`] lists the definitions of this node, [`find`] picks the one that an
-//! instance names, and [`create`] runs its script with an [`Environment`] that describes the instance.
+//! This crate implements Ganeti's OS interface, versions 10, 15 and 20. A definition is a directory of scripts that
+//! install an operating system on an instance's disks. [`discover`] lists this node's definitions, [`find`] resolves
+//! the one that an instance names, and [`create`] runs its script with an [`Environment`] that describes the instance.
 
 mod definition;
 mod environment;

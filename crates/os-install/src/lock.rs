@@ -1,7 +1,7 @@
-//! Keeps two runs of a script on the same disks from overlapping, even if a daemon died between them.
+//! Prevents two script runs on the same disks from overlapping, even across a crash of the daemon.
 //!
-//! The lock is a `flock`, which belongs to an open file and not to a process. The script and its children inherit that
-//! open file, so the lock is free only when the last of them is gone, whatever became of the daemon that began it.
+//! The lock is a `flock`, which belongs to an open file description and not to a process. The script and its children
+//! inherit that description, so the lock is released only when the last of them has exited.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -15,13 +15,13 @@ use nix::unistd::{Pid, getpgid, getpgrp, getpid};
 
 use crate::error::{Error, Result, io};
 
-/// How long a killed process may take to be gone: one that waits for a slow disk ends only after that.
+/// How long a killed process may take to exit. It first has to finish any I/O on a slow disk.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How often it is looked whether the lock is free.
+/// How often the lock is polled.
 const INTERVAL: Duration = Duration::from_millis(20);
 
-/// Takes the lock. Scripts that hold it are killed with their process groups: they are left over from a daemon that
-/// died, or from a run that nobody waits for any more. None if `give_up` says so before the lock is free.
+/// Acquires the lock. Scripts that hold it are left over from a dead daemon or an abandoned run, and are killed with
+/// their process groups. Returns `None` if `give_up` returns true first.
 pub(crate) fn take(lock_file: &Path, give_up: impl Fn() -> bool) -> Result<Option<File>> {
     if let Some(folder) = lock_file.parent() {
         fs::create_dir_all(folder).map_err(io("create the directory", folder))?;
@@ -43,14 +43,14 @@ pub(crate) fn take(lock_file: &Path, give_up: impl Fn() -> bool) -> Result<Optio
         if give_up() {
             return Ok(None);
         }
-        // Also without a holder it may be taken: a run whose script has ended has not let go of it yet.
+        // The lock can be held even if no script holds it: a run whose script has exited may not have released it yet.
         end_holders(&file, lock_file, until)?;
         thread::sleep(INTERVAL);
     }
 }
 
-/// Kills what still holds the lock besides its taker, and returns when that is gone. The lock stays taken meanwhile, so
-/// that what is killed can't be another run that just took it.
+/// Kills every other process that holds the lock, and waits until they have exited. The caller keeps the lock
+/// meanwhile, so this cannot kill a new run that has just acquired it.
 pub(crate) fn clear(file: &File, lock_file: &Path) -> Result<()> {
     let until = Instant::now() + PATIENCE;
     while end_holders(file, lock_file, until)? {
@@ -59,8 +59,8 @@ pub(crate) fn clear(file: &File, lock_file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Kills the scripts that hold the lock; false if there are none. To be repeated, because one may have forked while it
-/// was looked for.
+/// Kills the scripts that hold the lock, and returns whether there were any. The caller must repeat it, because one may
+/// have forked during the scan.
 fn end_holders(file: &File, lock_file: &Path, until: Instant) -> Result<bool> {
     let holders = holders(file).map_err(io("look for the holders of", lock_file))?;
     for pid in &holders {
@@ -75,15 +75,15 @@ fn end_holders(file: &File, lock_file: &Path, until: Instant) -> Result<bool> {
 
 fn end(pid: Pid) {
     tracing::warn!(pid = pid.as_raw(), "killing a leftover process of an OS script");
-    // Either may be gone already.
+    // The group or the process may have exited already.
     let _ = match getpgid(Some(pid)) {
         Ok(group) if group != getpgrp() => killpg(group, Signal::SIGKILL),
         _ => kill(pid, Signal::SIGKILL),
     };
 }
 
-/// The processes that have inherited a locked open file of `file`'s inode. The daemon itself is none, nor is a child
-/// that it is just about to start: in these the file is closed at exec.
+/// Returns the processes that have inherited a locked descriptor of `file`'s inode. This excludes the daemon and
+/// children that have not called exec yet, in which the descriptor is close-on-exec.
 fn holders(file: &File) -> std::io::Result<Vec<Pid>> {
     let meta = file.metadata()?;
     let mut found = Vec::new();
@@ -94,10 +94,10 @@ fn holders(file: &File) -> std::io::Result<Vec<Pid>> {
         if pid == getpid() {
             continue;
         }
-        // Processes and descriptors come and go while we look.
+        // Processes and descriptors can disappear during the scan.
         let Ok(descriptors) = fs::read_dir(entry.path().join("fdinfo")) else { continue };
         let holds = descriptors.flatten().any(|descriptor| {
-            // The inode's number alone first: a stat may hang on a file system that does.
+            // Compare the inode number first: `stat` would block on a hung file system.
             fs::read_to_string(descriptor.path()).is_ok_and(|info| inherited_lock(&info, meta.ino()))
                 && fs::metadata(entry.path().join("fd").join(descriptor.file_name()))
                     .is_ok_and(|other| (other.dev(), other.ino()) == (meta.dev(), meta.ino()))
@@ -109,7 +109,8 @@ fn holders(file: &File) -> std::io::Result<Vec<Pid>> {
     Ok(found)
 }
 
-/// Does `/proc/<pid>/fdinfo/<fd>` speak of an open file that is locked, has this inode, and stays open at exec?
+/// Returns whether the text of `/proc/<pid>/fdinfo/<fd>` describes a descriptor that holds a `flock` on this inode and
+/// is not close-on-exec.
 fn inherited_lock(info: &str, inode: u64) -> bool {
     let field = |name| info.lines().filter_map(move |line: &str| line.strip_prefix(name));
     let flags = field("flags:").next().and_then(|flags| i32::from_str_radix(flags.trim(), 8).ok());

@@ -1,4 +1,5 @@
-//! Loop devices on an instance's disks. A script attaches one to mount a disk that is a file; killed, it leaves it behind.
+//! Cleans up loop devices on an instance's disks. A script attaches one to mount a file disk, and leaves it behind if
+//! it is killed.
 
 use std::io::{Error as IoError, ErrorKind};
 use std::path::Path;
@@ -9,14 +10,14 @@ use std::time::{Duration, Instant};
 use crate::environment::PATH;
 use crate::error::{Error, Result, io};
 
-/// So long a device may be held open by what only looks at it, as udev does.
+/// How long a device may stay open in a process that only probes it, such as udev.
 const PATIENCE: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_millis(20);
 
-/// Detaches every loop device on these disks. To be called when no script has them open any more.
+/// Detaches every loop device from these disks. No script may still have them open.
 ///
 /// # Errors
-/// [`Error::Mounted`] if somebody else uses one: what is written through it would spoil what the next script writes.
+/// [`Error::Mounted`] if another process uses one, since its writes would corrupt the next script's work.
 pub(crate) fn detach<'a>(disks: impl IntoIterator<Item = &'a Path>) -> Result<()> {
     for disk in disks {
         let until = Instant::now() + PATIENCE;
@@ -28,7 +29,7 @@ pub(crate) fn detach<'a>(disks: impl IntoIterator<Item = &'a Path>) -> Result<()
             }
             for device in &devices {
                 tracing::warn!(device, disk = %disk.display(), "detaching a loop device that was left on a disk");
-                // It succeeds also where the device is in use, and is detached when that ends.
+                // This also succeeds if the device is in use; the kernel then detaches it on the last close.
                 losetup(&["--detach", device])?;
             }
             thread::sleep(INTERVAL);
@@ -37,7 +38,7 @@ pub(crate) fn detach<'a>(disks: impl IntoIterator<Item = &'a Path>) -> Result<()
     Ok(())
 }
 
-/// The loop devices on a file, whatever path it was attached by.
+/// Returns the loop devices backed by a file, whichever path they were attached with.
 fn on(file: &Path) -> Result<Vec<String>> {
     let Some(file) = file.to_str() else { return Ok(Vec::new()) };
     let told = losetup(&["--noheadings", "--output", "NAME", "--associated", file])?;
@@ -48,7 +49,7 @@ fn losetup(arguments: &[&str]) -> Result<String> {
     let run = Command::new("losetup").args(arguments).env("PATH", PATH).stdin(Stdio::null()).output();
     match run {
         Ok(output) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        // A device that was detached meanwhile is an error to it, and no longer there when it is asked for again.
+        // `losetup` fails if the device was detached meanwhile. The caller lists the devices again anyway.
         Ok(output) if arguments.first() == Some(&"--detach") => {
             tracing::debug!("losetup: {}", String::from_utf8_lossy(&output.stderr).trim());
             Ok(String::new())
@@ -57,7 +58,7 @@ fn losetup(arguments: &[&str]) -> Result<String> {
             let why = String::from_utf8_lossy(&output.stderr).trim().to_owned();
             Err(io("look for loop devices with", "losetup")(IoError::other(why)))
         }
-        // Then no script can have attached anything.
+        // Without `losetup`, no script can have attached a device.
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
         Err(error) => Err(io("run", "losetup")(error)),
     }

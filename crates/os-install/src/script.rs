@@ -1,5 +1,5 @@
-//! Runs one script, so that nothing of it outlives its end, its cancellation or, if it can be helped, the daemon.
-#![allow(unsafe_code)] // What happens between fork and exec can only be said in unsafe code.
+//! Runs a script so that none of its processes outlives its exit, its cancellation or, where possible, the daemon.
+#![allow(unsafe_code)] // Code that runs between fork and exec needs `unsafe`.
 
 use std::collections::BTreeMap;
 use std::ffi::CStr;
@@ -20,7 +20,7 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::{Pid, getpid, getppid};
 use parking_lot::{Mutex, MutexGuard};
 
-/// How far a script's run is. Its process group is only signalled while its number can't have been given to another.
+/// The state of a script's run. The process group is signalled only while its id cannot have been reused.
 #[derive(Debug, Default)]
 enum Phase {
     #[default]
@@ -39,7 +39,7 @@ impl Control {
         self.0.lock()
     }
 
-    /// Kills the script with all its group, or keeps it from being started.
+    /// Kills the script's process group, or prevents the script from starting.
     pub(crate) fn cancel(&self) {
         let mut phase = self.phase();
         match *phase {
@@ -50,7 +50,7 @@ impl Control {
         *phase = Phase::Cancelled;
     }
 
-    /// Whether nobody waits for the script any more.
+    /// Returns whether the run was cancelled.
     pub(crate) fn cancelled(&self) -> bool {
         matches!(*self.phase(), Phase::Cancelled)
     }
@@ -63,19 +63,19 @@ pub(crate) struct Script<'a> {
     pub path: &'a Path,
     /// Its arguments.
     pub arguments: &'a [&'a str],
-    /// Its working folder.
+    /// Its working directory.
     pub folder: &'a Path,
-    /// All of its environment.
+    /// Its complete environment.
     pub variables: &'a BTreeMap<String, String>,
-    /// Where its output and its errors go.
+    /// The file for its stdout and stderr.
     pub output: File,
     /// An open file that the script and its children inherit.
     pub inherit: Option<&'a File>,
 }
 
-/// Runs a script until it ends, in a process group of its own, and kills what it leaves behind in that group.
+/// Runs a script to completion in its own process group, then kills whatever remains in that group.
 ///
-/// The script gets SIGKILL when the calling *thread* ends: this must be one that does nothing else.
+/// The script gets SIGKILL when the calling *thread* exits, so call this on a dedicated thread.
 pub(crate) fn run(script: Script<'_>, control: &Control) -> io::Result<ExitStatus> {
     let mut command = Command::new(script.path);
     command
@@ -89,7 +89,8 @@ pub(crate) fn run(script: Script<'_>, control: &Control) -> io::Result<ExitStatu
         .stderr(script.output);
     let inherit = script.inherit.map(|file| file.as_fd().try_clone_to_owned()).transpose()?;
     let parent = getpid();
-    // SAFETY: only system calls, no allocation and no lock of ours: the child of a threaded process may do no more.
+    // SAFETY: the closure only makes system calls. It neither allocates nor locks, as required in the child of a
+    // multithreaded process.
     unsafe {
         command.pre_exec(move || {
             if let Some(fd) = &inherit {
@@ -97,7 +98,7 @@ pub(crate) fn run(script: Script<'_>, control: &Control) -> io::Result<ExitStatu
             }
             keep_mounts_apart()?;
             set_pdeathsig(Signal::SIGKILL)?;
-            // The daemon may have died before it could be said what shall happen then.
+            // The daemon may have died before the parent-death signal was set.
             if getppid() != parent { Err(Errno::ECANCELED.into()) } else { Ok(()) }
         });
     }
@@ -111,7 +112,7 @@ pub(crate) fn run(script: Script<'_>, control: &Control) -> io::Result<ExitStatu
         *phase = Phase::Running(pid);
         (child, pid)
     };
-    // Its number stays its own until it is reaped, and it is reaped only while nobody may signal it.
+    // The PID cannot be reused until the child is reaped, so reap it only under the lock that `cancel` takes.
     while waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT) == Err(Errno::EINTR) {}
     let mut phase = control.phase();
     kill_group(pid);
@@ -120,19 +121,19 @@ pub(crate) fn run(script: Script<'_>, control: &Control) -> io::Result<ExitStatu
     status
 }
 
-/// Gives the calling process its own view of what is mounted: what a script mounts is gone with its last process, also when
-/// that is killed. Else a file system on a disk would go on to be written under whoever uses the disk next.
+/// Moves the calling process into its own mount namespace, so that a script's mounts disappear with its last process,
+/// even if it is killed. Otherwise a mounted file system could keep writing to a disk under its next user.
 fn keep_mounts_apart() -> io::Result<()> {
     match unshare(CloneFlags::CLONE_NEWNS) {
-        // What the machine unmounts is unmounted here, too; nothing goes the other way.
+        // Mount events propagate from the host to the script, but not back.
         Ok(()) => Ok(mount(None::<&CStr>, c"/", None::<&CStr>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&CStr>)?),
-        // Who isn't root can't mount anything.
+        // An unprivileged process cannot mount anything.
         Err(Errno::EPERM) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Kills a process group whose leader is not reaped yet.
+/// Kills a process group whose leader has not been reaped yet.
 fn kill_group(leader: Pid) {
     if let Err(error) = killpg(leader, Signal::SIGKILL) {
         tracing::warn!(pid = leader.as_raw(), %error, "can't kill the process group of an OS script");

@@ -1,7 +1,7 @@
-//! The OS definition that we ship, on real disks: with e2fsprogs, and with a real QEMU.
+//! Tests of the bundled OS definition on real disks, with e2fsprogs and a real QEMU.
 //!
-//! `make guest` assembles the definition and the guests' kernel; without them these tests fail.
-#![allow(clippy::unwrap_used)] // Helpers of tests are tests.
+//! They need the definition and the guest kernel that `make guest` builds.
+#![allow(clippy::unwrap_used)] // Test helpers may unwrap, like tests.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -18,7 +18,7 @@ use os_install::{DiskEnv, Environment, NicEnv, System};
 
 const CACHE: &str = "/var/cache/cardume";
 
-/// A guest that is not up after this long on the slowest machine never will be.
+/// A boot timeout that only a hang can reach, even on the slowest machine.
 const BOOT_PATIENCE: Duration = Duration::from_secs(180);
 
 /// A disk with the operating system on it.
@@ -70,13 +70,13 @@ impl Installed {
                 frontend: "paravirtual".into(),
                 backend: "file".into(),
             }],
-            // What QEMU's own network gives to its first guest; and one without an address.
+            // The address that QEMU's user network gives its first guest, and a NIC without an address.
             nics: vec![nic("aa:00:00:00:00:01", Some("10.0.2.15")), nic("aa:00:00:00:00:02", None)],
             ..Environment::default()
         }
     }
 
-    /// What debugfs answers to a request about the disk.
+    /// Runs a debugfs request on the disk and returns its output.
     fn debugfs(&self, request: &str) -> String {
         let output = Command::new("debugfs").arg("-R").arg(request).arg(&self.disk).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
@@ -111,7 +111,7 @@ async fn the_root_file_system_knows_its_name_and_its_network() {
          \nauto eth0\niface eth0 inet static\n\taddress 10.0.2.15\n\tnetmask 255.255.255.0\n\
          \nauto eth1\niface eth1 inet manual\n\tup ip link set eth1 up\n"
     );
-    // The tools' busybox is init too.
+    // The same busybox binary also serves as init.
     assert!(installed.debugfs("stat /bin/init").contains("Fast link dest: \"busybox\""));
     assert!(installed.debugfs("stat /sbin").contains("Fast link dest: \"bin\""));
     let program = installed.debugfs("stat /bin/cardume-guest");
@@ -161,7 +161,7 @@ async fn the_scripts_rename_export_and_import_carry_the_system_over() {
     assert!(fs::read(&copy).unwrap() == fs::read(&installed.disk).unwrap(), "the copy differs");
 }
 
-/// A guest under QEMU; it ends with the value.
+/// A QEMU guest that is killed on drop.
 struct Guest {
     qemu: Child,
     qmp: BufReader<UnixStream>,
@@ -228,14 +228,14 @@ impl Guest {
         }
     }
 
-    /// Asks the continuity service, once it is there: boot id and counter.
+    /// Waits for the guest's continuity service, and returns its boot id and counter.
     fn ask(&self) -> (String, u64) {
         let until = Instant::now() + BOOT_PATIENCE;
         loop {
             match self.try_ask() {
                 Ok(answer) => return answer,
                 Err(error) if Instant::now() > until => panic!("no answer: {error}\n{}", self.output()),
-                // QEMU accepts for the guest, and hangs up while nothing listens in it.
+                // QEMU accepts the connection, and closes it if nothing listens in the guest yet.
                 Err(_) => thread::sleep(Duration::from_millis(100)),
             }
         }
@@ -275,7 +275,7 @@ async fn a_guest_boots_counts_across_a_reset_and_obeys_the_power_button() {
     assert_eq!(boot, again);
     assert!(second > first, "{second} after {first}");
 
-    // As the power cut does: without a word to the guest.
+    // Reset without warning, like a power failure.
     guest.command("system_reset", "");
     let (after, third) = loop {
         let (after, third) = guest.ask();
@@ -292,7 +292,7 @@ async fn a_guest_boots_counts_across_a_reset_and_obeys_the_power_button() {
     let output = guest.output();
     assert!(output.contains("root@vm1:"), "nobody is logged in at the console:\n{output}");
     assert!(output.contains("power button pressed"), "{output}");
-    // It was unmounted in order, so there is no journal to replay.
+    // It was unmounted cleanly, so there is no journal to replay.
     assert!(installed.debugfs("stats -h").contains("Filesystem state:         clean"));
     assert!(!installed.debugfs("stats -h").contains("needs_recovery"), "the journal was left open");
 

@@ -1,5 +1,5 @@
-//! Definitions are found, and what is wrong with one is said.
-#![allow(clippy::unwrap_used)] // Helpers of tests are tests.
+//! Discovery of OS definitions, and the diagnosis of invalid ones.
+#![allow(clippy::unwrap_used)] // Test helpers may unwrap, like tests.
 
 mod common;
 
@@ -69,7 +69,7 @@ fn a_variant_is_named_where_there_are_some_and_only_there() {
     assert_eq!(text("busybox+nosuch"), "OS busybox has no variant 'nosuch': it has default, small");
     assert_eq!(text("busybox+"), "OS busybox has no variant '': it has default, small");
     assert_eq!(text("noop+default"), "OS noop has no variant 'default': it has none");
-    // A definition may know more of them than it lists.
+    // A definition may support variants that it does not list.
     let any = |os: &str| find_with_any_variant(&search(&dir), os).map(|system| system.full_name());
     assert_eq!(any("busybox+nosuch").unwrap(), "busybox+nosuch");
     for os in ["busybox", "busybox+", "noop+default"] {

@@ -1,5 +1,5 @@
-//! Scripts run, fail with their own words, and leave nothing behind.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // Helpers of tests are tests.
+//! Running OS scripts: their environment, their error output and the cleanup after them.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // Test helpers may unwrap, like tests.
 
 mod common;
 
@@ -22,8 +22,8 @@ use tokio::net::unix::pipe;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// A definition with this script `create`, and beside it pipes, `../../<name>` for the script: `started`, through which it
-/// says that it runs, `never`, from which nothing ever comes, and `leader`.
+/// A definition with a given `create` script, and three FIFOs that the script reaches as `../../<name>`: `started`, on
+/// which it reports that it runs; `never`, which is never written; and `leader`.
 struct Case {
     dir: tempfile::TempDir,
     system: System,
@@ -59,7 +59,7 @@ impl Case {
 }
 
 impl Drop for Case {
-    /// Lets what reads from `never` end, if a test failed before it was killed.
+    /// Unblocks readers of `never` that a failed test has left running.
     fn drop(&mut self) {
         if let Ok(pipe) = pipe::OpenOptions::new().read_write(true).open_sender(self.path("never")) {
             let _ = pipe.try_write(&[b'\n'; 16]);
@@ -67,10 +67,10 @@ impl Drop for Case {
     }
 }
 
-/// So long is waited for what would otherwise never come.
+/// A timeout that only a hang can reach.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Waits until somebody writes a line into a pipe.
+/// Waits for a line on a FIFO.
 async fn line(pipe: PathBuf) -> String {
     let pipe = pipe::OpenOptions::new().read_write(true).open_receiver(pipe).unwrap();
     let mut text = String::new();
@@ -78,7 +78,7 @@ async fn line(pipe: PathBuf) -> String {
     text.trim().to_owned()
 }
 
-/// Waits until nobody reads from a pipe.
+/// Waits until a FIFO has no reader.
 async fn nobody_reads(pipe: &Path) {
     let left = async {
         while pipe::OpenOptions::new().open_sender(pipe).map_err(|error| error.raw_os_error()).err()
@@ -143,13 +143,13 @@ async fn a_script_that_cannot_be_run_says_so() {
 
 #[tokio::test]
 async fn what_a_script_leaves_running_ends_with_it() {
-    // In its group, and in a session of its own.
+    // One child stays in the script's process group, and one starts its own session.
     let case = Case::new("cat ../../never & setsid cat ../../never & exit 0");
     case.create().await.unwrap();
     assert!(case.lock_is_free(), "a process still has the lock");
     nobody_reads(&case.path("never")).await;
 
-    // One without a lock, which is known only by its group.
+    // `verify` holds no lock, so its child is found only by its process group.
     script(
         &case.system.path,
         "verify",
@@ -159,7 +159,7 @@ async fn what_a_script_leaves_running_ends_with_it() {
     nobody_reads(&case.path("never")).await;
 }
 
-/// Runs a program that has to succeed, and returns what it says.
+/// Runs a program that must succeed, and returns its output.
 fn run(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").output().unwrap();
     assert!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
@@ -194,10 +194,10 @@ async fn nothing_of_a_disk_stays_mounted_and_what_others_have_mounted_is_not_ove
     assert!(error.to_string().contains("terminated by signal 9"), "{error}");
     assert_eq!(fs::read_dir(case.path("mnt")).unwrap().count(), 0, "it is still mounted");
     assert_eq!(run("losetup", &["--associated", disk]), "");
-    // It was unmounted in good order.
+    // It was unmounted cleanly.
     assert_eq!(run("debugfs", &["-R", "cat /file", disk]), "hello\n");
 
-    // Somebody else's loop device, and in use.
+    // A loop device that another process has attached and still uses.
     script(&case.system.path, "create", "echo ran");
     let device = run("losetup", &["--find", "--show", disk]).trim().to_owned();
     let user = File::open(&device).unwrap();
@@ -221,7 +221,7 @@ async fn dropping_the_future_kills_the_script_and_its_children() {
             line = started => assert_eq!(line, "started"),
         }
     }
-    // A blocking lock: it is got when the last of them is gone.
+    // This blocks until the last of the processes has exited.
     let lock = File::open(case.path("run/disk.lock")).unwrap();
     let (got, free) = oneshot::channel();
     std::thread::spawn(move || got.send(lock.lock()));
@@ -245,7 +245,7 @@ async fn a_second_run_ends_the_first_and_does_not_overlap_it() {
     second.unwrap();
 }
 
-/// Ends a process when the test does, however it does.
+/// A child process that is killed on drop.
 struct Ended(Child);
 
 impl Drop for Ended {
@@ -255,7 +255,8 @@ impl Drop for Ended {
     }
 }
 
-/// Set in the process that plays a daemon which is killed while a script runs: the folder of the case.
+/// The variable that passes the test's directory to the child process, which plays a daemon that is killed while a
+/// script runs.
 const EARLIER_DAEMON: &str = "IMAGES_TEST_EARLIER_DAEMON";
 
 #[tokio::test]
@@ -267,7 +268,7 @@ async fn what_an_earlier_daemon_left_is_killed_before_the_step_is_repeated() {
         let _ = create(&system, &environment, &dir.join("log/os/add.log"), &dir.join("run/disk.lock")).await;
         return;
     }
-    // The script dies with its daemon; its child, which ignores all signals that can be ignored, does not.
+    // The script dies with its daemon. Its child, which ignores the usual signals, survives.
     let case = Case::new(
         "exec 7> ../../leader
          (exec 7>&-; trap '' HUP INT TERM PIPE; echo started > ../../started; cat ../../never); exit 1",

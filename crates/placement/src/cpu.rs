@@ -18,7 +18,7 @@ pub struct Qemu {
     pub kvm: bool,
     /// All CPU features that it can give to a guest.
     pub features: BTreeSet<String>,
-    /// The versioned CPU models of which it has all features, the one with most features first.
+    /// The versioned CPU models that it fully supports, the most capable first.
     pub models: Vec<String>,
     /// For each CPU model that it was asked about, the features that it lacks.
     pub missing: BTreeMap<String, BTreeSet<String>>,
@@ -26,7 +26,7 @@ pub struct Qemu {
     pub machines: Vec<String>,
 }
 
-/// The named model in a value of `cpu_type`; `None` if the guest gets whatever the node has.
+/// Returns the model named in a `cpu_type`; `None` if the guest gets all of the node's features.
 pub fn cpu_model(cpu_type: &str) -> Option<&str> {
     cpu_type.split(',').next().filter(|model| !["", "host", "max"].contains(model))
 }
@@ -70,7 +70,8 @@ impl<'a> CpuType<'a> {
     }
 }
 
-/// A running guest must keep every feature. One that boots finds out what there is, unless `enforce` forbids that.
+/// Checks CPU compatibility. A migrating guest must keep every feature; a booting guest adapts, unless `enforce` is
+/// set.
 pub(crate) fn check(cpu_type: &str, purpose: Purpose<'_>, qemu: &Qemu) -> Result<Option<Loss>, Obstacle> {
     if !qemu.kvm && cpu_type.split(',').next() == Some("host") {
         return Err(Obstacle::NoKvm);
@@ -92,7 +93,7 @@ pub(crate) fn check(cpu_type: &str, purpose: Purpose<'_>, qemu: &Qemu) -> Result
     }
 }
 
-/// The best `cpu_type` and the newest `machine_version` that all these nodes have; `None` where they have none in common.
+/// Returns the best `cpu_type` and the newest `machine_version` common to all `nodes`, if any.
 pub fn baseline(nodes: &[&Qemu]) -> (Option<String>, Option<String>) {
     let common = |list: fn(&Qemu) -> &Vec<String>| {
         list(nodes.first()?).iter().find(|name| nodes.iter().all(|node| list(node).contains(name))).cloned()

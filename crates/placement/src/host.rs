@@ -1,4 +1,4 @@
-//! What a node has reported.
+//! The report of a node's resources.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Memory, Need, Qemu};
 
-/// What is known of a node besides the replicated state.
+/// A node's reported resources, which are not in the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Host {
     /// Its memory.
@@ -17,7 +17,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// A node of which nothing is known but that so many MiB are available.
+    /// Returns a report that states only the available memory.
     pub fn with_memory(available_mib: u64) -> Self {
         Self { memory: Memory { available_mib, ..Memory::default() }, inventory: None }
     }
@@ -26,13 +26,13 @@ impl Host {
 /// A node's answer about the needs that it was asked for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory {
-    /// The needs that it does not meet, each with a clause for people.
+    /// The unmet needs, each with an explanation.
     pub unmet: Vec<(Need, String)>,
-    /// The needs that it could not look for in time.
+    /// The needs that could not be checked in time.
     pub unknown: Vec<Need>,
     /// What its QEMU offers, if that was asked for and is known.
     pub qemu: Option<Qemu>,
-    /// The needs of its guests as they run, whatever was configured since their start. Only if the master asked for them.
+    /// The needs of its running guests, regardless of later configuration changes. Filled only on the master's request.
     pub running: BTreeMap<RunId, Vec<Need>>,
 }
 
@@ -42,7 +42,7 @@ impl Inventory {
         self.unmet.iter().find(|(unmet, _)| unmet == need).map(|(_, why)| why.as_str())
     }
 
-    /// Takes from an earlier answer what this one does not know.
+    /// Fills in the unknown parts from an earlier report.
     pub fn complete(&mut self, earlier: &Self) {
         self.unmet.extend(earlier.unmet.iter().filter(|(need, _)| self.unknown.contains(need)).cloned());
         self.unmet.sort();

@@ -1,8 +1,8 @@
-//! Whether an instance can run on a node (protocol, section 9).
+//! Decides whether an instance can run on a node (protocol, section 9).
 //!
-//! [`check`] is the only place where that is decided: for creation, start, migration, failover, takeover, and for the commands
-//! that predict them. It reads the replicated state and what the node has reported ([`Host`]). What the node has not reported
-//! is no obstacle.
+//! [`check`] is the single place for that decision: for creation, start, migration, failover and takeover, and for the
+//! commands that predict them. It uses the replicated state and the node's report ([`Host`]). Anything the node has not
+//! reported is assumed to be satisfied.
 
 mod cpu;
 mod host;
@@ -26,9 +26,9 @@ pub use needs::{CDROMS, Need, needs, needs_of};
 pub enum Purpose<'a> {
     /// An administrator wants it booted there.
     Start,
-    /// It is booted there because it would be down otherwise: a missing CD image is left out.
+    /// It is booted there after a failure, so a missing CD image is tolerated.
     Takeover,
-    /// It is to continue there with its memory; with what its present node has reported.
+    /// It is live-migrated there. Carries the source node's report.
     Migration(&'a Host),
 }
 
@@ -37,24 +37,25 @@ pub enum Purpose<'a> {
 pub struct Demand<'a> {
     /// The instance.
     pub instance: &'a Instance,
-    /// The occasion.
+    /// Why it is being placed.
     pub purpose: Purpose<'a>,
     /// What the node must have.
     pub needs: Vec<Need>,
     /// Memory, MiB; 0 if it is not started now.
     pub memory_mib: u64,
-    /// Whether the node's replicas must be in sync. Not if they are yet to be made, or an operator accepts the loss.
+    /// Whether the node's replicas must be in sync. False if they are yet to be created, or an operator accepts data
+    /// loss.
     pub in_sync: bool,
 }
 
 impl<'a> Demand<'a> {
-    /// Of an instance as it is configured.
+    /// Returns the demand of an instance as configured.
     pub fn new(state: &State, instance: &'a Instance, purpose: Purpose<'a>) -> Self {
         let (needs, memory_mib) = (needs_of(state, instance), state.memory_mib(instance));
         Self { instance, purpose, needs, memory_mib, in_sync: true }
     }
 
-    /// Whether it has something else to boot from than a CD.
+    /// Returns whether the instance can boot from something other than a CD.
     fn boots_without_cdrom(&self, state: &State) -> bool {
         let hvparams = || HvParams::decode(&state.hvparams_of(self.instance, &self.instance.hvparams));
         let boots = |hv: HvParams| hv.kernel_path.is_some() || hv.boot_order == BootOrder::Network;
@@ -67,14 +68,14 @@ impl<'a> Demand<'a> {
 pub struct Target<'a> {
     /// The node.
     pub node: NodeId,
-    /// What it has, if it has reported that.
+    /// Its inventory, if reported.
     pub inventory: Option<&'a Inventory>,
     /// Memory for further guests, MiB, if it has reported any.
     pub free_mib: Option<u64>,
 }
 
 impl<'a> Target<'a> {
-    /// What is promised to the instance named `except` counts as free: that is the one to be checked.
+    /// Creates a target. Memory committed to the instance `except`, the one being placed, counts as free.
     pub fn new(state: &State, node: NodeId, host: Option<&'a Host>, except: Option<&str>) -> Self {
         Self {
             node,
@@ -89,13 +90,13 @@ impl<'a> Target<'a> {
 pub enum Obstacle {
     /// The node's replica of the disk with this index can't be used.
     Replica(usize, Stale),
-    /// The node lacks something; in its words.
+    /// The node lacks something; carries the node's explanation.
     Unmet(Need, String),
     /// `cpu_type=host` needs KVM.
     NoKvm,
-    /// One node of a migration has KVM and the other emulates; whether the destination is the one with KVM.
+    /// One side of a migration uses KVM and the other emulates. True if the target has KVM.
     Accelerator(bool),
-    /// CPU features that the guest has or insists on, and the node lacks.
+    /// CPU features that the guest uses or enforces, and the node lacks.
     CpuFeatures(Vec<String>),
     /// Too little memory.
     Memory {
@@ -109,15 +110,15 @@ pub enum Obstacle {
 /// Why a replica may lack acknowledged writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stale {
-    /// After a forced recovery nobody knows which replica is the newest.
+    /// After forced recovery, the newest replica is unknown.
     Doubtful,
-    /// This other node may have gone on alone.
+    /// This other node may have written alone.
     Behind(NodeId),
     /// It is not in the in-sync set.
     Outdated,
 }
 
-/// What an instance would have to do without on a node where it can run.
+/// Something that an instance would lack on a node where it can still run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// The CD image with this path.
@@ -126,10 +127,10 @@ pub enum Loss {
     CpuFeatures(Vec<String>),
 }
 
-/// Whether the instance can run on the node, and what it would lack there.
+/// Checks that the instance can run on the node, and returns what it would lack there.
 ///
 /// # Errors
-/// The first obstacle; memory is looked at last.
+/// The first obstacle; memory is checked last.
 pub fn check(state: &State, demand: &Demand<'_>, target: &Target<'_>) -> Result<Vec<Loss>, Obstacle> {
     if demand.in_sync {
         check_replicas(state, demand.instance, target.node).map_err(|(index, why)| Obstacle::Replica(index, why))?;
@@ -156,10 +157,10 @@ pub fn check(state: &State, demand: &Demand<'_>, target: &Target<'_>) -> Result<
     }
 }
 
-/// The part of [`check`] that needs no answer of the node: whether its replicas hold every acknowledged write.
+/// Checks that a node's replicas hold every acknowledged write. This part of [`check`] needs no report from the node.
 ///
 /// # Errors
-/// The index of the first disk whose replica may not, and why.
+/// The index of the first disk whose replica may be stale, and why.
 pub fn check_replicas(state: &State, instance: &Instance, node: NodeId) -> Result<(), (usize, Stale)> {
     for (index, disk) in instance.disks.iter().enumerate() {
         let Some(mirror) = &disk.mirror else { continue };
@@ -176,7 +177,7 @@ pub fn check_replicas(state: &State, instance: &Instance, node: NodeId) -> Resul
     Ok(())
 }
 
-/// A clause that follows the node's name and a colon.
+/// Formats a clause to follow the node's name and a colon.
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -193,7 +194,7 @@ impl fmt::Display for Obstacle {
     }
 }
 
-/// What follows "without".
+/// Formats a phrase to follow "without".
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,4 +1,4 @@
-//! Memory counts as promised to guests, not as touched by them.
+//! Memory accounting, by the memory committed to guests rather than the memory they have touched.
 
 use std::collections::BTreeMap;
 
@@ -7,18 +7,18 @@ use model::{AdminState, Level, NodeId, RunId, State};
 /// A node's memory, MiB.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
-    /// What its kernel, or Xen, could give out now.
+    /// Memory that the kernel, or Xen, could allocate now.
     pub available_mib: u64,
-    /// All of it, less what the node uses itself.
+    /// Total memory minus the node's own use.
     pub for_guests_mib: Option<u64>,
-    /// What each of its runs was started with.
+    /// The memory with which each run was started.
     pub runs: BTreeMap<RunId, u64>,
-    /// What jobs are about to start there, by the names of the instances.
+    /// Memory reserved by jobs for imminent starts, by instance name.
     pub reserved: BTreeMap<String, u64>,
 }
 
 impl Memory {
-    /// What further guests may have. What is promised to the instance named `except` counts as free.
+    /// Returns the memory left for further guests. Memory committed to the instance `except` counts as free.
     pub fn free_mib(&self, state: &State, node: NodeId, except: Option<&str>) -> u64 {
         let (Some(for_guests), Some(percent)) = (self.for_guests_mib, memory_percent(state, node)) else {
             return self.available_mib;
@@ -28,7 +28,7 @@ impl Memory {
     }
 }
 
-/// How much of its memory a node may promise; `None`: there is no limit.
+/// Returns the percentage of its memory that a node may commit to guests; `None` if unlimited.
 pub fn memory_percent(state: &State, node: NodeId) -> Option<u64> {
     let percent = state.ndparam(node, "memory_percent")?.as_int()?.unsigned_abs();
     (percent > 0 && state.level >= Level::THIRD).then_some(percent)
@@ -40,7 +40,7 @@ pub fn promised_mib(state: &State, node: NodeId, memory: &Memory, except: Option
     for instance in state.instances.values() {
         let (run, is_due) = match instance.migration.filter(|migration| migration.to.node == node) {
             Some(migration) => (Some(migration.run), true),
-            // Where the instance of an ended life goes is yet to be decided.
+            // Instances of an ended generation have not been placed yet.
             None if instance.primary == node && instance.owner.is_none_or(|owner| !state.is_void(owner)) => {
                 (instance.run, instance.want == AdminState::Up)
             }

@@ -1,4 +1,4 @@
-//! What a node must have for an instance. Instances share most of it, so a node is asked about few things.
+//! The resources that an instance needs on a node. Instances share most of them, so a node has few to check.
 
 use model::params::{HvParams, Vlans, parse_cpus};
 use model::{Disk, DiskTemplate, Instance, Params, Provision, State, hv_key};
@@ -9,7 +9,7 @@ use crate::text;
 /// The parameters that name a CD image, in the order of the drives.
 pub const CDROMS: [&str; 2] = [hv_key!(cdrom_image_path), hv_key!(cdrom2_image_path)];
 
-/// Something that only the node can look for.
+/// A requirement that only the node can check.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Need {
@@ -56,7 +56,7 @@ pub enum Need {
     CpuType(String),
 }
 
-/// The needs of a machine, by its filled hypervisor parameters and those of each interface.
+/// Returns the needs of a VM, given its effective hypervisor and NIC parameters and its disks.
 pub fn needs<'a>(
     hypervisor: &str,
     hv: &Params,

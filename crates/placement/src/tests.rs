@@ -6,7 +6,7 @@ use super::*;
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
 
-/// A guest of QEMU with 1000 MiB and these parameters, mirrored from node 1 to node 2.
+/// Returns a cluster with one QEMU instance of 1000 MiB and these parameters, mirrored from node 1 to node 2.
 fn cluster(hvparams: &[(&str, &str)]) -> State {
     let mut state = mirrored("ccc", 2);
     state.level = Level::THIRD;
@@ -140,7 +140,7 @@ fn memory_counts_as_promised() {
     assert_eq!([ONE, TWO].map(|node| memory.free_mib(&state, node, None)), [3000, 3900]);
     assert_eq!(memory.free_mib(&state, ONE, Some(&name)), 3900);
 
-    // A run counts with what it was started with; a reservation for the same instance is not added to that.
+    // A run counts with the memory it was started with; a reservation for the same instance is not added to that.
     if state.instances[&INSTANCE].run.is_none() {
         run(&mut state, vec![Command::Own { instance: INSTANCE, node: ONE }]).unwrap();
     }

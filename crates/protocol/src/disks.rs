@@ -1,24 +1,24 @@
-//! How mirrored disks are: what `/proc/drbd` showed, and what the cluster's log says besides.
+//! Status of mirrored disks: the equivalent of `/proc/drbd`, plus each disk's record in the replicated state.
 
 use model::{Comparison, DiskId, ReplicaId, RunId, Version};
 use serde::{Deserialize, Serialize};
 
-/// A mirrored disk, with what each of its nodes says.
+/// Status of a mirrored disk, with the report of each of its nodes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DiskReport {
     /// Name of its instance.
     pub instance: String,
-    /// Its place in the instance.
+    /// Index of the disk in the instance.
     pub index: usize,
-    /// Its identity.
+    /// Disk ID.
     pub disk: DiskId,
     /// Its size, MiB.
     pub size_mib: u64,
     /// `strict` or `manual`.
     pub mode: String,
-    /// Its generation in the log, `0.3`.
+    /// Epoch in the replicated state, such as `0.3`.
     pub epoch: String,
-    /// Version of its record in the log, `0.7`.
+    /// Version of the disk record, such as `0.7`.
     pub version: String,
     /// Nodes whose replicas hold every acknowledged write, by name.
     pub in_sync: Vec<String>,
@@ -27,7 +27,7 @@ pub struct DiskReport {
     /// Number of its device, `/dev/drbd<minor>`, if the kernel's DRBD replicates it.
     #[serde(default)]
     pub minor: Option<u32>,
-    /// The newest comparison of its replicas.
+    /// Result of the latest replica verification.
     #[serde(default)]
     pub compared: Option<Comparison>,
     /// Its replicas, the primary's first.
@@ -39,13 +39,13 @@ pub struct DiskReport {
 pub struct NodeReplica {
     /// Name of the node.
     pub node: String,
-    /// What the node says of it; `None`: it does not answer, or has no such replica.
+    /// The node's report; `None` if the node is unreachable or has no such replica.
     pub report: Option<ReplicaReport>,
     /// Why there is no report.
     pub why: Option<String>,
 }
 
-/// What a node says of its replica of a disk. The words are DRBD's.
+/// A node's report on its replica of a disk, in DRBD's terms.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ReplicaReport {
     /// Its disk.
@@ -62,29 +62,29 @@ pub struct ReplicaReport {
     pub serving: Option<RunId>,
     /// Bytes since the replica was opened.
     pub counters: DiskCounters,
-    /// Guest writes under way.
+    /// Guest writes in flight.
     pub pending: u64,
-    /// Guest requests that wait, for whatever reason.
+    /// Guest requests that are waiting, for any reason.
     pub waiting: u64,
     /// Whether acknowledgements are held for a member that does not answer.
     pub holding: bool,
     /// Whether its guest is suspended, because nothing can be acknowledged.
     pub suspended: bool,
-    /// The comparison with the other replicas that is under way, or was the last, since this one began to serve.
+    /// The current or latest online verification since this replica became primary.
     #[serde(default)]
     pub verify: Option<VerifyReport>,
     /// Why it can't be used, if it can't.
     pub failed: Option<String>,
-    /// Up to which version of the disk's record it has followed: what a forced promotion needs to know. `None` while its
-    /// content is no state of the disk, or can't be read.
+    /// The disk record version that this replica's data corresponds to, as needed for a forced promotion. `None` while
+    /// the data is inconsistent or unreadable.
     #[serde(default)]
     pub held: Option<Version>,
-    /// After the kernel's DRBD has found a split brain: this replica's history, as `drbdadm get-gi` tells it.
+    /// After kernel DRBD has detected a split brain: this replica's generation identifiers, from `drbdadm get-gi`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generations: Option<String>,
 }
 
-/// Another replica, as one sees it.
+/// A peer replica, as seen from the reporting replica.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PeerReport {
     /// Name of its node.
@@ -97,71 +97,71 @@ pub struct PeerReport {
     pub state: String,
     /// Bytes that it lacks or may lack.
     pub out_of_sync: u64,
-    /// The resync to it that is under way.
+    /// The running resync to this peer.
     pub resync: Option<ResyncReport>,
-    /// Why it is kept aside, if it is.
+    /// Why the peer is refused (for example, it has diverged), if it is.
     pub refused: Option<String>,
 }
 
-/// A resync under way.
+/// Progress of a resync.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ResyncReport {
-    /// Bytes that it had to copy.
+    /// Total bytes to copy.
     pub total: u64,
-    /// Bytes that are done.
+    /// Bytes copied so far.
     pub done: u64,
-    /// Bytes in a second, by the last measurement.
+    /// Latest measured rate, in bytes per second.
     pub rate: u64,
-    /// Seconds that the rest takes at that rate; `None`: not known yet.
+    /// Estimated seconds remaining; `None` if not yet known.
     pub eta_s: Option<u64>,
 }
 
-/// A comparison of a disk that is in use, in bytes.
+/// Progress and result of an online verification. All amounts are in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerifyReport {
-    /// What was compared.
+    /// Bytes compared so far.
     pub done: u64,
     /// Size of the disk.
     pub total: u64,
-    /// What differed: offset and length, ascending; the first ranges of many.
+    /// The first differing ranges, as offset and length, ascending.
     pub differing: Vec<(u64, u64)>,
-    /// All that differed.
-    pub differing_bytes: u64,
-    /// What could not be compared with every replica.
-    pub unchecked_bytes: u64,
-    /// Whether it is over.
-    pub finished: bool,
-}
-
-/// What a comparison of a disk's replicas found.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DiskComparison {
-    /// Its place in the instance.
-    pub index: usize,
-    /// Names of the nodes whose replicas were compared, the primary one first.
-    pub replicas: Vec<String>,
-    /// Bytes of the disk.
-    pub bytes: u64,
-    /// What differed: offset and length in bytes, ascending; the first ranges of many. Of a stopped instance's disk in pieces
-    /// of 4 MiB.
-    pub differing: Vec<(u64, u64)>,
-    /// All bytes that differed.
+    /// Total bytes that differ.
     pub differing_bytes: u64,
     /// Bytes that could not be compared with every replica.
     pub unchecked_bytes: u64,
-    /// Whether what differed was copied from the primary node's replica.
+    /// Whether the verification has finished.
+    pub finished: bool,
+}
+
+/// Result of comparing a disk's replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskComparison {
+    /// Index of the disk in the instance.
+    pub index: usize,
+    /// Names of the nodes whose replicas were compared, the primary one first.
+    pub replicas: Vec<String>,
+    /// Size of the disk in bytes.
+    pub bytes: u64,
+    /// The first differing ranges, as offset and length in bytes, ascending. The granularity is 4 MiB for a stopped
+    /// instance.
+    pub differing: Vec<(u64, u64)>,
+    /// Total bytes that differ.
+    pub differing_bytes: u64,
+    /// Bytes that could not be compared with every replica.
+    pub unchecked_bytes: u64,
+    /// Whether the differing ranges were overwritten from the primary's replica.
     pub repaired: bool,
 }
 
-/// What was moved, in bytes (DRBD's `nr`, `ns`, `dw`, `dr`).
+/// I/O counters in bytes (DRBD's `nr`, `ns`, `dw`, `dr`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskCounters {
     /// Sent to other replicas.
     pub sent: u64,
     /// Received from other replicas.
     pub received: u64,
-    /// Written to the medium.
+    /// Written to the backing device.
     pub written: u64,
-    /// Read from the medium.
+    /// Read from the backing device.
     pub read: u64,
 }

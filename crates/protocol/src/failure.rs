@@ -5,25 +5,25 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// What kind of failure it is; decides the first line that a user sees.
+/// The class of a failure. It determines the first line of the error message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailureKind {
     /// Refused before anything was changed.
     #[serde(rename = "OpPrereqError")]
     Prerequisite,
-    /// Failed on the way.
+    /// Failed during execution.
     #[serde(rename = "OpExecError")]
     Execution,
-    /// A hook was against it.
+    /// Aborted by a hook.
     #[serde(rename = "HooksAbort")]
     Hooks,
-    /// The queue does not take the job.
+    /// The job queue rejected the job.
     #[serde(rename = "JobQueueError")]
     Queue,
-    /// There is no cluster here.
+    /// This node is not part of a cluster.
     #[serde(rename = "NotACluster")]
     NotACluster,
-    /// The master was lost meanwhile: it is not known whether it was done.
+    /// The master was lost during the request, so the outcome is unknown.
     #[serde(rename = "InDoubtError")]
     InDoubt,
     /// No master can be reached, or it has no quorum.
@@ -35,30 +35,30 @@ pub enum FailureKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorCode {
-    /// There is one already.
+    /// The object already exists.
     AlreadyExists,
-    /// Something on a node is not as it has to be.
+    /// A node's environment does not meet a requirement.
     EnvironmentError,
     /// Not enough memory, disk or nodes.
     InsufficientResources,
-    /// A defect of ours.
+    /// A bug in Cardume.
     InternalError,
     /// A name can't be resolved.
     ResolverError,
-    /// Another object has it.
+    /// Another object uses the resource.
     ResourceNotUnique,
-    /// Not enough at the moment.
+    /// Resources are temporarily insufficient.
     TempInsufficientResources,
     /// No such object.
     UnknownEntity,
-    /// The request makes no sense.
+    /// The request is invalid.
     WrongInput,
     /// The object's state does not allow it.
     WrongState,
 }
 
 impl ErrorCode {
-    /// The word in messages.
+    /// Returns the code as it appears in messages.
     pub fn word(self) -> &'static str {
         match self {
             ErrorCode::AlreadyExists => "already_exists",
@@ -75,7 +75,7 @@ impl ErrorCode {
     }
 }
 
-/// A failure, for a user.
+/// An error reported to the user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     /// Its kind.
@@ -87,37 +87,37 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A request that is refused before anything is changed.
+    /// Creates the error for a request that is refused before anything is changed.
     pub fn refused(code: ErrorCode, text: impl Into<String>) -> Self {
         Self { kind: FailureKind::Prerequisite, code: Some(code), text: text.into() }
     }
 
-    /// Refused: no such object; `kind` is `Instance`, `Node` and so on.
+    /// Creates a "no such object" error; `kind` is `Instance`, `Node` and so on.
     pub fn unknown(kind: &str, name: impl fmt::Display) -> Self {
         Self::refused(ErrorCode::UnknownEntity, format!("{kind} '{name}' not known"))
     }
 
-    /// A failure on the way.
+    /// Creates an execution error.
     pub fn failed(text: impl Into<String>) -> Self {
         Self { kind: FailureKind::Execution, code: None, text: text.into() }
     }
 
-    /// Refused by hooks, with a line for each of them.
+    /// Creates the error for an abort by hooks, with one line per hook.
     pub fn by_hooks(lines: impl Into<String>) -> Self {
         Self { kind: FailureKind::Hooks, code: None, text: lines.into() }
     }
 
-    /// No master, or no quorum.
+    /// Creates the error for a missing master or quorum.
     pub fn no_master(text: impl Into<String>) -> Self {
         Self { kind: FailureKind::NoMaster, code: None, text: text.into() }
     }
 
-    /// It is not known whether it was done.
+    /// Creates the error for a request whose outcome is unknown.
     pub fn in_doubt(text: impl Into<String>) -> Self {
         Self { kind: FailureKind::InDoubt, code: None, text: text.into() }
     }
 
-    /// No cluster on this node.
+    /// Creates the error for a node that is not part of a cluster.
     pub fn not_a_cluster() -> Self {
         Self {
             kind: FailureKind::NotACluster,
@@ -128,7 +128,7 @@ impl Failure {
         }
     }
 
-    /// As Ganeti writes an error into an opcode's result: `[class, [text, code]]`.
+    /// Encodes the error as Ganeti does in an opcode's result: `[class, [text, code]]`.
     pub fn to_result(&self) -> Value {
         match self.code {
             Some(code) => json!([self.kind, [self.text, code]]),
@@ -136,7 +136,7 @@ impl Failure {
         }
     }
 
-    /// Reads what [`Self::to_result`] wrote. A text that stands alone is a failure on the way.
+    /// Decodes the output of [`Self::to_result`]. A bare string is an execution error.
     pub fn from_result(result: &Value) -> Self {
         let parse = || {
             let kind = serde_json::from_value(result.get(0)?.clone()).ok()?;
@@ -149,11 +149,11 @@ impl Failure {
             .unwrap_or_else(|| Self::failed(result.as_str().map_or_else(|| result.to_string(), |text| text.to_owned())))
     }
 
-    /// Exit code of a command that ends with it (Ganeti's).
+    /// Returns Ganeti's exit code for this error.
     pub fn exit_code(&self) -> u8 {
         match self.kind {
             FailureKind::NotACluster => 5,
-            // "Not the master". Here every node answers for that, unless there is none.
+            // Ganeti's "not the master". Any node forwards requests here, so this code means that there is no master.
             FailureKind::NoMaster => 11,
             _ => 1,
         }
@@ -200,7 +200,7 @@ impl From<model::Rejection> for Failure {
     }
 }
 
-/// An error and what caused it, in one line: for messages that cross a boundary where sources are lost.
+/// Formats an error and its sources on one line, for messages that cross a boundary where sources are lost.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -1,5 +1,4 @@
-//! Conditions on the fields of an object: Ganeti's query filters, as they are sent (`["=", "role", "M"]`) and as they are typed
-//! (`role == "M"`).
+//! Ganeti's query filters, in wire form (`["=", "role", "M"]`) and in text form (`role == "M"`).
 
 mod text;
 
@@ -13,7 +12,7 @@ use serde_json::Value;
 
 pub use text::parse;
 
-/// How a field is compared with a value.
+/// A comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Comparison {
     /// `=`
@@ -30,30 +29,30 @@ pub enum Comparison {
     AtLeast,
 }
 
-/// A condition.
+/// A filter expression.
 #[derive(Clone, Debug)]
 pub enum Filter {
-    /// All of them hold.
+    /// Logical AND.
     All(Vec<Filter>),
-    /// One of them holds.
+    /// Logical OR.
     Any(Vec<Filter>),
-    /// It does not hold.
+    /// Logical NOT.
     Not(Box<Filter>),
     /// The field is true, or neither empty nor zero.
     Is(String),
-    /// The field compares so with the value.
+    /// The field is compared with the value.
     Compared(Comparison, String, Value),
-    /// The field matches the expression somewhere.
+    /// The field matches the regular expression (unanchored).
     Matches(String, Regex),
-    /// The field is a list that has the value.
+    /// The field is a list that contains the value.
     Has(String, Value),
 }
 
 impl Filter {
-    /// Reads a condition as it is sent.
+    /// Parses a filter in wire form.
     ///
     /// # Errors
-    /// What is wrong with it, or the limit that it exceeds.
+    /// The filter is malformed or exceeds a limit.
     pub fn from_wire(value: &Value) -> Result<Self, String> {
         Self::check_size(std::slice::from_ref(value))?;
         Self::read(value)
@@ -102,7 +101,7 @@ impl Filter {
         }
     }
 
-    /// The fields that it is about.
+    /// Returns the fields that the filter refers to.
     pub fn fields(&self) -> BTreeSet<&str> {
         match self {
             Filter::All(parts) | Filter::Any(parts) => parts.iter().flat_map(Filter::fields).collect(),
@@ -113,7 +112,7 @@ impl Filter {
         }
     }
 
-    /// Whether it holds for an object, of which `field` gives the fields. What has no value fulfils nothing.
+    /// Evaluates the filter on an object whose fields `field` returns. A field without a value matches no condition.
     pub fn holds<V: Borrow<Value>>(&self, field: &impl Fn(&str) -> Option<V>) -> bool {
         match self {
             Filter::All(parts) => parts.iter().all(|part| part.holds(field)),

@@ -1,4 +1,4 @@
-//! The daemon, as its API sees it.
+//! The interface through which the API server calls the daemon.
 
 use async_trait::async_trait;
 use serde_json::value::{RawValue, to_raw_value};
@@ -13,22 +13,22 @@ pub trait Console: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Console for T {}
 
-/// The reply to a request, as the text of its JSON; by default `null`. A listing is passed from node to node and to its client
-/// as it is: as a tree of values it would be several times as large, and be made anew at each step.
+/// The reply to a request as serialized JSON; `null` by default. A listing passes unparsed from node to node and on to
+/// the client: a tree of values would be several times larger and be rebuilt at each hop.
 pub type Answer = Box<RawValue>;
 
-/// Writes a reply.
+/// Serializes a reply.
 ///
 /// # Errors
-/// It is nothing that JSON can say.
+/// The reply cannot be represented as JSON.
 pub fn to_answer(reply: &impl serde::Serialize) -> Result<Answer, Failure> {
     to_raw_value(reply).map_err(|error| Failure::failed(format!("the answer can't be written: {error}")))
 }
 
-/// The daemon. Implemented by the room `node`, used by the room `api`.
+/// The daemon, as seen by the `api` crate.
 #[async_trait]
 pub trait Handle: Send + Sync + 'static {
-    /// Answers a request, on this node or through the master. `user` asks for it.
+    /// Handles a request from `user`, locally or by forwarding it to the master.
     ///
     /// # Errors
     /// A [`Failure`] for the user.

@@ -1,7 +1,6 @@
-//! What can be asked of a cluster, as data: opcodes, calls of the API, queries, failures; and Ganeti's words and output
-//! formats for them.
+//! The cluster's API as data: opcodes, requests, queries and errors, with Ganeti's names and output formats.
 //!
-//! The command line and the daemon share these types. Nothing here does I/O.
+//! The CLI and the daemon share these types. Nothing here does I/O.
 
 pub mod agent;
 pub mod disks;

@@ -5,19 +5,19 @@ use model::JobId;
 /// How a lock is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Together with others.
+    /// Shared with other holders.
     Shared,
-    /// Alone.
+    /// Held by one job only.
     Exclusive,
 }
 
-/// A lock that somebody holds or waits for.
+/// The holders and waiters of one lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LockRow {
-    /// How it is held; `None`: it is free, and those who wait for it wait for others too.
+    /// The mode in which it is held; `None` if it is free and its waiters are blocked on other locks.
     pub mode: Option<Mode>,
-    /// By whom.
+    /// The jobs that hold it.
     pub owners: Vec<JobId>,
-    /// Who waits for it, in the order in which they get it.
+    /// The waiting jobs, in the order in which they will be granted the lock.
     pub pending: Vec<(Mode, JobId)>,
 }

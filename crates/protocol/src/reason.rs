@@ -1,4 +1,4 @@
-//! The reason trail: who wanted an opcode, and why. Jobs that a job submits inherit it.
+//! The reason trail: who requested an opcode, and why. Child jobs inherit it.
 
 use model::Timestamp;
 use model::limits::{JOB_REASONS, REASON_LENGTH};
@@ -7,23 +7,23 @@ use serde_json::Value;
 
 use crate::{ErrorCode, Failure};
 
-/// The parameter of every opcode that has its trail.
+/// Name of the opcode parameter that holds the trail.
 pub const TRAIL: &str = "reason";
 
-/// Who says so (`gnt:user`), what, and when in nanoseconds since 1970.
+/// One trail entry: source (`gnt:user`), text, and time in nanoseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reason(pub String, pub String, pub u64);
 
 impl Reason {
-    /// What a user gives, who leaves the time to the master.
+    /// Creates a user's entry. The master fills in the time.
     pub fn of_user(text: &str) -> Self {
         Self("gnt:user".into(), text.into(), 0)
     }
 
-    /// Looks at a trail that a client gives.
+    /// Validates a trail supplied by a client.
     ///
     /// # Errors
-    /// It is too long, or speaks in the name of a job.
+    /// The trail is too long, or uses the source that is reserved for jobs.
     pub fn check(trail: &[Self]) -> Result<(), Failure> {
         let refused = |text| Failure::refused(ErrorCode::WrongInput, text);
         JOB_REASONS.check(trail.len()).map_err(|limit| refused(format!("The reason trail {limit}")))?;
@@ -36,17 +36,17 @@ impl Reason {
         Ok(())
     }
 
-    /// With that time, unless it has one.
+    /// Sets the entry's time to `now`, unless it already has one.
     pub fn dated(self, now: Timestamp) -> Self {
         Self(self.0, self.1, if self.2 == 0 { now.0.saturating_mul(1000) } else { self.2 })
     }
 
-    /// The trail in an opcode's input.
+    /// Extracts the trail from an opcode's input.
     pub fn trail(input: &Value) -> Vec<Self> {
         input.get(TRAIL).and_then(|trail| Vec::deserialize(trail).ok()).unwrap_or_default()
     }
 
-    /// Of `rate-limit:3:label`: how many jobs with this very text may run at once.
+    /// Parses `rate-limit:3:label` and returns how many jobs with this exact text may run concurrently.
     pub fn rate_limit(&self) -> Option<usize> {
         self.1.strip_prefix("rate-limit:")?.split_once(':')?.0.parse().ok().filter(|limit| *limit > 0)
     }

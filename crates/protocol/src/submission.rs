@@ -1,4 +1,4 @@
-//! What Ganeti writes into every opcode, and is said here of its job: priority, dependencies, reasons.
+//! Priority, dependencies and reasons: per-opcode parameters in Ganeti, properties of the job here.
 
 use model::{JobId, JobStatus};
 use serde_json::{Map, Value};
@@ -7,11 +7,11 @@ use crate::reason::{Reason, TRAIL};
 use crate::wire::Submit;
 
 impl Submit {
-    /// Takes `priority`, `depends` and `reason` out of the parameters of one of its opcodes. `earlier`: the jobs that were
-    /// submitted together with this one, before it; the dependency −1 is the last of them.
+    /// Moves `priority`, `depends` and `reason` from an opcode's parameters to the job. `earlier` lists the preceding
+    /// jobs of the same batch; dependency −1 is the last of them.
     ///
     /// # Errors
-    /// A sentence about the one that is not right.
+    /// A message that names the invalid parameter.
     pub fn take_from(&mut self, parameters: &mut Map<String, Value>, earlier: &[JobId]) -> Result<(), String> {
         let mut take = |name| parameters.remove(name).filter(|value| !value.is_null());
         if let Some(value) = take("priority") {

@@ -3,7 +3,7 @@
 use model::Level;
 use serde::{Deserialize, Serialize};
 
-/// How far a rolling upgrade is.
+/// Progress of a rolling upgrade.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeStatus {
     /// The cluster's feature level.
@@ -12,17 +12,17 @@ pub struct UpgradeStatus {
     pub target: Level,
     /// All nodes, witnesses included.
     pub nodes: Vec<NodeUpgrade>,
-    /// What keeps the upgrade from being finished, and what to do about it; a sentence each.
+    /// What blocks finishing the upgrade and how to resolve it, one sentence each.
     pub blockers: Vec<String>,
 }
 
 impl UpgradeStatus {
-    /// The blockers, a line each.
+    /// Formats the blockers, one per line.
     pub fn blocker_list(&self) -> String {
         self.blockers.iter().map(|blocker| format!("\n  - {blocker}")).collect()
     }
 
-    /// What `finish` says while there are blockers.
+    /// Returns the error message of `finish` while there are blockers.
     pub fn refusal(&self) -> String {
         format!(
             "The upgrade to feature level {} can't be finished yet. Nothing was changed.{}",

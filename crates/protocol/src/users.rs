@@ -38,11 +38,11 @@ pub struct UserInfo {
 /// An API token.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TokenInfo {
-    /// Whose it is.
+    /// The token's owner.
     pub user: String,
     /// Its name.
     pub name: String,
-    /// The role that it gives now.
+    /// The token's effective role.
     pub role: UserRole,
     /// When it was created.
     pub ctime: Timestamp,
@@ -55,7 +55,7 @@ pub struct TokenInfo {
 /// A change of a user or a token.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UserEvent {
-    /// When.
+    /// Time of the change.
     pub at: Timestamp,
     /// Who made it.
     pub by: String,
@@ -65,7 +65,7 @@ pub struct UserEvent {
     pub change: String,
 }
 
-/// Whom a client of the remote API claims to be.
+/// The identity that a remote API client claims.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Claim {

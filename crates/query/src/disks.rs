@@ -1,11 +1,11 @@
-//! How mirrored disks are, put together from what their nodes say.
+//! Status reports of mirrored disks, assembled from their nodes' answers.
 
 use std::collections::BTreeMap;
 
 use model::{Disk, Instance, Mirror, NodeId, State};
 use protocol::disks::{DiskReport, NodeReplica, ReplicaReport};
 
-/// What one node says, or why it says nothing.
+/// A node's replica reports, or the reason why there are none.
 pub type Said = Result<Vec<ReplicaReport>, String>;
 
 /// The report on one mirrored disk of an instance.
@@ -19,7 +19,7 @@ pub fn report(
 ) -> DiskReport {
     let name = |node: NodeId| state.node_name(node);
     let primary = mirror.primary.map(|primary| primary.node);
-    // The primary's first; of a disk that nobody serves, that of the node where it would be.
+    // List the primary's replica first or, for an idle disk, that of the instance's primary node.
     let first = primary.unwrap_or(instance.primary);
     let mut replicas: Vec<_> = mirror.replicas.iter().collect();
     replicas.sort_by_key(|(_, replica)| (replica.node != first, replica.slot));
@@ -100,7 +100,7 @@ mod tests {
         assert_eq!((found.primary.as_deref(), found.mode.as_str()), (Some("node02"), "strict"));
         assert_eq!(found.in_sync, ["node01", "node02"]);
 
-        // What a node has of an earlier time is not this replica.
+        // A leftover of an earlier replica does not count.
         let said = BTreeMap::from([(NodeId(1), Ok(vec![secondary(disk.id, gone)]))]);
         let found = report(&state, &said, instance, 0, disk, mirror);
         assert_eq!(found.replicas[1].why.as_deref(), Some("the node has no such replica"));

@@ -26,7 +26,7 @@ struct Column {
 }
 
 impl Column {
-    /// As it is sent with a table.
+    /// Returns the definition in its wire form.
     fn field(&self) -> Field {
         Field { name: self.name.into(), title: self.title.into(), kind: self.kind, doc: self.doc.into() }
     }
@@ -85,10 +85,10 @@ pub(crate) fn cell<G>(fields: &[FieldDef<G>], name: &str, call: impl FnOnce(&G) 
     }
 }
 
-/// What is said of a column of Ganeti that can be asked for, so that its scripts work, and is always empty.
+/// Description of a Ganeti field that is accepted for script compatibility but is always empty.
 const NO_VALUE: &str = "Has no value in Cardume";
 
-/// Columns that are one element of another, such as `disk.size/0` of `disk.sizes`: name, title, kind, that other, how many.
+/// Indexed fields, such as `disk.size/0` of `disk.sizes`: name, title, kind, list field, maximum number of elements.
 const ELEMENTS: &[(&str, &str, FieldKind, &str, usize)] = &[
     ("disk.name", "DiskName", Text, "disk.names", 16),
     ("disk.size", "Disk", Unit, "disk.sizes", 16),
@@ -106,7 +106,7 @@ const ELEMENTS: &[(&str, &str, FieldKind, &str, usize)] = &[
     ("nic.vlan", "NicVLAN", Text, "nic.vlans", 8),
 ];
 
-/// All columns of a kind of object, by name.
+/// Returns all fields of a resource, sorted by name.
 pub fn all(what: Resource) -> Vec<Field> {
     let mut names: BTreeSet<String> = plain(what).iter().map(|field| field.name.to_owned()).collect();
     names.extend(ELEMENTS.iter().flat_map(|(name, .., count)| (0..*count).map(move |index| format!("{name}/{index}"))));
@@ -114,7 +114,7 @@ pub fn all(what: Resource) -> Vec<Field> {
     names.iter().filter_map(|name| definition(what, name)).collect()
 }
 
-/// For a column of instances that is a part of another one: that one, and the key or the index in it.
+/// Splits an instance field that selects part of another into the parent field and the key or index.
 pub(crate) fn part_of(name: &str) -> Option<(&'static str, &str)> {
     match name.split_once('/')? {
         ("hv", key) => Some(("hvparams", key)),
@@ -160,7 +160,7 @@ fn plain(what: Resource) -> Vec<&'static Column> {
     }
 }
 
-/// The columns that are shown unless others are asked for.
+/// Returns the fields that are listed by default.
 pub fn defaults(what: Resource) -> &'static [&'static str] {
     match what {
         Resource::Instance => &["name", "hypervisor", "os", "pnode", "status", "oper_ram"],
@@ -176,7 +176,7 @@ pub fn defaults(what: Resource) -> &'static [&'static str] {
     }
 }
 
-/// The column of that name; `None` if there is none.
+/// Looks up a field by name.
 pub fn definition(what: Resource, name: &str) -> Option<Field> {
     let fields = plain(what);
     match fields.binary_search_by(|field| field.name.cmp(name)) {
@@ -185,7 +185,7 @@ pub fn definition(what: Resource, name: &str) -> Option<Field> {
     }
 }
 
-/// The column of that name as it is sent with a table; one of kind [`FieldKind::Unknown`] if there is none.
+/// Looks up a field for a table header. An unknown name yields a field of kind [`FieldKind::Unknown`].
 pub fn column(what: Resource, name: &str) -> Field {
     match definition(what, name) {
         Some(field) => field,
@@ -198,7 +198,7 @@ pub fn column(what: Resource, name: &str) -> Field {
     }
 }
 
-/// Ganeti's word for a kind of column.
+/// Returns Ganeti's name for a field kind.
 pub fn kind_word(kind: FieldKind) -> &'static str {
     match kind {
         FieldKind::Text => "Text",

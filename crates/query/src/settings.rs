@@ -1,4 +1,4 @@
-//! What is set for the cluster, for programs: the names are those of Ganeti's `/2/info`.
+//! The cluster's settings as JSON, with the names of Ganeti's `/2/info`.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,10 @@ use model::{OsSettings, Params, State};
 use protocol::wire::timestamp;
 use serde_json::{Value, json};
 
-/// Version of the interface to operating systems' scripts.
+/// Version of the OS script interface.
 const OS_API: u32 = 20;
 
-/// An object with all settings; parameters are filled with their defaults. `null` without a cluster.
+/// Returns all settings, with defaults filled in; `null` without a cluster.
 pub fn of_cluster(state: &State) -> Value {
     let Some(cluster) = &state.cluster else { return Value::Null };
     let none = Params::new();
@@ -64,7 +64,7 @@ pub fn of_cluster(state: &State) -> Value {
         "file_storage_dir": cluster.file_storage_dir,
         "shared_file_storage_dir": cluster.shared_file_storage_dir,
         "volume_group_name": Some(&cluster.volume_group).filter(|group| !group.is_empty()),
-        // What Ganeti has here and Cardume has not; its clients look for the names.
+        // Ganeti settings that Cardume lacks, but whose keys Ganeti's clients expect.
         "drbd_usermode_helper": null,
         "default_iallocator": null,
         "reserved_lvs": [],

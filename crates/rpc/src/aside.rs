@@ -1,28 +1,28 @@
-//! Work that grows with the cluster, away from the threads that carry heartbeats.
+//! Offloads work that grows with the cluster from the threads that carry heartbeats.
 //!
-//! A listing of thousands of instances is made in tenths of a second. A few of them on the threads of the
-//! runtime, and a master is not heard from for longer than its followers wait.
+//! Listing thousands of instances takes tenths of a second. A few such listings on the runtime's threads would silence
+//! the master for longer than the election timeout.
 
 use tokio::sync::Semaphore;
 
-/// How many are at work at once: whoever may only look at the cluster must not be able to take all cores from its guests.
+/// Maximum number of concurrent tasks, so that a read-only user cannot take all CPUs from the guests.
 pub const TURNS: usize = 2;
 
 static FREE: Semaphore = Semaphore::const_new(TURNS);
 
-/// Does `work` on a thread of its own, when it is its turn. What it owns is dropped there, which may take as long as it took
-/// to make it.
+/// Runs `work` on a blocking thread once a permit is free. Its captured values are dropped there too, which can cost as
+/// much as building them.
 ///
 /// # Panics
-/// If `work` does.
+/// If `work` panics.
 pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    // It goes with the work, which goes on if the caller does not.
+    // The permit moves into the task, which keeps running if the caller is cancelled.
     let turn = FREE.acquire().await;
     let done = tokio::task::spawn_blocking(move || (work(), turn).0);
     match done.await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime ends, and the caller with it.
+        // The runtime is shutting down, and will drop the caller.
         Err(Err(_)) => std::future::pending().await,
     }
 }
@@ -40,7 +40,7 @@ mod tests {
         let (begin, begun) = oneshot::channel();
         let (end, ended) = mpsc::channel::<()>();
         let caller = tokio::spawn(aside(move || begin.send(()).map(|()| ended.recv())));
-        // This runtime has one thread, which is free.
+        // This runtime's only thread is not blocked.
         begun.await.unwrap();
         caller.abort();
         assert!(caller.await.unwrap_err().is_cancelled());

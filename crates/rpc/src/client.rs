@@ -1,7 +1,7 @@
-//! The side that calls.
+//! The RPC client.
 //!
-//! Connections are kept and used again, one call at a time each. Those of one [`Lane`] are never used for another, so a
-//! heartbeat waits behind no image that is being copied.
+//! Connections are pooled, and carry one call at a time. Each [`Lane`] has its own, so that a heartbeat never queues
+//! behind an image transfer.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -38,23 +38,23 @@ use crate::routes::Routes;
 use crate::stream::{ByteStream, PROTOCOL};
 use crate::tls::{WrongNode, client_config};
 
-/// How long a connection to a node may take, its handshake included. A node that is there answers in milliseconds; who
-/// waits for one that is not there wants to know soon, because nothing was sent yet and another node may do.
+/// Timeout for the TCP and TLS handshakes. A live node answers in milliseconds, and failing early is cheap: nothing has
+/// been sent, so the caller can try another node.
 const CONNECT_TIME: Duration = Duration::from_millis(1500);
 
 /// Idle connections kept for one node, address and lane.
 const IDLE_CONNECTIONS: usize = 4;
 
-/// What a connection is used for. Lanes share no connection.
+/// The traffic class of a call. Lanes never share a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Lane {
-    /// Consensus and heartbeats: small, and late is as bad as lost.
+    /// Consensus and heartbeats: small messages for which late is as bad as lost.
     Raft,
-    /// Leases: as small, and more urgent than an entry that is being replicated.
+    /// Leases: small messages, more urgent than log replication.
     Lease,
-    /// Orders and questions.
+    /// Node RPCs and queries.
     Control,
-    /// Whatever is long.
+    /// Long transfers.
     Bulk,
 }
 
@@ -64,15 +64,15 @@ pub struct Client(Arc<Inner>);
 
 struct Inner {
     identity: Arc<Identity>,
-    /// One a node, because each accepts the certificate of that node alone.
+    /// One per node, because each accepts only that node's certificate.
     configs: Mutex<HashMap<u64, Arc<ClientConfig>>>,
     idle: Mutex<HashMap<Target, Vec<Connection>>>,
-    /// Connections that are being made though nobody waits for them, at most one for each target.
+    /// Connection attempts that outlived their call, at most one per target.
     coming: Mutex<HashMap<Target, AbortHandle>>,
     routes: Mutex<Routes>,
 }
 
-/// Where a connection goes.
+/// The key of the connection pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Target {
     node: u64,
@@ -80,7 +80,7 @@ struct Target {
     lane: Lane,
 }
 
-/// An open connection; closed when dropped, also in the middle of a call.
+/// An open connection. Dropping it closes it, even during a call.
 struct Connection {
     sender: SendRequest<Full<Bytes>>,
     driver: AbortHandle,
@@ -99,7 +99,7 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// A client that presents this identity.
+    /// Creates a client that presents `identity`.
     pub fn new(identity: Arc<Identity>) -> Self {
         Self(Arc::new(Inner {
             identity,
@@ -110,7 +110,7 @@ impl Client {
         }))
     }
 
-    /// Says which nodes have two addresses, in place of what was said before.
+    /// Replaces the table of nodes that have two addresses.
     pub fn set_routes(&self, nodes: impl IntoIterator<Item = (u64, [SocketAddr; 2])>) {
         self.routes().replace(nodes);
     }
@@ -119,7 +119,7 @@ impl Client {
         lock(&self.0.routes)
     }
 
-    /// [`call`](Self::call) at exactly that address.
+    /// Like [`call`](Self::call), but uses only `addr`.
     pub(crate) async fn call_at(
         &self,
         node: u64,
@@ -182,14 +182,14 @@ impl Client {
             Err(_) => Err(call.late(true)),
             Ok(Err(e)) => Err(call.lost(Box::new(e))),
             Ok(Ok(upgraded)) => {
-                // The connection's driver has ended by handing the stream over.
+                // The connection's driver finished when it handed over the stream.
                 drop(connection);
                 Ok(ByteStream::new(upgraded))
             }
         }
     }
 
-    /// Closes the idle connections to a node, after it was removed or has got another address.
+    /// Closes the idle connections to a node that was removed or changed its address.
     pub fn forget(&self, node: u64) {
         lock(&self.0.idle).retain(|target, _| target.node != node);
         lock(&self.0.configs).remove(&node);
@@ -217,13 +217,13 @@ impl Client {
         }
     }
 
-    /// After trouble on one connection the others of its kind are as suspect: when a peer loses power, each of them would
-    /// cost the next call its whole deadline.
+    /// Drops a target's idle connections after one has failed. If the peer lost power, each would cost another call its
+    /// whole deadline.
     fn discard(&self, target: Target) {
         lock(&self.0.idle).remove(&target);
     }
 
-    /// Whether no other connection to that target is being made for nobody.
+    /// Registers a background connection attempt. Returns false if the target already has one.
     fn is_first(&self, target: Target, connecting: AbortHandle) -> bool {
         let mut coming = lock(&self.0.coming);
         coming.retain(|_, task| !task.is_finished());
@@ -240,7 +240,7 @@ impl Client {
         let config = self.config(target.node)?;
         let stream = TcpStream::connect(target.addr).await.map_err(ConnectError::Network)?;
         tune(&stream).map_err(ConnectError::Network)?;
-        // The name is a formality: the verifier looks for the node, not for the address.
+        // The name is unused: the verifier checks the node id, not the address.
         let name = ServerName::IpAddress(target.addr.ip().into());
         let stream = TlsConnector::from(config).connect(name, stream).await.map_err(identity_or_network)?;
         let (sender, driver) = http1::Builder::new()
@@ -248,14 +248,14 @@ impl Client {
             .await
             .map_err(|e| ConnectError::Network(std::io::Error::other(e)))?;
         let driver = tokio::spawn(async move {
-            // Errors come out at the call that is under way; without one there is nobody to tell.
+            // Errors surface in the call in progress; an idle connection has no caller to report to.
             let _ = driver.with_upgrades().await;
         });
         Ok(Connection { sender, driver: driver.abort_handle() })
     }
 }
 
-/// One call, for its way out and its error messages.
+/// The parameters of one call, for sending it and for its error messages.
 struct Call<'a> {
     client: &'a Client,
     target: Target,
@@ -266,7 +266,7 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// Sends the request over an idle connection or a fresh one, and waits for the head of the answer.
+    /// Sends the request on an idle or new connection, and waits for the response head.
     async fn send(&self, deadline: Instant) -> Result<(Connection, Response<Incoming>), CallError> {
         let mut request = self.request()?;
         loop {
@@ -274,7 +274,7 @@ impl Call<'_> {
                 Some(connection) => (connection, false),
                 None => (self.connect(deadline).await?, true),
             };
-            // Not ready means closed meanwhile: nothing was sent, and another connection may do.
+            // The connection was closed meanwhile. Nothing was sent, so try another.
             match timeout_at(deadline, connection.sender.ready()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) if !fresh => continue,
@@ -303,7 +303,8 @@ impl Call<'_> {
                     if !fresh {
                         self.client.discard(self.target);
                     } else {
-                        // What was late is the handshake, perhaps: if an answer comes, the next call need not wait for one.
+                        // The handshake may have used up the deadline. Keep the connection if a response arrives, to
+                        // spare the next call that cost.
                         let (client, target) = (self.client.clone(), self.target);
                         tokio::spawn(async move {
                             let (connection, answered) = timeout(CONNECT_TIME, exchange).await.ok()?;
@@ -318,8 +319,8 @@ impl Call<'_> {
         }
     }
 
-    /// The connection is made also when the call can't wait for it, and kept for the next one: to a node far away the handshake
-    /// takes longer than a heartbeat may, so no heartbeat would ever come there.
+    /// Opens a connection. The attempt outlives the call's deadline and is pooled for the next call: to a distant node
+    /// the handshake takes longer than a heartbeat's deadline, so no heartbeat would otherwise get through.
     async fn connect(&self, deadline: Instant) -> Result<Connection, CallError> {
         let (client, target) = (self.client.clone(), self.target);
         let (give, take) = oneshot::channel();
@@ -336,7 +337,7 @@ impl Call<'_> {
             Ok(Ok(connected)) => connected.map_err(|e| self.not_sent(e)),
             Ok(Err(_)) => Err(self.not_sent(ConnectError::Network(std::io::ErrorKind::ConnectionAborted.into()))),
             Err(_) => {
-                // One that others are waiting for already is enough.
+                // One background attempt per target is enough.
                 if !self.client.is_first(target, connecting.abort_handle()) {
                     connecting.abort();
                 }
@@ -345,7 +346,7 @@ impl Call<'_> {
         }
     }
 
-    /// Reads the answer to its end.
+    /// Reads the whole response body.
     async fn receive(&self, response: Response<Incoming>, deadline: Instant) -> Result<(StatusCode, Bytes), CallError> {
         let status = response.status();
         let error = match timeout_at(deadline, Limited::new(response.into_body(), MAX_BODY).collect()).await {
@@ -395,8 +396,8 @@ impl Call<'_> {
         }
     }
 
-    /// The connection broke with the request under way. In TLS 1.3 a server looks at our certificate only after we think
-    /// that the handshake is over; so when it answers our first request with an alert about it, it has read nothing.
+    /// Classifies a connection failure during a request. In TLS 1.3 the server verifies our certificate after our side
+    /// of the handshake is complete, so a certificate alert on the first request means that the server read nothing.
     fn broken(&self, error: hyper::Error, fresh: bool) -> CallError {
         match tls_error(&error) {
             Some(rustls::Error::AlertReceived(alert)) if fresh && about_certificate(*alert) => {
@@ -414,14 +415,14 @@ impl Call<'_> {
     }
 }
 
-/// The TLS library's error, if one is behind this.
+/// Returns the rustls error in an error's chain, if any.
 fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
     let mut next = Some(error);
     while let Some(error) = next {
         if let Some(found) = error.downcast_ref() {
             return Some(found);
         }
-        // An io::Error does not name what is inside it as its source, but that thing's source.
+        // `io::Error::source` skips the wrapped error and returns that error's source.
         next = match error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
             Some(inner) => Some(inner),
             None => error.source(),

@@ -1,53 +1,53 @@
-//! What surrounds every order to a node, and the gate that lets no order of a deposed master through.
+//! The envelope around every node RPC, and the gate that rejects the RPCs of a deposed master.
 //!
-//! A leader that has lost its office may not know it yet. So each order carries the incarnation of the cluster, the term
-//! of the master that sends it, and the job that it belongs to; a node refuses what is older than the newest it has seen.
+//! A deposed master may not know yet that it was replaced. Each RPC therefore carries the cluster's incarnation, the
+//! sender's term and its job, and a node rejects any that is older than the newest it has seen.
 
 use model::Incarnation;
 use serde::{Deserialize, Serialize};
 
 use crate::fault::{Fault, FaultKind};
 
-/// An order with the right that it is given by.
+/// An RPC with the authority under which it is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope<T> {
     /// The incarnation of the cluster that the sender belongs to.
     pub inc: Incarnation,
     /// The sender's Raft term.
     pub term: u64,
-    /// The job that the order belongs to, if to any.
+    /// The job that issued the RPC, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<u64>,
-    /// The order itself.
+    /// The RPC.
     pub payload: T,
 }
 
-/// The order comes from a past or from another cluster. Nothing was done.
+/// The RPC comes from an earlier term or incarnation, or from a fork. It was not executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stale {
-    /// The sender has been succeeded.
+    /// The sender has been replaced.
     #[error(
         "refused: the request is from incarnation {}, term {term}; this node has seen incarnation {}, term {seen_term}",
         inc.n, seen.n
     )]
     Overtaken {
-        /// The order's incarnation.
+        /// The RPC's incarnation.
         inc: Incarnation,
-        /// The order's term.
+        /// The RPC's term.
         term: u64,
         /// The highest incarnation seen.
         seen: Incarnation,
         /// The highest term seen in it.
         seen_term: u64,
     },
-    /// The cluster was recovered by force twice, apart: neither side may give orders to the other's nodes.
+    /// The cluster was force-recovered twice, independently. Neither side may command the other's nodes.
     #[error(
         "refused: the request is from another fork of incarnation {} ({}; this node belongs to {}); an operator must \
          decide which fork to keep",
         inc.n, inc.id, seen.id
     )]
     Fork {
-        /// The order's incarnation.
+        /// The RPC's incarnation.
         inc: Incarnation,
         /// The incarnation of the same number that this node belongs to.
         seen: Incarnation,
@@ -61,26 +61,25 @@ impl From<Stale> for Fault {
             Stale::Overtaken { seen_term, .. } => Some(seen_term),
             Stale::Fork { .. } => None,
         };
-        // So that the sender learns that it has been succeeded, and by whom.
+        // Tells the sender which incarnation and term replaced it.
         let detail = serde_json::json!({ "inc": seen, "term": term });
         Fault::new(FaultKind::Stale, stale.to_string()).with_detail(detail)
     }
 }
 
-/// Remembers the highest (incarnation, term) from which an order has come, and refuses lower ones.
+/// Remembers the highest (incarnation, term) of any RPC received, and rejects lower ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gate {
     seen: Option<(Incarnation, u64)>,
 }
 
 impl Gate {
-    /// A gate that has seen this much: what the node kept of [`highest`](Self::highest), `None` on a node that never got
-    /// an order.
+    /// Restores a gate from a saved [`highest`](Self::highest); `None` if the node has never received an RPC.
     pub fn new(seen: Option<(Incarnation, u64)>) -> Self {
         Self { seen }
     }
 
-    /// Whether an order may pass. A higher incarnation or term than the highest seen is adopted.
+    /// Checks that an RPC is not stale, and adopts its incarnation and term if they are higher.
     pub fn check(&mut self, inc: &Incarnation, term: u64) -> Result<(), Stale> {
         if let Some((seen, seen_term)) = self.seen {
             if inc.forks_from(&seen) {
@@ -109,8 +108,8 @@ mod tests {
         Incarnation { n, id: Uuid::from_u128(id) }
     }
 
-    /// What a gate that has seen `2a/5` (incarnation 2 with identity a, term 5) says to each order, and what it has seen
-    /// after that.
+    /// Each row: an RPC, the verdict of a gate that has seen `2a/5` (incarnation 2 with identity a, term 5), and the
+    /// gate's state afterwards.
     const TABLE: &str = "
         2a/5   pass        2a/5
         2a/6   pass        2a/6

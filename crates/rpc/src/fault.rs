@@ -1,4 +1,4 @@
-//! What a peer answers instead of a result, and what a caller knows when there is none.
+//! Error responses from a peer, and the errors of calls that got no response.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,32 +8,32 @@ use serde::{Deserialize, Serialize};
 
 use crate::tls::{TlsError, WrongNode};
 
-/// What sort of refusal a [`Fault`] is.
+/// The category of a [`Fault`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum FaultKind {
-    /// The request can't be understood.
+    /// The request is malformed.
     BadRequest,
-    /// The caller may not ask this, or is no member of the cluster any more.
+    /// The caller is not authorized, or is no longer a cluster member.
     Forbidden,
     /// There is no such path or object.
     NotFound,
     /// The request contradicts the present state.
     Conflict,
-    /// The request carries an incarnation or term that has been overtaken.
+    /// The request carries a superseded incarnation or term.
     Stale,
     /// The body is longer than [`MAX_BODY`](crate::MAX_BODY).
     TooLarge,
-    /// Not now; another time or another node may answer.
+    /// Temporarily unavailable; a retry or another node may succeed.
     Unavailable,
-    /// The peer failed. Also what an unknown kind from a newer version is taken for.
+    /// The peer failed. Unknown kinds from newer versions also map to this.
     #[serde(other)]
     Internal,
 }
 
 impl FaultKind {
-    /// The HTTP status that goes with it, for whoever watches the wire.
+    /// Returns the corresponding HTTP status, which is informational only.
     pub fn status(self) -> StatusCode {
         match self {
             Self::BadRequest => StatusCode::BAD_REQUEST,
@@ -48,55 +48,55 @@ impl FaultKind {
     }
 }
 
-/// A peer's refusal, as it travels. An answer: the peer says that it did not do, or could not finish, what was asked.
+/// An error response: the peer states that it did not execute, or could not complete, the request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Fault {
-    /// What sort of refusal.
+    /// The category.
     pub kind: FaultKind,
-    /// What was attempted and why it was refused, for people.
+    /// Human-readable description of what failed and why.
     pub message: String,
-    /// Milliseconds after which it is worth asking again; `None`: asking again the same will not help.
+    /// Suggested retry delay in milliseconds; `None` if a retry will not help.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u64>,
-    /// What a program may want to know about the refusal (where the master is, say); null if nothing.
+    /// Machine-readable details, such as the current master; null if there are none.
     #[serde(default, skip_serializing_if = "serde_json::Value::is_null")]
     pub detail: serde_json::Value,
 }
 
 impl Fault {
-    /// A refusal without advice about asking again.
+    /// Creates a fault without a retry hint.
     pub fn new(kind: FaultKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), retry_after_ms: None, detail: serde_json::Value::Null }
     }
 
-    /// Adds that it is worth asking again after a while.
+    /// Sets the suggested retry delay.
     pub fn retry_after(mut self, pause: Duration) -> Self {
         self.retry_after_ms = Some(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
         self
     }
 
-    /// Adds what a program may want to know.
+    /// Sets the machine-readable details.
     pub fn with_detail(mut self, detail: serde_json::Value) -> Self {
         self.detail = detail;
         self
     }
 }
 
-/// Why there is no connection to a peer.
+/// Why a connection to a peer could not be established.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
-    /// No connection within the time for it.
+    /// The connection attempt timed out.
     #[error("no connection within {} ms", .0.as_millis())]
     Timeout(Duration),
-    /// The network or the peer's machine refused.
+    /// A network error, or the peer's machine refused the connection.
     #[error("the connection was refused or interrupted")]
     Network(#[source] std::io::Error),
     /// Another node answers at this address; it may have moved.
     #[error("another node answers there")]
     WrongNode(#[source] WrongNode),
-    /// One of the two does not accept the other's certificate.
+    /// One side rejects the other's certificate.
     #[error("one node does not accept the other's certificate")]
     Identity(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// Our own certificate can't be used.
@@ -104,11 +104,11 @@ pub enum ConnectError {
     Setup(#[source] TlsError),
 }
 
-/// Why a call has no result. [`never_sent`](Self::never_sent) tells what may be concluded from it.
+/// Why a call has no result. Use [`never_sent`](Self::never_sent) to learn whether it may have been executed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// The request never left: it was certainly not carried out.
+    /// The request was never sent, so it was certainly not executed.
     #[error("cannot reach node {node} at {addr}")]
     NotSent {
         /// The node that was called.
@@ -119,60 +119,60 @@ pub enum CallError {
         #[source]
         source: ConnectError,
     },
-    /// The connection was lost after the request had been handed to it. The peer may have carried it out, or may yet.
+    /// The connection was lost after the request was handed to it. The peer may have executed it, or may still do so.
     #[error("the connection to node {node} at {addr} was lost during {path}; the outcome is unknown")]
     Lost {
         /// The node that was called.
         node: u64,
         /// Its address.
         addr: SocketAddr,
-        /// What was called.
+        /// The request path.
         path: String,
         /// Cause.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The peer answered, and its answer is a refusal.
+    /// The peer responded with an error.
     #[error("node {node} refused {path}: {fault}")]
     Refused {
         /// The node that was called.
         node: u64,
-        /// What was called.
+        /// The request path.
         path: String,
         /// Its answer.
         fault: Fault,
     },
-    /// There was no answer in time.
+    /// The call timed out.
     #[error("node {node} at {addr} did not answer {path} within {} ms", within.as_millis())]
     Deadline {
         /// The node that was called.
         node: u64,
         /// Its address.
         addr: SocketAddr,
-        /// What was called.
+        /// The request path.
         path: String,
-        /// The time that the call was given.
+        /// The call's timeout.
         within: Duration,
-        /// Whether the request may have reached the peer. If so, whether it was done is unknown.
+        /// Whether the request may have reached the peer, in which case the outcome is unknown.
         sent: bool,
     },
-    /// The request can't be written as JSON, its path is not one, or its body is too long.
+    /// The request can't be serialized, has an invalid path, or is too large.
     #[error("cannot send the request for {path} to node {node}")]
     Request {
         /// The node that was to be called.
         node: u64,
-        /// What was to be called.
+        /// The request path.
         path: String,
         /// Cause.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The peer carried the call out, but its answer can't be understood.
+    /// The peer executed the call, but its response can't be parsed.
     #[error("cannot parse the response of node {node} to {path}")]
     Answer {
         /// The node that was called.
         node: u64,
-        /// What was called.
+        /// The request path.
         path: String,
         /// Cause.
         #[source]
@@ -181,13 +181,13 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Whether the request certainly never reached the peer. If not, and if there is no [`fault`](Self::fault) either, it
-    /// is unknown whether the call was carried out, and it must not be taken for undone.
+    /// Returns whether the request certainly never reached the peer. Otherwise, unless there is a
+    /// [`fault`](Self::fault), the outcome is unknown and the caller must not assume that nothing happened.
     pub fn never_sent(&self) -> bool {
         matches!(self, Self::NotSent { .. } | Self::Deadline { sent: false, .. } | Self::Request { .. })
     }
 
-    /// The peer's refusal, if it answered with one.
+    /// Returns the peer's error response, if it sent one.
     pub fn fault(&self) -> Option<&Fault> {
         match self {
             Self::Refused { fault, .. } => Some(fault),

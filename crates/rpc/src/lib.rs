@@ -1,21 +1,21 @@
-//! Who a node is and how nodes talk to one another.
+//! Node identity and the transport between nodes.
 //!
-//! | module | what it holds |
+//! | module | contents |
 //! |---|---|
-//! | [`identity`] | the cluster CA, a node's key and certificate, and the identity read out of a certificate |
-//! | [`tls`] | TLS configurations between nodes: both sides prove who they are, and the caller checks *which* node answered |
+//! | [`identity`] | the cluster CA, a node's key and certificate, and the identity in a certificate |
+//! | [`tls`] | mutual TLS between nodes, in which the caller also verifies *which* node answered |
 //! | [`server`], [`client`] | calls and byte streams between nodes (port 5081): HTTP/1.1 with JSON bodies over mutual TLS |
-//! | [`fault`] | what a peer answers instead of a result, and what a caller knows when there is no answer |
-//! | [`envelope`] | incarnation, term and job around every order to a node, and the gate that refuses the ones of a deposed master |
-//! | [`mod@join`] | how a machine that has no certificate yet gets one, by a one-time token (port 5080) |
-//! | [`serve`] | an HTTP service behind TLS for any client, as port 5080 is |
-//! | [`pool`] | threads for requests and large messages, apart from those that carry heartbeats |
-//! | [`mod@aside`] | large answers are made where no heartbeat waits for them |
+//! | [`fault`] | error responses, and the errors of calls that got no response |
+//! | [`envelope`] | the incarnation, term and job of each node RPC, and the gate that rejects a deposed master's RPCs |
+//! | [`mod@join`] | obtaining a first certificate with a one-time token (port 5080) |
+//! | [`serve`] | an HTTPS server for arbitrary clients (port 5080) |
+//! | [`pool`] | threads for requests and large messages, separate from those that carry heartbeats |
+//! | [`mod@offload`] | building large responses on threads that no heartbeat depends on |
 //!
-//! An answer that does not come is not a refusal. [`CallError`] therefore always tells a request that was never sent from
-//! one whose outcome is unknown; treating the second as the first is how clusters lose data.
+//! A missing response is not a refusal. [`CallError`] therefore always distinguishes a request that was never sent from
+//! one whose outcome is unknown; confusing the two loses data.
 //!
-//! All cryptography comes from one provider, passed explicitly: nothing depends on, or sets, a default of the process.
+//! All cryptography comes from one explicitly passed provider. Nothing uses or sets the process-wide default.
 
 pub mod aside;
 pub mod client;
@@ -45,5 +45,5 @@ pub use serve::{PeerAddr, TlsServer, serve_tls};
 pub use server::{Admit, Server, Service, Upgrade};
 pub use stream::ByteStream;
 
-/// The longest body of a request or an answer, in bytes. Whoever sends more is cut off.
+/// Maximum size of a request or response body, in bytes. A peer that sends more is disconnected.
 pub const MAX_BODY: usize = model::limits::PEER_MESSAGE_SIZE.value;

@@ -1,4 +1,4 @@
-//! Listening, and accepting connections for as long as the process lives, whatever comes in.
+//! Listening sockets, and an accept loop that survives errors and misbehaving clients.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,12 +18,12 @@ use tokio_rustls::server::TlsStream;
 use crate::quota::Quota;
 use crate::tls::{Socket, socket};
 
-/// How long a caller may take for TCP and TLS together.
+/// Timeout for the TCP and TLS handshakes together.
 pub(crate) const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
-/// Pause after accepting failed for want of file descriptors or memory.
+/// Delay after `accept` fails for lack of file descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Why there is no listening on an address.
+/// Failure to listen on an address.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {addr}: {}", self.hint())]
 pub struct ListenError {
@@ -55,12 +55,12 @@ pub(crate) async fn listen(addr: SocketAddr) -> Result<TcpListener, ListenError>
     TcpListener::bind(addr).await.map_err(|source| ListenError { addr, source })
 }
 
-/// How long sent data may stay unacknowledged before the connection counts as lost. Without it a call to a node that has
-/// just died waits for its whole deadline, because a machine without power refuses nothing.
+/// How long sent data may stay unacknowledged before the connection fails. A machine without power sends no reset, so a
+/// call to it would otherwise wait for its whole deadline.
 const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
 
-/// Sets what every connection of ours needs: small messages go out at once, and a peer that lost power is noticed soon
-/// while something waits for it, and in half a minute on a connection on which nobody waits for anything.
+/// Sets the socket options for all connections: no Nagle delay, and detection of a dead peer within seconds if data is
+/// outstanding, or within half a minute if the connection is idle.
 pub(crate) fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
@@ -70,7 +70,7 @@ pub(crate) fn tune(stream: &TcpStream) -> io::Result<()> {
     socket.set_tcp_keepalive(&probes)
 }
 
-/// Where connections come from: a seam for the test that makes accepting fail.
+/// A source of connections, which tests replace to make `accept` fail.
 pub(crate) trait Accept: Send + 'static {
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<(TcpStream, SocketAddr)>>;
 }
@@ -81,8 +81,8 @@ impl Accept for TcpListener {
     }
 }
 
-/// Accepts connections for ever, as many at a time as `quota` allows, each in a task of its own that ends with this future; calls
-/// `serve` with those that got through the TLS handshake.
+/// Accepts connections within `quota`, and calls `serve` for each that completes the TLS handshake. Every connection
+/// has its own task, which is aborted when this future is dropped.
 pub(crate) async fn accept_loop<S, F>(mut listener: impl Accept, tls: Arc<ServerConfig>, quota: Quota, serve: S)
 where
     S: Fn(TlsStream<Socket>, SocketAddr) -> F + Clone + Send + 'static,
@@ -93,7 +93,7 @@ where
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
-            // Those that ended first, so that they are not counted.
+            // Reap finished connections first, so that they do not count against the quota.
             biased;
             Some(_) = connections.join_next() => continue,
             accepted = std::future::poll_fn(|cx| listener.poll_accept(cx)) => accepted,
@@ -101,7 +101,7 @@ where
         let (stream, from) = match accepted {
             Ok(accepted) => accepted,
             Err(e) => {
-                // Errors of one connection are over with it; errors of the process last until something is freed.
+                // Per-connection errors are transient; resource exhaustion lasts until something is freed.
                 if !matches!(e.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset) {
                     tracing::warn!(error = %e, "cannot accept connections; retrying");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -130,8 +130,8 @@ async fn handshake(acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<TlsSt
     match acceptor.accept(socket(stream)).into_fallible().await {
         Ok(stream) => Ok(stream),
         Err((error, mut stream)) => {
-            // The caller may be sending already. Closing with its bytes unread would reset the connection and destroy
-            // the alert that tells it why; so read until it hangs up (or the time for the handshake is over).
+            // The client may already be sending. Closing with unread data would reset the connection and discard the
+            // TLS alert, so drain until the client closes or the handshake times out.
             stream.shutdown().await?;
             let mut unread = [0; 4096];
             while stream.read(&mut unread).await? > 0 {}
@@ -150,7 +150,7 @@ mod tests {
         Quota::new(one, one)
     }
 
-    /// Fails as a listener does when the process has no file descriptor left, and then gives connections again.
+    /// Fails with `EMFILE` a number of times, then accepts connections again.
     struct Starved {
         failures: u32,
         then: TcpListener,

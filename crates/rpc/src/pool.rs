@@ -1,7 +1,7 @@
-//! Threads for futures whose work grows with a request or with the cluster, so that no heartbeat waits for them.
+//! Thread pools for futures whose work grows with the request or the cluster, so that they cannot delay heartbeats.
 //!
-//! Only the polling moves. Sockets, timers and the tasks that such a future spawns belong to the runtime of its caller, so a
-//! connection that it opens never depends on these threads.
+//! Only the polling moves. Sockets, timers and spawned tasks still belong to the caller's runtime, so a connection that
+//! such a future opens never depends on these threads.
 
 use std::pin::pin;
 use std::sync::OnceLock;
@@ -9,15 +9,15 @@ use std::sync::OnceLock;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::{JoinHandle, JoinSet};
 
-/// Requests of clients, also those that other nodes pass on.
+/// Client requests, including those forwarded by other nodes.
 pub static REQUESTS: Pool = Pool::new("requests", 2, || {});
 /// Large messages between nodes.
 pub static MESSAGES: Pool = Pool::new("messages", 2, || {});
 
-/// From this many bytes on, a message is large.
+/// Size in bytes from which a message counts as large.
 pub const LARGE: usize = 64 << 10;
 
-/// Threads that are started at their first use.
+/// A lazily started thread pool.
 #[derive(Debug)]
 pub struct Pool {
     name: &'static str,
@@ -27,7 +27,7 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// A pool whose threads have this name, and call `on_start` first.
+    /// Creates a pool whose threads are named `name` and call `on_start` when they start.
     pub const fn new(name: &'static str, threads: usize, on_start: fn()) -> Self {
         Self { name, threads, on_start, runtime: OnceLock::new() }
     }
@@ -45,7 +45,7 @@ impl Pool {
         runtime.map_or_else(Handle::current, |runtime| runtime.handle().clone())
     }
 
-    /// Runs a future to its end, also if the handle is dropped.
+    /// Runs a future to completion, even if the handle is dropped.
     pub fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
         self.handle().spawn(within(Handle::current(), future))
     }
@@ -75,7 +75,7 @@ impl Pool {
         match task.join_next().await.map(|ended| ended.map_err(tokio::task::JoinError::try_into_panic)) {
             Some(Ok(result)) => result,
             Some(Err(Ok(panic))) => std::panic::resume_unwind(panic),
-            // The runtime ends, and the caller with it.
+            // The runtime is shutting down, and will drop the caller.
             _ => std::future::pending().await,
         }
     }

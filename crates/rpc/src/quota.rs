@@ -1,4 +1,4 @@
-//! Limits on the connections of a port: in all, and from each address.
+//! Per-port connection limits, in total and per source address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use model::limits::Limit;
 use parking_lot::Mutex;
 
-/// Shortest time between two log lines of one kind that a client can cause.
+/// Minimum interval between log lines of one kind that a client can trigger.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Limits the rate of a log line.
@@ -16,12 +16,12 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub struct LogThrottle(Mutex<(Option<Instant>, u64)>);
 
 impl LogThrottle {
-    /// One that lets the first line pass.
+    /// Creates a throttle that lets the first line pass.
     pub const fn new() -> Self {
         Self(Mutex::new((None, 0)))
     }
 
-    /// `Some` if the line is to be written now, with the number of those that were suppressed since the last one.
+    /// If the line should be logged now, returns how many were suppressed since the last one.
     pub fn pass(&self) -> Option<u64> {
         self.pass_at(Instant::now())
     }
@@ -43,7 +43,7 @@ struct Counts {
     by_address: BTreeMap<IpAddr, usize>,
 }
 
-/// Counts connections of one kind, and refuses those that are too many.
+/// Counts connections of one kind, and refuses those over the limits.
 #[derive(Debug)]
 pub struct Quota {
     total: Limit,
@@ -60,12 +60,12 @@ pub struct Permit {
 }
 
 impl Quota {
-    /// One without connections.
+    /// Creates an empty quota.
     pub fn new(total: Limit, per_address: Limit) -> Self {
         Self { total, per_address, counts: Arc::default(), log: LogThrottle::new() }
     }
 
-    /// `None` if the connection has to be closed; that is logged.
+    /// Admits a connection from `address`. Logs and returns `None` if it must be closed.
     pub fn admit(&self, address: IpAddr) -> Option<Permit> {
         let mut counts = self.counts.lock();
         let of_address = counts.by_address.get(&address).map_or(1, |open| open + 1);

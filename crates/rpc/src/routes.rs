@@ -1,8 +1,8 @@
 //! Calls to a node that has an address on each of two networks (protocol, N1 and N2).
 //!
-//! A network that fails refuses nothing: it loses what it is sent. So a request that may arrive twice is *hedged*: if no
-//! answer comes soon, it is sent on the other network too. Any other request is sent once, on a network that has just
-//! carried an answer.
+//! A failed network drops packets silently. A request that may safely arrive twice is therefore *hedged*: if no
+//! response comes soon, it is also sent on the other network. Any other request is sent once, on a network that has
+//! just carried a response.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -15,18 +15,18 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::client::{Client, Lane};
 use crate::fault::CallError;
 
-/// A call that does nothing. Any answer shows that the network works, also the refusal of a version that lacks it.
+/// A no-op call. Any response proves that the network works, even the error from a version that lacks this path.
 pub const PING_PATH: &str = "/ping";
 
-/// How long an answer is waited for before the other network is tried too; a third of a short deadline.
+/// Delay before the other network is tried too; capped at a third of the deadline.
 const HEDGE_DELAY: Duration = Duration::from_millis(50);
-/// The same before a long transfer, which should not end up on the wrong network because one answer was late.
+/// The hedge delay for long transfers, which should not switch networks because of one late response.
 const BULK_HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// How long an answer counts as proof that its network works.
 const PROOF_TIMEOUT: Duration = Duration::from_millis(200);
-/// How often a network that was overtaken is tried first again, and how often that of a long call is checked.
+/// Interval for preferring an overtaken network again, and for probing the network of a long call.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long such a check waits.
+/// Timeout of such a probe.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The nodes that have two addresses, and what is known of each address.
@@ -105,7 +105,7 @@ impl Client {
         }
         let (used, left) = self.choose(node, addr, lane, path, within).await?;
         let other = if used == addr { pair[1].addr } else { addr };
-        // A connection that waits for an answer sends nothing, and would not notice that its network has gone.
+        // A connection that is waiting for a response sends nothing, so it would not notice a network failure.
         let network_is_lost = async {
             loop {
                 sleep(CHECK_INTERVAL).await;
@@ -113,7 +113,7 @@ impl Client {
                     && self.answers_at(node, other, CHECK_TIMEOUT).await
                 {
                     self.routes().change(node, used, |route| route.overtaken = Some(Instant::now()));
-                    // Not if it was the node that was away, and has just come back.
+                    // Probe again, in case the node itself was down and has just returned.
                     if !self.answers_at(node, used, CHECK_INTERVAL).await {
                         return;
                     }
@@ -135,7 +135,7 @@ impl Client {
         is_answer(&self.call_at(node, addr, Lane::Control, PING_PATH, Bytes::new(), within).await)
     }
 
-    /// The address for a request that must not arrive twice, and what is left of `within`.
+    /// Chooses the address for a request that must not arrive twice. Also returns the remainder of `within`.
     pub(crate) async fn choose(
         &self,
         node: u64,
@@ -160,7 +160,7 @@ impl Client {
         }
     }
 
-    /// The first answer on either network, and the address that gave it.
+    /// Returns the first response on either network, and the address that gave it.
     async fn hedge(
         &self,
         node: u64,
@@ -173,12 +173,12 @@ impl Client {
         let [first, second] = if wanted.is_overtaken() { [other.addr, wanted.addr] } else { [wanted.addr, other.addr] };
         let begun = Instant::now();
         let (sender, mut outcomes) = mpsc::unbounded_channel();
-        // In tasks of their own: the slower call ends in order too, and its connection is kept.
+        // Separate tasks let the slower call complete too, so that its connection is kept.
         let send = move |addr: SocketAddr| {
             let (client, path, body, sender) = (self.clone(), path.to_owned(), body.clone(), sender.clone());
             let left = within.saturating_sub(begun.elapsed());
             tokio::spawn(async move {
-                // The other one may have been taken.
+                // The receiver is gone if the other response came first.
                 let _ = sender.send((addr, client.call_at(node, addr, lane, &path, body, left).await));
             });
         };
@@ -198,7 +198,8 @@ impl Client {
                 }
                 return (addr, outcome);
             }
-            // A request that may have arrived is not reported as never sent; otherwise the wanted address is the one to name.
+            // A request that may have arrived must not be reported as never sent. Otherwise, report the error of the
+            // preferred address.
             let rank = |addr: SocketAddr, outcome: &Outcome| {
                 (outcome.as_ref().is_err_and(|error| !error.never_sent()), addr == wanted.addr)
             };

@@ -1,4 +1,4 @@
-//! An HTTP service behind TLS for clients of any kind: what port 5080 is.
+//! An HTTPS server for arbitrary clients, used on port 5080.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -19,14 +19,14 @@ use tokio::task::JoinHandle;
 use crate::listen::{ListenError, accept_loop};
 use crate::quota::Quota;
 
-/// How long a client may be idle between requests, or take to send the head of one.
+/// How long a client may be idle between requests, or take to send a request head.
 const HEAD_TIME: Duration = Duration::from_secs(60);
 
-/// Where a request came from; found among the request's extensions.
+/// The client's address, stored in the request's extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerAddr(pub SocketAddr);
 
-/// A service that is listening. Ends, with all its connections, when dropped.
+/// A running server. Dropping it closes the listener and all connections.
 #[derive(Debug)]
 pub struct TlsServer {
     addr: SocketAddr,
@@ -42,7 +42,7 @@ impl TlsServer {
     /// Stops listening and closes all connections. When this returns the port is free.
     pub async fn shutdown(mut self) {
         self.task.abort();
-        // An error says that it was aborted, which is what was asked for.
+        // The only possible error is the cancellation just requested.
         let _ = (&mut self.task).await;
     }
 }
@@ -53,7 +53,7 @@ impl Drop for TlsServer {
     }
 }
 
-/// Opens the socket for [`serve_tls`]; the error says which address and port, and why not.
+/// Opens the listening socket for [`serve_tls`].
 pub async fn bind(addr: SocketAddr) -> Result<TcpListener, ListenError> {
     crate::listen::listen(addr).await
 }

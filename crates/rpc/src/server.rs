@@ -1,4 +1,4 @@
-//! The side that is called: port 5081.
+//! The RPC server, on port 5081.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -35,18 +35,18 @@ use crate::tls::{TlsError, server_config};
 /// How long a caller may take to send a body.
 const BODY_TIME: Duration = Duration::from_secs(60);
 
-/// Whether a peer is still a member of the cluster: asked for every request, because a certificate can't be taken back.
+/// Checks that a peer is still a cluster member. Called for every request, because certificates are not revoked.
 pub type Admit = Arc<dyn Fn(&PeerIdentity) -> bool + Send + Sync>;
 
-/// What a node does for its peers.
+/// The RPC handlers of a node.
 #[async_trait]
 pub trait Service: Send + Sync + 'static {
-    /// Carries out one call and returns the answer's body. Runs to its end even when the caller goes away: to the caller
-    /// the outcome is unknown either way, and half of a step is worse than all of it.
+    /// Executes one call and returns the response body. It runs to completion even if the caller disconnects: the
+    /// caller cannot know the outcome either way, and a half-executed step is worse than a complete one.
     async fn call(&self, peer: PeerIdentity, path: &str, body: Bytes) -> Result<Bytes, Fault>;
 
-    /// Serves a byte stream: [accepts](Upgrade::accept) it, and returns when it is over. A fault before that is the answer
-    /// to the caller. The stream must not outlive this future, which is dropped when the peer is removed.
+    /// Serves a byte stream: [accepts](Upgrade::accept) it and returns when it ends. A fault returned before accepting
+    /// is sent to the caller. The stream must not outlive this future, which is dropped when the peer is removed.
     async fn stream(&self, peer: PeerIdentity, path: &str, body: Bytes, upgrade: Upgrade) -> Result<(), Fault> {
         let _ = (peer, body, upgrade);
         Err(Fault::new(FaultKind::NotFound, format!("there is no stream {path}")))
@@ -66,7 +66,7 @@ pub fn to_json<T: Serialize>(answer: &T) -> Result<Bytes, Fault> {
         .map_err(|e| Fault::new(FaultKind::Internal, format!("the answer can't be written as JSON: {e}")))
 }
 
-/// A caller's wish for a byte stream. Dropping it refuses.
+/// A pending request for a byte stream. Dropping it refuses the request.
 #[derive(Debug)]
 pub struct Upgrade {
     accept: oneshot::Sender<()>,
@@ -74,7 +74,7 @@ pub struct Upgrade {
 }
 
 impl Upgrade {
-    /// Tells the caller that it has its stream, and returns our end of it.
+    /// Accepts the request and returns the server's end of the stream.
     pub async fn accept(self) -> std::io::Result<ByteStream> {
         let gone = |e: &'static str| std::io::Error::new(std::io::ErrorKind::ConnectionAborted, e);
         self.accept.send(()).map_err(|()| gone("the caller went away before its stream was accepted"))?;
@@ -82,11 +82,11 @@ impl Upgrade {
     }
 }
 
-/// Why there is no server.
+/// Why the server could not be started.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServerError {
-    /// The port can't be had.
+    /// The port can't be opened.
     #[error(transparent)]
     Listen(#[from] ListenError),
     /// The identity can't be used.
@@ -102,11 +102,11 @@ struct Shared {
 }
 
 impl Shared {
-    /// Returns once the peer is no member any more, or the server has ended.
+    /// Returns once the peer is no longer a member, or the server has stopped.
     async fn expelled(&self, peer: &PeerIdentity) {
         let mut recheck = self.recheck.clone();
         loop {
-            // Before the question, so that a change while it is being answered is not missed.
+            // Before the check, so that a concurrent change is not missed.
             recheck.mark_unchanged();
             if !(self.admit)(peer) || recheck.changed().await.is_err() {
                 return;
@@ -115,7 +115,7 @@ impl Shared {
     }
 }
 
-/// A listening server. Ends, with all its connections, when dropped.
+/// A running server. Dropping it closes the listener and all connections.
 #[derive(Debug)]
 pub struct Server {
     addr: SocketAddr,
@@ -141,13 +141,13 @@ impl Server {
         Ok(Self { addr, task: tokio::spawn(accept_loop(listener, tls, quota, serve)), recheck })
     }
 
-    /// The address listened on; its port is the real one where 0 was asked for.
+    /// Returns the listening address, with the actual port if 0 was requested.
     pub fn local_addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// Ends the connections and streams of peers that are not admitted any more. To be called when members were removed;
-    /// without it, an idle connection of theirs would stay until its next request, and a stream until its end.
+    /// Closes the connections and streams of peers that are no longer admitted. Call it after removing members;
+    /// otherwise an idle connection survives until its next request, and a stream until it ends.
     pub fn recheck(&self) {
         self.recheck.send_replace(());
     }
@@ -155,7 +155,7 @@ impl Server {
     /// Stops listening and closes all connections. When this returns the port is free.
     pub async fn shutdown(mut self) {
         self.task.abort();
-        // An error says that it was aborted, which is what was asked for.
+        // The only possible error is the cancellation just requested.
         let _ = (&mut self.task).await;
     }
 }
@@ -181,12 +181,11 @@ async fn serve_connection(shared: Arc<Shared>, stream: TlsStream<crate::tls::Soc
         let shared = shared.clone();
         async move { Ok::<_, Infallible>(answer(shared, peer, request).await) }
     });
-    // No limit on the wait for the next request: callers keep idle connections warm, and TCP's keep-alive tells when a
-    // peer is gone.
+    // No idle timeout: callers pool connections, and TCP keepalive detects dead peers.
     let connection =
         http1::Builder::new().header_read_timeout(None).serve_connection(TokioIo::new(stream), handler).with_upgrades();
     let expelled = async {
-        // A peer that is no member already when it comes is told so by the answer to its request, so wait for a change.
+        // A peer that is already removed when it connects gets an error response instead, so wait for a change first.
         let mut recheck = watching.recheck.clone();
         recheck.mark_unchanged();
         if recheck.changed().await.is_ok() {
@@ -239,7 +238,7 @@ async fn answer(shared: Arc<Shared>, peer: PeerIdentity, request: Request<Incomi
 }
 
 async fn call(shared: Arc<Shared>, peer: PeerIdentity, path: String, body: Bytes) -> Response<Full<Bytes>> {
-    // A task of its own, so that it goes on when the connection, and with it this future, is gone.
+    // A separate task keeps running when the connection closes and this future is dropped.
     let is_large = body.len() >= pool::LARGE;
     let work = async move { shared.service.call(peer, &path, body).await };
     let task = if is_large { pool::MESSAGES.spawn(work) } else { tokio::spawn(work) };

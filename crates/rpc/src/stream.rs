@@ -8,11 +8,11 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// What is asked for in the `Upgrade` header.
+/// The protocol name in the `Upgrade` header.
 pub(crate) const PROTOCOL: &str = "cardume-stream";
 
-/// A stream of bytes in both directions to a peer, on a TLS connection of its own. Shut it down when done writing: a peer
-/// that vanishes without that reads as an error, not as an end.
+/// A bidirectional byte stream to a peer, on its own TLS connection. Shut it down after writing: otherwise the other
+/// side reads an error instead of end of file.
 #[derive(Debug)]
 pub struct ByteStream(TokioIo<Upgraded>);
 

@@ -1,5 +1,5 @@
-//! TLS between nodes: both sides present a certificate of the cluster CA, and the caller checks that it reached the very
-//! node that it meant. Addresses prove nothing: they move between machines.
+//! Mutual TLS between nodes. Both sides present a certificate from the cluster CA, and the caller verifies that it
+//! reached the intended node. Addresses prove nothing, because they move between machines.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 
 use crate::identity::{Identity, PeerIdentity, Trust};
 
-/// Why a TLS configuration can't be made of an identity.
+/// Why a TLS configuration can't be built from an identity.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
@@ -27,31 +27,31 @@ pub enum TlsError {
     Config(#[from] Error),
 }
 
-/// Another node than the one that was called has answered.
+/// A different node answered than the one that was called.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the certificate is that of {found}, not of {expected}")]
 pub struct WrongNode {
-    /// Whom we meant to reach.
+    /// The node that was called.
     pub expected: PeerIdentity,
-    /// Who is there.
+    /// The node that answered.
     pub found: PeerIdentity,
 }
 
-/// What TLS is spoken over where much may come in.
+/// The buffered socket under TLS connections that receive bulk data.
 pub type Socket = BufReader<TcpStream>;
 
-/// rustls asks for 4 KiB at a time, which would be a system call for each page of a disk or of a guest's memory.
+/// Buffers a socket. rustls reads 4 KiB at a time, which would cost a system call per page of disk or guest memory.
 pub fn socket(stream: TcpStream) -> Socket {
     BufReader::with_capacity(128 << 10, stream)
 }
 
-/// The one source of cryptography.
+/// Returns the cryptography provider.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
     PROVIDER.clone()
 }
 
-/// Checks that a certificate was signed by this CA, holds at this time, and may be used by a server.
+/// Checks that a certificate was signed by `ca`, is valid at `now`, and may be used by a server.
 pub(crate) fn check_chain(leaf: &CertificateDer<'_>, ca: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
     let algorithms = provider().signature_verification_algorithms.all;
     let mut roots = RootCertStore::empty();
@@ -59,20 +59,20 @@ pub(crate) fn check_chain(leaf: &CertificateDer<'_>, ca: &CertificateDer<'_>, no
     verify_server_cert_signed_by_trust_anchor(&ParsedCertificate::try_from(leaf)?, &roots, &[], now, algorithms)
 }
 
-/// For the side that is called: TLS 1.3, and a client certificate of our CA is demanded.
+/// Returns the server configuration: TLS 1.3, with a mandatory client certificate from a trusted CA.
 pub fn server_config(identity: &Identity) -> Result<Arc<ServerConfig>, TlsError> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(Arc::new(identity.trust().clone()))
         .with_cert_resolver(Arc::new(identity.papers().clone()));
-    // A resumed session skips the check of the certificate. Connections live long here: there is nothing to gain.
+    // Resumption would skip certificate verification, and gains nothing with long-lived connections.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
 }
 
-/// For the side that calls: TLS 1.3, our own certificate, and the other side must be node `expect` of our cluster,
-/// whatever its address.
+/// Returns the client configuration: TLS 1.3 with this node's certificate. The server must be node `expect` of this
+/// cluster, at any address.
 pub fn client_config(identity: &Identity, expect: u64) -> Result<Arc<ClientConfig>, TlsError> {
     let verifier = NodeVerifier {
         trust: identity.trust().clone(),
@@ -138,7 +138,7 @@ impl ServerCertVerifier for NodeVerifier {
     }
 }
 
-/// A certificate refused by our own rules rather than by the library's.
+/// Builds the error for a certificate that fails our own checks rather than the library's.
 pub(crate) fn bad_certificate(reason: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(reason))))
 }

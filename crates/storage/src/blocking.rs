@@ -1,4 +1,4 @@
-//! Work that blocks, away from the threads that must not.
+//! Runs blocking work outside the async worker threads.
 
 use std::path::Path;
 
@@ -6,11 +6,11 @@ use parking_lot::Mutex;
 
 use crate::error::{Error, Result};
 
-/// Changes are made one at a time: work whose future was dropped goes on, and the step that repeats it must find it
-/// either not begun or done.
+/// Serialises changes. Work continues after its future is dropped, and a retry must find it either not started or
+/// complete.
 static CHANGES: Mutex<()> = Mutex::new(());
 
-/// Runs work on what is at `path` where it may block.
+/// Runs `work` on a blocking thread. `path` is used in the error if the runtime is shutting down.
 pub(crate) async fn blocking<T, F>(path: &Path, work: F) -> Result<T>
 where
     T: Send + 'static,
@@ -25,7 +25,7 @@ where
     }
 }
 
-/// The same for work that changes something.
+/// Like [`blocking`], but serialised with all other changes.
 pub(crate) async fn change<T, F>(path: &Path, work: F) -> Result<T>
 where
     T: Send + 'static,

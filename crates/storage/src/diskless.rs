@@ -8,7 +8,7 @@ use model::DiskTemplate;
 use crate::error::{Error, Result};
 use crate::{Attachment, DiskSpec, Health, Template};
 
-/// No disks. What would need one says that there can be none.
+/// The diskless template. Operations that need a disk fail.
 #[derive(Clone, Copy, Debug)]
 pub struct Diskless;
 

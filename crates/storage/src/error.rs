@@ -1,4 +1,4 @@
-//! What can go wrong with a disk.
+//! Errors of disk operations.
 
 use std::path::{Path, PathBuf};
 
@@ -11,16 +11,16 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The instance's name can't be the name of a folder.
+    /// The instance's name is not a valid directory name.
     #[error("'{instance}' can't be the name of a directory for an instance's disks")]
     BadInstanceName {
         /// The name.
         instance: String,
     },
-    /// The folder for disks depends on where the daemon was started.
+    /// The storage directory is relative, so it would depend on the daemon's working directory.
     #[error("the storage directory '{folder}' is not an absolute path: set another file storage directory")]
     RelativeFolder {
-        /// The folder.
+        /// The directory.
         folder: PathBuf,
     },
     /// There is too little space.
@@ -28,9 +28,9 @@ pub enum Error {
     NoSpace {
         /// The disk.
         path: PathBuf,
-        /// What the disk would take when it is full, MiB.
+        /// The space that the disk takes when fully allocated, in MiB.
         needed_mib: u64,
-        /// What the file system has, MiB.
+        /// The free space, in MiB.
         available_mib: u64,
     },
     /// The disk exists with another size.
@@ -40,7 +40,7 @@ pub enum Error {
         path: PathBuf,
         /// Its size, bytes.
         bytes: u64,
-        /// The size that it should have, MiB.
+        /// The expected size, in MiB.
         wanted_mib: u64,
     },
     /// A disk can't be made smaller.
@@ -50,19 +50,19 @@ pub enum Error {
         path: PathBuf,
         /// Its size, bytes.
         bytes: u64,
-        /// The size that was asked for, MiB.
+        /// The requested size, in MiB.
         wanted_mib: u64,
     },
     /// There is no such disk.
     #[error("{path} is missing: put it back from a backup, or recreate the instance's disks")]
     Missing {
-        /// Where it should be.
+        /// The expected path.
         path: PathBuf,
     },
-    /// Something else is in the disk's place.
+    /// The disk's path holds something that is not a disk.
     #[error("{path} is not a regular file: move it out of the way")]
     NotADisk {
-        /// The place.
+        /// The path.
         path: PathBuf,
     },
     /// There is no such volume group.
@@ -71,59 +71,59 @@ pub enum Error {
         /// Its name.
         group: String,
     },
-    /// The volume can't become a disk.
+    /// The volume cannot be adopted as a disk.
     #[error("{path} can't become a disk: it is one already, or a snapshot, a pool or a part of another volume")]
     NotAdoptable {
         /// The volume.
         path: PathBuf,
     },
-    /// LVM would not take the name.
+    /// The name is not valid in LVM.
     #[error("'{name}' can't be the name of a volume group or a volume")]
     BadVolumeName {
         /// The name.
         name: String,
     },
-    /// A program that we need refused.
+    /// An external program failed.
     #[error("{program} failed with '{what}': {message}")]
     Program {
         /// The program.
         program: &'static str,
-        /// With what it was to work.
+        /// What it was asked to do.
         what: String,
-        /// What it said.
+        /// Its error output.
         message: String,
     },
-    /// A diskless instance was to have a disk.
+    /// A disk was requested for a diskless instance.
     #[error("instance {instance} is diskless, it can't have a disk")]
     Diskless {
         /// The instance's name.
         instance: String,
     },
-    /// The system refused.
+    /// A system call failed.
     #[error("can't {action} {path}")]
     Io {
         /// What was attempted, as a verb.
         action: &'static str,
-        /// On what.
+        /// The path concerned.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
-    /// The daemon is ending, and the work was not begun.
+    /// The daemon is shutting down, and the work was not started.
     #[error("the daemon is stopping: {path} was not touched")]
     Stopping {
-        /// The disk or folder.
+        /// The disk or directory.
         path: PathBuf,
     },
 }
 
-/// Turns an I/O error into ours: `.map_err(io("read", path))`.
+/// Wraps an I/O error: `.map_err(io("read", path))`.
 pub(crate) fn io<E: Into<std::io::Error>>(action: &'static str, path: &Path) -> impl FnOnce(E) -> Error {
     move |source| Error::Io { action, path: path.to_owned(), source: source.into() }
 }
 
-/// A size in MiB where it is whole, else in bytes.
+/// Formats a size in MiB if it is a whole number of them, otherwise in bytes.
 pub(crate) fn size(bytes: u64) -> String {
     if bytes.is_multiple_of(MIB) { format!("{} MiB", bytes / MIB) } else { format!("{bytes} bytes") }
 }

@@ -1,4 +1,4 @@
-//! Disks that are files: `<folder>/<instance>/<disk's id>.file.disk<place>`.
+//! Disks stored as files, at `<dir>/<instance>/<disk id>.file.disk<index>`.
 
 mod work;
 
@@ -11,16 +11,16 @@ use crate::blocking::{blocking, change};
 use crate::error::Result;
 use crate::{Attachment, DiskSpec, Health, Template};
 
-/// Disks that are sparse files: on one node, or in a folder that all nodes share.
+/// The templates that store disks as sparse files, on one node or in a directory that all nodes share.
 #[derive(Clone, Copy, Debug)]
 pub struct File {
     shared: bool,
 }
 
 impl File {
-    /// On one node.
+    /// The `file` template, on one node.
     pub const LOCAL: Self = Self { shared: false };
-    /// In a folder that all nodes share.
+    /// The `sharedfile` template, in a directory that all nodes share.
     pub const SHARED: Self = Self { shared: true };
 }
 

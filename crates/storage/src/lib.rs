@@ -1,7 +1,7 @@
-//! How instances' disks are stored on a node.
+//! Storage of instances' disks on a node.
 //!
-//! A [`Template`] makes, shows and removes the disks of one kind; [`template`] finds it. Every operation can be
-//! repeated: a job's step that was interrupted is run again, and finds done what was done.
+//! A [`Template`] creates, checks and removes the disks of one disk template; [`template`] returns it. Every operation
+//! is idempotent, because an interrupted job step is run again.
 
 mod blocking;
 mod diskless;
@@ -24,22 +24,23 @@ pub use space::{Space, space};
 
 const MIB: u64 = 1 << 20;
 
-/// A disk, as the node that holds it has to know it.
+/// The description of a disk that its node needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskSpec {
-    /// Name of its instance; part of its path.
+    /// The name of its instance, which is part of its path.
     pub instance: String,
-    /// Its place in the instance, from 0.
+    /// Its index in the instance, from 0.
     pub index: usize,
-    /// Its identity. The place may change when another disk of the instance is removed; this doesn't.
+    /// Its id. Unlike the index, it does not change when another disk of the instance is removed.
     pub id: DiskId,
     /// Its size, MiB.
     pub size_mib: u64,
-    /// The folder in which disks are kept that are files; absolute. Of volumes: `/dev/<volume group>`.
+    /// The absolute storage directory of a file disk, or `/dev/<volume group>` for a logical volume.
     pub folder: PathBuf,
-    /// Over how many devices of the volume group it is spread.
+    /// The number of physical volumes across which it is striped.
     pub stripes: u32,
-    /// Name of a volume that is there and becomes this disk; it is given back, not removed, if that fails.
+    /// The name of an existing logical volume to adopt as this disk. If the job fails, the volume is released instead
+    /// of removed.
     pub adopt: Option<String>,
 }
 
@@ -52,34 +53,34 @@ impl fmt::Display for DiskSpec {
 /// A disk that is ready for use on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attachment {
-    /// A file or block device with the disk's raw content: what an OS script gets as `DISK_0_PATH`.
+    /// The file or block device with the disk's raw content. OS scripts get it as `DISK_0_PATH`.
     pub path: PathBuf,
-    /// Whether it can be opened past the page cache (`O_DIRECT`).
+    /// Whether it can be opened with `O_DIRECT`.
     pub direct: bool,
 }
 
-/// What a look at a disk shows.
+/// The result of checking a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// It is there and has its size.
+    /// It exists and has the expected size.
     Good,
     /// There is no such disk.
     Missing {
-        /// Where it should be.
+        /// The expected path.
         path: PathBuf,
     },
-    /// It has another size.
+    /// It has the wrong size.
     WrongSize {
-        /// Where it is.
+        /// Its path.
         path: PathBuf,
-        /// The size that it has, bytes.
+        /// The actual size, in bytes.
         bytes: u64,
-        /// The size that it should have, MiB.
+        /// The expected size, in MiB.
         wanted_mib: u64,
     },
-    /// Something else is in its place.
+    /// Its path holds something that is not a disk.
     NotADisk {
-        /// Its place.
+        /// The path.
         path: PathBuf,
     },
 }
@@ -97,70 +98,72 @@ impl fmt::Display for Health {
     }
 }
 
-/// A way to store disks.
+/// The implementation of a disk template.
 ///
-/// A future that is dropped may leave its work to go on in the background until it is done; the next operation on a
-/// disk of the same template waits for that.
+/// If a future is dropped, its work may run to completion in the background. The next operation on a disk of the same
+/// template waits for it.
 #[async_trait]
 pub trait Template: Send + Sync {
-    /// Its name in commands and in the API.
+    /// Returns the template's name in commands and in the API.
     fn name(&self) -> &'static str;
 
-    /// Whether another node has the disk's content too, so that the instance can be moved there.
+    /// Returns whether other nodes can access the disk's content, so that the instance can move there.
     fn mirrored(&self) -> bool;
 
-    /// Makes the disk, without a file system or partition table; a file reads zeroes. A disk that is there already with the right size is left as it is.
+    /// Creates the disk, without a file system or partition table. A new file reads as zeroes. An existing disk of the
+    /// right size is left unchanged.
     ///
     /// # Errors
-    /// [`Error::NoSpace`] before anything was made; [`Error::OtherSize`] if it exists with another size;
-    /// [`Error::BadInstanceName`], [`Error::RelativeFolder`], [`Error::Io`].
+    /// [`Error::NoSpace`] before anything is created; [`Error::OtherSize`] if it exists with another size;
+    /// [`Error::BadInstanceName`], [`Error::RelativeDirectory`], [`Error::Io`].
     async fn create(&self, disk: &DiskSpec) -> Result<()>;
 
-    /// Removes the disk and its content. One that isn't there is as good as removed.
+    /// Removes the disk and its content. Succeeds if the disk does not exist.
     ///
     /// # Errors
     /// [`Error::NotADisk`], [`Error::Io`].
     async fn remove(&self, disk: &DiskSpec) -> Result<()>;
 
-    /// Has the disk belong to an instance of another name from now on. One that does already is left as it is.
+    /// Moves the disk to the instance name `to`. Succeeds if it has been moved already.
     ///
     /// # Errors
     /// [`Error::Missing`], [`Error::BadInstanceName`], [`Error::Io`].
     async fn rename(&self, disk: &DiskSpec, to: &str) -> Result<()>;
 
-    /// Makes the disk larger: `size_mib` MiB afterwards; what is added reads zeroes. Guests that run are not told.
+    /// Grows the disk to `size_mib` MiB. The added range reads as zeroes in a file, but is not wiped in a logical
+    /// volume. Running guests are not notified.
     ///
     /// # Errors
     /// [`Error::Shrink`] if it is larger already; [`Error::Missing`], [`Error::NoSpace`], [`Error::Io`].
     async fn grow(&self, disk: &DiskSpec, size_mib: u64) -> Result<()>;
 
-    /// Makes the disk ready for a guest or a script on this node. Activating it again gives the same.
+    /// Makes the disk ready for a guest or a script on this node. Idempotent.
     ///
     /// # Errors
-    /// [`Error::Missing`]; [`Error::OtherSize`] if it is smaller than it should be; [`Error::Io`].
+    /// [`Error::Missing`]; [`Error::OtherSize`] if it is smaller than expected; [`Error::Io`].
     async fn activate(&self, disk: &DiskSpec) -> Result<Attachment>;
 
-    /// Ends what [`activate`](Self::activate) began. The disk's users must be gone.
+    /// Undoes [`activate`](Self::activate). The disk must no longer be in use.
     ///
     /// # Errors
     /// [`Error::Io`].
     async fn deactivate(&self, disk: &DiskSpec) -> Result<()>;
 
-    /// Looks whether the disk is as it should be. Changes nothing.
+    /// Checks that the disk exists and has the expected size. Changes nothing.
     ///
     /// # Errors
-    /// [`Error::Io`] if that can't be found out.
+    /// [`Error::Io`] if the check itself fails.
     async fn check(&self, disk: &DiskSpec) -> Result<Health>;
 
-    /// What looks like a disk of this template under `folder` and is none of the `known` ones. A disk that is just
-    /// being created is known to its job before it is known to the cluster: its caller has to count it in.
+    /// Returns the paths under `dir` that look like disks of this template but are not in `known`. The caller must
+    /// include disks that jobs are still creating, which the cluster state does not have yet.
     ///
     /// # Errors
-    /// [`Error::Io`] if the folder is there but can't be read.
+    /// [`Error::Io`] if the directory exists but cannot be read.
     async fn orphans(&self, folder: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>>;
 }
 
-/// The template of a kind; `None` where its disks are not this room's.
+/// Returns the implementation of a disk template, or `None` if this crate does not implement it.
 pub fn template(kind: DiskTemplate) -> Option<&'static dyn Template> {
     match kind {
         DiskTemplate::Diskless => Some(&Diskless),

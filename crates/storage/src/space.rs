@@ -1,4 +1,4 @@
-//! How much space a folder's file system has.
+//! The total and free space of a file system.
 
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom};
@@ -13,17 +13,17 @@ use crate::error::{Error, Result};
 /// Space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// All of it, MiB.
+    /// The total space, in MiB.
     pub total_mib: u64,
-    /// What can still be written, MiB.
+    /// The available space, in MiB.
     pub free_mib: u64,
 }
 
-/// The space of the file system in which `folder` is, or would be: a folder that doesn't exist yet counts as its
-/// nearest parent that does. Disks are sparse: what they may still grow to is not taken off.
+/// Returns the space of the file system that contains `dir`, or its nearest existing ancestor. The unallocated parts of
+/// sparse disks count as free.
 ///
 /// # Errors
-/// [`Error::Io`] if the file system doesn't say.
+/// [`Error::Io`] if the file system cannot be queried.
 pub fn space(folder: &Path) -> Result<Space> {
     let mut at: PathBuf = folder.to_owned();
     loop {
@@ -37,7 +37,7 @@ pub fn space(folder: &Path) -> Result<Space> {
                 });
             }
             Err(Errno::ENOENT) if at.pop() => {
-                // A relative path ends in the empty one, which is where we are.
+                // The last ancestor of a relative path is empty, and means the working directory.
                 if at.as_os_str().is_empty() {
                     at.push(".");
                 }
@@ -53,7 +53,7 @@ pub fn space(folder: &Path) -> Result<Space> {
     }
 }
 
-/// Bytes of an open block device, or of a file.
+/// Returns the size of an open block device or file, in bytes.
 pub(crate) fn device_size(mut device: &File) -> io::Result<u64> {
     device.seek(SeekFrom::End(0))
 }

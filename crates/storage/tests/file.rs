@@ -1,4 +1,4 @@
-//! Disks that are files.
+//! Tests of the file template.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -57,7 +57,7 @@ async fn disks_follow_their_instance_to_its_new_name() {
     fs::write(path(&disks[0]), vec![7; (8 * MIB) as usize]).unwrap();
     for disk in &disks {
         file().rename(disk, "www").await.unwrap();
-        // A repetition finds it done.
+        // A retry succeeds.
         file().rename(disk, "www").await.unwrap();
         let renamed = DiskSpec { instance: "www".to_owned(), ..disk.clone() };
         assert_eq!(file().check(&renamed).await.unwrap(), Health::Good);
@@ -250,7 +250,7 @@ async fn orphans_are_our_files_of_no_known_disk() {
     fs::write(known.folder.join("vm1").join(format!("{}.file.diskette", known.id)), "not ours").unwrap();
     let specs = [known.clone()];
     assert_eq!(file().orphans(&known.folder, &specs).await.unwrap(), [path(&unknown)]);
-    // A copy in another instance's folder is none of that instance's disks.
+    // A copy in another instance's directory is an orphan.
     fs::create_dir(known.folder.join("vm2")).unwrap();
     let copy = known.folder.join("vm2").join(path(&known).file_name().unwrap());
     fs::copy(path(&known), &copy).unwrap();

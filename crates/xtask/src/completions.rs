@@ -1,11 +1,11 @@
-//! What shells complete.
+//! Generates shell completions.
 
 use clap_complete::{Shell, generate};
 
 use crate::commands;
 use crate::tree::Tree;
 
-/// Where Debian's packages put completions for a program, by shell.
+/// Returns the path at which Debian installs a program's completions for this shell.
 fn path(shell: Shell, program: &str) -> Option<String> {
     Some(match shell {
         Shell::Bash => format!("usr/share/bash-completion/completions/{program}"),
@@ -15,7 +15,7 @@ fn path(shell: Shell, program: &str) -> Option<String> {
     })
 }
 
-/// Writes them, for every program and each shell that Debian has a place for.
+/// Writes the bash, zsh and fish completions of every program.
 pub fn write(tree: &Tree) -> anyhow::Result<()> {
     for mut program in commands::programs() {
         let name = program.get_name().to_owned();

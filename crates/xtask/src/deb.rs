@@ -1,4 +1,4 @@
-//! The Debian package. What is in it is put into a [`Tree`], and `dpkg-deb` makes the package of that; nothing here needs root.
+//! Builds the Debian package: stages its files in a [`Tree`] and runs `dpkg-deb` on it. Does not need root.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,42 +11,41 @@ use nix::sys::stat::{Mode, umask};
 use crate::tree::Tree;
 use crate::{commands, completions, libraries, manual, tools};
 
-/// Who is named as the one who looks after the package, unless `DEBFULLNAME` and `DEBEMAIL` say otherwise, as for Debian's own
-/// tools.
+/// The default maintainer. `DEBFULLNAME` and `DEBEMAIL` override it, as in Debian's own tools.
 const MAINTAINER: (&str, &str) = ("Cardume maintainers", "maintainers@cardume.invalid");
 
-/// The product, and the program that it runs for `cardume lab`, `bench` and `sim`.
+/// The main program, and the one that it runs for `cardume lab`, `bench` and `sim`.
 const PROGRAMS: [&str; 2] = ["usr/bin/cardume", "usr/bin/cardume-lab"];
-/// The static program of the OS definition: outside of `/usr/share`, where nothing may depend on the kind of machine.
+/// The static binary of the OS definition. It is outside `/usr/share`, which must be architecture-independent.
 const GUEST: &str = "usr/lib/cardume/cardume-guest";
-/// The OS definition.
+/// The directory of the busybox OS definition.
 const BUSYBOX: &str = "usr/share/cardume/os/busybox";
 
 /// Options of `cargo xtask deb`.
 #[derive(Args)]
 pub struct DebArgs {
-    /// Package this 'cardume', and the 'cardume-lab' beside it, instead of building the release programs
+    /// Package this 'cardume' binary and the 'cardume-lab' next to it, instead of building a release
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// Makes the version VERSION+N, which is newer than VERSION: for a second package of the same sources' version
+    /// Use the version VERSION+N, which sorts after VERSION, to make a second package of the same version
     #[arg(long, value_name = "N")]
     revision: Option<u32>,
-    /// Put the package into this folder instead of target/
+    /// Write the package to this directory instead of target/
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
-    /// Don't compress the package: large, but soon made
+    /// Skip compression, for a faster build and a larger package
     #[arg(long)]
     uncompressed: bool,
 }
 
-/// When the sources were last changed: two builds of the same sources make the same package.
+/// The time of the last change to the sources. Using it instead of the current time makes the package reproducible.
 struct Date {
-    /// As seconds since 1970.
+    /// Seconds since the Unix epoch.
     epoch: String,
 }
 
 impl Date {
-    /// `SOURCE_DATE_EPOCH`, else the last commit's, else now.
+    /// Uses `SOURCE_DATE_EPOCH` if it is set, otherwise the time of the last commit, otherwise the current time.
     fn find(root: &Path) -> anyhow::Result<Self> {
         if let Ok(epoch) = std::env::var("SOURCE_DATE_EPOCH") {
             return Ok(Self { epoch });
@@ -59,7 +58,7 @@ impl Date {
         Ok(Self { epoch: epoch.trim().to_owned() })
     }
 
-    /// In a format of `date`'s.
+    /// Formats the time with a `date` format string.
     fn show(&self, format: &str) -> anyhow::Result<String> {
         let mut date = Command::new("date");
         let shown = tools::output(
@@ -70,9 +69,9 @@ impl Date {
     }
 }
 
-/// Builds the package, and prints where it is.
+/// Builds the package and prints its path.
 pub fn run(args: &DebArgs) -> anyhow::Result<()> {
-    // Modes of folders are what they are in Debian, whoever builds.
+    // Give directories Debian's standard mode, whatever the builder's umask is.
     umask(Mode::from_bits_truncate(0o022));
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../..")
@@ -101,7 +100,7 @@ pub fn run(args: &DebArgs) -> anyhow::Result<()> {
         .prefix(".cardume-deb")
         .tempdir_in(&output)
         .context("cannot create a temporary directory")?;
-    // Where dpkg-shlibdeps looks for the files of a package of this name.
+    // dpkg-shlibdeps expects the package's files at this path.
     let tree = Tree::new(&work.path().join("debian/cardume"));
     programs(&tree, &program)?;
     os_definition(&tree, &root)?;
@@ -127,8 +126,8 @@ pub fn run(args: &DebArgs) -> anyhow::Result<()> {
 fn build(root: &Path) -> anyhow::Result<PathBuf> {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.current_dir(root).args(["build", "--locked", "--release", "--package=cardume", "--package=cardume-lab"]);
-    // 'cargo run' has set these for this program. ring's build script watches them: with them, ring and everything that uses it
-    // would be compiled again, and once more by the next build without them.
+    // `cargo run` set these variables for this program. The build script of ring watches them, so passing them on would
+    // rebuild ring and all its dependents, now and again in the next normal build.
     for (name, _) in std::env::vars_os() {
         if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
             cargo.env_remove(name);
@@ -140,27 +139,27 @@ fn build(root: &Path) -> anyhow::Result<PathBuf> {
     programs.find(|program| program.ends_with("cardume")).context("cargo did not report the path of the cardume binary")
 }
 
-/// The programs, and their other names.
+/// Installs the binaries and the `gnt-*` links.
 fn programs(tree: &Tree, program: &Path) -> anyhow::Result<()> {
     for (program, place) in [program, &program.with_file_name("cardume-lab")].into_iter().zip(PROGRAMS) {
         ensure!(program.is_file(), "{} does not exist; build it with 'make build'", program.display());
         strip(program, &tree.place(place)?)?;
     }
-    // Where Ganeti has them, and where scripts look.
+    // Ganeti installs its tools there, and existing scripts expect that.
     for name in commands::links() {
         tree.link("../bin/cardume", &format!("usr/sbin/{name}"))?;
     }
     Ok(())
 }
 
-/// Copies a program without what only debuggers read.
+/// Copies a binary without its debug information and symbols.
 fn strip(program: &Path, to: &Path) -> anyhow::Result<()> {
     let mut strip = Command::new("strip");
     strip.args(["--strip-unneeded", "--remove-section=.comment", "--remove-section=.note", "-o"]).arg(to).arg(program);
     tools::output(&mut strip, "binutils").map(drop)
 }
 
-/// The OS definition that we ship.
+/// Installs the bundled OS definition.
 fn os_definition(tree: &Tree, root: &Path) -> anyhow::Result<()> {
     let folder = tree.place(BUSYBOX)?;
     tools::output(Command::new(root.join("scripts/os-busybox.sh")).arg(&folder), "cargo")?;
@@ -170,7 +169,7 @@ fn os_definition(tree: &Tree, root: &Path) -> anyhow::Result<()> {
     tree.link("../../../../lib/cardume/cardume-guest", &link)
 }
 
-/// What Debian's policy wants to be told.
+/// Installs the documentation that Debian policy requires.
 fn documents(tree: &Tree, root: &Path, version: &str, maintainer: &str, date: &Date) -> anyhow::Result<()> {
     let folder = "usr/share/doc/cardume";
     tree.file(&format!("{folder}/copyright"), 0o644, include_str!("../debian/copyright"))?;
@@ -184,7 +183,7 @@ fn documents(tree: &Tree, root: &Path, version: &str, maintainer: &str, date: &D
     tree.compress(&[changelog, notices])
 }
 
-/// What `dpkg` is told of the package, and its scripts.
+/// Writes the control files and maintainer scripts.
 fn control(tree: &Tree, work: &Path, version: &str, maintainer: &str) -> anyhow::Result<()> {
     let files = tree.files()?;
     let sums = tools::output(Command::new("md5sum").current_dir(tree.root()).arg("--").args(&files), "coreutils")?;
@@ -224,9 +223,9 @@ Description: high-availability cluster of virtual machines
     tree.file("DEBIAN/control", 0o644, control)
 }
 
-/// The packages with the libraries that programs need, as a list for `Depends`.
+/// Returns the packages of the shared libraries that `programs` need, as a list for `Depends`.
 fn shared_libraries(work: &Path, programs: &[PathBuf]) -> anyhow::Result<String> {
-    // dpkg-shlibdeps wants to be in the sources of a Debian package.
+    // dpkg-shlibdeps must run in a Debian source tree.
     Tree::new(work).file("debian/control", 0o644, "Source: cardume\n\nPackage: cardume\nArchitecture: amd64\n")?;
     let mut ask = Command::new("dpkg-shlibdeps");
     let told = tools::output(ask.current_dir(work).arg("-O").args(programs), "dpkg-dev")?;

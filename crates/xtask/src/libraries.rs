@@ -1,4 +1,4 @@
-//! The notices and licences of the libraries that are linked into the program: most of them want to go along with it.
+//! Collects the notices and licences of the linked libraries, most of which must be distributed with the binary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -11,13 +11,14 @@ use serde_json::Value;
 
 use crate::tools;
 
-/// Beginnings of the names of files with licences.
+/// The name prefixes of licence files.
 const FILES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE"];
 
-/// One text: each library with its version and licence, then each licence file with the libraries that have it.
+/// Returns a list of the libraries with their versions and licences, followed by each distinct licence text and the
+/// libraries that use it.
 pub fn notices(root: &Path) -> anyhow::Result<String> {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    // Not offline: it reads the manifests of the tests' dependencies too, which a build does not download.
+    // Not `--offline`: this also reads the manifests of dev-dependencies, which a build does not download.
     command.current_dir(root).args(["metadata", "--format-version=1", "--locked", "--quiet"]);
     command.args(["--filter-platform", "x86_64-unknown-linux-gnu"]);
     let told = tools::output(&mut command, "cargo")?;
@@ -28,7 +29,7 @@ pub fn notices(root: &Path) -> anyhow::Result<String> {
     );
     let mut texts: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for package in list_of(&told["packages"]) {
-        // Without a source it is ours.
+        // Workspace crates have no source.
         if !linked.contains(text(&package["id"])) || package["source"].is_null() {
             continue;
         }
@@ -50,7 +51,7 @@ pub fn notices(root: &Path) -> anyhow::Result<String> {
     Ok(list)
 }
 
-/// The packages that the programs are linked of, by id.
+/// Returns the IDs of the packages that are linked into the programs.
 fn linked(told: &Value) -> BTreeSet<&str> {
     let nodes = || list_of(&told["resolve"]["nodes"]).iter();
     let needs: BTreeMap<&str, &Value> = nodes().map(|node| (text(&node["id"]), &node["deps"])).collect();

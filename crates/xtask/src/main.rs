@@ -1,4 +1,4 @@
-//! What is made of the built program. Nothing of this is part of it.
+//! Build tasks that package the programs. None of this code is shipped.
 
 mod commands;
 mod completions;
@@ -10,7 +10,7 @@ mod tree;
 
 use clap::{Parser, Subcommand};
 
-/// Makes packages of Cardume.
+/// Builds Cardume's packages.
 #[derive(Parser)]
 #[command(name = "cargo xtask")]
 struct Xtask {

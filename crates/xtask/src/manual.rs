@@ -1,4 +1,4 @@
-//! Manual pages: one for each program and each of its commands, as `gnt-instance(8)` and `gnt-instance-add(8)`.
+//! Generates a manual page for each program and subcommand, such as `gnt-instance(8)` and `gnt-instance-add(8)`.
 
 use std::io::Write as _;
 
@@ -9,16 +9,16 @@ use clap_mangen::roff::{Roff, roman};
 use crate::commands;
 use crate::tree::Tree;
 
-/// Administration.
+/// The manual section for system administration commands.
 const SECTION: &str = "8";
 
-/// Writes all pages. `date` is that of the sources, as 2026-01-31.
+/// Writes all pages. `date` is the date of the sources, such as `2026-01-31`.
 pub fn write(tree: &Tree, date: &str) -> anyhow::Result<()> {
     let synonyms: Vec<(&str, &str)> = commands::synonyms().collect();
     let mut pages = Vec::new();
     for mut program in commands::programs() {
         program.build();
-        // 'cardume instance add' is 'gnt-instance add', and has no page of its own.
+        // `cardume instance add` is an alias of `gnt-instance add`, and has no page of its own.
         let is_cardume = program.get_name() == "cardume";
         let own = |word: &str| !is_cardume || synonyms.iter().all(|(synonym, _)| *synonym != word);
         collect(&program, &own, date, &mut pages)?;
@@ -40,7 +40,7 @@ fn path(name: &str) -> String {
     format!("usr/share/man/man{SECTION}/{name}.{SECTION}")
 }
 
-/// The pages of a command and, where `own` says so of their words, of those below it.
+/// Adds the page of `command` and, recursively, those of the subcommands for which `own` returns true.
 fn collect(
     command: &Command,
     own: &dyn Fn(&str) -> bool,
@@ -78,8 +78,8 @@ fn page(command: &Command, date: &str) -> anyhow::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// What stands below a command's options: text, and indented lines that are shown as they are. Its headings are lines such as
-/// `EXAMPLES` or `Examples:`.
+/// Converts the help text that follows a command's options to roff. Indented lines are kept verbatim, and lines such as
+/// `EXAMPLES` or `Examples:` become headings.
 fn notes(text: &str) -> String {
     let mut roff = Roff::new();
     let is_heading = |line: &str| {

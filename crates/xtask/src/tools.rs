@@ -1,14 +1,15 @@
-//! Other programs that help.
+//! Runs external tools.
 
 use std::ffi::OsStr;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, bail};
 
-/// Runs a program and gives what it wrote on standard output.
+/// Runs a program and returns its standard output.
 ///
 /// # Errors
-/// It is missing (`package` has it, in Debian), or failed: what it said is on standard error.
+/// The program is missing (the message names `package`, the Debian package that provides it) or it failed. Its standard
+/// error is passed through.
 pub fn output(command: &mut Command, package: &str) -> anyhow::Result<String> {
     let name = command.get_program().display().to_string();
     let ended = command

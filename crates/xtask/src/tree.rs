@@ -1,4 +1,4 @@
-//! The files of a package, as they will lie on the machine. Owners are all root: `dpkg-deb` is told so.
+//! The staging directory of a package. `dpkg-deb` is told to make root the owner of all files.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -9,21 +9,21 @@ use anyhow::Context as _;
 
 use crate::tools;
 
-/// A folder that stands for `/`. Paths in it are given without the first slash.
+/// A directory that represents `/` on the target system. Paths are given without the leading slash.
 pub struct Tree(PathBuf);
 
 impl Tree {
-    /// One in this folder, which is made with the first file.
+    /// Creates a tree at `root`. The directory is created with the first file.
     pub fn new(root: &Path) -> Self {
         Self(root.to_owned())
     }
 
-    /// Where it is.
+    /// Returns the root directory.
     pub fn root(&self) -> &Path {
         &self.0
     }
 
-    /// Where a file is, in a folder that is made if it isn't there.
+    /// Returns the full path for `path`, creating its parent directory if needed.
     pub fn place(&self, path: &str) -> anyhow::Result<PathBuf> {
         let place = self.0.join(path);
         let folder = place.parent().unwrap_or(&self.0);
@@ -39,13 +39,13 @@ impl Tree {
             .with_context(|| format!("cannot write {}", place.display()))
     }
 
-    /// Makes a symbolic link.
+    /// Creates a symbolic link.
     pub fn link(&self, target: &str, path: &str) -> anyhow::Result<()> {
         let place = self.place(path)?;
         symlink(target, &place).with_context(|| format!("cannot create the link {}", place.display()))
     }
 
-    /// Compresses files in the way that Debian's policy wants for documents. Their names get `.gz`.
+    /// Compresses files as Debian policy requires for documentation, appending `.gz` to their names.
     pub fn compress<P: AsRef<Path>>(&self, paths: &[P]) -> anyhow::Result<()> {
         tools::output(
             Command::new("gzip").current_dir(&self.0).args(["-9n", "--"]).args(paths.iter().map(AsRef::as_ref)),
@@ -54,7 +54,7 @@ impl Tree {
         Ok(())
     }
 
-    /// The files in it, without folders and links, in order.
+    /// Returns the sorted paths of all regular files.
     pub fn files(&self) -> anyhow::Result<Vec<String>> {
         let mut found = Vec::new();
         let mut folders = vec![self.0.clone()];

@@ -1,4 +1,5 @@
-//! The Debian package: what is in it, and its life on a machine. Needs root, as the lab's tests do, and no network.
+//! Tests of the Debian package: its contents, and its installation, upgrade and removal. Like the lab's tests, they
+//! need root but no network.
 
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests: a failure is a failed test")]
 
@@ -10,7 +11,7 @@ use std::process::Command;
 const TOOLS: [&str; 11] =
     ["backup", "cluster", "debug", "filter", "group", "instance", "job", "network", "node", "os", "storage"];
 
-/// The program that is packaged: the one beside ours, of this build.
+/// Returns the binary to package: `CARDUME_BIN`, or the `cardume` of this build.
 fn program() -> PathBuf {
     let beside = || Path::new(env!("CARGO_BIN_EXE_xtask")).with_file_name("cardume");
     let path = std::env::var_os("CARDUME_BIN").map_or_else(beside, PathBuf::from);
@@ -18,7 +19,7 @@ fn program() -> PathBuf {
     path
 }
 
-/// What a command writes on standard output, whatever its exit code.
+/// Returns a command's standard output, ignoring its exit code.
 fn said(command: &mut Command) -> String {
     String::from_utf8(command.output().unwrap().stdout).unwrap()
 }
@@ -30,14 +31,14 @@ fn succeed(command: &mut Command) -> String {
     out.into_owned()
 }
 
-/// Makes the package, and gives its path.
+/// Builds the package and returns its path.
 fn package(folder: &Path, more: &[&str]) -> PathBuf {
     let mut xtask = Command::new(env!("CARGO_BIN_EXE_xtask"));
     xtask.args(["deb", "--uncompressed", "--program"]).arg(program()).arg("--output").arg(folder).args(more);
     PathBuf::from(succeed(&mut xtask).trim())
 }
 
-/// What lies in a package.
+/// A file, directory or link in a package.
 struct Entry {
     mode: String,
     owner: String,
@@ -53,7 +54,7 @@ fn list(package: &Path) -> BTreeMap<String, Entry> {
     succeed(Command::new("dpkg-deb").arg("--contents").arg(package)).lines().map(entry).collect()
 }
 
-/// The commands that a tool offers, as it says itself.
+/// Returns the commands listed in a tool's `--help`.
 fn offered(tool: &str) -> BTreeSet<String> {
     let help = said(Command::new(program()).arg0(tool).arg("--help"));
     let commands = help.split("Commands:\n").nth(1).unwrap_or_default().lines();
@@ -144,7 +145,7 @@ fn it_is_installed_upgraded_removed_and_purged() {
     let layer = folder.path().join("layer");
     std::fs::create_dir(&layer).unwrap();
     let (old, new) = (package(folder.path(), &[]), package(folder.path(), &["--revision", "1"]));
-    // Everything that it starts and mounts is in namespaces that end with it, however it ends.
+    // All processes and mounts are in namespaces that go away when the script exits, even if it is killed.
     let mut life = Command::new("timeout");
     life.args([
         "--signal=KILL",
@@ -163,7 +164,7 @@ fn it_is_installed_upgraded_removed_and_purged() {
     assert!(said.ends_with("--- all is well\n"), "{said}");
 }
 
-/// The packages that a build of these compiles, each as its name, version and features.
+/// Returns the name, version and features of each package that a build of `packages` compiles.
 fn compiled(packages: &[&str]) -> BTreeSet<String> {
     let mut tree = Command::new(env!("CARGO"));
     tree.current_dir(env!("CARGO_MANIFEST_DIR"));
@@ -193,7 +194,7 @@ fn a_build_without_the_tests_has_no_fault_points() {
     assert!(!agent.contains("fault-points"), "{agent}");
 }
 
-/// `make deb` builds the programs together with `xtask`. A feature that only `xtask` asks for would compile them again.
+/// `make deb` builds the programs together with `xtask`. A feature that only `xtask` enables would force a rebuild.
 #[test]
 fn packaging_changes_no_feature_of_the_programs() {
     let (programs, all) = (compiled(&["cardume", "cardume-lab"]), compiled(&["cardume", "cardume-lab", "xtask"]));

@@ -1,11 +1,11 @@
-//! Stands in for the crate of this name, with which openraft keeps statistics of itself. That one computes 26 MiB of tables
-//! when a daemon starts, which is more than all the rest of a witness. Here is what openraft uses of it, in half a kilobyte a
-//! histogram: numbers are counted by their power of two, and a percentile is right within that.
+//! Replaces the crate of this name, which openraft uses for its internal statistics. The original computes 26 MiB of
+//! tables at startup, more than the rest of a witness needs. This provides the part that openraft uses, in half a
+//! kilobyte per histogram: values are counted by power of two, and percentiles are accurate to that resolution.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// How many numbers there were, by their length in bits.
+/// The counts of values, by bit length.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     counts: [u64; 65],
@@ -13,23 +13,23 @@ pub struct Histogram<T = ()> {
 }
 
 impl<T> Histogram<T> {
-    /// An empty one.
+    /// Creates an empty histogram.
     pub fn new() -> Self {
         Self { counts: [0; 65], slots: PhantomData }
     }
 
-    /// Counts a number.
+    /// Records a value.
     pub fn record(&mut self, value: u64) {
         self.record_n(value, 1);
     }
 
-    /// Counts a number `count` times.
+    /// Records a value `count` times.
     pub fn record_n(&mut self, value: u64, count: u64) {
         let bits = (u64::BITS - value.leading_zeros()) as usize;
         self.counts[bits] = self.counts[bits].saturating_add(count);
     }
 
-    /// The usual percentiles.
+    /// Returns the usual percentiles.
     pub fn percentile_stats(&self) -> PercentileStats {
         let samples = self.counts.iter().fold(0, |sum: u64, count| sum.saturating_add(*count));
         let at = |permille: u64| self.percentile(samples, permille);
@@ -46,7 +46,7 @@ impl<T> Histogram<T> {
         }
     }
 
-    /// The largest number of the same length as the one below which so many thousandths of all are; 0 if there are none.
+    /// Returns the upper bound of the bucket that contains the given permille, or 0 if there are no samples.
     fn percentile(&self, samples: u64, permille: u64) -> u64 {
         let wanted = u128::from(samples) * u128::from(permille);
         let mut seen = 0_u128;
@@ -66,7 +66,7 @@ impl<T> Default for Histogram<T> {
     }
 }
 
-/// Percentiles of what was counted; `p1` is the number below which one in a hundred is.
+/// The percentiles of a histogram. `p1` is the value below which 1 % of the samples lie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names are the numbers")]
 pub struct PercentileStats {
@@ -88,19 +88,19 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// Several histograms for people: a line each.
+/// A text summary of several histograms, one per line.
 #[derive(Clone, Debug, Default)]
 pub struct AsciiChart {
     rows: Vec<(String, PercentileStats)>,
 }
 
 impl AsciiChart {
-    /// An empty one.
+    /// Creates an empty chart.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// One line more.
+    /// Adds a line for a histogram.
     pub fn add<T>(mut self, name: impl Into<String>, histogram: Histogram<T>) -> Self {
         self.rows.push((name.into(), histogram.percentile_stats()));
         self

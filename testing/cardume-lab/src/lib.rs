@@ -1,7 +1,7 @@
-//! The lab, the benchmarks and the simulator, in a program of their own: a node runs none of this code.
+//! The lab, the benchmarks and the simulator, as a separate program so that a node runs none of this code.
 //!
-//! `cardume lab|bench|sim …` executes it with an unchanged command line, so its help and errors name `cardume`. It is a
-//! library so that manual pages and completions can be made from its [`definition`].
+//! `cardume lab|bench|sim …` executes it with the same command line, so its help and errors name `cardume`. It is a
+//! library so that manual pages and completions can be generated from its [`definition`].
 
 mod sim;
 
@@ -22,23 +22,23 @@ struct CardumeLab {
 
 #[derive(Subcommand)]
 enum Command {
-    /// A whole cluster on this machine, in network namespaces: up, status, exec, kill, cut, heal, demo, down.
+    /// Run a test cluster on this machine, in network namespaces, and inject faults into it.
     Lab(lab::cli::LabArgs),
-    /// Measure: commands, jobs, change of master, what daemons cost; beside a named peer's figures.
+    /// Benchmark commands, migration, disks and failover on a temporary lab.
     Bench(lab::bench::BenchArgs),
-    /// Look for faults: thousands of simulated runs of the decisions that ship. One seed is one run.
+    /// Search for defects with deterministic simulations. Each seed is one run.
     Sim(sim::SimArgs),
 }
 
-/// The definition of the command line, for manual pages and completions.
+/// Returns the command-line definition, for manual pages and completions.
 pub fn definition() -> clap::Command {
     CardumeLab::command()
 }
 
-/// The program.
+/// Runs the program.
 pub fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
-    // Before anything else: inside a node the lab's init has to be alone in its process.
+    // This must come first, because a node's init must be single-threaded.
     if let Some(code) = lab::entry(&args) {
         return code;
     }

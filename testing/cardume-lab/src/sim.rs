@@ -1,4 +1,4 @@
-//! `cardume sim`: the simulations that the tests run, as many seeds as one has time for.
+//! `cardume sim`: runs the same simulations as the tests, with any number of seeds.
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -24,50 +24,49 @@ pub struct SimArgs {
 
 #[derive(Subcommand)]
 enum What {
-    /// One mirrored disk on two or three nodes: its protocol under crashes, loss of power, cuts and moves.
+    /// Simulate one mirrored disk on two or three nodes, under crashes, power failures, partitions and migrations.
     Mirror {
-        /// Nodes with a replica; both, if it is not given.
+        /// Number of replicas [default: alternate between 2 and 3].
         #[arg(long, value_parser = clap::value_parser!(u8).range(2..=3))]
         replicas: Option<u8>,
         #[command(flatten)]
         runs: Runs,
     },
-    /// A whole cluster: leases, deaths, takeovers, jobs, and the disks of its instances.
+    /// Simulate a whole cluster: leases, node failures, takeovers, jobs and mirrored disks.
     Ha {
-        /// Keep the log with the consensus that ships, not with an oracle: slower, and finds more.
+        /// Use the real Raft implementation instead of an oracle. Slower, but finds more.
         #[arg(long)]
         consensus: bool,
-        /// So many nodes; from three on, with even seeds one of them is a witness [default: each seed chooses, from 2 to 9].
+        /// Number of nodes. With three or more, even seeds make one a witness [default: 2 to 9, by seed].
         #[arg(long, value_parser = clap::value_parser!(u8).range(2..=MOST_NODES as i64))]
         nodes: Option<u8>,
-        /// Write all that happens to the standard error; meant for one seed.
+        /// Print a trace to standard error. Meant for a single seed.
         #[arg(long)]
         trace: bool,
         #[command(flatten)]
         runs: Runs,
     },
-    /// What leases cost a cluster of two nodes and a witness in which nothing is broken: where packets are lost, and processors are
-    /// busy.
+    /// Measure guest pauses and false failovers under packet loss and CPU contention, with two nodes and a witness.
     Leases(Leases),
-    /// How much earlier than a death a master can get ready for it, and how often it would for nothing.
+    /// Measure how early the failure detector prepares a takeover, and how often it does so needlessly.
     Suspicion(Leases),
-    /// Disasters that happened to others, and what comes of them here. Without a name: which there are.
+    /// Replay a published outage of another system. Without a name, list them.
     Disaster {
-        /// Which one; "all" plays them all.
+        /// The outage to replay, or "all".
         name: Option<String>,
-        /// What is left to chance (delays, clocks, what guests do) is the same for the same seed.
+        /// Seed for delays, clocks and guest I/O.
         #[arg(long, default_value_t = 0)]
         seed: u64,
     },
 }
 
-/// Which seeds, and how to tell of them.
+/// The seeds to run, and the output format.
 #[derive(Args)]
 struct Runs {
-    /// How many seeds; each is one run.
+    /// Number of seeds; each is one run.
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
-    /// The first one.
+    /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
     /// Print JSON.
@@ -75,19 +74,19 @@ struct Runs {
     json: bool,
 }
 
-/// What a run was, or how it went wrong.
+/// The statistics of a run, or its violation.
 type Outcome = Result<Counted, String>;
 
-/// Simulated microseconds, and other numbers by name.
+/// The simulated microseconds and the named counters of a run.
 struct Counted {
     micros: u64,
     numbers: Vec<(&'static str, u64)>,
 }
 
-/// Runs what was asked for.
+/// Executes a `sim` command.
 ///
 /// # Errors
-/// The terminal is gone.
+/// The disaster is unknown, or the output can't be written.
 pub fn run(args: SimArgs) -> anyhow::Result<ExitCode> {
     match args.what {
         What::Mirror { replicas, runs } => all(&runs, "cardume sim mirror", |seed| {
@@ -119,7 +118,7 @@ fn print(text: &str) -> anyhow::Result<()> {
     writeln!(std::io::stdout(), "{text}").context("cannot print the result")
 }
 
-/// Runs whole clusters.
+/// Runs the cluster simulation.
 fn clusters(runs: &Runs, consensus: bool, nodes: Option<u8>, trace: bool) -> anyhow::Result<ExitCode> {
     let mut command = "cardume sim ha --trace".to_owned();
     command.extend(consensus.then_some(" --consensus"));
@@ -139,7 +138,7 @@ fn clusters(runs: &Runs, consensus: bool, nodes: Option<u8>, trace: bool) -> any
     })
 }
 
-/// Plays the disaster of that name, or all.
+/// Replays the named disaster, or all of them.
 fn disasters(name: &str, seed: u64) -> anyhow::Result<ExitCode> {
     let chosen: Vec<&Disaster> = ALL.iter().filter(|it| name == "all" || it.name == name).collect();
     if chosen.is_empty() {
@@ -167,7 +166,7 @@ fn disasters(name: &str, seed: u64) -> anyhow::Result<ExitCode> {
     Ok(code)
 }
 
-/// Runs all seeds on all processors.
+/// Runs all seeds on all CPUs and prints a summary.
 fn all(runs: &Runs, command: &str, run: impl Fn(u64) -> Outcome + Sync) -> anyhow::Result<ExitCode> {
     let begun = Instant::now();
     let next = AtomicU64::new(0);
@@ -192,7 +191,7 @@ fn all(runs: &Runs, command: &str, run: impl Fn(u64) -> Outcome + Sync) -> anyho
                         Err(violation) => failed.push((seed, violation)),
                     }
                     if progress && *count % 16 == 0 {
-                        // Whoever does not see it misses nothing.
+                        // A failure to show progress is harmless.
                         let _ = write!(std::io::stderr(), "\r{count} of {} seeds", runs.seeds);
                     }
                 }

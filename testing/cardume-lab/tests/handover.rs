@@ -14,7 +14,7 @@ fn product() -> PathBuf {
     path
 }
 
-/// Exit code, standard output and standard error.
+/// Returns the exit code, standard output and standard error.
 fn run(program: &Path, path: &Path, line: &str) -> (i32, String, String) {
     let output = Command::new(program).args(line.split(' ')).env("PATH", path).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -50,7 +50,7 @@ fn it_is_found_beside_the_real_file_then_on_the_path() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (link, alone) = (directory.path().join("link"), directory.path().join("cardume"));
     std::os::unix::fs::symlink(product(), &link).unwrap();
-    // Not a copy: a file that was just written can't be executed while another thread's child holds it open.
+    // Link instead of copying: a newly written file can't be executed while another thread's child holds it open.
     fs::hard_link(product(), &alone).unwrap();
 
     assert_eq!(run(&link, directory.path(), "sim disaster").0, 0);

@@ -1,8 +1,8 @@
-//! `cardume sim`, as it is typed.
+//! Tests of the `cardume sim` command.
 
 use std::process::Command;
 
-/// Within one process addresses and the keys of hash tables stay the same, so only two show that nothing depends on them.
+/// Addresses and hash keys are constant within a process, so it takes two to show that nothing depends on them.
 #[test]
 fn the_same_seed_gives_the_same_trace_in_two_processes() {
     let trace = |options: &str| {

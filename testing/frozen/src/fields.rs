@@ -1,4 +1,4 @@
-//! Finds fields without a sample. Writing a sample again does not show a new field that is left out while it is unset.
+//! Finds fields that have no sample. A round trip can't reveal a new field that is omitted while it is unset.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,12 +11,12 @@ use serde_json::{Error, Value};
 
 type Names = &'static [&'static str];
 
-/// For each field, with all fields of its struct: whether a sample has it.
+/// Whether a sample has each field, keyed by the field and all fields of its struct.
 type Seen = RefCell<BTreeMap<(&'static str, Names), bool>>;
 
-/// Every field of every struct and variant in the samples of `messages/NAME.jsonl` occurs in one of them.
+/// Asserts that every field of every struct and variant in `messages/NAME.jsonl` occurs in at least one sample.
 ///
-/// Does not look into untagged or internally tagged enums.
+/// Does not descend into untagged or internally tagged enums.
 pub fn assert_fields_have_samples<T: DeserializeOwned>(name: &str) {
     let seen = Seen::default();
     for (place, line) in crate::messages::samples(name) {
@@ -30,7 +30,7 @@ pub fn assert_fields_have_samples<T: DeserializeOwned>(name: &str) {
     );
 }
 
-/// Reads a JSON value, and notes the fields that are asked for.
+/// A deserializer for a JSON value that records which fields are requested.
 #[derive(Clone, Copy)]
 struct Reader<'a>(&'a Value, &'a Seen);
 
@@ -84,7 +84,7 @@ impl<'de> Deserializer<'de> for Reader<'de> {
     }
 }
 
-/// A key of an object, which JSON writes as text also where it is a number.
+/// An object key, which JSON writes as a string even if it is a number.
 struct Key<'a>(&'a str);
 
 impl<'de> IntoDeserializer<'de, Error> for Key<'de> {

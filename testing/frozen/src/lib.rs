@@ -1,6 +1,6 @@
-//! For tests only: reads the samples in `frozen/` and compares this build with them. See `frozen/README.md`.
+//! Test support: reads the samples in `frozen/` and compares this build with them. See `frozen/README.md`.
 //!
-//! This crate knows no type of the product. Every function panics where a sample is missing or the build differs.
+//! This crate depends on no type of the product. Every function panics if a sample is missing or the build differs.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "only tests call this")]
 
 mod fields;
@@ -20,12 +20,12 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../frozen")
 }
 
-/// The path of a sample of one level.
+/// Returns the path of a sample in one level.
 pub fn path(level: u32, name: &str) -> PathBuf {
     root().join(format!("level-{level}/{name}"))
 }
 
-/// The paths of a sample in every level that has it, oldest first. There is at least one.
+/// Returns the paths of a sample in every level that has it, oldest first. There is at least one.
 pub fn paths(name: &str) -> Vec<PathBuf> {
     let directories = fs::read_dir(root()).unwrap().map(|entry| entry.unwrap().file_name());
     let mut levels: Vec<u32> = directories.filter_map(|it| it.to_str()?.strip_prefix("level-")?.parse().ok()).collect();
@@ -35,28 +35,28 @@ pub fn paths(name: &str) -> Vec<PathBuf> {
     found
 }
 
-/// The content of a sample; decompressed if its name ends in `.gz`.
+/// Returns the content of a sample, decompressed if its name ends in `.gz`.
 pub fn bytes(path: &Path) -> Vec<u8> {
     let stored = fs::read(path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
     if is_compressed(path) { gzip("-d", &stored) } else { stored }
 }
 
-/// As [`bytes`], for text.
+/// Like [`bytes`], for text.
 pub fn text(path: &Path) -> String {
     String::from_utf8(bytes(path)).unwrap()
 }
 
-/// The content of a sample that is one JSON value.
+/// Parses a sample that is one JSON value.
 pub fn json(path: &Path) -> serde_json::Value {
     serde_json::from_slice(&bytes(path)).unwrap_or_else(|error| panic!("{} is not JSON: {error}", path.display()))
 }
 
-/// Bytes in hexadecimal.
+/// Encodes bytes as hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     data_encoding::HEXLOWER.encode(bytes)
 }
 
-/// The reverse of [`hex`].
+/// Decodes the output of [`hex`].
 pub fn unhex(hex: &str) -> Vec<u8> {
     data_encoding::HEXLOWER.decode(hex.as_bytes()).unwrap()
 }
@@ -74,20 +74,20 @@ pub fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Where a new sample is to be written: only if `CARDUME_FREEZE` names a level, and that level lacks the sample.
+/// Returns the path for a new sample, if `CARDUME_FREEZE` names a level that lacks it.
 pub fn to_freeze(name: &str) -> Option<PathBuf> {
     let level = std::env::var("CARDUME_FREEZE").ok()?.parse().expect("CARDUME_FREEZE is a number");
     Some(path(level, name)).filter(|path| !path.exists())
 }
 
-/// As [`to_freeze`], for a sample that is made from the file `NAME.draft` beside it; with the text of that file.
+/// Like [`to_freeze`], for a sample that is generated from `NAME.draft` next to it. Also returns the draft's text.
 pub fn draft(name: &str) -> Option<(PathBuf, String)> {
     let path = to_freeze(name)?;
     let draft = fs::read_to_string(format!("{}.draft", path.display())).ok()?;
     Some((path, draft))
 }
 
-/// Writes a new sample; compressed if its name ends in `.gz`. Never overwrites one.
+/// Writes a new sample, compressed if its name ends in `.gz`. Never overwrites one.
 pub fn write(path: &Path, content: impl AsRef<[u8]>) {
     let content = if is_compressed(path) { gzip("-9n", content.as_ref()) } else { content.as_ref().to_vec() };
     fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -1,11 +1,11 @@
-//! Listings of what a build offers: one JSON value in a file.
+//! Listings of a build's interface, each one JSON value in a file.
 
 use serde_json::{Map, Value};
 
-/// Longest value that is written on one line.
+/// The longest value that is written on one line.
 const LINE_WIDTH: usize = 200;
 
-/// This build offers everything that any level lists, and may offer more. See [`missing`].
+/// Asserts that this build offers at least everything that any level lists. See [`missing`].
 pub fn assert_listing_is_kept(name: &str, current: &Value) {
     freeze(name, current);
     for path in crate::paths(name) {
@@ -14,7 +14,7 @@ pub fn assert_listing_is_kept(name: &str, current: &Value) {
     }
 }
 
-/// At this level the build has exactly what is listed.
+/// Asserts that this build offers exactly what the given level lists.
 pub fn assert_listing_is_unchanged(level: u32, name: &str, current: &Value) {
     let path = crate::path(level, name);
     if crate::to_freeze(name).as_ref() == Some(&path) {
@@ -30,8 +30,8 @@ pub fn assert_listing_is_unchanged(level: u32, name: &str, current: &Value) {
     );
 }
 
-/// What `current` lacks of `frozen`. Objects may gain keys, arrays are sets that may gain items, a frozen null stands for
-/// any value, and other values must be equal.
+/// Returns the parts of `frozen` that `current` lacks. Objects may gain keys, arrays are sets that may gain items, a
+/// frozen null matches any value, and other values must be equal.
 pub fn missing(frozen: &Value, current: &Value) -> Vec<String> {
     match (frozen, current) {
         (Value::Object(frozen), Value::Object(current)) => {
@@ -50,7 +50,7 @@ pub fn missing(frozen: &Value, current: &Value) -> Vec<String> {
     }
 }
 
-/// The keys and types of a value, without its data. The objects in an array are merged into one.
+/// Returns the keys and types of a value, without its data. The objects in an array are merged into one.
 pub fn shape(value: &Value) -> Value {
     match value {
         Value::Null => Value::Null,
@@ -91,7 +91,7 @@ fn freeze(name: &str, current: &Value) {
     }
 }
 
-/// JSON with short values on one line.
+/// Formats JSON with short values on one line.
 fn laid_out(value: &Value, indent: &str) -> String {
     let (line, deeper) = (value.to_string(), format!("{indent} "));
     let lines = |items: Vec<String>| format!("\n{deeper}{}\n{indent}", items.join(&format!(",\n{deeper}")));

@@ -1,4 +1,4 @@
-//! Messages and records in JSON: `messages/NAME.jsonl` has one value of a type on each line.
+//! JSON messages and records: each line of `messages/NAME.jsonl` is one value of a type.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,19 +6,19 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// Every sample is read and written again as the same JSON, and every variant of every enum in `T` has a sample.
+/// Asserts that every sample round-trips to the same JSON, and that every variant of every enum in `T` has a sample.
 ///
-/// Variants are not looked for below the keys in `sampled_elsewhere`.
+/// Variants below the keys in `sampled_elsewhere` are not checked.
 pub fn assert_messages<T: Serialize + DeserializeOwned>(name: &str, sampled_elsewhere: &[&str]) {
     assert_all::<T>(name, sampled_elsewhere, |frozen, written| frozen == written);
 }
 
-/// As [`assert_messages`], for what only clients read: a later build may add keys.
+/// Like [`assert_messages`], for types that only clients read, to which a later build may add keys.
 pub fn assert_replies<T: Serialize + DeserializeOwned>(name: &str, sampled_elsewhere: &[&str]) {
     assert_all::<T>(name, sampled_elsewhere, is_part_of);
 }
 
-/// The samples of all levels, each with its file and line.
+/// Returns the samples of all levels, each with its file and line.
 pub(crate) fn samples(name: &str) -> Vec<(String, String)> {
     let mut samples = Vec::new();
     for path in crate::paths(&file(name)) {
@@ -43,14 +43,14 @@ fn assert_all<T: Serialize + DeserializeOwned>(name: &str, skipped: &[&str], agr
     if let Some((path, draft)) = crate::draft(&file(name)) {
         crate::write(&path, draft.lines().map(|line| rewritten::<T>(name, line) + "\n").collect::<String>());
     }
-    // For each enum, known by its list of variants, those that occur.
+    // The variants that occur, keyed by each enum's list of variants.
     let mut enums: BTreeMap<Vec<String>, BTreeSet<String>> = BTreeMap::new();
     for (place, line) in samples(name) {
         let written = rewritten::<T>(&place, &line);
         let frozen: Value = serde_json::from_str(&line).unwrap();
         let agrees = agree(&frozen, &serde_json::from_str(&written).unwrap());
         assert!(agrees, "{place} is written differently\nfrozen:  {line}\nwritten: {written}");
-        // Serde lists the variants of an enum when it meets an unknown one.
+        // Serde's error for an unknown variant lists all variants of the enum.
         for (word, changed) in with_unknown_word(&frozen, skipped) {
             let error = serde_json::from_str::<T>(&changed.to_string()).err().map(|error| error.to_string());
             if let Some(known) = error.as_ref().and_then(|error| error.strip_prefix("unknown variant `?`")) {
@@ -68,7 +68,7 @@ fn assert_all<T: Serialize + DeserializeOwned>(name: &str, skipped: &[&str], agr
     );
 }
 
-/// Each string and each key in the value, with a copy of the value that has `?` in its place.
+/// Returns each string and key in the value, with a copy of the value in which it is replaced by `?`.
 fn with_unknown_word(value: &Value, skipped: &[&str]) -> Vec<(String, Value)> {
     let mut found = Vec::new();
     match value {

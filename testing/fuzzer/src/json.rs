@@ -1,11 +1,11 @@
-//! The mutation of JSON values: deep, wide, huge, of the wrong type, or with parts of other samples.
+//! Mutates JSON values by making them deep, wide, huge or of the wrong type, or by splicing in parts of other samples.
 
 use serde_json::{Map, Value, json};
 
 use crate::Mutator;
 use crate::mutator::EDGE_NUMBERS;
 
-/// Valid values, and the keys and parts in them.
+/// Valid values, with the keys and members that occur in them.
 #[derive(Debug)]
 pub struct Corpus {
     /// The values.
@@ -14,7 +14,7 @@ pub struct Corpus {
 }
 
 impl Corpus {
-    /// Of at least one sample.
+    /// Builds a corpus from at least one sample.
     pub fn new(samples: Vec<Value>) -> Self {
         let mut members = vec![("key".to_owned(), Value::Null)];
         let mut open: Vec<&Value> = samples.iter().collect();
@@ -28,7 +28,7 @@ impl Corpus {
         Self { samples, members }
     }
 
-    /// The samples of `frozen/level-*/messages/NAME.jsonl`.
+    /// Loads the samples in `frozen/level-*/messages/NAME.jsonl`.
     pub fn frozen(name: &str) -> Self {
         let text: String =
             frozen::paths(&format!("messages/{name}.jsonl")).iter().map(|path| frozen::text(path)).collect();
@@ -37,21 +37,21 @@ impl Corpus {
 }
 
 impl Mutator {
-    /// Changes one place in a value, or a few.
+    /// Mutates one or a few places in a value.
     pub fn mutate(&mut self, value: &mut Value, corpus: &Corpus) {
         loop {
             let mut index = self.below(count(value));
             let place = nth(value, &mut index).unwrap();
             let has_grown = self.once_in(4);
             *place = if has_grown { self.grown(place.take()) } else { self.changed(place.take(), corpus) };
-            // Growth comes last: two of them would multiply.
+            // Stop after growth, because two growth steps would multiply.
             if has_grown || !self.once_in(3) {
                 return;
             }
         }
     }
 
-    /// A mutated sample as text; sometimes with broken syntax.
+    /// Returns a mutated sample as text, sometimes with invalid syntax.
     pub fn json(&mut self, corpus: &Corpus) -> String {
         let mut value = self.pick(&corpus.samples).clone();
         if self.once_in(10) {
@@ -61,12 +61,12 @@ impl Mutator {
         value.to_string()
     }
 
-    /// Deep, or wide, or long.
+    /// Makes a value deeper, wider or longer.
     fn grown(&mut self, value: Value) -> Value {
         let times = self.repetitions(value.to_string().len() + 1);
         match value {
             _ if self.once_in(3) => {
-                // serde_json reads 127 levels, so the most harm is done just below.
+                // serde_json accepts 127 levels, so depths near that are the most dangerous.
                 let depth = if self.once_in(2) { 110 + self.below(20) } else { 1 + self.below(40) };
                 let wrap = *self.pick::<fn(Value) -> Value>(&[
                     |inner| Value::Array(vec![inner]),
@@ -127,7 +127,7 @@ impl Mutator {
     }
 }
 
-/// The value and all values in it.
+/// Counts the value and all values nested in it.
 fn count(value: &Value) -> usize {
     1 + match value {
         Value::Array(items) => items.iter().map(count).sum(),
@@ -136,7 +136,7 @@ fn count(value: &Value) -> usize {
     }
 }
 
-/// The one of those that has this index, in the order of their text.
+/// Returns the nested value with this index, in document order.
 fn nth<'a>(value: &'a mut Value, index: &mut usize) -> Option<&'a mut Value> {
     if *index == 0 {
         return Some(value);

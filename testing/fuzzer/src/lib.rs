@@ -1,7 +1,8 @@
-//! For tests only: seeded mutation of valid input, run under a cap on memory and time. See `docs/internals/testing.md`.
+//! Test support: seeded mutation of valid input, run under limits on memory and time. See `docs/internals/testing.md`.
 //!
-//! A fuzz test is a function that takes a [`Fuzzer`], and is registered with [`tests!`]. It fails if a case panics, holds more
-//! than [`MEMORY_CAP`] or hangs. This crate knows no type of the product. It replaces the allocator of the test binary.
+//! A fuzz test is a function that takes a [`Fuzzer`] and is registered with [`tests!`]. It fails if a case panics,
+//! hangs or allocates more than [`MEMORY_CAP`]. This crate depends on no type of the product. It replaces the allocator
+//! of the test binary.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "only tests call this")]
 
 mod json;
@@ -14,7 +15,7 @@ pub use meter::most_held;
 pub use mutator::Mutator;
 pub use run::{Fuzzer, MEMORY_CAP};
 
-/// Makes two tests of each function: `NAME::fuzz` for `make test`, and `NAME::long::fuzz` for `make test-long`.
+/// Defines two tests for each function: `NAME::fuzz` for `make test`, and `NAME::long::fuzz` for `make test-long`.
 #[macro_export]
 macro_rules! tests {
     ($($name:ident),+ $(,)?) => {$(
@@ -34,7 +35,7 @@ macro_rules! tests {
     )+};
 }
 
-/// The seed in `CARDUME_TEST_SEED`, or 1.
+/// Returns the seed in `CARDUME_TEST_SEED`, or 1.
 pub fn seed() -> u64 {
     std::env::var("CARDUME_TEST_SEED").map_or(1, |seed| seed.parse().expect("a number as the seed"))
 }

@@ -1,11 +1,11 @@
-//! An allocator that knows how much memory a thread holds.
+//! An allocator that tracks the memory of each thread.
 #![allow(unsafe_code, reason = "the trait of allocators is unsafe")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::ptr;
 
-/// While a thread is measured, an allocation beyond this fails. That aborts the test before it harms the machine.
+/// While a thread is measured, allocations beyond this fail, which aborts the test before it exhausts the host.
 const ABORT_AT: isize = 1 << 30;
 
 #[global_allocator]
@@ -14,13 +14,13 @@ static METER: Meter = Meter;
 struct Meter;
 
 thread_local! {
-    /// Allocated less freed by this thread, in bytes.
+    /// The bytes allocated minus the bytes freed by this thread.
     static HELD: Cell<isize> = const { Cell::new(0) };
     static MOST: Cell<isize> = const { Cell::new(0) };
     static CEILING: Cell<isize> = const { Cell::new(isize::MAX) };
 }
 
-/// The most bytes that this thread held at one time while it ran something, beyond those from before. Calls may nest.
+/// Returns the peak of the additional bytes that this thread holds while `run` runs. Calls may be nested.
 pub fn most_held(run: impl FnOnce()) -> usize {
     let before = HELD.get();
     let (outer_most, outer_ceiling) = (MOST.replace(before), CEILING.replace(before + ABORT_AT));
@@ -29,7 +29,7 @@ pub fn most_held(run: impl FnOnce()) -> usize {
     (MOST.replace(MOST.get().max(outer_most)) - before) as usize
 }
 
-/// Counts a change, and returns whether it is allowed.
+/// Accounts for a change and returns whether it is allowed.
 fn count(change: isize) -> bool {
     let held = HELD.get().saturating_add(change);
     if change > 0 && held > CEILING.get() {
@@ -40,11 +40,11 @@ fn count(change: isize) -> bool {
     true
 }
 
-// SAFETY: every call fails with a null pointer, or goes on to the system's allocator with the arguments that it came with.
-// Counting neither allocates nor panics: the cells need no initialisation and no destructor.
+// SAFETY: every call either returns a null pointer or is forwarded to the system allocator with unchanged arguments.
+// Accounting neither allocates nor panics, because the cells need no initialisation or destructor.
 unsafe impl GlobalAlloc for Meter {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promises are those that this needs.
+        // SAFETY: the caller upholds the same contract.
         if count(layout.size() as isize) { unsafe { System.alloc(layout) } } else { ptr::null_mut() }
     }
 

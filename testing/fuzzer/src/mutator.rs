@@ -1,9 +1,9 @@
-//! Seeded choices, and the mutation of bytes and of text.
+//! Seeded random choices, and the mutation of bytes and text.
 
-/// Bytes at which lengths and offsets go wrong.
+/// Byte patterns that tend to break lengths and offsets.
 const EDGE_BYTES: [&[u8]; 8] = [&[0], &[0xff], &[0; 4], &[0; 8], &[0xff; 4], &[0xff; 8], &[0x7f], &[0x80]];
 
-/// Numbers at which conversions and arithmetic go wrong. Each is valid JSON.
+/// Numbers that tend to break conversions and arithmetic. Each is valid JSON.
 pub(crate) const EDGE_NUMBERS: [&str; 20] = [
     "0",
     "1",
@@ -27,56 +27,57 @@ pub(crate) const EDGE_NUMBERS: [&str; 20] = [
     "18446744073709551616",
 ];
 
-/// Text that has a meaning to some parser, or whose bytes and characters differ in number.
+/// Strings that are special to some parser, or that have multi-byte characters.
 const EDGE_TEXTS: [&str; 26] = [
     "", " ", "\n", "\r\n", "\0", "\"", "'", "\\", ",", ":", "=", "-", "+", ".", "(", ")", "[", "{", "%", "*", "é", "İ",
     "𝄞", "\u{202e}", "NaN", "inf",
 ];
 
-/// Makes choices and mutations that are the same for the same seed.
+/// A source of choices and mutations that is determined by its seed.
 #[derive(Debug)]
 pub struct Mutator {
     rng: seeded::Rng,
-    /// About the most bytes that one mutation adds.
+    /// The approximate maximum of bytes that one mutation adds.
     pub growth: usize,
 }
 
 impl Mutator {
-    /// The choices of a seed.
+    /// Creates a mutator from a seed.
     pub fn new(seed: u64) -> Self {
         Self { rng: seeded::Rng::new(seed), growth: 128 << 10 }
     }
 
-    /// The next number (SplitMix64).
+    /// Returns the next number (SplitMix64).
     pub fn number(&mut self) -> u64 {
         self.rng.next_u64()
     }
 
-    /// A number below `end`, which is not 0.
+    /// Returns a number below `end`, which must not be 0.
     pub fn below(&mut self, end: usize) -> usize {
         (self.number() % end as u64) as usize
     }
 
-    /// True once in so many times.
+    /// Returns true with a probability of one in `times`.
     pub fn once_in(&mut self, times: usize) -> bool {
         self.below(times) == 0
     }
 
-    /// One of several things.
+    /// Picks one element.
     pub fn pick<'a, T>(&mut self, of: &'a [T]) -> &'a T {
         &of[self.below(of.len())]
     }
 
-    /// How often to repeat something of `size` bytes: each order of magnitude up to [`Self::growth`] is as likely.
+    /// Returns a repetition count for something of `size` bytes. Each order of magnitude up to [`Self::growth`] is
+    /// equally likely.
     pub fn repetitions(&mut self, size: usize) -> usize {
         (self.growth >> self.below(self.growth.ilog2() as usize)) / size.max(1) + 2
     }
 
-    /// A sample with a few places overwritten, some of them with more or fewer bytes than were there.
+    /// Returns a sample with a few ranges overwritten, some with a change of length.
     pub fn bytes(&mut self, samples: &[Vec<u8>]) -> Vec<u8> {
         let mut bytes = self.pick(samples).clone();
         for _ in 0..=self.below(3) {
-            // Mostly not in zeroes, of which all padding is.
+            // Prefer non-zero bytes, to avoid wasting mutations on padding.
             let content: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
             let anywhere = self.once_in(5) || content.is_empty();
             let at = if anywhere { self.below(bytes.len() + 1) } else { *self.pick(&content) };
@@ -90,20 +91,20 @@ impl Mutator {
         bytes
     }
 
-    /// As [`Self::bytes`], mostly after `seal` has corrected checksums and lengths.
+    /// Like [`Self::bytes`], but usually lets `seal` correct checksums and lengths afterwards.
     pub fn sealed(&mut self, samples: &[Vec<u8>], seal: fn(Vec<u8>) -> Vec<u8>) -> Vec<u8> {
         let bytes = self.bytes(samples);
         if self.once_in(5) { bytes } else { seal(bytes) }
     }
 
-    /// Several messages, one after the other. Most are intact, so that what follows a mutated one is reached.
+    /// Returns a sequence of messages. Most are intact, so that the parser gets past the earlier ones.
     pub fn messages(&mut self, samples: &[Vec<u8>], count: usize) -> Vec<u8> {
         (0..count)
             .flat_map(|_| if self.once_in(4) { self.bytes(samples) } else { self.pick(samples).clone() })
             .collect()
     }
 
-    /// A sample with a few of its tokens replaced, removed or repeated.
+    /// Returns a sample with a few tokens replaced, removed or repeated.
     pub fn text(&mut self, samples: &[impl AsRef<str>]) -> String {
         let mut parts = tokens(self.pick(samples).as_ref());
         for _ in 0..=self.below(3) {
@@ -133,7 +134,7 @@ impl Mutator {
     }
 }
 
-/// Runs of digits, runs of letters, and each other character. There is at least one.
+/// Splits a text into runs of digits, runs of letters and single other characters. There is at least one token.
 fn tokens(text: &str) -> Vec<String> {
     let chars: Vec<char> = text.chars().collect();
     let joins = |a: &char, b: &char| (a.is_numeric() && b.is_numeric()) || (a.is_alphabetic() && b.is_alphabetic());

@@ -1,4 +1,4 @@
-//! Runs cases under the caps, and reports what went wrong.
+//! Runs cases under the memory and time limits, and reports failures.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,20 +13,20 @@ use serde::de::DeserializeOwned;
 
 use crate::{Corpus, Mutator, most_held, seed};
 
-/// Bytes that one case may hold. Its input has at most a few hundred KiB.
+/// The bytes that one case may hold. Its input is at most a few hundred KiB.
 pub const MEMORY_CAP: usize = 64 << 20;
 
-/// A case that takes this long hangs. It is no measure of speed: most take less than a millisecond.
+/// A case that takes this long counts as hung. This is not a speed test: most take less than a millisecond.
 const CASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 thread_local! {
-    /// The place and the message of the first panic in the current case. `None` outside of a case.
+    /// The location and message of the first panic in the current case. `None` outside a case.
     static PANIC: RefCell<Option<Option<(String, String)>>> = const { RefCell::new(None) };
-    /// The beginning of the current case's input.
+    /// The start of the current case's input.
     static INPUT: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// How many cases a test runs.
+/// A fuzz test runner, with its number of cases.
 #[derive(Clone, Copy, Debug)]
 pub struct Fuzzer(usize);
 
@@ -36,14 +36,14 @@ impl Fuzzer {
     /// For `make test-long`.
     pub const LONG: Self = Self(3000);
 
-    /// With more cases, for a parser that is quick.
+    /// Multiplies the number of cases, for a fast parser.
     #[must_use]
     pub fn times(self, factor: usize) -> Self {
         Self(self.0 * factor)
     }
 
-    /// Runs the cases, and then fails with the first one for each place that panicked. A panic that was caught, as in a
-    /// task, counts too. Only this thread's panics and memory are seen.
+    /// Runs all cases, then fails with the first case for each location that panicked. A caught panic, as in a task,
+    /// counts too. Only this thread's panics and memory are observed.
     #[track_caller]
     pub fn cases(self, mut case: impl FnMut(&mut Mutator)) {
         record_panics();
@@ -65,8 +65,8 @@ impl Fuzzer {
         assert!(report.is_empty(), "with CARDUME_TEST_SEED={}:\n{}", seed(), report.join("\n"));
     }
 
-    /// Gives `parse` what `make` makes. `parse` returns whether it took the input for valid; it has to do so at times, or
-    /// the cases end at its first check.
+    /// Passes each input from `make` to `parse`, which returns whether it accepted the input. At least one must be
+    /// accepted, or all cases would have stopped at the first check.
     #[track_caller]
     pub fn inputs<T: AsRef<[u8]>>(self, mut make: impl FnMut(&mut Mutator) -> T, mut parse: impl FnMut(&T) -> bool) {
         let mut accepted = 0;
@@ -78,7 +78,7 @@ impl Fuzzer {
         assert!(accepted > 0, "none of {} inputs was accepted", self.0);
     }
 
-    /// As [`Self::inputs`], with valid texts and their mutations.
+    /// Like [`Self::inputs`], with valid texts and their mutations.
     #[track_caller]
     pub fn text(self, samples: &[impl AsRef<str>], mut parse: impl FnMut(&str) -> bool) {
         for sample in samples.iter().map(AsRef::as_ref) {
@@ -91,7 +91,7 @@ impl Fuzzer {
         self.inputs(make, |text| parse(text));
     }
 
-    /// As [`Self::inputs`], with the mutations of JSON values.
+    /// Like [`Self::inputs`], with mutated JSON values.
     #[track_caller]
     pub fn json(self, corpus: &Corpus, mut parse: impl FnMut(&str) -> bool) {
         let make = |mutator: &mut Mutator| match mutator.once_in(50) {
@@ -101,7 +101,7 @@ impl Fuzzer {
         self.inputs(make, |text| parse(text));
     }
 
-    /// Whatever is read as a `T` is written as something that is read again, and then written the same.
+    /// Checks that any accepted `T` serializes to JSON that is accepted again and serializes identically.
     #[track_caller]
     pub fn round_trip<T: Serialize + DeserializeOwned>(self, corpus: &Corpus) {
         self.json(corpus, |text| {
@@ -113,7 +113,7 @@ impl Fuzzer {
         });
     }
 
-    /// [`Self::round_trip`] with the frozen samples of a message.
+    /// Runs [`Self::round_trip`] on the frozen samples of a message.
     #[track_caller]
     pub fn messages<T: Serialize + DeserializeOwned>(self, name: &str) {
         self.round_trip::<T>(&Corpus::frozen(name));
@@ -139,7 +139,7 @@ fn record_panics() {
     });
 }
 
-/// Is sent the number of each case as it begins, and ends the process if one hangs.
+/// Starts a thread that receives the number of each case and aborts the process if one hangs.
 fn watchdog() -> mpsc::Sender<usize> {
     let (progress, cases) = mpsc::channel();
     std::thread::spawn(move || {
@@ -149,7 +149,7 @@ fn watchdog() -> mpsc::Sender<usize> {
                 Ok(number) => current = number,
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {
-                    // Not `eprintln!`, whose output the test harness holds back.
+                    // Not `eprintln!`, whose output the test harness captures.
                     let _ = writeln!(std::io::stderr(), "case {current} did not end within {CASE_TIMEOUT:?}");
                     std::process::abort();
                 }

@@ -1,5 +1,5 @@
-//! The lab's commands as a program of their own: `labtool up`, `labtool exec node01 -- ip address`. The tests of
-//! the lab use it in the place of the real binary.
+//! The lab's commands as a standalone program: `labtool up`, `labtool exec node01 -- ip address`. The lab's own tests
+//! use it in place of the real binary.
 
 use std::ffi::OsString;
 use std::process::ExitCode;

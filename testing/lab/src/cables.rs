@@ -1,4 +1,4 @@
-//! The switch and the cables to it: how a node comes into the network, and how it falls out of it.
+//! The switch and the links to it: connecting members and injecting link faults.
 
 use std::fmt;
 use std::process::Command;
@@ -14,33 +14,32 @@ use crate::process::Process;
 use crate::record::{Member, Role};
 use crate::relay::{self, Way};
 
-/// Which of a node's two cables.
+/// Selects one or both of a node's links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cable {
-    /// The public network, 10.0.0.0/24: users, guests, the cluster's address.
+    /// The public network, 10.0.0.0/24: clients, guests and the master IP.
     Public,
     /// The replication network, 10.1.0.0/24.
     Replication,
-    /// Both at once.
+    /// Both links.
     Both,
 }
 
-/// What is wrong with a cable. "Out" and "in" are seen from the node.
+/// A link fault. "Out" and "in" are relative to the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cut {
-    /// Unplugged: both ends see that there is no carrier.
+    /// Unplugged: both ends lose carrier.
     Both,
-    /// What the node sends is lost; it still hears the others. Nobody sees a loss of carrier.
+    /// Outgoing frames are dropped, without loss of carrier.
     Out,
-    /// What is sent to the node is lost; the others still hear it. Nobody sees a loss of carrier.
+    /// Incoming frames are dropped, without loss of carrier.
     In,
-    /// Of a hundred frames so many are lost, in each direction, at random.
+    /// This percentage of frames is dropped at random in each direction.
     Loses(u8),
-    /// It is long: each frame comes so many milliseconds later, in each direction.
+    /// Each frame is delayed by this many milliseconds in each direction.
     Long(u16),
-    /// It is narrow: 2 Mbit/s towards the node. What waits for its turn comes up to 300 ms late, what would wait longer is
-    /// lost.
+    /// Traffic to the node is limited to 2 Mbit/s. Frames queue for up to 300 ms and are dropped beyond that.
     Narrow,
 }
 
@@ -66,16 +65,16 @@ impl Cable {
     }
 }
 
-/// A filter of `cls_bpf` that loses every frame: "return 2", where 2 is `TC_ACT_SHOT`.
+/// A `cls_bpf` program that drops every frame: "return 2", where 2 is `TC_ACT_SHOT`.
 const ALL: &str = "1,6 0 0 2";
 
-/// What a narrow cable is to the kernel. The bucket has room for a few frames.
+/// The qdisc of a rate-limited link. The bucket holds a few frames.
 const NARROW: [&str; 7] = ["tbf", "rate", "2mbit", "burst", "16k", "latency", "300ms"];
 
 const LAN: &str = "lan0";
 const REPLICATION: &str = "rep0";
 
-/// The names of a member's ports on the switch.
+/// Returns the name of a member's switch port on the public network.
 fn lan_port(member: &str) -> String {
     format!("{member}-lan")
 }
@@ -83,16 +82,16 @@ fn replication_port(member: &str) -> String {
     format!("{member}-rep")
 }
 
-/// Opens the network namespace of a process that may have ended meanwhile.
+/// Opens the network namespace of a process that may have exited.
 pub(crate) fn namespace(name: &str, process: Option<Process>) -> Result<NetNs, Error> {
     let gone = || Error::NotRunning(name.to_owned());
     let process = process.filter(|p| p.is_alive()).ok_or_else(gone)?;
     let namespace = NetNs::of_process(process.pid).map_err(Error::network("find", name))?;
-    // Now that it is open it is the right one, if the process is still the one that we mean.
+    // Check again after opening, in case the PID was reused.
     if process.is_alive() { Ok(namespace) } else { Err(gone()) }
 }
 
-/// Gives the switch its two bridges.
+/// Creates the switch's two bridges.
 pub(crate) fn build_switch(switch: &NetNs) -> Result<(), Error> {
     switch
         .configure(|net| async move {
@@ -102,7 +101,7 @@ pub(crate) fn build_switch(switch: &NetNs) -> Result<(), Error> {
         .map_err(Error::network("build", layout::SWITCH))
 }
 
-/// Plugs a member's fresh namespace into the switch and gives it its addresses. A cut of its cables stays.
+/// Connects a member's new namespace to the switch, assigns its addresses and reapplies its link faults.
 pub(crate) fn connect(switch: &NetNs, member: &Member, inside: &NetNs) -> Result<(), Error> {
     let Some(public) = member.address else {
         return Ok(());
@@ -130,14 +129,14 @@ pub(crate) fn connect(switch: &NetNs, member: &Member, inside: &NetNs) -> Result
         link::set_up(&net, "lo").await?;
         link::set_up(&net, end).await?;
         if member.machine.is_some() {
-            // The machine in it has the addresses.
+            // The emulated machine inside the namespace holds the addresses.
             link::set_up(&net, "rep").await
         } else if node {
             bridge::create(&net, "br0", Some(layout::mac(public))).await?;
             bridge::attach(&net, "br0", end).await?;
             address::add(&net, "br0", public, 24).await?;
             let replication = layout::replication(public);
-            // A machine that is started again has the same cards: others need not ask for its address again.
+            // Keep the MAC address across restarts, so that the peers' ARP caches stay valid.
             link::set_mac(&net, "rep", layout::mac(replication)).await?;
             link::set_up(&net, "rep").await?;
             address::add(&net, "rep", replication, 24).await
@@ -152,8 +151,8 @@ pub(crate) fn connect(switch: &NetNs, member: &Member, inside: &NetNs) -> Result
     apply(switch, &member.name, member.public, member.replication)
 }
 
-/// Takes a member's cables away, as far as they exist. A namespace goes some time after its last process; its
-/// cables have to go at once, so that others notice and new ones can have their names.
+/// Deletes a member's links, if they exist. The kernel destroys a namespace some time after its last process exits, but
+/// the links must go at once, so that peers notice and the names can be reused.
 pub(crate) fn unplug(switch: &NetNs, member: &str) -> Result<(), Error> {
     switch
         .configure(|net| async move {
@@ -168,7 +167,7 @@ pub(crate) fn unplug(switch: &NetNs, member: &str) -> Result<(), Error> {
         .map_err(Error::network("disconnect", member))
 }
 
-/// Brings both cables of a member into the state that they are to have, whatever state they are in.
+/// Sets the faults of both links of a member, whatever their current state.
 pub(crate) fn apply(switch: &NetNs, member: &str, public: Option<Cut>, replication: Option<Cut>) -> Result<(), Error> {
     for (port, cut, bridge) in [(lan_port(member), public, LAN), (replication_port(member), replication, REPLICATION)] {
         let there = switch
@@ -178,7 +177,7 @@ pub(crate) fn apply(switch: &NetNs, member: &str, public: Option<Cut>, replicati
                     if !link::exists(&net, port).await? {
                         return Ok(false);
                     }
-                    // It may have been long; where it is to be, a relay lays it anew.
+                    // Remove any delay relay. The caller restarts it if it is still needed.
                     for part in relay::parts(port) {
                         link::delete(&net, &part).await?;
                     }
@@ -192,7 +191,7 @@ pub(crate) fn apply(switch: &NetNs, member: &str, public: Option<Cut>, replicati
             })
             .map_err(Error::network("change", member))?;
         if there {
-            // `clsact` holds filters for both directions; without it, and a queue, the port is as it was born.
+            // Reset the port: remove the filters of both directions (`clsact`) and the rate limit.
             let there = tc(switch, &["qdisc", "show", "dev", &port])?;
             if there.contains("clsact") {
                 tc(switch, &["qdisc", "del", "dev", &port, "clsact"])?;
@@ -200,7 +199,7 @@ pub(crate) fn apply(switch: &NetNs, member: &str, public: Option<Cut>, replicati
             if there.contains("qdisc tbf") {
                 tc(switch, &["qdisc", "del", "dev", &port, "root"])?;
             }
-            // The port belongs to the switch: what comes in there is what the node sends out.
+            // The port belongs to the switch, so its ingress is the node's outgoing traffic.
             match cut {
                 Some(Cut::Out) => lose(switch, &port, &["ingress"], ALL)?,
                 Some(Cut::In) => lose(switch, &port, &["egress"], ALL)?,
@@ -215,7 +214,7 @@ pub(crate) fn apply(switch: &NetNs, member: &str, public: Option<Cut>, replicati
     Ok(())
 }
 
-/// The cables of a member that are long.
+/// Returns the member's links that have a delay.
 pub(crate) fn long(member: &Member) -> Vec<Way> {
     let cables = [
         (lan_port(&member.name), LAN, member.public),
@@ -228,7 +227,7 @@ pub(crate) fn long(member: &Member) -> Vec<Way> {
     long.collect()
 }
 
-/// Loses the frames that a program chooses, in these directions. It needs nothing of the kernel but `cls_bpf`.
+/// Drops the frames that a BPF program selects, in the given directions. Needs only `cls_bpf` in the kernel.
 fn lose(switch: &NetNs, port: &str, directions: &[&str], program: &str) -> Result<(), Error> {
     tc(switch, &["qdisc", "add", "dev", port, "clsact"])?;
     for direction in directions {
@@ -237,8 +236,8 @@ fn lose(switch: &NetNs, port: &str, directions: &[&str], program: &str) -> Resul
     Ok(())
 }
 
-/// A filter of `cls_bpf` that loses so many of a hundred frames: "load a random number; if it is greater or equal, return 0,
-/// which lets the frame pass; else return 2".
+/// Returns a `cls_bpf` program that drops `percent` % of frames: "load a random number; if it is at least the bound,
+/// return 0 (pass), else return 2 (drop)".
 fn some(percent: u8) -> String {
     // SKF_AD_OFF + SKF_AD_RANDOM.
     const RANDOM: u32 = 0xffff_f000 + 56;
@@ -246,7 +245,7 @@ fn some(percent: u8) -> String {
     format!("4,32 0 0 {RANDOM},53 0 1 {bound},6 0 0 0,6 0 0 2")
 }
 
-/// Runs `tc` (iproute2) in the switch.
+/// Runs `tc` (iproute2) in the switch's namespace.
 fn tc(switch: &NetNs, args: &[&str]) -> Result<String, Error> {
     let failed = |message: String| Error::Program { command: format!("tc {}", args.join(" ")), message };
     let output = switch

@@ -1,4 +1,4 @@
-//! `cardume lab …`.
+//! The `cardume lab` command.
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -15,7 +15,7 @@ use crate::thesis::{self, ThesisArgs};
 use crate::torture::{self, TortureArgs};
 use crate::{Cable, Config, Cut, DiskFault, DiskFaults, Emulated, Error, Forward, Guests, Lab, Part, sys};
 
-/// A whole cluster on this machine, in network namespaces.
+/// Run a complete cluster on this machine, in network namespaces.
 #[derive(Debug, Args)]
 pub struct LabArgs {
     /// The lab's directory [default: $CARDUME_LAB_DIR, else /var/tmp/cardume-lab]
@@ -27,30 +27,30 @@ pub struct LabArgs {
 
 #[derive(Debug, Subcommand)]
 enum LabCommand {
-    /// Bring up a lab
+    /// Start a lab
     Up {
-        /// How many nodes
+        /// Number of nodes
         #[arg(long, default_value_t = 2)]
         count: u8,
-        /// Without the witness
+        /// Do not start a witness
         #[arg(long)]
         no_witness: bool,
-        /// With disks that can have faults, and lose what was not synced when a node is killed
+        /// Enable disk fault injection; a killed node then loses its unsynced writes
         #[arg(long)]
         faulty_disks: bool,
-        /// What the nodes are
+        /// Type of the nodes
         #[arg(long, value_enum, default_value_t = Nodes::Namespaces)]
         nodes: Nodes,
-        /// The emulated nodes run Xen
+        /// Run Xen on the emulated nodes
         #[arg(long)]
         xen: bool,
-        /// Install this Debian package on the emulated nodes, instead of running this very program there
+        /// Install this Debian package on the emulated nodes instead of using the local binary
         #[arg(long, value_name = "FILE")]
         package: Option<PathBuf>,
     },
-    /// Build what emulated nodes boot, if it is not there yet; 'up' does it too
+    /// Build the boot image for emulated nodes if it is missing ('up' also does this)
     Image,
-    /// List the lab's nodes and how they are
+    /// List the lab's nodes and their state
     Status,
     /// Run a command inside a node, or in 'client'
     Exec {
@@ -60,34 +60,34 @@ enum LabCommand {
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<OsString>,
     },
-    /// End everything in a node at once, as pulling its plug would
+    /// Kill a node, simulating a power failure
     Kill {
         /// The node
         node: String,
-        /// Only this: 'daemon', 'guard', or the guest of this name
+        /// Kill only this process: 'daemon', 'guard' or an instance name
         #[arg(value_name = "PROCESS")]
         part: Option<String>,
-        /// A faulty disk keeps a random part of what was not synced; the same number chooses the same part
+        /// Keep a random subset of the unsynced sectors, chosen by this seed (needs --faulty-disks)
         #[arg(long, value_name = "SEED", conflicts_with = "part")]
         torn: Option<u64>,
     },
-    /// Stop a process of a node where it is (SIGSTOP): it hangs, but it is there
+    /// Pause a process on a node (SIGSTOP), simulating a hang
     Pause {
         /// The node
         node: String,
-        /// 'daemon', 'guard', or the name of a guest
+        /// 'daemon', 'guard' or an instance name
         #[arg(value_name = "PROCESS")]
         part: String,
     },
-    /// Let a process that was paused go on (SIGCONT)
+    /// Resume a paused process (SIGCONT)
     Resume {
         /// The node
         node: String,
-        /// 'daemon', 'guard', or the name of a guest
+        /// 'daemon', 'guard' or an instance name
         #[arg(value_name = "PROCESS")]
         part: String,
     },
-    /// Shut a node down as 'poweroff' does: its guests are moved away or shut down first
+    /// Shut a node down like 'poweroff': its instances are migrated or shut down first
     Stop {
         /// The node
         node: String,
@@ -97,20 +97,20 @@ enum LabCommand {
         /// The node
         node: String,
     },
-    /// Cut a node's cables
+    /// Unplug or degrade a node's network links
     Cut {
         /// The node
         node: String,
-        /// Lose one direction only, as seen from the node, instead of unplugging
+        /// Drop frames in one direction only, relative to the node, instead of unplugging
         #[arg(long, value_name = "DIRECTION", num_args = 0..=1, require_equals = true, default_missing_value = "out")]
         one_way: Option<Direction>,
-        /// Lose so many of a hundred frames, at random, instead of unplugging
+        /// Drop this percentage of frames at random instead of unplugging
         #[arg(long, value_name = "PERCENT", conflicts_with_all = ["one_way", "narrow"], value_parser = clap::value_parser!(u8).range(1..=100))]
         loss: Option<u8>,
-        /// Leave it 2 Mbit/s towards the node, with up to 300 ms of waiting, instead of unplugging
+        /// Limit incoming traffic to 2 Mbit/s, with up to 300 ms of queueing, instead of unplugging
         #[arg(long, conflicts_with = "one_way")]
         narrow: bool,
-        /// Let each frame come so many milliseconds later, in each direction, instead of unplugging
+        /// Delay each frame by this many milliseconds in each direction instead of unplugging
         #[arg(long, value_name = "MS", conflicts_with_all = ["one_way", "loss", "narrow"])]
         late: Option<u16>,
         /// Only the replication network
@@ -120,68 +120,68 @@ enum LabCommand {
         #[arg(long)]
         public: bool,
     },
-    /// Mend a node's cables
+    /// Restore a node's network links
     Heal {
         /// The node
         node: String,
     },
-    /// Break a node's disk, or mend it
+    /// Inject or clear a disk fault on a node
     Disk {
         /// The node
         node: String,
-        /// What is wrong with it from now on
+        /// The fault to apply from now on
         #[arg(value_name = "FAULT")]
         fault: Fault,
-        /// Only these operations are slow, or fail
+        /// Apply 'slow' or 'fail' only to these operations
         #[arg(long, value_name = "OPERATIONS", value_delimiter = ',')]
         only: Vec<Operation>,
-        /// How much longer each operation of a slow disk takes, in milliseconds
+        /// Latency that 'slow' adds to each operation, in milliseconds
         #[arg(long, value_name = "MS", default_value_t = 100)]
         by: u64,
-        /// Only the replicas of mirrored disks are hit, as if they had a disk of their own
+        /// Affect only the replicas of mirrored disks, as if they were on a separate device
         #[arg(long)]
         replicas: bool,
     },
-    /// Offer a TCP port of a node on 127.0.0.1, until interrupted
+    /// Forward a port on 127.0.0.1 to a TCP port of a node, until interrupted
     Forward {
         /// The node
         node: String,
         /// The port
         port: u16,
-        /// The port on 127.0.0.1 [default: one that is free]
+        /// The port on 127.0.0.1 [default: any free port]
         #[arg(long, default_value_t = 0, hide_default_value = true)]
         local: u16,
     },
-    /// Play the scenario on a lab of its own, step by step, with a report
+    /// Run the demo scenario on a temporary lab and write a report
     Demo(DemoArgs),
-    /// Play the thesis' own chapter: Xen guests on emulated machines, with its commands as printed
+    /// Run the thesis' test chapter, with its commands as printed, using Xen on emulated machines
     Thesis(ThesisArgs),
-    /// Random faults in a row on a lab of its own, under guests that write: does everything survive them?
+    /// Inject a series of random faults into a temporary lab while guests write, and check the results
     Torture(TortureArgs),
-    /// End the lab and remove everything of it
+    /// Stop the lab and remove its files
     Down,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
 enum Nodes {
-    /// Namespaces of this machine: up in a second
+    /// Namespaces on this machine; start in about a second
     Namespaces,
-    /// Whole machines, emulated by QEMU, with Debian, LVM, DRBD and, if asked for, Xen: up in half a minute. Their image is
-    /// built first if it is not there yet, which takes two minutes
+    /// Machines emulated by QEMU, with Debian, LVM, DRBD and optionally Xen; start in about 30 seconds, plus two
+    /// minutes if their image must be built
     Emulated,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Direction {
-    /// What the node sends is lost
+    /// Drop outgoing frames
     Out,
-    /// What is sent to the node is lost
+    /// Drop incoming frames
     In,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Fault {
-    /// Nothing
+    /// No fault
     Good,
     /// Each operation takes longer
     Slow,
@@ -213,8 +213,8 @@ fn faults(fault: Fault, only: &[Operation], by: Duration) -> DiskFaults {
     DiskFaults { read: of(Operation::Read), write: of(Operation::Write), sync: of(Operation::Sync), ..good }
 }
 
-/// Carries out a `lab` command. Needs a process with one thread only for `exec`, which leaves the terminal's
-/// signals to the command that it runs.
+/// Executes a `lab` command. `exec` requires a single-threaded process, because it leaves terminal signals to the
+/// command that it runs.
 pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
     let mut config = Config::default();
     if let Some(dir) = args.dir {
@@ -236,7 +236,7 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
             config.daemon.extend(Guests::search_options());
             Lab::up(config)?.keep()?;
             print_status(&Lab::open(&dir)?)?;
-            // A lab is of use without real guests, too.
+            // A lab is useful even without real guests.
             if let (Nodes::Namespaces, Err(missing)) = (nodes, Guests::find()) {
                 eprintln!("cardume: the lab is up, but can't run guests yet: {missing}");
             }
@@ -300,7 +300,7 @@ fn print_status(lab: &Lab) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     let cable = |cut: Option<Cut>| cut.map_or_else(|| "ok".to_owned(), |cut| cut.to_string());
     let status = lab.status()?;
-    // Most labs have disks of which there is nothing to tell.
+    // Show the column only if the lab has disk fault injection.
     let title = if status.iter().any(|s| s.disk.is_some()) { "Disk" } else { "" };
     let row = |cells: [&str; 6]| {
         let [name, address, pid, public, replication, disk] = cells;

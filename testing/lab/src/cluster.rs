@@ -1,4 +1,4 @@
-//! A lab as a whole, and its nodes.
+//! Creating and destroying a lab, and controlling its nodes.
 
 use std::ffi::OsString;
 use std::fs;
@@ -27,34 +27,34 @@ use crate::process::{Process, end};
 use crate::record::{DirLock, FaultyDisk, Member, Record, Role, boot};
 use crate::{programs, relay};
 
-/// How long a daemon may take to listen there.
+/// How long a daemon may take to listen on its API socket.
 const DAEMON: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(10);
 
-/// What a lab is to be like.
+/// The configuration of a lab.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The directory in which everything of the lab is; it is made, and removed at the end.
+    /// The directory for all of the lab's files. It is created at start and removed at the end.
     pub dir: PathBuf,
-    /// How many nodes, besides the witness.
+    /// The number of nodes, excluding the witness.
     pub nodes: u8,
     /// Whether there is a witness.
     pub witness: bool,
-    /// The program `cardume`. Beside it is `cardume-lab`, unless that is the running program, or this one calls
-    /// [`entry`](crate::entry) itself. Both are linked or copied: a build does not disturb a lab that runs.
+    /// The path of `cardume`. `cardume-lab` must be next to it, unless the running program is `cardume-lab` or calls
+    /// [`entry`](crate::entry) itself. Both are linked or copied, so that a rebuild does not disturb a running lab.
     pub binary: PathBuf,
-    /// What a node's init runs: the guard, which starts the daemon.
+    /// The command that a node's init runs: the guard, which starts the daemon.
     pub daemon: Vec<String>,
-    /// Whether the disks of the nodes and of the witness, where their state directories are, can have faults. A node that
-    /// is killed then loses what it had not synced.
+    /// Whether the state directories of the nodes and the witness are on disks with fault injection. A killed node then
+    /// loses its unsynced writes.
     pub faulty_disks: bool,
-    /// The nodes are whole machines; the witness is not.
+    /// If set, the nodes (but not the witness) are emulated machines.
     pub emulated: Option<Emulated>,
 }
 
 impl Default for Config {
-    /// Two nodes and a witness, of the `cardume` beside the running program (or the one that `CARDUME_BIN` names), in
-    /// `/var/tmp/cardume-lab` (or the directory that `CARDUME_LAB_DIR` names).
+    /// Returns two nodes and a witness, using the `cardume` next to the running program (or `CARDUME_BIN`), in
+    /// `/var/tmp/cardume-lab` (or `CARDUME_LAB_DIR`).
     fn default() -> Config {
         let path = |variable| std::env::var_os(variable).map(PathBuf::from);
         Config {
@@ -73,34 +73,33 @@ pub(crate) fn need_root() -> Result<(), Error> {
     if Uid::effective().is_root() { Ok(()) } else { Err(Error::NotRoot) }
 }
 
-/// A running lab. One that was brought [`up`](Lab::up) is taken down when this is dropped, also on a panic,
-/// unless it is [kept](Lab::keep).
+/// A running lab. A lab started with [`up`](Lab::up) is torn down on drop, including on a panic, unless it is
+/// [kept](Lab::keep).
 #[derive(Debug)]
 pub struct Lab {
     files: Files,
     owned: bool,
 }
 
-/// How a member of a lab is.
+/// The status of a lab member.
 #[derive(Debug, Clone)]
 pub struct Status {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Its public address.
+    /// The public address.
     pub address: Ipv4Addr,
-    /// The number of its PID 1 on the machine; `None` when it is down.
+    /// The host PID of the member's init, or `None` if the member is down.
     pub pid: Option<i32>,
-    /// What is wrong with its cable to the public network.
+    /// The fault on the public link.
     pub public: Option<Cut>,
-    /// What is wrong with its cable to the replication network.
+    /// The fault on the replication link.
     pub replication: Option<Cut>,
-    /// What is wrong with its disk; `None` where disks have no faults.
+    /// The disk faults, or `None` if the lab has no disk fault injection.
     pub disk: Option<DiskFaults>,
 }
 
 impl Lab {
-    /// Brings up a lab. What an interrupted run left in the same directory is cleared away first; a lab that
-    /// runs there is an error.
+    /// Starts a lab, after removing leftovers of an interrupted run. Fails if a lab is running in the same directory.
     pub fn up(config: Config) -> Result<Lab, Error> {
         need_root()?;
         if !(1..=MAX_NODES).contains(&config.nodes) {
@@ -117,7 +116,7 @@ impl Lab {
         clear_remains(&files)?;
         let mut record = Record::new(&config)?;
         record.save(&files)?;
-        // From here on an error takes down what is there.
+        // From here on, an error tears down whatever has been created.
         let lab = Lab { files, owned: true };
         let result = lab.build(&config, &mut record);
         drop(lock);
@@ -148,7 +147,7 @@ impl Lab {
             emulated::tools(&self.files, emulated, &layout::hosts(&named))?;
         }
         names.iter().try_for_each(|name| self.start_member(record, name))?;
-        // They boot, and install the package, side by side.
+        // The machines boot and install the package in parallel.
         let record = &*record;
         thread::scope(|scope| {
             let machines = record.members.iter().filter(|member| member.machine.is_some());
@@ -157,7 +156,7 @@ impl Lab {
         })
     }
 
-    /// Waits until a node that is a whole machine has booted.
+    /// Waits until an emulated node has booted.
     fn wait_for_machine(&self, record: &Record, name: &str) -> Result<(), Error> {
         if record.member(name)?.machine.is_none() {
             return Ok(());
@@ -165,7 +164,7 @@ impl Lab {
         emulated::wait_until_up(&self.node(name)?, &self.files.logs(name).join("console.log"))
     }
 
-    /// The lab in this directory, whoever brought it up. Dropping it changes nothing.
+    /// Opens an existing lab. Dropping the handle leaves the lab running.
     pub fn open(dir: &Path) -> Result<Lab, Error> {
         need_root()?;
         let dir = std::path::absolute(dir).map_err(Error::file("find", dir))?;
@@ -174,12 +173,12 @@ impl Lab {
         Ok(lab)
     }
 
-    /// The same lab once more; dropping it changes nothing.
+    /// Returns another handle to this lab. Dropping it leaves the lab running.
     pub(crate) fn again(&self) -> Lab {
         Lab { files: self.files.clone(), owned: false }
     }
 
-    /// Lets the lab run on when this program ends.
+    /// Leaves the lab running after this program exits.
     pub fn keep(mut self) -> Result<(), Error> {
         self.owned = false;
         self.update(|record| {
@@ -188,7 +187,7 @@ impl Lab {
         })
     }
 
-    /// Ends everything in the lab at once and removes its directory.
+    /// Kills all of the lab's processes and removes its directory.
     pub fn down(mut self) -> Result<(), Error> {
         self.owned = false;
         self.take_down()
@@ -206,7 +205,7 @@ impl Lab {
         Ok(())
     }
 
-    /// A node (or the witness, or the client) by name.
+    /// Looks up a node, the witness or the client by name.
     pub fn node(&self, name: &str) -> Result<Node, Error> {
         let record = self.record()?;
         let member = record.member(name)?;
@@ -214,8 +213,8 @@ impl Lab {
         Ok(Node { name: name.to_owned(), address, files: self.files.clone() })
     }
 
-    /// The nodes on which there is a process with a guest of this name, running or stopped. One that only stands ready for the
-    /// death of another does not count; see [`Self::places`].
+    /// Returns the nodes that have a VM process for this guest, running or paused. A standby that has never run does
+    /// not count; see [`Self::nodes_with_vm`].
     pub fn homes(&self, guest: &str) -> Result<Vec<String>, Error> {
         let mut places = self.processes(guest)?;
         if places.iter().any(|(_, pid)| has_begun(*pid)) {
@@ -224,7 +223,7 @@ impl Lab {
         Ok(places.into_iter().map(|(node, _)| node).collect())
     }
 
-    /// The nodes on which there is a process with a guest of this name, whether it was ever let go on or not.
+    /// Returns the nodes that have a VM process for this guest, including standbys that have never run.
     pub fn places(&self, guest: &str) -> Result<Vec<String>, Error> {
         Ok(self.processes(guest)?.into_iter().map(|(node, _)| node).collect())
     }
@@ -239,12 +238,12 @@ impl Lab {
         Ok(found)
     }
 
-    /// The namespace on the public network from which the cluster is observed.
+    /// Returns the client namespace, from which the cluster is observed on the public network.
     pub fn client(&self) -> Result<Node, Error> {
         self.node(layout::CLIENT)
     }
 
-    /// How nodes, witness and client are.
+    /// Returns the status of the nodes, the witness and the client.
     pub fn status(&self) -> Result<Vec<Status>, Error> {
         let members = self.record()?.members;
         let status = |m: Member| {
@@ -260,14 +259,14 @@ impl Lab {
         Ok(members.into_iter().filter_map(status).collect())
     }
 
-    /// Ends everything in a node at once, as pulling its plug would. Its state stays, but for what it had not synced if it has
-    /// a disk with [faults](Config::faulty_disks).
+    /// Kills a node, simulating a power failure. Its files remain, except for unsynced writes to a disk with [fault
+    /// injection](Config::faulty_disks).
     pub fn kill(&self, name: &str) -> Result<(), Error> {
         self.cut_power(name, None)
     }
 
-    /// Pulls the plug of a node whose disk can have faults, while that is writing: each sector that was not synced is as it
-    /// was before, or as it was written last. Which, the seed decides.
+    /// Kills a node with torn writes: `seed` decides whether each unsynced sector keeps its old or its latest content.
+    /// Requires disk fault injection.
     pub fn kill_torn(&self, name: &str, seed: u64) -> Result<(), Error> {
         self.cut_power(name, Some(seed))
     }
@@ -276,7 +275,7 @@ impl Lab {
         self.end_member(name, |switch, member, process| {
             let disk = match (member.disk, seed) {
                 (Some(_), seed) => {
-                    // Nobody is to hear what the node makes of a disk that has no power any more.
+                    // Unplug first, so that no peer sees how the node reacts to losing its disk.
                     cables::unplug(switch, name)?;
                     faultfs::ask(&self.files, name, &DiskRequest::LosePower(seed))
                 }
@@ -288,13 +287,13 @@ impl Lab {
         })
     }
 
-    /// Shuts a node down as `poweroff` does: it is emptied and leaves, its daemon is asked to end, then everything else in it is
-    /// killed. Several nodes can be stopped at the same time.
+    /// Shuts a node down like `poweroff`: evacuates it, terminates its daemon, then kills the remaining processes.
+    /// Several nodes may be stopped concurrently.
     pub fn stop(&self, name: &str) -> Result<(), Error> {
         let record = self.record()?;
         let member = record.member(name)?;
         if member.machine.is_some() {
-            // Its process ends with it.
+            // QEMU exits when the machine powers off.
             emulated::switch_off(&self.node(name)?)?;
         } else {
             let process = member.running().ok_or_else(|| Error::NotRunning(name.to_owned()))?;
@@ -321,8 +320,7 @@ impl Lab {
         })
     }
 
-    /// Changes what is wrong with a node's disk. It stays so until it is changed again, also if the node is killed and
-    /// started.
+    /// Sets the faults of a node's disk. They persist across restarts of the node.
     pub fn set_disk(&self, name: &str, faults: DiskFaults) -> Result<(), Error> {
         self.update(|record| {
             record.member_mut(name)?.disk.as_mut().ok_or(Error::NoFaultyDisks)?.faults = faults;
@@ -330,14 +328,13 @@ impl Lab {
         })
     }
 
-    /// Starts a node again after [`kill`](Lab::kill) or [`stop`](Lab::stop), with the state that it had. Cuts of
-    /// its cables stay.
+    /// Restarts a node after [`kill`](Lab::kill) or [`stop`](Lab::stop), with its previous files and link faults.
     pub fn start(&self, name: &str) -> Result<(), Error> {
         self.update(|record| self.start_member(record, name))?;
         self.wait_for_machine(&self.record()?, name)
     }
 
-    /// Cuts a node's cables.
+    /// Injects a fault into one or both of a node's links.
     pub fn cut(&self, name: &str, cable: Cable, cut: Cut) -> Result<(), Error> {
         self.set_cables(name, |member| {
             if cable.has_public() {
@@ -349,7 +346,7 @@ impl Lab {
         })
     }
 
-    /// Mends both of a node's cables.
+    /// Clears the faults of both of a node's links.
     pub fn heal(&self, name: &str) -> Result<(), Error> {
         self.set_cables(name, |member| {
             member.public = None;
@@ -375,7 +372,7 @@ impl Lab {
             return emulated::wait_for_daemon(&node);
         }
         let deadline = Instant::now() + DAEMON;
-        // A unix socket tells nobody that somebody listens on it now: trying is the only way to know.
+        // There is no notification when a Unix socket starts listening, so poll.
         while UnixStream::connect(node.api_socket()?).is_err() {
             if Instant::now() > deadline {
                 return Err(Error::Timeout {
@@ -394,8 +391,8 @@ impl Lab {
         Record::load(&self.files)?.ok_or_else(|| Error::NoLab(self.files.dir().to_owned()))
     }
 
-    /// Changes the record under the lab's lock. It is saved also when the change fails half-way: what was done
-    /// until then is in it.
+    /// Updates the record under the lab's lock. The record is saved even if `change` fails, so that partial progress is
+    /// not lost.
     fn update<T>(&self, change: impl FnOnce(&mut Record) -> Result<T, Error>) -> Result<T, Error> {
         let none = || Error::NoLab(self.files.dir().to_owned());
         let _lock = DirLock::acquire(self.files.dir())?.ok_or_else(none)?;
@@ -455,7 +452,7 @@ impl Drop for Lab {
             return;
         }
         if thread::panicking() {
-            // The only chance to learn what the daemons had to say.
+            // Print the daemon logs before they are deleted.
             for status in self.status().unwrap_or_default() {
                 let log = tail(&self.files.daemon_log(&status.name));
                 if !log.is_empty() {
@@ -499,10 +496,10 @@ fn switch(record: &Record) -> Result<NetNs, Error> {
     cables::namespace(SWITCH, record.member(SWITCH)?.process)
 }
 
-/// Makes sure that the directory is empty, and that it was ours to empty.
+/// Empties the directory, after checking that it holds only an abandoned lab.
 fn clear_remains(files: &Files) -> Result<(), Error> {
     let Some(record) = Record::load(files)? else {
-        // An interruption before the first record leaves at most its half-written file.
+        // An interruption before the first save leaves at most a partial record file.
         let entries = fs::read_dir(files.dir()).map_err(Error::file("list", files.dir()))?;
         let ours = |name: OsString| name == "lab.json.new";
         let foreign = entries.filter_map(Result::ok).any(|entry| !ours(entry.file_name()));
@@ -521,7 +518,8 @@ fn clear_remains(files: &Files) -> Result<(), Error> {
     clear(files)
 }
 
-/// Empties the directory; the record goes last, so that an interruption leaves a lab, not a riddle.
+/// Empties the directory. The record is removed last, so that the directory is still recognised as a lab after an
+/// interruption.
 fn clear(files: &Files) -> Result<(), Error> {
     let failed = |path: &Path| Error::file("remove", path.to_owned());
     let record = files.record();
@@ -539,7 +537,7 @@ fn clear(files: &Files) -> Result<(), Error> {
     }
 }
 
-/// The last lines of a log.
+/// Returns the last lines of a log file.
 pub(crate) fn tail(path: &Path) -> String {
     let text = fs::read(path).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);

@@ -9,11 +9,11 @@ use std::process::ExitStatus;
 /// With these options, exit code 0 does not mean that a command did its work.
 const NO_PROOF: [&str; 4] = ["--help", "-h", "--dry-run", "--submit"];
 
-/// A command line has ended on a node.
+/// Records a command line that has finished on a node.
 pub(crate) fn record(line: &str, status: ExitStatus) {
     let Some(log) = std::env::var_os("CARDUME_TEST_COMMAND_LOG").filter(|_| status.success()) else { return };
     let lines: String = succeeded(line).into_iter().map(|command| command + "\n").collect();
-    // One write, because tests run side by side.
+    // Append with a single write, because tests run in parallel.
     let written =
         File::options().create(true).append(true).open(&log).and_then(|mut it| it.write_all(lines.as_bytes()));
     if let Err(error) = written {
@@ -21,8 +21,8 @@ pub(crate) fn record(line: &str, status: ExitStatus) {
     }
 }
 
-/// The commands that must have succeeded if the line did: the last one of each pipeline in a chain of `&&`. A line with any
-/// other shell syntax proves nothing.
+/// Returns the commands that must have succeeded if the line did: the last one of each pipeline in a chain of `&&`. A
+/// line with any other shell syntax proves nothing.
 fn succeeded(line: &str) -> Vec<String> {
     let line = without_quoted_text(line.strip_prefix("sh -c ").unwrap_or(line)).replace("2>&1", "");
     let is_plain =

@@ -1,10 +1,10 @@
-//! Why the lab could not do what it was asked to.
+//! The lab's error type.
 
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// A failed operation of the lab.
+/// A failed lab operation.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -14,41 +14,41 @@ pub enum Error {
     /// There is no lab in this directory.
     #[error("there is no lab in {0}; start one with 'cardume lab up'")]
     NoLab(PathBuf),
-    /// A lab runs in this directory already.
+    /// A lab is already running in this directory.
     #[error("a lab is running in {0}; end it with 'cardume lab down'")]
     Running(PathBuf),
-    /// A program that is still alive brought this lab up and will take it down.
+    /// The lab is owned by a running process, which will tear it down.
     #[error("the lab in {dir} belongs to process {pid}, which is still running")]
     InUse {
         /// The lab's directory.
         dir: PathBuf,
-        /// The owner.
+        /// The owner's PID.
         pid: i32,
     },
-    /// The directory holds something else; we don't delete what isn't ours.
+    /// The directory contains files that do not belong to a lab and must not be deleted.
     #[error("{0} is not empty and not a lab; choose another directory with --dir")]
     NotALab(PathBuf),
-    /// The record of the lab can't be understood.
+    /// The lab's record file can't be parsed.
     #[error("{path} is corrupt; kill the processes named 'lab-init' by hand, then remove the directory")]
     Damaged {
-        /// The record.
+        /// The record file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         #[source]
         source: serde_json::Error,
     },
-    /// A number of nodes that the address plan has no room for.
+    /// The number of nodes does not fit the address plan.
     #[error("a lab has 1 to {max} nodes, not {asked}")]
     Count {
-        /// What was asked for.
+        /// The requested number.
         asked: u8,
-        /// The most that is possible.
+        /// The maximum.
         max: u8,
     },
-    /// No node of this name.
+    /// There is no node with this name.
     #[error("the lab has no node '{name}'; it has {known}")]
     Unknown {
-        /// What was asked for.
+        /// The requested name.
         name: String,
         /// The names that exist.
         known: String,
@@ -59,62 +59,62 @@ pub enum Error {
     /// The node is up.
     #[error("{0} is running already")]
     AlreadyRunning(String),
-    /// The lab was started without disks that can have faults.
+    /// The lab was started without disk fault injection.
     #[error("the disks of this lab can't have faults; start one with 'cardume lab up --faulty-disks'")]
     NoFaultyDisks,
-    /// What the lab's guests are made of was never made.
+    /// A file that guests need has not been built.
     #[error("{0} is missing; run 'make guest'")]
     NoGuests(PathBuf),
-    /// The node is a whole machine, and this is only for nodes that are namespaces.
+    /// The operation is supported only on namespace nodes.
     #[error("{0} is an emulated machine: the lab can't do this with it")]
     Emulated(String),
-    /// A file or directory.
+    /// A file system operation failed.
     #[error("can't {action} {}", path.display())]
     File {
         /// What was attempted, as a verb.
         action: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// The system's answer.
+        /// The OS error.
         #[source]
         source: io::Error,
     },
-    /// The network of a node.
+    /// Configuring a node's network failed.
     #[error("can't {action} the network of {node}")]
     Network {
         /// What was attempted, as a verb.
         action: &'static str,
         /// The node.
         node: String,
-        /// What failed.
+        /// The underlying error.
         #[source]
         source: network::Error,
     },
-    /// A program that we need (`tc`) failed.
+    /// An external command failed.
     #[error("'{command}' failed: {message}")]
     Program {
         /// The command line.
         command: String,
-        /// What it said.
+        /// The command's error output.
         message: String,
     },
-    /// A node's init could not be started, watched or ended.
+    /// A node's process could not be started, monitored or stopped.
     #[error("can't {action} {node}")]
     Process {
         /// What was attempted, as a verb.
         action: &'static str,
         /// The node.
         node: String,
-        /// The system's answer.
+        /// The OS error.
         #[source]
         source: io::Error,
     },
-    /// A node's init gave up.
+    /// A node's init failed to start.
     #[error("{node} did not start: {message}")]
     Init {
         /// The node.
         node: String,
-        /// What its init said.
+        /// The error that the init reported.
         message: String,
     },
     /// A command could not be run inside a node.
@@ -124,20 +124,20 @@ pub enum Error {
         node: String,
         /// The command line.
         command: String,
-        /// The system's answer.
+        /// The OS error.
         #[source]
         source: io::Error,
     },
-    /// Something did not happen in time.
+    /// A wait timed out.
     #[error("{what} in {node}: not within {after:?}\n{seen}")]
     Timeout {
-        /// What was waited for.
+        /// The awaited condition.
         what: String,
         /// The node.
         node: String,
-        /// How long.
+        /// The timeout.
         after: Duration,
-        /// What was seen instead (the end of a log, a command's output).
+        /// What was observed instead, such as the tail of a log or a command's output.
         seen: String,
     },
 }

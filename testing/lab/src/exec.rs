@@ -1,4 +1,4 @@
-//! Commands inside a node.
+//! Running commands inside a node.
 
 use std::ffi::OsString;
 use std::io::{Read, Write};
@@ -15,16 +15,16 @@ use crate::mounts::BIN;
 use crate::sys::{self, PidFd, Terminal};
 use crate::{Error, Node, Pty, coverage, emulated};
 
-/// How long a command may take where nothing else is said.
+/// The default timeout of a command.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How long the output of a command that has ended may pause before it counts as complete.
+/// How long to wait for further output after a command has exited.
 const SILENCE: Duration = Duration::from_secs(1);
 
-/// Where Debian has its programs.
+/// Debian's default `PATH`.
 pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// A command that is to be run inside a node.
+/// A builder for a command to run inside a node.
 #[derive(Debug, Clone)]
 pub struct Exec {
     node: Node,
@@ -32,20 +32,20 @@ pub struct Exec {
     input: Vec<u8>,
     timeout: Duration,
     env: Vec<(OsString, OsString)>,
-    /// Not in the machine that the node may be, but in the namespaces around it.
+    /// Whether to run in the node's namespaces even if the node is an emulated machine.
     around: bool,
 }
 
-/// What a command that has ended left behind.
+/// The result of a finished command.
 #[derive(Debug, Clone)]
 pub struct Output {
-    /// Its exit code; a command that a signal ended has 128 + its number, as in a shell.
+    /// The exit status. Death by a signal is reported as 128 + the signal number, as in a shell.
     pub status: ExitStatus,
-    /// Its standard output. What is not UTF-8 is replaced.
+    /// Standard output, with invalid UTF-8 replaced.
     pub stdout: String,
-    /// Its standard error. What is not UTF-8 is replaced.
+    /// Standard error, with invalid UTF-8 replaced.
     pub stderr: String,
-    /// From its start to its end.
+    /// The command's run time.
     pub elapsed: Duration,
 }
 
@@ -54,18 +54,18 @@ impl Exec {
         Exec { node, args, input: Vec::new(), timeout: TIMEOUT, env: Vec::new(), around: false }
     }
 
-    /// In the namespaces of a node, also if that is a whole machine.
+    /// Builds a command that runs in a node's namespaces, outside any emulated machine.
     pub(crate) fn around(node: Node, args: Vec<OsString>) -> Exec {
         Exec { around: true, ..Exec::new(node, args) }
     }
 
-    /// What the command reads from its standard input. Without this: nothing.
+    /// Sets the command's standard input, which is empty by default.
     pub fn input(mut self, input: impl Into<Vec<u8>>) -> Exec {
         self.input = input.into();
         self
     }
 
-    /// How long the command may take before it is killed, which is an error. Without this: five minutes.
+    /// Sets the time after which the command is killed and an error is returned. The default is five minutes.
     pub fn timeout(mut self, timeout: Duration) -> Exec {
         self.timeout = timeout;
         self
@@ -77,36 +77,36 @@ impl Exec {
         self
     }
 
-    /// Runs it and waits for its end. A command that fails is no error here: see [`Output::status`].
+    /// Runs the command to completion. A non-zero exit code is not an error; see [`Output::status`].
     pub fn output(self) -> Result<Output, Error> {
         let timeout = self.timeout;
         self.spawn()?.finish(timeout)
     }
 
-    /// Starts it and returns at once.
+    /// Starts the command without waiting for it.
     pub fn spawn(mut self) -> Result<Running, Error> {
         let input = std::mem::take(&mut self.input);
         let mut command = self.command(Terminal::Inherited)?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        // A group of its own, so that all of it can be killed.
+        // Use a new process group, so that the command's children can be killed with it.
         command.process_group(0);
         let started = Instant::now();
         let mut child = command.spawn().map_err(Error::exec(&self.node.name, &self.line()))?;
         if let Some(mut stdin) = child.stdin.take()
             && !input.is_empty()
         {
-            // A command that does not read all of its input is no error.
+            // The command need not read all of its input.
             thread::spawn(move || stdin.write_all(&input));
         }
         Ok(Running { child, node: self.node.name.clone(), line: self.line(), started })
     }
 
-    /// Runs it on a terminal of its own.
+    /// Starts the command on a new pseudo-terminal.
     pub fn pty(self) -> Result<Pty, Error> {
         Pty::start(&self)
     }
 
-    /// Runs it on the caller's own standard input, output and error, and waits for its end.
+    /// Runs the command to completion with the caller's standard input, output and error.
     pub fn status(self) -> Result<ExitStatus, Error> {
         let mut command = self.command(Terminal::Inherited)?;
         command.status().map_err(Error::exec(&self.node.name, &self.line()))
@@ -116,7 +116,7 @@ impl Exec {
         &self.node.name
     }
 
-    /// The command line, for messages.
+    /// Returns the command line, for messages.
     pub(crate) fn line(&self) -> String {
         self.args.iter().map(|arg| arg.to_string_lossy()).collect::<Vec<_>>().join(" ")
     }
@@ -137,8 +137,8 @@ impl Exec {
     }
 }
 
-/// The environment inside a node: not the caller's, so that a lab is the same wherever it is started from, but
-/// with what switches logging on.
+/// Returns the environment inside a node. It is fixed, for reproducibility; only the logging and `CARDUME_*` variables
+/// are inherited.
 pub(crate) fn environment() -> Vec<(OsString, OsString)> {
     let path = format!("{BIN}:{PATH}");
     let fixed = [("PATH", path.as_str()), ("HOME", "/root"), ("USER", "root"), ("LANG", "C.UTF-8")];
@@ -149,7 +149,7 @@ pub(crate) fn environment() -> Vec<(OsString, OsString)> {
     fixed.into_iter().map(|(name, value)| (name.into(), value.into())).chain(passed).collect()
 }
 
-/// A command that runs inside a node. It is killed when this is dropped.
+/// A command running inside a node. It is killed on drop.
 #[derive(Debug)]
 pub struct Running {
     child: Child,
@@ -159,25 +159,23 @@ pub struct Running {
 }
 
 impl Running {
-    /// Takes the standard output, to be read while the command runs. [`finish`](Self::finish) does not see it
-    /// then.
+    /// Takes the standard output pipe for streaming. [`finish`](Self::finish) then returns no standard output.
     pub fn take_stdout(&mut self) -> Option<ChildStdout> {
         self.child.stdout.take()
     }
 
-    /// Sends a signal to the command and to what it started, as far as that is in its process group.
+    /// Sends a signal to the command's process group.
     pub fn signal(&self, signal: Signal) -> Result<(), Error> {
         killpg(Pid::from_raw(self.child.id() as i32), signal)
             .map_err(|error| Error::exec(&self.node, &self.line)(error.into()))
     }
 
-    /// Whether it has ended by itself.
+    /// Returns whether the command has exited.
     pub fn has_ended(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
     }
 
-    /// Waits for the end of the command. It is killed, and that is an error, if it takes longer than `timeout`
-    /// from now.
+    /// Waits for the command to exit. After `timeout`, kills it and returns an error.
     pub fn finish(mut self, timeout: Duration) -> Result<Output, Error> {
         let failed = |error| Error::exec(&self.node, &self.line)(error);
         let deadline = Instant::now() + timeout;
@@ -185,7 +183,7 @@ impl Running {
         let stderr = collect(self.child.stderr.take());
         let ended = PidFd::open(self.child.id() as i32).and_then(|fd| fd.wait(timeout)).map_err(failed)?;
         let elapsed = self.started.elapsed();
-        // Something that the command left behind may hold on to its output: a silence is the end then.
+        // A background child may keep the pipes open, so stop reading when they go idle.
         let received = |from: mpsc::Receiver<Vec<u8>>| {
             let mut bytes = Vec::new();
             let patience = || SILENCE.min(deadline.saturating_duration_since(Instant::now()));
@@ -211,7 +209,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Once it was waited for, its number may be another's.
+        // After the child has been reaped, its PID may be reused.
         if let Ok(None) = self.child.try_wait() {
             let _ = self.signal(Signal::SIGKILL);
             let _ = self.child.wait();
@@ -219,7 +217,7 @@ impl Drop for Running {
     }
 }
 
-/// Reads a pipe to its end, on a thread of its own.
+/// Reads a pipe until EOF on a new thread.
 fn collect(pipe: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {
     let (to, from) = mpsc::channel();
     if let Some(mut pipe) = pipe {
@@ -236,7 +234,7 @@ fn collect(pipe: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> 
 }
 
 impl Output {
-    /// The exit code.
+    /// Returns the exit code.
     pub fn code(&self) -> i32 {
         self.status.code().unwrap_or_else(|| 128 + self.status.signal().unwrap_or(0))
     }

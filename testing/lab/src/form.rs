@@ -1,4 +1,4 @@
-//! Making one cluster of a lab's nodes, with the commands that an administrator would type.
+//! Forming a cluster from a lab's nodes, with the commands that an administrator would type.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -7,33 +7,33 @@ use protocol::wire::{NodeLease, Request};
 
 use crate::{Api, Error, Lab};
 
-/// How long a node may take to be added.
+/// How long adding a node may take.
 const ADD: Duration = Duration::from_secs(90);
-/// How long the cluster may take to arrange its votes.
+/// How long the cluster may take to assign its voters.
 const VOTERS: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
 
-/// What a witness is added with.
+/// The `gnt-node add` options for a witness.
 pub const WITNESS: [&str; 2] = ["--master-capable=no", "--vm-capable=no"];
 
 impl Lab {
-    /// Makes a cluster: `gnt-cluster init` with these options on node01, then every other node joins, and the witness
-    /// if there is one. Disks are mirrored through the replication network. Returns when all who shall vote do, and
-    /// automatic failover is ready where they are enough for it.
+    /// Forms a cluster: runs `gnt-cluster init` with these options on node01, then adds the other nodes and the
+    /// witness. Disks are mirrored over the replication network. Returns once the voters are assigned and, if there are
+    /// at least three, the nodes are armed.
     pub fn form(&self, init: &[&str]) -> Result<(), Error> {
         let members: Vec<String> =
             self.status()?.into_iter().map(|s| s.name).filter(|name| *name != crate::layout::CLIENT).collect();
         self.form_of(&members, init)
     }
 
-    /// As [`Self::form`], of some of the nodes.
+    /// Like [`Self::form`], but with only the given members.
     pub(crate) fn form_of(&self, members: &[String], init: &[&str]) -> Result<(), Error> {
         for name in members {
             self.wait_for_daemon(name)?;
         }
         let node = self.node("node01")?;
         let replication = node.replication_address().to_string();
-        // All nodes have one disk below, which has no room for what guests never write.
+        // All nodes share the host's disk, which is too small for preallocated replicas.
         let usual = ["gnt-cluster", "init", "-s", &replication, "-D", "drbd:sparse=yes"];
         let line = [&usual, init, &["cluster01"]].concat();
         let output = node.exec(line.iter().copied())?;
@@ -53,7 +53,7 @@ impl Lab {
         if voters < 3 { Ok(()) } else { self.wait_for_arming("node01") }
     }
 
-    /// Adds a node: types `gnt-node add` on `on` and, when it is printed, the line to join on the new node.
+    /// Adds a node: runs `gnt-node add` on `on`, then runs the join command that it prints on the new node.
     pub fn add_node(&self, on: &str, name: &str, options: &[&str]) -> Result<(), Error> {
         let replication = self.node(name)?.replication_address().to_string();
         let line = [&["gnt-node", "add", "-s", &replication], options, &[name]].concat();
@@ -69,13 +69,13 @@ impl Lab {
         if status.success() { Ok(()) } else { Err(Error::Program { command: line.join(" "), message: said }) }
     }
 
-    /// Waits until this many nodes vote, as `on` sees it.
+    /// Waits until `on` reports a master and `count` voters.
     pub fn wait_for_voters(&self, on: &str, count: usize) -> Result<(), Error> {
         let what = format!("{count} voting nodes");
         self.wait_for_status(on, &what, VOTERS, |status| status.voters.len() == count && status.has_master)
     }
 
-    /// Waits until every node that runs guests may be declared dead without an operator, as `on` sees it.
+    /// Waits until `on` reports every node except the witness as armed.
     pub fn wait_for_arming(&self, on: &str) -> Result<(), Error> {
         let api = Api::of(&self.node(on)?)?;
         let deadline = Instant::now() + VOTERS;
@@ -89,13 +89,12 @@ impl Lab {
                 let (what, node) = ("every node armed".to_owned(), on.to_owned());
                 return Err(Error::Timeout { what, node, after: VOTERS, seen: format!("{leases:?}") });
             }
-            // Nothing announces it to who is not a client of a job.
+            // The API has no notification for this, so poll.
             thread::sleep(POLL);
         }
     }
 
-    /// Waits until a node says of itself and its cluster what is wanted. While its daemon does not answer it goes on
-    /// asking.
+    /// Polls a node's status until `holds` is true, retrying while the daemon does not respond.
     pub fn wait_for_status(
         &self,
         name: &str,
@@ -114,7 +113,6 @@ impl Lab {
                 let (what, node) = (what.to_owned(), name.to_owned());
                 return Err(Error::Timeout { what, node, after: timeout, seen: format!("{status:?}") });
             }
-            // Nothing announces it to who is not a client of a job.
             thread::sleep(POLL);
         }
     }

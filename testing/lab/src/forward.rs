@@ -1,5 +1,4 @@
-//! From the machine into a node: the lab's networks can't be reached from outside, so a port of a node is
-//! offered on 127.0.0.1.
+//! Port forwarding from 127.0.0.1 on the host into a node, whose networks are otherwise unreachable.
 
 use std::io;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -12,7 +11,7 @@ use nix::sys::socket::{self, shutdown};
 
 use crate::{Error, Node};
 
-/// A TCP port of a node, reachable from the machine until this is dropped. Connections that are open then go on.
+/// A forwarded TCP port. Dropping it closes the listener but not the established connections.
 #[derive(Debug)]
 pub struct Forward {
     address: SocketAddr,
@@ -21,7 +20,7 @@ pub struct Forward {
 }
 
 impl Forward {
-    /// Offers `port` of `node`'s public address on 127.0.0.1:`local`; 0 for `local` lets the system choose.
+    /// Forwards 127.0.0.1:`local` to `port` on the node's public address. If `local` is 0, the OS picks a port.
     pub fn start(node: &Node, port: u16, local: u16) -> Result<Forward, Error> {
         let what = format!("forward to port {port}");
         let failed = |error| Error::exec(&node.name, &what)(error);
@@ -31,19 +30,19 @@ impl Forward {
         let thread = thread::spawn(move || {
             while let Ok((stream, _)) = accept.accept() {
                 let node = node.clone();
-                // A node that is down closes the connection, as a machine that is there but does not serve would.
+                // If the node is down, the connection is closed.
                 thread::spawn(move || connect(&node, port).and_then(|to| copy_both(stream, to)));
             }
         });
         Ok(Forward { address, listener, thread: Some(thread) })
     }
 
-    /// Where to connect to.
+    /// Returns the local address to connect to.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Forwards until the process ends.
+    /// Forwards connections until the process exits.
     pub fn serve(mut self) {
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -61,7 +60,7 @@ impl Drop for Forward {
     }
 }
 
-/// Connects from inside the node's network namespace, in which the socket stays.
+/// Connects from inside the node's network namespace. The socket stays in that namespace.
 fn connect(node: &Node, port: u16) -> io::Result<TcpStream> {
     let namespace: NetNs = node.network().map_err(io::Error::other)?;
     namespace.run(|| TcpStream::connect((node.address, port))).map_err(io::Error::other)?

@@ -1,4 +1,4 @@
-//! What a lab's guests are made of: QEMU, a kernel, and the OS definition. All of it is the machine's; a lab brings none.
+//! Locates what guests need on the host: QEMU, a kernel and the OS definition.
 
 use std::path::{Path, PathBuf};
 
@@ -8,21 +8,21 @@ use nix::unistd::{AccessFlags, access};
 const KERNEL: &str = "/var/cache/cardume/guest";
 /// The OS definition of the lab's guests.
 const SYSTEM: &str = "busybox";
-/// Environment variable with folders of OS definitions; the daemon knows it too.
+/// The environment variable that lists directories of OS definitions. The daemon reads it too.
 const SEARCH_PATH: &str = "CARDUME_OS_SEARCH_PATH";
-/// Where `make guest` puts the definition, with our static program in it.
+/// Where `make guest` puts the OS definition, including the static guest program.
 const ASSEMBLED: &str = "/var/cache/cardume/os";
-/// Where a package puts definitions.
+/// Where the package installs OS definitions.
 const INSTALLED: &str = "/usr/share/cardume/os";
 
-/// The parts that real guests need, found on this machine.
+/// The guest prerequisites found on this host.
 #[derive(Debug, Clone)]
 pub struct Guests {
     systems: PathBuf,
 }
 
 impl Guests {
-    /// Looks for everything that real guests need. The error is one line that says what is missing and how to get it.
+    /// Locates all guest prerequisites. The error is one line that says what is missing and how to get it.
     pub fn find() -> Result<Guests, String> {
         const PACKAGES: [(&str, &str); 5] = [
             ("qemu-system-x86_64", "qemu-system-x86"),
@@ -53,29 +53,30 @@ impl Guests {
         Ok(Guests { systems })
     }
 
-    /// Options of the daemon with which it finds the OS definition.
+    /// Returns the daemon options that point to the OS definition.
     pub fn daemon_options(&self) -> [String; 2] {
         ["--os-search-path".to_owned(), self.systems.display().to_string()]
     }
 
-    /// Options of the daemon with which it finds the OS definition wherever [`find`](Self::find) looks, also one that is made
-    /// later.
+    /// Returns the daemon options that search the same directories as [`find`](Self::find), so that a definition built
+    /// later is found too.
     pub(crate) fn search_options() -> [String; 2] {
         let directories: Vec<String> = search_path().iter().map(|directory| directory.display().to_string()).collect();
         ["--os-search-path".to_owned(), directories.join(":")]
     }
 
-    /// What `gnt-cluster init` is given with `-H`: guests boot our kernel from their own disk.
+    /// Returns the `-H` value for `gnt-cluster init`: guests boot the lab's kernel with their own disk as root.
     pub fn parameters(&self) -> String {
-        // An emulated CPU of Intel has no Meltdown, and page table isolation would flush its TLB at each system call.
+        // An emulated Intel CPU is not affected by Meltdown, and page table isolation would flush its TLB on every
+        // system call.
         format!(
             "kvm:kernel_path={KERNEL}/vmlinuz,initrd_path={KERNEL}/initrd.img,root_path=/dev/vda,kernel_args=ro quiet nopti"
         )
     }
 }
 
-/// Folders that may hold the definition: those named, the assembled one's, the package's. Absolute: a daemon's working
-/// directory is another.
+/// Returns the directories that may hold the OS definition: those from the environment, the built one and the installed
+/// one. They are absolute because the daemon has a different working directory.
 fn search_path() -> Vec<PathBuf> {
     let named = std::env::var_os(SEARCH_PATH).unwrap_or_default();
     let named = std::env::split_paths(&named).filter(|folder| !folder.as_os_str().is_empty());

@@ -1,4 +1,4 @@
-//! Points in the work of a daemon at which it is held, to strike exactly there. `node::fault` has their names.
+//! Holds a daemon at a named fault point, so that a fault can be injected exactly there. `node::fault` lists the names.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,23 +7,23 @@ use std::time::{Duration, Instant};
 
 use crate::{Config, Error, Lab, Running};
 
-/// Where the daemons of a node look for the points at which they are to wait; each node has its own.
+/// The per-node directory in which the daemon looks for active fault points.
 const FOLDER: &str = "/run/fault-points";
-/// Between two looks whether somebody is held.
+/// The interval between checks for whether a point has been reached.
 const POLL: Duration = Duration::from_millis(10);
 
 impl Config {
-    /// The same with daemons that can be [held](Lab::hold_at).
+    /// Enables fault points, so that daemons can be [held](Lab::hold_at).
     pub fn with_fault_points(mut self) -> Config {
-        // `env` becomes the guard; nothing is held where no point is set.
+        // `env` execs the guard. Nothing is held until a point is set.
         self.daemon.splice(0..0, ["env".to_owned(), format!("CARDUME_FAULT_POINTS={FOLDER}")]);
         self
     }
 }
 
 impl Lab {
-    /// Whether a node's daemon is of a build with fault points, as only the tests' build is. To be asked after the daemon has
-    /// started and before the first [`hold_at`](Lab::hold_at).
+    /// Returns whether the node's daemon was built with fault points, as only test builds are. Call it after the daemon
+    /// has started and before the first [`hold_at`](Lab::hold_at).
     pub fn has_fault_points(&self, node: &str) -> Result<bool, Error> {
         Ok(self.fault_point_directory(node)?.is_dir())
     }
@@ -32,13 +32,13 @@ impl Lab {
         Ok(format!("/proc/{}/root{FOLDER}", self.node(node)?.pid()?).into())
     }
 
-    /// Lets a node's daemon wait wherever it comes to this point, until the answer is dropped. Only in a lab
-    /// [with fault points](Config::with_fault_points).
+    /// Makes a node's daemon block at `point` until the returned value is dropped. Requires a lab [with fault
+    /// points](Config::with_fault_points).
     pub fn hold_at(&self, node: &str, point: &str) -> Result<Hold, Error> {
         let folder = self.fault_point_directory(node)?;
         fs::create_dir_all(&folder).map_err(Error::file("create", &folder))?;
         let file = folder.join(point);
-        // Of an earlier time.
+        // Remove the marker of an earlier hold.
         let reached = folder.join(format!("{point}.reached"));
         let _ = fs::remove_file(&reached);
         fs::write(&file, "").map_err(Error::file("write", &file))?;
@@ -46,7 +46,7 @@ impl Lab {
     }
 }
 
-/// A point at which a daemon waits, until this is dropped.
+/// An active fault point. Dropping it releases the daemon.
 #[derive(Debug)]
 pub struct Hold {
     file: PathBuf,
@@ -54,8 +54,8 @@ pub struct Hold {
 }
 
 impl Hold {
-    /// Waits until the daemon is there. False: it did not come there in time, or the command, which was to bring it there, has
-    /// ended before.
+    /// Waits until the daemon reaches the point. Returns false on timeout, or if `command`, which should lead there,
+    /// exits first.
     pub fn reached(&self, timeout: Duration, mut command: Option<&mut Running>) -> bool {
         let deadline = Instant::now() + timeout;
         while !self.reached.exists() {
@@ -70,7 +70,7 @@ impl Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        // With the node goes its folder.
+        // The directory is gone if the node was killed.
         let _ = fs::remove_file(&self.file);
     }
 }

@@ -1,5 +1,5 @@
-//! PID 1 of a node: a small init that keeps the daemon running and ends everything in good order. `launch` has how it
-//! comes to life; its cables are laid before it is given its orders.
+//! PID 1 of a node: a small init that restarts the daemon and shuts it down cleanly. See `launch` for how it is
+//! started. Its links are connected before it receives its configuration.
 
 use std::fs::File;
 use std::io;
@@ -19,42 +19,42 @@ use serde::{Deserialize, Serialize};
 use crate::layout::Files;
 use crate::{launch, mounts, outlet, sys};
 
-/// The hidden sub-command.
+/// The hidden subcommand.
 pub(crate) const COMMAND: &str = "lab-init";
-/// What a node has for its own.
+/// The namespaces that are private to a node.
 pub(crate) const NAMESPACES: CloneFlags = CloneFlags::CLONE_NEWNET
     .union(CloneFlags::CLONE_NEWNS)
     .union(CloneFlags::CLONE_NEWPID)
     .union(CloneFlags::CLONE_NEWUTS);
 
-/// How long the guard and its daemon may take to end after SIGTERM.
+/// How long the guard and its daemon may take to exit after SIGTERM.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// How long `cardume prepare-shutdown` may take before that; it has shorter timeouts of its own.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(28 * 60);
 
-/// A daemon that has run this long was well: the next restart is without delay again.
+/// The uptime after which the restart backoff is reset.
 const WELL: Duration = Duration::from_secs(10);
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 const LONGEST_DELAY: Duration = Duration::from_secs(3);
 
-/// What a node's PID 1 is told.
+/// The configuration sent to a node's init.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Orders {
     /// The lab's directory.
     pub dir: PathBuf,
     /// The name of the node.
     pub name: String,
-    /// The daemon's command line. `None`: there is none to be run.
+    /// The daemon's command line, if the member runs one.
     pub daemon: Option<Vec<String>>,
-    /// Whether it is started again when it ends. If not, the node ends with it.
+    /// Whether to restart the daemon when it exits. Otherwise the node stops with it.
     pub restart: bool,
 }
 
 /// Runs until the node is stopped.
 pub(crate) fn run() -> io::Result<()> {
     if std::process::id() != 1 {
-        // Elsewhere the mounts below would be the machine's.
+        // Outside a namespace, the mounts below would affect the host.
         return Err(io::Error::other("not PID 1 of a namespace"));
     }
     let orders: Orders = launch::orders()?;
@@ -89,7 +89,7 @@ pub(crate) fn run() -> io::Result<()> {
                 daemon.prepare_shutdown(&signals)?;
                 daemon.stop(&signals)?;
             }
-            // The kernel kills whatever else is in the namespace when its PID 1 ends.
+            // The kernel kills all other processes in the namespace when its PID 1 exits.
             return Ok(());
         }
         if let Some(daemon) = daemon.as_mut() {
@@ -98,7 +98,7 @@ pub(crate) fn run() -> io::Result<()> {
     }
 }
 
-/// Takes note of every process that has ended: the daemon, and those whose parents ended before them.
+/// Reaps all exited processes: the daemon and orphans.
 fn reap(mut daemon: Option<&mut Daemon>) {
     loop {
         match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
@@ -117,14 +117,14 @@ fn reap(mut daemon: Option<&mut Daemon>) {
     }
 }
 
-/// The daemon, running or waiting to be started again.
+/// The supervised daemon, running or awaiting restart.
 #[derive(Debug)]
 struct Daemon {
     command: Vec<String>,
     log: File,
     pid: Option<Pid>,
     started: Instant,
-    /// When to start it again, while it does not run.
+    /// When to restart the daemon, while it is not running.
     again: Instant,
     delay: Duration,
 }
@@ -160,7 +160,7 @@ impl Daemon {
         let Some(word) = line.iter_mut().find(|word| *word == "guard") else { return Ok(()) };
         "prepare-shutdown".clone_into(word);
         let (pid, deadline) = (self.run(&line)?, Instant::now() + SHUTDOWN_TIMEOUT);
-        // It can be signalled until it is reaped.
+        // Signal 0 succeeds until the process is reaped.
         while kill(pid, None).is_ok() && Instant::now() < deadline {
             if sys::readable(signals.as_fd(), deadline.saturating_duration_since(Instant::now()))? {
                 while signals.read_signal()?.is_some() {}
@@ -170,7 +170,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// How long until it is to be started again; `None` while it runs.
+    /// Returns the time until the next restart, or `None` while the daemon is running.
     fn due(&self) -> Option<Duration> {
         self.pid.is_none().then(|| self.again.saturating_duration_since(Instant::now()))
     }
@@ -198,7 +198,7 @@ impl Daemon {
         }
     }
 
-    /// Asks the daemon to end and waits for it, as long as our patience lasts.
+    /// Sends SIGTERM to the daemon and waits up to `DAEMON_STOP_TIMEOUT` for it to exit.
     fn stop(&mut self, signals: &SignalFd) -> io::Result<()> {
         let Some(pid) = self.pid else { return Ok(()) };
         let deadline = Instant::now() + PATIENCE;

@@ -1,13 +1,13 @@
-//! Starting the lab's own processes: the init of a node, and what stands in for its disk.
+//! Starts the lab's helper processes: a node's init, its disk server and its delay relay.
 //!
-//! Each comes to life in two steps, because a process can't enter a new PID namespace, only its children can:
+//! Each starts in two stages, because only the children of a process can enter a new PID namespace:
 //!
-//! 1. `COMMAND NAME`, outside: makes the namespaces, starts the second step in them, says `pid N`, ends.
-//! 2. `COMMAND NAME inside`: waits for its orders, one line of JSON on its standard input, carries them out, says
-//!    `ready` or `error …`, and stays.
+//! 1. `COMMAND NAME` creates the namespaces, starts the second stage in them, prints `pid N` and exits.
+//! 2. `COMMAND NAME inside` reads its configuration, one line of JSON, from standard input, applies it, prints `ready`
+//!    or `error …`, and keeps running.
 //!
-//! Whoever starts it writes down the process before giving the orders. If it ends before that, the pipe closes, and
-//! the new process ends too: nothing is ever left that is not on record.
+//! The parent records the process before it sends the configuration. If the parent dies earlier, the pipe closes and
+//! the new process exits, so no unrecorded process is ever left behind.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -29,9 +29,8 @@ use crate::{faultfs, init, outlet, programs, relay, sys};
 
 const INSIDE: &str = "inside";
 
-/// Handles the hidden sub-commands with which the lab starts its own processes. `args` is the whole command
-/// line. Returns `None` where it is not for the lab. To be called before anything else: it needs a process with
-/// one thread.
+/// Handles the hidden subcommands that start the lab's helper processes. `args` is the complete command line. Returns
+/// `None` for any other command. Must be called first, while the process is still single-threaded.
 pub fn entry(args: &[OsString]) -> Option<ExitCode> {
     if args.first().and_then(|name| Path::new(name).file_name()).is_some_and(|name| name == outlet::AGENT) {
         return Some(outlet::agent());
@@ -58,14 +57,14 @@ pub fn entry(args: &[OsString]) -> Option<ExitCode> {
     })
 }
 
-/// Answers whoever started us. Nobody may be listening any more.
+/// Sends a line to the parent, which may have exited.
 fn say(line: &str) {
     let mut out = io::stdout();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 
 fn outside(command: &str, name: &OsString, namespaces: CloneFlags) -> io::Result<()> {
-    // Keys typed in the terminal that the lab was started from are not for us.
+    // Detach from the terminal that the lab was started from.
     let _ = setsid();
     sys::pass_nothing_on()?;
     unshare(namespaces)?;
@@ -74,7 +73,7 @@ fn outside(command: &str, name: &OsString, namespaces: CloneFlags) -> io::Result
     Ok(())
 }
 
-/// Waits for the orders.
+/// Reads the configuration from standard input.
 pub(crate) fn orders<T: DeserializeOwned>() -> io::Result<T> {
     let mut line = String::new();
     if io::stdin().lock().read_line(&mut line)? == 0 {
@@ -83,7 +82,7 @@ pub(crate) fn orders<T: DeserializeOwned>() -> io::Result<T> {
     Ok(serde_json::from_str(&line)?)
 }
 
-/// Says that the orders are carried out. From then on nobody is listened or talked to.
+/// Reports readiness to the parent and redirects standard input and output to `/dev/null`.
 pub(crate) fn ready() -> io::Result<()> {
     say("ready");
     let null = File::options().read(true).write(true).open("/dev/null")?;
@@ -92,7 +91,7 @@ pub(crate) fn ready() -> io::Result<()> {
     Ok(())
 }
 
-/// A process of the lab that waits for its orders. It ends if this is dropped before it has them.
+/// A helper process that awaits its configuration. It exits if this is dropped first.
 #[derive(Debug)]
 pub(crate) struct Launch<'a> {
     pub process: Process,
@@ -101,7 +100,7 @@ pub(crate) struct Launch<'a> {
     answers: BufReader<ChildStdout>,
 }
 
-/// Whose process it is, for messages.
+/// The member that a helper process belongs to, for error messages.
 #[derive(Debug, Clone, Copy)]
 struct Source<'a> {
     files: &'a Files,
@@ -109,7 +108,7 @@ struct Source<'a> {
 }
 
 impl<'a> Launch<'a> {
-    /// Starts the process of this sub-command for a member of the lab.
+    /// Starts the helper process `command` for a lab member.
     pub fn start(files: &'a Files, name: &'a str, command: &str) -> Result<Launch<'a>, Error> {
         let from = Source { files, name };
         let log = files.init_log(name);
@@ -135,7 +134,7 @@ impl<'a> Launch<'a> {
         Ok(Launch { process, from, stdin, answers })
     }
 
-    /// Gives the orders, and waits until they are carried out.
+    /// Sends the configuration and waits until the process is ready.
     pub fn order(mut self, orders: &impl Serialize) -> Result<(), Error> {
         let mut line = serde_json::to_vec(orders).map_err(io::Error::from).map_err(self.from.failed())?;
         line.push(b'\n');

@@ -1,19 +1,19 @@
-//! Who is in a lab, under which name and address, and where its files are.
+//! The names, addresses and file paths of a lab's members.
 
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-/// The most nodes that the address plan has room for.
+/// The maximum number of nodes in the address plan.
 pub(crate) const MAX_NODES: u8 = 100;
 
-/// The switch's place in the record. It has no address.
+/// The switch's name in the record. It has no address.
 pub(crate) const SWITCH: &str = "switch";
 /// The namespace from which a cluster is observed.
 pub(crate) const CLIENT: &str = "client";
 const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
 
-/// Names that have an address, but no namespace of their own: the cluster, and the guests of the scenario.
+/// Names with an address but no namespace: the master IP and the demo's guests.
 const OTHERS: [(&str, Ipv4Addr); 4] = [
     ("vm1", Ipv4Addr::new(10, 0, 0, 10)),
     ("vm2", Ipv4Addr::new(10, 0, 0, 11)),
@@ -21,14 +21,14 @@ const OTHERS: [(&str, Ipv4Addr); 4] = [
     ("cluster01", Ipv4Addr::new(10, 0, 0, 20)),
 ];
 
-/// Names and public addresses of a lab's nodes. The first ones are the thesis'; from the fifth node on they
-/// keep clear of the guests'.
+/// Returns the names and public addresses of a lab's nodes. The first addresses are those of the thesis; from the fifth
+/// node on, they skip the guests' range.
 pub(crate) fn nodes(count: u8, witness: bool) -> Vec<(String, Ipv4Addr)> {
     let number = |n: u8| match n {
         1 | 2 => 4 + n,
         3 | 4 => 5 + n,
         5..=64 => 30 + n,
-        // Behind the client's.
+        // Skip the client's address.
         _ => 40 + n,
     };
     let mut nodes: Vec<(String, Ipv4Addr)> =
@@ -39,29 +39,29 @@ pub(crate) fn nodes(count: u8, witness: bool) -> Vec<(String, Ipv4Addr)> {
     nodes
 }
 
-/// The address of a name that has no namespace of its own.
+/// Returns the address of a name that has no namespace.
 pub(crate) fn other(name: &str) -> Option<Ipv4Addr> {
     OTHERS.iter().find(|(other, _)| *other == name).map(|(_, address)| *address)
 }
 
-/// The client's address.
+/// Returns the client's name and address.
 pub(crate) fn client() -> (String, Ipv4Addr) {
     (CLIENT.to_owned(), CLIENT_ADDRESS)
 }
 
-/// A node's address on the replication network.
+/// Returns a node's address on the replication network.
 pub(crate) fn replication(public: Ipv4Addr) -> Ipv4Addr {
     let [_, _, _, host] = public.octets();
     Ipv4Addr::new(10, 1, 0, host)
 }
 
-/// A hardware address that says whose it is, so that a trace of packets can be read.
+/// Returns a MAC address that embeds the IP address, which makes packet traces readable.
 pub(crate) fn mac(address: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = address.octets();
     [2, 0, a, b, c, d]
 }
 
-/// The text of `/etc/hosts`.
+/// Returns the content of `/etc/hosts`.
 pub(crate) fn hosts(members: &[(String, Ipv4Addr)]) -> String {
     let mut text = "127.0.0.1\tlocalhost\n".to_owned();
     let others = OTHERS.map(|(name, address)| (name.to_owned(), address));
@@ -85,46 +85,46 @@ impl Files {
     pub fn bin(&self) -> PathBuf {
         self.0.join("bin")
     }
-    /// Where nodes are switched off.
+    /// The directory of the simulated PDU, through which nodes are powered off.
     pub fn outlets(&self) -> PathBuf {
         self.0.join("outlets")
     }
-    /// What is the same in all nodes: their `/srv/ganeti/shared-file-storage`.
+    /// The `/srv/ganeti/shared-file-storage` of all nodes.
     pub fn shared(&self) -> PathBuf {
         self.0.join("shared")
     }
-    /// Everything of one member.
+    /// A member's directory.
     pub fn of(&self, member: &str) -> PathBuf {
         self.0.join(member)
     }
-    /// Its `/var/lib/cardume`.
+    /// A member's `/var/lib/cardume`.
     pub fn state(&self, member: &str) -> PathBuf {
         self.of(member).join("var")
     }
-    /// Its `/var/log/cardume`.
+    /// A member's `/var/log/cardume`.
     pub fn logs(&self, member: &str) -> PathBuf {
         self.of(member).join("log")
     }
-    /// Its `/srv/ganeti/file-storage`: where disks of the template `file` are unless a cluster says otherwise.
+    /// A member's `/srv/ganeti/file-storage`, the default location for the disk template `file`.
     pub fn disks(&self, member: &str) -> PathBuf {
         self.of(member).join("disks")
     }
-    /// Its `/srv/ganeti/export`: instances that were exported there.
+    /// A member's `/srv/ganeti/export`, which holds exported instances.
     pub fn exports(&self, member: &str) -> PathBuf {
         self.of(member).join("export")
     }
-    /// Where its disk takes requests, if that can have faults.
+    /// The control socket of a member's fault-injecting disk.
     pub fn disk_socket(&self, member: &str) -> PathBuf {
         self.of(member).join("disk.sock")
     }
     pub fn hosts(&self, member: &str) -> PathBuf {
         self.of(member).join("hosts")
     }
-    /// What the daemon writes to its standard output and error.
+    /// The daemon's standard output and error.
     pub fn daemon_log(&self, member: &str) -> PathBuf {
         self.of(member).join("daemon.log")
     }
-    /// What the init has to say, and the disk.
+    /// The standard error of the init and the other helper processes.
     pub fn init_log(&self, member: &str) -> PathBuf {
         self.of(member).join("init.log")
     }

@@ -1,5 +1,5 @@
-//! A whole cluster on one machine: every node is a set of namespaces with a small init of its own, joined by a
-//! switch that nothing else is plugged into.
+//! A complete cluster on one host. Each node is a set of namespaces with its own small init, connected to an isolated
+//! switch.
 //!
 //! ```text
 //!   node01            node02            witness           client
@@ -10,16 +10,15 @@
 //!   rep 10.1.0.5      rep 10.1.0.6      rep 10.1.0.7
 //! ```
 //!
-//! A node sees its own network, processes, host name, `/etc/hosts`, `/var/lib/cardume`, `/var/log/cardume`,
-//! `/srv/ganeti/file-storage`, `/run` and `/tmp`; it sees nothing of the other nodes'. `/srv/ganeti/shared-file-storage` is the
-//! same in all of them, as by NFS, and the fence agent `fence_lab` switches them off, whatever is cut. Killing its PID 1 ends everything in it
-//! at once, as pulling the plug would, except that the page cache survives. Where that matters, a lab has
-//! [disks with faults](Config::faulty_disks): what a node had not synced is lost with its power, and its disk can be slow,
-//! full or broken.
+//! Each node has a private network stack, process tree, host name, `/etc/hosts`, `/var/lib/cardume`,
+//! `/var/log/cardume`, `/srv/ganeti/file-storage`, `/run` and `/tmp`. `/srv/ganeti/shared-file-storage` is shared by
+//! all nodes, as with NFS, and the fence agent `fence_lab` can power a node off even when its links are cut. Killing a
+//! node's PID 1 simulates a power failure, except that the page cache survives. Where that matters, use [disks with
+//! fault injection](Config::faulty_disks): unsynced writes are then lost, and a disk can be made slow, full or failing.
 //!
-//! Nothing is added to the machine's own network, and all that a lab keeps is in one directory. Empty
-//! directories are made where the machine lacks them, as places to mount on: `/var/lib/cardume`, `/var/log/cardume`,
-//! `/srv/ganeti/file-storage` and `/srv/ganeti/shared-file-storage`.
+//! The lab leaves the host's network untouched and keeps all its files in one directory. It creates these empty mount
+//! points if the host lacks them: `/var/lib/cardume`, `/var/log/cardume`, `/srv/ganeti/file-storage` and
+//! `/srv/ganeti/shared-file-storage`.
 //!
 //! ```no_run
 //! # fn main() -> Result<(), lab::Error> {
@@ -32,7 +31,7 @@
 //! # Ok(()) }   // dropping `lab` takes everything down
 //! ```
 //!
-//! The lab's own processes are started from the program `cardume-lab`: its `main` calls [`entry`] first.
+//! The lab's helper processes run the program `cardume-lab`, whose `main` calls [`entry`] first.
 
 mod api;
 pub mod bench;

@@ -1,8 +1,8 @@
-//! What this machine is, in one line, for reports.
+//! A one-line description of the host, for reports.
 
 use std::fs;
 
-/// Processor, number of cores, memory, kernel.
+/// Returns the CPU model, core count, memory size and kernel version.
 pub(crate) fn describe() -> String {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let value = |text: &str, key: &str| {

@@ -1,5 +1,4 @@
-//! What a node sees of the machine's file system: all of it, but with places of its own where it writes, and
-//! nothing of the other nodes.
+//! A node's view of the file system: the host's, with private writable directories and the other nodes' files hidden.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,10 +11,10 @@ use nix::mount::{MsFlags, mount};
 use crate::layout::Files;
 use crate::outlet::OUTLETS;
 
-/// Where the commands (`gnt-cluster`, `cardume`, …) are inside a node.
+/// The directory of the commands (`gnt-cluster`, `cardume`, …) inside a node.
 pub(crate) const BIN: &str = "/run/lab/bin";
 
-/// Directories of the machine that are mounted on inside a node and have to exist for that.
+/// Host directories that must exist because nodes mount over them.
 pub(crate) const MOUNT_POINTS: [&str; 5] = [
     "/var/lib/cardume",
     "/var/log/cardume",
@@ -24,16 +23,16 @@ pub(crate) const MOUNT_POINTS: [&str; 5] = [
     "/srv/ganeti/export",
 ];
 
-/// Rearranges the file system of the calling process, which must be PID 1 of namespaces of its own.
+/// Sets up the mounts of the calling process, which must be PID 1 in its own namespaces.
 pub(crate) fn make_private(files: &Files, member: &str) -> io::Result<()> {
-    // Nothing of what follows may reach the machine.
+    // Keep the following mounts from propagating to the host.
     call(None, "/", None, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None)?;
     let safe = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     call(Some("proc"), "/proc", Some("proc"), safe | MsFlags::MS_NOEXEC, None)?;
-    // Describes the network of whoever mounted it.
+    // sysfs shows the network namespace of the process that mounted it.
     call(Some("sysfs"), "/sys", Some("sysfs"), safe | MsFlags::MS_NOEXEC, None)?;
 
-    // Taken hold of before the place where they are is covered.
+    // Open the sources before the lab's directory is hidden by a mount.
     let [state, logs, disks, shared, exports] = MOUNT_POINTS;
     let own = [
         (hold(files.state(member))?, state),
@@ -59,7 +58,7 @@ pub(crate) fn make_private(files: &Files, member: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Refers to a file without opening it.
+/// Opens a file with `O_PATH`.
 fn hold(path: PathBuf) -> io::Result<File> {
     File::options().read(true).custom_flags(libc::O_PATH).open(&path).map_err(|error| about("open", &path, error))
 }

@@ -1,4 +1,4 @@
-//! One node of a lab, as seen from the machine: commands in it, its files, its namespaces.
+//! One node of a lab as seen from the host: its commands, files and namespaces.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -16,53 +16,53 @@ use crate::process::Process;
 use crate::record::Record;
 use crate::sys::Namespaces;
 
-/// Where the daemon of a node listens for local commands.
+/// The daemon's local API socket, relative to the node's root.
 const API_SOCKET: &str = "run/cardume/api.sock";
 
-/// A node of a lab, or its witness, or the client. It stays the same through kill and start.
+/// A handle to a node, the witness or the client. It stays valid across kill and restart.
 #[derive(Debug, Clone)]
 pub struct Node {
-    /// Its name, which is its host name too.
+    /// The name, which is also the host name.
     pub name: String,
-    /// Its public address.
+    /// The public address.
     pub address: Ipv4Addr,
     pub(crate) files: Files,
 }
 
 impl Node {
-    /// Prepares a command; see [`Exec`] for what can be said about it.
+    /// Builds a command to run inside the node; see [`Exec`] for its options.
     pub fn command<A: Into<OsString>>(&self, args: impl IntoIterator<Item = A>) -> Exec {
         Exec::new(self.clone(), args.into_iter().map(Into::into).collect())
     }
 
-    /// The same in the namespaces of a node that is a whole machine: outside of that.
+    /// Builds a command to run in the node's namespaces, outside its emulated machine.
     pub(crate) fn around(&self, args: Vec<OsString>) -> Exec {
         Exec::around(self.clone(), args)
     }
 
-    /// Whether it is a whole machine.
+    /// Returns whether the node is an emulated machine.
     pub(crate) fn is_emulated(&self) -> Result<bool, Error> {
         let none = || Error::NoLab(self.files.dir().to_owned());
         let record = Record::load(&self.files)?.ok_or_else(none)?;
         Ok(record.member(&self.name)?.machine.is_some())
     }
 
-    /// Runs a command inside the node and waits for its end.
+    /// Runs a command inside the node to completion.
     pub fn exec<A: Into<OsString>>(&self, args: impl IntoIterator<Item = A>) -> Result<Output, Error> {
         self.command(args).output()
     }
 
-    /// Its address in the replication network.
+    /// Returns the node's address on the replication network.
     pub fn replication_address(&self) -> Ipv4Addr {
         layout::replication(self.address)
     }
 
-    /// Its state directory (`/var/lib/cardume`) as seen from the machine.
+    /// Returns the host path of the node's state directory (`/var/lib/cardume`).
     pub fn state_dir(&self) -> PathBuf {
         self.files.state(&self.name)
     }
 
-    /// The files with the data of its replicas of mirrored disks, as seen from the machine.
+    /// Returns the host paths of the data files of the node's replicas.
     pub fn replicas(&self) -> Result<Vec<PathBuf>, Error> {
         let entries = |folder: &Path| -> Result<Vec<PathBuf>, Error> {
             match fs::read_dir(folder) {
@@ -77,27 +77,27 @@ impl Node {
         Ok(files.into_iter().flatten().filter(is_data).collect())
     }
 
-    /// Its folder of disks (`/srv/ganeti/file-storage`) as seen from the machine.
+    /// Returns the host path of the node's `/srv/ganeti/file-storage`.
     pub fn disks_dir(&self) -> PathBuf {
         self.files.disks(&self.name)
     }
 
-    /// What its daemon writes to standard output and error, as seen from the machine.
+    /// Returns the host path of the daemon's standard output and error.
     pub fn daemon_log(&self) -> PathBuf {
         self.files.daemon_log(&self.name)
     }
 
-    /// Its daemon's local API socket, as seen from the machine, for as long as the node runs.
+    /// Returns the host path of the daemon's API socket, which is valid until the node stops.
     pub fn api_socket(&self) -> Result<PathBuf, Error> {
         Ok(PathBuf::from(format!("/proc/{}/root/{API_SOCKET}", self.process()?.pid)))
     }
 
-    /// The number of its PID 1 on the machine.
+    /// Returns the host PID of the node's init.
     pub fn pid(&self) -> Result<i32, Error> {
         Ok(self.process()?.pid)
     }
 
-    /// Its network namespace.
+    /// Opens the node's network namespace.
     pub fn network(&self) -> Result<NetNs, Error> {
         cables::namespace(&self.name, Some(self.process()?))
     }
@@ -115,7 +115,7 @@ impl Node {
             File::open(&path).map(Into::into).map_err(Error::file("open", path))
         };
         let opened = Namespaces { net: open("net")?, uts: open("uts")?, pid: open("pid")?, mnt: open("mnt")? };
-        // Now that they are open they are the right ones, if the process is still the one that we mean.
+        // Check again after opening, in case the PID was reused.
         if process.is_alive() { Ok(opened) } else { Err(Error::NotRunning(self.name.clone())) }
     }
 }

@@ -1,5 +1,5 @@
-//! The power outlets of a lab's nodes, and the fence agent that switches them: what a management board is to a real machine.
-//! They are reached by files, as such boards are by a network of their own: a node that is cut off can be switched off.
+//! A simulated PDU and its fence agent. Each node's outlet is a Unix socket, which is out of band like a BMC's network:
+//! a partitioned node can still be powered off.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -8,17 +8,17 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Where the outlets of all nodes are inside each node.
+/// The directory, inside every node, of all nodes' outlet sockets.
 pub(crate) const OUTLETS: &str = "/run/lab/outlets";
-/// The agent's name, among the commands of a node. Its options are `port`, the name of a node, and `action`: `off`, `status`.
+/// The fence agent's command name. Its options are `port` (a node name) and `action` (`off` or `status`).
 pub(crate) const AGENT: &str = "fence_lab";
 
-/// How long a node may take to be gone.
+/// How long a node may take to power off.
 const GONE: Duration = Duration::from_secs(10);
-/// What a fence agent answers of a machine that is off.
+/// The exit code with which a fence agent reports that a machine is off.
 const OFF: u8 = 2;
 
-/// Listens at a node's outlet, in the node's PID 1: everything in the node ends with that.
+/// Listens on a node's outlet socket. Runs in the node's PID 1, whose exit kills the whole node.
 pub(crate) fn offer(name: &str) -> io::Result<()> {
     let path = Path::new(OUTLETS).join(name);
     match std::fs::remove_file(&path) {
@@ -29,7 +29,7 @@ pub(crate) fn offer(name: &str) -> io::Result<()> {
     thread::spawn(move || {
         for visitor in listener.incoming().flatten() {
             let mut word = String::new();
-            // Whoever only looks says nothing.
+            // A status probe connects without sending anything.
             if BufReader::new(&visitor).read_line(&mut word).is_ok() && word.trim() == "off" {
                 std::process::exit(0);
             }
@@ -38,7 +38,7 @@ pub(crate) fn offer(name: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// The agent: reads its options from standard input, a `name=value` in a line.
+/// Runs the fence agent, which reads one `name=value` option per line from standard input.
 pub(crate) fn agent() -> ExitCode {
     match obey() {
         Ok(code) => code,
@@ -66,7 +66,7 @@ fn obey() -> io::Result<ExitCode> {
         }
         Some("off") => {
             if let Ok(mut outlet) = UnixStream::connect(&path) {
-                // It may be gone before it has read that.
+                // The node may be gone already.
                 let _ = outlet.write_all(b"off\n");
             }
             let deadline = Instant::now() + GONE;

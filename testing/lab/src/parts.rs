@@ -1,5 +1,4 @@
-//! The processes of a node that matter: its daemon, its guard, its guests. To find them, to stop and to end them, to see
-//! what they cost.
+//! Finding, signalling and measuring a node's daemon, guard and guest processes.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,14 +18,14 @@ use crate::{Error, Node};
 pub enum Part {
     /// The daemon.
     Daemon,
-    /// The guard, which keeps the daemon running and the guests within their lease.
+    /// The guard, which supervises the daemon and enforces the lease.
     Guard,
-    /// QEMU with the guest of this name.
+    /// The QEMU process of the named guest.
     Guest(String),
 }
 
 impl Part {
-    /// The one of this name: `daemon`, `guard`; anything else is a guest.
+    /// Parses `daemon` or `guard`. Any other name is a guest.
     pub fn named(name: &str) -> Part {
         match name {
             "daemon" => Part::Daemon,
@@ -35,15 +34,15 @@ impl Part {
         }
     }
 
-    /// Whether a process with this command line is it.
+    /// Returns whether a process with this command line is this part.
     fn is(&self, line: &[String]) -> bool {
         let program = line.first().and_then(|program| program.rsplit('/').next());
-        // `exe`: the guard may start its own program again as what the kernel says that it is.
+        // The guard may re-execute itself as `/proc/self/exe`.
         let is_ours = program.is_some_and(|program| ["cardume", "exe"].contains(&program));
         let word = line.get(1).map(String::as_str);
         match self {
             Part::Daemon => is_ours && word == Some("daemon"),
-            // One that ends leaves somebody behind to look after the guests until their lease ends.
+            // An exiting guard leaves a lease enforcer behind, which is not the guard.
             Part::Guard => is_ours && word == Some("guard") && !line.iter().any(|word| word == "--lookout"),
             Part::Guest(name) => guest(line) == Some(name),
         }
@@ -60,18 +59,18 @@ impl std::fmt::Display for Part {
     }
 }
 
-/// The name of the guest that a process with this command line runs.
+/// Returns the guest name in a QEMU command line.
 pub(crate) fn guest(line: &[String]) -> Option<&str> {
     line.iter().find_map(|word| word.strip_prefix("guest=")?.split(',').next())
 }
 
-/// Time that a guest's processors have used when it has surely begun to run. Before that QEMU needs about a millisecond for each;
-/// the firmware's first steps take many.
+/// The vCPU time that proves that a guest has started. QEMU's setup takes about 1 ms per vCPU; the firmware's first
+/// steps take much longer.
 const BEGUN: Duration = Duration::from_millis(5);
 
-/// Whether a guest was ever let go on in this process: one that waits for memory, or stands ready, was not.
+/// Returns whether the guest has ever run in this process. An incoming migration or a standby has not.
 pub(crate) fn has_begun(pid: i32) -> bool {
-    // What stands in for QEMU runs from the beginning.
+    // A stand-in for QEMU counts as running from the start.
     if fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| !name.starts_with("qemu")) {
         return true;
     }
@@ -85,14 +84,14 @@ pub(crate) fn has_begun(pid: i32) -> bool {
     threads.filter_map(|thread| used(thread.ok()?)).any(|(_, used)| used >= BEGUN)
 }
 
-/// What a process, or several together, have used.
+/// The resource usage of one or more processes.
 #[derive(Debug, Clone, Copy)]
 pub struct Usage {
-    /// Memory of its own plus its part of what it shares, in bytes.
+    /// The proportional set size, in bytes.
     pub pss: u64,
-    /// Memory, shared or not, in bytes.
+    /// The resident set size, in bytes.
     pub rss: u64,
-    /// Time on a CPU since it started.
+    /// The CPU time since the process started.
     pub cpu: Duration,
 }
 
@@ -104,54 +103,55 @@ impl Add for Usage {
 }
 
 impl Node {
-    /// The number of its daemon on the machine; `None` while there is none.
+    /// Returns the host PID of the daemon, if it is running.
     pub fn daemon_pid(&self) -> Result<Option<i32>, Error> {
         self.pid_of(&Part::Daemon)
     }
 
-    /// The number of one of its processes on the machine; `None` while there is none.
+    /// Returns the host PID of one of the node's processes, if it is running.
     pub fn pid_of(&self, part: &Part) -> Result<Option<i32>, Error> {
         Ok(self.find(part)?.map(|process| process.pid))
     }
 
-    /// Kills its daemon, and nothing else: what it started runs on, and the node starts a new one. Returns when it is dead.
+    /// Kills only the daemon and waits for its exit. Its children keep running, and the node starts a new daemon.
     pub fn kill_daemon(&self) -> Result<(), Error> {
         self.kill_part(&Part::Daemon)
     }
 
-    /// Kills its guard, and nothing else. Returns when it is dead.
+    /// Kills only the guard and waits for its exit.
     pub fn kill_guard(&self) -> Result<(), Error> {
         self.kill_part(&Part::Guard)
     }
 
-    /// Kills the QEMU of a guest, as a crash would end it. Returns when it is dead.
+    /// Kills a guest's QEMU, simulating a crash, and waits for its exit.
     pub fn kill_guest(&self, name: &str) -> Result<(), Error> {
         self.kill_part(&Part::Guest(name.to_owned()))
     }
 
-    /// Kills one of its processes. Returns when it is dead.
+    /// Kills one of the node's processes and waits for its exit.
     pub fn kill_part(&self, part: &Part) -> Result<(), Error> {
         let process = self.need("kill", part)?;
         end(&[process], Signal::SIGKILL, Duration::ZERO).map_err(Error::process("kill", &self.called(part)))
     }
 
-    /// Stops one of its processes where it is (SIGSTOP): it hangs, but it is there.
+    /// Pauses one of the node's processes (SIGSTOP), simulating a hang.
     pub fn stop_part(&self, part: &Part) -> Result<(), Error> {
         self.signal("stop", part, Signal::SIGSTOP)
     }
 
-    /// Lets a stopped process go on (SIGCONT).
+    /// Resumes a paused process (SIGCONT).
     pub fn continue_part(&self, part: &Part) -> Result<(), Error> {
         self.signal("continue", part, Signal::SIGCONT)
     }
 
-    /// What its daemon and its guard have used so far, together.
+    /// Returns the combined resource usage of the daemon and the guard.
     pub fn usage(&self) -> Result<Usage, Error> {
         Ok(self.usage_of(&Part::Daemon)? + self.usage_of(&Part::Guard)?)
     }
 
-    /// Bytes of memory that its daemon and its guard have, each page once: what they would need on a machine of their own. The
-    /// sum of their RSS counts the program twice, that of their PSS leaves most of it to the lab's other nodes.
+    /// Returns the resident bytes of the daemon and the guard, counting each page once, which is what they would need
+    /// on a dedicated machine. Summed RSS counts the binary twice, and summed PSS attributes most of it to the lab's
+    /// other nodes.
     pub fn resident(&self) -> Result<u64, Error> {
         let mut all = BTreeSet::new();
         for part in [Part::Daemon, Part::Guard] {
@@ -162,14 +162,14 @@ impl Node {
         Ok(all.len() as u64 * PAGE)
     }
 
-    /// What one of its processes has used so far.
+    /// Returns the resource usage of one of the node's processes.
     pub fn usage_of(&self, part: &Part) -> Result<Usage, Error> {
         usage(self.need("measure", part)?.pid).map_err(Error::process("measure", &self.called(part)))
     }
 
     fn signal(&self, action: &'static str, part: &Part, signal: Signal) -> Result<(), Error> {
         let failed = |error| Error::process(action, &self.called(part))(error);
-        // One that has ended meanwhile is neither stopped nor continued, which the caller is told.
+        // Report an error if the process has exited in the meantime.
         let gone = || failed(io::ErrorKind::NotFound.into());
         self.need(action, part)?.open().map_err(failed)?.ok_or_else(gone)?.signal(signal).map_err(failed)
     }
@@ -183,26 +183,26 @@ impl Node {
         self.find(part)?.ok_or_else(none)
     }
 
-    /// Whose child it is says nothing: guests and daemons outlive who started them.
+    /// Finds a process by command line and PID namespace. Parentage is no guide, because guests and daemons outlive
+    /// their parents.
     fn find(&self, part: &Part) -> Result<Option<Process>, Error> {
         let init = self.pid()?;
         let failed = || Error::process("look for processes of", &self.name);
         let inside = namespace(init).map_err(failed())?;
         let is_it = |(pid, line): &(i32, Vec<String>)| part.is(line) && namespace(*pid).is_ok_and(|of| of == inside);
         let found = command_lines().map_err(failed())?.into_iter().filter(is_it);
-        // What it has just forked has its command line until it becomes what it is to be: the oldest is meant. One that
-        // has ended meanwhile is none.
+        // A child has its parent's command line between fork and exec, so pick the oldest live match.
         let alive = found.filter_map(|(pid, _)| Process::of(pid).ok()).filter(|process| process.is_alive());
         Ok(alive.min_by_key(|process| process.start))
     }
 }
 
-/// The PID namespace of a process.
+/// Returns the PID namespace of a process.
 pub(crate) fn namespace(pid: i32) -> io::Result<std::path::PathBuf> {
     fs::read_link(format!("/proc/{pid}/ns/pid"))
 }
 
-/// The command lines of all processes of the machine that have one.
+/// Returns the command lines of all processes on the host that have one.
 pub(crate) fn command_lines() -> io::Result<Vec<(i32, Vec<String>)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")?.filter_map(Result::ok) {
@@ -216,10 +216,9 @@ pub(crate) fn command_lines() -> io::Result<Vec<(i32, Vec<String>)>> {
     Ok(found)
 }
 
-/// Bytes of a page of memory.
 const PAGE: u64 = 4096;
 
-/// The numbers of the pages of physical memory that a process has (Linux, `admin-guide/mm/pagemap.rst`).
+/// Returns the page frame numbers mapped by a process (Linux, `admin-guide/mm/pagemap.rst`).
 fn frames(pid: i32) -> io::Result<Vec<u64>> {
     const PRESENT: u64 = 1 << 63;
     const NUMBER: u64 = (1 << 55) - 1;
@@ -229,7 +228,7 @@ fn frames(pid: i32) -> io::Result<Vec<u64>> {
         let mut bounds = line.split(['-', ' ']).map_while(|hex| u64::from_str_radix(hex, 16).ok());
         let (Some(from), Some(to)) = (bounds.next(), bounds.next()) else { continue };
         let mut entries = vec![0; ((to - from) / PAGE * 8) as usize];
-        // What belongs to the kernel reads as nothing.
+        // Kernel ranges yield an empty read.
         let read = pagemap.read_at(&mut entries, from / PAGE * 8)?;
         let entries = entries[..read].as_chunks().0.iter().map(|entry| u64::from_ne_bytes(*entry));
         found.extend(entries.filter(|entry| entry & PRESENT != 0).map(|entry| entry & NUMBER));

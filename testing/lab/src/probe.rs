@@ -1,4 +1,4 @@
-//! Looking at a guest from outside, as its users do: does it answer, since when, and has it lost anything?
+//! Probes that observe a guest from outside, as its users would: availability, reboots and lost writes.
 
 mod inside;
 mod pings;
@@ -19,27 +19,26 @@ pub use inside::{in_console, missing, work};
 pub use pings::{PingLoss, Pings};
 pub use runs::{Change, RunWatch, Runs};
 
-/// The port of the service in the guest that proves continuity.
+/// The port of the guest's continuity service.
 pub const CONTINUITY_PORT: u16 = 7000;
 
-/// How long an attempt to connect, and an answer, may take.
 const CONNECT: Duration = Duration::from_millis(200);
 const ANSWER: Duration = Duration::from_millis(1000);
-/// Between an answer and the next question, and before another attempt to connect.
+/// The pause between requests and between connection attempts.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// One answer of the continuity service.
+/// One response of the continuity service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
-    /// When it was received.
+    /// The time of arrival.
     pub at: Instant,
     /// The boot id of the guest's kernel.
     pub boot: String,
-    /// The number that the guest had synced to its disk before it answered.
+    /// The counter value that the guest synced to its disk before responding.
     pub counter: u64,
 }
 
-/// Asks a guest's continuity service without a pause, from a namespace of the lab, until it is finished or dropped.
+/// Polls a guest's continuity service from a lab namespace until it is finished or dropped.
 #[derive(Debug)]
 pub struct Continuity {
     shared: Arc<Shared>,
@@ -66,7 +65,7 @@ impl Shared {
 }
 
 impl Continuity {
-    /// Begins to ask `guest`, from `observer`.
+    /// Starts polling `guest` from `observer`.
     pub fn start(observer: &Node, guest: Ipv4Addr) -> Result<Continuity, Error> {
         hurry_arp(observer)?;
         let namespace = observer.network()?;
@@ -74,7 +73,7 @@ impl Continuity {
         let of_thread = Arc::clone(&shared);
         let address = SocketAddr::from((guest, CONTINUITY_PORT));
         let thread = thread::spawn(move || {
-            // Without the namespace there are no answers, which is what whoever waits for them is told.
+            // If the namespace can't be entered, callers time out for lack of responses.
             let _ = namespace.run(|| {
                 while !of_thread.lock().stop {
                     let _ = ask(address, &of_thread);
@@ -85,7 +84,7 @@ impl Continuity {
         Ok(Continuity { shared, guest, thread: Some(thread) })
     }
 
-    /// Waits for `count` more answers.
+    /// Waits for `count` more responses.
     pub fn wait(&self, count: usize, timeout: Duration) -> Result<(), Error> {
         let deadline = Instant::now() + timeout;
         let mut seen = self.shared.lock();
@@ -105,17 +104,17 @@ impl Continuity {
         Ok(())
     }
 
-    /// How often the guest has booted since then, as far as it has answered.
+    /// Returns the number of boots observed since the given time.
     pub fn boots_since(&self, since: Instant) -> usize {
         boots_since(&self.shared.lock().answers, since).len()
     }
 
-    /// What was answered since it began, or since this was asked last. It goes on asking.
+    /// Takes the responses collected so far. Polling continues.
     pub fn take(&self) -> History {
         History(std::mem::take(&mut self.shared.lock().answers))
     }
 
-    /// Stops asking, and returns what was answered.
+    /// Stops polling and returns the responses.
     pub fn finish(mut self) -> History {
         self.end();
         History(std::mem::take(&mut self.shared.lock().answers))
@@ -135,7 +134,7 @@ impl Drop for Continuity {
     }
 }
 
-/// Asks over one connection until that breaks or it is to stop.
+/// Polls over one connection until it breaks or the probe is stopped.
 fn ask(guest: SocketAddr, shared: &Shared) -> io::Result<()> {
     let mut to = TcpStream::connect_timeout(&guest, CONNECT)?;
     to.set_nodelay(true)?;
@@ -161,22 +160,22 @@ fn ask(guest: SocketAddr, shared: &Shared) -> io::Result<()> {
     }
 }
 
-/// What a guest has answered, in the order of arrival.
+/// A guest's responses, in order of arrival.
 #[derive(Debug, Clone)]
 pub struct History(pub Vec<Answer>);
 
 impl History {
-    /// The longest time between two answers.
+    /// Returns the longest time between two responses.
     pub fn longest_gap(&self) -> Option<Duration> {
         self.0.windows(2).map(|pair| pair[1].at - pair[0].at).max()
     }
 
-    /// The first answers of new boots, at that time or later.
+    /// Returns the time of the first response after each reboot, from `since` on.
     pub fn boots_since(&self, since: Instant) -> Vec<Instant> {
         boots_since(&self.0, since)
     }
 
-    /// What is wrong, if anything: the guest has booted meanwhile, or has forgotten what it had answered.
+    /// Describes a reboot or a lost acknowledged write, if the history shows one.
     pub fn broken(&self) -> Option<String> {
         let booted = self.0.windows(2).find(|pair| pair[0].boot != pair[1].boot);
         booted
@@ -184,17 +183,17 @@ impl History {
             .or_else(|| self.forgotten())
     }
 
-    /// What the guest has forgotten of what it had answered, if anything; it may have booted meanwhile.
+    /// Describes a lost acknowledged write, if the history shows one. Reboots are allowed.
     pub fn forgotten(&self) -> Option<String> {
-        // One number is given to one client only, so the next one has to be higher.
+        // Each counter value is handed out once, so the values must increase.
         let back = self.0.windows(2).find(|pair| pair[1].counter <= pair[0].counter);
         back.map(|pair| {
             format!("the guest has lost what it had synced: {} came after {}", pair[1].counter, pair[0].counter)
         })
     }
 
-    /// How many of the numbers that were answered are not on the guest's disk, by what `cardume-guest check` says of it.
-    /// Numbers that are older than its journal is long are not counted.
+    /// Counts the acknowledged values that are missing from the guest's disk, given the output of
+    /// `cardume-guest check`. Values that have rotated out of the journal are not counted.
     pub fn missing(&self, check: &str) -> Option<usize> {
         let value = |name: &str| check.split_whitespace().find_map(|word| word.strip_prefix(name));
         let last: u64 = value("last=")?.parse().ok()?;
@@ -212,17 +211,17 @@ fn boots_since(answers: &[Answer], since: Instant) -> Vec<Instant> {
     boots.filter(|at| *at >= since).collect()
 }
 
-/// Waits for a guest's first answer to a ping.
+/// Waits for a guest's first ping reply.
 #[derive(Debug)]
 pub struct FirstPing {
     first: mpsc::Receiver<Instant>,
-    /// Killed when this is dropped.
+    /// Killed on drop.
     _ping: Running,
     address: Ipv4Addr,
 }
 
 impl FirstPing {
-    /// Begins to ping `guest` twenty times a second, from `observer`.
+    /// Starts pinging `guest` from `observer` every 50 ms.
     pub fn start(observer: &Node, guest: Ipv4Addr) -> Result<FirstPing, Error> {
         hurry_arp(observer)?;
         let mut ping = observer.command(["ping", "-n", "-i", "0.05", &guest.to_string()]).spawn()?;
@@ -238,7 +237,7 @@ impl FirstPing {
         Ok(FirstPing { first, _ping: ping, address: guest })
     }
 
-    /// When the first answer came.
+    /// Returns the time of the first reply.
     pub fn wait(self, timeout: Duration) -> Result<Instant, Error> {
         self.first.recv_timeout(timeout).map_err(|_| Error::Timeout {
             what: format!("answer of {} to a ping", self.address),
@@ -249,8 +248,8 @@ impl FirstPing {
     }
 }
 
-/// Makes the observer ask for a hardware address that nobody has answered for every 50 ms instead of every second:
-/// else what is measured is when it happened to ask.
+/// Makes the observer retry ARP every 50 ms instead of every second, so that the retry interval does not dominate the
+/// measurement.
 fn hurry_arp(observer: &Node) -> Result<(), Error> {
     let script = "for f in /proc/sys/net/ipv4/neigh/*/retrans_time_ms; do echo 50 >$f; done";
     let output = observer.exec(["sh", "-c", script])?;

@@ -1,4 +1,4 @@
-//! Processes by number and start time, so that a number that was given to another process is noticed.
+//! Identifies processes by PID and start time, to detect PID reuse.
 
 use std::fs;
 use std::io;
@@ -9,21 +9,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::sys::PidFd;
 
-/// How long a killed process may take to be gone. The kernel ends a whole PID namespace before its init; a
-/// process in it can be held up by slow I/O.
+/// How long a killed process may take to exit. An init exits only after all processes in its PID namespace, which slow
+/// I/O can delay.
 const END: Duration = Duration::from_secs(20);
 
-/// One process, for all time.
+/// A process identity that is unique within a boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Process {
-    /// Its number in the machine's PID namespace.
+    /// The PID in the host's namespace.
     pub pid: i32,
-    /// When it started, in clock ticks since the machine booted.
+    /// The start time, in clock ticks since boot.
     pub start: u64,
 }
 
 impl Process {
-    /// The process that has this number now.
+    /// Returns the process that currently has this PID.
     pub fn of(pid: i32) -> io::Result<Process> {
         let (_, start) = stat(pid)?.ok_or(io::ErrorKind::NotFound)?;
         Ok(Process { pid, start })
@@ -33,15 +33,15 @@ impl Process {
         Process::of(std::process::id() as i32)
     }
 
-    /// Does it still run? One that has ended and was not waited for does not.
+    /// Returns whether the process is still running. A zombie is not.
     pub fn is_alive(self) -> bool {
         matches!(stat(self.pid), Ok(Some((state, start))) if start == self.start && !ended(state))
     }
 
-    /// A descriptor that can't come to mean another process; `None` when the process has ended.
+    /// Opens a pidfd, or returns `None` if the process has exited.
     pub fn open(self) -> io::Result<Option<PidFd>> {
         match PidFd::open(self.pid) {
-            // Only now does it say anything whether the number is still the same process'.
+            // Check after opening, in case the PID was reused.
             Ok(fd) if self.is_alive() => Ok(Some(fd)),
             Ok(_) => Ok(None),
             Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(None),
@@ -50,8 +50,8 @@ impl Process {
     }
 }
 
-/// Sends a signal to each of the processes and waits until all have ended. `patience` is how long a signal
-/// that can be caught is given before they are killed.
+/// Signals the processes and waits until all have exited. A process that survives a catchable signal for `timeout` is
+/// killed.
 pub(crate) fn end(processes: &[Process], signal: Signal, patience: Duration) -> io::Result<()> {
     let mut open = Vec::new();
     for process in processes {
@@ -71,7 +71,7 @@ pub(crate) fn end(processes: &[Process], signal: Signal, patience: Duration) -> 
     Ok(())
 }
 
-/// Whether the process that has this number now was stopped where it is (SIGSTOP).
+/// Returns whether the process with this PID is stopped (SIGSTOP).
 pub(crate) fn is_stopped(pid: i32) -> bool {
     matches!(stat(pid), Ok(Some(('T', _))))
 }
@@ -80,21 +80,21 @@ fn ended(state: char) -> bool {
     matches!(state, 'Z' | 'X' | 'x')
 }
 
-/// State and start time of a process; `None` when there is none of that number.
+/// Returns the state and start time of a process, or `None` if there is no such PID.
 fn stat(pid: i32) -> io::Result<Option<(char, u64)>> {
     match fs::read_to_string(format!("/proc/{pid}/stat")) {
         Ok(text) => parse(&text)
             .map(Some)
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat can't be understood"))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        // The process ended between the opening and the reading.
+        // The process exited between open and read.
         Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// `pid (name) state …`, where the name may contain anything, parentheses and spaces too. The start time is the
-/// 22nd field.
+/// Parses `pid (name) state …`, where the name may contain anything, including parentheses and spaces. The start time
+/// is field 22.
 fn parse(stat: &str) -> Option<(char, u64)> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_ascii_whitespace();
@@ -103,7 +103,7 @@ fn parse(stat: &str) -> Option<(char, u64)> {
     Some((state, start))
 }
 
-/// Identifies the machine's current boot: process numbers and start times of another one mean nothing.
+/// Returns the host's boot id. PIDs and start times are meaningful only within one boot.
 pub(crate) fn boot_id() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }

@@ -1,5 +1,5 @@
-//! The two programs in a lab: `cardume`, which the nodes run, and `cardume-lab`, which is their init, their faulty disks and
-//! their fence agent.
+//! Installs the lab's two programs: `cardume`, which the nodes run, and `cardume-lab`, which provides their init, disk
+//! fault injection and fence agent.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -13,7 +13,7 @@ pub(crate) const PRODUCT: &str = "cardume";
 /// File name of the lab's own program.
 pub(crate) const LAB: &str = "cardume-lab";
 
-/// Other names of the product.
+/// The aliases of the product.
 const TOOLS: [&str; 11] = [
     "gnt-cluster",
     "gnt-node",
@@ -28,7 +28,8 @@ const TOOLS: [&str; 11] = [
     "gnt-filter",
 ];
 
-/// The product: beside the running program, else on the `PATH`. If it is in neither place, the first, for the error to name.
+/// Locates the product next to the running program or on the `PATH`. If it is in neither place, returns the first path,
+/// for the error message.
 pub(crate) fn product() -> PathBuf {
     let beside = std::env::current_exe().unwrap_or_default().with_file_name(PRODUCT);
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -36,16 +37,16 @@ pub(crate) fn product() -> PathBuf {
     std::iter::once(beside.clone()).chain(on_path).find(|file| file.is_file()).unwrap_or(beside)
 }
 
-/// The program whose `main` calls [`crate::entry`]: the running one if that is `cardume-lab`, else the `cardume-lab` beside the
-/// product, else the product's file, which then has to be both.
+/// Locates the program whose `main` calls [`crate::entry`]: the running one if it is `cardume-lab`, else the
+/// `cardume-lab` next to the product, else the product itself.
 fn lab(product: &Path) -> PathBuf {
     let running = std::env::current_exe().ok().filter(|file| file.ends_with(LAB));
     let beside = || Some(product.canonicalize().ok()?.with_file_name(LAB)).filter(|file| file.is_file());
     running.or_else(beside).unwrap_or_else(|| product.to_owned())
 }
 
-/// Puts both programs into a directory, with links for their other names. They are hard links where the file system allows
-/// it: a build or a package replaces a program and does not write into it, and a copy's writeback slows the nodes' fsync.
+/// Installs both programs and their aliases in a directory. Hard links are used where possible: builds and packages
+/// replace a binary rather than overwrite it, and the writeback of a copy would slow the nodes' fsync.
 pub(crate) fn install(product: &Path, bin: &Path) -> Result<(), Error> {
     for (from, name) in [(product, PRODUCT), (&lab(product), LAB)] {
         let to = bin.join(name);
@@ -56,7 +57,7 @@ pub(crate) fn install(product: &Path, bin: &Path) -> Result<(), Error> {
     link(bin)
 }
 
-/// Makes the links for the other names of the programs in this directory.
+/// Creates the symlinks for the programs' aliases.
 pub(crate) fn link(bin: &Path) -> Result<(), Error> {
     for (name, program) in TOOLS.map(|tool| (tool, PRODUCT)).into_iter().chain([(outlet::AGENT, LAB)]) {
         let link = bin.join(name);

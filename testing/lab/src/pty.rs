@@ -1,4 +1,4 @@
-//! Commands on a terminal of their own, for what behaves differently there: consoles.
+//! Runs commands on a pseudo-terminal, for interactive programs such as consoles.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -12,14 +12,14 @@ use crate::exec::Exec;
 use crate::sys::{self, PidFd, Terminal};
 use crate::{Error, coverage};
 
-/// A command on a terminal of 80 columns and 24 rows. It is hung up on and killed when this is dropped.
+/// A command on an 80×24 pseudo-terminal. It is killed on drop.
 #[derive(Debug)]
 pub struct Pty {
     terminal: File,
     child: Child,
     node: String,
     line: String,
-    /// What was read and not yet returned.
+    /// Output that was read but not yet returned.
     unread: Vec<u8>,
 }
 
@@ -36,7 +36,7 @@ impl Pty {
         let slave = || pair.slave.try_clone().map_err(failed);
         command.stdin(slave()?).stdout(slave()?).stderr(slave()?);
         let child = command.spawn().map_err(failed)?;
-        // `command` and `pair` hold the other end; with them gone, the command's end is the terminal's.
+        // Close our copies of the slave side, so that the command's exit ends the stream.
         drop(command);
         Ok(Pty {
             terminal: pair.master.into(),
@@ -47,13 +47,12 @@ impl Pty {
         })
     }
 
-    /// Types.
+    /// Sends input to the command.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.terminal.write_all(bytes).map_err(|error| self.failed(error))
     }
 
-    /// Reads until `wanted` appears, and returns everything up to and with it. What follows it is for the next
-    /// call.
+    /// Reads up to and including `wanted`. Any further output is kept for the next call.
     pub fn read_until(&mut self, wanted: &str, timeout: Duration) -> Result<String, Error> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -73,7 +72,7 @@ impl Pty {
         }
     }
 
-    /// Returns what the command writes next; `None` when it writes nothing more, or nothing within `timeout`.
+    /// Returns the next output, or `None` at EOF or after `timeout`.
     pub fn read(&mut self, timeout: Duration) -> Result<Option<Vec<u8>>, Error> {
         let deadline = Instant::now() + timeout;
         if self.unread.is_empty() && !self.read_some(deadline)? {
@@ -82,7 +81,7 @@ impl Pty {
         Ok(Some(std::mem::take(&mut self.unread)))
     }
 
-    /// Reads until the command has ended, and returns its exit code and what was not read before.
+    /// Reads until the command exits, and returns its exit status and the unread output.
     pub fn finish(mut self, timeout: Duration) -> Result<(ExitStatus, String), Error> {
         let deadline = Instant::now() + timeout;
         while self.read_some(deadline)? {}
@@ -102,7 +101,7 @@ impl Pty {
         Ok((status, seen))
     }
 
-    /// Reads what there is, waiting for it until `deadline`. False: there is nothing, or it is the end.
+    /// Reads available output, waiting until `deadline`. Returns false on timeout or EOF.
     fn read_some(&mut self, deadline: Instant) -> Result<bool, Error> {
         let mut buffer = [0; 4096];
         loop {
@@ -119,7 +118,7 @@ impl Pty {
                 self.unread.extend_from_slice(&buffer[..n]);
                 Ok(n > 0)
             }
-            // The other end is closed.
+            // The slave side is closed.
             Err(error) if error.raw_os_error() == Some(libc::EIO) => Ok(false),
             Err(error) => Err(self.failed(error)),
         }

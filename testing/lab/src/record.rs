@@ -1,4 +1,4 @@
-//! The lab's record on disk, `lab.json`, and the locks around it.
+//! The lab's record file, `lab.json`, and its locks.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,58 +18,58 @@ use crate::faultfs::DiskFaults;
 use crate::layout::Files;
 use crate::process::{self, Process};
 
-/// What has to be known to find everything of a lab again, whoever brought it up.
+/// The persistent description of a lab, through which any process can find its members.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The machine's boot in which the processes run.
+    /// The boot id of the host when the processes were started.
     pub boot: String,
-    /// The program that takes the lab down when it ends. `None`: it stays until it is told to go.
+    /// The process that tears the lab down when it exits. `None` if the lab is kept until `lab down`.
     pub owner: Option<Process>,
-    /// How a node's daemon is started.
+    /// The command line of a node's daemon.
     pub daemon: Vec<String>,
     /// Nodes, client and switch.
     pub members: Vec<Member>,
 }
 
-/// A set of namespaces.
+/// A member of the lab: one set of namespaces.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub name: String,
     pub role: Role,
     /// `None` for the switch.
     pub address: Option<Ipv4Addr>,
-    /// Its PID 1, from the machine's point of view. `None`: never started, or ended by us.
+    /// The member's init, by host PID. `None` if it was never started or the lab has stopped it.
     pub process: Option<Process>,
-    /// What is wrong with its cable to the public network.
+    /// The fault on the public link.
     pub public: Option<Cut>,
-    /// What is wrong with its cable to the replication network.
+    /// The fault on the replication link.
     pub replication: Option<Cut>,
-    /// Its disk, if that can have faults.
+    /// The disk, if the lab has disk fault injection.
     pub disk: Option<FaultyDisk>,
-    /// Carries the frames of its cables, if one of them is long.
+    /// The delay relay, if one of the links has a delay.
     #[serde(default)]
     pub relay: Option<Process>,
-    /// What it is, if it is a whole machine.
+    /// The emulated machine, if the member is one.
     #[serde(default)]
     pub machine: Option<Machine>,
 }
 
-/// A disk that can have faults.
+/// A disk with fault injection.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct FaultyDisk {
-    /// The process that is the disk, from the machine's point of view. `None`: not started yet.
+    /// The disk's server process, by host PID. `None` until it is started.
     pub process: Option<Process>,
-    /// What is wrong with it.
+    /// The active faults.
     pub faults: DiskFaults,
 }
 
-/// What a member is for.
+/// The role of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Role {
     /// Runs the daemon.
     Node,
-    /// Observes.
+    /// Observes the cluster from the public network.
     Client,
     /// Holds the two bridges.
     Switch,
@@ -82,7 +82,7 @@ impl Member {
 }
 
 impl Record {
-    /// Reads the record; `None` where there is none. Processes of an earlier boot are forgotten.
+    /// Loads the record, if there is one. Processes of an earlier boot are dropped.
     pub fn load(files: &Files) -> Result<Option<Record>, Error> {
         let path = files.record();
         let text = match fs::read(&path) {
@@ -102,7 +102,7 @@ impl Record {
         Ok(Some(record))
     }
 
-    /// Replaces the record on disk as a whole.
+    /// Replaces the record file atomically.
     pub fn save(&self, files: &Files) -> Result<(), Error> {
         let path = files.record();
         let new = path.with_extension("json.new");
@@ -121,7 +121,7 @@ impl Record {
         }
     }
 
-    /// All processes that may be alive.
+    /// Returns all processes that may be alive.
     pub fn processes(&self) -> Vec<Process> {
         self.members.iter().flat_map(|m| [m.process, m.relay, m.disk.and_then(|disk| disk.process)]).flatten().collect()
     }
@@ -137,14 +137,14 @@ pub(crate) fn boot() -> Result<String, Error> {
     process::boot_id().map_err(Error::file("read", "/proc/sys/kernel/random/boot_id"))
 }
 
-/// Held while a lab is being changed: the commands of two shells must not overwrite each other's record.
+/// An exclusive lock held while a lab is modified, so that concurrent commands do not overwrite each other's record.
 #[derive(Debug)]
 pub(crate) struct DirLock {
     _lock: Flock<File>,
 }
 
 impl DirLock {
-    /// Waits for the lock of a lab's directory. `None`: there is no such directory.
+    /// Locks a lab's directory, blocking if necessary. Returns `None` if the directory does not exist.
     pub fn acquire(dir: &Path) -> Result<Option<DirLock>, Error> {
         loop {
             let file = match File::open(dir) {
@@ -153,7 +153,7 @@ impl DirLock {
                 Err(error) => return Err(Error::file("open", dir)(error)),
             };
             let lock = flock(file, FlockArg::LockExclusive).map_err(Error::file("lock", dir))?;
-            // While we waited, the directory may have been removed, and another one made.
+            // The directory may have been removed and recreated during the wait.
             let ours = lock.metadata().map_err(Error::file("stat", dir))?.ino();
             if fs::metadata(dir).is_ok_and(|now| now.ino() == ours) {
                 return Ok(Some(DirLock { _lock: lock }));
@@ -162,8 +162,7 @@ impl DirLock {
     }
 }
 
-/// A test's right to run a lab, and a directory for it that no other test uses meanwhile. Released when dropped, or by the
-/// kernel when the process ends.
+/// A test's permit to run a lab, with exclusive use of a directory. It is released on drop or when the process exits.
 #[derive(Debug)]
 pub struct LabLock {
     dir: PathBuf,
@@ -172,19 +171,19 @@ pub struct LabLock {
 }
 
 impl LabLock {
-    /// Waits until no test has the machine to itself.
+    /// Waits until no test holds the exclusive lock.
     ///
-    /// The directory is the first one that is free, so the next test clears away what an interrupted one left.
+    /// Uses the first free directory, so that the next test cleans up after an interrupted one.
     pub fn shared() -> Result<LabLock, Error> {
         Self::acquire(FlockArg::LockShared)
     }
 
-    /// Waits until no other test has a lab: for tests that compare the whole machine, or need all of its CPUs.
+    /// Waits until no other test has a lab. For tests that inspect the whole host or need all of its CPUs.
     pub fn exclusive() -> Result<LabLock, Error> {
         Self::acquire(FlockArg::LockExclusive)
     }
 
-    /// The directory for the lab.
+    /// Returns the directory for the lab.
     pub fn dir(&self) -> &Path {
         &self.dir
     }

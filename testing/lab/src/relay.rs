@@ -1,5 +1,5 @@
-//! A long way: all frames of a node's cables pass through a process that keeps each for a fixed time. Kernels without `netem` can't
-//! do that.
+//! Link delay: all frames of a node's link pass through a process that holds each for a fixed time. This works on
+//! kernels without `netem`.
 //!
 //! ```text
 //! node ── port ── bridge "….b" ── tap "….0" ── this process ── tap "….1" ── the switch
@@ -24,36 +24,36 @@ use crate::layout::Files;
 use crate::process::end;
 use crate::record::Record;
 
-/// The hidden sub-command that this process is.
+/// The hidden subcommand that runs the relay.
 pub(crate) const COMMAND: &str = "lab-relay";
 
-/// The largest frame that a tap gives out: segments may be put together, and a header comes before them.
+/// The largest frame that a tap delivers: coalesced segments plus a header.
 const FRAME: usize = 66 << 10;
 
-/// A cable that is long.
+/// A link with a delay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Way {
     /// The node's port on the switch.
     pub port: String,
-    /// The bridge to which it belongs.
+    /// The bridge that the port belongs to.
     pub bridge: String,
-    /// How long a frame takes in each direction, milliseconds.
+    /// The one-way delay, in milliseconds.
     pub late_ms: u16,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Orders {
-    /// A process in the switch.
+    /// The PID of a process in the switch's namespace.
     switch: i32,
     ways: Vec<Way>,
 }
 
-/// The interfaces that are made for a port: a bridge and two taps.
+/// Returns the names of the interfaces created for a port: a bridge and two taps.
 pub(crate) fn parts(port: &str) -> [String; 3] {
     ["b", "0", "1"].map(|part| format!("{port}.{part}"))
 }
 
-/// Ends the relay of a node, if there is one, and starts another where any of its cables is long.
+/// Stops a node's relay, if any, and starts a new one if any of its links has a delay.
 pub(crate) fn lay(files: &Files, record: &mut Record, node: &str, ways: Vec<Way>) -> Result<(), Error> {
     let switch = record.member(crate::layout::SWITCH)?.running().map(|process| process.pid);
     let member = record.member_mut(node)?;
@@ -67,7 +67,7 @@ pub(crate) fn lay(files: &Files, record: &mut Record, node: &str, ways: Vec<Way>
     launch.order(&Orders { switch, ways })
 }
 
-/// The process: lays the way, and carries frames until it is killed.
+/// Runs the relay process: creates the interfaces and forwards frames until it is killed.
 pub(crate) fn serve() -> io::Result<()> {
     let Orders { switch, ways } = orders()?;
     let switch = NetNs::of_process(switch).map_err(io::Error::other)?;
@@ -81,7 +81,7 @@ pub(crate) fn serve() -> io::Result<()> {
     }
     ready()?;
     for carrier in carriers {
-        // They end only with a bug; then the cable is cut.
+        // The threads exit only on a bug, which cuts the link.
         let _ = carrier.join();
     }
     Ok(())
@@ -97,13 +97,13 @@ async fn open(net: &Netlink, way: &Way) -> Result<[OwnedFd; 2], network::Error> 
     ])
 }
 
-/// Takes frames from one end, and gives them to the other when their time has come.
+/// Forwards frames from one tap to the other after a delay.
 fn carry(mut from: File, mut to: File, late: Duration) -> thread::JoinHandle<()> {
     let (sender, frames) = mpsc::channel::<(Instant, Vec<u8>)>();
     thread::spawn(move || {
         for (due, frame) in frames {
             thread::sleep(due.saturating_duration_since(Instant::now()));
-            // What the other end does not take is lost, as on any cable.
+            // Frames that the receiver does not accept are dropped, as on a real link.
             let _ = to.write_all(&frame);
         }
     });

@@ -1,7 +1,6 @@
-//! What can only be said to the kernel directly: process descriptors, and what happens between fork and exec.
+//! Raw system calls: pidfds, and the code that runs between fork and exec.
 //!
-//! Everything in a function that runs between fork and exec must be async-signal-safe: plain system calls, no
-//! allocation, no lock.
+//! Code between fork and exec must be async-signal-safe: plain system calls, no allocation, no locks.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -15,7 +14,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
 
-/// A descriptor of a process: it never comes to mean another one.
+/// A pidfd, which is immune to PID reuse.
 #[derive(Debug)]
 pub(crate) struct PidFd(OwnedFd);
 
@@ -25,7 +24,7 @@ impl PidFd {
         Ok(PidFd(pidfd_open(pid, PidfdFlags::empty())?))
     }
 
-    /// Sends a signal. A process that has ended already is no error.
+    /// Sends a signal. It is not an error if the process has already exited.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         let signal = rustix::process::Signal::from_named_raw(signal as i32).ok_or(io::ErrorKind::InvalidInput)?;
         match pidfd_send_signal(&self.0, signal) {
@@ -34,7 +33,7 @@ impl PidFd {
         }
     }
 
-    /// Waits until the process has ended. False: not within `timeout`.
+    /// Waits for the process to exit. Returns false on timeout.
     pub fn wait(&self, timeout: Duration) -> io::Result<bool> {
         let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
         let mut fds = [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)];
@@ -47,7 +46,7 @@ impl PidFd {
     }
 }
 
-/// The namespaces of a node, opened.
+/// Open descriptors of a node's namespaces.
 #[derive(Debug)]
 pub(crate) struct Namespaces {
     pub net: OwnedFd,
@@ -56,25 +55,25 @@ pub(crate) struct Namespaces {
     pub mnt: OwnedFd,
 }
 
-/// Where a command's terminal comes from.
+/// The source of a command's controlling terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Terminal {
-    /// From whoever starts it, or there is none.
+    /// The caller's terminal, if it has one.
     Inherited,
-    /// Its standard input is a new one, which it gets for its own.
+    /// The pseudo-terminal on the command's standard input.
     OnStdin,
 }
 
-/// Makes `command` run inside the namespaces. What the caller then holds as its child is a process that only
-/// waits for the real one, which has to be a child of it to be in the PID namespace, and passes on its exit
-/// code (128 + number for a signal, as shells do).
+/// Makes `command` run inside the namespaces. Only a child can enter a PID namespace, so the caller's child is an
+/// intermediate process that waits for the command and exits with its code (128 + the signal number for a signal, as in
+/// a shell).
 pub(crate) fn enter(command: &mut Command, namespaces: Namespaces, terminal: Terminal) {
     let hook = move || {
         for (fd, kind) in [
             (&namespaces.net, libc::CLONE_NEWNET),
             (&namespaces.uts, libc::CLONE_NEWUTS),
             (&namespaces.pid, libc::CLONE_NEWPID),
-            // Last: from here on paths are the node's.
+            // Last, because paths resolve inside the node from here on.
             (&namespaces.mnt, libc::CLONE_NEWNS),
         ] {
             // SAFETY: a system call on an open descriptor. After fork this process has one thread.
@@ -90,10 +89,10 @@ pub(crate) fn enter(command: &mut Command, namespaces: Namespaces, terminal: Ter
     unsafe { command.pre_exec(hook) };
 }
 
-/// In the process that is about to become the command.
+/// Runs in the child that is about to exec the command.
 fn inside(terminal: Terminal) -> io::Result<()> {
-    // SAFETY: system calls with integers. Who ends the waiting parent wants the command to end, and the command
-    // must not start with signals ignored because the lab's command line ignores them.
+    // SAFETY: system calls with integer arguments. The command must die with the intermediate process, and must not
+    // inherit the signals that the lab's CLI ignores.
     unsafe {
         Errno::result(libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL))?;
         libc::signal(libc::SIGINT, libc::SIG_DFL);
@@ -106,8 +105,8 @@ fn inside(terminal: Terminal) -> io::Result<()> {
     Ok(())
 }
 
-/// In the process between: it closes everything, so that pipes end when the command ends them, and leaves with
-/// the command's exit code.
+/// Runs in the intermediate process: closes all descriptors, so that the pipes reach EOF when the command closes them,
+/// and exits with the command's code.
 fn wait_for(child: libc::pid_t) -> ! {
     // SAFETY: system calls with integers and a pointer to a local; `_exit` runs nothing of ours.
     unsafe {
@@ -127,31 +126,31 @@ fn wait_for(child: libc::pid_t) -> ! {
     }
 }
 
-/// Makes `command` start with no signal blocked; a mask would be inherited from us.
+/// Makes `command` start with an empty signal mask instead of inheriting ours.
 pub(crate) fn unblock_signals(command: &mut Command) {
     let hook = || Ok(SigSet::empty().thread_set_mask()?);
     // SAFETY: the hook makes one system call.
     unsafe { command.pre_exec(hook) };
 }
 
-/// Lets what this process starts have nothing of what it was itself started with, besides standard input, output and error.
-/// A lock that the caller holds is not to last as long as the lab.
+/// Marks all descriptors above standard error close-on-exec, so that a lock held by the caller does not live as long as
+/// the lab.
 pub(crate) fn pass_nothing_on() -> io::Result<()> {
-    // SAFETY: a system call with integers. Descriptors stay open here; only those that are passed on change.
+    // SAFETY: a system call with integer arguments. It only sets flags and closes no descriptor.
     Errno::result(unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) })?;
     Ok(())
 }
 
-/// Leaves the keys for interrupt and quit to the command in the foreground, as shells do.
+/// Ignores SIGINT and SIGQUIT, leaving them to the foreground command as a shell does.
 pub(crate) fn ignore_terminal_signals() {
-    // SAFETY: to ignore a signal installs no handler.
+    // SAFETY: ignoring a signal installs no handler.
     unsafe {
         libc::signal(libc::SIGINT, libc::SIG_IGN);
         libc::signal(libc::SIGQUIT, libc::SIG_IGN);
     }
 }
 
-/// Waits until something can be read. False: not within `timeout`.
+/// Waits until the descriptor is readable. Returns false on timeout or interruption.
 pub(crate) fn readable(fd: BorrowedFd<'_>, timeout: Duration) -> io::Result<bool> {
     let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
     match poll(&mut [PollFd::new(fd, PollFlags::POLLIN)], timeout) {

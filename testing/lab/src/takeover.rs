@@ -1,4 +1,4 @@
-//! What a takeover is like, from the moment of the fault: for those who use the guest, and by the cluster's own records.
+//! Measures a takeover from the moment of the fault, as seen by the guest's clients and in the cluster's event history.
 
 use std::net::Ipv4Addr;
 use std::thread;
@@ -11,91 +11,90 @@ use protocol::wire::{Request, Why};
 use crate::probe::{Continuity, FirstPing, History, RunWatch};
 use crate::{Api, Lab};
 
-/// How long anything may take that has to happen.
+/// The timeout for each expected event.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How many answers of a guest are waited for before the fault, and afterwards.
+/// The number of guest responses to wait for before and after the fault.
 const ANSWERS: usize = 10;
-/// Between two looks at what nothing announces.
 const POLL: Duration = Duration::from_millis(50);
 
-/// The moment of a fault, by both of the machine's clocks.
+/// The time of a fault, on the monotonic and the wall clock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Fault {
-    /// For what the lab sees.
+    /// For comparison with the lab's observations.
     pub at: Instant,
-    /// For what the cluster records: microseconds since 1970.
+    /// For comparison with the cluster's events: microseconds since the Unix epoch.
     wall: u64,
 }
 
 impl Fault {
-    /// Right before it happens.
+    /// Returns the current time. Call it immediately before injecting the fault.
     pub fn now() -> Fault {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Fault { at: Instant::now(), wall: u64::try_from(wall.as_micros()).unwrap_or(u64::MAX) }
     }
 
-    /// How long after it something was recorded; `None`: it was before.
+    /// Returns the time from the fault to an event, or `None` if the event came first.
     pub fn until(self, record: &Record) -> Option<Duration> {
         record.at.0.checked_sub(self.wall).map(Duration::from_micros)
     }
 }
 
-/// What the cluster has recorded of a takeover, each as the time since the fault.
+/// The recorded milestones of a takeover, as times since the fault.
 #[derive(Debug, Clone)]
 pub(crate) struct Recorded {
-    /// The node's life was declared dead.
+    /// When the node was declared dead.
     pub declared: Duration,
-    /// Why that was safe.
+    /// The evidence that made the declaration safe.
     pub evidence: Evidence,
-    /// The guest runs on another node.
+    /// When the guest was started on another node.
     pub started: Duration,
 }
 
-/// A guest that is watched while something happens to its node.
+/// A guest that is probed while a fault is injected into its node.
 #[derive(Debug)]
 pub(crate) struct Watched {
     name: String,
     address: Ipv4Addr,
     service: Continuity,
-    /// From the fault on.
+    /// Started at the fault.
     ping: Option<FirstPing>,
 }
 
-/// What its users saw, each as the time since the fault.
+/// What the guest's clients observed, as times since the fault.
 #[derive(Debug)]
 pub(crate) struct Users {
-    /// The first answer to a ping.
+    /// The first ping reply.
     pub ping: Duration,
-    /// The first answer of the guest's service.
+    /// The first response of the guest's service.
     pub answer: Duration,
-    /// All answers of the service, those before the fault too.
+    /// All responses of the service, including those before the fault.
     pub history: History,
 }
 
 impl Watched {
-    /// Begins to watch a guest. Returns once it answers.
+    /// Starts probing a guest and waits until it responds.
     pub fn begin(lab: &Lab, name: &str, address: Ipv4Addr) -> anyhow::Result<Watched> {
         let service = Continuity::start(&lab.client()?, address)?;
         service.wait(ANSWERS, PATIENCE)?;
         Ok(Watched { name: name.to_owned(), address, service, ping: None })
     }
 
-    /// The guest's name.
+    /// Returns the guest's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// To be called right after the fault: an answer to a ping is one of the new run from here on.
+    /// Starts pinging. Call it immediately after the fault, so that any reply comes from the new run.
     pub fn fault_is_done(&mut self, lab: &Lab) -> anyhow::Result<()> {
         self.ping = Some(FirstPing::start(&lab.client()?, self.address)?);
         Ok(())
     }
 
-    /// Waits until it answers again, anew booted, and tells what was seen.
+    /// Waits until the guest has rebooted and responds again, and returns the observations.
     pub fn end(mut self, fault: Fault) -> anyhow::Result<Users> {
         let ping = self.ping.take().context("the guest is not pinged yet")?.wait(PATIENCE)?;
         let deadline = Instant::now() + PATIENCE;
-        // An answer that was under way when the fault came is none of the new run.
+        // A response that was in flight at the fault does not belong to the new run.
         while self.service.boots_since(fault.at) == 0 {
             if Instant::now() > deadline {
                 bail!("{} did not reboot and respond within {PATIENCE:?}", self.name);
@@ -112,10 +111,10 @@ impl Watched {
     }
 }
 
-/// What the cluster has recorded of the takeover of `instance` from `node`, asked on another node; waits until it is there.
+/// Polls `seen_by` until the cluster has recorded the takeover of `instance` from `node`, and returns its times.
 pub(crate) fn recorded(lab: &Lab, seen_by: &str, node: &str, instance: &str, fault: Fault) -> anyhow::Result<Recorded> {
     let api = Api::of(&lab.node(seen_by)?)?;
-    // While a new master comes into office there is no answer.
+    // Requests fail while a new master is being elected.
     let records = |name: &str| -> Vec<(Duration, Happening)> {
         let events = api.call::<Why>(&Request::Why { name: name.to_owned() }).map_or_else(|_| vec![], |why| why.events);
         events.into_iter().filter_map(|it| Some((fault.until(&it.record)?, it.record.what))).collect()
@@ -140,7 +139,8 @@ pub(crate) fn recorded(lab: &Lab, seen_by: &str, node: &str, instance: &str, fau
     }
 }
 
-/// Waits until a guest's process is there on a node, after the fault: its disks are served there then.
+/// Waits until the guest's process appears on a node after the fault, which implies that its disks have been promoted
+/// there.
 pub(crate) fn promoted(runs: &RunWatch, guest: &str, node: &str, fault: Fault) -> anyhow::Result<Duration> {
     let what = format!("{guest} starting on {node}");
     let at = runs.wait(&what, PATIENCE, |seen| seen.first(guest, node, true, fault.at))?;

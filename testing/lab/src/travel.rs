@@ -1,4 +1,4 @@
-//! What a guest's users see while it travels from one node to another.
+//! Measures what a guest's clients observe during a live migration.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -11,29 +11,29 @@ use serde_json::Value;
 use crate::probe::{PingLoss, Pings};
 use crate::{Api, Error, Lab, Node};
 
-/// Between two pings, and how many of them are waited for before and after.
+/// The ping interval, and the number of replies to wait for before and after the migration.
 const OFTEN: (Duration, usize) = (Duration::from_millis(10), 30);
 const SELDOM: (Duration, usize) = (Duration::from_millis(100), 3);
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A guest that is pinged from the client while it travels.
+/// Pings a guest from the client during a migration.
 #[derive(Debug)]
 pub(crate) struct Travel {
     often: Pings,
     seldom: Pings,
 }
 
-/// What came of the pings.
+/// The ping loss during a migration.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Travelled {
-    /// Of a ping every 10 ms.
+    /// With one ping every 10 ms.
     pub often: PingLoss,
-    /// Of a ping every 100 ms.
+    /// With one ping every 100 ms.
     pub seldom: PingLoss,
 }
 
 impl Travel {
-    /// Begins to ping it. Returns once it answers.
+    /// Starts pinging and waits until the guest replies.
     pub fn begin(lab: &Lab, guest: Ipv4Addr) -> Result<Travel, Error> {
         let client = lab.client()?;
         let mut often = Pings::start(&client, guest, OFTEN.0)?;
@@ -43,7 +43,7 @@ impl Travel {
         Ok(Travel { often, seldom })
     }
 
-    /// Waits until it answers again, and tells what was lost.
+    /// Waits until the guest replies again, and returns the loss.
     pub fn end(mut self) -> Result<Travelled, Error> {
         self.often.wait(OFTEN.1, PATIENCE)?;
         self.seldom.wait(SELDOM.1, PATIENCE)?;
@@ -51,8 +51,8 @@ impl Travel {
     }
 }
 
-/// For how many milliseconds the guest of the newest job, a migration, stood still, as QEMU says; `None` when it does
-/// not: its daemon was a new one.
+/// Returns the downtime in milliseconds that QEMU reported for the latest job, a migration. `None` if it is unknown
+/// because the daemon was restarted.
 pub(crate) fn qemu_downtime(node: &Node) -> anyhow::Result<Option<f64>> {
     let jobs = node.exec(["gnt-job", "list", "--no-headers", "-o", "id"])?.stdout;
     let newest = jobs.lines().filter_map(|id| id.trim().parse().ok()).max().context("there is no job")?;
@@ -61,7 +61,7 @@ pub(crate) fn qemu_downtime(node: &Node) -> anyhow::Result<Option<f64>> {
     Ok(steps.filter_map(|done| find(&done.output, "downtime_ms")).filter_map(Value::as_f64).next())
 }
 
-/// A field, however deep it is.
+/// Finds a field at any depth.
 fn find<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
     match value {
         Value::Object(fields) => fields.get(name).or_else(|| fields.values().find_map(|value| find(value, name))),

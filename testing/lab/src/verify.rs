@@ -1,6 +1,6 @@
-//! Reads what `gnt-cluster verify` says.
+//! Parses the output of `gnt-cluster verify`.
 
-/// Its warnings, but for those of nodes that emulate: whether a lab has KVM depends on the machine that it is on.
+/// Returns the warnings, except those about missing KVM, which depends on the host.
 pub fn warnings(said: &str) -> impl Iterator<Item = &str> {
     said.lines().filter(|line| line.contains("WARNING") && !line.contains("it has no usable KVM"))
 }

@@ -1,9 +1,10 @@
-//! Exemptions (protocol, 7.5), explored exhaustively.
+//! Exhaustive model check of exemptions (protocol, 7.5).
 //!
-//! The log's record is the shipped [`Exemptions`], and the node's is the shipped [`Mark`]. Around them: one node with one
-//! guest, and masters that may propose anything at any time, whoever is absent; so safety rests on no failure detector. The
-//! node reads any prefix of the log, a shorter one after a restart too. Leases are taken as the model of leases shows them:
-//! a node is declared dead only while it has none.
+//! The replicated record is the production [`Exemptions`], and the node's is the production [`Mark`]. The model has one
+//! node with one guest, and masters that may propose anything at any time, regardless of which nodes are absent, so
+//! safety does not depend on a failure detector. The node may read any prefix of the Raft log, including a shorter one
+//! after a restart. Leases are abstracted to what the lease model proves: a node is declared dead only while it has
+//! none.
 #![allow(clippy::expect_used, reason = "helpers of tests are tests too")]
 
 mod explore;
@@ -17,13 +18,13 @@ use stateright::{Model, Property};
 use explore::{MOST_STEPS, explore};
 
 const NODE: NodeId = NodeId(1);
-/// Changes of the exemption: twice exempted, revoked and ended, and exempted once more.
+/// The maximum number of changes: two rounds of exempt, revoke and end, and one more exemption.
 const CHANGES: usize = 7;
 
 const ALONE: &str = "the guest writes without a lease";
 const TAKEN_OVER: &str = "the guest is taken over after it wrote alone";
 
-/// A rule that is left out.
+/// A rule that is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Without {
     /// E1: the node acts on an exemption only once it is committed.
@@ -32,15 +33,15 @@ enum Without {
     Immunity,
     /// E2: nor is it before it has confirmed the revocation.
     Confirmation,
-    /// E3: the mark outlives the daemon.
+    /// E3: the mark survives a daemon restart.
     StoredMark,
-    /// E3: older news is ignored.
+    /// E3: an older mark is ignored.
     Order,
-    /// E4: the guard has the run as protected before the node confirms.
+    /// E4: the guard protects the run before the node confirms.
     Guard,
-    /// E4: the log knows of what was written alone before the node confirms.
+    /// E4: the Raft log records that the peer is outdated before the node confirms.
     Outdate,
-    /// E4: a confirmation counts for the revocation that was asked about.
+    /// E4: a confirmation counts only for the revocation that it answers.
     Serial,
 }
 
@@ -48,19 +49,19 @@ enum Without {
 struct World {
     /// The record after each committed change.
     log: Vec<Exemptions>,
-    /// Whether the log has the peer's replica in sync.
+    /// Whether the Raft log lists the peer's replica as in sync.
     in_sync: bool,
     taken_over: bool,
-    /// Revocations that a master has asked the node about; the questions may come late, or twice.
+    /// The revocations that a master has asked the node to confirm. Requests may arrive late or twice.
     asked: BTreeSet<u64>,
-    /// Those that the node has confirmed; the commits may come late.
+    /// The revocations that the node has confirmed. The commits may come late.
     confirmed: BTreeSet<u64>,
     mark: Mark,
     stored: Mark,
     lease: bool,
-    /// The guard pauses the guest without a lease.
+    /// Whether the guard pauses the guest without a lease.
     protected: bool,
-    /// The peer lacks acknowledged writes.
+    /// Whether the peer lacks acknowledged writes.
     ahead: bool,
     wrote_alone: bool,
 }
@@ -74,7 +75,7 @@ enum Action {
     End(u64),
     /// NodeDead and Takeover.
     TakeOver,
-    /// The node looks at this prefix of the log.
+    /// The node reads this prefix of the Raft log.
     Read(usize),
     Store,
     Restart,

@@ -1,13 +1,13 @@
-//! The shipped decisions in one process, under simulated time, network, disks and hypervisors. One seed is one run; the same
-//! seed gives the same run. Everything that can go wrong does; the protocol's invariants are checked after every step, and when
-//! it is over everything has to come in order again by itself.
+//! Deterministic simulation of the production decision code, in one process, with simulated time, network, disks and
+//! hypervisors. A seed determines a run. Faults are injected at random, the protocol's invariants are checked after
+//! every step, and once the faults stop the system must recover by itself.
 //!
 //! | module | what is simulated |
 //! |---|---|
-//! | [`disk`] | one mirrored disk: `mirror::engine` on two or three nodes, with the replicated log as an oracle |
-//! | [`cluster`] | a whole cluster: `ha` (leases, deaths, takeovers), `model` (the replicated state) and its mirrored disks |
-//! | [`disaster`] | disasters that happened to others, step by step in that cluster |
-//! | [`leases`] | what leases cost where packets are lost and processors are busy |
+//! | [`disk`] | one mirrored disk: the mirror engine on two or three nodes, with an oracle as the Raft log |
+//! | [`cluster`] | a whole cluster: leases, node deaths, takeovers, the replicated state and its mirrored disks |
+//! | [`disaster`] | published outages of other systems, replayed step by step in that cluster |
+//! | [`leases`] | the behaviour of leases under packet loss and CPU contention |
 
 pub mod cluster;
 pub mod disaster;

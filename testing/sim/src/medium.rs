@@ -1,13 +1,14 @@
-//! A simulated disk with a volatile cache. Content is looked at in units; each holds a stamp.
+//! A simulated backing device with a volatile write cache. Its content is modelled as units, each of which holds one
+//! stamp.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mirror::wire::{Content, Range};
 use seeded::Rng;
 
-/// Bytes of a unit: half a block of the bitmap, so that two units share one.
+/// The size of a unit in bytes: half a bitmap block, so that two units share a bit.
 pub const UNIT: u64 = 2048;
 
-/// Content that stands for `stamps`, one a unit.
+/// Encodes stamps, one per unit, as content.
 pub fn content(stamps: &[u64]) -> Content {
     if stamps.iter().all(|stamp| *stamp == 0) {
         return Content::Zeroes;
@@ -20,7 +21,7 @@ pub fn content(stamps: &[u64]) -> Content {
     Content::Data(data.freeze())
 }
 
-/// The stamps that content of that length stands for.
+/// Decodes `len` bytes of content into stamps.
 pub fn stamps(content: &Content, len: u64) -> Vec<u64> {
     let of = |data: &Bytes, at: usize| data[at..at + 8].try_into().map(u64::from_le_bytes).unwrap_or_default();
     match content {
@@ -29,7 +30,7 @@ pub fn stamps(content: &Content, len: u64) -> Vec<u64> {
     }
 }
 
-/// The units of a range.
+/// Returns the units that a range covers.
 pub fn units(range: Range) -> std::ops::Range<usize> {
     (range.offset / UNIT) as usize..(range.end() / UNIT) as usize
 }
@@ -37,9 +38,9 @@ pub fn units(range: Range) -> std::ops::Range<usize> {
 pub struct Medium {
     /// What a read returns.
     pub cache: Vec<u64>,
-    /// What surely survives power loss.
+    /// What is guaranteed to survive a power failure.
     pub durable: Vec<u64>,
-    /// Per unit what was written since: number of the write, stamp.
+    /// The unsynced writes of each unit, as write number and stamp.
     unsynced: Vec<Vec<(u64, u64)>>,
     writes: u64,
 }
@@ -53,7 +54,7 @@ impl Medium {
         content(&self.cache[units(range)])
     }
 
-    /// What stands for a digest of a range: the same for the same content.
+    /// Returns a stand-in for the digest of a range, which is equal for equal content.
     pub fn digest(&self, range: Range) -> Content {
         let fold = |hash: u64, stamp: &u64| (hash ^ stamp).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(17);
         let hash = self.cache[units(range)].iter().fold(0xcbf2_9ce4_8422_2325, fold);
@@ -75,7 +76,7 @@ impl Medium {
         }
     }
 
-    /// What a sync that begins now covers.
+    /// Returns the number of the last write that a sync started now would cover.
     pub fn begin_sync(&self) -> u64 {
         self.writes
     }
@@ -88,7 +89,7 @@ impl Medium {
         }
     }
 
-    /// Power is lost: of each unit any state since the last sync may be what is left.
+    /// Simulates a power failure: each unit keeps any one of its values since the last sync.
     pub fn lose_power(&mut self, rng: &mut Rng) {
         for unit in 0..self.cache.len() {
             let writes = std::mem::take(&mut self.unsynced[unit]);

@@ -1,7 +1,8 @@
-//! What each unit of the disk may hold.
+//! The oracle for the values that each unit of the disk may hold.
 //!
-//! A value is *excluded* once a write that began after the value was acknowledged has itself been acknowledged. What is
-//! not excluded is allowed: acknowledged last, or not answered. The same is kept for flushed writes alone (G1).
+//! A value is *excluded* once a write that started after the value's acknowledgement has itself been acknowledged. All
+//! other values are allowed: the last acknowledged one and any that are unanswered. The same is tracked separately for
+//! flushed writes (G1).
 
 use crate::medium::UNIT;
 
@@ -28,7 +29,7 @@ impl Oracle {
         self.units.len()
     }
 
-    /// Bytes of the disk.
+    /// Returns the size of the disk in bytes.
     pub fn size(&self) -> u64 {
         self.units.len() as u64 * UNIT
     }
@@ -38,7 +39,7 @@ impl Oracle {
         self.clock
     }
 
-    /// A write is asked for; `stamp` is zero for a discard.
+    /// Records the start of a write. `stamp` is zero for a discard.
     pub fn begin(&mut self, units: std::ops::Range<usize>, stamp: u64) -> u64 {
         let begun = self.tick();
         for unit in units {
@@ -47,7 +48,7 @@ impl Oracle {
         begun
     }
 
-    /// It is acknowledged.
+    /// Records the acknowledgement of a write.
     pub fn ack(&mut self, units: std::ops::Range<usize>, begun: u64, fua: bool) {
         let now = self.tick();
         for unit in units {
@@ -61,12 +62,12 @@ impl Oracle {
         }
     }
 
-    /// The time, to know what a flush that begins now covers.
+    /// Returns the logical time, which determines what a flush started now covers.
     pub fn now(&self) -> u64 {
         self.clock
     }
 
-    /// A flush that began at `since` is acknowledged.
+    /// Records the acknowledgement of a flush that started at `since`.
     pub fn flush(&mut self, since: u64) {
         let now = self.tick();
         for unit in 0..self.units.len() {
@@ -77,32 +78,32 @@ impl Oracle {
         }
     }
 
-    /// What may be read there.
+    /// Returns the values that a read of the unit may return.
     pub fn allowed(&self, unit: usize) -> Vec<u64> {
         let values = &self.units[unit];
         values.iter().filter(|value| !excluded(values, value, |later| later.acked)).map(|value| value.stamp).collect()
     }
 
-    /// What may be there after a power cut.
+    /// Returns the values that the unit may hold after a power failure.
     pub fn allowed_durable(&self, unit: usize) -> Vec<u64> {
         let values = &self.units[unit];
         values.iter().filter(|value| !excluded(values, value, |later| later.flushed)).map(|value| value.stamp).collect()
     }
 
-    /// Whether [`Self::allowed`] has it.
+    /// Returns whether [`Self::allowed`] contains the stamp.
     pub fn allows(&self, unit: usize, stamp: u64) -> bool {
         let values = &self.units[unit];
         values.iter().any(|value| value.stamp == stamp && !excluded(values, value, |later| later.acked))
     }
 
-    /// Whether [`Self::allowed_durable`] has it.
+    /// Returns whether [`Self::allowed_durable`] contains the stamp.
     pub fn allows_durable(&self, unit: usize, stamp: u64) -> bool {
         let values = &self.units[unit];
         values.iter().any(|value| value.stamp == stamp && !excluded(values, value, |later| later.flushed))
     }
 
-    /// A guest is admitted and shown this: it is as good as flushed (G3). What is still unanswered of a guest that lives
-    /// may come on top; `pending` are its writes.
+    /// Records the content exposed to a newly admitted guest, which counts as flushed (G3). The `pending` writes of a
+    /// live guest may still be applied on top.
     pub fn expose(&mut self, shown: &[u64], pending: &[u64]) {
         let now = self.tick();
         for (unit, stamp) in shown.iter().enumerate() {
@@ -111,8 +112,8 @@ impl Oracle {
         }
     }
 
-    /// Values that nothing can bring back are dropped, to keep lists short: whatever one of them excludes is excluded by
-    /// what excludes it.
+    /// Drops values that can never reappear, to keep the lists short. Anything that such a value excludes is also
+    /// excluded by the write that excludes it.
     fn forget(&mut self, unit: usize) {
         let values = self.units[unit].clone();
         self.units[unit].retain(|value| !excluded(&values, value, |later| later.flushed));

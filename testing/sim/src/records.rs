@@ -1,4 +1,4 @@
-//! The records of a simulated cluster, as far as they are the same in every run.
+//! The records of a simulated cluster that are the same in every run.
 
 use std::net::Ipv4Addr;
 
@@ -8,7 +8,7 @@ use model::{
     Provision, Timestamp, Uuid,
 };
 
-/// The cluster's own.
+/// Returns the cluster record.
 pub fn cluster() -> Cluster {
     Cluster {
         address: Ipv4Addr::new(10, 0, 0, 100),
@@ -17,7 +17,7 @@ pub fn cluster() -> Cluster {
     }
 }
 
-/// A node, which are counted from nought; `able`: it may run guests and be master.
+/// Returns the record of a node, counted from zero. `able` makes it master-capable and VM-capable.
 pub fn new_node(node: usize, able: bool) -> NewNode {
     let last = node as u8 + 1;
     NewNode {
@@ -31,7 +31,7 @@ pub fn new_node(node: usize, able: bool) -> NewNode {
     }
 }
 
-/// An instance with one mirrored disk of `size` bytes; it is to run.
+/// Returns an instance that is configured to run, with one mirrored disk of `size` bytes.
 pub fn instance(id: InstanceId, name: &str, nodes: &[NodeId], disk: DiskId, size: u64, mirror: Mirror) -> Instance {
     let disk = Disk {
         id: disk,

@@ -1,6 +1,6 @@
-//! What is printed of a run.
+//! Formatting for traces.
 
-/// Something for a trace, without its bulk.
+/// Formats a value for a trace, with data payloads abbreviated.
 pub fn brief(what: &impl std::fmt::Debug) -> String {
     let mut text = format!("{what:?}");
     while let Some(at) = text.find("Data(b\"") {

@@ -1,8 +1,9 @@
-//! Arming this node (protocol, 7.3), and what follows for the runs on it.
+//! Arming this node (protocol, 7.3), and the protection of its runs.
 //!
-//! An armed node may be declared dead without being asked, and a disk of which all nodes are armed is strict. This node does
-//! not hear of either at once. So from the moment at which it says that it is ready, *all* its mirrored disks are strict and
-//! all runs on them are protected, whatever its copy of the log says, until the log says that it was disarmed since.
+//! An armed node may be declared dead without being contacted, and a disk whose nodes are all armed is strict. This
+//! node learns of either only with a delay. So from the moment it reports that it is ready, it treats *all* its
+//! mirrored disks as strict and all runs on them as protected, regardless of its copy of the state, until the Raft log
+//! shows a later disarming.
 
 use std::collections::BTreeMap;
 use std::io::{self};
@@ -19,24 +20,24 @@ use tokio::sync::watch;
 
 use super::{Agent, mirror_failed, run_number};
 
-/// How long replicas may take to store that they are strict.
+/// Timeout for the replicas to persist strict mode.
 const STORE: Duration = Duration::from_secs(5);
 
-/// Whether this node has said that it is ready to be armed. Durable: it has to be so also after a crash.
+/// Whether this node has reported that it is ready to be armed. Persisted, because it must survive a crash.
 pub struct Arming {
     mark: PathBuf,
     ready: watch::Sender<Option<Ready>>,
     strict: watch::Sender<bool>,
-    /// Held while it changes.
+    /// Serializes changes.
     changing: Mutex<()>,
 }
 
-/// Since when it is. Ordered by time.
+/// When the node became ready, ordered from old to new.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Ready {
-    /// The mark can't be read; it counts until the node has been armed and disarmed again.
+    /// The marker is unreadable. It counts as ready until the node has been armed and disarmed again.
     Unknown,
-    /// Since this incarnation of the cluster, and so many disarmings of the node.
+    /// The cluster's incarnation, and the node's count of disarmings.
     Since(u64, u64),
 }
 
@@ -64,7 +65,7 @@ impl Arming {
         arming
     }
 
-    /// Takes what is stored.
+    /// Reloads the marker file.
     pub fn read(&self) {
         let ready = match std::fs::read_to_string(&self.mark) {
             Ok(text) => Some(Ready::parse(&text).unwrap_or(Ready::Unknown)),
@@ -86,7 +87,7 @@ impl Arming {
         self.strict.send_if_modified(|strict| std::mem::replace(strict, ready.is_some()) != ready.is_some());
     }
 
-    /// Whether all replicas of this node are strict, and all runs on them protected.
+    /// Subscribes to whether all of this node's replicas are strict, and all runs on them protected.
     pub fn strict(&self) -> watch::Receiver<bool> {
         self.strict.subscribe()
     }
@@ -95,7 +96,7 @@ impl Arming {
         *self.strict.borrow()
     }
 
-    /// Stores it, then makes it so. Blocking.
+    /// Persists readiness, then puts it into effect. Blocks.
     fn store(&self, ready: Ready) -> io::Result<()> {
         let _changing = self.changing.lock();
         if self.get() >= Some(ready) {
@@ -110,8 +111,8 @@ impl Arming {
         Ok(())
     }
 
-    /// Ends it if the node was disarmed since it got ready: news of an earlier disarming may come at any time.
-    /// What can't be removed ends it all the same; after a restart it would be read again, and be ended again.
+    /// Clears readiness if the node was disarmed after it became ready; earlier disarmings can arrive at any time.
+    /// Readiness ends even if the marker can't be removed, and is then cleared again after a restart.
     fn end(&self, now: Ready) -> io::Result<()> {
         let _changing = self.changing.lock();
         if self.get().is_none_or(|since| since == Ready::Unknown || since >= now) {
@@ -126,11 +127,12 @@ impl Arming {
     }
 }
 
-/// How long a guest that could go on waits for its node's lease.
+/// How long a guest that is ready to run waits for the node's lease.
 const LEASE: Duration = Duration::from_secs(5);
 
 impl Agent {
-    /// Gets ready to be armed, or for the end of its exemption. When this returns, this node keeps to leases and to strict disks, also after a crash.
+    /// Prepares for being armed, or for the end of an exemption. On return, this node enforces leases and strict mode,
+    /// even after a crash.
     pub(super) async fn arm(&self) -> Result<(), Failure> {
         let guard = &self.guard;
         let refused = |text: &str| Err(Failure::refused(ErrorCode::WrongState, text));
@@ -168,7 +170,7 @@ impl Agent {
         Ok(())
     }
 
-    /// This node was disarmed: its disks are as the log says, and its runs are not protected any more.
+    /// Handles being disarmed: disks follow their mode in the state, and runs are no longer protected.
     pub(super) async fn disarm(&self) -> Result<(), Failure> {
         let keeper = self.keeper()?;
         let newest = keeper.newest().await.ok_or_else(|| {
@@ -179,7 +181,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Does what the state says of this node: it may have been disarmed without being told.
+    /// Reconciles arming and exemption with the state, since the node may have been disarmed without notification.
     pub(crate) async fn follow_arming(&self, state: &State, node: NodeId) {
         if let Err(error) = self.exemption.follow(state, node, false).await {
             tracing::error!(%error, "the change of this node's exemption can't be stored");
@@ -204,7 +206,7 @@ impl Agent {
         tokio::task::spawn_blocking(move || arming.store(ready)).await?
     }
 
-    /// What happens to a run when the lease ends; `None`: it is no instance's by this state.
+    /// Returns a run's protection, or `None` if no instance has that run in `state`.
     fn protection_of(&self, state: &State, run: RunId) -> Option<Protection> {
         runs(state).find(|(it, _)| *it == run).map(|(_, instance)| self.protection(state, instance))
     }
@@ -218,12 +220,12 @@ impl Agent {
         }
     }
 
-    /// For a run whose instance is not known.
+    /// Returns the protection for a run whose instance is unknown.
     fn strongest_protection(&self) -> Protection {
         if self.arming.is_strict() && !self.exemption.is_active() { Protection::Unfenced } else { Protection::None }
     }
 
-    /// The runs of this node's hypervisors, with what carries them.
+    /// Returns the runs in this node's hypervisors, with their VM identities.
     async fn here(&self) -> Vec<(RunId, Option<Carrier>)> {
         let mut runs = Vec::new();
         for driver in self.hypervisors.values() {
@@ -233,12 +235,12 @@ impl Agent {
         runs
     }
 
-    /// Tells the guard of the runs that are here, as far as that is news.
+    /// Sends the guard any changes to the local runs and their protection.
     pub(crate) async fn tell_runs(&self, state: &State) {
         let here = self.here().await;
         let all = here.iter().map(|(run, _)| *run).collect();
         self.guard.retain(&all);
-        // In one pass: this is done for each entry of the log.
+        // A single pass, because this runs for every Raft log entry.
         let instances: BTreeMap<RunId, &Instance> = runs(state).filter(|(run, _)| all.contains(run)).collect();
         for (run, carrier) in here {
             let known = || self.guard.protection(run).unwrap_or(self.strongest_protection());
@@ -247,7 +249,7 @@ impl Agent {
         }
     }
 
-    /// Has the guard watch a run before its guest goes on, and refuses that where it must not.
+    /// Registers a run with the guard before its guest resumes. Fails if the guest must not run.
     pub(super) async fn before_it_runs(&self, run: RunId, carrier: Option<Carrier>) -> Result<(), Failure> {
         let protection = match self.keeper() {
             Ok(keeper) => self.protection_of(&keeper.state(), run).unwrap_or(self.strongest_protection()),
@@ -259,7 +261,7 @@ impl Agent {
         }
         let text = match registered {
             Err(error) => error.to_string(),
-            // Behind a restart of the guard it comes with the next answer of the master.
+            // After a guard restart, the lease arrives with the master's next answer.
             Ok(()) if !self.guard.gets_lease(LEASE).await => "this node has no lease now".into(),
             Ok(()) => return Ok(()),
         };
@@ -267,15 +269,15 @@ impl Agent {
     }
 }
 
-/// Each run that an instance is in, or is about to be in by a migration.
+/// Returns each instance's current run, and the run that a migration has prepared for it.
 fn runs(state: &State) -> impl Iterator<Item = (RunId, &Instance)> {
     state.instances.values().flat_map(|instance| {
         instance.run.into_iter().chain(instance.migration.map(|it| it.run)).map(move |run| (run, instance))
     })
 }
 
-/// Whether an instance that has nothing but its owner's lease (class C; protocol, 8.5) may be taken over because the guard
-/// keeps to that: it was asked for, or the watchdog resets the machine of a guard that does not. Others would be stopped for
+/// Returns whether the takeover of a class C instance (protocol, 8.5) relies on the guard: because `ha_unfenced` is
+/// set, or because the watchdog resets the machine if the guard fails. Pausing any other such instance would protect
 /// nothing.
 fn counts_on_guard(state: &State, instance: &Instance) -> bool {
     let unfenced = || state.filled_beparams(&instance.beparams).get("ha_unfenced").and_then(ParamValue::as_bool);
@@ -308,7 +310,7 @@ mod tests {
         assert_eq!(frozen::text(&dir.path().join("armed")), frozen::text(&sample.join("armed")));
     }
 
-    /// The master would commit that the node is armed while its guests outlive their lease.
+    /// Otherwise the master would commit that the node is armed while its guests can outlive their lease.
     #[test]
     fn late_news_of_a_disarming_does_not_undo_the_next_arming() {
         let dir = tempfile::tempdir().unwrap();

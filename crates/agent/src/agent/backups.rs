@@ -1,4 +1,4 @@
-//! Checkpoints of guests that run on other nodes, and whether a takeover may go on from one.
+//! Checkpoints of other nodes' guests, and resuming from one after a takeover.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,25 +17,25 @@ use tokio::sync::oneshot;
 use super::{Agent, hypervisor_failed};
 use crate::tolerance::{Origin, lease};
 
-/// Where Xen keeps saved domains. Not beside the log, for which a full disk is worse.
+/// Xen's directory for saved domains. Kept apart from the Raft log, for which a full disk is worse.
 const FOLDER: &str = "/var/lib/xen";
-/// How long a checkpoint is good for, beyond the leases that pass before a takeover. A guest that went on for longer without
-/// its backup is booted: nobody expects it to come back from so long ago.
+/// Maximum age of a usable checkpoint, beyond the leases that expire before a takeover. A guest that ran longer without
+/// its backup is booted instead, since nobody expects it to go back that far.
 const FRESH: Duration = Duration::from_secs(30);
-/// How long it may take to make a domain of one.
+/// Timeout for restoring a domain from a checkpoint.
 const RESTORE: Duration = Duration::from_secs(120);
 
-/// When each disk of a guest was changed last; `None` if that is not known of each.
+/// The time of the last write to each of a guest's disks; `None` unless all are known.
 type Stamps = Option<Vec<Instant>>;
 
 struct Kept {
     origin: Origin,
     backup: Backup<Stamps>,
-    /// Its end ends the receiving: a primary that has died does not close the stream.
+    /// Dropping this stops the receiver, since a dead primary never closes the stream.
     _receiving: oneshot::Sender<()>,
 }
 
-/// What this node keeps for others.
+/// The checkpoints that this node holds for other nodes.
 #[derive(Default)]
 pub(crate) struct Backups(Mutex<BTreeMap<InstanceId, Kept>>);
 
@@ -44,7 +44,7 @@ impl Backups {
         self.0.lock()
     }
 
-    /// Forgets those from which nothing will go on here.
+    /// Drops the checkpoints from which no guest can resume here.
     pub fn sweep(&self, state: &State, here: model::NodeId) {
         self.lock().retain(|id, Kept { origin, .. }| {
             let Some(instance) = state.instances.get(id) else { return false };
@@ -64,7 +64,7 @@ impl Agent {
         futures::future::join_all(disks.iter().map(|disk| keeper.last_change(*disk))).await.into_iter().collect()
     }
 
-    /// Receives a guest's checkpoints, in the place of earlier ones, until they are of no use any more.
+    /// Receives a guest's checkpoints, replacing any earlier ones, until they are no longer needed.
     pub(crate) async fn keep_checkpoints(
         &self,
         origin: Origin,
@@ -80,8 +80,8 @@ impl Agent {
         }
     }
 
-    /// Makes a run, paused, of its predecessor's last checkpoint. `None`: it has to boot. Its disks serve it already, so the
-    /// predecessor writes nothing any more.
+    /// Restores a run, paused, from its predecessor's last checkpoint. Returns `None` if it must boot instead. The
+    /// disks already serve the new run, so the predecessor can no longer write.
     pub(super) async fn revive(&self, spec: &InstanceSpec, machine: &MachineSpec) -> Result<Option<Running>, Failure> {
         let Some(Kept { origin, backup, .. }) = self.backups.lock().remove(&spec.id) else { return Ok(None) };
         let state = self.keeper()?.state();
@@ -110,7 +110,7 @@ impl Agent {
                     ..machine.clone()
                 })
                 .await?;
-            // What goes wrong here the hypervisor finds out by the end of the stream.
+            // The hypervisor detects a write error here as a truncated stream.
             tokio::task::spawn_blocking(move || checkpoint.write(ours));
             driver.accept(&machine.run, its.into(), RESTORE).await.map(|()| made)
         };

@@ -1,4 +1,4 @@
-//! Copying the content of one disk of this node into another one.
+//! Copies the contents of one local disk to another.
 
 use std::fs::File;
 use std::io;
@@ -12,26 +12,26 @@ use nix::errno::Errno;
 use nix::unistd::{Whence, lseek64};
 use tokio::task::spawn_blocking;
 
-/// Bytes that are copied at one time.
+/// Bytes copied at a time.
 const PIECE: u64 = 1 << 20;
-/// Bytes that are left out of a copy if they are zeroes.
+/// Granularity of zero detection, in bytes.
 const GRAIN: usize = 64 << 10;
 
-/// One end of a copy.
+/// The source or target of a copy.
 pub(super) enum Side {
-    /// A file, or what looks like one.
+    /// A file or block device.
     File(PathBuf),
-    /// A mirrored disk. Its file is not used: this process serves it, and must not wait for itself.
+    /// A mirrored disk, accessed directly: this process serves its FUSE file, and must not wait for itself.
     Device(Arc<dyn Device>),
 }
 
-/// An open end.
+/// An opened [`Endpoint`].
 enum Open {
     File(Arc<File>),
     Device(Arc<dyn Device>),
 }
 
-/// Copies the first `size` bytes, without zeroes: the target reads as zeroes. They are durable at the end.
+/// Copies the first `size` bytes and flushes them. Zeroes are skipped, so the target must already read as zeroes.
 pub(super) async fn copy(from: Side, to: Side, size: u64) -> io::Result<()> {
     let from = open(from, false).await?;
     let to = open(to, true).await?;
@@ -57,7 +57,7 @@ async fn open(side: Side, write: bool) -> io::Result<Open> {
 }
 
 impl Open {
-    /// Where there is data next; `None` if there is none before `size`.
+    /// Returns the next offset with data, or `None` if there is none before `size`.
     async fn next_data(&self, at: u64, size: u64) -> io::Result<Option<u64>> {
         if at >= size {
             return Ok(None);
@@ -69,7 +69,7 @@ impl Open {
             Err(Errno::ENXIO) => Ok(None),
             Err(error) => Err(error.into()),
         });
-        // Blocks of a disk are no smaller.
+        // Align to the sector size.
         Ok(found.await?.map(|found| found - found % 512).filter(|found| *found < size))
     }
 
@@ -109,7 +109,7 @@ impl Open {
     }
 }
 
-/// The parts of a piece that are not zeroes, in whole grains.
+/// Returns the ranges of a chunk that are not zero, in whole grains.
 fn filled(data: &[u8]) -> Vec<(usize, usize)> {
     let mut parts: Vec<(usize, usize)> = Vec::new();
     for (number, grain) in data.chunks(GRAIN).enumerate() {
@@ -157,7 +157,7 @@ mod tests {
         file.write_all_at(b"first", 0).unwrap();
         file.write_all_at(b"middle", 33_000_001).unwrap();
         file.write_all_at(b"last", size - 4).unwrap();
-        // Written, but zeroes.
+        // Allocated, but zero.
         file.write_all_at(&vec![0; 8 << 20], 8 << 20).unwrap();
         copy(Side::File(from.clone()), Side::File(to.clone()), size).await.unwrap();
         assert_eq!(std::fs::read(&from).unwrap(), std::fs::read(&to).unwrap());

@@ -1,4 +1,4 @@
-//! Disks on this node: making, showing, growing, comparing them.
+//! Disk operations on this node: creating, attaching, growing, copying and comparing.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,31 +17,30 @@ use super::copy::{self, Side};
 use super::volumes::volume_of;
 use super::{Agent, mirror_failed, storage_failed};
 
-/// How long a disk may take until it serves the run that was committed for it: an election and members that do not answer
-/// included.
+/// Timeout for a disk to start serving its committed run, allowing for an election and unresponsive members.
 const SERVE: Duration = Duration::from_secs(20);
-/// How long the orderly end of a disk may take.
+/// Timeout for draining and releasing a disk.
 const RELEASE: Duration = Duration::from_secs(20);
-/// How long somebody who is about to close a file that shows a disk is waited for.
+/// How long to wait for the last user of a disk's file to close it.
 const CLOSE: Duration = Duration::from_secs(5);
-/// How long QEMU waits for a daemon that is away before the guest sees an error, in seconds: as good as for ever.
+/// Seconds that QEMU waits for an absent daemon before the guest sees an I/O error: effectively for ever.
 const RECONNECT: u32 = 86_400;
 
 pub(super) const MIB: u64 = 1 << 20;
 
-/// Mirrored disks that are shown as files, each to one run.
+/// The mirrored disks that are exposed as files, each for one run.
 pub(super) type Attached = BTreeMap<DiskId, (RunId, Mount)>;
 
-/// How a guest comes to its mirrored disks.
+/// The role in which a guest attaches to its mirrored disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Exporting {
-    /// As the primary's: the run was committed for this node.
+    /// As primary: the run was committed for this node.
     Serving,
-    /// As the destination of a migration, whose writes wait (protocol, H2).
+    /// As a migration target, whose writes are held (protocol, H2).
     Standby,
 }
 
-/// [`SERVE`], or more where leases are long because machines are slow.
+/// Returns [`SERVE_TIMEOUT`], extended where long leases indicate slow machines.
 fn patience(keeper: &mirror::keeper::Keeper) -> Duration {
     SERVE.max(4 * crate::tolerance::lease(&keeper.state()))
 }
@@ -82,7 +81,8 @@ impl Agent {
         self.hide(disk.disk.id).await;
         let keeper = self.keeper()?;
         let (replica, _) = own_replica(&keeper, disk, mirror)?;
-        // It is where it was made. An attempt that was cut off has taken the link to it away; then it is where new ones go.
+        // The volume is in the group where it was created. If an interrupted attempt has removed the link to it, use
+        // the default group.
         let device = keeper.device_of(disk.disk.id, replica);
         let folder = device.as_deref().and_then(Path::parent).unwrap_or(Path::new(&disk.file_storage_dir)).to_owned();
         keeper.remove(disk.disk.id, replica).await.map_err(mirror_failed)?;
@@ -108,7 +108,7 @@ impl Agent {
         RunOfProcess::new(move |pid| super::run_number(&hypervisor::run_of_process(&run_dir, pid)?))
     }
 
-    /// What a hypervisor opens to have the disk.
+    /// Returns the source through which a hypervisor opens the disk.
     pub(super) async fn source(&self, disk: &DiskRef, run: RunId, how: Exporting) -> Result<DiskSource, Failure> {
         if disk.template != DiskTemplate::Drbd {
             let (spec, template) = self.disk(disk)?;
@@ -137,7 +137,7 @@ impl Agent {
         Ok(paths.into_iter().map(|path| path.display().to_string()).collect())
     }
 
-    /// Shows a disk as a file.
+    /// Exposes a disk as a file, and returns its path.
     pub(super) async fn show(&self, disk: &DiskRef, run: Option<RunId>) -> Result<PathBuf, Failure> {
         if disk.template != DiskTemplate::Drbd {
             let (spec, template) = self.disk(disk)?;
@@ -153,7 +153,7 @@ impl Agent {
         if let Some((_, mount)) = attached.get(&id).filter(|(shown, _)| *shown == run) {
             return Ok(mount.path());
         }
-        // Of a run that is over.
+        // Drop the mount of an earlier run.
         attached.remove(&id);
         let folder = self.attachment(id);
         let name = format!("disk{}", disk.index);
@@ -177,7 +177,7 @@ impl Agent {
                 continue;
             }
             let mut attached = self.attached.lock().await;
-            // An order that comes late must not take the disk from a later run.
+            // A late RPC must not take the disk from a later run.
             if attached.get(&disk.disk.id).is_some_and(|(shown, _)| run.is_some_and(|run| run < *shown)) {
                 continue;
             }
@@ -193,7 +193,7 @@ impl Agent {
             (true, _) => Ok(()),
             (false, Some(run)) => {
                 self.end_run(&mirrored, run, true).await?;
-                // A copy that nobody waits for any more fails now; it may be writing to a file yet.
+                // An abandoned copy fails now, but may still be writing to a file, so wait for it.
                 drop(self.copying.take(run).await);
                 Ok(())
             }
@@ -201,7 +201,7 @@ impl Agent {
         }
     }
 
-    /// A run is over: it is disconnected from its mirrored disks for good; with `release` they are brought to their end.
+    /// Permanently disconnects a run from its mirrored disks. With `release`, also drains and releases them.
     pub(super) async fn end_run(&self, disks: &[DiskId], run: RunId, release: bool) -> Result<(), Failure> {
         if disks.is_empty() {
             return Ok(());
@@ -209,7 +209,7 @@ impl Agent {
         let keeper = self.keeper()?;
         let ends = disks.iter().map(|disk| async {
             keeper.end_run(*disk, run).await;
-            // What was disowned meanwhile has come to its end before. An order that comes late must not end a later run.
+            // A disk that was disowned meanwhile is already released, and a late RPC must not release a later run's.
             if release && keeper.is_primary(*disk, run) {
                 keeper.release(*disk, RELEASE).await.map_err(mirror_failed)?;
             }
@@ -218,15 +218,15 @@ impl Agent {
         futures::future::try_join_all(ends).await.map(drop)
     }
 
-    /// Takes the file away that shows a disk, whoever has it open.
+    /// Removes the file that exposes a disk, even if it is open.
     async fn hide(&self, disk: DiskId) {
         self.attached.lock().await.remove(&disk);
         let folder = self.attachment(disk);
-        // One that a daemon left that is gone.
+        // Clear any mount that an earlier daemon left.
         if let Err(error) = fuse::clear(&folder).await {
             tracing::warn!(error = crate::chain(&error), "cannot remove the FUSE mount of a disk");
         }
-        // Nothing is in it; it is used again, or of no harm.
+        // A leftover directory is empty and harmless.
         let _ = tokio::fs::remove_dir(&folder).await;
     }
 
@@ -293,7 +293,7 @@ fn no_run(disk: &DiskRef) -> Failure {
     ))
 }
 
-/// A mount point that a dead daemon left can't be looked at, but it is there.
+/// Accepts a mount point left by a dead daemon, which exists although it can't be inspected.
 fn already_there(error: std::io::Error, folder: &std::path::Path) -> std::io::Result<()> {
     match error.kind() {
         std::io::ErrorKind::AlreadyExists => {

@@ -1,4 +1,4 @@
-//! Guests that have ended, and guests that are to end because they are not this node's any more.
+//! Detects guests that have exited, and kills guests that this node no longer owns.
 
 use hypervisor::{EventKind, StopReason};
 use mirror::keeper::Stranded;
@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use super::{Agent, hypervisor_failed, run_number};
 
 impl Agent {
-    /// Runs that end from now on, and how: one sentence without a full stop. Some may be missed.
+    /// Subscribes to guest exits, each with its cause as a sentence without a full stop. Events may be missed.
     pub fn ends(&self) -> mpsc::UnboundedReceiver<(RunId, String)> {
         let (sender, ends) = mpsc::unbounded_channel();
         for driver in self.hypervisors.values() {
@@ -37,7 +37,8 @@ impl Agent {
         ends
     }
 
-    /// Ends guests that would wait for their disks for ever, and says which and why: one sentence without a full stop.
+    /// Kills the guests that would wait for their disks for ever. Returns their runs, each with a sentence without a
+    /// full stop.
     pub async fn end_stranded(&self) -> Vec<(RunId, String)> {
         let Ok(keeper) = self.keeper() else { return Vec::new() };
         let stranded = keeper.stranded().await;
@@ -53,8 +54,7 @@ impl Agent {
         stranded.into_iter().map(|(run, why)| (run, format!("it was killed: {}", explain(why)))).collect()
     }
 
-    /// Ends runs that the hypervisors have, without asking the guests: those of which `over` says so, by the instance's name and
-    /// the run.
+    /// Kills, without a guest shutdown, each run for which the predicate on instance name and run holds.
     pub async fn end_runs(&self, state: &State, over: impl Fn(&str, RunId) -> bool) -> Result<(), Failure> {
         for driver in self.hypervisors.values() {
             for running in driver.list().await {

@@ -37,20 +37,21 @@ impl OwnExemption {
         Self { path, record: Mutex::new(Record { mark, is_stored: true }), exempt }
     }
 
-    /// Whether the node runs its guests without a lease.
+    /// Returns whether the node runs its guests without a lease.
     pub fn is_active(&self) -> bool {
         *self.exempt.borrow()
     }
 
-    /// [`Self::is_active`] from now on.
+    /// Subscribes to changes of [`Self::is_active`].
     pub fn watch(&self) -> watch::Receiver<bool> {
         self.exempt.subscribe()
     }
 
-    /// Adopts what the state says, unless the node knows something newer. `is_current`: the state was read with a barrier.
+    /// Adopts the exemption in `state`, unless the node already knows a newer one. `is_current` means that the state
+    /// was read with a barrier.
     ///
     /// # Errors
-    /// The file can't be written. The change is in effect all the same, but must not be confirmed to the master.
+    /// If the file can't be written. The change still takes effect, but must not be confirmed to the master.
     pub async fn follow(&self, state: &State, node: NodeId, is_current: bool) -> io::Result<()> {
         let seen = Mark::of(state.incarnation.n, &state.exemptions, node);
         let mut record = self.record.lock().await;
@@ -70,7 +71,7 @@ impl OwnExemption {
         Ok(())
     }
 
-    /// The node has left its cluster, and the file is gone.
+    /// Resets the record after the node has left its cluster and the file was removed.
     pub async fn forget(&self) {
         *self.record.lock().await = Record { mark: Some(Mark::default()), is_stored: true };
         self.exempt.send_replace(false);
@@ -92,7 +93,7 @@ mod tests {
 
     const NODE: NodeId = NodeId(1);
 
-    /// The state while the node is exempt, and after the revocation.
+    /// Returns the states during the node's exemption and after its revocation.
     fn states() -> (State, State) {
         let mut exempt = State::default();
         exempt.incarnation.n = 1;

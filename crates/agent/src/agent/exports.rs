@@ -1,4 +1,4 @@
-//! Exported instances on this node: a folder each, with `config.json` beside the disks.
+//! Instance exports on this node: one directory each, with the disks and `config.json`.
 
 use std::fs;
 use std::io::{self};
@@ -9,10 +9,10 @@ use model::DiskId;
 use protocol::Failure;
 use protocol::agent::EXPORTS;
 
-/// What an export is known by.
+/// The file whose presence marks a complete export.
 const CONFIG: &str = "config.json";
 
-/// The folder of an export. Its name must not lead elsewhere.
+/// Returns an export's directory. Rejects names that would escape `root`.
 fn folder(root: &Path, name: &str) -> io::Result<PathBuf> {
     if name.is_empty() || name.starts_with('.') || name.contains(['/', '\0']) {
         return Err(io::Error::other(format!("'{name}' is not a valid instance name")));
@@ -22,9 +22,9 @@ fn folder(root: &Path, name: &str) -> io::Result<PathBuf> {
 
 pub fn finish(root: &Path, name: &str, config: &str, keep: &[DiskId]) -> io::Result<()> {
     let folder = folder(root, name)?;
-    // An instance without disks has no folder yet.
+    // The export of a diskless instance has no directory yet.
     fs::create_dir_all(&folder)?;
-    // An export without its disks would be taken for a copy.
+    // An export that lacks disks must not look complete.
     let mut files = Vec::new();
     for entry in fs::read_dir(&folder)? {
         files.push(entry?.file_name().to_string_lossy().into_owned());

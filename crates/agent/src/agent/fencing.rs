@@ -1,6 +1,5 @@
-//! Fence agents: programs that switch another machine off from outside, by its management board or the socket that it hangs
-//! on. Debian's package `fence-agents` has about a hundred. What one is to do it reads from its standard input, `name=value`
-//! in a line; its exit code is the answer.
+//! Runs fence agents: programs that power off another machine through its BMC or PDU. Debian's `fence-agents` package
+//! has about a hundred. An agent reads `name=value` lines from its standard input, and answers with its exit code.
 
 use std::process::Stdio;
 
@@ -14,7 +13,8 @@ use tokio::process::Command;
 /// The exit code of `status` for a machine that is off. Agents also exit with it for bad arguments.
 const OFF: i32 = 2;
 
-/// Runs one. Whether the machine is on, as it says; after [`FenceAction::Off`] it surely was off.
+/// Runs a fence agent, and returns whether the machine is on. A successful [`FenceAction::Off`] guarantees that it was
+/// off.
 pub async fn run(fence: &Fence, action: FenceAction) -> Result<bool, Failure> {
     let agent = &fence.agent;
     let failed = |why: String| Failure::failed(format!("{agent}: {why}"));
@@ -34,7 +34,7 @@ pub async fn run(fence: &Fence, action: FenceAction) -> Result<bool, Failure> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0).kill_on_drop(true);
     let mut child = command.spawn().map_err(|error| failed(format!("can't be run on this node: {error}")))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // One that does not read says itself what it lacks.
+        // An agent that does not read its input reports the problem itself.
         let _ = stdin.write_all(input.as_bytes()).await;
     }
     let output = tokio::time::timeout(FENCE_PATIENCE, super::remote::wait_with_output(child)).await;

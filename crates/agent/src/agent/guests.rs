@@ -16,8 +16,8 @@ use super::inventory::without_missing_cdroms;
 use super::machine::in_machine;
 use super::{Agent, hypervisor_failed, run_name};
 
-/// The last run of each instance that was ordered to end here. Runs are numbered upward: neither that one nor one before it is
-/// ever made again, whatever order comes late or is still being carried out.
+/// The latest run of each instance that was told to stop here. Run ids only increase, so neither that run nor an
+/// earlier one is ever started again, even by a late or in-flight RPC.
 #[derive(Default)]
 pub(super) struct Over(Mutex<BTreeMap<InstanceId, RunId>>);
 
@@ -32,7 +32,7 @@ impl Over {
         *last = run.max(*last);
     }
 
-    /// Refuses a run that is over.
+    /// Fails if the run was already told to stop.
     pub(super) fn check(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
         match self.lock().get(&spec.id) {
             Some(last) if run <= *last => {
@@ -43,12 +43,13 @@ impl Over {
     }
 }
 
-/// Who does something for a run, one after the other: a call goes on when its connection breaks, and is made again meanwhile.
+/// Serializes the operations on each run. An RPC keeps executing when its connection breaks, so its retry may overlap
+/// with it.
 #[derive(Default)]
 pub(super) struct Turns(Mutex<BTreeMap<RunId, Arc<tokio::sync::Mutex<()>>>>);
 
 impl Turns {
-    /// Waits for those who came before.
+    /// Acquires a run's lock, in FIFO order.
     pub(super) async fn take(&self, run: RunId) -> OwnedMutexGuard<()> {
         let turn = {
             let mut turns = self.0.lock();
@@ -60,14 +61,14 @@ impl Turns {
 }
 
 impl Agent {
-    /// Starts a run. A second call for the same run finds it started.
+    /// Starts a run. Idempotent.
     pub(super) async fn start_guest(&self, spec: &InstanceSpec, run: RunId, paused: bool) -> Result<(), Failure> {
         let driver = Arc::clone(self.hypervisor(&spec.hypervisor)?);
         let name = run_name(run);
         let _turn = self.making.take(run).await;
         let there = driver.list().await.into_iter().find(|running| running.run == name);
         if there.as_ref().is_some_and(|it| matches!(it.state, LiveState::Migrating | LiveState::PostMigrate)) {
-            // An order that comes late: it was started, and whether it goes on here is its migration's to decide.
+            // A late RPC: the run was started, and its migration now decides whether it resumes here.
             return Ok(());
         }
         let carrier = match there {
@@ -95,7 +96,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Makes a run in advance. It can't do anything yet: its disks let it write only when its run is given the instance.
+    /// Creates a paused standby VM. Its disks accept no writes until the instance is assigned to its run.
     pub(super) async fn stand_by(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
         let _turn = self.making.take(run).await;
         self.over.check(spec, run)?;
@@ -113,17 +114,17 @@ impl Agent {
         self.standbys.lock()
     }
 
-    /// Whether runs were made in advance that have not been let go on here.
+    /// Returns whether any standby VM is waiting here.
     pub(crate) fn has_standbys(&self) -> bool {
         !self.standbys().is_empty()
     }
 
-    /// Ends those of them of which `over` says so, by the instance's name and the run.
+    /// Kills the standby VMs for which the predicate on instance name and run holds.
     pub(crate) async fn end_standbys(&self, state: &State, over: impl Fn(&str, RunId) -> bool) -> Result<(), Failure> {
         let ending: Vec<RunId> =
             self.standbys().iter().filter(|(run, name)| over(name, **run)).map(|(run, _)| *run).collect();
         for run in &ending {
-            // One that is just being made is there afterwards.
+            // Wait for a VM that is still being created.
             let _turn = self.making.take(*run).await;
             self.end_runs(state, |_, it| it == *run).await?;
             self.standbys().remove(run);
@@ -131,14 +132,15 @@ impl Agent {
         Ok(())
     }
 
-    /// Waits until all mirrored disks serve a run that was made before it was given the instance.
+    /// Waits until all mirrored disks serve a run that was created as a standby.
     async fn served(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
         let mirrored = spec.disks.iter().filter(|disk| disk.disk.mirror.is_some());
         let serving = mirrored.map(|disk| self.source(disk, run, Exporting::Serving));
         futures::future::try_join_all(serving).await.map(|_| ())
     }
 
-    /// Ends what was just made of a run that was ordered to end while it was being made. It has not run yet.
+    /// Destroys a new VM, and fails, if its run was told to stop while it was being created. The guest has not executed
+    /// yet.
     pub(super) async fn unless_over(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
         let Err(over) = self.over.check(spec, run) else { return Ok(()) };
         let driver = self.hypervisor(&spec.hypervisor)?;
@@ -149,7 +151,8 @@ impl Agent {
         Err(over)
     }
 
-    /// Ends a run, by the guest's own means if it obeys in time. Done when the process is gone.
+    /// Stops a run: by a guest shutdown if that completes within `timeout` seconds, otherwise by force. Returns once
+    /// the process is gone.
     pub(super) async fn stop_guest(
         &self,
         hypervisor: &str,
@@ -161,7 +164,7 @@ impl Agent {
         let name = run_name(run);
         let running = driver.list().await.into_iter().find(|running| running.run == name);
         if running.is_none() {
-            // It may be about to be there.
+            // It may be just starting.
             driver.destroy(&name).await.map_err(hypervisor_failed)?;
             return Ok(Stopped::NotRunning);
         }
@@ -179,13 +182,13 @@ impl Agent {
         Ok(Stopped::Forced)
     }
 
-    /// Shows a running guest that a disk has grown.
+    /// Notifies a running guest that a disk has grown.
     pub(super) async fn show_size(&self, hypervisor: &str, run: RunId, disk: &DiskRef) -> Result<(), Failure> {
         let slot = match self.hardware().get::<Hardware>(run) {
             Some(now) => now.disks.iter().find(|it| it.id == disk.disk.id).map(|it| (it.slot, it.access)),
             None => Some((disk.slot, disk.disk.access)),
         };
-        // The guest gets it at its next start.
+        // The disk is not plugged in; the guest gets it at its next start.
         let Some(place) = slot else { return Ok(()) };
         let disk = &mut disk.clone();
         (disk.slot, disk.disk.access) = place;

@@ -1,7 +1,7 @@
-//! Devices that come and go under a running guest.
+//! Hotplug: adding and removing the devices of a running guest.
 //!
-//! The destination of a migration is made from the note of the run's [`Hardware`], so that must never be wrong: a slot is noted as
-//! unsure before it is touched, and whoever comes next settles it first.
+//! A migration target is built from the run's [`Hardware`] record, so that record must never be wrong. A slot is marked
+//! unsure before it is changed, and the next operation settles it first.
 
 use std::path::Path;
 
@@ -18,7 +18,7 @@ use super::machine::{disk_id, in_machine, number, qemu_options, text, tuned};
 use super::nics::{self, attachment, netlink, network_failed, tap_of};
 use super::{Agent, hypervisor_failed, run_name};
 
-/// A guest on its way from what it has to what is wanted.
+/// A guest being changed from its current hardware to the wanted one.
 struct Guest<'a> {
     agent: &'a Agent,
     driver: &'a dyn Hypervisor,
@@ -47,12 +47,12 @@ impl Agent {
         {
             tracing::warn!(%run, %failure, "a device slot is in an unknown state, so the guest can't migrate");
         }
-        // Also to an interface that came before what failed.
+        // Add routes even after a failure, for any NIC that was plugged in before it.
         outcome.and(self.route(wanted, run).await)
     }
 }
 
-/// Refuses to pull a disk that the instance still has, and that nobody has asked about this time.
+/// Refuses to unplug a disk that the instance still has, unless this request names it.
 fn check_settling(now: &Hardware, wanted: &InstanceSpec, meant: &[Device]) -> Result<(), Failure> {
     let Some(Slot::Disk(_, id)) = now.unsure else { return Ok(()) };
     match wanted.disks.iter().find(|disk| disk.disk.id == id) {
@@ -105,7 +105,8 @@ impl Guest<'_> {
         self.driver.unplug(&run_name(self.run), &id).await.map_err(hypervisor_failed)
     }
 
-    /// Empties the slot that is unsure; that of a CPU is filled. An interface that a guest does not let go of has no cable.
+    /// Settles the unsure slot: a NIC or disk is removed, a CPU is added. A NIC that the guest does not release is left
+    /// with its link down.
     async fn settle(&mut self) -> Result<(), Failure> {
         match self.now.unsure {
             None => return Ok(()),
@@ -137,7 +138,7 @@ impl Guest<'_> {
         let Some(new) = new else { return Ok(()) };
         if let Some(old) = self.now.nics.iter_mut().find(|old| old.uuid == uuid) {
             let (net, to, tap) = (netlink()?, attachment(new)?, tap_of(self.wanted.id, old));
-            // One that is down was left so by a change that failed.
+            // A link that is down was left so by a failed change.
             if to != attachment(old)? || !link::is_up(&net, &tap).await.map_err(network_failed)? {
                 to.connect(&net, &tap).await.map_err(network_failed)?;
             }
@@ -165,7 +166,8 @@ impl Guest<'_> {
                 self.settle().await
             }
             (None, Some(new)) => {
-                // Behind the others, not in a gap: the guest is to find them in the same order after a takeover.
+                // Append instead of filling a gap, so that the guest finds its disks in the same order after a
+                // takeover.
                 let slot = free_slot(MAX_DISKS, |slot| self.now.disks.iter().any(|it| it.slot >= slot))?;
                 let new = &DiskRef { slot, ..new.clone() };
                 let source = self.agent.source(new, self.run, Exporting::Serving).await?;

@@ -1,4 +1,4 @@
-//! Looks for what instances need on this node. What follows from the answer is decided by [`placement::check`].
+//! Checks which needs of instances this node meets. [`placement::check`] draws the conclusions.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -15,16 +15,16 @@ use tokio::time::timeout;
 use super::machine::vnc_password;
 use super::{Agent, nics, run_number};
 
-/// How long QEMU or a file system may take to answer.
+/// Timeout for probing QEMU or a file system.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
-/// The same where the answer is wanted soon.
+/// The probe timeout for callers that need a quick answer.
 const QUICK_PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Limits the threads that a hung network file system can hold.
 static FILE_THREADS: Semaphore = Semaphore::const_new(8);
 
 impl Agent {
-    /// Which of these needs the node does not meet.
+    /// Reports the needs that this node does not meet.
     pub(super) async fn inventory(&self, survey: &Survey, soon: bool) -> Inventory {
         let (needs, limit) = (&survey.needs, if soon { QUICK_PROBE_TIMEOUT } else { PROBE_TIMEOUT });
         let offer = async {
@@ -73,8 +73,8 @@ impl Agent {
     }
 }
 
-/// The machine without the CDs whose images can't be opened here. Jobs refuse such a start beforehand; a takeover, or a restart
-/// after a crash, is better off without the CD than without the guest.
+/// Returns the specification without the CDs whose images can't be opened here. Jobs refuse such a start in advance,
+/// but for a takeover or a restart after a crash, running without the CD is better than not running.
 pub(super) async fn without_missing_cdroms(spec: &InstanceSpec) -> InstanceSpec {
     let mut spec = spec.clone();
     let cdroms: Vec<Need> = spec.needs().into_iter().filter(|need| matches!(need, Need::Cdrom { .. })).collect();
@@ -104,7 +104,7 @@ async fn missing_files(needs: Vec<Need>, limit: Duration) -> Option<Vec<Result<(
     timeout(limit, all).await.ok()?
 }
 
-/// Looks for a need that is found in the file system; any other passes. Blocks.
+/// Checks a need against the file system; other needs pass. Blocks.
 pub(super) fn check_file(need: &Need) -> Result<(), String> {
     match need {
         Need::File { parameter, path, unprivileged } | Need::Cdrom { parameter, path, unprivileged } => {
@@ -129,7 +129,8 @@ pub(super) fn check_file(need: &Need) -> Result<(), String> {
     }
 }
 
-/// Whether the file, or a directory above it, is certainly closed to every other user. An ACL shows in the group's bits.
+/// Returns whether the file, or a directory above it, is certainly inaccessible to all users but root. An ACL shows in
+/// the group bits.
 fn is_for_root_only(path: &Path) -> bool {
     let is_closed = |path: &Path| {
         path.metadata().is_ok_and(|it| it.uid() == 0 && it.mode() & if it.is_dir() { 0o011 } else { 0o044 } == 0)
@@ -137,7 +138,7 @@ fn is_for_root_only(path: &Path) -> bool {
     path.canonicalize().is_ok_and(|path| path.ancestors().any(is_closed))
 }
 
-/// `None` if the kernel can't be asked.
+/// Checks a bridge. Returns `None` if the kernel can't be queried.
 async fn check_bridge(name: &str, vlans: bool) -> Option<Result<(), String>> {
     let port = Attachment::Bridged { bridge: name.to_owned(), untagged: vlans.then_some(1), tagged: Vec::new() };
     Some(port.check(&nics::netlink().ok()?).await.map_err(|error| match error {
@@ -160,7 +161,7 @@ fn check_offer(need: &Need, offer: &Offer) -> Result<(), String> {
     }
 }
 
-/// The part of the offer that matters for these needs.
+/// Returns the part of QEMU's capabilities that is relevant to `needs`.
 fn summary(offer: &Offer, needs: &[Need]) -> placement::Qemu {
     let asked = needs.iter().filter_map(|need| match need {
         Need::CpuType(cpu_type) => offer.missing.get_key_value(cpu_model(cpu_type)?),

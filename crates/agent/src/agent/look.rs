@@ -1,4 +1,4 @@
-//! What this node has, runs, and lacks.
+//! Reports this node's resources and guests, and verifies its setup.
 
 use std::path::Path;
 use std::sync::LazyLock;
@@ -13,7 +13,7 @@ use storage::Template as _;
 use super::resources::Resources;
 use super::{Agent, run_number};
 
-/// Under Xen fewer than the machine has.
+/// The CPUs available to this OS; under Xen, fewer than the machine has.
 static CPUS: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
 
 impl Agent {
@@ -159,7 +159,7 @@ impl Agent {
             let files = disks.iter().filter(|disk| disk.template != DiskTemplate::Plain);
             let known = files.map(|disk| Ok(self.disk(disk)?.0)).collect::<Result<Vec<_>, Failure>>()?;
             let folder = Path::new(&request.file_storage_dir);
-            // One that is not there is made with the first disk.
+            // A missing directory is created with the first disk.
             match nix::unistd::access(&folder.join("."), nix::unistd::AccessFlags::W_OK) {
                 Ok(()) | Err(nix::errno::Errno::ENOENT) => {}
                 Err(error) => {

@@ -1,4 +1,4 @@
-//! The machine of a run: what an instance's parameters mean to its hypervisor, with disks and interfaces of this node.
+//! Builds a run's VM specification from the instance's parameters and this node's disks and NICs.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -20,12 +20,12 @@ use super::disks::Exporting;
 use super::{Agent, nics, run_name};
 use crate::migration::Records;
 
-/// Disks and CDs that a PC's IDE bus takes.
+/// Number of disks and CDs that fit on a PC's IDE bus.
 const IDE_PLACES: usize = 4;
 /// How much of a `vnc_password_file` is read.
 const VNC_PASSWORD_BYTES: u64 = 4096;
 
-/// The [`Hardware`] of each run.
+/// Returns the store of each run's [`Hardware`].
 pub(super) fn hardware(config: &crate::config::Config) -> Records {
     Records(config.run_dir.join("hardware"))
 }
@@ -42,7 +42,7 @@ impl Agent {
             .map_err(|error| Failure::failed(format!("cannot record the hardware of run {run}: {error}")))
     }
 
-    /// Refuses parameters of which no machine can be made here.
+    /// Checks that a VM can be built from these parameters on this node.
     pub(super) fn check_machine(&self, spec: &InstanceSpec) -> Result<(), Failure> {
         check(spec).map_err(|why| self.invalid(&why))
     }
@@ -52,7 +52,7 @@ impl Agent {
         Failure::refused(ErrorCode::EnvironmentError, text)
     }
 
-    /// The machine of a run, with everything that it needs on this node: disks are exported, interfaces made.
+    /// Builds a run's VM specification, exporting its disks and creating its NICs.
     pub(super) async fn machine(
         &self,
         spec: &InstanceSpec,
@@ -148,7 +148,7 @@ fn check(spec: &InstanceSpec) -> Result<(), String> {
     vnc(hv, None).map(drop)
 }
 
-/// Whom QEMU is to run as.
+/// Returns the user that QEMU runs as.
 fn user(spec: &InstanceSpec, hv: &HvParams) -> Result<QemuUser, String> {
     let pool = spec.uid_pool.ranges();
     let name = match (hv.security_model, &hv.security_domain) {
@@ -192,7 +192,7 @@ pub(super) fn vnc_password(path: &str) -> Result<String, String> {
     first.map(str::to_owned).ok_or(format!("vnc_password_file '{path}' is empty"))
 }
 
-/// What was meant to protect a screen is never passed over.
+/// Builds the VNC settings. A password or TLS setting that can't be applied is an error, never ignored.
 fn vnc(hv: &HvParams, port: Option<u16>) -> Result<Option<Vnc>, String> {
     let Some(address) = &hv.vnc_bind_address else { return Ok(None) };
     let address: std::net::IpAddr =
@@ -230,7 +230,8 @@ pub(super) fn qemu_options(hv: &HvParams) -> QemuOptions {
     }
 }
 
-/// With `disk_cache` and `disk_aio`. A disk that another node may write to is never cached: the cache would not know.
+/// Applies `disk_cache` and `disk_aio`. A disk that another node may write to is never cached, since the cache would go
+/// stale.
 pub(super) fn tuned(hv: &HvParams, template: DiskTemplate, mut source: DiskSource) -> DiskSource {
     if let DiskSource::File { direct, aio, .. } = &mut source {
         let is_local = matches!(template, DiskTemplate::File | DiskTemplate::Plain);
@@ -248,13 +249,13 @@ pub(super) fn disk_id(slot: u8) -> String {
     format!("disk{slot}")
 }
 
-/// A disk as a machine has it.
+/// Returns a disk's entry in the VM specification.
 pub(super) fn in_machine(disk: &DiskRef, source: DiskSource) -> DiskSpec {
     DiskSpec { id: disk_id(disk.slot), slot: disk.slot, source, read_only: disk.disk.access == DiskAccess::Ro }
 }
 
-/// Where the guest's system comes from. Xen's paravirtualised guests have another name for the console, and look for their
-/// kernel on the disk with a bootloader.
+/// Returns the guest's boot method. Paravirtualized Xen guests use another console name, and may load their kernel from
+/// disk with a bootloader.
 fn boot(spec: &InstanceSpec, hv: &HvParams, cdroms: Vec<String>, nics: Vec<String>) -> Boot {
     match hv.kernel_path.clone().filter(|_| !hv.use_bootloader) {
         Some(kernel) => {
@@ -275,7 +276,7 @@ fn boot(spec: &InstanceSpec, hv: &HvParams, cdroms: Vec<String>, nics: Vec<Strin
             let order = match hv.boot_order {
                 BootOrder::Network | BootOrder::NetworkDisk => [nics, disks].concat(),
                 BootOrder::Cdrom => [cdroms, disks, nics].concat(),
-                // Xen's letters say also from what it is never booted.
+                // Xen's letters also exclude the devices that they do not name.
                 BootOrder::DiskOnly => disks,
                 BootOrder::CdromOnly => cdroms,
                 BootOrder::DiskCdrom => [disks, cdroms].concat(),
@@ -326,7 +327,7 @@ mod tests {
     use super::*;
     use crate::agent::guests::tests::vm1;
 
-    /// A guest of QEMU with four CPUs, and parameters as they are typed.
+    /// Returns a QEMU guest with four vCPUs and the given command-line parameters.
     fn kvm(typed: &str) -> InstanceSpec {
         let given = typed.split(',').filter_map(|pair| pair.split_once('='));
         let given = given.map(|(name, value)| (name.to_owned(), ParamValue::Text(value.into()))).collect();

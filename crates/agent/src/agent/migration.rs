@@ -1,4 +1,4 @@
-//! Live migration on this node: the source's and the destination's part (protocol, section 10).
+//! The source's and the target's side of a live migration (protocol, section 10).
 
 use std::time::Duration;
 
@@ -13,22 +13,22 @@ use super::disks::Exporting;
 use super::{Agent, hypervisor_failed, mirror_failed, nics, run_name};
 use crate::migration::{Records, judged};
 
-/// How long all disks of a guest may take to come to rest, or to serve the guest's new run. Who asks waits longer, so that
-/// it hears the reason.
+/// Timeout for all of a guest's disks to quiesce, or to serve its new run. The caller waits longer, so that it receives
+/// the reason.
 const DISKS: Duration = Duration::from_secs(20);
-/// How often a run is looked at that a daemon before this one was sending.
+/// Interval for polling a run whose transfer an earlier daemon started.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// What the state says of a run that a migration was to move.
+/// The status, in the replicated state, of a run that a migration was to move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
-    /// It is its instance's, and nothing is to move it.
+    /// It is its instance's current run, and no migration is pending.
     Stays,
-    /// The migration is not decided.
+    /// The migration is still undecided.
     Undecided,
-    /// Another migration is to move it.
+    /// A different migration is pending.
     MovesOtherwise,
-    /// It is no instance's any more.
+    /// It is no longer any instance's run.
     Over,
 }
 
@@ -46,7 +46,7 @@ impl Standing {
 }
 
 impl Agent {
-    /// What was noted of runs that are being sent.
+    /// Returns the store of records about outgoing migrations.
     pub(crate) fn records(&self) -> Records {
         Records(self.config.run_dir.join("migrations"))
     }
@@ -57,18 +57,18 @@ impl Agent {
         Ok(found.map(|running| running.state))
     }
 
-    /// Refuses what must not go on without a lease, or without a guard that watches it.
+    /// Fails if the run must not resume, for lack of a lease or of a guard that watches it.
     async fn may_go_on(&self, hypervisor: &str, run: RunId) -> Result<(), Failure> {
         let name = run_name(run);
         let found = self.hypervisor(hypervisor)?.list().await.into_iter().find(|running| running.run == name);
         match found {
             Some(running) => self.before_it_runs(run, running.carrier).await,
-            // It has ended: who lets it go on finds out.
+            // The VM has exited, which the attempt to resume it will report.
             None => Ok(()),
         }
     }
 
-    /// As what a run is known by everything that is committed by now.
+    /// Returns a run's standing according to everything committed so far.
     async fn standing(&self, run: RunId, migration: Uuid) -> Result<Standing, Failure> {
         let state = self.keeper()?.newest().await;
         let state = state.ok_or_else(|| {
@@ -87,7 +87,7 @@ impl Agent {
         }))
     }
 
-    /// Makes the destination, and waits until its bridges would pass the guest's frames. A second call for the same run finds it made.
+    /// Creates the target VM, and waits until its bridge ports forward frames. Idempotent.
     pub(super) async fn receive(
         &self,
         spec: &InstanceSpec,
@@ -110,7 +110,7 @@ impl Agent {
         nics::wait_until_forwarding(spec).await
     }
 
-    /// How far the sending is, when it has ended or after that time.
+    /// Returns the progress of a transfer, once it has ended or after `wait_ms`.
     pub(crate) async fn look_at_sending(
         &self,
         hypervisor: &str,
@@ -122,7 +122,7 @@ impl Agent {
         if let Some(entry) = self.sends.find(run, migration) {
             return Ok(entry.ended(within).await);
         }
-        // A daemon before this one was at it. Its end was the end of the stream: QEMU finds out soon.
+        // An earlier daemon started the transfer. Its exit closed the stream, which QEMU notices soon.
         let deadline = Instant::now() + within;
         loop {
             let state = self.live_state(hypervisor, run).await?;
@@ -143,7 +143,7 @@ impl Agent {
         try_join_all(all).await.map(drop).map_err(mirror_failed)
     }
 
-    /// The guest goes on here: its disks are this node's now.
+    /// Resumes the guest on the target, once its disks belong to this node.
     pub(super) async fn go_on(
         &self,
         hypervisor: &str,
@@ -153,13 +153,13 @@ impl Agent {
     ) -> Result<(), Failure> {
         let begun = Instant::now();
         match self.live_state(hypervisor, run).await? {
-            // An order that comes late: by now it was sent on, and what becomes of it is another migration's to decide.
+            // A late RPC: the guest has since been sent on, and another migration decides its fate.
             Some(LiveState::PostMigrate) => {
                 return Err(Failure::failed(format!(
                     "run {run} was sent to another node, and must not be resumed here"
                 )));
             }
-            // This node was started anew. Nobody uses its disks, so nobody would see them served.
+            // This node was restarted. With no client attached, waiting for the disks would never succeed.
             None => return Err(Failure::failed(format!("run {run} has ended: its guest's memory is lost"))),
             Some(_) => {}
         }
@@ -176,13 +176,13 @@ impl Agent {
         }
         tracing::debug!(%run, elapsed = ?begun.elapsed(), "the guest has resumed");
         if let Err(error) = driver.announce(&name).await {
-            // Switches learn from what it sends itself, too.
+            // Not fatal: switches also learn from the guest's own traffic.
             tracing::warn!(%run, error = crate::chain(&error), "cannot announce the guest's new location");
         }
         Ok(())
     }
 
-    /// The guest goes on where it was. A migration that has not begun does not begin any more.
+    /// Resumes the guest on the source, and prevents the transfer from starting if it has not yet.
     pub(super) async fn stay(
         &self,
         hypervisor: &str,
@@ -191,7 +191,7 @@ impl Agent {
         disks: &[DiskId],
     ) -> Result<(), Failure> {
         let (driver, name) = (self.hypervisor(hypervisor)?, run_name(run));
-        // An order that comes late is not for a migration that was begun since. A state that is late itself says nothing.
+        // A late RPC must not affect a newer migration. The local state may be stale too, so confirm with a barrier.
         if Standing::of(&self.keeper()?.state(), run, migration) == Standing::MovesOtherwise
             && self.standing(run, migration).await? == Standing::MovesOtherwise
         {
@@ -205,7 +205,7 @@ impl Agent {
             let keeper = self.keeper()?;
             let all = disks.iter().map(|disk| keeper.resume(*disk, migration));
             let resumed = try_join_all(all).await;
-            // Without its guest, what is to be done with the disks is another's order.
+            // Without the guest, another RPC decides what happens to the disks.
             if self.live_state(hypervisor, run).await?.is_some() {
                 resumed.map_err(mirror_failed)?;
             }
@@ -223,7 +223,7 @@ impl Agent {
                 Err(error) => return Err(hypervisor_failed(error)),
             }
         }
-        // Its frames may have been turned to the destination already.
+        // Its traffic may already have been redirected to the target.
         if let Err(error) = driver.announce(&name).await {
             tracing::warn!(%run, error = crate::chain(&error), "cannot announce the guest's location");
         }

@@ -1,4 +1,4 @@
-//! Does on this node what the master asks.
+//! The agent: executes the master's RPCs on this node's hypervisors, disks and network.
 
 mod arming;
 mod backups;
@@ -49,21 +49,21 @@ use disks::Attached;
 use guests::{Over, Turns};
 pub use shutdown::{Progress, kill_protected, without_daemon};
 
-/// What this node can do.
+/// The executor of RPCs on this node.
 pub struct Agent {
     pub(crate) config: Arc<Config>,
     /// Adds and removes the master IP.
     pub address: AddressKeeper,
-    /// The connection to this node's guard, which has the lease.
+    /// The connection to this node's guard, which holds the lease.
     pub guard: Arc<GuardLink>,
     /// Whether this node is armed for automatic failover.
     pub arming: Arc<Arming>,
     /// This node's exemption from the lease.
     pub exemption: exemption::OwnExemption,
     hypervisors: BTreeMap<&'static str, Arc<dyn Hypervisor>>,
-    /// The driver `kvm` among them.
+    /// The `kvm` driver, which is also in `hypervisors`.
     qemu: Arc<Qemu>,
-    /// Mirrored disks, while this node is in a cluster.
+    /// The replica manager, while this node is in a cluster.
     keeper: Mutex<Option<Arc<Keeper>>>,
     /// Guests whose memory is being sent to other nodes.
     pub(crate) sends: Sends,
@@ -71,21 +71,21 @@ pub struct Agent {
     pub(crate) protections: crate::tolerance::Protections,
     /// Checkpoints of other nodes' guests.
     pub(crate) backups: backups::Backups,
-    /// Disks that are shown as files.
+    /// Mirrored disks that are exposed as files.
     attached: tokio::sync::Mutex<Attached>,
-    /// Runs that are not to be made any more.
+    /// Runs that must not be started any more.
     over: Over,
-    /// Runs that were made in advance, and not let go on here since.
+    /// Standby runs that have not been resumed here.
     standbys: Mutex<BTreeMap<RunId, String>>,
-    /// Runs that are being made.
+    /// Serializes the creation of each run's VM.
     making: Turns,
-    /// Runs in which disks are copied.
+    /// Serializes the disk copies of each run.
     copying: Turns,
     resources: resources::Known,
 }
 
 impl Agent {
-    /// The hypervisors of this node, which have not adopted their guests yet.
+    /// Returns this node's hypervisor drivers, which have not adopted their guests yet.
     pub(crate) async fn drivers(config: &Config) -> Result<Vec<Arc<dyn Hypervisor>>, Failure> {
         Ok(Self::qemu_and_drivers(config).await?.1)
     }
@@ -121,9 +121,9 @@ impl Agent {
         Ok((qemu, drivers))
     }
 
-    /// Gets to work: guests that an earlier daemon started are taken over.
+    /// Starts the agent, and adopts the guests of an earlier daemon.
     pub async fn start(config: Arc<Config>) -> Result<Arc<Self>, Failure> {
-        // First of all: taking guests over may last, and the guard waits for a sign of life.
+        // Connect first: adopting guests can be slow, and the guard is waiting for a heartbeat.
         let guard = GuardLink::start(&config.run_dir, ha_rules::Times::default());
         let arming = Arc::new(Arming::new(&config.state_dir));
         let (qemu, drivers) = Self::qemu_and_drivers(&config).await?;
@@ -139,7 +139,7 @@ impl Agent {
                     "adopted a running guest"
                 );
                 if running.state == LiveState::Paused {
-                    // Perhaps one that was made in advance.
+                    // It may be a standby VM.
                     standbys.extend(run_number(&running.run).map(|run| (run, running.instance.clone())));
                 }
             }
@@ -173,7 +173,7 @@ impl Agent {
         }))
     }
 
-    /// Does what the master asks. What has to do with the log is the member's.
+    /// Executes an RPC from the master. RPCs that involve the Raft log are handled by the member instead.
     pub async fn carry_out(&self, call: Call) -> Result<Reply, Failure> {
         protocol::respond! {
             match call {
@@ -236,7 +236,7 @@ impl Agent {
                 Stop { hypervisor, instance, id, run, timeout, disks, release } => {
                     self.over.note(id, run);
                     let how = self.stop_guest(&hypervisor, &instance, run, timeout).await?;
-                    // They are the instance's, not the run's; a later run may be here by now.
+                    // TAP devices belong to the instance, and a later run may already be using them.
                     let later =
                         self.hypervisor(&hypervisor)?.list().await.iter().any(|other| other.instance == instance);
                     if !later {
@@ -289,7 +289,7 @@ impl Agent {
                 Disarm => self.disarm().await,
             }
             else
-            // With the connections and the state of the member.
+            // These need the member's connections and state.
             Call::Send { .. }
             | Call::Verify(_)
             | Call::CaughtUp { .. }
@@ -322,8 +322,8 @@ impl Agent {
         runs
     }
 
-    /// Gives it the mirrored disks of the cluster that the node has entered, or takes them. Who uses files that show such
-    /// disks is cut off.
+    /// Sets or clears the replica manager when the node enters or leaves a cluster. Disks exposed as files are
+    /// detached.
     pub async fn set_keeper(&self, keeper: Option<Arc<Keeper>>) {
         self.attached.lock().await.clear();
         *self.keeper.lock() = keeper;
@@ -362,7 +362,7 @@ impl Agent {
     }
 }
 
-/// A run's name for a hypervisor.
+/// Returns the name under which hypervisors know a run.
 pub(crate) fn run_name(run: RunId) -> String {
     format!("run-{run}")
 }

@@ -1,4 +1,4 @@
-//! The node's ends of guests' network interfaces: made, and moved here by a migration.
+//! The host side of guests' NICs: creating them, and redirecting traffic to them in a migration.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use protocol::{ErrorCode, Failure};
 use super::machine::{is_xen, text};
 use super::{Agent, hypervisor_failed};
 
-/// Where an interface leads.
+/// Returns the bridge or route to which a NIC attaches.
 pub(super) fn attachment(nic: &NicRef) -> Result<Attachment, Failure> {
     let wrong = |why: &str| Failure::refused(ErrorCode::WrongInput, format!("NIC {} {why}", nic.mac));
     let [mode, link, vlan] = ["mode", "link", "vlan"].map(|name| text(&nic.params, name).unwrap_or_default());
@@ -26,7 +26,7 @@ pub(super) fn attachment(nic: &NicRef) -> Result<Attachment, Failure> {
         return Err(wrong("is routed, so it can't have a 'vlan'"));
     }
     let address = match nic.ip.as_deref() {
-        // It is only being checked; the cluster gives it one.
+        // This is only a check; the address is allocated later.
         Some(model::network::POOL) if nic.network.contains_key("NETWORK_SUBNET") => Ipv4Addr::UNSPECIFIED,
         ip => ip.and_then(|ip| ip.parse().ok()).ok_or_else(|| wrong("is routed, so it needs an IPv4 address: ip=…"))?,
     };
@@ -39,7 +39,7 @@ pub(super) fn attachment(nic: &NicRef) -> Result<Attachment, Failure> {
     Ok(Attachment::Routed { address, table })
 }
 
-/// The bridge into which Xen puts an interface, by a script that knows nothing else.
+/// Returns the bridge for a Xen NIC. Xen's vif script supports only plain bridges.
 fn bridge_for_xen(to: &Attachment) -> Result<String, Failure> {
     match to {
         Attachment::Bridged { bridge, .. } if !to.has_vlans() => Ok(bridge.clone()),
@@ -50,7 +50,7 @@ fn bridge_for_xen(to: &Attachment) -> Result<String, Failure> {
     }
 }
 
-/// The fake hypervisor needs no network, and Xen makes the node's ends itself.
+/// Returns whether the agent creates TAP devices. The fake hypervisor needs none, and Xen creates its own interfaces.
 fn has_taps(spec: &InstanceSpec) -> bool {
     spec.hypervisor == "kvm"
 }
@@ -59,12 +59,12 @@ pub(super) fn tap_of(instance: InstanceId, nic: &NicRef) -> String {
     tap::name(&instance.to_string(), nic.slot)
 }
 
-/// Its id in the machine.
+/// Returns the device id of the NIC in `slot`.
 pub(super) fn id(slot: u8) -> String {
     format!("nic{slot}")
 }
 
-/// An interface with the node's end of it.
+/// Creates the host side of a NIC, and returns its specification.
 pub(super) async fn make(spec: &InstanceSpec, hv: &HvParams, nic: &NicRef) -> Result<NicSpec, Failure> {
     let (interface, to) = (tap_of(spec.id, nic), attachment(nic)?);
     let model = match hv.nic_type {
@@ -82,7 +82,7 @@ pub(super) async fn make(spec: &InstanceSpec, hv: &HvParams, nic: &NicRef) -> Re
     Ok(NicSpec { id: id(nic.slot), slot: nic.slot, mac: nic.mac.clone(), port, model })
 }
 
-/// Keeps what bridges flood away from a guest that is still on another node.
+/// Blocks flooded bridge traffic to a guest that still runs on another node.
 pub(super) async fn hold(spec: &InstanceSpec) -> Result<(), Failure> {
     for nic in &spec.nics {
         if has_taps(spec) && matches!(attachment(nic)?, Attachment::Bridged { .. }) {
@@ -100,8 +100,8 @@ pub(super) async fn wait_until_forwarding(spec: &InstanceSpec) -> Result<(), Fai
     Ok(())
 }
 
-/// Tells the switches where a guest that was just started is, in the background: they may know it on another node, and it may
-/// send nothing itself for a long time.
+/// Announces a newly started guest to the switches, in the background. They may have learned it on another node, and it
+/// may not send anything for a long time.
 pub(super) fn announce(driver: Arc<dyn Hypervisor>, spec: InstanceSpec, run: String) {
     tokio::spawn(async move {
         let announced = async {
@@ -118,7 +118,7 @@ pub(super) fn announce(driver: Arc<dyn Hypervisor>, spec: InstanceSpec, run: Str
 }
 
 impl Agent {
-    /// Refuses interfaces that can't be connected here.
+    /// Checks that all NICs can be connected on this node.
     pub(super) async fn check_nics(&self, spec: &InstanceSpec) -> Result<(), Failure> {
         for nic in &spec.nics {
             let to = attachment(nic)?;
@@ -140,7 +140,7 @@ impl Agent {
         self.hardware().get::<Hardware>(run).unwrap_or_default().nics
     }
 
-    /// Leads packets to the routed interfaces of a guest that runs here from now on.
+    /// Adds the routes to the routed NICs of a guest that now runs here.
     pub(crate) async fn route(&self, spec: &InstanceSpec, run: RunId) -> Result<(), Failure> {
         for nic in self.nics_of(run) {
             if let to @ Attachment::Routed { .. } = attachment(&nic)?
@@ -152,13 +152,13 @@ impl Agent {
         Ok(())
     }
 
-    /// Lets the frames of a guest that migrates come here.
+    /// Redirects a migrating guest's traffic to this node.
     pub(crate) async fn take_frames(&self, instance: InstanceId, run: RunId) -> Result<(), Failure> {
         let net = netlink()?;
         let here = tap::list(&net).await.map_err(network_failed)?;
         for nic in self.nics_of(run) {
             let name = tap_of(instance, &nic);
-            // A guest of Xen tells the network itself where it is.
+            // A Xen guest has no TAP device, and announces itself.
             if !here.iter().any(|tap| tap.name == name) {
                 continue;
             }
@@ -176,7 +176,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Removes the interfaces that were made for an instance.
+    /// Removes an instance's TAP devices.
     pub(super) async fn remove_taps(&self, instance: &str) -> Result<(), Failure> {
         let net = netlink()?;
         for found in tap::list(&net).await.map_err(network_failed)? {
@@ -192,7 +192,7 @@ pub(super) fn netlink() -> Result<Netlink, Failure> {
     Netlink::open().map_err(network_failed)
 }
 
-/// `aa:00:00:fa:3a:3f`.
+/// Parses a MAC address such as `aa:00:00:fa:3a:3f`.
 fn hardware_address(text: &str) -> Option<[u8; 6]> {
     let bytes: Result<Vec<u8>, _> = text.split(':').map(|byte| u8::from_str_radix(byte, 16)).collect();
     bytes.ok()?.try_into().ok()

@@ -1,4 +1,4 @@
-//! The replicas that take space on this node, whatever the state says.
+//! Lists the replicas stored on this node, regardless of the state, and removes orphaned ones.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -66,7 +66,7 @@ fn in_directory(directory: &Path) -> io::Result<BTreeMap<ReplicaId, StoredReplic
     Ok(found)
 }
 
-/// A directory that is gone has none.
+/// Lists a directory; a missing one counts as empty.
 fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     match std::fs::read_dir(directory) {
         Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect(),

@@ -1,4 +1,4 @@
-//! Where paths lead on this node.
+//! Resolves symbolic links in paths on this node.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ pub(super) async fn resolve(paths: Vec<String>) -> Result<Vec<String>, Failure> 
     tokio::task::spawn_blocking(work).await.map_err(|error| failed(&error))
 }
 
-/// The path without symbolic links. What does not exist yet stays as it is written; a dangling link leads nowhere.
+/// Resolves symbolic links. Components that do not exist yet are kept as written; a dangling link gives `None`.
 fn resolved(path: &Path) -> Option<PathBuf> {
     match path.symlink_metadata() {
         Err(error) if error.kind() == ErrorKind::NotFound => Some(resolved(path.parent()?)?.join(path.file_name()?)),

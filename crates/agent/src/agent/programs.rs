@@ -1,4 +1,4 @@
-//! Programs of the site's own: hooks, `oob_program`, and what may be run with `gnt-node restricted-command`.
+//! Runs site-specific programs: hooks, `oob_program`, and those of `gnt-node restricted-command`.
 
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
@@ -15,16 +15,16 @@ use tokio::process::Command;
 use super::remote;
 use crate::config::Config;
 
-/// Where such programs find others; the daemon's own may have anything in it.
+/// The `PATH` for these programs, since the daemon's own could contain anything.
 const PATH: &str = "/sbin:/bin:/usr/sbin:/usr/bin";
 
-/// How long one hook may take. One that hangs holds the locks of its job.
+/// Timeout of one hook. A hung hook holds its job's locks.
 const HOOK: Duration = Duration::from_secs(900);
 
-/// Version of the interface between hooks and the cluster (Ganeti's).
+/// Version of Ganeti's hooks interface.
 const HOOKS_VERSION: &str = "2";
 
-/// Runs the hooks of these names, one after the other. Those that failed.
+/// Runs the named hooks in order, and returns those that failed.
 pub async fn hooks(
     config: &Config,
     names: &[String],
@@ -62,7 +62,7 @@ pub async fn hooks(
     Ok(failed)
 }
 
-/// The programs in a folder that `run-parts` would run, in order; none where there is no such folder.
+/// Returns, in order, the programs in a directory that `run-parts` would run. A missing directory has none.
 fn scripts(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -80,13 +80,13 @@ fn scripts(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Whether a name has only letters, digits, `_` and `-`: what editors and packages leave behind has others.
+/// Returns whether a name has only letters, digits, `_` and `-`, which excludes editor and package backups.
 fn is_plain(name: &OsStr) -> bool {
     let name = name.as_encoded_bytes();
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(byte))
 }
 
-/// A program with nothing in its environment, and both streams in the order in which they are written.
+/// Builds a command with a clean environment, and with standard error merged into standard output.
 fn program(path: &Path) -> Command {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", "exec \"$0\" 2>&1"]).arg(path).env_clear().env("PATH", PATH);
@@ -134,13 +134,13 @@ pub async fn out_of_band(path: &Path, arguments: [&str; 2], seconds: u16) -> Res
     }
 }
 
-/// Refuses what root should not run.
+/// Checks that a program is safe for root to run.
 pub fn check_program(path: &Path) -> Result<(), Failure> {
     if path.is_relative() {
         return Err(Failure::failed(format!("'{}' is not an absolute path", path.display())));
     }
     check(path, |meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0, "a program")?;
-    // Whoever may write to a folder on its way could put another one in its place, unless that has the sticky bit.
+    // Anyone who can write to a parent directory could replace the program, unless the directory is sticky.
     let real = fs::canonicalize(path).unwrap_or_default();
     let is_open = |meta: Metadata| meta.uid() != 0 || (meta.mode() & 0o022 != 0 && meta.mode() & 0o1000 == 0);
     match path.ancestors().chain(real.ancestors()).find(|folder| fs::metadata(folder).is_ok_and(is_open)) {
@@ -149,7 +149,7 @@ pub fn check_program(path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Refuses what somebody else than root could have put there.
+/// Checks a file's type, and that only root can modify it.
 fn check(path: &Path, is_right: impl FnOnce(&Metadata) -> bool, kind: &str) -> Result<(), Failure> {
     let refused = |why: String| Err(Failure::failed(format!("'{}' {why}", path.display())));
     // A link could lead anywhere.
@@ -230,7 +230,7 @@ mod tests {
         let why = |name: &str| check(&dir.join(name), |meta| meta.is_file(), "a program").unwrap_err().text;
         assert!(why("link").ends_with("is not a program"));
         assert!(why("gone").contains("can't be used"));
-        // Whoever runs the tests may not be root.
+        // The tests may run without root.
         assert!(why("open").contains("may be written") || why("open").contains("root:root"));
         fs::remove_dir_all(dir).unwrap();
     }

@@ -1,4 +1,4 @@
-//! Commands and files that an administrator sends to all nodes at once.
+//! Runs the commands and copies the files that an administrator sends to many nodes.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -17,15 +17,15 @@ use protocol::agent::{FilePart, Output};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, Command};
 
-/// So many bytes of a command's output are kept: it goes into the job's record.
+/// Bytes of a command's output that are kept, since it goes into the job record.
 const OUTPUT: usize = 64 << 10;
-/// Bytes of a file that travel at once. Divisible by three, so that the base64 of a part has no padding before the end.
+/// Bytes per file part. Divisible by three, so that only the last part's base64 has padding.
 const PART: u64 = 768 << 10;
 
 /// Runs a line in a shell.
 pub async fn command(line: &str) -> Result<Output, Failure> {
     let mut command = Command::new("/bin/sh");
-    // Both streams in the order in which they are written.
+    // Merge standard error into standard output, preserving the order.
     command.arg("-c").arg(format!("exec 2>&1\n{line}"));
     match output(&mut command).await {
         Ok((code, text)) => Ok(Output { code, text }),
@@ -33,12 +33,12 @@ pub async fn command(line: &str) -> Result<Output, Failure> {
     }
 }
 
-/// Runs a program; its exit code, `None` where a signal ended it, and the beginning of what it wrote to its standard output. It
-/// gets nothing on its standard input, and is killed with its process group if this future is dropped.
+/// Runs a program without standard input. Returns its exit code (`None` if a signal killed it) and the beginning of its
+/// standard output. Its process group is killed if this future is dropped.
 pub async fn output(command: &mut Command) -> io::Result<(Option<i32>, String)> {
     command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
     let mut child = command.process_group(0).spawn()?;
-    // Dropped before the child is reaped, so the number is still the group's.
+    // Dropped before the child is reaped, so the process group id is still valid.
     let mut group = KillOnDrop::of(&child);
     let mut text = Vec::new();
     if let Some(mut stdout) = child.stdout.take() {
@@ -78,7 +78,7 @@ pub async fn wait_with_output(mut child: Child) -> io::Result<process::Output> {
     Ok(process::Output { status: status?, stdout, stderr })
 }
 
-/// A process group.
+/// Kills a process group when dropped.
 struct KillOnDrop(Option<Pid>);
 
 impl KillOnDrop {
@@ -89,7 +89,7 @@ impl KillOnDrop {
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        // It may have ended in this moment.
+        // The group may just have exited.
         let _ = self.0.map(|group| killpg(group, Signal::SIGKILL));
     }
 }
@@ -114,7 +114,7 @@ pub async fn read(path: PathBuf, offset: u64) -> Result<FilePart, Failure> {
         if !meta.is_file() {
             return Err(io::Error::other("is not a file"));
         }
-        // Holes don't travel.
+        // Skip holes.
         let at = match lseek(&file, offset as i64, Whence::SeekData) {
             Ok(found) => found as u64,
             Err(Errno::ENXIO) => meta.len(),
@@ -129,18 +129,18 @@ pub async fn read(path: PathBuf, offset: u64) -> Result<FilePart, Failure> {
     .await
 }
 
-/// Writes a part of a copy; with the last one it takes the place of what is there.
+/// Writes one part of a file. The last part atomically replaces the destination.
 pub async fn write(path: PathBuf, copy: Uuid, offset: u64, part: FilePart) -> Result<(), Failure> {
     blocking(path, move |path| {
         let data = STANDARD.decode(&part.data).map_err(io::Error::other)?;
         let name = path.file_name().ok_or_else(|| io::Error::other("has no name"))?.to_string_lossy().into_owned();
         let unfinished = path.with_file_name(format!(".{name}.{copy}"));
         if offset > 0 && !unfinished.exists() {
-            // The last part is sent again where the answer was lost.
+            // The last part is resent if its response was lost.
             let complete = part.at + data.len() as u64 == part.size && fs::metadata(path)?.len() == part.size;
             return if complete { Ok(()) } else { Err(io::Error::other("the preceding parts are missing")) };
         }
-        // Nobody else reads it before it has its permissions.
+        // Keep the file private until it gets its final permissions.
         let mut file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&unfinished)?;
         let written = (|| {
             file.seek(SeekFrom::Start(part.at))?;
@@ -159,7 +159,7 @@ pub async fn write(path: PathBuf, copy: Uuid, offset: u64, part: FilePart) -> Re
             fs::rename(&unfinished, path)
         })();
         if written.is_err() {
-            // The reason is what counts.
+            // The original error is the one to report.
             let _ = fs::remove_file(&unfinished);
         }
         written

@@ -1,4 +1,4 @@
-//! What this node says of its replicas of mirrored disks.
+//! Status reports of this node's replicas.
 
 use mirror::keeper::{PeerStatus, ReplicaStatus};
 use model::{DiskId, State};
@@ -8,7 +8,7 @@ use protocol::disks::{DiskCounters, PeerReport, ReplicaReport, ResyncReport, Ver
 use super::Agent;
 
 impl Agent {
-    /// Of these disks, or of all if none is named.
+    /// Reports on the replicas of `disks`, or on all if it is empty.
     pub(super) async fn replicas(&self, disks: &[DiskId]) -> Result<Vec<ReplicaReport>, Failure> {
         let keeper = self.keeper()?;
         let mut found = keeper.status().await;

@@ -1,5 +1,5 @@
-//! What this machine has for guests. LVM and Xen take a while to say it, longer than who types a list waits for a node; such a
-//! one gets what they said last.
+//! This machine's resources for guests. LVM and Xen can be slower than the timeout of a listing, which then gets their
+//! previous answer.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,23 +12,24 @@ use storage::Space;
 
 use super::{Agent, hypervisor_failed, storage_failed};
 
-/// How long LVM may take to say what is free. It waits for its own locks, and while guests boot on a small machine.
+/// Timeout for querying LVM's free space. LVM waits for its own locks, and is slow while guests boot on a small
+/// machine.
 const LVM: Duration = Duration::from_secs(30);
-/// How long they may take where the answer is wanted soon.
+/// How long a quick query waits before it uses the cached value.
 const SOON: Duration = Duration::from_millis(400);
 
-/// Memory, processors and space.
+/// Memory, CPUs and disk space.
 #[derive(Clone, Debug)]
 pub(super) struct Resources {
     pub info: NodeInfo,
     pub files: Space,
-    /// Where replicas of mirrored disks are.
+    /// Space for the replicas of mirrored disks.
     pub mirrors: Space,
-    /// The volume group, if there is to be one.
+    /// Space in the volume group, if one is configured.
     pub group: Option<Space>,
 }
 
-/// What the slow ones said last.
+/// The last answers to the slow queries.
 #[derive(Default)]
 pub(super) struct Known {
     /// By hypervisor.
@@ -37,7 +38,7 @@ pub(super) struct Known {
     group: Recent<Space>,
 }
 
-/// What was found last and of what, and whose turn it is to look.
+/// The last result of a query with its key, and a lock held while it is refreshed.
 struct Recent<T> {
     last: Arc<Mutex<Option<(String, T)>>>,
     turn: Arc<tokio::sync::Mutex<()>>,
@@ -50,7 +51,8 @@ impl<T> Default for Recent<T> {
 }
 
 impl<T: Clone + Send + 'static> Recent<T> {
-    /// What `look` finds; with `soon` what was found before, if that takes too long now. It is carried on for who asks next.
+    /// Runs `query`. With `soon`, returns the cached result if the query is slow, and lets it finish for the next
+    /// caller.
     async fn get(
         &self,
         of: &str,
@@ -84,9 +86,9 @@ impl<T: Clone + Send + 'static> Recent<T> {
 }
 
 impl Agent {
-    /// What there is now; with `soon` what there was when it was last looked, if that takes too long now.
+    /// Returns the current resources; with `soon`, cached values where a query is slow.
     pub(super) async fn resources(&self, folder: &Path, volumes: &str, soon: bool) -> Result<Resources, Failure> {
-        // Under Xen, this system's kernel knows only its own share of the machine.
+        // Under Xen, the local kernel sees only its own share of the machine.
         let lowest = self.hypervisor("xen-pvm").or_else(|_| self.hypervisor("kvm"))?.clone();
         let name = lowest.name();
         let machine = async move { lowest.node_info().await.map_err(hypervisor_failed) };
@@ -104,7 +106,7 @@ impl Agent {
     }
 }
 
-/// The space of a volume group; none if it can't be had. Who asks for a node's memory must not fail for its volumes.
+/// Returns a volume group's space, or zero on failure, so that a query for memory does not fail because of LVM.
 async fn group_space(folder: &Path) -> Space {
     let why = match tokio::time::timeout(LVM, storage::lvm::group_space(folder)).await {
         Ok(Ok(space)) => return space,

@@ -1,4 +1,4 @@
-//! Ending all guests of this node without the cluster, because its machine is shutting down.
+//! Stops all local guests without involving the cluster, because the machine is shutting down.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,13 +13,13 @@ use protocol::agent::Hardware;
 use super::{Agent, hypervisor_failed, run_number};
 use crate::config::Config;
 
-/// How often guests that are shutting down are checked for having been paused by the guard.
+/// Interval for checking whether the guard has paused a guest that is shutting down.
 const PAUSED_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How far the shutdown is. Not durable: a daemon that is started again takes guests again.
+/// Progress of the shutdown. Not persisted: a restarted daemon accepts guests again.
 #[derive(Default)]
 pub struct Progress {
-    /// Held by the one request that is carried out.
+    /// Serializes shutdown requests.
     pub turn: tokio::sync::Mutex<()>,
     begun: AtomicBool,
     refuses_guests: AtomicBool,
@@ -36,39 +36,40 @@ impl Progress {
         self.refuses_guests.store(true, Ordering::SeqCst);
     }
 
-    /// From then on this daemon does not join again.
+    /// Returns whether the shutdown has begun, after which this daemon does not rejoin.
     pub fn has_begun(&self) -> bool {
         self.begun.load(Ordering::SeqCst)
     }
 
-    /// From then on no guest is started here, and none is reported to have ended.
+    /// Returns whether this node has stopped starting guests and reporting their exits.
     pub fn refuses_guests(&self) -> bool {
         self.refuses_guests.load(Ordering::SeqCst)
     }
 }
 
-/// Stops this machine's guests while no daemon runs, and says which.
+/// Stops this machine's guests without a running daemon, and returns a report for each.
 ///
 /// # Errors
-/// The hypervisors can't be asked, or a guest is still there.
+/// If the hypervisors can't be queried, or a guest survives.
 pub async fn without_daemon(config: &Config, timeout: Duration) -> Result<Vec<String>, Failure> {
-    // Nobody might pause them any more.
+    // Nothing may be left to pause them when the lease expires.
     kill_protected(config);
     let drivers = Agent::drivers(config).await?;
     for driver in &drivers {
         driver.adopt().await.map_err(|error| Failure::failed(crate::chain(&error)))?;
     }
-    // A guest can't shut down without its disks. On a node that is exempt or not armed it is not among the protected ones.
+    // A guest can't shut down without its disks. On an exempt or unarmed node, such a guest was not killed above.
     stop_guests(config, &drivers, |guest| if needs_daemon(config, guest) { Duration::ZERO } else { timeout }).await
 }
 
-/// Kills the guests that must not run without a lease. The last step of every shutdown, whatever came of the others.
+/// Kills the guests that must not run without a lease. This is the last step of every shutdown, whether or not the
+/// others succeeded.
 pub fn kill_protected(config: &Config) {
     guard::kill_protected(&config.run_dir, &config.boot);
 }
 
 impl Agent {
-    /// Makes the starts fail that are under way for the runs that the state gives to this node.
+    /// Makes in-progress starts fail for all runs that the state assigns to this node.
     pub fn abort_starts(&self, state: &State, node: NodeId) {
         for instance in state.instances.values().filter(|it| it.owner.is_some_and(|owner| owner.node == node)) {
             instance.run.into_iter().for_each(|run| self.over.note(instance.id, run));

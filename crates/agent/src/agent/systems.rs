@@ -1,4 +1,4 @@
-//! Operating systems on this node: which there are, and installing one.
+//! Lists the OS definitions on this node, and runs their scripts.
 
 use model::{DiskTemplate, RunId};
 use os_install::{DiskEnv, Environment, NicEnv};
@@ -7,10 +7,10 @@ use protocol::{ErrorCode, Failure};
 
 use super::{Agent, storage_failed};
 
-/// What a guest sees of its disks and interfaces: virtio, in Ganeti's word.
+/// Ganeti's name for virtio disks and NICs.
 const FRONTEND: &str = "paravirtual";
 
-/// What the scripts see of a disk: a file that needs a loop device to be mounted, in Ganeti's words.
+/// Ganeti's name for a disk that scripts see as a file, which needs a loop device to be mounted.
 const BACKEND: &str = "file:loop";
 
 impl Agent {
@@ -28,7 +28,7 @@ impl Agent {
         Ok(systems.collect())
     }
 
-    /// Refuses what could not be created here, before anything is made.
+    /// Checks that an instance can be created here, before anything is changed.
     pub(super) async fn check_instance(
         &self,
         spec: &InstanceSpec,
@@ -71,12 +71,12 @@ impl Agent {
         self.check_needs(spec).await
     }
 
-    /// The file that the scripts of an instance hold locked.
+    /// Returns the path of the lock file that an instance's OS scripts hold.
     pub(crate) fn script_lock(&self, instance: model::InstanceId) -> std::path::PathBuf {
         self.config.run_dir.join(format!("os/{instance}.lock"))
     }
 
-    /// Runs a script of the operating system on the instance's disks. Mirrored ones are shown to it in `run`, and stay so.
+    /// Runs an OS script on the instance's disks. Mirrored disks are exposed as files under `run`, and stay exposed.
     pub(super) async fn run_script(
         &self,
         script: SystemScript,
@@ -94,7 +94,7 @@ impl Agent {
                 crate::chain(&error)
             ))
         };
-        // Whether the variant may be one that is not listed was decided before.
+        // Whether an unlisted variant is allowed was checked earlier.
         let system = os_install::find_with_any_variant(&self.config.os_search_path, &spec.os).map_err(failed)?;
         let mut disks = Vec::new();
         for disk in &spec.disks {
@@ -105,7 +105,7 @@ impl Agent {
                 name: disk.disk.name.clone(),
                 access: disk.disk.access,
                 frontend: FRONTEND.into(),
-                // A mirrored disk is shown as a file, too.
+                // A mirrored disk is exposed as a file too.
                 backend: BACKEND.into(),
             });
         }
@@ -133,7 +133,7 @@ impl Agent {
     }
 }
 
-/// What the scripts of an operating system are told.
+/// Returns the environment for the OS scripts.
 fn environment_of(spec: &InstanceSpec, disks: Vec<DiskEnv>) -> Environment {
     let nics = spec.nics.iter().map(|nic| {
         let param = |name: &str| nic.params.get(name).map(ToString::to_string).unwrap_or_default();

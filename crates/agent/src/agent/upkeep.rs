@@ -11,7 +11,7 @@ use protocol::Failure;
 use super::{hypervisor_failed, run_number};
 use crate::member::Member;
 
-/// How often a guest that is paused for a disk error is resumed, which repeats the requests that failed.
+/// Interval for resuming a guest paused by a disk error, which retries the failed requests.
 const RESUME_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the sizes of the logs are checked.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -53,7 +53,7 @@ async fn resume_guests(member: &Member) {
 
 async fn resume(member: &Member, driver: &dyn Hypervisor, guest: &Running, run: RunId) -> Result<(), Failure> {
     member.agent.before_it_runs(run, guest.carrier.clone()).await?;
-    // After the wait for the lease: a migration that has begun meanwhile decides where the guest goes on.
+    // Check after waiting for the lease: a migration that began meanwhile decides where the guest resumes.
     let state = member.state();
     let is_ours = state.instance_by_name(&guest.instance).is_some_and(|instance| {
         instance.run == Some(run)

@@ -1,4 +1,4 @@
-//! The logical volumes of replicas: creating and extending them, with zeroes in what is new.
+//! Creates and extends the logical volumes of replicas, and zeroes the new space.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,8 @@ impl Agent {
         }
     }
 
-    /// Gives a replica's volume its size, with zeroes in all that is new. Returns its device; `None` for a replica in a file.
+    /// Creates or extends a replica's volume and zeroes all new space. Returns its device, or `None` for a replica in a
+    /// file.
     pub(super) async fn finish_volume(&self, disk: &DiskRef, size_mib: u64) -> Result<Option<PathBuf>, Failure> {
         let Some((zeroing, new)) = self.extend_volume(disk, size_mib).await? else { return Ok(None) };
         while zeroing.advance(new.clone()).await? > 0 {}
@@ -52,7 +53,7 @@ impl Agent {
             return Err(Failure::failed(format!("{} is missing; nothing was changed", zeroing.device.display())));
         }
         let zeroed = zeroing.begin(begin).await?;
-        // LVM's programs take too long to run them for every piece.
+        // LVM commands are too slow to run for every batch.
         if size < volume_mib * MIB || (!exists && zeroed == 0) {
             let name = volume_of(replica);
             let extended = match exists {
@@ -70,12 +71,12 @@ impl Agent {
     }
 }
 
-/// The logical volume of a replica, where those are volumes.
+/// Returns the name of a replica's logical volume.
 pub(super) fn volume_of(replica: ReplicaId) -> String {
     format!("{replica}.replica")
 }
 
-/// Its size for a disk, MiB.
+/// Returns the volume size for a disk, in MiB.
 fn volume_size(mirror: &Mirror, size_mib: u64) -> u64 {
     if mirror.kernel.is_some() { drbd::with_metadata(size_mib) } else { size_mib }
 }

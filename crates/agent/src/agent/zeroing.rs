@@ -1,7 +1,7 @@
-//! Zeroing the new part of a replica's logical volume, in pieces.
+//! Zeroes the new part of a replica's logical volume, in batches.
 //!
-//! How far a volume is zeroed stands in a file in the run directory. So a repeated call continues where the last one stopped,
-//! also after a restart of the daemon. After a reboot it begins again, as the device's cache may be lost.
+//! Progress is stored in the run directory, so a repeated call resumes where the last one stopped, even after a daemon
+//! restart. After a reboot it starts over, because the device's cache may have been lost.
 
 use std::fs::{self, File};
 use std::io::{self, Seek as _, SeekFrom};
@@ -15,7 +15,7 @@ use protocol::Failure;
 
 /// Bytes that are zeroed by one system call.
 const PIECE: u64 = 16 << 20;
-/// After this long no further piece is begun in one [`Zeroing::advance`].
+/// Time after which [`Zeroing::advance`] starts no further piece.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The zeroing of one volume.
@@ -37,7 +37,7 @@ impl Zeroing {
         .await
     }
 
-    /// Notes that the volume is to be zeroed from `offset` on, unless that is under way. Returns where it continues.
+    /// Starts zeroing at `offset`, unless it is already in progress. Returns the current offset.
     pub async fn begin(&self, offset: u64) -> Result<u64, Failure> {
         self.blocking(move |it| {
             it.progress.parent().map_or(Ok(()), fs::create_dir_all)?;
@@ -48,10 +48,10 @@ impl Zeroing {
         .await
     }
 
-    /// Zeroes for a moment, only within `range`, and returns how many bytes are left. With 0, all is durable.
+    /// Zeroes one batch within `range`, and returns the bytes that remain. Zero means that everything is durable.
     pub async fn advance(&self, range: std::ops::Range<u64>) -> Result<u64, Failure> {
         self.blocking(move |it| {
-            // Before the offset is read: a call whose future was dropped may still be at work.
+            // Lock before reading the offset: a call whose future was dropped may still be running.
             let _lock = it.lock()?;
             let mut at = it.offset()?.ok_or_else(|| io::Error::other("it was finished or removed meanwhile"))?;
             at = at.max(range.start);
@@ -72,7 +72,8 @@ impl Zeroing {
         .await
     }
 
-    /// Waits for a piece that is under way; no other follows. To be called before the new part is used, or the volume removed.
+    /// Waits for any batch in progress, and prevents further ones. Call this before using the new space or removing the
+    /// volume.
     pub async fn end(&self) -> Result<(), Failure> {
         self.blocking(|it| {
             if it.progress.exists() {
@@ -112,7 +113,7 @@ impl Zeroing {
     }
 }
 
-/// Has the device unmap the range if it reads as zeroes then; else the kernel writes them.
+/// Zeroes a range: by unmapping it if the device then reads zeroes, otherwise by having the kernel write them.
 fn zero(device: &File, offset: u64, len: u64) -> io::Result<()> {
     let call = |how| fallocate(device, how | FallocateFlags::FALLOC_FL_KEEP_SIZE, offset as i64, len as i64);
     match call(FallocateFlags::FALLOC_FL_PUNCH_HOLE) {

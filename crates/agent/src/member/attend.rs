@@ -1,4 +1,4 @@
-//! What the daemon tells its guard, as the state and the hypervisors have it.
+//! Keeps the guard up to date with the replicated state and the hypervisors' runs.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use model::{Life, State, Uuid};
 
 use crate::member::Member;
 
-/// How often the hypervisors are looked at while the state stays as it is.
+/// Interval for polling the hypervisors while the state is unchanged.
 const LOOK: Duration = Duration::from_secs(1);
-/// The pause after a look that took a while.
+/// Delay after a slow update.
 const REST: Duration = Duration::from_millis(50);
 
-/// Keeps the guard informed while this node is a member.
+/// Sends updates to the guard for as long as this node is a member.
 pub async fn attend(member: Arc<Member>) {
     let mut views = member.log.watch_configuration();
     let mut certificates = member.certificates.changed.subscribe();
@@ -22,7 +22,7 @@ pub async fn attend(member: Arc<Member>) {
     loop {
         let state = Arc::clone(&views.borrow_and_update().state);
         let guard = &member.agent.guard;
-        // Before its first entry the log knows of nobody.
+        // The state has no nodes before the first entry is applied.
         if let Some(identity) = identity(&state, &member) {
             guard.identify(Some(identity));
             guard.surround(surroundings(&state, member.config.node_port, *certificates.borrow_and_update()));
@@ -30,7 +30,8 @@ pub async fn attend(member: Arc<Member>) {
             member.end_standbys(&state).await;
             let begun = Instant::now();
             member.agent.tell_runs(&state).await;
-            // With thousands of instances this would take a core while jobs run. A run that begins does not wait for it.
+            // With thousands of instances, this would use a whole CPU while jobs run. Starting a run does not wait for
+            // it.
             if begun.elapsed() > Duration::from_millis(1) {
                 tokio::time::sleep(REST).await;
             }
@@ -42,7 +43,7 @@ pub async fn attend(member: Arc<Member>) {
     }
 }
 
-/// As whom the lease is asked for: with the life of this boot, if there is one that was not declared dead.
+/// Returns the identity under which the guard renews. Its generation is zero unless this boot has a live one.
 fn identity(state: &State, member: &Member) -> Option<ha_rules::guard::Identity> {
     let own = state.nodes.get(&member.id)?;
     let life = if own.boot == member.config.boot && !own.dead { own.life } else { Life(0) };

@@ -1,4 +1,4 @@
-//! Which incarnation of the cluster a member belongs to, and how that of another stands to it.
+//! The exchange of incarnations between members, and their comparison.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,47 +11,47 @@ use serde::{Deserialize, Serialize};
 
 use crate::member::Member;
 
-/// Path of the greeting on the port between nodes. It belongs to no incarnation: that is what it is about.
+/// Path of the greeting on the node port. Unlike other requests, it is accepted from any incarnation.
 pub const PATH: &str = "/greet";
 
-/// What members tell one another. The answer to a greeting is one.
+/// A member's incarnation and its ancestry. Both request and response are greetings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Greeting {
-    /// The incarnation that the member speaks in.
+    /// The member's current incarnation.
     pub incarnation: Incarnation,
-    /// The earlier ones that it comes from, and where they ended; `None` while it has no state yet.
+    /// Its ancestors, each with the point at which it ended; `None` while the member has no state.
     pub lineage: Option<Vec<(Incarnation, ForkPoint)>>,
-    /// Whether it knows who leads.
+    /// Whether the member knows a Raft leader.
     #[serde(default)]
     pub is_led: bool,
 }
 
-/// How another member's incarnation stands to one's own.
+/// How another member's incarnation relates to this member's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
-    /// The same, or one of the two has none yet.
+    /// They are equal, or one of the members has no state yet.
     Same,
-    /// The other comes from before: it is to yield.
+    /// The other's is an ancestor: the other member must rejoin.
     Older,
-    /// The other went on without this one, whose log ends for it at this point.
+    /// The other's is a descendant, which forked from this member's Raft log at the given point.
     Newer(ForkPoint),
-    /// Neither comes from the other: the cluster was recovered by force twice, apart.
+    /// Neither descends from the other: there were two independent forced recoveries.
     Fork,
 }
 
 impl Greeting {
-    /// Of a member with this state.
+    /// Creates the greeting of a member with this state.
     pub fn new(incarnation: Incarnation, state: &State) -> Self {
         Self { incarnation, lineage: state.cluster.is_some().then(|| state.lineage.clone()), is_led: false }
     }
 
-    /// Of this member.
+    /// Creates this member's greeting.
     pub fn of(member: &Member) -> Self {
         let is_led = member.log.status().leader.is_some();
         Self { is_led, ..Self::new(member.log.incarnation(), &member.state()) }
     }
 
-    /// How the other's incarnation stands to this one.
+    /// Returns how the other member's incarnation relates to this one.
     pub fn relation(&self, other: &Greeting) -> Relation {
         let (Some(lineage), Some(of_other)) = (&self.lineage, &other.lineage) else { return Relation::Same };
         if self.incarnation == other.incarnation {
@@ -66,7 +66,7 @@ impl Greeting {
     }
 }
 
-/// Greets a node; `None` if it does not answer.
+/// Exchanges greetings with a node; `None` if it does not answer.
 pub async fn greet(
     client: &Client,
     own: &Greeting,
@@ -77,8 +77,8 @@ pub async fn greet(
     client.call_json(node.0, address, Lane::Control, PATH, own, within).await.ok()
 }
 
-/// Greets the other members at their addresses in the network for management, all at once; returns the answers. One that
-/// settles the matter is enough: of a newer incarnation, or of this one with somebody who leads.
+/// Greets all other members concurrently at their primary addresses, and returns the answers. Returns early on a
+/// decisive one: from a newer incarnation, or from this incarnation with a known leader.
 pub async fn greet_all(
     client: &Client,
     own: &Greeting,
@@ -119,7 +119,7 @@ mod tests {
         Incarnation { n, id: Uuid::from_u128(id) }
     }
 
-    /// A member of the last of these incarnations, which follow one another.
+    /// Returns the greeting of a member whose incarnations were `history`, oldest first.
     fn member(history: &[(u64, u128)]) -> Greeting {
         let (last, before) = history.split_last().unwrap();
         let ended = |at: &(u64, u128)| (inc(at.0, at.1), ForkPoint { term: at.0, index: 10 * at.0 });
@@ -134,7 +134,7 @@ mod tests {
         assert_eq!(first.relation(&third), Relation::Newer(ForkPoint { term: 1, index: 10 }));
         assert_eq!(second.relation(&third), Relation::Newer(ForkPoint { term: 2, index: 20 }));
         assert_eq!(third.relation(&first), Relation::Older);
-        // Recovered twice, apart: with the same number, and also where one of them has a higher one by now.
+        // Two independent recoveries are a fork, whether or not their numbers are equal.
         let apart = member(&[(1, 1), (2, 99)]);
         assert_eq!(second.relation(&apart), Relation::Fork);
         assert_eq!(apart.relation(&second), Relation::Fork);

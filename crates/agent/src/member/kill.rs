@@ -1,5 +1,5 @@
-//! `gnt-job cancel --kill` on a node: long work for a job is aborted as soon as the replicated state says that the job is to end.
-//! The master sends no call for that, so none can be lost or overtaken.
+//! The node's side of `gnt-job cancel --kill`: a job's long-running RPC is aborted as soon as the replicated state
+//! marks the job as killed. The master sends no RPC for this, so none can be lost or reordered.
 
 use std::sync::Arc;
 
@@ -9,7 +9,8 @@ use protocol::agent::{Call, FenceAction, HookPhase, Reply};
 
 use super::Member;
 
-/// Whether a call may take long and can be dropped at any point. None of these is used to undo what a killed job had begun.
+/// Returns whether an RPC may take long and can be dropped at any point. None of these is used to roll back a killed
+/// job.
 fn is_abortable(call: &Call) -> bool {
     matches!(
         call,
@@ -27,7 +28,7 @@ fn is_abortable(call: &Call) -> bool {
     )
 }
 
-/// A program that is killed between off and on would leave the machine off.
+/// Returns whether an RPC is a power cycle, which would leave the machine off if killed midway.
 fn is_power_cycle(call: &Call) -> bool {
     match call {
         Call::Fence { action, .. } => *action == FenceAction::PowerCycle,
@@ -37,7 +38,7 @@ fn is_power_cycle(call: &Call) -> bool {
 }
 
 impl Member {
-    /// Carries out a call, unless its job is killed first.
+    /// Executes an RPC, and aborts it if its job is killed.
     pub async fn carry_out_for(&self, job: Option<u64>, call: Call) -> Result<Reply, Failure> {
         let Some(job) = job.map(JobId).filter(|_| is_abortable(&call)) else {
             return self.carry_out(call).await;
@@ -46,14 +47,14 @@ impl Member {
             if !is_power_cycle(&call) {
                 return self.carry_out(call.clone()).await;
             }
-            // Only the wait for it is aborted.
+            // Only the wait is aborted, not the power cycle.
             let (agent, call) = (Arc::clone(&self.agent), call.clone());
             let cycle = tokio::spawn(async move { agent.carry_out(call).await });
             cycle.await.unwrap_or_else(|error| Err(Failure::failed(error.to_string())))
         });
         let killed = async {
             self.killed(job).await;
-            // The change is committed, and a guest that cooperates should get it.
+            // The change is committed, so give a cooperative guest time to accept it.
             if matches!(call, Call::Hotplug { .. }) {
                 tokio::time::sleep(protocol::agent::KILL_DELAY).await;
             }
@@ -63,7 +64,7 @@ impl Member {
             () = killed => {}
             outcome = &mut work => return outcome,
         }
-        // Only the wait for the guest is aborted. Once that is gone, its disks have to be released.
+        // Only the wait for the guest is aborted. Once the guest is gone, its disks must be released.
         if let Call::Stop { run, .. } = &call
             && !self.agent.runs().await.contains(run)
         {
@@ -76,7 +77,7 @@ impl Member {
         {
             tracing::warn!(instance = spec.name, error = crate::chain(&error), "a killed OS script has not exited");
         }
-        // The slot that it was at stays noted as unsure, as after a timeout. An interface before that one needs its route.
+        // The current slot stays marked unsure, as after a timeout. A NIC plugged in before it still needs its route.
         if let Call::Hotplug { spec, run, .. } = &call
             && let Err(failure) = self.agent.route(spec, *run).await
         {

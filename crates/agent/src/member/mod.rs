@@ -1,4 +1,4 @@
-//! A node that is part of a cluster: its place in the log, its port, its agent.
+//! A cluster member: ties together this node's Raft log, RPC client and agent.
 
 pub(crate) mod attend;
 pub mod greeting;
@@ -28,7 +28,7 @@ use crate::config::Config;
 use crate::home::Home;
 use crate::secrets::CaSigner;
 
-/// Paths on the port between nodes.
+/// Paths on the node port.
 pub const AGENT_PATH: &str = "/agent";
 
 /// A node in a cluster.
@@ -53,14 +53,14 @@ pub struct Member {
     pub agent: Arc<Agent>,
     /// The cached state hash and the last repair, for [`report`].
     pub reporter: Reporter,
-    /// How far the shutdown of this machine is.
+    /// Progress of this machine's shutdown.
     pub shutdown: crate::agent::Progress,
     gate: Mutex<Gate>,
     /// Set when this node has to forget the cluster.
     leave: watch::Sender<bool>,
-    /// Set when a member of a newer incarnation of the cluster was met.
+    /// Set on contact with a member of a newer incarnation.
     overtaken: watch::Sender<Option<(NodeId, Greeting)>>,
-    /// Names of nodes that went apart from this one by a forced recovery of their own: an operator decides who stays.
+    /// Nodes that diverged from this one through their own forced recovery. An operator must decide which side stays.
     apart: Mutex<BTreeSet<NodeId>>,
 }
 
@@ -98,7 +98,7 @@ impl Member {
         self.log.state()
     }
 
-    /// This node's life, if the newest one in the state is of this boot and was not declared dead.
+    /// Returns this node's generation, if it belongs to the current boot and was not declared dead.
     pub fn life(&self) -> Option<NodeLife> {
         let state = self.state();
         let of_this_boot = state.nodes.get(&self.id).is_some_and(|node| node.boot == self.config.boot);
@@ -110,7 +110,7 @@ impl Member {
         self.state().node_name(self.id)
     }
 
-    /// Where a node's port is.
+    /// Returns the address of a node's RPC port.
     pub fn address_of(&self, node: NodeId) -> Option<SocketAddr> {
         let state = self.state();
         let node = state.nodes.get(&node)?;
@@ -129,7 +129,7 @@ impl Member {
         self.leave.send_replace(true);
     }
 
-    /// Resolves when a member of a newer incarnation of the cluster was met, with its greeting.
+    /// Waits for contact with a member of a newer incarnation, and returns it with its greeting.
     pub async fn is_overtaken(&self) -> (NodeId, Greeting) {
         let mut overtaken = self.overtaken.subscribe();
         match overtaken.wait_for(Option::is_some).await.map(|met| met.clone()) {
@@ -139,7 +139,7 @@ impl Member {
         }
     }
 
-    /// Takes note of another member's greeting.
+    /// Handles another member's greeting.
     pub fn meet(&self, peer: NodeId, theirs: Greeting) {
         match Greeting::of(self).relation(&theirs) {
             Relation::Same | Relation::Older => {}
@@ -154,7 +154,7 @@ impl Member {
         }
     }
 
-    /// Notes that another node went on apart from this one, and neither yields by itself.
+    /// Records that a peer has diverged from this node, and that neither side yields automatically.
     pub fn stands_apart(&self, peer: NodeId) {
         let first = self.apart.lock().insert(peer);
         if first {
@@ -163,7 +163,7 @@ impl Member {
         }
     }
 
-    /// What an operator has to decide about other nodes.
+    /// Describes the split-brain conflicts that an operator must resolve.
     pub fn conflicts(&self) -> Vec<String> {
         let state = self.state();
         let apart = self.apart.lock().clone();
@@ -185,7 +185,7 @@ impl Member {
         *self.leave.borrow() || is_destroyed(&self.state())
     }
 
-    /// The refusal of an `init` or `join` here.
+    /// Returns the error for `init` or `join` on a node that is already a member.
     pub fn already_in_a_cluster(&self) -> Failure {
         let state = self.state();
         let name = state.cluster.as_ref().map_or("?", |cluster| cluster.name.as_str());
@@ -204,7 +204,7 @@ impl Member {
         is_admitted(&self.state(), NodeId(peer.node))
     }
 
-    /// Asks a node's agent in the name of an office; this node's own directly.
+    /// Sends an RPC to a node's agent under a master term. This node's own agent is called directly.
     pub async fn ask(
         &self,
         node: NodeId,
@@ -243,15 +243,15 @@ impl Member {
         }
     }
 
-    /// What this node asks of another that is no order: with the incarnation and the office that it knows of.
+    /// Wraps a request that needs no master authority, with the incarnation and master term that this node knows.
     pub fn letter<T>(&self, payload: T) -> Envelope<T> {
         let state = self.state();
         let term = state.office.map_or(0, |office| office.term);
         Envelope { inc: state.incarnation, term, job: None, payload }
     }
 
-    /// Reads a [letter](Self::letter). One of another incarnation is refused; an older term is not, because who asks may
-    /// simply not have heard of the newest master yet.
+    /// Opens an [envelope](Self::envelope). Another incarnation is refused, but an older term is not, since the sender
+    /// may not know the newest master yet.
     pub fn open_letter<T: serde::de::DeserializeOwned>(&self, body: &[u8]) -> Result<T, Fault> {
         let letter: Envelope<T> = rpc::server::from_json(body)?;
         let own = self.incarnation();
@@ -273,31 +273,31 @@ impl Member {
     }
 }
 
-/// Whether the cluster was destroyed. Before `init` no number was given yet.
+/// Returns whether the cluster was destroyed. Before `init`, no node id has been assigned.
 pub fn is_destroyed(state: &State) -> bool {
     state.cluster.is_none() && state.last_node > 0
 }
 
-/// Whether the holder of that number's certificate is a member, as far as a node with this state can know. Numbers are never
-/// given twice: one that was given and is not in the state was taken away. A higher one was given later than what this node has
-/// of the log, and its holder may be the very master that brings the rest.
+/// Returns whether a node id belongs to a member, as far as `state` can tell. Ids are never reused, so an assigned id
+/// that is missing from the state was removed. A higher id is newer than this node's log, and may belong to the very
+/// master that replicates the rest.
 fn is_admitted(state: &State, node: NodeId) -> bool {
     state.nodes.contains_key(&node) || node.0 > state.last_node
 }
 
-/// Carries a failure through a fault and back.
+/// Wraps a failure in a fault, from which `from_fault` restores it.
 pub fn to_fault(failure: Failure) -> Fault {
     let detail = serde_json::to_value(&failure).unwrap_or_default();
     Fault::new(FaultKind::Conflict, failure.text).with_detail(detail)
 }
 
-/// The time, for records.
+/// Returns the wall-clock time, for records.
 pub fn now() -> Timestamp {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     Timestamp(since.as_micros() as u64)
 }
 
-/// Names of nodes, for people.
+/// Returns the names of nodes.
 pub fn names(state: &State, ids: &BTreeSet<NodeId>) -> BTreeSet<String> {
     ids.iter().map(|id| state.node_name(*id)).collect()
 }

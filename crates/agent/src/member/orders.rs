@@ -1,4 +1,4 @@
-//! The master's orders, and what this node makes sure of before its agent gets one.
+//! Receives the master's RPCs, and validates them against the state before the agent executes them.
 
 use std::time::Duration;
 
@@ -11,19 +11,19 @@ use rpc::Envelope;
 use super::{Member, now};
 use crate::migration::Shipment;
 
-/// How long this node waits for the entry that gives it a run.
+/// Timeout for the Raft log entry that assigns a run to arrive.
 const GIVEN: Duration = Duration::from_secs(10);
-/// How long this node waits for an entry of the log that it is asked about. Whoever asks gives up before.
+/// Timeout for catching up to a Raft log index. The caller gives up earlier.
 const CATCH_UP: Duration = Duration::from_secs(60);
 
 impl Member {
-    /// Lets an order through if nobody newer has given one, and nobody newer is known to be in office: the second is what
-    /// counts after a restart of the daemon.
+    /// Rejects an RPC if a newer master has sent one, or is known from the state. Only the latter applies after a
+    /// daemon restart.
     pub(super) fn pass<T>(&self, order: &Envelope<T>) -> Result<(), rpc::Stale> {
         let state = self.state();
         let mut gate = self.gate.lock();
         if let Some(office) = state.office {
-            // Refused where an order of somebody newer than the state has come already.
+            // Fails harmlessly if an RPC newer than the state has already arrived.
             let _ = gate.check(&state.incarnation, office.term);
         }
         gate.check(&order.inc, order.term)
@@ -41,7 +41,7 @@ impl Member {
         protocol::respond! {
             match call {
                 Leave => {
-                    // Durable before the answer: nobody tells this node a second time.
+                    // Durable before the response, because the RPC is not repeated.
                     self.home.renounce().map_err(|error| Failure::failed(crate::chain(&error)))?;
                     self.tell_to_leave();
                     Ok(())
@@ -81,7 +81,7 @@ impl Member {
         }
     }
 
-    /// Succeeds if another node's daemon answers within a lease, whatever it answers.
+    /// Succeeds if another node's daemon gives any response within one lease duration.
     async fn probe(&self, node: model::NodeId) -> Result<(), Failure> {
         let address = self.address_of(node).ok_or_else(|| Failure::unknown("Node", node))?;
         let (ping, timeout) = (self.letter(Call::Ping), crate::config::address_lease(&self.state()));
@@ -93,8 +93,8 @@ impl Member {
         }
     }
 
-    /// Refuses to make what the state does not give to this node. It was committed before the order was sent, but may be over
-    /// by the time when an order comes that was late.
+    /// Refuses to create a VM for a run that the state does not assign to this node. The run was committed before the
+    /// RPC was sent, but may have ended by the time a late RPC arrives.
     async fn check_run(&self, call: &Call) -> Result<(), Failure> {
         let (spec, run) = match call {
             Call::Start { spec, run, .. } | Call::Receive { spec, run, .. } | Call::StandBy { spec, run } => {
@@ -128,8 +128,9 @@ impl Member {
         )))
     }
 
-    /// Waits until this node can tell whether a run's disks came to their orderly end: it knows the run, and the log knows its
-    /// boot. Else a node that was just restarted would say so of disks that it had served alone (protocol, 7.2).
+    /// Waits until this node can tell whether a run's disks were released cleanly: it must know the run, and the state
+    /// must know its boot. Otherwise a freshly restarted node could claim that for disks it had served alone (protocol,
+    /// 7.2).
     async fn may_release(&self, call: &Call) -> Result<(), Failure> {
         let (Call::Stop { run, release: true, .. } | Call::DetachDisks { run: Some(run), .. }) = call else {
             return Ok(());
@@ -143,23 +144,23 @@ impl Member {
         }
     }
 
-    /// Ends what is still here of an instance in runs that the state does not have any more: the copy that a migration was
-    /// making when its source died.
+    /// Kills an instance's local VMs whose runs are no longer in the state, such as the target of a migration whose
+    /// source died.
     async fn end_others(&self, instance: &str) -> Result<(), Failure> {
         let state = self.state();
         let Some(at) = self.life() else { return Ok(()) };
         let rightful = runs_of(&state, at);
         let over = |name: &str, run: RunId| name == instance && !rightful.contains(&run);
-        // What stood ready may still be in the making; the hypervisors show it afterwards.
+        // A standby VM may still be starting, and not yet be listed by its hypervisor.
         self.agent.end_standbys(&state, |name, run| state.last_run >= run.0 && over(name, run)).await?;
         self.agent.end_runs(&state, over).await
     }
 
-    /// Ends what stood ready here for a takeover that did not come, or went elsewhere.
+    /// Kills the standby VMs whose takeover did not happen, or went to another node.
     pub(crate) async fn end_standbys(&self, state: &State) {
         let Some(at) = self.life().filter(|_| self.agent.has_standbys()) else { return };
         let rightful = runs_of(state, at);
-        // A state from before it was committed says nothing of it.
+        // A state that predates the run says nothing about it.
         let over = |_: &str, run: RunId| state.last_run >= run.0 && !rightful.contains(&run);
         if let Err(failure) = self.agent.end_standbys(state, over).await {
             tracing::warn!(%failure, "cannot kill an unused standby VM");

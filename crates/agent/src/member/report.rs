@@ -1,4 +1,4 @@
-//! What a member reports about its version and its copy of the state.
+//! A member's report on its version and its copy of the state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,27 +12,27 @@ use tokio::sync::Mutex;
 
 use crate::member::Member;
 
-/// Path on the port between nodes. The request has the index of a checkpoint to wait for, or 0.
+/// Path on the node port. The request is the index of a checkpoint to wait for, or 0.
 pub const PATH: &str = "/report";
 
-/// How long a member waits until it has applied the checkpoint that it is asked about.
+/// Timeout for a member to apply the checkpoint that it is asked about.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a member may take to report.
+/// Timeout for a member to report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The only release that does not have [`PATH`].
+/// The only release that does not serve [`PATH`].
 const FIRST_RELEASE: &str = "0.1.0";
 
-/// A member's answer.
+/// A member's versions and state hash.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The version of its daemon.
     pub version: String,
-    /// The highest feature level that its build supports.
+    /// The highest feature level that the member's build supports.
     pub supported: Level,
     /// See [`consensus::Log::stamped`].
     pub stamped: Level,
-    /// Its newest checkpoint.
+    /// The member's latest checkpoint.
     pub checkpoint: Option<Checkpoint>,
     /// Why its state cannot be used, if so.
     pub fault: Option<StateFault>,
@@ -40,19 +40,19 @@ pub struct Report {
     pub repaired: Option<u64>,
 }
 
-/// Every node's report, or why there is none.
+/// Every node's report, or the reason why there is none.
 pub type Reports = BTreeMap<NodeId, Result<Report, String>>;
 
-/// What a member remembers for its reports.
+/// A member's cached data for its reports.
 #[derive(Default)]
 pub struct Reporter {
-    /// The state that was hashed last. Locked while a hash is computed, so that one is computed for all who ask.
+    /// The last state hashed. Held while a hash is computed, so that concurrent requests share one computation.
     hashed: Mutex<Option<(Arc<State>, StateHash)>>,
     /// See [`Report::repaired`].
     pub repaired: Mutex<Option<u64>>,
 }
 
-/// This member's newest checkpoint.
+/// Returns this member's latest checkpoint, with its hash.
 pub async fn checkpoint(member: &Member) -> Option<Checkpoint> {
     let view = member.log.watch_checkpoint().borrow().clone()?;
     let mut hashed = member.reporter.hashed.lock().await;
@@ -64,7 +64,7 @@ pub async fn checkpoint(member: &Member) -> Option<Checkpoint> {
     hashed.as_ref().map(|(_, hash)| Checkpoint { index: view.index, hash: hash.clone() })
 }
 
-/// This member's report, once it has a checkpoint at `index` or later, or has waited for that in vain.
+/// Returns this member's report, once it has a checkpoint at `index` or later, or the wait for one has timed out.
 pub async fn own(member: &Member, index: u64) -> Report {
     let mut checkpoints = member.log.watch_checkpoint();
     let reached = checkpoints.wait_for(|view| view.as_ref().map_or(0, |view| view.index) >= index);
@@ -76,7 +76,7 @@ pub async fn own(member: &Member, index: u64) -> Report {
     Report { version, supported: Level::MAX, stamped: member.log.stamped(), checkpoint, fault, repaired }
 }
 
-/// Asks a member, which may be this one.
+/// Requests the report of a member, which may be this one.
 pub async fn ask(member: &Member, node: NodeId, index: u64) -> Result<Report, String> {
     if node == member.id {
         return Ok(own(member, index).await);
@@ -91,7 +91,7 @@ pub async fn ask(member: &Member, node: NodeId, index: u64) -> Result<Report, St
     }
 }
 
-/// Asks all nodes at once: voters, learners, witnesses, and those that are marked offline.
+/// Requests reports from all nodes concurrently, including learners, witnesses and nodes that are marked offline.
 pub async fn collect(member: &Member, index: u64) -> Reports {
     let nodes: Vec<NodeId> = member.state().nodes.keys().copied().collect();
     let asked = nodes.into_iter().map(|node| async move { (node, ask(member, node, index).await) });

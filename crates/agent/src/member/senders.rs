@@ -1,4 +1,5 @@
-//! Who may send what to this node (protocol, A1 and A2). TLS has shown that the sender is a member; a witness is one too.
+//! Authorization of peers' requests (protocol, A1 and A2). TLS proves only that the sender is a member, which includes
+//! witnesses.
 
 use std::time::Duration;
 
@@ -9,11 +10,11 @@ use rpc::{Envelope, Fault, FaultKind};
 
 use super::Member;
 
-/// How long this node waits for the log entry that entitles a sender.
+/// Timeout for the Raft log entry that authorizes a sender to arrive.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether `peer` may give orders in this term. A node that lags does not know the newest master yet, so for another term
-/// than it knows any master candidate will do. The gate then refuses older terms.
+/// Returns whether `peer` may send master RPCs in this term. A lagging node may not know the newest master, so any
+/// master candidate is accepted for an unknown term. The gate rejects older terms afterwards.
 fn may_order(state: &State, peer: NodeId, (incarnation, term): (Incarnation, u64)) -> bool {
     match state.office {
         Some(office) if (state.incarnation, office.term) == (incarnation, term) => office.node == peer,
@@ -22,13 +23,13 @@ fn may_order(state: &State, peer: NodeId, (incarnation, term): (Incarnation, u64
     }
 }
 
-/// Whether `peer` may do what root on a server may. Before feature level 4 a witness has the key of the CA anyway.
+/// Returns whether `peer` may act as root on a server. Below feature level 4, a witness has the CA key anyway.
 fn may_administer(state: &State, peer: NodeId) -> bool {
     let is_open = state.level < Level::FOURTH || state.witness_commands;
     state.nodes.get(&peer).is_some_and(|node| is_open || !node.is_witness())
 }
 
-/// The refusal of what a witness may not do.
+/// Returns the error for an operation that a witness may not perform.
 fn not_from_a_witness(state: &State) -> Failure {
     let master = state.office.map(|office| state.node_name(office.node)).unwrap_or_default();
     let text = format!(
@@ -49,11 +50,11 @@ impl Member {
         matches!(tokio::time::timeout(CATCH_UP_TIMEOUT, views.wait_for(|view| holds(&view.state))).await, Ok(Ok(_)))
     }
 
-    /// Lets an order through if it comes from the master.
+    /// Checks that an RPC comes from the current master.
     pub async fn check_order<T>(&self, peer: NodeId, order: &Envelope<T>) -> Result<(), Fault> {
         let entitles = |state: &State| match state.nodes.contains_key(&self.id) {
             true => may_order(state, peer, (order.inc, order.term)),
-            // It is joining, or was removed.
+            // This node is joining, or was removed.
             false => {
                 may_order(state, peer, (order.inc, order.term))
                     || state.last_node < self.id.0 && self.may_bootstrap(peer)
@@ -65,7 +66,7 @@ impl Member {
         Ok(self.pass(order)?)
     }
 
-    /// Lets a call through that only a master candidate makes.
+    /// Checks that the caller is a master candidate.
     pub async fn check_candidate(&self, peer: NodeId) -> Result<(), Fault> {
         match self.is_entitled(|state| state.nodes.get(&peer).is_some_and(|node| node.master_candidate)).await {
             true => Ok(()),
@@ -73,7 +74,7 @@ impl Member {
         }
     }
 
-    /// Lets a call through that only a server makes.
+    /// Checks that the caller is not a witness.
     pub fn check_server(&self, peer: NodeId) -> Result<(), Fault> {
         match self.state().nodes.get(&peer).is_some_and(|node| !node.is_witness()) {
             true => Ok(()),
@@ -81,13 +82,13 @@ impl Member {
         }
     }
 
-    /// Lets a peer open a console.
+    /// Checks that a peer may open consoles.
     pub fn check_console(&self, peer: NodeId) -> Result<(), Failure> {
         let state = self.state();
         if may_administer(&state, peer) { Ok(()) } else { Err(not_from_a_witness(&state)) }
     }
 
-    /// The user in whose name a forwarded request is answered. A witness can't vouch for one.
+    /// Returns the user for a forwarded request. A witness cannot vouch for a user.
     pub fn forwarded_user(&self, peer: NodeId, request: &Request, user: String) -> Result<String, Failure> {
         let state = self.state();
         if may_administer(&state, peer) {

@@ -1,5 +1,5 @@
-//! The memory of a guest on its way to another node (protocol, H3): from QEMU over a unix socket to this daemon, over TLS to
-//! the other one, over a unix socket to its QEMU, and back.
+//! Transfers a migrating guest's memory (protocol, H3): from QEMU over a Unix socket to this daemon, over TLS to the
+//! target's daemon, and over a Unix socket to its QEMU, with a return path.
 
 mod pacing;
 mod record;
@@ -26,19 +26,19 @@ pub(crate) use record::{Record, Records};
 use sending::{Order, Way};
 pub(crate) use sending::{Sends, judged};
 
-/// Where memory comes in.
+/// The stream path for guest memory.
 pub const PATH: &str = "/migrate";
-/// Where the source says that its guest stands still: by any byte.
+/// The stream path on which the source signals, with any byte, that the guest is paused.
 pub const FRAMES_PATH: &str = "/migrate/frames";
 
-/// How long this node waits to hear that the migration was prepared.
+/// Timeout for the migration's `Prepare` entry to arrive.
 const PREPARED: Duration = Duration::from_secs(10);
-/// How long a migration may take. One that does not converge is given up earlier.
+/// Overall timeout of a migration. One that does not converge is aborted earlier.
 const MOST: Duration = Duration::from_secs(3600);
-/// How long what is still in the tunnel may take once the destination has all memory.
+/// Timeout for draining the tunnel after the target has all memory.
 const DRAIN: Duration = Duration::from_secs(5);
 
-/// What the source says of the memory that it brings.
+/// The header of a memory stream.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Arrival {
     hypervisor: String,
@@ -46,7 +46,7 @@ pub struct Arrival {
     run: RunId,
 }
 
-/// What a guest's frames are to be directed to, once it stands still.
+/// The header of the stream that triggers redirecting the guest's network traffic.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Frames {
     id: InstanceId,
@@ -54,7 +54,7 @@ pub struct Frames {
     run: RunId,
 }
 
-/// What is to be sent where.
+/// The parameters of an outgoing migration.
 pub(crate) struct Shipment {
     pub hypervisor: String,
     pub instance: String,
@@ -66,14 +66,14 @@ pub(crate) struct Shipment {
 }
 
 impl Member {
-    /// Begins to send a guest in the background, unless that was begun.
+    /// Starts sending a guest in the background. Idempotent.
     pub(crate) async fn send(&self, shipment: Shipment) -> Result<Sending, Failure> {
         let Shipment { hypervisor, instance, run, migration, to, to_run, mode } = shipment;
         let known = self.agent.sends.find(run, migration).is_some();
         if known || self.agent.records().read(run, migration).is_some() {
             return self.agent.look_at_sending(&hypervisor, run, migration, 0).await;
         }
-        // Also what was cancelled meanwhile is not begun by an order that comes late.
+        // This also keeps a late RPC from starting a migration that was cancelled meanwhile.
         let prepared = |state: &model::State| {
             let found = state.instances.values().find(|found| found.run == Some(run));
             found.is_some_and(|found| found.migration.as_ref().is_some_and(|it| it.id == migration && it.run == to_run))
@@ -87,7 +87,7 @@ impl Member {
             )));
         }
         let state = self.state();
-        // The network for disks carries memory too.
+        // Guest memory uses the replication network.
         let address = state.nodes.get(&to).map(|node| (node.secondary_ip, self.config.node_port).into());
         let Some(address) = address else {
             return Err(Failure::failed(format!("the memory of {instance} can't be sent: node {to} is not known")));
@@ -114,7 +114,7 @@ impl Member {
         self.agent.sends.begin(order, way, &live)
     }
 
-    /// The destination's end: lets the memory in, until it is all here or its sender is gone.
+    /// Receives a guest's memory on the target, until it is complete or the sender disconnects.
     pub async fn arrive(&self, arrival: Arrival, upgrade: Upgrade) -> Result<(), Fault> {
         let Arrival { hypervisor, run } = arrival;
         let driver = self.agent.hypervisor(&hypervisor).map_err(crate::member::to_fault)?;
@@ -132,8 +132,8 @@ impl Member {
 }
 
 impl Member {
-    /// The destination's end of the other stream: lets the guest's frames come as soon as the source says that it stands
-    /// still, which is before its last memory is here. The master orders it later, in any case.
+    /// Redirects the guest's traffic to the target as soon as the source signals the pause, before the last memory
+    /// arrives. The master requests the same later in any case.
     pub async fn await_frames(&self, frames: Option<Frames>, upgrade: Upgrade) -> Result<(), Fault> {
         let Some(Frames { id, run }) = frames else { return Ok(()) };
         let Ok(mut stream) = upgrade.accept().await else { return Ok(()) };
@@ -157,7 +157,7 @@ where
     };
     let mut carrying = tunnel::Carrying::start(ours, stream, std::future::ready(()));
     match driver.accept(run, end, MOST).await {
-        // QEMU's last word to the source is on its way yet.
+        // QEMU's final message to the source is still in flight.
         Ok(()) => carrying.ended(DRAIN).await,
         Err(error) => tracing::warn!(run, error = crate::chain(&error), "receiving the guest's memory failed"),
     }

@@ -1,8 +1,8 @@
-//! Keeps a migration from filling the link that heartbeats, leases and mirrors use too. No I/O.
+//! Paces a migration so that it does not saturate the link that heartbeats, leases and mirrors also use. No I/O.
 //!
-//! The link's speed is not known, and other traffic changes what is left of it, so it is measured: when the stream has spent
-//! nearly a whole interval waiting for the link, what it sent in that time is the capacity. It then keeps to three quarters of
-//! that, so that queues drain, and after some seconds measures again.
+//! The link's speed is unknown and other traffic varies, so it is measured: when the stream has been blocked for nearly
+//! a whole interval, what it sent in that time is the capacity. It then limits itself to three quarters of that, so
+//! that queues drain, and measures again after a few seconds.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use tokio::time::Instant;
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a limit holds.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(5);
-/// The part of an interval spent waiting for the link at which that counts as saturated.
+/// The fraction of an interval spent blocked at which the link counts as saturated.
 const SATURATED: f64 = 0.9;
 /// The part of the link's capacity that a migration takes.
 const SHARE: f64 = 0.75;
 /// The lowest limit, in bytes a second.
 const MIN_RATE: f64 = 1_048_576.0;
 
-/// The pace of one stream.
+/// The rate limiter of one stream.
 #[derive(Debug)]
 pub struct Pacer {
     /// When the current measurement began, and the bytes and the time spent in writes since.
@@ -35,7 +35,7 @@ impl Pacer {
         Self { measured: (now, 0, Duration::ZERO), limit: (MIN_RATE, now), due: now }
     }
 
-    /// Takes note of a write that lasted from `begun` until `now`. Returns when the next one may begin.
+    /// Records a write that lasted from `begun` until `now`. Returns when the next may begin.
     pub fn wrote(&mut self, bytes: usize, begun: Instant, now: Instant) -> Instant {
         let (since, sent, blocked) = &mut self.measured;
         *sent += bytes;
@@ -44,7 +44,7 @@ impl Pacer {
         if lasted >= MEASURE_INTERVAL {
             if *blocked >= lasted.mul_f64(SATURATED) {
                 let capacity = *sent as f64 / lasted.as_secs_f64();
-                // A single hiccup of the other node is not the link's speed.
+                // One stall of the peer must not be mistaken for the link's speed.
                 self.limit = ((capacity * SHARE).max(self.limit.0 / 2.0).max(MIN_RATE), now + LIMIT_INTERVAL);
             }
             self.measured = (now, 0, Duration::ZERO);
@@ -53,7 +53,7 @@ impl Pacer {
         if now >= until {
             return now;
         }
-        // Timers are late by a millisecond or so, which is made up for; a longer pause earns no burst.
+        // Compensate for timers firing a millisecond or so late, but allow no burst after a longer pause.
         let earliest = begun.checked_sub(MEASURE_INTERVAL / 50).unwrap_or(begun);
         self.due = self.due.max(earliest) + Duration::from_secs_f64(bytes as f64 / rate);
         self.due

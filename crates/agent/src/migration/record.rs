@@ -1,4 +1,4 @@
-//! What a later daemon has to know of a guest that an earlier one was sending: how it was before.
+//! Per-run records on disk, from which a restarted daemon learns a guest's state before its migration.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,16 +7,16 @@ use fsutil::{Durability, atomic_write};
 use model::{RunId, Uuid};
 use serde::{Deserialize, Serialize};
 
-/// Of a run that was sent, or was to be.
+/// The record of an outgoing migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// By which migration.
+    /// The migration.
     pub migration: Uuid,
-    /// Whether the guest was paused before anything was done with it.
+    /// Whether the guest was already paused before the migration.
     pub paused: bool,
 }
 
-/// A folder of records of one kind, one for each run; on a tmpfs, because neither outlives the kernel.
+/// A directory with one record per run. It is on a tmpfs, since no run survives a reboot.
 #[derive(Clone, Debug)]
 pub struct Records(pub PathBuf);
 
@@ -35,23 +35,23 @@ impl Records {
         serde_json::from_slice(&std::fs::read(self.path(run)).ok()?).ok()
     }
 
-    /// Makes a run's record, whole or not at all.
+    /// Writes a run's record atomically.
     pub fn write(&self, run: RunId, record: impl Serialize) -> io::Result<()> {
         std::fs::create_dir_all(&self.0)?;
         atomic_write(&self.path(run), serde_json::to_vec(&record)?, 0o644, Durability::Volatile)
     }
 
-    /// Forgets a run.
+    /// Removes a run's record.
     pub fn forget(&self, run: RunId) {
-        // Mostly there is none; one that stays goes with the next one that is sent.
+        // There is usually none. A leftover is removed by the next migration.
         let _ = std::fs::remove_file(self.path(run));
     }
 
-    /// Forgets runs that are over.
+    /// Removes the records of all runs except `live`.
     pub fn keep(&self, live: &[RunId]) {
         for entry in std::fs::read_dir(&self.0).into_iter().flatten().flatten() {
             if !live.iter().any(|run| self.path(*run) == entry.path()) {
-                // It is looked at again with the next one.
+                // The next migration tries again.
                 let _ = std::fs::remove_file(entry.path());
             }
         }

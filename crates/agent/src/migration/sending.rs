@@ -1,4 +1,4 @@
-//! The guests that this daemon sends, or has sent.
+//! Outgoing migrations: those in progress, and the outcomes of finished ones.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,16 +23,16 @@ use super::tunnel::{self, Carrying};
 use super::{DRAIN, MOST, Record, Records};
 use crate::agent::run_name;
 
-/// How long the destination may take to open the stream.
+/// Timeout for the target to open the stream.
 const OPEN: Duration = Duration::from_secs(10);
-/// A guest is stopped for the switch as soon as the rest can be sent in this time, at first.
+/// Initial downtime limit: the guest is paused once its remaining memory can be sent within this time.
 const DOWNTIME: Duration = Duration::from_millis(20);
 /// The longest downtime that QEMU accepts.
 const LONGEST_DOWNTIME: Duration = Duration::from_secs(2000);
-/// How often a sending that is cancelled is told so: it may have been about to begin.
+/// Interval for repeating a cancellation, in case the transfer was just starting.
 const INSIST: Duration = Duration::from_millis(50);
 
-/// How a guest with these parameters is sent.
+/// Returns the migration options for a guest with these parameters.
 pub fn options(hvparams: &model::Params) -> MigrateOptions {
     let hv = HvParams::decode(hvparams);
     let millis = |millis| (millis > 0).then(|| Duration::from_millis(millis).min(LONGEST_DOWNTIME));
@@ -46,11 +46,11 @@ pub fn options(hvparams: &model::Params) -> MigrateOptions {
     }
 }
 
-/// What is to be sent.
+/// An outgoing transfer of guest memory.
 pub struct Order {
     pub driver: Arc<dyn Hypervisor>,
     pub records: Records,
-    /// Its name, for messages.
+    /// The instance's name, for messages.
     pub instance: String,
     pub run: RunId,
     pub migration: Uuid,
@@ -59,25 +59,25 @@ pub struct Order {
     pub fault_points: Option<PathBuf>,
 }
 
-/// Where to.
+/// The target of a transfer.
 pub struct Way {
     pub client: Client,
     pub node: u64,
     pub address: SocketAddr,
-    /// What the destination is told of the memory.
+    /// The header of the memory stream.
     pub arrival: Bytes,
-    /// What it is told of the guest's frames.
+    /// The header of the traffic redirection stream.
     pub frames: Bytes,
 }
 
-/// One of them, until its run is over or is sent again.
+/// The status of one transfer, kept until its run ends or is sent again.
 pub struct Entry {
     migration: Uuid,
     now: watch::Sender<Sending>,
     cancelled: AtomicBool,
 }
 
-/// All of them.
+/// All transfers, by run.
 #[derive(Default)]
 pub struct Sends(Mutex<BTreeMap<RunId, Arc<Entry>>>);
 
@@ -86,15 +86,15 @@ impl Entry {
         Arc::new(Self { migration, now: watch::Sender::new(now), cancelled: AtomicBool::new(false) })
     }
 
-    /// How far it is.
+    /// Returns the current progress.
     pub fn now(&self) -> Sending {
         self.now.borrow().clone()
     }
 
-    /// How far it is when it has ended, or after that time.
+    /// Returns the progress once the transfer has ended, or after `within`.
     pub async fn ended(&self, within: Duration) -> Sending {
         let mut now = self.now.subscribe();
-        // Late or not, what counts is what it is now.
+        // A timeout is not an error: the current progress is returned either way.
         let _ = tokio::time::timeout(within, now.wait_for(|now| !is_active(now))).await;
         self.now()
     }
@@ -113,12 +113,12 @@ impl Sends {
         self.0.lock()
     }
 
-    /// The sending of a run by that migration, if this daemon knows of it.
+    /// Returns a run's transfer for `migration`, if this daemon knows it.
     pub fn find(&self, run: RunId, migration: Uuid) -> Option<Arc<Entry>> {
         self.lock().get(&run).filter(|entry| entry.migration == migration).cloned()
     }
 
-    /// Begins in the background, unless it was begun. `live` are the runs on this node; what belongs to others is forgotten.
+    /// Starts a transfer in the background. Idempotent. Entries of runs that are not in `live` are dropped.
     pub fn begin(&self, order: Order, way: Way, live: &[RunId]) -> Result<Sending, Failure> {
         let mut sends = self.lock();
         sends.retain(|run, _| live.contains(run));
@@ -142,7 +142,7 @@ impl Sends {
         Ok(begun)
     }
 
-    /// Ends the sending of a run, and sees to it that it does not begin any more; returns when it is over.
+    /// Cancels a run's transfer, or prevents it from starting. Returns once it has stopped.
     pub async fn cancel(&self, driver: &dyn Hypervisor, run: RunId, migration: Uuid) -> hypervisor::Result<()> {
         let entry = {
             let why = || Sending::Failed { why: "it was cancelled before it began".into() };
@@ -187,7 +187,7 @@ impl Order {
         let stream = stream
             .map_err(|error| format!("the destination does not accept the memory stream: {}", crate::chain(&error)))?;
         tracing::debug!(elapsed = ?begun.elapsed(), "the destination accepted the memory stream");
-        // Without it a few frames more are lost.
+        // Without this stream, a few more frames are lost.
         let mut frames = frames.ok();
         let sent = self.send(entry, paused, stream, &mut frames).await;
         crate::fault::point(self.fault_points.as_ref(), || "node.sending.complete".into()).await;
@@ -206,11 +206,11 @@ impl Order {
             }
             Err(error) => {
                 if self.mode == MigrationMode::NonLive && !paused {
-                    // It may have ended; then there is nothing to resume.
+                    // If the guest has exited, there is nothing to resume.
                     let _ = self.driver.resume(&name).await;
                 }
                 if frames.is_none() {
-                    // They may have been turned away, and come back when the guest is heard of here.
+                    // Its traffic may have been redirected; an announcement brings it back.
                     let _ = self.driver.announce(&name).await;
                 }
                 Err(crate::chain(&error))
@@ -218,7 +218,7 @@ impl Order {
         }
     }
 
-    /// Sends all memory over a stream. The other one, `frames`, is used when the guest is stopped for the switch.
+    /// Sends all memory over `stream`, and signals on `frames` when the guest is paused for the switchover.
     async fn send<S>(
         &self,
         entry: &Entry,
@@ -254,7 +254,7 @@ impl Order {
                     }
                     if let Some(mut frames) = frames.take_if(|_| switching) {
                         tracing::debug!(run = name, "the guest is paused for the switchover");
-                        // Who does not hear it is told by the master, later.
+                        // If this is lost, the master redirects the traffic later.
                         let _ = frames.write_all(&[1]).await;
                         let _ = frames.shutdown().await;
                     }
@@ -263,14 +263,14 @@ impl Order {
             }
         };
         if sent.is_ok() {
-            // Both hypervisors have closed: so does the stream, in order.
+            // Both hypervisors have closed their ends, so let the stream drain.
             tokio::spawn(async move { carrying.ended(DRAIN).await });
         }
         sent
     }
 }
 
-/// How a sending stands that an earlier daemon began: what became of the run tells.
+/// Infers the progress of a transfer that an earlier daemon started from the run's current state.
 pub fn judged(state: Option<LiveState>, record: Option<Record>) -> Sending {
     let failed = |why: &str| Sending::Failed { why: why.into() };
     match (state, record) {

@@ -1,4 +1,4 @@
-//! Two nodes in one process, with TLS between them over the loopback interface, and a QEMU at either end.
+//! Migration tests: two nodes in one process, connected by TLS over loopback, with a QEMU at each end.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use super::tunnel::{self, Carrying};
 use super::{Record, Records, take_in};
 use crate::agent::run_name;
 
-/// What takes longer does not happen. Nothing is measured here.
+/// A timeout that no passing test reaches.
 const NEVER: Duration = Duration::from_secs(60);
 /// Debian's `nobody` and `nogroup`.
 const NOBODY: u32 = 65534;
@@ -38,7 +38,7 @@ async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
 /// The destination's daemon.
 struct Destination {
     driver: Arc<dyn Hypervisor>,
-    /// How often it was told that the guest stands still.
+    /// Number of pause signals received.
     turned: watch::Sender<u64>,
 }
 
@@ -63,7 +63,7 @@ impl rpc::Service for Destination {
     }
 }
 
-/// A source and a destination; what runs ends with it.
+/// A source and a target node. Dropping it kills their VMs.
 struct Pair {
     dir: TempDir,
     source: Arc<dyn Hypervisor>,
@@ -121,7 +121,7 @@ impl Pair {
         self.dir.path().join("points")
     }
 
-    /// Makes a fault point.
+    /// Enables a fault point.
     fn hold_at(&self, point: &str) {
         std::fs::create_dir_all(self.points()).unwrap();
         std::fs::write(self.points().join(point), "").unwrap();
@@ -174,7 +174,7 @@ impl Pair {
         (state(&self.source).await, state(&self.target).await)
     }
 
-    /// Waits until the source's guest is in a state, for which not all hypervisors have an event.
+    /// Polls until the source's guest is in a state, since not all hypervisors have an event for it.
     async fn source_becomes(&self, want: LiveState) {
         let look = async {
             while self.states().await.0 != Some(want) {
@@ -221,7 +221,7 @@ async fn a_guest_s_memory_comes_to_the_other_node_once() {
     assert_eq!(pair.begin(MigrationMode::Live), outcome, "a repetition finds it done");
     pair.cancel().await;
     assert_eq!(pair.states().await.0, Some(LiveState::PostMigrate), "what is complete is not undone by it");
-    // The daemon forgets; what it can tell is judged from the run.
+    // After a daemon restart, the outcome is inferred from the run.
     let record = pair.records().read(FROM, MIGRATION);
     let later = judged(pair.states().await.0, record);
     assert_eq!(later, Sending::Complete { total_ms: None, downtime_ms: None, bytes: 0, paused: false });
@@ -332,7 +332,7 @@ async fn the_tunnel_carries_everything_both_ways_and_the_ends_too() {
     let receiving = async {
         let mut received = Vec::new();
         from_far.read_to_end(&mut received).await.unwrap();
-        // The way back is open still.
+        // The return path is still open.
         to_far.write_all(b"done").await.unwrap();
         to_far.shutdown().await.unwrap();
         received

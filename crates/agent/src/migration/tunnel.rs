@@ -1,4 +1,4 @@
-//! Carrying bytes between a hypervisor's socket and another node.
+//! Forwards bytes between a hypervisor's socket and another node.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -13,19 +13,19 @@ use tokio::time::Instant;
 
 use super::pacing::Pacer;
 
-/// The most bytes that are carried at once.
+/// Maximum bytes forwarded at a time.
 const CHUNK: usize = 256 << 10;
-/// Bytes after which memory flows: more than a beginning that a hypervisor sends in any case.
+/// Bytes after which guest memory is certainly flowing: more than any hypervisor's preamble.
 const FIRST: u64 = 256 << 10;
 
-/// A connection: the hypervisor's end, and ours.
+/// Creates a connected socket pair: the hypervisor's end and ours.
 pub fn ends() -> io::Result<(OwnedFd, UnixStream)> {
     let (its, ours) = StdStream::pair()?;
     ours.set_nonblocking(true)?;
     Ok((its.into(), UnixStream::from_std(ours)?))
 }
 
-/// A tunnel at work. Dropping it closes both its ends.
+/// A running tunnel. Dropping it closes both ends.
 pub struct Carrying {
     task: JoinHandle<()>,
     paced: watch::Sender<bool>,
@@ -38,8 +38,8 @@ impl Drop for Carrying {
 }
 
 impl Carrying {
-    /// Carries bytes in both directions, each until its end, which is passed on; after an error of either nothing more.
-    /// What flows from here waits for `begun` once it flows, and is paced to leave room on the link.
+    /// Forwards each direction until end of file, which is propagated; an error in either stops both. After the
+    /// preamble, outgoing data waits for `begun`, and is paced.
     pub fn start<S>(local: UnixStream, peer: S, begun: impl Future<Output = ()> + Send + 'static) -> Self
     where
         S: AsyncRead + AsyncWrite + Send + 'static,
@@ -47,19 +47,19 @@ impl Carrying {
         let (paced, pacing) = watch::channel(true);
         let task = tokio::spawn(async move {
             if let Err(error) = carry(local, peer, begun, pacing).await {
-                // Either hypervisor says more about it.
+                // The hypervisors report the details.
                 tracing::debug!(%error, "the stream of a migration broke");
             }
         });
         Self { task, paced }
     }
 
-    /// Sends as fast as the link allows from now on: a guest is paused until the rest has arrived.
+    /// Stops pacing, because the guest is paused until the rest has arrived.
     pub fn stop_pacing(&self) {
         self.paced.send_replace(false);
     }
 
-    /// Waits for the end of both directions; for that long at most.
+    /// Waits at most `within` for both directions to finish.
     pub async fn ended(&mut self, within: Duration) {
         if tokio::time::timeout(within, &mut self.task).await.is_err() {
             tracing::debug!(?within, "the stream of a migration did not close in time");
@@ -93,7 +93,7 @@ where
     tokio::try_join!(there, back).map(drop)
 }
 
-/// Until the end. What was read is sent before more is waited for: the last words of a migration are few.
+/// Copies until end of file. Each read is flushed at once, because the final messages of a migration are small.
 async fn pour(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
@@ -112,7 +112,7 @@ async fn pour(
         let now = Instant::now();
         let next = pacer.wrote(length, begun, now);
         if let Some(paced) = paced.as_mut().filter(|_| next > now) {
-            // Either is a reason to go on.
+            // Continue after the timeout, or as soon as pacing stops.
             let _ = tokio::time::timeout_at(next, paced.wait_for(|paced| !paced)).await;
         }
     }

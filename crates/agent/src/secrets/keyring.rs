@@ -24,7 +24,7 @@ struct Key {
     /// Encrypts secrets. Only master candidates have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     encryption: Option<Secret>,
-    /// Gives the shared secrets of kernel DRBD. All servers have it.
+    /// Derives the shared secrets of kernel DRBD. All servers have it.
     drbd: Secret,
 }
 
@@ -32,11 +32,11 @@ struct Key {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct KeySet(BTreeMap<Uuid, Key>);
 
-/// The keys that this node has. None is removed while the node is in the cluster: an old job may hold what it encrypted.
+/// This node's keys. None is removed while the node is in the cluster: an old job may hold a secret encrypted with it.
 pub struct Keyring {
     path: PathBuf,
     keys: RwLock<Arc<KeySet>>,
-    /// Held while the file is written. Readers don't wait for that.
+    /// Held while the file is written. Readers don't take it.
     writing: Mutex<()>,
 }
 
@@ -47,14 +47,14 @@ fn random<const N: usize>() -> Result<[u8; N], Failure> {
 }
 
 impl KeySet {
-    /// A new key, and its name.
+    /// Generates a key, and returns it with its ID.
     pub fn generate() -> Result<(Uuid, Self), Failure> {
         let part = || random::<32>().map(|bytes| Secret(STANDARD.encode(bytes)));
         let id = Uuid::new_v4();
         Ok((id, Self([(id, Key { encryption: Some(part()?), drbd: part()? })].into())))
     }
 
-    /// What a server gets that is no master candidate.
+    /// Returns the keys for a server that is not a master candidate.
     pub fn without_encryption(&self) -> Self {
         Self(self.0.iter().map(|(id, key)| (*id, Key { encryption: None, drbd: key.drbd.clone() })).collect())
     }
@@ -97,7 +97,7 @@ impl KeySet {
 }
 
 impl Keyring {
-    /// Where the keys are in a state directory.
+    /// Returns the path of the key file in a state directory.
     pub fn path(state_dir: &Path) -> PathBuf {
         state_dir.join("cluster-keys")
     }
@@ -119,7 +119,7 @@ impl Keyring {
         Arc::clone(&self.keys.read())
     }
 
-    /// Adds keys, durably, before they can be used. Blocks.
+    /// Adds keys, persisting them before they become usable. Blocks.
     pub fn add(&self, new: KeySet) -> io::Result<()> {
         let _writing = self.writing.lock();
         let old = self.keys();
@@ -207,7 +207,7 @@ mod tests {
     fn a_frozen_key_decrypts_what_it_has_encrypted() {
         for path in frozen::paths("node/encrypted.json") {
             let sample = frozen::json(&path);
-            // The key is made here, of the numbers 0 to 31: no sample has one.
+            // The key is the bytes 0 to 31, built here so that no sample file contains a key.
             let part = STANDARD.encode(std::array::from_fn::<u8, 32, _>(|at| at as u8));
             let id = Uuid::from_u128(1);
             let file = serde_json::json!({ id.to_string(): { "encryption": part, "drbd": part } });

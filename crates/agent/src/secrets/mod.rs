@@ -14,7 +14,7 @@ pub use self::signer::CaSigner;
 use crate::member::Member;
 
 impl Member {
-    /// Stores keys that the master has made or sent.
+    /// Stores keys that the master has generated or sent.
     pub async fn store_keys(&self, keys: KeySet) -> Result<(), Failure> {
         let keyring = Arc::clone(&self.home.keyring);
         let stored = tokio::task::spawn_blocking(move || keyring.add(keys)).await;

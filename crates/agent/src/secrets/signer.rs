@@ -9,11 +9,11 @@ use rpc::{ClusterCa, Identity};
 
 use super::Keyring;
 
-/// Signs with the CA that a state names.
+/// Signs with the CA of a given state.
 pub struct CaSigner {
     keyring: Arc<Keyring>,
     identity: Arc<Identity>,
-    /// The CA that was last decrypted, and from what: it is needed for each log entry.
+    /// The last decrypted CA with its ciphertext, cached because every Raft entry needs it.
     last: Mutex<Option<(String, Arc<ClusterCa>)>>,
 }
 
@@ -23,7 +23,7 @@ impl CaSigner {
         Self { keyring, identity, last: Mutex::default() }
     }
 
-    /// The CA, with its private key.
+    /// Returns the CA, with its private key.
     pub fn authority(&self, state: &State) -> Result<Arc<ClusterCa>, Failure> {
         let stored = &state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?.ca_key;
         let mut last = self.last.lock();
@@ -36,7 +36,7 @@ impl CaSigner {
         Ok(ca)
     }
 
-    /// Whether this node has the key without which it can't be master.
+    /// Returns whether this node can decrypt the CA's key, which a master must.
     pub fn has_key(&self, state: &State) -> bool {
         state.keys.is_none() || self.authority(state).is_ok()
     }

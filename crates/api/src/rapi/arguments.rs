@@ -1,4 +1,4 @@
-//! What stands in the URL, and how everything that a request says becomes the parameters of opcodes.
+//! Parses the query string, and merges the path, query string and body into opcode parameters.
 
 use axum::extract::Query;
 use axum::http::Uri;
@@ -8,17 +8,17 @@ use serde_json::{Value, json};
 use super::problem::Problem;
 use super::table::{Argument, Endpoint, Kind, Operation, Parameters};
 
-/// Arguments that each path takes: why it is asked, and whether it is only tried.
+/// The query arguments that every endpoint accepts: the reason for the request, and the dry-run flag.
 pub const REASON: Argument = Argument { name: "reason", parameter: "reason", kind: Kind::Text };
 pub const DRY_RUN: Argument = Argument { name: "dry-run", parameter: "dry-run", kind: Kind::Flag };
 
-/// Parameters that Ganeti has for every opcode, and that concern the job.
+/// The parameters that Ganeti accepts for every opcode. They apply to the job as a whole.
 const COMMON: &[&str] = &["priority", "depends", "comment", "debug_level", "reason", "dry_run"];
 
-/// Reads what stands in the URL after `?`.
+/// Parses the query string.
 ///
 /// # Errors
-/// 400 for an argument that the path does not take, or of which the value makes no sense.
+/// Status 400 for an argument that the endpoint does not accept, or an invalid value.
 pub fn read(endpoint: &Endpoint, uri: &Uri) -> Result<Parameters, Problem> {
     let Query(pairs) =
         Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(|_| Problem::bad("Cannot parse the query string"))?;
@@ -62,10 +62,10 @@ fn convert(kind: Kind, text: &str) -> Option<Value> {
     }
 }
 
-/// The opcodes that a request is about. What concerns the job is put into `common`.
+/// Builds the opcodes of a request. Job-level parameters are moved to `common`.
 ///
 /// # Errors
-/// 400 for what they don't take.
+/// Status 400 for unknown or invalid parameters.
 pub fn opcodes(
     operation: &Operation,
     path: &[String],
@@ -83,7 +83,7 @@ pub fn opcodes(
             return Err(Problem::bad(format!("'{theirs}' is an alias of '{ours}'; give only one of them")));
         }
     }
-    // What is awaited is no job for Ganeti, and may have a parameter of such a name itself.
+    // Ganeti does not run awaited operations as jobs, and they can have their own parameters with these names.
     for name in COMMON.iter().filter(|_| !operation.awaited) {
         common.extend(parameters.remove_entry(*name));
     }

@@ -1,4 +1,4 @@
-//! What a request of the remote API asks of the daemon, in the name of who sent it.
+//! Calls to the daemon on behalf of a RAPI user.
 
 use std::sync::Arc;
 
@@ -14,25 +14,26 @@ use super::users::Role;
 use crate::access::{Caller, read};
 use crate::routes::answer;
 
-/// Names of objects that Ganeti has tables of.
+/// The resources that Ganeti can query.
 const GANETIS: &[&str] =
     &["instance", "node", "group", "network", "job", "lock", "export", "os", "extstorage", "filter", "cluster"];
 
-/// Somebody whose request is being answered.
+/// The user whose request is being handled.
 pub struct Asker {
-    /// The daemon.
+    /// The handle to the daemon.
     pub handle: Arc<dyn Handle>,
-    /// Name for jobs and for the log.
+    /// The name recorded in jobs and in the audit log.
     pub name: String,
-    /// What they may do.
+    /// The user's role.
     pub role: Role,
 }
 
 impl Asker {
-    /// Asks the daemon. Whether they may was decided by the table; here it only counts for what is told.
+    /// Sends a request to the daemon. It has already been authorized against the endpoint table; here the role only
+    /// determines whether the reply is redacted.
     ///
     /// # Errors
-    /// The daemon's refusal.
+    /// The daemon's error.
     pub async fn ask<T: DeserializeOwned>(&self, request: Request) -> Result<T, Problem> {
         Ok(read(&self.reply(request).await?)?)
     }
@@ -43,10 +44,11 @@ impl Asker {
         Ok(answer(Arc::clone(&self.handle), caller, request).await?)
     }
 
-    /// Asks for a table, and makes something of its text where no heartbeat waits for that.
+    /// Runs a query and converts the reply with `make` on a separate thread, so that a large table cannot delay
+    /// heartbeats.
     ///
     /// # Errors
-    /// A name that nothing has, or the daemon's refusal.
+    /// An unknown object name, or another error from the daemon.
     pub async fn table<T: Send + 'static>(
         &self,
         query: Query,
@@ -56,10 +58,11 @@ impl Asker {
         Ok(rpc::aside(move || make(&table)).await?)
     }
 
-    /// Objects with these columns, by name. A column that has no value, or that Cardume does not have, is `null`.
+    /// Returns objects as maps from field name to value. A field that has no value, or that Cardume does not have, is
+    /// `null`.
     ///
     /// # Errors
-    /// As [`Self::table`].
+    /// As for [`Self::table`].
     pub async fn objects(
         &self,
         what: Resource,
@@ -72,10 +75,10 @@ impl Asker {
             .await
     }
 
-    /// One object.
+    /// Returns the object called `name`.
     ///
     /// # Errors
-    /// 404 if there is none of that name.
+    /// Status 404 if there is no such object.
     pub async fn object(
         &self,
         what: Resource,
@@ -83,7 +86,7 @@ impl Asker {
         fields: &[&str],
         name: &str,
     ) -> Result<Map<String, Value>, Problem> {
-        // In lists such a name stands for several.
+        // A query would treat this name as a wildcard pattern.
         if name.contains(['*', '?']) {
             return Err(Problem::unknown(kind, name));
         }
@@ -92,12 +95,12 @@ impl Asker {
     }
 }
 
-/// Asks for these columns of all objects.
+/// Builds a query for these fields of all objects.
 pub fn all(what: Resource, fields: &[&str]) -> Query {
     Query { what, fields: fields.iter().map(|name| (*name).to_owned()).collect(), names: None }
 }
 
-/// The values of a table, row by row.
+/// Returns the values of a query reply, row by row.
 pub fn rows<'a, T: Deserialize<'a>>(
     table: &'a Answer,
 ) -> Result<impl Iterator<Item = impl Iterator<Item = T>>, Failure> {
@@ -109,10 +112,10 @@ pub fn rows<'a, T: Deserialize<'a>>(
     Ok(data.into_iter().map(|row| row.into_iter().map(|(_state, value)| value)))
 }
 
-/// What is listed under that name.
+/// Returns the resource called `name`.
 ///
 /// # Errors
-/// 501 for what Ganeti lists and Cardume does not, 404 for anything else.
+/// Status 501 for a resource that only Ganeti has, and 404 for an unknown one.
 pub fn resource(name: &str) -> Result<Resource, Problem> {
     match serde_json::from_value(json!(name)) {
         Ok(what) => Ok(what),

@@ -1,4 +1,4 @@
-//! Jobs as Ganeti's clients see them.
+//! The job endpoints, in the format that Ganeti's clients expect.
 
 use std::time::Duration;
 
@@ -14,22 +14,22 @@ use super::asker::Asker;
 use super::problem::Problem;
 use super::table::Parameters;
 
-/// What is told of a job.
+/// The fields reported for a job.
 const FIELDS: &[&str] =
     &["id", "ops", "status", "summary", "opstatus", "received_ts", "start_ts", "end_ts", "oplog", "opresult"];
 
-/// How long a client waits for news of a job in one request (Ganeti's time).
+/// How long one request waits for a job to change. The same as in Ganeti.
 const NEWS: Duration = Duration::from_secs(10);
 
-/// How long a request waits whose answer is the result of a job.
+/// How long a request for an awaited operation waits for the job's result.
 const RESULT: Duration = Duration::from_secs(60);
 
-/// Ganeti's way to write a time: seconds, and microseconds.
+/// Converts a time to Ganeti's `[seconds, microseconds]` format.
 fn time(at: Timestamp) -> Value {
     json!([at.0 / 1_000_000, at.0 % 1_000_000])
 }
 
-/// Writes the times of a job in a list, numbers with a fraction, as Ganeti does for jobs.
+/// Converts the fractional timestamps in a job listing to Ganeti's `[seconds, microseconds]` format.
 pub fn split_times(job: &mut Map<String, Value>) {
     for (_, value) in job.iter_mut().filter(|(name, _)| name.ends_with("_ts")) {
         if let Some(seconds) = value.as_f64() {
@@ -38,7 +38,7 @@ pub fn split_times(job: &mut Map<String, Value>) {
     }
 }
 
-/// One of [`FIELDS`]; `None` for any other.
+/// Returns the value of one of [`FIELDS`], or `None` for any other name.
 fn field(job: &Job, name: &str) -> Option<Value> {
     let each = |value: fn(&Op) -> Value| job.ops.iter().map(value).collect::<Value>();
     Some(match name {
@@ -60,7 +60,7 @@ fn line(entry: &model::LogEntry) -> Value {
     json!([entry.serial, time(entry.at), "message", entry.message])
 }
 
-/// The number of a job in a path.
+/// Parses the job ID in a path.
 fn number(text: &str) -> Result<JobId, Problem> {
     text.parse().map(JobId).map_err(|_| Problem::unknown("Job", text))
 }
@@ -69,13 +69,13 @@ async fn job(asker: &Asker, id: JobId, after: u64, status: Option<JobStatus>, wa
     asker.ask(Request::Job { id, after, status, wait: wait.as_secs() as u32 }).await
 }
 
-/// A job.
+/// Returns a job with all of its fields.
 pub async fn show(asker: &Asker, id: &str) -> Result<Value, Problem> {
     let job = job(asker, number(id)?, 0, None, Duration::ZERO).await?;
     Ok(FIELDS.iter().filter_map(|name| Some(((*name).to_owned(), field(&job, name)?))).collect::<Map<_, _>>().into())
 }
 
-/// Cancels a job: whether that was possible, and a sentence.
+/// Cancels a job. Returns `[success, message]`.
 pub async fn cancel(asker: &Asker, id: &str) -> Result<Value, Problem> {
     let id = number(id)?;
     if asker.role < Role::Admin && job(asker, id, u64::MAX, None, Duration::ZERO).await?.user == model::WATCHER {
@@ -84,13 +84,13 @@ pub async fn cancel(asker: &Asker, id: &str) -> Result<Value, Problem> {
     }
     match asker.ask::<Value>(Request::CancelJob { id }).await {
         Ok(_) => Ok(json!([true, format!("Job {id} was cancelled")])),
-        // It has begun or ended.
+        // The job has already started or finished.
         Err(problem) if problem.status == StatusCode::CONFLICT => Ok(json!([false, problem.explain])),
         Err(problem) => Err(problem),
     }
 }
 
-/// Waits for news of a job, for a while; `null` if there are none.
+/// Waits for a job to change. Returns `null` on timeout.
 pub async fn news(asker: &Asker, id: &str, body: Value) -> Result<Value, Problem> {
     let mut body = super::shapes::object(body)?;
     let id = number(id)?;
@@ -106,7 +106,7 @@ pub async fn news(asker: &Asker, id: &str, body: Value) -> Result<Value, Problem
     let before = body.remove("previous_job_info").unwrap_or_default();
     let seen = match body.remove("previous_log_serial") {
         None | Some(Value::Null) => 0,
-        // Whoever has seen nothing says -1.
+        // A client that has seen no log entry sends -1.
         Some(Value::Number(serial)) => serial.as_u64().unwrap_or(0),
         Some(_) => return Err(Problem::bad("'previous_log_serial' must be a number or null")),
     };
@@ -133,7 +133,7 @@ pub async fn news(asker: &Asker, id: &str, body: Value) -> Result<Value, Problem
     }
 }
 
-/// Submits a job. The answer is its number, or what comes of it.
+/// Submits a job. Returns its ID or, if `awaited`, its result.
 pub async fn submit(asker: &Asker, ops: Vec<Opcode>, common: &mut Parameters, awaited: bool) -> Result<Value, Problem> {
     let mut submit = Submit { ops, ..Submit::default() };
     submit.take_from(common, &[]).map_err(Problem::bad)?;

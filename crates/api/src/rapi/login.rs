@@ -1,7 +1,9 @@
-//! Who asks: an API token, or HTTP basic authentication against the cluster's users and then the node's users file.
+//! Authentication by API token, or by HTTP basic authentication against the cluster's users and then the node's users
+//! file.
 //!
-//! The master is asked for the user or token on every request, and the file is read again when it changes. Only the result of
-//! hashing a password is cached, together with the stored hash, so every change applies to the next request.
+//! The user or token is looked up on the master for every request, and the file is reloaded when it changes. Only the
+//! result of verifying a password is cached, and it is tied to the stored hash, so every change applies to the next
+//! request.
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -31,25 +33,25 @@ use tokio::sync::Semaphore;
 use super::problem::Problem;
 use super::users::{self, Role, User};
 
-/// Wrong logins from one address before it has to wait.
+/// The number of failed logins after which an address is locked out.
 const TRIES: u32 = WRONG_LOGINS.value as u32;
-/// How long it waits, and how long wrong logins are remembered.
+/// How long a lockout lasts, and how long failed logins are remembered.
 const PENANCE: Duration = Duration::from_secs(60);
-/// Addresses of which wrong logins are remembered at once.
+/// The maximum number of addresses whose failed logins are tracked.
 const MOST_ADDRESSES: usize = 4096;
 
-/// Somebody who has said who they are.
+/// An authenticated user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Login {
     /// The user's name.
     pub name: String,
-    /// What they may do.
+    /// The user's role.
     pub role: Role,
-    /// The name of the API token that they sent.
+    /// The name of the API token, if one was used.
     pub token: Option<String>,
 }
 
-/// A user who has a password.
+/// A user who can log in with a password.
 enum Account {
     Cluster { role: Role, password_hash: model::Secret },
     File(User),
@@ -62,7 +64,7 @@ impl Account {
         }
     }
 
-    /// Changes whenever the password does.
+    /// Returns bytes that change whenever the password does.
     fn mark(&self) -> Vec<u8> {
         match self {
             Account::Cluster { password_hash, .. } => password_hash.0.clone().into_bytes(),
@@ -71,41 +73,41 @@ impl Account {
     }
 }
 
-/// The gate of the remote API.
+/// Authenticates requests to the remote API.
 pub struct Gate {
     daemon: Arc<dyn Handle>,
     file: PathBuf,
     known: Mutex<Known>,
-    /// Logins that were right, so that a hashed password costs its 20 ms only once: a keyed digest of name and password.
+    /// A keyed digest of each user's last verified password, so that the 20 ms of password hashing are spent only once.
     proven: Mutex<BTreeMap<String, hmac::Tag>>,
-    /// `None`: the system had no randomness to give, and nothing can be proven.
+    /// The key for those digests. `None` if the system could not supply randomness, which disables the cache.
     key: Option<hmac::Key>,
-    /// Passwords are looked at one after the other: wrong ones can't use up the processors, nor outrun their count.
+    /// Serializes password checks, so that guesses can neither exhaust the CPUs nor race past the lockout.
     turn: Semaphore,
     wrong: Mutex<Wrong>,
 }
 
 #[derive(Default)]
 struct Known {
-    /// Which file was read; `None`: there was none, or it was not looked for yet.
+    /// The version of the file that was loaded. `None` if the file is missing or has not been checked yet.
     stamp: Option<Stamp>,
     users: Arc<BTreeMap<String, User>>,
 }
 
-/// Device, inode, size and time of the last change.
+/// A file's device, inode, size and change time.
 type Stamp = (u64, u64, u64, i64, i64);
 
 fn stamp(file: &Metadata) -> Stamp {
     (file.dev(), file.ino(), file.size(), file.ctime(), file.ctime_nsec())
 }
 
-/// A lock whose data is consistent between any two statements, so that a panic elsewhere does not spoil it.
+/// Locks a mutex, ignoring poisoning. The data is consistent between any two statements, so a panic cannot corrupt it.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock()
 }
 
 impl Gate {
-    /// A gate for the cluster's users and those in this file, which need not be there yet.
+    /// Creates an authenticator for the cluster's users and those in `file`, which need not exist yet.
     pub fn new(daemon: Arc<dyn Handle>, file: PathBuf) -> Self {
         Self {
             daemon,
@@ -118,10 +120,10 @@ impl Gate {
         }
     }
 
-    /// Who sends a request with these headers from that address; `None`: they don't say.
+    /// Authenticates a request from the address `from`. Returns `None` if it has no credentials.
     ///
     /// # Errors
-    /// 401 for a wrong name, password or token, 429 after too many of them, 503 without a master.
+    /// Status 401 for a wrong name, password or token, 429 after too many failures, and 503 if there is no master.
     pub async fn login(&self, headers: &HeaderMap, from: Option<IpAddr>) -> Result<Option<Login>, Problem> {
         let Some(header) = headers.get(AUTHORIZATION) else { return Ok(None) };
         self.wrong(from)?;
@@ -166,7 +168,7 @@ impl Gate {
             None => None,
         };
         let _turn = self.turn.acquire().await;
-        // Others from there may have been wrong meanwhile.
+        // Other logins from this address may have failed during the wait.
         self.wrong(from)?;
         let who = name.clone();
         let right = tokio::task::spawn_blocking(move || User::is_right(user.as_ref(), &who, &password));
@@ -177,13 +179,13 @@ impl Gate {
             }
             (_, login) => {
                 let text = "The user name or password is wrong. Users are created with 'cardume user add'";
-                // An unknown name is not logged: it may be a password or a token in the wrong place.
+                // An unknown name is not logged, because it may be a misplaced password or token.
                 Err(self.refuse(login.map(|login| login.name), from, text))
             }
         }
     }
 
-    /// The cluster's user of that name hides the file's, also one without a password.
+    /// Looks up a user. A cluster user shadows the file's user of the same name, even if it has no password.
     async fn account(&self, name: &str) -> Result<Option<Account>, Problem> {
         if name.len() <= USER_NAME_LENGTH.value
             && let Some(found) = self.daemon.credential(Claim::User(name.to_owned())).await.map_err(unavailable)?
@@ -194,7 +196,7 @@ impl Gate {
         Ok(self.users().get(name).cloned().map(Account::File))
     }
 
-    /// Logs and counts a wrong login.
+    /// Logs and counts a failed login, and returns its error.
     fn refuse(&self, user: Option<String>, from: Option<IpAddr>, text: &str) -> Problem {
         let address = from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());
         tracing::warn!(target: "audit", user, address, "a login to the remote API was refused");
@@ -204,7 +206,7 @@ impl Gate {
         Problem::new(StatusCode::UNAUTHORIZED, text)
     }
 
-    /// Refuses who was wrong too often.
+    /// Fails with status 429 if the address is locked out.
     fn wrong(&self, from: Option<IpAddr>) -> Result<(), Problem> {
         match from.and_then(|from| lock(&self.wrong).penance(from, Instant::now())) {
             None => Ok(()),
@@ -220,7 +222,7 @@ impl Gate {
         }
     }
 
-    /// The users as the file has them now.
+    /// Returns the users in the file, reloading it if it has changed.
     fn users(&self) -> Arc<BTreeMap<String, User>> {
         let found = std::fs::metadata(&self.file).ok().map(|file| stamp(&file));
         let mut known = lock(&self.known);
@@ -249,20 +251,20 @@ impl Gate {
     }
 }
 
-/// The daemon's own words are for users who have logged in.
+/// Returns a generic 503 error. The daemon's own message is not shown to unauthenticated clients.
 fn unavailable(failure: Failure) -> Problem {
     tracing::debug!(failure = failure.text, "cannot verify a RAPI login");
     let text = "Cannot verify the login, because no master is responding. Nothing was done; try again later";
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, text)
 }
 
-/// The token of a header `Bearer …`.
+/// Extracts the token from a `Bearer …` header.
 fn bearer(header: &str) -> Option<&str> {
     let (scheme, token) = header.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Name and password of a header `Basic …`.
+/// Extracts the name and password from a `Basic …` header.
 fn credentials(header: &str) -> Option<(String, String)> {
     let (scheme, rest) = header.split_once(' ')?;
     let text = scheme.eq_ignore_ascii_case("basic").then(|| STANDARD.decode(rest.trim()).ok())??;
@@ -270,7 +272,7 @@ fn credentials(header: &str) -> Option<(String, String)> {
     Some((name.to_owned(), password.to_owned()))
 }
 
-/// How often each address was wrong.
+/// The number of failed logins from each address, and the time of the last one.
 #[derive(Default)]
 struct Wrong(BTreeMap<IpAddr, (u32, Instant)>);
 
@@ -286,7 +288,7 @@ impl Wrong {
         (*count, *last) = (*count + 1, now);
     }
 
-    /// How long somebody still has to wait.
+    /// Returns the remaining lockout time of an address, if it is locked out.
     fn penance(&self, from: IpAddr, now: Instant) -> Option<Duration> {
         let (count, last) = self.0.get(&from)?;
         let left = PENANCE.checked_sub(now.duration_since(*last)).filter(|left| !left.is_zero())?;
@@ -300,7 +302,7 @@ mod tests {
     use axum::http::HeaderValue;
     use model::user::UserRole;
 
-    /// A daemon whose master knows one claim.
+    /// A fake daemon whose master has at most one credential.
     #[derive(Default)]
     struct Cluster {
         known: Mutex<Option<(Claim, Credential)>>,
@@ -372,7 +374,7 @@ mod tests {
         for _ in 0..TRIES {
             assert_eq!(status(gate.login(&basic("alice", "guess"), guesser).await), 401);
         }
-        // The right one is not even looked at, or it could be guessed on.
+        // Even the correct password is refused, or guessing could continue.
         assert_eq!(status(gate.login(&basic("alice", "pw"), guesser).await), 429);
         assert_eq!(status(gate.login(&basic("alice", "pw"), honest).await), 200);
         let (now, wrong) = (Instant::now(), lock(&gate.wrong));
@@ -400,7 +402,7 @@ mod tests {
         *lock(&cluster.known) = None;
         assert_eq!([role("two").await, role("file").await], [None, Some(Role::Admin)]);
 
-        // The cluster may have a user of that name by now.
+        // Without a master, it is unknown whether a cluster user now shadows the file's user.
         *lock(&cluster.has_no_master) = true;
         let problem = gate.login(&basic("alice", "file"), None).await.unwrap_err();
         assert!(problem.status == 503 && !problem.explain.contains("node01"), "{problem:?}");

@@ -1,16 +1,16 @@
-//! Ganeti's remote API, version 2, so that its clients work unchanged.
+//! Ganeti's remote API (RAPI), version 2. Existing clients work unchanged.
 //!
-//! [`table`] has everything that it can do. A request goes through these rooms:
+//! [`table`] lists all endpoints. A request passes through these modules:
 //!
-//! | step | file |
+//! | step | module |
 //! |---|---|
-//! | who asks, and whether they may | `login`, `users` |
-//! | the body and what is in the URL | `arguments`, `shapes` |
-//! | a change: the opcode, submitted as a job | `jobs` |
-//! | a question: tables of the daemon | `objects` |
-//! | a refusal | `problem` |
+//! | authentication and authorization | `login`, `users` |
+//! | parsing the body and the query string | `arguments`, `shapes` |
+//! | changes: submitting opcodes as a job | `jobs` |
+//! | reads: querying the daemon | `objects` |
+//! | error responses | `problem` |
 //!
-//! `openapi` and `page` tell others what is in the table.
+//! `openapi` and `page` generate documentation from the table.
 
 mod arguments;
 mod asker;
@@ -52,24 +52,24 @@ use login::Gate;
 use problem::Problem;
 use table::{Action, Endpoint, Method, Parameters};
 
-/// How long a client may take to send a body. Nobody shall keep a connection by sending slowly.
+/// The time allowed for receiving a request body, so that a slow client cannot hold a connection open.
 const BODY_TIME: Duration = Duration::from_secs(30);
 
-/// What an administrator can choose for the remote API.
+/// The configuration of the remote API.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The file with its users.
+    /// The path of the users file.
     pub users: PathBuf,
-    /// Whether one may look without logging in, as in Ganeti.
+    /// Whether reads are allowed without authentication, as in Ganeti.
     pub open_reads: bool,
 }
 
-/// Where the users of the remote API are in a node's state directory.
+/// Returns the path of the RAPI users file in a node's state directory.
 pub fn users_file(state_dir: &std::path::Path) -> PathBuf {
     state_dir.join("rapi/users")
 }
 
-/// What every request needs.
+/// The state shared by all requests.
 struct Rapi {
     handle: Arc<dyn Handle>,
     gate: Gate,
@@ -77,7 +77,7 @@ struct Rapi {
     throttle: Throttle,
 }
 
-/// The routes of the remote API. A request has the [`PeerAddr`] of who sent it among its extensions.
+/// Builds the router of the remote API. Each request should carry the client's [`PeerAddr`] in its extensions.
 pub fn router(handle: Arc<dyn Handle>, settings: Settings) -> Router {
     let gate = Gate::new(Arc::clone(&handle), settings.users);
     let rapi = Arc::new(Rapi { handle, gate, open_reads: settings.open_reads, throttle: Throttle::default() });
@@ -102,7 +102,7 @@ async fn serve(rapi: &Rapi, endpoint: &'static Endpoint, request: Request) -> Re
     URL_LENGTH
         .check(parts.uri.path_and_query().map_or(0, |url| url.as_str().len()))
         .map_err(|limit| Problem::new(StatusCode::URI_TOO_LONG, format!("The URL {limit}")))?;
-    // Nothing is read of who may not ask.
+    // Authorize the request before reading its body.
     let asker = admit(rapi, endpoint, &parts).await?;
     let user = match parts.extensions.get::<PeerAddr>() {
         Some(PeerAddr(from)) if !asker.name.starts_with("rapi:") => format!("anonymous at {}", from.ip()),
@@ -120,7 +120,7 @@ async fn serve(rapi: &Rapi, endpoint: &'static Endpoint, request: Request) -> Re
         .map_err(|_| Problem::bad("The path is not valid UTF-8"))?;
     let path: Vec<String> = path.iter().map(|(_, value)| value.to_owned()).collect();
     let arguments = arguments::read(endpoint, &parts.uri)?;
-    // A stranger has nothing to say, and who only looks little.
+    // Public endpoints take no body, and read-only endpoints have a lower size limit.
     let body = match endpoint.role {
         Role::Anyone => Value::Null,
         Role::Read => read(&parts.headers, body, READ_REQUEST_SIZE).await?,
@@ -133,7 +133,7 @@ async fn serve(rapi: &Rapi, endpoint: &'static Endpoint, request: Request) -> Re
     Ok(respond(act(&asker, endpoint, &path, arguments, body).await?, Some(pass)))
 }
 
-/// Finds out who asks, and refuses who may not.
+/// Authenticates the request and checks that the user's role allows the endpoint.
 async fn admit(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Asker, Problem> {
     let asker = |name: String, role| Asker { handle: Arc::clone(&rapi.handle), name, role };
     if endpoint.role == Role::Anyone {
@@ -171,14 +171,14 @@ async fn admit(rapi: &Rapi, endpoint: &Endpoint, parts: &Parts) -> Result<Asker,
     }
 }
 
-/// Browsers say of which site the page is that sends a request, and send the user's login along whatever it is. Programs say
-/// nothing.
+/// Checks for cross-site request forgery. Browsers attach the user's credentials to requests from any page, but name
+/// the page's site in `Origin`. Other clients send no `Origin`.
 fn is_of_this_site(headers: &HeaderMap) -> bool {
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     text(ORIGIN).is_none_or(|origin| origin.split_once("://").map(|(_, site)| site) == text(HOST))
 }
 
-/// The body as JSON; `null` if there is none.
+/// Reads the body as JSON. An empty body is `null`.
 async fn read(headers: &HeaderMap, body: Body, limit: Limit) -> Result<Value, Problem> {
     let bytes = match tokio::time::timeout(BODY_TIME, read_body(body, limit)).await {
         Ok(read) => read?,
@@ -204,7 +204,7 @@ async fn act(
     arguments: Parameters,
     body: Value,
 ) -> Result<Answer, Problem> {
-    // Each action has as many parts of the path as it needs, or it is not in the table.
+    // The table guarantees that each action's path has the parameters that the action needs.
     let name = path.first().map_or("", String::as_str);
     let reply = match &endpoint.action {
         Action::Nothing => Ok(Value::Null),
@@ -244,10 +244,11 @@ async fn act(
     Ok(to_answer(&reply?)?)
 }
 
-/// A parameter that does more than to start, stop and move what is there.
+/// Returns the name of a parameter of `op` that requires the admin role, because it goes beyond starting, stopping or
+/// moving an instance.
 fn for_admins(op: &Opcode) -> Option<&'static str> {
     match op {
-        // It says that a silent node is off, which can cost data.
+        // This asserts that an unreachable node is off, which can lose data.
         Opcode::InstanceFailover(op) if op.ignore_consistency => Some("ignore_consistency"),
         Opcode::InstanceFailover(op) if op.ignore_ipolicy => Some("ignore_ipolicy"),
         Opcode::InstanceMigrate(op) if op.ignore_ipolicy => Some("ignore_ipolicy"),

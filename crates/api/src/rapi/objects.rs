@@ -1,4 +1,4 @@
-//! Instances, nodes, and whatever else can be listed.
+//! The read-only endpoints for instances, nodes and other objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use super::problem::Problem;
 use super::table::{Collection, Parameters};
 use crate::access::read;
 
-/// All objects of a kind: names and paths, or everything.
+/// Lists a collection: names and URIs, or all fields with `bulk=1`.
 pub async fn list(asker: &Asker, of: &'static Collection, arguments: &Parameters) -> Result<Answer, Problem> {
     let what = resource(of.resource)?;
     if arguments.get("bulk") != Some(&json!(true)) {
@@ -40,7 +40,7 @@ pub async fn list(asker: &Asker, of: &'static Collection, arguments: &Parameters
     asker.table(all(what, of.fields), write).await
 }
 
-/// Names, and for each the text of its value.
+/// Field names and their raw JSON values, serialized as an object.
 struct Object<'a>(&'a [&'a str], Vec<&'a RawValue>);
 
 impl Serialize for Object<'_> {
@@ -49,28 +49,28 @@ impl Serialize for Object<'_> {
     }
 }
 
-/// One object.
+/// Returns one object.
 pub async fn show(asker: &Asker, of: &Collection, name: &str) -> Result<Value, Problem> {
     asker.object(resource(of.resource)?, of.kind, of.fields, name).await.map(Value::Object)
 }
 
-/// An object's tags.
+/// Returns an object's tags.
 pub async fn tags(asker: &Asker, of: &Collection, name: &str) -> Result<Value, Problem> {
     let object = asker.object(resource(of.resource)?, of.kind, &["tags"], name).await?;
     Ok(object["tags"].clone())
 }
 
-/// What is set for the cluster.
+/// Returns the cluster's settings.
 pub async fn info(asker: &Asker) -> Result<Value, Problem> {
     asker.ask(Request::ClusterSettings).await
 }
 
-/// The cluster's tags.
+/// Returns the cluster's tags.
 pub async fn cluster_tags(asker: &Asker) -> Result<Value, Problem> {
     Ok(info(asker).await?["tags"].take())
 }
 
-/// Names of operating systems with their variants.
+/// Returns the OS names, as `name+variant` where there are variants.
 pub async fn systems(asker: &Asker) -> Result<Value, Problem> {
     let mut names = Vec::new();
     for system in asker.objects(Resource::Os, &["name", "variants"], None).await? {
@@ -84,7 +84,7 @@ pub async fn systems(asker: &Asker) -> Result<Value, Problem> {
     Ok(json!(names))
 }
 
-/// The word for a node's role.
+/// Returns the name of a node's role.
 pub async fn node_role(asker: &Asker, name: &str) -> Result<Value, Problem> {
     let node = asker.object(Resource::Node, "Node", &["role"], name).await?;
     Ok(json!(match node["role"].as_str() {
@@ -96,7 +96,7 @@ pub async fn node_role(asker: &Asker, name: &str) -> Result<Value, Problem> {
     }))
 }
 
-/// How to get to an instance's console: by SSH to its node, and the command there.
+/// Returns how to reach an instance's console: the SSH host and the command to run there.
 pub async fn console(asker: &Asker, name: &str) -> Result<Value, Problem> {
     let instance = asker.object(Resource::Instance, "Instance", &["console", "oper_state"], name).await?;
     if instance["oper_state"] != true {
@@ -106,7 +106,7 @@ pub async fn console(asker: &Asker, name: &str) -> Result<Value, Problem> {
     Ok(instance["console"].clone())
 }
 
-/// A table, with Ganeti's filter.
+/// Runs a query, with an optional filter in Ganeti's format.
 pub async fn query(asker: &Asker, name: &str, mut arguments: Parameters, body: Value) -> Result<Answer, Problem> {
     let what = resource(name)?;
     let mut body = super::shapes::object(body)?;
@@ -116,7 +116,7 @@ pub async fn query(asker: &Asker, name: &str, mut arguments: Parameters, body: V
     let columns: Vec<String> =
         serde_json::from_value(columns).map_err(|_| Problem::bad("'fields' must be a list of field names"))?;
     protocol::check_fields(&columns)?;
-    // The older name comes with the newer one.
+    // Clients send the old name `filter` together with `qfilter`.
     let older = body.remove("filter");
     let filter = body.remove("qfilter").or(older).filter(|filter| !filter.is_null());
     let filter = filter.map(|filter| Filter::from_wire(&filter)).transpose();
@@ -137,7 +137,7 @@ pub async fn query(asker: &Asker, name: &str, mut arguments: Parameters, body: V
     asker.table(query, move |table| to_answer(&sift(read(table)?, &asked, filter.as_ref(), columns.len()))).await
 }
 
-/// Of a table with the columns `asked`, the rows that pass a filter and the first so many columns.
+/// Keeps the rows that match `filter`, and the first `columns` columns. `asked` names all columns of `table`.
 fn sift(mut table: Table, asked: &[String], filter: Option<&Filter>, columns: usize) -> Table {
     if let Some(filter) = filter {
         let places: BTreeMap<&str, usize> = asked.iter().map(String::as_str).zip(0..).collect();
@@ -145,7 +145,7 @@ fn sift(mut table: Table, asked: &[String], filter: Option<&Filter>, columns: us
             let value = |name: &str| {
                 let cell = places.get(name).and_then(|index| row.get(*index));
                 let known = cell.filter(|cell: &&Cell| cell.state() == CellState::Normal);
-                // What has no value differs from every value.
+                // A missing value compares unequal to every value.
                 Some(known.map_or(&Value::Null, |cell| &cell.1))
             };
             filter.holds(&value)
@@ -156,7 +156,7 @@ fn sift(mut table: Table, asked: &[String], filter: Option<&Filter>, columns: us
     table
 }
 
-/// The columns of a table: those that are asked for, or all.
+/// Returns the definitions of the requested fields, or of all fields.
 pub fn query_fields(name: &str, arguments: &Parameters) -> Result<Value, Problem> {
     let what = resource(name)?;
     let fields: Vec<_> = match arguments.get("fields").and_then(Value::as_array) {

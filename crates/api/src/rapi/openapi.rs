@@ -1,4 +1,4 @@
-//! The remote API as an OpenAPI document, for tools that make clients and forms.
+//! Generates the OpenAPI document of the remote API, for client generators and similar tools.
 
 use std::sync::LazyLock;
 
@@ -9,7 +9,7 @@ use super::arguments::{DRY_RUN, REASON};
 use super::table::{self, Action, Argument, Endpoint, Kind};
 use super::users::Role;
 
-/// The document.
+/// Returns the document, which is built on first use.
 pub fn document() -> &'static Value {
     static DOCUMENT: LazyLock<Value> = LazyLock::new(make);
     &DOCUMENT
@@ -90,7 +90,7 @@ fn method(endpoint: &Endpoint) -> Value {
     method
 }
 
-/// `put_2_instances_instance_startup`: a name that no other method has.
+/// Returns a unique operation ID, such as `put_2_instances_instance_startup`.
 fn operation_id(endpoint: &Endpoint) -> String {
     let words = endpoint.path.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
     [endpoint.method.word().to_lowercase().as_str()].into_iter().chain(words).collect::<Vec<_>>().join("_")
@@ -111,7 +111,7 @@ fn argument(argument: &Argument) -> Value {
     told
 }
 
-/// What the body has: the parameters of the opcode that the URL does not give.
+/// Returns the schema of the request body: the opcode's parameters, except those that the URL supplies.
 fn body(endpoint: &Endpoint) -> Option<Value> {
     let operation = match &endpoint.action {
         Action::Submit(operation) => operation,

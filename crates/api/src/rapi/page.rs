@@ -1,8 +1,8 @@
-//! The table for people: `docs/reference/rapi-methods.md`.
+//! Generates the reference page of the remote API from the endpoint table.
 
 use super::table::{self, Kind};
 
-/// The page, in Markdown.
+/// Returns the page as Markdown.
 pub fn page() -> String {
     let mut page = String::from(
         "# Methods of the remote API\n\nThis page is generated from the daemon's endpoint table. For usage, see \
@@ -38,7 +38,7 @@ pub fn page() -> String {
 mod tests {
     use super::*;
 
-    /// With CARDUME_WRITE_DOCS=1 it is written.
+    /// Run with `CARDUME_WRITE_DOCS=1` to regenerate the page.
     #[test]
     fn the_page_in_the_documentation_is_in_step() {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/rapi-methods.md");

@@ -1,4 +1,5 @@
-//! Refusals as Ganeti's clients read them: `{"code": 404, "message": "Not Found", "explain": "Instance 'vm9' not known"}`.
+//! Error responses in the format that Ganeti's clients expect: `{"code": 404, "message": "Not Found", "explain":
+//! "Instance 'vm9' not known"}`.
 
 use std::time::Duration;
 
@@ -11,37 +12,37 @@ use serde_json::json;
 
 use crate::refusal::Refusal;
 
-/// What Ganeti calls the place where one logs in. Part of `{HA1}` passwords.
+/// Ganeti's HTTP authentication realm. It is part of `{HA1}` password hashes.
 pub const REALM: &str = "Ganeti Remote API";
 
-/// A request that is refused, or failed.
+/// An error response of the remote API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// Whose turn it is.
+    /// The HTTP status.
     pub status: StatusCode,
-    /// What was wrong, with which object, and what to do.
+    /// What went wrong, with which object, and what to do.
     pub explain: String,
-    /// When it may be tried again.
+    /// The delay for the `Retry-After` header.
     pub wait: Option<Duration>,
 }
 
 impl Problem {
-    /// Any refusal.
+    /// Creates an error with this status.
     pub fn new(status: StatusCode, explain: impl Into<String>) -> Self {
         Self { status, explain: explain.into(), wait: None }
     }
 
-    /// A request that makes no sense.
+    /// Creates a 400 error for an invalid request.
     pub fn bad(explain: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, explain)
     }
 
-    /// No such object.
+    /// Creates a 404 error for an unknown object.
     pub fn unknown(kind: &str, name: impl std::fmt::Display) -> Self {
         Failure::unknown(kind, name).into()
     }
 
-    /// Something that Ganeti has and Cardume has not.
+    /// Creates a 501 error for a Ganeti feature that Cardume lacks.
     pub fn not_built(what: impl std::fmt::Display) -> Self {
         Self::new(StatusCode::NOT_IMPLEMENTED, format!("Cardume does not support {what} yet"))
     }

@@ -1,11 +1,11 @@
-//! Where the parameters of Ganeti's remote API are not simply those of an opcode.
+//! Converts RAPI parameters to opcode parameters, for the endpoints where they differ.
 
 use serde_json::{Value, json};
 
 use super::problem::Problem;
 use super::table::{Parameters, Steps};
 
-/// A body that is an object with parameters, or none.
+/// Reads a body that is empty or an object of parameters.
 pub fn object(body: Value) -> Result<Parameters, Problem> {
     match body {
         Value::Null => Ok(Parameters::new()),
@@ -14,7 +14,8 @@ pub fn object(body: Value) -> Result<Parameters, Problem> {
     }
 }
 
-/// A body that says nothing: Ganeti's client sends tags twice, in the URL, where they count, and here.
+/// Ignores a body that is empty or a list. Ganeti's client sends tags both in the URL, where they take effect, and in
+/// the body.
 pub fn ignored(body: Value) -> Result<Parameters, Problem> {
     match body {
         Value::Null | Value::Array(_) => Ok(Parameters::new()),
@@ -22,7 +23,7 @@ pub fn ignored(body: Value) -> Result<Parameters, Problem> {
     }
 }
 
-/// The name of a node's role: the one flag that it stands for is set, the others are taken away.
+/// Reads a node role. Sets the role's flag and clears the others.
 pub fn role(body: Value) -> Result<Parameters, Problem> {
     let flag = match body.as_str() {
         Some("regular") => "",
@@ -42,7 +43,7 @@ pub fn role(body: Value) -> Result<Parameters, Problem> {
     Ok(flags.map(|name| (name.to_owned(), json!(name == flag))).into_iter().collect())
 }
 
-/// The operation itself.
+/// Passes the parameters unchanged to the operation's opcode.
 pub fn one(parameters: Parameters) -> Result<Steps, Problem> {
     Ok(vec![(None, parameters)])
 }
@@ -54,24 +55,24 @@ fn listed(mut parameters: Parameters, name: &str) -> Result<Steps, Problem> {
     one(parameters)
 }
 
-/// The one node of the path is a list in the opcode.
+/// Wraps the node from the path in a list, as the opcode expects.
 pub fn listed_node(parameters: Parameters) -> Result<Steps, Problem> {
     listed(parameters, "nodes")
 }
 
-/// The one instance of the path is a list in the opcode.
+/// Wraps the instance from the path in a list, as the opcode expects.
 pub fn listed_instance(parameters: Parameters) -> Result<Steps, Problem> {
     listed(parameters, "instances")
 }
 
-/// Changes of a storage unit are a dictionary of their own.
+/// Moves the changes to a storage unit into the `changes` object.
 pub fn storage_changes(mut parameters: Parameters) -> Result<Steps, Problem> {
     let changes: Parameters = parameters.remove_entry("allocatable").into_iter().collect();
     parameters.insert("changes".into(), changes.into());
     one(parameters)
 }
 
-/// A new instance: the request has a version, and may be for an import.
+/// Checks the version and the mode of a request to create an instance.
 pub fn creation(mut parameters: Parameters) -> Result<Steps, Problem> {
     match parameters.remove("__version__") {
         None => {}
@@ -84,7 +85,7 @@ pub fn creation(mut parameters: Parameters) -> Result<Steps, Problem> {
     one(parameters)
 }
 
-/// Several new instances, each as if it were alone.
+/// Converts each instance of a multi-allocation like a single creation.
 pub fn creations(mut parameters: Parameters) -> Result<Steps, Problem> {
     if let Some(Value::Array(instances)) = parameters.get_mut("instances") {
         for instance in instances {
@@ -104,7 +105,7 @@ pub fn creations(mut parameters: Parameters) -> Result<Steps, Problem> {
     one(parameters)
 }
 
-/// An export to a node of the cluster, which is the only way, as it is.
+/// Accepts only a local, uncompressed export, the one kind that is supported.
 pub fn export(mut parameters: Parameters) -> Result<Steps, Problem> {
     for (name, usual) in [("mode", "local"), ("compress", "none")] {
         match parameters.remove(name) {
@@ -116,8 +117,8 @@ pub fn export(mut parameters: Parameters) -> Result<Steps, Problem> {
     one(parameters)
 }
 
-/// Ganeti stops the instance before, and starts it again unless it is told not to. It is stopped by the reinstallation itself,
-/// which finds out first whether there is such a system.
+/// Converts a reinstallation. As in Ganeti, the instance is stopped first and, by default, started afterwards. The
+/// reinstall opcode does the stopping itself, after it has checked that the OS exists.
 pub fn reinstallation(mut parameters: Parameters) -> Result<Steps, Problem> {
     let flag = |value: Option<Value>, name: &str| match value {
         None | Some(Value::Null) => Ok(None),
@@ -136,7 +137,7 @@ pub fn reinstallation(mut parameters: Parameters) -> Result<Steps, Problem> {
     Ok(steps)
 }
 
-/// Changes of network interfaces and disks: `["add", {…}]`, `[0, {…}]`, `["modify", 0, {…}]`.
+/// Converts NIC and disk changes of the forms `["add", {…}]`, `[0, {…}]` and `["modify", 0, {…}]`.
 pub fn device_changes(mut parameters: Parameters) -> Result<Steps, Problem> {
     for (name, device) in [("nics", "nic"), ("disks", "disk")] {
         let Some(Value::Array(changes)) = parameters.get_mut(name) else { continue };
@@ -163,7 +164,7 @@ fn device_change(change: &Value, device: &str) -> Option<Value> {
         .then(|| json!({ "action": action, "index": index, device: changed }))
 }
 
-/// Disks that are made anew: a number alone stands for one that stays as it was.
+/// Converts the list of disks to recreate. A bare index means a disk with unchanged parameters.
 pub fn recreated_disks(mut parameters: Parameters) -> Result<Steps, Problem> {
     if let Some(Value::Array(disks)) = parameters.get_mut("disks") {
         for disk in disks.iter_mut().filter(|disk| disk.is_number()) {
@@ -173,7 +174,7 @@ pub fn recreated_disks(mut parameters: Parameters) -> Result<Steps, Problem> {
     one(parameters)
 }
 
-/// A disk's number in the path.
+/// Parses the disk index in the path.
 pub fn numbered_disk(mut parameters: Parameters) -> Result<Steps, Problem> {
     let number = parameters.get("disk").and_then(|disk| disk.as_str()?.parse::<u32>().ok());
     let number = number.ok_or_else(|| Problem::bad("The disk in the path must be a number, counting from 0"))?;

@@ -1,4 +1,4 @@
-//! The file with the users of the remote API: Ganeti's, with roles and with hashed passwords.
+//! The RAPI users file: Ganeti's format, extended with roles and Argon2 password hashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,24 +14,25 @@ use subtle::ConstantTimeEq;
 
 use super::problem::REALM;
 
-/// Characters that a name may have besides letters and digits: Ganeti's file is cut at blanks, a login at its colon.
+/// The characters allowed in a user name besides letters and digits. Whitespace separates the file's columns, and a
+/// colon ends the name in basic authentication.
 const IN_NAMES: &str = "._-@+";
 
-/// What somebody may do. Each may do what those before it may.
+/// An access level. Each role includes the permissions of those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Nobody has to say who they are.
+    /// No authentication is required.
     Anyone,
-    /// Look at everything.
+    /// Read-only access.
     Read,
-    /// Run, stop and move what is there.
+    /// May also start, stop and move existing instances.
     Operate,
-    /// Everything.
+    /// Full access.
     Admin,
 }
 
 impl Role {
-    /// Its word in the file of users.
+    /// Returns the role's name in the users file.
     pub fn word(self) -> &'static str {
         match self {
             Role::Anyone => "anyone",
@@ -41,7 +42,7 @@ impl Role {
         }
     }
 
-    /// From the word in the file. Ganeti's `write` may do everything.
+    /// Parses a role name from the users file. Ganeti's `write` means `admin`.
     pub fn from_word(word: &str) -> Option<Self> {
         match word {
             "read" => Some(Role::Read),
@@ -62,10 +63,10 @@ impl From<UserRole> for Role {
     }
 }
 
-/// How a password is kept.
+/// A stored password.
 #[derive(Clone, PartialEq, Eq)]
 enum Secret {
-    /// As it is.
+    /// Clear text.
     Clear(String),
     /// MD5 of `name:realm:password`.
     Ha1([u8; 16]),
@@ -73,10 +74,10 @@ enum Secret {
     Argon2(String),
 }
 
-/// Somebody who may log in.
+/// A user who can log in with a password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct User {
-    /// What they may do.
+    /// The user's role.
     pub role: Role,
     secret: Secret,
 }
@@ -88,15 +89,15 @@ impl fmt::Debug for User {
 }
 
 impl User {
-    /// A user whose password has this Argon2 hash.
+    /// Creates a user with this Argon2 password hash.
     pub fn with_hash(role: Role, hash: String) -> Self {
         Self { role, secret: Secret::Argon2(hash) }
     }
 
-    /// Whether that is their password. Takes as long whatever the password is; some 20 ms of a processor for a hashed one.
+    /// Checks a password in constant time. An Argon2 hash takes about 20 ms of CPU time.
     pub fn has_password(&self, name: &str, password: &str) -> bool {
         match &self.secret {
-            // The digests are compared, so that not even the length can be found out.
+            // Compare digests, so that timing does not even reveal the length.
             Secret::Clear(known) => {
                 let [known, given] = [known, password].map(|text| digest(&SHA256, text.as_bytes()));
                 known.as_ref().ct_eq(given.as_ref()).into()
@@ -107,8 +108,8 @@ impl User {
         }
     }
 
-    /// Whether that is the password of a user; `None`: there is no such user. A wrong login takes as long whomever it names, so
-    /// that names can't be found out.
+    /// Checks the password of `user`, which is `None` for an unknown name. Every failed check takes equally long, so
+    /// that timing does not reveal which names exist.
     pub fn is_right(user: Option<&Self>, name: &str, password: &str) -> bool {
         let right = user.is_some_and(|user| user.has_password(name, password));
         if !right && Self::needs_decoy(user) {
@@ -117,12 +118,12 @@ impl User {
         right
     }
 
-    /// Whether no hash is made where somebody is looked at.
+    /// Returns whether checking this user computes no Argon2 hash, so that a decoy must be checked as well.
     fn needs_decoy(user: Option<&Self>) -> bool {
         !matches!(user, Some(Self { secret: Secret::Argon2(_), .. }))
     }
 
-    /// One whose password takes as long to look at as a hashed one, and whom nobody is.
+    /// Returns a dummy user whose password takes as long to check as a real Argon2 hash.
     fn nobody() -> &'static Self {
         static NOBODY: LazyLock<User> = LazyLock::new(|| {
             let hash = Argon2::default().hash_password(b"").map(|hash: PasswordHash| hash.to_string());
@@ -131,7 +132,7 @@ impl User {
         &NOBODY
     }
 
-    /// Changes whenever the password in the file does.
+    /// Returns bytes that change whenever the stored password does.
     pub fn mark(&self) -> Vec<u8> {
         match &self.secret {
             Secret::Clear(text) | Secret::Argon2(text) => text.clone().into_bytes(),
@@ -144,16 +145,16 @@ fn ha1(name: &str, password: &str) -> [u8; 16] {
     Md5::digest(format!("{name}:{REALM}:{password}")).into()
 }
 
-/// What a file says.
+/// The contents of a users file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Parsed {
-    /// Who may log in, by name.
+    /// The valid users, by name.
     pub users: BTreeMap<String, User>,
-    /// What is wrong with which line. Has no passwords in it.
+    /// One message for each invalid line. They contain no passwords.
     pub complaints: Vec<String>,
 }
 
-/// Reads a file of users. Who has a bad line, or two, can't log in; the others can.
+/// Parses a users file. A user with an invalid or duplicate line is left out; the others are unaffected.
 pub fn parse(text: &str) -> Parsed {
     let mut parsed = Parsed::default();
     let mut seen = BTreeSet::new();
@@ -223,10 +224,11 @@ fn is_name(name: &str) -> bool {
     !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || IN_NAMES.contains(c))
 }
 
-/// The text of a file of users in which this user has this password and role, or is gone (`None`). Everything else stays.
+/// Returns the users file `text` with this user's password and role set, or with the user removed if `user` is `None`.
+/// Other lines are preserved.
 ///
 /// # Errors
-/// A name or a password that can't be kept.
+/// The name is invalid, or the password is empty or cannot be hashed.
 pub fn with_user(text: &str, name: &str, user: Option<(&str, Role)>) -> Result<String, String> {
     if !is_name(name) {
         return Err(format!("invalid user name '{name}': it may contain only letters, digits and {IN_NAMES}"));

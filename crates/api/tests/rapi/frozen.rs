@@ -1,4 +1,5 @@
-//! What released builds offered to clients (`frozen/README.md`): requests, replies, opcodes, query fields and routes.
+//! Compatibility with the client interface of released builds (`frozen/README.md`): requests, replies, opcodes, query
+//! fields and routes.
 
 use protocol::disks::{DiskComparison, DiskReport};
 use protocol::op::DEFINITIONS;
@@ -33,7 +34,8 @@ fn replies_are_read_and_keep_their_keys() {
     frozen::assert_replies::<DiskComparison>("api-disk-comparison", &[]);
 }
 
-/// A schema without its prose. The list of required parameters becomes one string, so that it cannot grow.
+/// Strips descriptions from a schema. The list of required parameters becomes one string, so that adding to it counts
+/// as a change.
 fn without_prose(schema: &Value) -> Value {
     let entry = |(key, item): (&String, &Value)| match (key.as_str(), item) {
         ("description" | "title" | "format", Value::String(_)) => None,

@@ -1,4 +1,4 @@
-//! Requests above a limit are refused with its name, and never reach the daemon.
+//! A request that exceeds a limit is refused with the limit's name, and never reaches the daemon.
 
 use axum::Extension;
 

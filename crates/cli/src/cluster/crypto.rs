@@ -23,13 +23,13 @@ pub(crate) struct RenewArgs {
     /// Give every node a new key and certificate
     #[arg(long)]
     new_node_certificates: bool,
-    /// As --new-node-certificates; the remote API presents these certificates from now on, also where it had one of its own
+    /// Like --new-node-certificates, and make the remote API use them, replacing any site-provided certificate
     #[arg(long)]
     new_rapi_certificate: bool,
-    /// Have the remote API of all nodes present the certificate in this file, which has it and its key in PEM
+    /// Install the certificate and key from this PEM file for the remote API on all nodes
     #[arg(long, value_name = "FILE", conflicts_with = "new_rapi_certificate")]
     rapi_certificate: Option<PathBuf>,
-    /// Nothing is asked; this is for scripts that were written for Ganeti
+    /// Accepted for compatibility with Ganeti; has no effect
     #[arg(short, long, hide = true)]
     force: bool,
     #[command(flatten)]

@@ -1,7 +1,7 @@
-//! `gnt-cluster epo`: emergency power off, and on again.
+//! `gnt-cluster epo`: emergency power-off and power-on.
 //!
-//! What is stopped is also marked so, or the cluster would start it again within seconds. A tag says that this command did it,
-//! so that either direction can be typed again after an interruption.
+//! Stopped instances are also marked down, or the cluster would restart them within seconds. A tag records that this
+//! command stopped them, so that either direction can be rerun after an interruption.
 
 use std::time::Duration;
 
@@ -19,9 +19,9 @@ use crate::{confirm, follow, node};
 
 const TAG: &str = "epo";
 const TAGGED: &str = "'epo' in tags";
-/// How long a machine may take to boot (Ganeti's time), and how often it is asked meanwhile.
+/// How long a node may take to boot (Ganeti's value), and the polling interval.
 const BOOT: (Duration, Duration) = (Duration::from_secs(900), Duration::from_secs(5));
-/// The same for a node that is marked offline to lose its vote.
+/// How long an offline node may take to lose its vote, and the polling interval.
 const VOTE: (Duration, Duration) = (Duration::from_secs(60), Duration::from_millis(100));
 
 #[derive(Args)]
@@ -29,28 +29,28 @@ pub(crate) struct EpoArgs {
     /// Names of nodes
     #[arg(value_name = "NODE")]
     names: Vec<String>,
-    /// The names are those of groups
+    /// Treat the names as node groups
     #[arg(long)]
     groups: bool,
     /// All nodes
     #[arg(long)]
     all: bool,
-    /// Switch on and start what was switched off and stopped
+    /// Power the nodes on and start the instances that 'epo' stopped
     #[arg(long)]
     on: bool,
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
-    /// How long guests have to shut down by themselves, in seconds
+    /// Seconds to wait for a clean guest shutdown
     #[arg(long, value_name = "SECONDS", default_value_t = protocol::op::DEFAULT_SHUTDOWN_TIMEOUT)]
     shutdown_timeout: u32,
-    /// Seconds between two nodes that are switched on
+    /// Seconds to wait between powering on two nodes
     #[arg(long, value_name = "SECONDS", default_value_t = 2.0)]
     power_delay: f64,
-    /// How long an oob_program may take, in seconds
+    /// Timeout for an oob_program, in seconds
     #[arg(long, value_name = "SECONDS")]
     oob_timeout: Option<u16>,
-    /// Why; kept with its jobs
+    /// Reason to record with the jobs
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }
@@ -67,7 +67,7 @@ fn mark(node: &str, offline: bool) -> Opcode {
     })
 }
 
-/// Those of `names` that fulfil a condition.
+/// Returns those of `names` that match a filter.
 async fn among(session: &Session, names: &[String], what: Resource, condition: &str) -> Result<Vec<String>, Error> {
     let table = listing::chosen(session, what, vec!["name".into()], vec![condition.into()], true).await?;
     Ok(names.iter().filter(|name| table.data.iter().flatten().any(|cell| cell.1 == **name)).cloned().collect())
@@ -118,7 +118,8 @@ impl EpoArgs {
         if !self.for_each(session, &going, away).await? {
             return Ok(false);
         }
-        // With their votes they would take the majority along, and nobody could switch them on again.
+        // Wait until they have lost their votes. Otherwise the quorum would go down with them, and they could not be
+        // powered on again.
         let deadline = Instant::now() + VOTE.0;
         while let Some(voter) = super::status(session).await?.voters.iter().find(|it| going.contains(it)) {
             if Instant::now() > deadline {
@@ -151,7 +152,7 @@ impl EpoArgs {
             loop {
                 match follow::together(session, ops.clone(), &self.job()).await {
                     Ok(_) => back += 1,
-                    // One that could not be switched is tried once: somebody may have done it by hand.
+                    // Try only once if the power-on failed: the node may have been started manually.
                     Err(error) if !booting.contains(node) || Instant::now() > deadline => session.warn(error),
                     Err(_) => {
                         tokio::time::sleep(BOOT.1).await;
@@ -173,7 +174,7 @@ impl EpoArgs {
         JobOptions { priority: Some("high".into()), reason: self.reason.clone(), ..JobOptions::default() }
     }
 
-    /// One job for each, all at once. Whether all succeed.
+    /// Runs one job per name concurrently, and returns whether all succeeded.
     async fn for_each(
         &self,
         session: &mut Session,
@@ -184,10 +185,10 @@ impl EpoArgs {
         Ok(follow::each(session, work, &self.job(), false).await? == 0)
     }
 
-    /// Those of the nodes for which it works.
+    /// Runs a power command, and returns the nodes on which it succeeded.
     async fn switch(&self, session: &mut Session, nodes: &[String], command: OobAction) -> Result<Vec<String>, Error> {
         if nodes.is_empty() {
-            // To the opcode that means all.
+            // To the opcode, an empty list means all nodes.
             return Ok(Vec::new());
         }
         let op = OobCommand {

@@ -41,34 +41,34 @@ pub(crate) struct Tool {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Makes a cluster with this node as its first
+    /// Initialize a cluster with this node as its first member
     #[command(after_help = "EXAMPLES\n  \
         gnt-cluster init cluster01\n  \
         gnt-cluster init --master-netdev=br0 -B memory=256 -H kvm:kernel_path=/boot/vmlinuz,root_path=/dev/vda cluster01")]
     Init(Box<InitArgs>),
-    /// Changes what holds for the whole cluster
+    /// Modify cluster-wide settings
     #[command(after_help = "EXAMPLES\n  gnt-cluster modify -D drbd:sparse=yes\n  \
         gnt-cluster modify -B memory=256 --max-running-jobs=40")]
     Modify(Box<modify::ModifyArgs>),
-    /// Shows the configuration of the cluster
+    /// Show the cluster configuration
     #[command(visible_alias = "show")]
     Info(JsonArgs),
-    /// Checks the whole cluster: the configuration, the nodes and the instances
+    /// Check the configuration, the nodes and the instances
     #[command(
         after_help = "EXAMPLES\n  gnt-cluster verify\n  gnt-cluster verify --error-codes --ignore-errors=ENODEN1"
     )]
     Verify(VerifyArgs),
-    /// Looks for mirrored disks that have lost a replica
+    /// List mirrored disks that are degraded
     #[command(
         after_help = "Exits with 1 if there are any. 'cardume disk status' shows each disk in detail.\n\nEXAMPLES\n  gnt-cluster \
          verify-disks"
     )]
     VerifyDisks(GroupArgs),
-    /// Prints the name of the master, also of a dead one
+    /// Print the name of the last known master, even if it is dead
     Getmaster(JsonArgs),
-    /// Ends successfully if there is a master that a majority follows
+    /// Exit with 0 if the cluster has a master with a quorum
     MasterPing(NoArgs),
-    /// Makes the node on which it is run the master
+    /// Make this node the master
     #[command(
         visible_alias = "masterfailover",
         after_help = "This normally needs a quorum of the voting nodes. If there is none, because the master died and there is \
@@ -78,69 +78,69 @@ pub(crate) enum Command {
              gnt-cluster master-failover --no-voting --off=node02 --yes-do-it      in a script"
     )]
     MasterFailover(MasterFailoverArgs),
-    /// Makes sure that every node has the newest configuration
+    /// Ensure that every node has the latest configuration
     RedistConf(RedistArgs),
-    /// Prints the versions of the software and of its interfaces
+    /// Print the software and interface versions
     Version(JsonArgs),
-    /// Shows how far an upgrade of the nodes is, or finishes it
+    /// Show the progress of a rolling upgrade, or finish it
     #[command(after_help = upgrade::HELP)]
     Upgrade(upgrade::UpgradeArgs),
-    /// Gives the cluster another name, and the address that the name stands for
+    /// Rename the cluster and move the master IP to the new name's address
     Rename(RenameArgs),
-    /// Gives the nodes new keys and certificates, while everything goes on
+    /// Renew keys and certificates without downtime
     #[command(
         after_help = "Unless --new-cluster-certificate is given, the cluster CA is kept, so clients continue to trust the \
              nodes, and an\nunreachable node keeps its certificate, which stays valid.\n\nEXAMPLES\n  gnt-cluster \
              renew-crypto --new-node-certificates\n  gnt-cluster renew-crypto --rapi-certificate=/root/api.pem"
     )]
     RenewCrypto(crypto::RenewArgs),
-    /// Runs a shell command on all nodes at once
+    /// Run a shell command on all nodes, one after another
     #[command(
         name = "command",
         after_help = "Restricted to root. Up to 64 KiB of output per node is stored with the job.\n\nEXAMPLES\n  gnt-cluster \
              command uptime\n  gnt-cluster command -n node02 'df -h /srv'"
     )]
     Run(remote::CommandArgs),
-    /// Copies a file of this node to all others at once
+    /// Copy a file from this node to all others
     #[command(
         after_help = "Restricted to root.\n\nEXAMPLES\n  gnt-cluster copyfile /etc/hosts\n  gnt-cluster copyfile -n node02 \
          /srv/image.raw"
     )]
     Copyfile(remote::CopyArgs),
-    /// Stops or begins the taking of new jobs
+    /// Drain or undrain the job queue
     #[command(
         after_help = "EXAMPLES\n  gnt-cluster queue drain\n  gnt-cluster queue undrain\n  gnt-cluster queue info"
     )]
     Queue(queue::QueueArgs),
-    /// Has instances that end although they should run left alone for a while
+    /// Pause or resume the automatic restart of crashed instances
     #[command(
         after_help = "This does not affect takeovers from a dead node; use 'cardume ha disarm' for that.\n\nEXAMPLES\n  \
              gnt-cluster watcher pause 2h\n  gnt-cluster watcher continue\n  gnt-cluster watcher info"
     )]
     Watcher(queue::WatcherArgs),
-    /// Gives tags to the cluster
+    /// Add tags to the cluster
     AddTags(tags::ChangeArgs),
-    /// Takes tags from the cluster
+    /// Remove tags from the cluster
     RemoveTags(tags::ChangeArgs),
-    /// Lists the tags of the cluster
+    /// List the tags of the cluster
     ListTags(tags::ListArgs),
-    /// Finds tags of all objects by a regular expression
+    /// Search the tags of all objects with a regular expression
     #[command(after_help = "Exits with 1 if nothing matches.\n\nEXAMPLES\n  gnt-cluster search-tags '^owner:'")]
     SearchTags(tags::SearchArgs),
-    /// Prints the 'init' line that makes a cluster with the same bounds for the sizes of instances
+    /// Print the 'init' command that recreates the cluster's instance size limits
     #[command(after_help = "EXAMPLES\n  gnt-cluster show-ispecs-cmd")]
     ShowIspecsCmd(NoArgs),
-    /// Emergency power off: stops the instances of nodes and switches the nodes off; or undoes that
+    /// Emergency power-off: stop the instances on nodes and power the nodes off, or reverse that
     #[command(
         after_help = "Stopped instances and nodes get the tag 'epo', which --on uses to find them. The master, witnesses and \
              offline nodes\nare not powered off. Exits with 1 if the power operation fails on any other \
              node.\n\nEXAMPLES\n  gnt-cluster epo --all\n  gnt-cluster epo --on --all\n  gnt-cluster epo --groups rack2"
     )]
     Epo(epo::EpoArgs),
-    /// Shuts all guests down without migrating any, until their nodes are booted again
+    /// Shut down all guests, without migration, until their nodes are booted again
     #[command(after_help = shutdown::HELP)]
     Shutdown(shutdown::ShutdownArgs),
-    /// Ends the cluster; it must have no instances and no other nodes
+    /// Destroy the cluster; it must have no instances and no other nodes
     Destroy(DestroyArgs),
 }
 
@@ -152,7 +152,7 @@ pub(crate) struct NoArgs {
 
 #[derive(Args)]
 pub(crate) struct GroupArgs {
-    /// Only those of this group's instances
+    /// Only the disks of this group's instances
     #[arg(short = 'g', long, value_name = "GROUP")]
     node_group: Option<String>,
     #[arg(hide = true)]
@@ -170,58 +170,58 @@ pub(crate) struct JsonArgs {
 
 #[derive(Args)]
 pub(crate) struct InitArgs {
-    /// Name of the cluster; it is resolved to the cluster's address
+    /// Name of the cluster; it must resolve to the master IP
     #[arg(value_name = "CLUSTER")]
     args: Vec<String>,
-    /// Interface that carries the cluster's address. Example: --master-netdev=br0
+    /// Network interface for the master IP. Example: --master-netdev=br0
     #[arg(long, value_name = "INTERFACE")]
     master_netdev: Option<String>,
-    /// Prefix length of the cluster's address, 0 to 32. Example: --master-netmask=24
+    /// Prefix length of the master IP, 0 to 32. Example: --master-netmask=24
     #[arg(long, value_name = "LENGTH", value_parser = clap::value_parser!(u8).range(0..=32))]
     master_netmask: Option<u8>,
-    /// Address of this node on the network for replication
+    /// This node's IP address on the replication network
     #[arg(short, long, value_name = "ADDRESS")]
     secondary_ip: Option<Ipv4Addr>,
-    /// First three octets of the instances' hardware addresses. Example: -m aa:00:00
+    /// MAC address prefix (three octets) for instances. Example: -m aa:00:00
     #[arg(short, long, value_name = "OCTETS")]
     mac_prefix: Option<String>,
-    /// User ids for guests with security_model=pool. Example: --uid-pool=4000-4019,5000
+    /// User IDs for guests with security_model=pool. Example: --uid-pool=4000-4019,5000
     #[arg(long, value_name = "RANGES")]
     uid_pool: Option<model::UidPool>,
-    /// Hypervisors that may be used, the usual one first. Example: --enabled-hypervisors=kvm,fake
+    /// Enabled hypervisors, the default one first. Example: --enabled-hypervisors=kvm,fake
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     enabled_hypervisors: Option<Vec<String>>,
-    /// Disk templates that may be used, the usual one first. Example: --enabled-disk-templates=drbd,file
+    /// Enabled disk templates, the default one first. Example: --enabled-disk-templates=drbd,file
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     enabled_disk_templates: Option<Vec<String>>,
-    /// Parameters of a hypervisor. Example: -H kvm:kernel_path=/boot/vmlinuz,root_path=/dev/vda
+    /// Default hypervisor parameters. Example: -H kvm:kernel_path=/boot/vmlinuz,root_path=/dev/vda
     #[arg(short = 'H', long, value_name = "NAME:PARAMETERS", value_parser = parameters::named)]
     hypervisor_parameters: Vec<Named>,
-    /// Usual size of instances, memory in MiB. Example: -B memory=256,vcpus=1
+    /// Default backend parameters, such as memory (MiB) and vCPUs. Example: -B memory=256,vcpus=1
     #[arg(short = 'B', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     backend_parameters: Vec<Settings>,
-    /// Usual parameters of network interfaces. Example: -N link=br0
+    /// Default NIC parameters. Example: -N link=br0
     #[arg(short = 'N', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     nic_parameters: Vec<Settings>,
     /// Parameters of a disk template. Example: -D drbd:sparse=yes
     #[arg(short = 'D', long, value_name = "TEMPLATE:PARAMETERS", value_parser = parameters::named)]
     disk_parameters: Vec<Named>,
-    /// Folder for disks of the template file
+    /// Directory for disks of the file template
     #[arg(long, value_name = "DIRECTORY")]
     file_storage_dir: Option<String>,
-    /// Folder for disks of the template sharedfile: the same on all nodes, by NFS or a cluster file system
+    /// Directory for disks of the sharedfile template; shared by all nodes over NFS or a cluster file system
     #[arg(long, value_name = "DIRECTORY")]
     shared_file_storage_dir: Option<String>,
-    /// LVM volume group, which every node has to have, for disks of the template plain and replicas of mirrored ones.
-    /// Without it disks are files. Example: --vg-name=xenvg
+    /// LVM volume group for plain disks and for replicas of mirrored disks; must exist on every node. Without it, disks
+    /// are files. Example: --vg-name=xenvg
     #[arg(long, value_name = "NAME")]
     vg_name: Option<String>,
-    /// How many nodes are master candidates at the most
+    /// Maximum number of master candidates
     #[arg(short = 'C', long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     candidate_pool_size: Option<u32>,
-    /// How long a node's lease lasts, in milliseconds (500 to 60000; 1300 unless given). A node that has lost the others
-    /// stops its guests after it, and they are started elsewhere a little later: a longer lease rides out longer
-    /// disturbances of the network, and makes every takeover slower by as much. Example: --lease=3000
+    /// Node lease duration in milliseconds, 500 to 60000 (default: 1300). An isolated node stops its guests when its
+    /// lease expires, and they are then started elsewhere. A longer lease tolerates longer network outages but delays
+    /// every takeover by the same amount. Example: --lease=3000
     #[arg(long, value_name = "MILLISECONDS", value_parser = clap::value_parser!(u32).range(500..=60_000))]
     lease: Option<u32>,
     #[command(flatten)]
@@ -236,7 +236,7 @@ pub(crate) struct InitArgs {
 
 #[derive(Args)]
 pub(crate) struct VerifyArgs {
-    /// Don't look whether the memory would do if a node were lost
+    /// Skip the N+1 memory check
     #[arg(long)]
     no_nplus1_mem: bool,
     #[command(flatten)]
@@ -252,10 +252,11 @@ pub(crate) struct VerifyArgs {
 
 #[derive(Args)]
 pub(crate) struct MasterFailoverArgs {
-    /// Go on without the others, which have to be off: for when the master is gone and no majority of the voting nodes is left
+    /// Force this node to become master without a quorum; all other nodes must be powered off
     #[arg(long)]
     no_voting: bool,
-    /// Names of the nodes that are off: all others. For scripts; on a terminal they are asked for. Example: --off=node02
+    /// Confirm that these nodes, which must be all the others, are off; prompted for on a terminal. Example:
+    /// --off=node02
     #[arg(long, value_name = "NODES", value_delimiter = ',', requires = "no_voting")]
     off: Option<Vec<String>>,
     /// Answer yes to every question
@@ -278,10 +279,10 @@ pub(crate) struct RedistArgs {
 
 #[derive(Args)]
 pub(crate) struct RenameArgs {
-    /// The new name; it is resolved to the cluster's new address
+    /// The new name; it must resolve to the new master IP
     #[arg(value_name = "CLUSTER")]
     args: Vec<String>,
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]
@@ -290,7 +291,7 @@ pub(crate) struct RenameArgs {
 
 #[derive(Args)]
 pub(crate) struct DestroyArgs {
-    /// Really do it
+    /// Confirm the destruction
     #[arg(long, alias = "ya-rly")]
     yes_do_it: bool,
     #[arg(hide = true)]
@@ -338,7 +339,7 @@ impl Command {
             Command::Getmaster(args) => getmaster(session, args).await,
             Command::MasterPing(args) => {
                 usage::none("master-ping", &args.args)?;
-                // A node that is cut off goes on believing in its master, so that is asked, too.
+                // A partitioned node may still believe that it has a master, so query the master too.
                 let answers = status(session).await?.has_master
                     && session.client.call::<serde_json::Value>(&Request::ClusterSettings).await.is_ok();
                 Ok(u8::from(!answers))
@@ -348,7 +349,7 @@ impl Command {
                 if args.no_voting {
                     return recovery::without_voting(session, args.off, args.yes_do_it).await;
                 }
-                // Nothing is asked: moving the role of a living master loses nothing.
+                // No confirmation is needed: moving the role from a live master loses nothing.
                 session.client.call::<()>(&Request::MasterFailover).await?;
                 Ok(0)
             }
@@ -456,7 +457,7 @@ async fn getmaster(session: &mut Session, args: JsonArgs) -> Result<u8, Error> {
     Ok(0)
 }
 
-/// Versions of this binary; needs no daemon.
+/// Prints the versions of this binary. Needs no daemon.
 fn version(session: &mut Session, args: JsonArgs) -> Result<u8, Error> {
     usage::none("version", &args.args)?;
     let software = env!("CARGO_PKG_VERSION");
@@ -510,7 +511,7 @@ async fn verify_json(session: &mut Session, jobs: &[JobId]) -> Result<u8, Error>
     Ok(u8::from(!sound))
 }
 
-/// A verification's result is whether nothing was found.
+/// Returns whether all verification results are clean.
 fn all_true(results: &[Value]) -> bool {
     results.iter().all(|result| *result == Value::Bool(true))
 }

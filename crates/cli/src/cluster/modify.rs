@@ -21,16 +21,16 @@ pub(crate) struct ModifyArgs {
     /// Parameters of a disk template. Example: -D drbd:verify-interval=14
     #[arg(short = 'D', long, value_name = "TEMPLATE:PARAMETERS", value_parser = parameters::named)]
     disk_parameters: Vec<Named>,
-    /// Parameters of a hypervisor. Example: -H kvm:kernel_path=/boot/vmlinuz
+    /// Default hypervisor parameters. Example: -H kvm:kernel_path=/boot/vmlinuz
     #[arg(short = 'H', long, value_name = "NAME:PARAMETERS", value_parser = parameters::named)]
     hypervisor_parameters: Vec<Named>,
-    /// Usual size of instances. Example: -B memory=256,vcpus=1
+    /// Default backend parameters, such as memory and vCPUs. Example: -B memory=256,vcpus=1
     #[arg(short = 'B', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     backend_parameters: Vec<Settings>,
-    /// Usual parameters of network interfaces. Example: -N link=br1
+    /// Default NIC parameters. Example: -N link=br1
     #[arg(short = 'N', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     nic_parameters: Vec<Settings>,
-    /// Disk templates that may be used, the usual one first. Example: --enabled-disk-templates=drbd,file
+    /// Enabled disk templates, the default one first. Example: --enabled-disk-templates=drbd,file
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     enabled_disk_templates: Option<Vec<String>>,
     #[command(flatten)]

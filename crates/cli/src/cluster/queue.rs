@@ -1,4 +1,4 @@
-//! `gnt-cluster queue` and `watcher`: what is held up, and for how long.
+//! `gnt-cluster queue` and `gnt-cluster watcher`.
 
 use clap::Args;
 use protocol::Opcode;
@@ -14,20 +14,20 @@ use crate::{follow, listing, usage};
 
 #[derive(Args)]
 pub(crate) struct QueueArgs {
-    /// drain: take no new jobs; undrain: take them again; info: which of the two is so
+    /// drain: reject new jobs; undrain: accept them again; info: show the current state
     #[arg(value_name = "drain|undrain|info")]
     args: Vec<String>,
 }
 
 #[derive(Args)]
 pub(crate) struct WatcherArgs {
-    /// pause DURATION: leave instances alone that end although they should run; continue: see to them again; info: which of the
-    /// two is so. A duration is seconds, or has a unit: 30m, 12h, 2d
+    /// pause DURATION: don't restart crashed instances; continue: restart them again; info: show the current state. A
+    /// duration is seconds, or has a unit: 30m, 12h, 2d
     #[arg(value_name = "pause DURATION|continue|info")]
     args: Vec<String>,
 }
 
-/// A fact about the cluster.
+/// Queries one field of the cluster.
 async fn fact(session: &Session, field: &str) -> Result<Value, Error> {
     let table = listing::query(session, Resource::Cluster, vec![field.to_owned()], None).await?;
     Ok(table.data.into_iter().flatten().next().map_or(Value::Null, |cell| cell.1))

@@ -1,4 +1,4 @@
-//! `gnt-cluster command` and `copyfile`: on all nodes at once, over the channel between nodes.
+//! `gnt-cluster command` and `copyfile`, over node RPC.
 
 use clap::Args;
 use protocol::Opcode;
@@ -13,19 +13,19 @@ use crate::{follow, usage};
 
 #[derive(Args)]
 pub(crate) struct CommandArgs {
-    /// The command; all words are put together and given to a shell
+    /// The command; its words are joined and passed to a shell
     #[arg(value_name = "COMMAND", trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<String>,
-    /// Only on this node; may be given several times
+    /// Only on this node; may be repeated
     #[arg(short, long, value_name = "NODE")]
     node: Vec<String>,
     /// Only on the nodes of this group
     #[arg(short = 'g', long, value_name = "GROUP")]
     node_group: Option<String>,
-    /// Put the node's name before each line
+    /// Prefix each line with the node's name
     #[arg(short = 'M', long)]
     show_machine_names: bool,
-    /// Only show nodes where it failed
+    /// Only show the nodes on which it failed
     #[arg(long)]
     failure_only: bool,
     #[command(flatten)]
@@ -34,10 +34,10 @@ pub(crate) struct CommandArgs {
 
 #[derive(Args)]
 pub(crate) struct CopyArgs {
-    /// The file, on this node; it gets the same place on the others
+    /// File on this node; it is copied to the same path on the others
     #[arg(value_name = "FILE")]
     args: Vec<String>,
-    /// Only to this node; may be given several times
+    /// Only to this node; may be repeated
     #[arg(short, long, value_name = "NODE")]
     node: Vec<String>,
     /// Only to the nodes of this group
@@ -47,7 +47,7 @@ pub(crate) struct CopyArgs {
     job: JobOptions,
 }
 
-/// Between the outputs of two nodes, as in Ganeti.
+/// Separator between the outputs of two nodes, as in Ganeti.
 pub(crate) const LINE: &str = "------------------------------------------------";
 
 pub(super) async fn command(session: &mut Session, args: CommandArgs) -> Result<u8, Error> {
@@ -75,7 +75,7 @@ pub(super) async fn command(session: &mut Session, args: CommandArgs) -> Result<
             None => session.say("\nthe node did not answer")?,
         }
     }
-    // Ganeti ends with success here; a script can't see from that whether it was done everywhere.
+    // Ganeti exits with 0 here, which hides failures from scripts.
     Ok(u8::from(failed))
 }
 

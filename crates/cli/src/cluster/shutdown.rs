@@ -20,7 +20,7 @@ EXAMPLES
 pub(crate) struct ShutdownArgs {
     #[arg(hide = true)]
     args: Vec<String>,
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]

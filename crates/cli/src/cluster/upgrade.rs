@@ -24,7 +24,7 @@ EXAMPLES
 
 #[derive(Args)]
 pub(crate) struct UpgradeArgs {
-    /// status: show each node's version, and what is left to do; finish: raise the feature level
+    /// status: show each node's version and the remaining steps; finish: raise the feature level
     #[arg(value_name = "status|finish")]
     args: Vec<String>,
     /// Print JSON
@@ -37,7 +37,7 @@ pub(super) async fn run(session: &mut Session, args: UpgradeArgs) -> Result<u8, 
     if !["status", "finish"].contains(&word.as_str()) {
         return Err(Error::message(format!("Command '{word}' is not valid; there are status and finish")));
     }
-    // The local daemon answers this by itself; a master that is not upgraded yet would not understand 'finish'.
+    // The local daemon answers this itself; a master that has not been upgraded would not understand 'finish'.
     let status: UpgradeStatus = session.client.call(&Request::UpgradeStatus).await?;
     match (word.as_str(), args.json) {
         ("status", true) => session.json(&json!(status))?,

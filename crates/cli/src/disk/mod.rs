@@ -1,4 +1,4 @@
-//! `cardume disk`: mirrored disks. What `/proc/drbd` showed, for the whole cluster at once.
+//! `cardume disk`: mirrored disks. Its status output is a cluster-wide `/proc/drbd`.
 
 mod orphans;
 mod picture;
@@ -21,25 +21,25 @@ pub(crate) struct Tool {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Shows how mirrored disks are: who serves them, which replicas are in sync, what a resync still has to copy
+    /// Show the status of mirrored disks: primary, in-sync replicas and resync progress
     #[command(after_help = status::HELP)]
     Status(status::StatusArgs),
-    /// Gives the disks of an instance one more replica, on another node: up to three in all
+    /// Add a replica of an instance's disks on another node, up to three in total
     #[command(
         after_help = "The instance may run or be stopped; the command returns when the new replicas are in sync.\nThe instance \
              can then migrate or fail over to that node.\n\nEXAMPLES\n  cardume disk add-replica vm1 node03"
     )]
     AddReplica(replica::AddArgs),
-    /// Takes the replicas of one secondary node away
+    /// Remove the replicas on one secondary node
     #[command(
         after_help = "The primary node's replicas and the last in-sync replica cannot be removed.\n\nEXAMPLES\n  cardume disk \
              remove-replica vm1 node03"
     )]
     RemoveReplica(replica::RemoveArgs),
-    /// Deletes the replicas on a node that belong to no instance
+    /// Delete the replicas on a node that belong to no instance
     #[command(after_help = orphans::HELP)]
     RemoveOrphans(orphans::RemoveArgs),
-    /// Compares the replicas of an instance's disks as a whole
+    /// Compare the replicas of an instance's disks
     #[command(
         after_help = "The instance may keep running; guest I/O takes priority. Exits with 1 if the replicas differed, even if \
              they were\nrepaired. Active disks are also verified automatically every 30 days; change that \

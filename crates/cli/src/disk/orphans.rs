@@ -20,7 +20,7 @@ pub(crate) struct RemoveArgs {
     /// Name of the node
     #[arg(value_name = "NODE")]
     args: Vec<String>,
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
     /// Print the deleted replicas as JSON

@@ -1,4 +1,4 @@
-//! A mirrored disk as text.
+//! Renders the status of a mirrored disk as text.
 
 use std::fmt::Write as _;
 
@@ -9,9 +9,9 @@ use protocol::format::ctime;
 
 use crate::session::Session;
 
-/// Characters of a progress bar, its arrow included (DRBD's).
+/// Width of a progress bar including its arrow, as in DRBD.
 const BAR: u64 = 20;
-/// What is said of a replica whose node says nothing.
+/// Role and state shown for a replica without a report.
 const UNKNOWN: (&str, &str) = ("Unknown", "DUnknown");
 
 /// Whether colours are used.
@@ -19,11 +19,11 @@ const UNKNOWN: (&str, &str) = ("Unknown", "DUnknown");
 pub(super) enum Paint {
     /// Plain text.
     Plain,
-    /// A terminal's colours.
+    /// ANSI colours.
     Colours,
 }
 
-/// How a word is meant.
+/// The highlighting of a word.
 #[derive(Clone, Copy)]
 enum Mood {
     Good,
@@ -33,7 +33,7 @@ enum Mood {
 }
 
 impl Paint {
-    /// Colours on a terminal, unless its user does not want any (`NO_COLOR`).
+    /// Uses colours on a terminal, unless `NO_COLOR` is set.
     pub fn of(session: &Session) -> Self {
         let unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         if session.screen && !unwanted { Paint::Colours } else { Paint::Plain }
@@ -52,7 +52,7 @@ impl Paint {
         }
     }
 
-    /// The state of a replica's data.
+    /// Colours a replica's disk state.
     fn state(self, state: &str) -> String {
         let mood = match state {
             "UpToDate" => Mood::Good,
@@ -63,7 +63,7 @@ impl Paint {
     }
 }
 
-/// What one disk looks like: lines with their ends.
+/// Renders one disk as complete lines.
 pub(super) fn picture(disk: &DiskReport, paint: Paint, zone: &TimeZone) -> String {
     let mut text = header(disk, paint);
     text.push('\n');
@@ -74,7 +74,7 @@ pub(super) fn picture(disk: &DiskReport, paint: Paint, zone: &TimeZone) -> Strin
         .filter(|node| disk.in_sync.iter().any(|it| it == node));
     let members: Vec<&str> = members.collect();
     let in_sync = if members.is_empty() { "none".to_owned() } else { members.join(", ") };
-    // Writing to a string doesn't fail.
+    // Writing to a string cannot fail.
     let _ = writeln!(text, "  epoch {}  version {}  mode {}  in sync: {in_sync}", disk.epoch, disk.version, disk.mode);
     if let Some(Comparison { at, differing }) = disk.compared {
         let found = match differing {
@@ -116,7 +116,7 @@ fn header(disk: &DiskReport, paint: Paint) -> String {
             "SyncTarget" => "<==",
             _ => "-/-",
         };
-        // The one that serves the disk knows best what the other lacks; the other knows best what it is.
+        // The primary is the authority on a peer's disk state; the peer is the authority on its own role.
         let (role, state) = match (&other.report, peer) {
             (Some(report), Some(peer)) if disk.primary.is_some() => (report.role.as_str(), peer.state.as_str()),
             (None, Some(peer)) => (peer.role.as_str(), peer.state.as_str()),
@@ -142,18 +142,18 @@ fn header(disk: &DiskReport, paint: Paint) -> String {
     text
 }
 
-/// Role and state of a replica, as its node says.
+/// Returns a replica's role and state as reported by its own node.
 fn own(replica: &NodeReplica) -> (&str, &str) {
     replica.report.as_ref().map_or(UNKNOWN, |report| (report.role.as_str(), report.state.as_str()))
 }
 
-/// The replica of a node, as another one sees it.
+/// Returns `report`'s view of the replica on `node`.
 fn seen<'a>(report: &'a ReplicaReport, node: &str) -> Option<&'a PeerReport> {
     report.peers.iter().find(|peer| peer.node == node)
 }
 
-/// What a node says of its replica, as a line of `/proc/drbd`. Of more than two replicas, the primary's line has all others
-/// in the order of the lines; a secondary's has the primary alone, because secondaries tell each other nothing.
+/// Formats a replica's report as a line of `/proc/drbd`. With more than two replicas, the primary's line lists all
+/// peers in line order; a secondary's lists only the primary, because secondaries do not talk to each other.
 fn drbd(disk: &DiskReport, node: &str, report: &ReplicaReport) -> String {
     let shown = |other: &str| disk.primary.as_deref().is_none_or(|primary| primary == node || primary == other);
     let others = disk.replicas.iter().filter(|other| shown(&other.node));
@@ -179,7 +179,7 @@ fn drbd(disk: &DiskReport, node: &str, report: &ReplicaReport) -> String {
     )
 }
 
-/// What is under way, and what is wrong.
+/// Appends the progress of resyncs and verifications, and any problems.
 fn details(text: &mut String, node: &str, report: &ReplicaReport, paint: Paint) {
     for peer in &report.peers {
         if let Some(resync) = &peer.resync {
@@ -214,10 +214,11 @@ fn details(text: &mut String, node: &str, report: &ReplicaReport, paint: Paint) 
     }
 }
 
-/// `[=======>............] sync'ed: 41.2% (44032/65536)K`: what is left, of all that has to be done, in bytes.
+/// Formats a progress bar such as `[=======>............] sync'ed: 41.2% (44032/65536)K`, with the remaining and total
+/// amounts.
 fn bar(what: &str, done: u64, total: u64) -> String {
     let done = done.min(total);
-    // In tenths of a percent, rounded down: 100.0% is said only when nothing is left.
+    // Tenths of a percent, rounded down, so that 100.0% appears only at completion.
     let tenths = (u128::from(done) * 1000).checked_div(u128::from(total)).unwrap_or(1000);
     let filled = usize::try_from(u128::from(done) * u128::from(BAR) / u128::from(total.max(1))).unwrap_or_default();
     let bar: String = (0..usize::try_from(BAR).unwrap_or_default())
@@ -239,7 +240,7 @@ fn pace(resync: &ResyncReport) -> String {
     format!("finish: {finish} speed: {} K/sec", thousands(kib(resync.rate)))
 }
 
-/// Bytes as KiB; a rest counts as one.
+/// Converts bytes to KiB, rounding up.
 fn kib(bytes: u64) -> u64 {
     bytes.div_ceil(1024)
 }

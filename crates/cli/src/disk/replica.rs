@@ -11,7 +11,7 @@ use crate::{confirm, follow, usage};
 
 #[derive(Args)]
 pub(crate) struct AddArgs {
-    /// Name of the instance, and of the node that gets a replica of each of its disks
+    /// Name of the instance, and the node that gets a replica of each disk
     #[arg(value_names = ["INSTANCE", "NODE"], num_args = 0..)]
     args: Vec<String>,
     #[command(flatten)]
@@ -20,10 +20,10 @@ pub(crate) struct AddArgs {
 
 #[derive(Args)]
 pub(crate) struct RemoveArgs {
-    /// Name of the instance, and of the secondary node whose replicas go
+    /// Name of the instance, and the secondary node whose replicas are removed
     #[arg(value_names = ["INSTANCE", "NODE"], num_args = 0..)]
     args: Vec<String>,
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]

@@ -40,7 +40,7 @@ EXAMPLES
   cardume disk status --watch vm1 vm2
   cardume disk status --json vm1";
 
-/// To the top left corner, where the picture is drawn over the one before.
+/// Moves the cursor to the top left corner, to draw over the previous frame.
 const HOME: &str = "\x1b[H";
 /// Clears the rest of the line, and what is below the last one.
 const CLEAR_LINE: &str = "\x1b[K";
@@ -53,10 +53,10 @@ pub(crate) struct StatusArgs {
     /// Only the disks of these instances
     #[arg(value_name = "INSTANCE")]
     names: Vec<String>,
-    /// Show it again and again, until interrupted (Ctrl-C)
+    /// Refresh the display until interrupted (Ctrl-C)
     #[arg(short, long, conflicts_with = "json")]
     watch: bool,
-    /// Seconds between two pictures of --watch
+    /// Refresh interval for --watch
     #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = interval, requires = "watch")]
     interval: Duration,
     /// Print JSON
@@ -85,8 +85,8 @@ impl StatusArgs {
         Ok(0)
     }
 
-    /// Shows it until something ends the command: a signal, or a daemon that refuses for good. A daemon that restarts, or
-    /// a cluster that has no master just now, is shown as such.
+    /// Refreshes the display until a signal or a permanent error. Transient errors, such as a daemon restart or a
+    /// missing master, are displayed instead.
     async fn watch(&self, session: &mut Session) -> Result<u8, Error> {
         let (zone, paint) = (session.zone(), Paint::of(session));
         if session.screen {
@@ -114,7 +114,7 @@ impl StatusArgs {
     }
 }
 
-/// What all disks look like, with an empty line between two.
+/// Renders all disks, separated by empty lines.
 fn whole(disks: &[DiskReport], paint: Paint, zone: &TimeZone) -> String {
     if disks.is_empty() {
         return "There are no mirrored disks.\n".to_owned();
@@ -122,7 +122,7 @@ fn whole(disks: &[DiskReport], paint: Paint, zone: &TimeZone) -> String {
     disks.iter().map(|disk| picture(disk, paint, zone)).collect::<Vec<_>>().join("\n")
 }
 
-/// How these instances' disks are; without names, how all mirrored disks are.
+/// Fetches the disk reports of the named instances, or of all if `names` is empty.
 pub(super) async fn reports(session: &Session, names: &[String]) -> Result<Vec<DiskReport>, CallError> {
     session.client.call(&Request::Disks { names: names.to_vec() }).await
 }

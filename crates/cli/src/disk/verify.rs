@@ -14,7 +14,7 @@ use crate::options::JobOptions;
 use crate::session::Session;
 use crate::{follow, usage};
 
-/// Most differing ranges that are named.
+/// Maximum number of differing ranges that are listed.
 const NAMED: usize = 8;
 
 #[derive(Args)]
@@ -22,10 +22,10 @@ pub(crate) struct VerifyArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// Copy what differs from the primary node's replicas to the others. Only while the disks are in use
+    /// Overwrite differing ranges from the primary node's replicas; requires active disks
     #[arg(long)]
     repair: bool,
-    /// With --repair: copy from the replicas on this node instead, also to the primary node
+    /// With --repair: use this node's replicas as the source instead, also overwriting the primary's
     #[arg(long, value_name = "NODE")]
     from: Option<String>,
     #[command(flatten)]
@@ -75,7 +75,7 @@ impl VerifyArgs {
     }
 }
 
-/// Says where the replicas of a disk differ.
+/// Describes where the replicas of a disk differ.
 fn difference(instance: &str, disk: &DiskComparison) -> String {
     let range = |(offset, len): &(u64, u64)| format!("{len} at {offset}");
     let mut named: Vec<String> = disk.differing.iter().take(NAMED).map(range).collect();
@@ -87,7 +87,7 @@ fn difference(instance: &str, disk: &DiskComparison) -> String {
     format!("{instance} disk/{}: {nodes} {differ} in these bytes: {}", disk.index, named.join(", "))
 }
 
-/// Says which mirrored disks have lost a replica, and what to do about each. Exit code 1 if there is one.
+/// Lists the degraded mirrored disks and how to fix each. Exits with 1 if there are any.
 pub(crate) async fn all(session: &mut Session, group: Option<String>) -> Result<u8, Error> {
     let mut disks = reports(session, &[]).await?;
     if let Some(group) = group {

@@ -1,10 +1,10 @@
-//! What is said of each of them.
+//! The handling of each unimplemented Ganeti option, with its explanation.
 
-/// What becomes of some options.
+/// The handling of a group of options.
 pub(crate) struct Answer {
-    /// Their long names; `SUBCOMMAND:NAME` is that of one subcommand alone.
+    /// Their long names; `SUBCOMMAND:NAME` applies to one subcommand only.
     pub options: &'static str,
-    /// They are accepted, and change nothing.
+    /// Whether they are accepted, without effect, rather than refused.
     pub is_taken: bool,
     pub why: &'static str,
 }

@@ -1,5 +1,6 @@
-//! Options of Ganeti that are not ours. None is passed over in silence that would have changed something: each asks for what is so
-//! anyway and is taken, so that scripts go on working, or is refused with the reason.
+//! Ganeti options that Cardume does not implement. None is silently ignored if it would change something: an option
+//! that requests the existing behaviour is accepted, so that scripts keep working, and any other is refused with the
+//! reason.
 
 mod answers;
 #[cfg(test)]
@@ -9,12 +10,12 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 
 pub(crate) use answers::{ANSWERS, Answer};
 
-/// Ganeti 3.0's subcommands, one a line: tool, name, options. `=` follows one that takes a value.
+/// Ganeti 3.0's subcommands, one per line: tool, name, options. An option that takes a value ends in `=`.
 pub(crate) const GANETI: &str = include_str!("ganeti.txt");
-/// What every one of them takes.
+/// Options that every Ganeti subcommand takes.
 const EVERYWHERE: [&str; 2] = ["-d/--debug", "--reason="];
 
-/// Ganeti's options for a subcommand that `ours` lacks, hidden from its help. Each has its long name as its id.
+/// Returns Ganeti's options for a subcommand that `ours` lacks, as hidden arguments whose IDs are their long names.
 pub(crate) fn lacking(tool: &str, ours: &Command) -> Vec<Arg> {
     let mut lines = GANETI.lines().map(|line| line.split(' '));
     let theirs = lines.find(|words| words.clone().take(2).eq([tool, ours.get_name()]));
@@ -39,13 +40,13 @@ pub(crate) fn lacking(tool: &str, ours: &Command) -> Vec<Arg> {
     theirs.into_iter().flat_map(|words| words.skip(2).chain(EVERYWHERE)).filter_map(option).collect()
 }
 
-/// The first of [`ANSWERS`] that is about an option of a subcommand.
+/// Returns the first entry of [`ANSWERS`] that covers an option of a subcommand.
 pub(crate) fn answer(subcommand: &str, option: &str) -> Option<&'static Answer> {
     let names = |word: &str| word == option || word.split_once(':') == Some((subcommand, option));
     ANSWERS.iter().find(|answer| answer.options.split_whitespace().any(names))
 }
 
-/// Why a command line can't be obeyed, if it has one of these options that is not taken.
+/// Returns the error for the first refused option on a command line, if any.
 pub(crate) fn refusal(options: &[Arg], subcommand: &str, typed: &ArgMatches) -> Option<String> {
     let names = options.iter().map(|option| option.get_id().as_str());
     let mut given = names.filter(|name| typed.value_source(name) == Some(clap::parser::ValueSource::CommandLine));

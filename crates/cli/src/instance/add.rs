@@ -26,42 +26,41 @@ pub(crate) struct AddArgs {
     /// Name of the new instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// How its disks are stored; the cluster's usual template unless given
+    /// Disk template (default: the cluster's)
     #[arg(short = 't', long, value_name = "TEMPLATE", value_parser = template())]
     disk_template: Option<String>,
-    /// A disk: its index, its size and more; may be given several times. Parameters: size (512m, 4g, 1.5t; a number
-    /// alone is MiB), mode (rw or ro), name. Example: --disk 0:size=4g
+    /// A disk, by index; may be repeated. Parameters: size (512m, 4g, 1.5t; a plain number is MiB), mode (rw or ro),
+    /// name. Example: --disk 0:size=4g
     #[arg(long, value_name = "INDEX:PARAMETERS", value_parser = parameters::named)]
     disk: Vec<Named>,
-    /// Size of its only disk; short for --disk 0:size=SIZE. Example: -s 4g
+    /// Size of a single disk; short for --disk 0:size=SIZE. Example: -s 4g
     #[arg(short = 's', long, value_name = "SIZE", value_parser = size, conflicts_with = "disk")]
     os_size: Option<u64>,
-    /// A network interface; may be given several times. Parameters: mac (auto, or a hardware address), ip, mode, link (a
-    /// bridge), vlan, name. Without it there is one, as the cluster's parameters say. Example: --net 0:ip=10.0.0.10,mac=auto
+    /// A NIC, by index; may be repeated (default: one NIC with the cluster's settings). Parameters: mac (auto or a MAC
+    /// address), ip, mode, link (a bridge), vlan, name. Example: --net 0:ip=10.0.0.10,mac=auto
     #[arg(long, value_name = "INDEX:PARAMETERS", value_parser = parameters::named)]
     net: Vec<Named>,
-    /// No network interfaces
+    /// Create no NICs
     #[arg(long, conflicts_with = "net")]
     no_nics: bool,
-    /// Parameters for the operating system's scripts. Example: -O filesystem=ext4
+    /// Parameters for the OS scripts. Example: -O filesystem=ext4
     #[arg(short = 'O', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     os_parameters: Vec<Settings>,
     #[command(flatten)]
     hidden: parameters::HiddenParameters,
-    /// Node to put it on, and after a colon the node for the second replica of its disks; the cluster chooses unless given.
-    /// Example: -n node01:node02
+    /// Primary node and, after a colon, secondary node (default: chosen automatically). Example: -n node01:node02
     #[arg(short, long, value_name = "NODE[:NODE]")]
     node: Option<String>,
-    /// Have the cluster choose the nodes, as it does without -n; the name does not matter
+    /// Choose the nodes automatically, as without -n; the allocator name is ignored
     #[arg(short = 'I', long, value_name = "NAME", conflicts_with = "node")]
     iallocator: Option<String>,
-    /// Memory (MiB, or with a unit) and virtual CPUs. Example: -B memory=256,vcpus=2
+    /// Backend parameters, such as memory (MiB, or with a unit) and vCPUs. Example: -B memory=256,vcpus=2
     #[arg(short = 'B', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     backend_parameters: Vec<Settings>,
     /// Hypervisor and its parameters. Example: -H kvm:kernel_path=/boot/vmlinuz,root_path=/dev/vda
     #[arg(short = 'H', long, value_name = "NAME[:PARAMETERS]", value_parser = parameters::named)]
     hypervisor_parameters: Option<Named>,
-    /// Tags, with commas between them. Example: --tags=web,prod
+    /// Comma-separated tags. Example: --tags=web,prod
     #[arg(long, value_name = "TAGS", value_delimiter = ',')]
     tags: Vec<String>,
     #[command(flatten)]
@@ -78,7 +77,7 @@ impl AddArgs {
         Ok(0)
     }
 
-    /// Makes it from an export instead.
+    /// Creates the instance from an export.
     pub(crate) async fn import(
         mut self,
         session: &mut Session,
@@ -92,7 +91,7 @@ impl AddArgs {
             ));
         }
         let job = std::mem::take(&mut self.job);
-        // What is not given is as it was.
+        // Without --net, keep the export's NICs.
         let as_it_was = self.net.is_empty();
         let mut op = self.create(true)?;
         if as_it_was {
@@ -103,12 +102,12 @@ impl AddArgs {
         Ok(0)
     }
 
-    /// The opcode that is meant.
+    /// Builds the opcode.
     fn opcode(self) -> Result<Opcode, Error> {
         self.create(false).map(|create| Opcode::InstanceCreate(Box::new(create)))
     }
 
-    /// The instance that is meant. Without disks only if `imported`: it has those of the export then.
+    /// Builds the creation parameters. Disks may be omitted only if `imported`, which takes them from the export.
     fn create(self, imported: bool) -> Result<InstanceCreate, Error> {
         let [instance_name] = usage::exactly("add", self.args)?;
         let disk_template = disk_template(self.disk_template.as_deref())?;

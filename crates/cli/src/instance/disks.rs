@@ -17,17 +17,18 @@ pub(crate) struct ReplaceArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// Make the replicas on its present secondary node anew
+    /// Recreate the replicas on the current secondary node
     #[arg(short = 's', long)]
     on_secondary: bool,
-    /// Make the replicas on its primary node anew. The instance goes to its secondary node meanwhile, live if it runs
+    /// Recreate the replicas on the primary node. The instance moves to its secondary node meanwhile, live if it is
+    /// running
     #[arg(short = 'p', long)]
     on_primary: bool,
-    /// Make those on its secondary node anew if they can't be used. One that only lacks writes gets them by itself
+    /// Recreate the secondary's replicas if they have failed. Replicas that are merely out of sync catch up by
+    /// themselves
     #[arg(short = 'a', long)]
     auto: bool,
-    /// Let the cluster choose the new secondary node: the one with most space. There are no allocator programs, so any name
-    /// will do
+    /// Choose the node with the most free space as the new secondary; the allocator name is ignored
     #[arg(short = 'I', long, value_name = "NAME")]
     iallocator: Option<String>,
     #[command(flatten)]
@@ -38,7 +39,7 @@ pub(crate) struct ReplaceArgs {
 
 #[derive(Args)]
 pub(crate) struct GrowArgs {
-    /// Name of the instance, index of the disk (from 0), and by how much it grows (512m, 4g; a number alone is MiB)
+    /// Name of the instance, disk index (from 0), and the amount to add (512m, 4g; a plain number is MiB)
     #[arg(value_names = ["INSTANCE", "DISK", "AMOUNT"], num_args = 0..)]
     args: Vec<String>,
     #[command(flatten)]

@@ -30,47 +30,47 @@ pub(crate) struct Tool {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Makes an instance: its disks, its operating system, and starts it
+    /// Create an instance, install its operating system and start it
     #[command(after_help = add::EXAMPLES)]
     Add(Box<add::AddArgs>),
-    /// Lists the instances and their status
+    /// List the instances and their status
     #[command(
         after_help = "EXAMPLES\n  gnt-instance list\n  gnt-instance list -o name,status,ip --no-headers --separator=:\n  \
         gnt-instance list -o +disk_template,be/vcpus vm1 vm2"
     )]
     List(ListArgs),
-    /// Lists the columns that 'list' can show
+    /// List the fields that 'list' can show
     ListFields(ListFieldsArgs),
-    /// Shows everything about instances
+    /// Show details of instances
     #[command(visible_alias = "show")]
     Info(InfoArgs),
-    /// Starts instances
+    /// Start instances
     #[command(
         visible_alias = "start",
         after_help = "EXAMPLES\n  gnt-instance startup vm3\n  gnt-instance startup --all"
     )]
     Startup(Box<power::StartupArgs>),
-    /// Stops instances: asks the guests to shut down, and ends those that don't in time
+    /// Shut down instances, and kill guests that do not stop in time
     #[command(
         visible_alias = "stop",
         after_help = "EXAMPLES\n  gnt-instance shutdown vm3\n  gnt-instance shutdown --timeout=300 vm1"
     )]
     Shutdown(power::ShutdownArgs),
-    /// Restarts instances
+    /// Reboot instances
     #[command(after_help = "EXAMPLES\n  gnt-instance reboot vm1\n  gnt-instance reboot -t soft vm1")]
     Reboot(power::RebootArgs),
-    /// Opens the serial console of an instance; ^] detaches
+    /// Open the serial console of an instance; ^] detaches
     #[command(after_help = "EXAMPLES\n  gnt-instance console vm1\n  \
         printf 'root\\ndf\\n' | gnt-instance console --exit-after-idle=2 vm1")]
     Console(ConsoleArgs),
-    /// Changes the parameters of an instance
+    /// Modify an instance
     #[command(
         after_help = "EXAMPLES\n  gnt-instance modify -B memory=512 vm1\n  gnt-instance modify -H kernel_args=ro,-acpi vm1\n  \
         gnt-instance modify --net add:ip=10.0.0.13 vm1\n  gnt-instance modify --net 0:remove vm1\n  \
         gnt-instance modify -t drbd -n node02 vm1"
     )]
     Modify(Box<modify::ModifyArgs>),
-    /// Moves a running instance to its secondary node, without stopping it
+    /// Live-migrate an instance to its secondary node
     #[command(
         after_help = "The guest keeps running while its memory is transferred, and is paused only for the switchover. With the \
              drbd\ntemplate its disks are already on both nodes.\n\nEXAMPLES\n  gnt-instance migrate vm2\n  \
@@ -78,54 +78,54 @@ pub(crate) enum Command {
              migrate --cleanup vm2"
     )]
     Migrate(moves::MigrateArgs),
-    /// Moves an instance to its secondary node by stopping it and starting it there
+    /// Stop an instance and start it on its secondary node
     #[command(after_help = "An instance that is stopped stays stopped; only its primary node changes.\n\nEXAMPLES\n  \
         gnt-instance failover vm2\n  gnt-instance failover -f --shutdown-timeout=30 vm2")]
     Failover(moves::FailoverArgs),
-    /// Gives a mirrored instance another secondary node, or makes the replicas on the present one anew
+    /// Replace a mirrored instance's replicas, in place or on a new secondary node
     #[command(
         after_help = "EXAMPLES\n  gnt-instance replace-disks -n node03 vm2\n  gnt-instance replace-disks -s vm2\n  \
         gnt-instance replace-disks -a vm2"
     )]
     ReplaceDisks(disks::ReplaceArgs),
-    /// Makes a disk larger
+    /// Grow a disk
     #[command(
         after_help = "A running guest sees the new size at once; its partitions and file systems must be grown from inside the \
              guest.\n\nEXAMPLES\n  gnt-instance grow-disk vm2 0 2g               by 2 GiB\n  gnt-instance grow-disk \
              --absolute vm2 0 10g   to 10 GiB"
     )]
     GrowDisk(disks::GrowArgs),
-    /// Shows the disks of a stopped instance as files on its primary node; prints where
+    /// Expose the disks of a stopped instance as files on its primary node, and print their paths
     #[command(after_help = "EXAMPLES\n  gnt-instance activate-disks vm2")]
     ActivateDisks(disks::ActivateArgs),
-    /// Takes away what activate-disks showed
+    /// Deactivate the disks that activate-disks exposed
     #[command(after_help = "EXAMPLES\n  gnt-instance deactivate-disks vm2")]
     DeactivateDisks(disks::DeactivateArgs),
-    /// Gives a stopped instance another name
+    /// Rename a stopped instance
     #[command(after_help = "EXAMPLES\n  gnt-instance rename vm1 www\n  gnt-instance rename --no-name-check vm1 www")]
     Rename(system::RenameArgs),
-    /// Puts the operating system on the disks of stopped instances anew
+    /// Reinstall the operating system of stopped instances
     #[command(
         after_help = "EXAMPLES\n  gnt-instance reinstall vm1\n  gnt-instance reinstall -f -o busybox+default vm1"
     )]
     Reinstall(Box<system::ReinstallArgs>),
-    /// Gives a stopped instance new, empty disks in the place of those that are lost
+    /// Replace the lost disks of a stopped instance with new, empty ones
     #[command(
         after_help = "Refused if a disk still exists. Afterwards, install an operating system with 'gnt-instance \
              reinstall'.        \n\nEXAMPLES\n  gnt-instance recreate-disks vm1\n  gnt-instance recreate-disks -n \
              node03:node04 vm2"
     )]
     RecreateDisks(system::RecreateArgs),
-    /// Moves an instance whose disks are files of one node to another node
+    /// Move an instance with unmirrored local disks to another node
     #[command(
         after_help = "The instance is stopped while its disks are copied. Use 'migrate' or 'failover' for mirrored \
              instances.        \n\nEXAMPLES\n  gnt-instance move -n node02 vm3"
     )]
     Move(system::MoveArgs),
-    /// Moves an instance to another node group
+    /// Move an instance to another node group
     #[command(after_help = "EXAMPLES\n  gnt-instance change-group --to=rack2 vm2")]
     ChangeGroup(system::GroupArgs),
-    /// Makes all instances that a file describes
+    /// Create the instances described in a JSON file
     #[command(
         after_help = "The file contains a list of parameter sets for the opcode OP_INSTANCE_CREATE:\n  [{\"instance_name\": \
          \"vm1\", \"disk_template\": \"drbd\", \"disks\": [{\"size\": 1024}], \"nics\": [{}],\n   \"os_type\": \
@@ -133,13 +133,13 @@ pub(crate) enum Command {
          nodes.\n\nEXAMPLES\n  gnt-instance batch-create instances.json"
     )]
     BatchCreate(system::BatchArgs),
-    /// Gives tags to an instance
+    /// Add tags to an instance
     AddTags(tags::ChangeArgs),
-    /// Takes tags from an instance
+    /// Remove tags from an instance
     RemoveTags(tags::ChangeArgs),
-    /// Lists the tags of an instance
+    /// List the tags of an instance
     ListTags(tags::ListArgs),
-    /// Stops an instance and removes it with its disks
+    /// Stop an instance and remove it with its disks
     Remove(RemoveArgs),
 }
 
@@ -154,7 +154,7 @@ pub(crate) struct ListArgs {
 
 #[derive(Args)]
 pub(crate) struct ListFieldsArgs {
-    /// Only these columns
+    /// Only these fields
     #[arg(value_name = "FIELD")]
     names: Vec<String>,
     #[command(flatten)]
@@ -169,7 +169,7 @@ pub(crate) struct InfoArgs {
     /// Show all instances
     #[arg(long)]
     all: bool,
-    /// Show the configuration only, without asking the nodes
+    /// Show the configuration only, without querying the nodes
     #[arg(short = 's', long = "static")]
     is_static: bool,
     /// Print JSON
@@ -182,11 +182,11 @@ pub(crate) struct ConsoleArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// Print the command that opens the console, and end
+    /// Print the command that opens the console, and exit
     #[arg(long)]
     show_cmd: bool,
-    /// For scripts: end when the guest was silent for this many seconds after the end of the input; fractions are
-    /// allowed. Example: --exit-after-idle=2
+    /// For scripts: after the end of the input, exit once the guest has printed nothing for this many seconds; may be
+    /// fractional. Example: --exit-after-idle=2
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     exit_after_idle: Option<Duration>,
 }
@@ -196,7 +196,7 @@ pub(crate) struct RemoveArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]

@@ -17,43 +17,43 @@ pub(crate) struct ModifyArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// Memory (MiB, or with a unit) and virtual CPUs; -name or name=default gives one back to the cluster's value.
-    /// Example: -B memory=512,-vcpus
+    /// Backend parameters, such as memory (MiB, or with a unit) and vCPUs; -name or name=default restores the cluster's
+    /// value. Example: -B memory=512,-vcpus
     #[arg(short = 'B', long, value_name = "PARAMETERS", value_parser = parameters::settings, allow_hyphen_values = true)]
     backend_parameters: Vec<Settings>,
-    /// Parameters of its hypervisor, likewise. Example: -H kernel_args=ro
+    /// Hypervisor parameters, in the same syntax. Example: -H kernel_args=ro
     #[arg(short = 'H', long, value_name = "PARAMETERS", value_parser = parameters::settings, allow_hyphen_values = true)]
     hypervisor_parameters: Vec<Settings>,
-    /// Parameters for its operating system's scripts, likewise. Example: -O filesystem=ext4
+    /// Parameters for the OS scripts, in the same syntax. Example: -O filesystem=ext4
     #[arg(short = 'O', long, value_name = "PARAMETERS", value_parser = parameters::settings, allow_hyphen_values = true)]
     os_parameters: Vec<Settings>,
-    /// As -O, but stored encrypted and shown to nobody. Example: --os-parameters-private root_password=word
+    /// Like -O, but stored encrypted and never displayed. Example: --os-parameters-private root_password=word
     #[arg(long, value_name = "PARAMETERS", value_parser = parameters::settings, allow_hyphen_values = true)]
     os_parameters_private: Vec<Settings>,
-    /// A change of its network interfaces: add, remove or modify, and which (-1: the last); may be given several times.
-    /// Examples: --net add:ip=10.0.0.13, --net 0:link=br1, --net 0:remove
+    /// Add, remove or modify a NIC, by index (-1 is the last); may be repeated. Examples: --net add:ip=10.0.0.13, --net
+    /// 0:link=br1, --net 0:remove
     #[arg(long, value_name = "INDEX:CHANGE", value_parser = parameters::named, allow_hyphen_values = true)]
     net: Vec<Named>,
-    /// Leave interfaces, disks and CPUs of the running guest as they are until its next start
+    /// Apply NIC, disk and vCPU changes only at the guest's next start
     #[arg(long)]
     no_hotplug: bool,
-    /// Change them at once, as is usual
+    /// Hot-plug NIC, disk and vCPU changes (the default)
     #[arg(long, conflicts_with = "no_hotplug")]
     hotplug: bool,
-    /// A change of its disks, likewise: add (with a size), remove, or another name or mode (rw, ro).
-    /// Examples: --disk add:size=4g, --disk 1:remove, --disk 0:name=data,mode=ro
+    /// Add (with a size) or remove a disk, or change its name or mode (rw, ro); may be repeated. Examples: --disk
+    /// add:size=4g, --disk 1:remove, --disk 0:name=data,mode=ro
     #[arg(long, value_name = "INDEX:CHANGE", value_parser = parameters::named, allow_hyphen_values = true)]
     disk: Vec<Named>,
-    /// Memory that the running guest is to have from now on, between its minmem and maxmem (ballooning). Example: -m 512
+    /// Balloon the running guest to this memory size, between its minmem and maxmem. Example: -m 512
     #[arg(short = 'm', long, value_name = "SIZE", value_parser = memory)]
     runtime_memory: Option<u64>,
-    /// Mark it as not to be started, so that no memory is kept free for it
+    /// Mark the instance offline: it cannot be started, and no memory is reserved for it
     #[arg(long)]
     offline: bool,
-    /// Mark it as stopped, so that it can be started again
+    /// Mark an offline instance as stopped, so that it can be started again
     #[arg(long, conflicts_with = "offline")]
     online: bool,
-    /// Store its disks in another way: file or drbd; only while it is stopped. Example: -t drbd -n node02
+    /// Convert the disks to this template; the instance must be stopped. Example: -t drbd -n node02
     #[arg(short = 't', long, value_name = "TEMPLATE", value_parser = template())]
     disk_template: Option<String>,
     #[command(flatten)]
@@ -81,7 +81,7 @@ impl ModifyArgs {
         Ok(0)
     }
 
-    /// What is to be changed.
+    /// Builds the opcode's parameters.
     fn change(self) -> Result<InstanceSetParams, Error> {
         let [instance_name] = usage::exactly("modify", self.args)?;
         let disk_template = disk_template(self.disk_template.as_deref())?;

@@ -14,10 +14,10 @@ pub(crate) struct MigrateArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
-    /// Pause the guest while its memory is sent: it stands still for longer, but nothing is sent twice
+    /// Pause the guest during the transfer: longer downtime, but no memory is sent twice
     #[arg(long)]
     non_live: bool,
     #[command(flatten)]
@@ -31,7 +31,7 @@ pub(crate) struct FailoverArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `gnt-instance startup`, `shutdown` and `reboot`: what can be done to several instances at once.
+//! `gnt-instance startup`, `shutdown` and `reboot`, which can act on several instances at once.
 
 use clap::Args;
 use model::params::BACKEND;
@@ -14,16 +14,16 @@ use crate::parameters::{self, Settings};
 use crate::session::Session;
 use crate::{follow, listing};
 
-/// Which instances.
+/// Options that select instances.
 #[derive(Args)]
 pub(crate) struct Selection {
-    /// Names of instances; with --node, --primary or --secondary, of nodes
+    /// Instance names; node names with --node, --primary or --secondary; tags with the tag options
     #[arg(value_name = "NAME")]
     names: Vec<String>,
     /// All instances of the cluster
     #[arg(long, group = "selection")]
     all: bool,
-    /// The names are those of instances (this is so unless another choice is made)
+    /// Treat the names as instances (the default)
     #[arg(long, group = "selection")]
     instance: bool,
     /// All instances that have one of these nodes as primary or secondary node
@@ -35,19 +35,19 @@ pub(crate) struct Selection {
     /// All instances that have one of these nodes as secondary node
     #[arg(long, group = "selection")]
     secondary: bool,
-    /// The names are tags: all instances that have one of them
+    /// All instances that have one of these tags
     #[arg(long, group = "selection")]
     tags: bool,
-    /// The names are tags: all instances that have a node with one of them as primary or secondary node
+    /// All instances whose primary or secondary node has one of these tags
     #[arg(long, group = "selection")]
     node_tags: bool,
-    /// The names are tags: all instances whose primary node has one of them
+    /// All instances whose primary node has one of these tags
     #[arg(long, group = "selection")]
     pri_node_tags: bool,
-    /// The names are tags: all instances that have a secondary node with one of them
+    /// All instances whose secondary node has one of these tags
     #[arg(long, group = "selection")]
     sec_node_tags: bool,
-    /// Don't ask although it is about several instances
+    /// Don't ask for confirmation when several instances are affected
     #[arg(long)]
     force_multiple: bool,
 }
@@ -59,7 +59,7 @@ pub(crate) struct StartupArgs {
     /// Hypervisor parameters for this start only. Example: -H kernel_args=single
     #[arg(short = 'H', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     hypervisor_parameters: Vec<Settings>,
-    /// Memory and virtual CPUs for this start only. Example: -B memory=512
+    /// Backend parameters, such as memory and vCPUs, for this start only. Example: -B memory=512
     #[arg(short = 'B', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     backend_parameters: Vec<Settings>,
     #[command(flatten)]
@@ -119,7 +119,7 @@ impl RebootArgs {
 }
 
 impl Selection {
-    /// Does something to each chosen instance.
+    /// Submits one job per selected instance.
     pub(super) async fn run(
         &self,
         session: &mut Session,
@@ -164,7 +164,7 @@ impl Selection {
         tags.into_iter().any(|tag| self.names.iter().any(|wanted| wanted == tag))
     }
 
-    /// Names of the chosen instances, as the cluster has them.
+    /// Returns the names of the selected instances.
     async fn choose(&self, session: &Session, by_name: bool) -> Result<Vec<String>, Error> {
         let fields = ["name", "pnode", "snodes", "tags"].map(str::to_owned);
         let nodes = if self.by_node_tags() {
@@ -175,7 +175,7 @@ impl Selection {
         let names = by_name.then(|| self.names.clone());
         let table = match listing::query(session, Resource::Instance, fields.into(), names).await {
             Ok(table) => table,
-            // Ganeti's words, where one name is all that was given.
+            // Ganeti's message when a single name was given.
             Err(error) if by_name && self.names.len() == 1 && is_unknown(&error) => return Err(no_match()),
             Err(error) => return Err(error),
         };

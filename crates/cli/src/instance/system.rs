@@ -39,10 +39,10 @@ impl RenameArgs {
 pub(crate) struct ReinstallArgs {
     #[command(flatten)]
     selection: Selection,
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
-    /// Parameters for the operating system's scripts. Example: -O filesystem=ext4
+    /// Parameters for the OS scripts. Example: -O filesystem=ext4
     #[arg(short = 'O', long, value_name = "PARAMETERS", value_parser = parameters::settings)]
     os_parameters: Vec<Settings>,
     #[command(flatten)]
@@ -77,10 +77,10 @@ pub(crate) struct RecreateArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// Only this disk; may be given several times. Example: --disk 0:size=4g
+    /// Only this disk; may be repeated. Example: --disk 0:size=4g
     #[arg(long, value_name = "INDEX[:size=SIZE]", value_parser = parameters::named)]
     disk: Vec<Named>,
-    /// Other nodes for the instance. Example: -n node02:node03
+    /// New nodes for the instance. Example: -n node02:node03
     #[arg(short, long, value_name = "NODE[:NODE]")]
     node: Option<String>,
     #[command(flatten)]
@@ -120,7 +120,7 @@ pub(crate) struct MoveArgs {
     /// Name of the instance
     #[arg(value_name = "INSTANCE")]
     args: Vec<String>,
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]
@@ -167,7 +167,7 @@ impl GroupArgs {
 
 #[derive(Args)]
 pub(crate) struct BatchArgs {
-    /// A file with a list of instances as JSON; - is the standard input
+    /// JSON file with a list of instances; - reads standard input
     #[arg(value_name = "FILE")]
     args: Vec<String>,
     #[command(flatten)]

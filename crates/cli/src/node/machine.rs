@@ -1,4 +1,4 @@
-//! `gnt-node health`, `power`, `powercycle`, `*-storage`, `volumes` and `list-drbd`: the machines and what is on them.
+//! `gnt-node health`, `power`, `powercycle`, `*-storage`, `volumes` and `list-drbd`: node hardware and storage.
 
 use clap::Args;
 use protocol::Opcode;
@@ -16,10 +16,10 @@ use crate::{confirm, follow, listing, usage};
 
 #[derive(Args)]
 struct OobOptions {
-    /// How long an oob_program may take, in seconds
+    /// Timeout for an oob_program, in seconds
     #[arg(long, value_name = "SECONDS")]
     oob_timeout: Option<u16>,
-    /// Columns, with commas between them: node, status
+    /// Comma-separated fields to show: node, status
     #[arg(short, long, value_name = "FIELDS")]
     output: Option<String>,
     #[command(flatten)]
@@ -39,16 +39,16 @@ pub(crate) struct HealthArgs {
 
 #[derive(Args)]
 pub(crate) struct PowerArgs {
-    /// What to do (on, off, cycle or status), then the nodes; of all nodes only the status can be asked
+    /// The action (on, off, cycle or status), followed by the nodes; only 'status' defaults to all nodes
     #[arg(value_name = "on|off|cycle|status NODE")]
     args: Vec<String>,
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
-    /// Switch a node off although it is not marked offline
+    /// Power a node off even if it is not marked offline
     #[arg(long)]
     ignore_status: bool,
-    /// Seconds between two nodes that are switched on
+    /// Seconds to wait between powering on two nodes
     #[arg(long, value_name = "SECONDS", default_value_t = 2.0)]
     power_delay: f64,
     #[command(flatten)]
@@ -60,7 +60,7 @@ pub(crate) struct PowercycleArgs {
     /// Name of the node
     #[arg(value_name = "NODE")]
     args: Vec<String>,
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -74,7 +74,7 @@ pub(crate) struct StorageArgs {
     /// Only these nodes
     #[arg(value_name = "NODE")]
     names: Vec<String>,
-    /// Kind of storage: file, lvm-vg or lvm-pv
+    /// Storage type: file, lvm-vg or lvm-pv (default: file)
     #[arg(short = 't', long, value_name = "TYPE")]
     storage_type: Option<String>,
     #[command(flatten)]
@@ -83,7 +83,7 @@ pub(crate) struct StorageArgs {
 
 #[derive(Args)]
 pub(crate) struct UnitArgs {
-    /// Name of the node, kind of storage, and its name, as 'list-storage' shows them
+    /// Node, storage type and storage name, as shown by 'list-storage'
     #[arg(value_name = "NODE TYPE NAME")]
     args: Vec<String>,
     #[command(flatten)]
@@ -92,7 +92,7 @@ pub(crate) struct UnitArgs {
 
 #[derive(Args)]
 pub(crate) struct ModifyUnitArgs {
-    /// Whether new disks may be put on it
+    /// Whether new disks may be allocated on it
     #[arg(long, value_name = "YES/NO", value_parser = yes_no)]
     allocatable: Option<bool>,
     #[command(flatten)]
@@ -117,14 +117,14 @@ pub(crate) struct DrbdArgs {
     options: ListOptions,
 }
 
-/// A column that is no field of a query.
+/// Builds a column that is not a query field.
 fn column((name, title, kind): &(&str, &str, FieldKind)) -> Field {
     Field { name: (*name).into(), title: (*title).into(), kind: *kind, doc: String::new() }
 }
 
 const POWER: [(&str, &str, FieldKind); 2] = [("node", "Node", FieldKind::Text), ("status", "Status", FieldKind::Text)];
 
-/// Asks for something of machines from outside: each one's name, and what came of it.
+/// Runs an out-of-band command, and returns each node's name and result.
 pub(crate) async fn out_of_band(
     session: &mut Session,
     op: OobCommand,
@@ -134,10 +134,10 @@ pub(crate) async fn out_of_band(
     serde_json::from_value(result).map_err(|error| Error::message(format!("The answer can't be understood: {error}")))
 }
 
-/// Shows that. Exit code 1 where a node gave no good answer.
+/// Runs an out-of-band command and prints the results. Exits with 1 if a node has no result or is critical.
 async fn ask(session: &mut Session, op: OobCommand, options: &OobOptions) -> Result<u8, Error> {
     let OobOptions { table, job, output, .. } = options;
-    // Before anything is switched.
+    // Validate the fields before any power operation.
     chosen(&POWER, output.as_deref())?;
     let rows = out_of_band(session, op, job).await?;
     if rows.is_empty() {
@@ -235,7 +235,7 @@ const VOLUMES: [(&str, &str, FieldKind); 6] = [
     ("instance", "Instance", FieldKind::Text),
 ];
 
-/// The columns that `-o` asks for, of those that there are.
+/// Resolves the `-o` option against the available columns.
 fn chosen(all: &[(&str, &str, FieldKind)], output: Option<&str>) -> Result<Vec<Field>, Error> {
     let usual = || all.iter().map(column);
     let named = |names: &str| {
@@ -252,7 +252,7 @@ fn chosen(all: &[(&str, &str, FieldKind)], output: Option<&str>) -> Result<Vec<F
     }
 }
 
-/// Of rows with all these columns, those that `-o` asks for.
+/// Projects complete rows onto the columns that `-o` selects.
 fn picked(all: &[(&str, &str, FieldKind)], output: Option<&str>, rows: Vec<Vec<Cell>>) -> Result<Table, Error> {
     let fields = chosen(all, output)?;
     let places: Vec<usize> =
@@ -261,7 +261,7 @@ fn picked(all: &[(&str, &str, FieldKind)], output: Option<&str>, rows: Vec<Vec<C
     Ok(Table { fields, data })
 }
 
-/// Shows the rows that a job gave.
+/// Runs a query opcode and prints its rows.
 async fn rows(session: &mut Session, fields: Vec<Field>, op: Opcode, options: &ListOptions) -> Result<u8, Error> {
     let result = follow::quietly(session, op, &JobOptions::default()).await?.unwrap_or_default();
     let row = |row: &Value| row.as_array().into_iter().flatten().cloned().map(Cell::value).collect();
@@ -320,7 +320,7 @@ const DRBD: [(&str, &str, FieldKind); 6] = [
 impl DrbdArgs {
     pub(super) async fn run(self, session: &mut Session) -> Result<u8, Error> {
         let [node] = usage::exactly("list-drbd", self.args)?;
-        // A name that no node has is an error, and not an empty list.
+        // An unknown node is an error rather than an empty list.
         listing::query(session, protocol::wire::Resource::Node, vec!["name".into()], Some(vec![node.clone()])).await?;
         let disks: Vec<DiskReport> = session.client.call(&Request::Disks { names: Vec::new() }).await?;
         let here = disks.iter().filter(|disk| disk.replicas.iter().any(|replica| replica.node == node));

@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Args)]
 pub(crate) struct MaintenanceArgs {
-    /// Whether the maintenance begins or ends, and the name of the node
+    /// 'on' or 'off', followed by the name of the node
     #[arg(value_name = "on|off NODE")]
     args: Vec<String>,
     #[command(flatten)]
@@ -68,7 +68,7 @@ impl MaintenanceArgs {
     }
 }
 
-/// Waits for another node to be the master; only briefly where there may be none that can.
+/// Waits for another node to become master; only briefly if there may be no candidate.
 async fn has_handed_over(session: &Session, name: &str, may_be_alone: bool) -> Result<bool, Error> {
     let deadline = Instant::now() + if may_be_alone { HANDOVER_TIMEOUT / 10 } else { HANDOVER_TIMEOUT };
     loop {

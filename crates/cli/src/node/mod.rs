@@ -26,7 +26,7 @@ pub(crate) struct Tool {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Adds a node: prints the line to type on it, and waits until that was done
+    /// Add a node: print the command to run on it, and wait for it to join
     #[command(
         after_help = "EXAMPLES\n  gnt-node add node02\n  gnt-node add --master-capable=no --vm-capable=no witness     a vote, but \
          no instances\n  gnt-node add --readd --primary-ip=10.0.0.66 node02           it has a new address\n  gnt-node \
@@ -34,54 +34,54 @@ pub(crate) enum Command {
          join --token T ADDRESS') as root on the new node within 5 minutes."
     )]
     Add(AddArgs),
-    /// Lists the nodes
+    /// List the nodes
     #[command(
         after_help = "EXAMPLES\n  gnt-node list\n  gnt-node list -o name,role,pinst_list\n  gnt-node list -o +group node02"
     )]
     List(ListArgs),
-    /// Lists the columns that 'list' can show
+    /// List the fields that 'list' can show
     ListFields(ListFieldsArgs),
-    /// Shows everything about nodes
+    /// Show details of nodes
     #[command(visible_alias = "show")]
     Info(InfoArgs),
-    /// Changes a node's role and flags
+    /// Change a node's role and flags
     #[command(after_help = "EXAMPLES\n  gnt-node modify --drained=yes node02\n  gnt-node modify -C no node03")]
     Modify(ModifyArgs),
-    /// Takes a node out of the cluster
+    /// Remove a node from the cluster
     Remove(RemoveArgs),
-    /// Moves the running instances off a node, without stopping them
+    /// Live-migrate the instances off a node
     #[command(
         after_help = "Running instances move to their secondary nodes. A stopped instance is an error unless --allow-failover is \
          given.\n\nEXAMPLES\n  gnt-node migrate -f node01\n  gnt-node migrate --allow-failover node01"
     )]
     Migrate(moves::MigrateArgs),
-    /// Moves all instances off a node by stopping them and starting them on their secondary nodes
+    /// Stop all instances of a node and start them on their secondary nodes
     #[command(
         after_help = "All instances are moved concurrently. Exits with 0 only if all of them were moved.\n\nEXAMPLES\n  gnt-node \
          failover node01\n  gnt-node failover --ignore-consistency node02      node02 is off"
     )]
     Failover(moves::FailoverArgs),
-    /// Empties a node: moves its instances to their secondary nodes, and the second replicas that it holds elsewhere
+    /// Move a node's instances to their secondary nodes, and its secondary replicas to other nodes
     #[command(
         after_help = "EXAMPLES\n  gnt-node evacuate node02               everything\n  gnt-node evacuate -p node02            its \
          instances, not the secondary replicas that it holds\n  gnt-node evacuate -s -n node03 node02  the secondary \
          replicas, to node03"
     )]
     Evacuate(moves::EvacuateArgs),
-    /// Empties a node for maintenance, or brings its instances back afterwards
+    /// Evacuate a node for maintenance, or return its instances afterwards
     #[command(after_help = maintenance::HELP)]
     Maintenance(maintenance::MaintenanceArgs),
-    /// Shows how machines are, as their oob_program or fence agent says
+    /// Show the hardware health of nodes, from their oob_program or fence agent
     #[command(after_help = "A node with neither has no health data; configure a fence agent with 'cardume ha fence'.")]
     Health(machine::HealthArgs),
-    /// Switches machines on and off by their oob_program or fence agent, or shows whether they are on
+    /// Power nodes on or off through their oob_program or fence agent, or show their power state
     #[command(
         after_help = "EXAMPLES\n  gnt-node power status\n  gnt-node power off node02\n  gnt-node power on node02 node03"
     )]
     Power(machine::PowerArgs),
-    /// Switches a machine off and on at once, by its fence agent
+    /// Power-cycle a node through its fence agent
     Powercycle(machine::PowercycleArgs),
-    /// Runs a program on nodes that they have for that
+    /// Run a pre-installed restricted command on nodes
     #[command(
         name = "restricted-command",
         after_help = "The programs are in the directory named by each daemon's CARDUME_RESTRICTED_COMMANDS setting. The \
@@ -89,23 +89,23 @@ pub(crate) enum Command {
              node01 node02\n  gnt-node restricted-command -g default check-raid"
     )]
     Restricted(restricted::RestrictedArgs),
-    /// Shows where disks are kept on nodes, and what is free there
+    /// List the storage of nodes and its free space
     ListStorage(machine::StorageArgs),
-    /// Opens or closes a physical volume for new disks
+    /// Allow or forbid new disks on a physical volume
     #[command(after_help = "EXAMPLES\n  gnt-node modify-storage --allocatable=no node02 lvm-pv /dev/sdb1")]
     ModifyStorage(machine::ModifyUnitArgs),
-    /// Takes physical volumes that are lost, and that no disk is on any more, out of a volume group
+    /// Remove missing physical volumes that hold no disks from a volume group
     #[command(after_help = "EXAMPLES\n  gnt-node repair-storage node02 lvm-vg xenvg")]
     RepairStorage(machine::UnitArgs),
-    /// Shows the disks that are on nodes
+    /// List the disks on nodes
     Volumes(machine::VolumesArgs),
-    /// Shows the mirrored disks that have a replica on a node
+    /// List the mirrored disks that have a replica on a node
     ListDrbd(machine::DrbdArgs),
-    /// Gives tags to a node
+    /// Add tags to a node
     AddTags(tags::ChangeArgs),
-    /// Takes tags from a node
+    /// Remove tags from a node
     RemoveTags(tags::ChangeArgs),
-    /// Lists the tags of a node
+    /// List the tags of a node
     ListTags(tags::ListArgs),
 }
 
@@ -133,7 +133,7 @@ pub(crate) struct ListArgs {
 
 #[derive(Args)]
 pub(crate) struct ListFieldsArgs {
-    /// Only these columns
+    /// Only these fields
     #[arg(value_name = "FIELD")]
     names: Vec<String>,
     #[command(flatten)]
@@ -211,7 +211,7 @@ impl Command {
 async fn add(session: &mut Session, args: AddArgs) -> Result<u8, Error> {
     let [node_name] = usage::exactly("add", args.args)?;
     let op = Opcode::NodeAdd(NodeAdd { node_name, ndparams: args.parameters.changes()?, ..args.op });
-    // A reinstalled node gets its replicas by further jobs.
+    // A reinstalled node gets its replicas through child jobs.
     let Some(result) = follow::one(session, op, &args.job).await?.filter(|result| !result.is_null()) else {
         return Ok(0);
     };

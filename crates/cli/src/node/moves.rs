@@ -1,4 +1,4 @@
-//! `gnt-node failover`, `migrate` and `evacuate`: what takes the instances off a node.
+//! `gnt-node failover`, `migrate` and `evacuate`, which move instances off a node.
 
 use clap::Args;
 use protocol::Opcode;
@@ -18,11 +18,11 @@ pub(crate) struct FailoverArgs {
     /// Name of the node
     #[arg(value_name = "NODE")]
     args: Vec<String>,
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
-    /// The node is off, and does not come back soon: start its instances from the other nodes' replicas, whatever they may
-    /// lack. What the node wrote alone is lost
+    /// Start the instances from their other replicas even if those are out of sync. Use only if the node is powered off
+    /// and will not return soon: writes that reached only this node are lost
     #[arg(long)]
     ignore_consistency: bool,
     #[command(flatten)]
@@ -34,10 +34,10 @@ pub(crate) struct MigrateArgs {
     /// Name of the node
     #[arg(value_name = "NODE")]
     args: Vec<String>,
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
-    /// Pause the guests while their memory is sent
+    /// Pause the guests while their memory is transferred
     #[arg(long)]
     non_live: bool,
     #[command(flatten)]
@@ -51,16 +51,16 @@ pub(crate) struct EvacuateArgs {
     /// Name of the node
     #[arg(value_name = "NODE")]
     args: Vec<String>,
-    /// Don't ask
+    /// Don't ask for confirmation
     #[arg(short, long)]
     force: bool,
-    /// Only the instances that have it as primary node
+    /// Only the instances whose primary it is
     #[arg(short, long, group = "what")]
     primary_only: bool,
-    /// Only the second replicas that it holds
+    /// Only the secondary replicas that it holds
     #[arg(short, long, group = "what")]
     secondary_only: bool,
-    /// Both (this is so unless another choice is made)
+    /// Both (the default)
     #[arg(short, long, group = "what")]
     all: bool,
     #[command(flatten)]
@@ -102,7 +102,7 @@ impl FailoverArgs {
             session.say(format_args!("All {total} instance(s) failed over successfully."))?;
             return Ok(0);
         }
-        // Ganeti ends with success here; a script can't see from that whether the node may be switched off.
+        // Ganeti exits with 0 here, so a script cannot tell whether the node may be powered off.
         session.say("There were errors during the failover:")?;
         session.say(format_args!("{failed} error(s) out of {total} instance(s)."))?;
         Ok(1)
@@ -152,7 +152,7 @@ impl EvacuateArgs {
     }
 }
 
-/// Says how many of the jobs failed, in Ganeti's words, and gives the exit code.
+/// Prints the number of failed jobs in Ganeti's wording, and returns the exit code.
 fn summary(session: &mut Session, done: Option<(usize, usize)>, all: &str, during: &str) -> Result<u8, Error> {
     match done {
         None => {}
@@ -165,7 +165,7 @@ fn summary(session: &mut Session, done: Option<(usize, usize)>, all: &str, durin
     Ok(0)
 }
 
-/// Names of the instances that have the node as primary node, and of those that have a further replica there.
+/// Returns the names of the node's primary and secondary instances.
 async fn instances(session: &Session, node: &str) -> Result<(Vec<String>, Vec<String>), Error> {
     let fields = ["pinst_list", "sinst_list"].map(str::to_owned);
     let table = listing::query(session, Resource::Node, fields.into(), Some(vec![node.to_owned()])).await?;

@@ -14,16 +14,16 @@ use crate::{follow, listing, usage};
 
 #[derive(Args)]
 pub(crate) struct RestrictedArgs {
-    /// Name of the program, then the nodes
+    /// Name of the program, followed by the nodes
     #[arg(value_name = "COMMAND NODE")]
     args: Vec<String>,
-    /// On all nodes of this group that are not offline
+    /// On all online nodes of this group
     #[arg(short = 'g', long, value_name = "GROUP")]
     node_group: Option<String>,
-    /// Let no other job change the nodes meanwhile
+    /// Lock the nodes against other jobs while the command runs
     #[arg(long)]
     sync: bool,
-    /// Put the node's name before each line
+    /// Prefix each line with the node's name
     #[arg(short = 'M', long)]
     show_machine_names: bool,
     #[command(flatten)]

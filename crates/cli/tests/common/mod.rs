@@ -1,4 +1,4 @@
-//! A daemon that answers from a script, and a session whose streams are kept.
+//! A scripted fake daemon, and a session that captures its output.
 #![allow(dead_code, reason = "each test program uses its own part")]
 
 use std::collections::BTreeMap;
@@ -19,13 +19,13 @@ use protocol::Failure;
 use protocol::wire::{CALL_PATH, CONSOLE_PATH, Request};
 use serde_json::{Value, json};
 
-/// What the daemon does with a request.
+/// The fake daemon's reaction to a request.
 pub enum Reply {
-    /// It answers.
+    /// A successful reply.
     Ok(Value),
-    /// It refuses.
+    /// An error reply.
     Refused(Failure),
-    /// It dies: the connection ends without an answer. The next request finds it again.
+    /// The connection closes without a reply, as in a crash. The next request is served again.
     Dies,
 }
 
@@ -38,7 +38,7 @@ pub struct FakeDaemon {
 }
 
 impl FakeDaemon {
-    /// Starts one; `answer` is asked for each request.
+    /// Starts a daemon that calls `answer` for each request.
     pub fn start(mut answer: impl FnMut(&Request) -> Reply + Send + 'static) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let listener = UnixListener::bind(folder.path().join("api.sock")).unwrap();
@@ -56,7 +56,7 @@ impl FakeDaemon {
         Self { folder, asked, ending, thread: Some(thread) }
     }
 
-    /// Answers these, one request after the other.
+    /// Starts a daemon that gives these replies in order.
     pub fn script(replies: Vec<Reply>) -> Self {
         let mut replies = replies.into_iter();
         Self::start(move |request| replies.next().unwrap_or_else(|| panic!("no answer is scripted for {request:?}")))
@@ -66,12 +66,12 @@ impl FakeDaemon {
         self.folder.path().join("api.sock")
     }
 
-    /// What was asked so far.
+    /// Returns the requests received so far.
     pub fn asked(&self) -> Vec<Request> {
         self.asked.lock().unwrap().clone()
     }
 
-    /// Runs a command against it.
+    /// Runs a command against this daemon.
     pub fn run(&self, line: &[&str]) -> Done {
         run(session(self.socket()), line)
     }
@@ -118,7 +118,7 @@ fn serve(mut stream: UnixStream, answer: &mut impl FnMut(&Request) -> Reply, log
     stream.write_all(&body).unwrap();
 }
 
-/// A guest that greets, answers each line, and shuts down at `poweroff`.
+/// Simulates a guest console that prints a login prompt, echoes each line and closes on `poweroff`.
 fn console(mut stream: UnixStream, reader: BufReader<UnixStream>) {
     write!(
         stream,
@@ -134,7 +134,7 @@ fn console(mut stream: UnixStream, reader: BufReader<UnixStream>) {
     }
 }
 
-/// What a command did.
+/// The exit code and output of a command.
 #[derive(Debug)]
 pub struct Done {
     pub code: u8,
@@ -149,7 +149,7 @@ impl Done {
     }
 }
 
-/// A stream that is kept.
+/// An output stream that captures what is written to it.
 #[derive(Clone, Default)]
 struct Kept(Arc<Mutex<Vec<u8>>>);
 
@@ -170,7 +170,7 @@ impl Write for Kept {
     }
 }
 
-/// Gives these answers, and keeps what it was asked.
+/// Answers prompts from a list, and records them.
 pub struct Person {
     pub answers: Vec<&'static str>,
     pub asked: Arc<Mutex<String>>,
@@ -183,7 +183,7 @@ impl Answers for Person {
     }
 }
 
-/// Nobody.
+/// Answers no prompt, as if there were no terminal.
 struct Nobody;
 
 impl Answers for Nobody {
@@ -192,7 +192,7 @@ impl Answers for Nobody {
     }
 }
 
-/// A session without anybody to ask.
+/// Returns a non-interactive session.
 pub fn session(socket: PathBuf) -> Session {
     Session {
         client: Client::new(socket),
@@ -206,7 +206,7 @@ pub fn session(socket: PathBuf) -> Session {
     }
 }
 
-/// Runs a command; the first word is the tool.
+/// Runs a command line. The first word selects the tool.
 pub fn run(mut session: Session, line: &[&str]) -> Done {
     let (out, err) = (Kept::default(), Kept::default());
     session.out = Box::new(out.clone());
@@ -217,17 +217,17 @@ pub fn run(mut session: Session, line: &[&str]) -> Done {
     Done { code, out: out.text(), err: err.text() }
 }
 
-/// Runs a command where there is no daemon.
+/// Runs a command with no daemon listening.
 pub fn alone(line: &[&str]) -> Done {
     run(session("/nonexistent/api.sock".into()), line)
 }
 
-/// `Mon Nov 23 05:02:47 2026`, and so many seconds later.
+/// Returns the time `seconds` after `Mon Nov 23 05:02:47 2026`.
 pub fn at(seconds: u64) -> Timestamp {
     Timestamp((1_795_410_167 + seconds) * 1_000_000)
 }
 
-/// A job with one opcode: lines are (serial, text), one a second.
+/// Builds a job with one opcode. `lines` are its log entries as (serial, text), one second apart.
 pub fn job(id: u64, status: JobStatus, lines: &[(u64, &str)], result: Value) -> Reply {
     let log: model::shared::SharedList<_> = lines
         .iter()
@@ -266,12 +266,12 @@ pub fn job(id: u64, status: JobStatus, lines: &[(u64, &str)], result: Value) -> 
     Reply::Ok(serde_json::to_value(job).unwrap())
 }
 
-/// A job that succeeded without a word.
+/// Builds a successful job with an empty log.
 pub fn success(id: u64) -> Reply {
     job(id, JobStatus::Success, &[], Value::Null)
 }
 
-/// A job that failed.
+/// Builds a failed job.
 pub fn failed(id: u64, failure: &Failure) -> Reply {
     job(id, JobStatus::Error, &[], failure.to_result())
 }

@@ -1,4 +1,4 @@
-//! Why a store can't be opened: each with the file and what to do.
+//! Errors in opening a store. Each message names the file and what to do.
 
 use std::fmt::Display;
 use std::io;
@@ -35,7 +35,7 @@ pub enum StoreError {
     Newer {
         /// The file.
         path: PathBuf,
-        /// What in it is newer.
+        /// The newer feature level or format.
         what: String,
     },
     /// It belongs to another node.
@@ -46,19 +46,19 @@ pub enum StoreError {
     Foreign {
         /// The file.
         path: PathBuf,
-        /// Whose it is.
+        /// The node that owns it.
         owner: NodeId,
-        /// Who wanted it.
+        /// The node that tried to open it.
         me: NodeId,
     },
-    /// The operating system refused.
+    /// A system call failed.
     #[error("can't {action} {path}{advice}", path = .path.display(), advice = advice(.source))]
     Io {
-        /// What was tried.
+        /// The operation.
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// What it said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -81,7 +81,7 @@ impl StoreError {
         Self::Io { action, path: path.to_owned(), source }
     }
 
-    /// A failure to read what the file system did give out.
+    /// Converts a read error, treating invalid data as corruption.
     pub(super) fn read(path: &Path, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::InvalidData => Self::Corrupt { path: path.to_owned(), reason: source.to_string() },
@@ -93,7 +93,7 @@ impl StoreError {
         let path = path.to_owned();
         match error.into() {
             redb::Error::DatabaseAlreadyOpen | redb::Error::LockProtocolMismatch => Self::InUse { path },
-            // redb has no error of its own for a file of a later redb.
+            // redb has no distinct error for a file written by a newer redb.
             redb::Error::Corrupted(what) if what.starts_with("Expected file format version") => {
                 Self::Newer { path, what }
             }
@@ -111,7 +111,7 @@ impl StoreError {
     }
 }
 
-/// For the part of the code that speaks `io::Error`, as openraft wants it.
+/// Returns a corruption error as an `io::Error`, which openraft requires.
 pub(crate) fn corrupt(path: &Path, what: &str, error: &dyn Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{}: {what}: {error}", path.display()))
 }

@@ -1,4 +1,4 @@
-//! Whether this member is fit for its cluster: its feature level, and faults of its state.
+//! A member's compatibility with its cluster: its feature level and its state faults.
 
 use std::io;
 
@@ -32,13 +32,13 @@ impl Store {
         memory.level = memory.level.max(level);
     }
 
-    /// What this member states to its peers.
+    /// Returns the levels that this member reports to its peers.
     pub(crate) fn levels(&self) -> Levels {
         Levels { cluster: self.memory().level, supported: Level::MAX }
     }
 
-    /// Checks the levels that a peer has stated, before anything else in its message counts. A member that joins is stamped
-    /// here, before it stores an entry of the cluster's level.
+    /// Checks a peer's levels before anything else in its message is used. This stamps a joining member's store before
+    /// it stores an entry of the cluster's level.
     pub(crate) async fn admit_peer(&self, peer: NodeId, stated: Option<Levels>) -> Result<(), String> {
         let too_old = |node: NodeId, level: Level| {
             format!(
@@ -63,7 +63,7 @@ impl Store {
         self.shared.fault.subscribe()
     }
 
-    /// The text of [`StateFault::Newer`], if this member has that fault.
+    /// Returns the text of [`StateFault::Newer`], if this member has that fault.
     pub(crate) fn newer(&self) -> Option<String> {
         self.shared
             .fault
@@ -79,7 +79,8 @@ impl Store {
 
     /// See [`crate::Log::set_diverged`].
     pub(crate) async fn set_diverged(&self, majority: Option<Checkpoint>) -> io::Result<()> {
-        // The master stops at once, and starts again only when the disk no longer says that it must not.
+        // Raise the fault before writing and clear it after, so that the master stops at once and resumes only when the
+        // disk agrees.
         if let Some(majority) = &majority {
             self.raise_fault(StateFault::Diverged(majority.clone()));
         }
@@ -88,7 +89,7 @@ impl Store {
         Ok(())
     }
 
-    /// [`StateFault::Newer`] stays: only another build ends it.
+    /// Publishes a fault. [`StateFault::Newer`] is never replaced, since only another build resolves it.
     fn publish_fault(&self, fault: Option<StateFault>) {
         self.shared.fault.send_if_modified(|known| {
             let changes = *known != fault && !matches!(known, Some(StateFault::Newer(_)));

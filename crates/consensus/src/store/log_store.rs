@@ -1,4 +1,4 @@
-//! The store, as openraft wants to see it.
+//! Implements openraft's log storage on [`Store`].
 
 use std::fmt::Debug;
 use std::io;
@@ -14,7 +14,7 @@ use crate::pieces::PIECE_SIZE;
 use crate::transport::{Transport, offload};
 use crate::types::{Entry, LogId, Types, Vote, configures, size};
 
-/// [`Store`] on a runtime.
+/// A [`Store`] bound to a runtime.
 pub(crate) struct LogStore<Rt: AsyncRuntime> {
     store: Store,
     timers: Arc<Timers<Rt>>,
@@ -78,7 +78,8 @@ impl<Rt: AsyncRuntime> RaftLogStorage<Types<Rt>> for LogStore<Rt> {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         if vote.committed && self.store.vote().is_some_and(|stored| stored.leader_id == vote.leader_id) {
-            // The promise is on disk. That its candidate has won gets there with the first entry, or is said again.
+            // The vote itself is already durable. That its candidate won is written with the first entry, or learned
+            // again.
             self.store.submit(Op::Elected(*vote), Box::new(|_| {}));
         } else {
             self.timers.saving_vote();
@@ -90,7 +91,8 @@ impl<Rt: AsyncRuntime> RaftLogStorage<Types<Rt>> for LogStore<Rt> {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        // Losing it costs nothing: the next leader says again what is committed. So news of jobs waits for the next write.
+        // Losing the commit index is harmless, because the next leader resends it. So after job-only entries it waits
+        // for the next write.
         let configured = *self.store.shared.configured.borrow();
         let mut memory = self.store.memory();
         let waits = memory.committed.is_some_and(|before| before.index >= configured);

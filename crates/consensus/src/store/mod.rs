@@ -1,8 +1,7 @@
-//! The durable part of a member: log, vote, snapshot and identity, in one redb file.
+//! A member's durable state in one redb file: log, vote, snapshot and identity.
 //!
-//! All writes go through one queue ([`queue`]), in order, off the async workers; a write is reported done after its
-//! fsync. What is not yet on disk is kept in memory and served from there, so that replication to the others and the own
-//! fsync run side by side.
+//! All writes go through one ordered [`queue`], off the async workers, and complete after their fsync. Entries not yet
+//! on disk are served from memory, so that replication and the local fsync run in parallel.
 
 mod error;
 mod fitness;
@@ -55,7 +54,7 @@ mod key {
     pub const DIVERGED: &str = "diverged";
 }
 
-/// Runs tasks one after the other, in the order in which they come, soon, and not on the caller's stack.
+/// Runs tasks promptly, one at a time, in submission order, and never on the caller's stack.
 pub type Executor = Box<dyn Fn(Task) + Send + Sync>;
 
 /// A snapshot as it is on disk.
@@ -68,7 +67,7 @@ pub(crate) struct SavedSnapshot {
     pub(crate) state: Arc<State>,
 }
 
-/// What is known without reading the file.
+/// The state cached in memory.
 #[derive(Debug, Default)]
 struct Memory {
     vote: Option<Vote>,
@@ -81,13 +80,14 @@ struct Memory {
     stamp: Level,
     /// The highest feature level that the cluster is known to have reached.
     level: Level,
-    /// Appended, not yet known to be on disk.
+    /// Entries that are appended but not yet known to be on disk.
     pending: BTreeMap<u64, Entry>,
-    /// The newest of those that are on disk: each is read again for each follower, and to be applied.
+    /// A cache of the newest entries on disk, since each is read again for every follower and for applying.
     recent: BTreeMap<u64, Entry>,
-    /// Whether `committed` is still to be written.
+    /// Whether `committed` still has to be written.
     committed_is_new: bool,
-    /// Bytes appended since [`Store::take_compaction`] last asked for one, and the last index at that time.
+    /// Bytes appended since [`Store::take_compaction`] last requested a compaction. `compacted` is the last index at
+    /// that time.
     appended: usize,
     compacted: u64,
     /// Bytes appended since the last snapshot, or since the start.
@@ -100,7 +100,7 @@ struct Shared {
     /// `None` once closed. Behind an `Arc` so that reads don't hold the lock.
     db: RwLock<Option<Arc<Database>>>,
     memory: Mutex<Memory>,
-    /// Index of the newest entry that was appended and is not only about jobs.
+    /// The index of the newest appended entry that is not only about jobs.
     configured: watch::Sender<u64>,
     fault: watch::Sender<Option<StateFault>>,
     queue: Queue,
@@ -108,7 +108,7 @@ struct Shared {
     signer: OnceLock<Arc<dyn Signer>>,
 }
 
-/// A member's store, open and locked: no other process can open it meanwhile.
+/// A member's store, locked against other processes.
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
@@ -121,13 +121,13 @@ impl std::fmt::Debug for Store {
 }
 
 impl Store {
-    /// Opens the store of node `me` in the state directory `dir`, and makes it if there is none. `incarnation` is the one
-    /// that the node was given when it joined; it counts only while the store has none.
+    /// Opens or creates the store of node `me` in the state directory `dir`. `incarnation` is the one that the node
+    /// received when it joined, and is used only if the store has none.
     ///
-    /// Blocks: reads and verifies the whole file (a few MB).
+    /// Blocks while it reads and verifies the whole file (a few MB).
     ///
     /// # Errors
-    /// [`StoreError`], with the file's name and what to do.
+    /// [`StoreError`], which names the file and what to do.
     pub fn open(dir: &Path, me: NodeId, incarnation: Option<Incarnation>) -> Result<Self, StoreError> {
         let path = dir.join(FILE_NAME);
         let db = open_file(dir, &path)?;
@@ -135,10 +135,10 @@ impl Store {
         Self::with_database(path, db, execute, me, incarnation)
     }
 
-    /// A store on another medium than a file: a simulated disk. `execute` does the writing.
+    /// Opens a store on another backend, such as a simulated disk. `execute` runs the writes.
     ///
     /// # Errors
-    /// As [`Self::open`].
+    /// As for [`Self::open`].
     pub fn on_backend(
         backend: impl redb::StorageBackend,
         execute: Executor,
@@ -177,7 +177,7 @@ impl Store {
         Ok(store)
     }
 
-    /// Lets this member sign its proposals, and check the signatures of snapshots. Only the first call counts.
+    /// Sets the signer for this member's proposals and for verifying snapshots. Only the first call has an effect.
     pub fn set_signer(&self, signer: Arc<dyn Signer>) {
         self.shared.signer.get_or_init(|| signer);
     }
@@ -186,7 +186,7 @@ impl Store {
         self.shared.signer.get()
     }
 
-    /// Makes the tables and writes the identity into a new file; checks it in one that is there.
+    /// Initializes the tables and identity of a new file, or verifies those of an existing one.
     fn claim(&self, incarnation: Option<Incarnation>) -> Result<(), StoreError> {
         let (path, me) = (&self.shared.path, self.shared.me);
         let written = |source| StoreError::io("write", path, source);
@@ -196,7 +196,8 @@ impl Store {
             txn.open_table(META).map(drop).map_err(queue::io)
         })
         .map_err(written)?;
-        // Opening never raises it: until the upgrade is finished, the older build must be able to open the store again.
+        // Opening never raises the stamp: until the upgrade is finished, the older build must be able to reopen the
+        // store.
         let stamp = self.get::<Level>(key::FORMAT).map_err(read)?.unwrap_or_default();
         if stamp > Level::MAX {
             return Err(StoreError::Newer { path: path.clone(), what: format!("feature level {stamp}") });
@@ -277,12 +278,12 @@ impl Store {
         serde_json::from_slice(bytes.value()).map(Some).map_err(|error| corrupt(&self.shared.path, key, &error))
     }
 
-    /// Whose store it is.
+    /// Returns the node that the store belongs to.
     pub fn owner(&self) -> NodeId {
         self.shared.me
     }
 
-    /// Where it is.
+    /// Returns the file's path.
     pub fn path(&self) -> &Path {
         &self.shared.path
     }
@@ -291,20 +292,20 @@ impl Store {
         self.memory().incarnation
     }
 
-    /// Highest number of an incarnation in which this node was or of which it has heard.
+    /// Returns the highest incarnation number that this node has been in or seen.
     pub(crate) fn highest_incarnation(&self) -> u64 {
         let memory = self.memory();
         memory.highest_seen.max(memory.incarnation.n)
     }
 
-    /// Durable when it returns.
+    /// Sets the incarnation durably.
     pub(crate) async fn set_incarnation(&self, incarnation: Incarnation) -> io::Result<()> {
         self.write(Op::Incarnation(incarnation)).await?;
         self.memory().incarnation = incarnation;
         Ok(())
     }
 
-    /// Notes that somebody belongs to incarnation number `n`.
+    /// Records that a peer belongs to incarnation `n`.
     pub(crate) async fn saw_incarnation(&self, n: u64) -> io::Result<()> {
         if n <= self.highest_incarnation() {
             return Ok(());
@@ -317,7 +318,7 @@ impl Store {
         self.get(key::SNAPSHOT)
     }
 
-    /// The last entry, on disk or not.
+    /// Returns the ID of the last entry, whether or not it is on disk.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.memory().last
     }
@@ -326,10 +327,10 @@ impl Store {
         self.memory().vote
     }
 
-    /// The entries in `range`, in order; those that are purged or were never appended are left out.
+    /// Returns the entries in `range` in order, omitting those that were purged or never appended.
     pub(crate) fn entries(&self, range: impl std::ops::RangeBounds<u64>) -> io::Result<Vec<Entry>> {
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
-        // First memory, then the file: what leaves memory in between is in the file by then.
+        // Read memory before the file: an entry that leaves memory in between is in the file by then.
         let (pending, last) = {
             let memory = self.memory();
             let known = memory.recent.range(bounds).chain(memory.pending.range(bounds));
@@ -354,7 +355,7 @@ impl Store {
         Ok(found.into_values().collect())
     }
 
-    /// Where a batch of entries ends that begins at `start` and has at most `bytes`, but at least one entry.
+    /// Returns the end index of a batch that starts at `start` and has at most `bytes`, but at least one entry.
     pub(crate) fn batch_end(&self, start: u64, end: u64, bytes: usize) -> io::Result<u64> {
         let mut total = 0;
         let mut table = None;
@@ -380,7 +381,7 @@ impl Store {
         Ok(end)
     }
 
-    /// Once after each `bytes` that were appended: the index that was the last one the time before.
+    /// Once per `bytes` appended, returns the index that was the last at the previous compaction.
     pub(crate) fn take_compaction(&self, bytes: usize) -> Option<u64> {
         let mut memory = self.memory();
         if memory.appended < bytes {
@@ -395,7 +396,7 @@ impl Store {
         self.memory().since_snapshot
     }
 
-    /// Puts a snapshot at the end of the queue.
+    /// Queues a snapshot for writing.
     pub(crate) fn write_snapshot(
         &self,
         snapshot: SavedSnapshot,
@@ -404,27 +405,27 @@ impl Store {
         self.write(Op::Snapshot(Box::new(snapshot)))
     }
 
-    /// Follows the index of the newest entry that was appended since the start and is not only about jobs.
+    /// Returns a watch on the index of the newest entry appended since startup that is not only about jobs.
     pub(crate) fn watch_configured(&self) -> watch::Receiver<u64> {
         self.shared.configured.subscribe()
     }
 
-    /// Puts a write at the end of the queue; the future ends when it is on disk.
+    /// Queues a write. The future resolves when it is on disk.
     pub(crate) fn write(&self, op: Op) -> impl Future<Output = io::Result<()>> + Send + use<> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         self.submit(
             op,
             Box::new(move |result| {
-                // Who asked may have gone.
+                // The caller may be gone.
                 let _ = sender.send(result);
             }),
         );
         async move { receiver.await.unwrap_or_else(|_| Err(io::Error::other("the store was closed"))) }
     }
 
-    /// Closes the file when all writes before this are done, and gives up its lock.
+    /// Closes and unlocks the file after all queued writes.
     pub(crate) async fn close(&self) {
-        // The outcome says only whether an earlier write had failed.
+        // The result only says whether an earlier write failed.
         let _ = self.write(Op::Close).await;
     }
 }
@@ -438,7 +439,7 @@ fn open_file(dir: &Path, path: &Path) -> Result<Database, StoreError> {
         .write(true)
         .create(true)
         .truncate(false)
-        // It holds the key of the cluster's certificate authority.
+        // The file holds the key of the cluster CA.
         .mode(0o600)
         .open(path)
         .map_err(|source| StoreError::io("open", path, source))?;

@@ -1,4 +1,4 @@
-//! The one queue of writes. Writes that wait together share one transaction and one fsync.
+//! The store's write queue. Writes that are queued together share one transaction and one fsync.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,20 +15,20 @@ use crate::checkpoint::Checkpoint;
 use crate::format::Own;
 use crate::types::{Entry, LogId, Vote};
 
-/// Entries that stay in memory after they were written.
+/// The number of entries that stay cached after they were written.
 const RECENT: usize = 256;
 
-/// A piece of work for an [`Executor`].
+/// A unit of work for an [`Executor`].
 pub type Task = Box<dyn FnOnce() + Send>;
 
-/// Told what became of a write.
+/// The completion callback of a write.
 pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// A change of the file.
+/// A write to the store.
 pub(crate) enum Op {
     Append(Vec<Entry>),
     Vote(Vote),
-    /// The vote that is stored has won its election. Needs no fsync of its own.
+    /// The stored vote has won its election. This needs no fsync of its own.
     Elected(Vote),
     Committed(Option<LogId>),
     /// Removes the entries from this index on.
@@ -38,18 +38,18 @@ pub(crate) enum Op {
     Snapshot(Box<SavedSnapshot>),
     Incarnation(Incarnation),
     HighestSeen(u64),
-    /// Raises the stamp to this level.
+    /// Raises the store's feature level stamp to this level.
     Stamp(Level),
     /// Sets or clears [`key::DIVERGED`].
     Diverged(Option<Checkpoint>),
-    /// What forced recovery writes, as a whole.
+    /// The writes of a forced recovery, applied atomically.
     Recover {
         entries: Vec<Entry>,
         vote: Vote,
         incarnation: Incarnation,
     },
-    /// Everything goes but whose store it is, its stamp and the highest incarnation that was seen; what is written next belongs to
-    /// this incarnation.
+    /// Deletes everything but the owner, the stamp and the highest incarnation seen. Later writes belong to this
+    /// incarnation.
     Discard(Incarnation),
     Close,
 }
@@ -57,14 +57,14 @@ pub(crate) enum Op {
 #[derive(Default)]
 pub(super) struct Queue {
     waiting: Mutex<VecDeque<(Op, Done)>>,
-    /// When the write began that is under way, and how long the last one took.
+    /// The start of the write in progress, and the duration of the previous one.
     pace: Mutex<(Option<Instant>, Duration)>,
-    /// After a failed write nothing is written any more: what the kernel dropped from its cache can't be written again,
-    /// so a later success would leave a hole (protocol, S7).
+    /// The first write error. Nothing is written after it: the kernel may have dropped the dirty pages, so a later
+    /// success would leave a hole (protocol, S7).
     failed: Mutex<Option<String>>,
 }
 
-/// An [`Executor`] with a thread of its own, which ends with the store.
+/// Returns an [`Executor`] with a dedicated thread, which ends with the store.
 pub(super) fn thread() -> io::Result<Executor> {
     let (sender, receiver) = std::sync::mpsc::channel::<Task>();
     std::thread::Builder::new().name("raft-store".into()).spawn(move || {
@@ -85,13 +85,13 @@ impl Queue {
 }
 
 impl Store {
-    /// How long the newest write took, or has taken until now.
+    /// Returns the duration of the latest write, or the time so far if it is still in progress.
     pub(crate) fn write_time(&self) -> Duration {
         let (begun, took) = *self.shared.queue.pace();
         begun.map_or(took, |begun| begun.elapsed())
     }
 
-    /// Does something on the thread that writes, such as giving it a priority.
+    /// Runs `task` on the writer thread, for example to set its priority.
     pub fn on_writer(&self, task: impl FnOnce() + Send + 'static) {
         (self.shared.execute)(Box::new(task));
     }
@@ -160,7 +160,7 @@ fn commit(shared: &Arc<Shared>, ops: &[Op]) -> io::Result<()> {
     txn.commit().map_err(io).map_err(named)
 }
 
-/// What is on disk is not pending any more, and what has left the disk is not recent.
+/// Moves written entries from `pending` to `recent`, and clears `recent` when entries were removed from the disk.
 fn forget_pending(shared: &Arc<Shared>, ops: &[Op]) {
     let mut memory = shared.memory.lock();
     for op in ops {
@@ -174,7 +174,7 @@ fn forget_pending(shared: &Arc<Shared>, ops: &[Op]) {
         };
         for entry in entries {
             let index = entry.log_id.index;
-            // Truncated and replaced meanwhile: the newer one is not on disk yet.
+            // The entry may have been truncated and replaced meanwhile. The replacement is not on disk yet.
             if memory.pending.get(&index).is_some_and(|pending| pending.log_id == entry.log_id)
                 && let Some(entry) = memory.pending.remove(&index)
             {
@@ -212,7 +212,7 @@ impl Op {
             Op::Recover { entries, vote, incarnation } => {
                 append(txn, entries)?;
                 put(txn, key::VOTE, &Own(*vote))?;
-                // The only voter is the majority.
+                // The only voter is the majority, so it cannot have diverged.
                 Op::Diverged(None).write(txn)?;
                 put(txn, key::INCARNATION, incarnation)
             }
@@ -244,7 +244,7 @@ pub(super) fn put<T: Serialize + ?Sized>(txn: &WriteTransaction, key: &str, valu
     Ok(())
 }
 
-/// redb's errors as `io::Error`, with the kind kept: a full disk stays a full disk.
+/// Converts a redb error to an `io::Error` and preserves its kind, such as a full disk.
 pub(super) fn io(error: impl Into<redb::Error>) -> io::Error {
     match error.into() {
         redb::Error::Io(error) => error,

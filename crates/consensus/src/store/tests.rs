@@ -1,4 +1,4 @@
-//! openraft's storage suite, and what an administrator sees of a store that can't be used.
+//! openraft's storage test suite, and the errors that an unusable store reports.
 
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -83,7 +83,7 @@ async fn a_store_of_a_newer_version_is_not_called_damaged() {
     let text = Store::open(dir.path(), NodeId(1), None).unwrap_err().to_string();
     assert!(text.contains("newer version") && !text.contains("damaged"), "{text}");
 
-    // The version of redb's own format is the first byte of each of its two commit slots.
+    // redb's format version is the first byte of each of its two commit slots.
     let path = dir.path().join(FILE_NAME);
     let mut bytes = std::fs::read(&path).unwrap();
     (bytes[64], bytes[192]) = (99, 99);
@@ -144,7 +144,7 @@ fn no_state_directory_is_named() {
     assert!(error.to_string().contains("/nonexistent/state"), "{error}");
 }
 
-/// A disk with no room: everything up to a limit is taken.
+/// A backend that fails with `StorageFull` beyond `limit`, or while `full` is set.
 #[derive(Debug)]
 struct FullDisk {
     inner: redb::backends::InMemoryBackend,

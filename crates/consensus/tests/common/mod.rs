@@ -1,4 +1,4 @@
-//! What both test binaries propose.
+//! Commands that both test binaries propose.
 
 use consensus::NodeInfo;
 use model::{Command, NewJob, NewNode, testing};
@@ -11,12 +11,12 @@ pub fn new_node(node: u64) -> NewNode {
     testing::new_node(node as u8)
 }
 
-/// Makes the cluster, with node 1.
+/// Returns the command that creates the cluster, with node 1.
 pub fn init() -> Command {
     testing::init(testing::new_cluster(), new_node(1))
 }
 
-/// Submits a job in the name of `user`.
+/// Returns a command that submits a job as `user`.
 pub fn job(user: &str) -> Command {
     Command::SubmitJob(NewJob {
         ops: vec![(serde_json::json!({"OP_ID": "OP_TEST_DELAY"}), "TEST_DELAY".into())],

@@ -1,4 +1,4 @@
-//! The life of a group: growth, loss, restart, handover.
+//! The lifecycle of a Raft group: growth, loss of members, restart and leadership transfer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,7 +63,8 @@ async fn without_a_majority_nothing_is_confirmed_and_the_caller_is_told_soon() {
     lab.net.cut(1);
     let began = std::time::Instant::now();
     let mut unknown = Vec::new();
-    // Until it has noticed, what it is asked may be in its log: unknown. Then it refuses.
+    // Until the leader notices the partition it appends proposals, so their outcome is unknown. Afterwards it refuses
+    // them.
     loop {
         let user = format!("lost{}", unknown.len());
         match submit(&logs[0], &user).await {
@@ -111,7 +112,7 @@ async fn a_rejection_changes_nothing_and_says_why() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_keeps_everything() {
-    // Few entries a snapshot, so that what is restored comes from both, snapshot and log.
+    // Frequent snapshots, so that the restart restores from both a snapshot and the log.
     let config = Config { snapshot_every: 20, keep_entries: 5, ..Config::default() };
     let lab = Lab::with(config);
     let one = lab.found().await;
@@ -132,7 +133,7 @@ async fn a_restart_keeps_everything() {
     assert_eq!(one.incarnation(), before.incarnation);
     assert!(one.status().term > status.term);
     assert_eq!(one.status().members, status.members);
-    // Known already: nothing to do, and no harm.
+    // Bootstrapping an initialised store does nothing.
     one.bootstrap(info(1)).await.unwrap();
     submit(&one, "after").await.unwrap();
 }
@@ -182,7 +183,7 @@ async fn leadership_is_not_given_to_who_can_not_take_it() {
     let within = Duration::from_millis(300);
     let error = logs[0].transfer_leader(NodeId(3), within).await.unwrap_err();
     assert_eq!(error, TransferError::TimedOut { to: NodeId(3), within });
-    // It was not even tried: the leader goes on.
+    // The transfer was never started, so the leader still serves.
     submit(&logs[0], "after").await.unwrap();
     drop(four);
 }
@@ -192,7 +193,7 @@ async fn leadership_given_to_any_does_not_wait_for_a_dead_one() {
     let lab = Lab::new();
     let logs = lab.voters(3).await;
     lab.stop(2).await;
-    // As good as for ever.
+    // A timeout of a day: the call must return without reaching it.
     let others = ids([2, 3]);
     let given = logs[0].transfer_to_any(&others, Duration::from_secs(86_400));
     tokio::time::timeout(LONG, given).await.expect("it waits for the dead one").unwrap();
@@ -215,10 +216,10 @@ async fn several_voters_are_replaced_in_one_change() {
         lab.stop(node).await;
     }
     assert_eq!(logs[0].status().members.keys().copied().collect::<std::collections::BTreeSet<_>>(), ids([1, 4, 5]));
-    // Removing twice is fine, removing oneself is not.
+    // Removal is idempotent, but the leader cannot remove itself.
     logs[0].remove(NodeId(2), LONG).await.unwrap();
     assert!(matches!(logs[0].remove(NodeId(1), LONG).await, Err(MembershipError::Invalid(_))));
-    // A voter is taken out in one step too.
+    // A voter can be removed in one call too.
     logs[0].remove(NodeId(5), LONG).await.unwrap();
     assert_eq!(logs[0].status().voters, ids([1, 4]));
     submit(&logs[0], "with the new voters").await.unwrap();
@@ -231,7 +232,7 @@ async fn a_learner_that_is_unreachable_is_reported_in_time() {
     let error = one.add_learner(NodeId(2), info(2), Duration::from_millis(300)).await.unwrap_err();
     assert!(matches!(error, MembershipError::Unknown(_)), "{error}");
     submit(&one, "still serves").await.unwrap();
-    // The same again, once it is there.
+    // The retry succeeds once the node is up.
     let two = lab.start(2).await;
     one.add_learner(NodeId(2), info(2), LONG).await.unwrap();
     until_applied(&two, one.view().index).await;
@@ -247,7 +248,7 @@ async fn readers_keep_what_they_hold_while_the_state_moves_on() {
     assert!(held.state.jobs.is_empty());
     assert!(one.view().index > held.index);
     assert_eq!(one.state().jobs.len(), 1);
-    // Who holds nothing costs nothing: two views of one state are the same.
+    // Readers share one state; it is not copied.
     assert!(Arc::ptr_eq(&one.state(), &one.state()));
 }
 
@@ -260,8 +261,8 @@ async fn contact_with_a_majority_is_measured() {
     assert!(logs[1].quorum_age().is_none());
 }
 
-/// Nothing is replicated to nobody, so nothing is acknowledged either: a sole voter counts as its own majority all the
-/// same, or a cluster of one would drop its address after a second of silence.
+/// A sole voter receives no acknowledgements, but still counts as a quorum. Otherwise a single-node cluster would drop
+/// the master IP after a second.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sole_voter_is_its_own_majority() {
     let lab = Lab::new();
@@ -269,7 +270,7 @@ async fn a_sole_voter_is_its_own_majority() {
     assert_eq!(log.quorum_age(), Some(Duration::ZERO));
 }
 
-/// Learners beside three voters get news of jobs in batches. They must get all of it, and in its order with the rest.
+/// With three voters, learners receive job entries in batches. They must receive all of them, in log order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_gets_everything_and_who_follows_the_configuration_hears_nothing_of_jobs() {
     let lab = Lab::new();

@@ -1,4 +1,4 @@
-//! Members, the network between them, and proposals as the daemon makes them.
+//! Test members, the network between them, and helpers that propose as the daemon does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use model::{Applied, Command, JobId, NodeId, Proposal, Timestamp};
 
 pub use crate::common::{info, init, job};
 
-/// Longest wait for something that must happen; reached only by a failing test.
+/// A timeout that only a hang can reach.
 pub const LONG: Duration = Duration::from_secs(30);
 
 pub fn ids(numbers: impl IntoIterator<Item = u64>) -> BTreeSet<NodeId> {
@@ -22,16 +22,16 @@ pub fn ids(numbers: impl IntoIterator<Item = u64>) -> BTreeSet<NodeId> {
 
 pub type Edit = fn(u64, &mut serde_json::Value);
 
-/// The network: everybody's handler, and which nodes are cut off.
+/// The in-memory network: the running members, and the nodes that are partitioned off.
 #[derive(Default)]
 pub struct Net {
     members: Mutex<BTreeMap<NodeId, Arc<dyn Log>>>,
     cut: Mutex<BTreeSet<NodeId>>,
-    /// How many messages of each kind were delivered.
+    /// The number of delivered messages of each kind.
     sent: Mutex<BTreeMap<&'static str, usize>>,
-    /// Edits the JSON of each message, with the number of its sender: stands in for builds of other versions.
+    /// A hook that edits the JSON of each message, given the sender's id. It simulates builds of other versions.
     pub edit: Mutex<Option<Edit>>,
-    /// Larger requests are lost.
+    /// The size above which requests are dropped, in bytes.
     pub largest: Mutex<Option<usize>>,
     /// The work that these nodes offload is not run, but sent to the test.
     pub intercepted: Mutex<BTreeMap<NodeId, tokio::sync::mpsc::UnboundedSender<Task>>>,
@@ -42,7 +42,7 @@ impl Net {
         self.cut.lock().unwrap().insert(NodeId(node));
     }
 
-    /// Through JSON, as on the wire.
+    /// Passes a message through JSON, as on the wire.
     fn carry<T: serde::Serialize + serde::de::DeserializeOwned>(&self, from: NodeId, message: &T) -> T {
         let mut json = serde_json::to_string(message).unwrap();
         if let Some(edit) = *self.edit.lock().unwrap() {
@@ -106,7 +106,7 @@ impl Transport for Line {
     }
 }
 
-/// Some machines, each with a state directory and, while it is up, a member.
+/// A set of nodes, each with a state directory and, while it is up, a Raft member.
 pub struct Lab {
     pub net: Arc<Net>,
     pub signers: BTreeMap<u64, Arc<dyn consensus::Signer>>,
@@ -116,7 +116,7 @@ pub struct Lab {
 
 impl Lab {
     pub fn new() -> Self {
-        // A busy test machine stops a process for longer than a real one is silent.
+        // A loaded test machine can stall a process for longer than the default timeouts allow.
         let config = Config { lease: Duration::from_millis(500), ..Config::default() };
         Self::with(config)
     }
@@ -146,13 +146,13 @@ impl Lab {
         log
     }
 
-    /// Takes a member away at once: nobody reaches it from now on.
+    /// Stops a member. It is unreachable from now on.
     pub async fn stop(&self, node: u64) {
         let log = self.net.members.lock().unwrap().remove(&NodeId(node)).unwrap();
         log.shutdown().await;
     }
 
-    /// A group with one voter and a cluster in it.
+    /// Bootstraps a group with one voter and initialises a cluster in it.
     pub async fn found(&self) -> Arc<dyn Log> {
         let log = self.start(1).await;
         log.bootstrap(info(1)).await.unwrap();
@@ -160,7 +160,7 @@ impl Lab {
         log
     }
 
-    /// A group of voters 1 to `n`; node 1 leads.
+    /// Starts a group with voters 1 to `n`. Node 1 is the leader.
     pub async fn voters(&self, n: u64) -> Vec<Arc<dyn Log>> {
         let mut logs = vec![self.found().await];
         for node in 2..=n {
@@ -172,14 +172,14 @@ impl Lab {
     }
 }
 
-/// Proposes with the incarnation and office that the member sees.
+/// Proposes with the member's current incarnation and master term.
 pub async fn propose(log: &Arc<dyn Log>, commands: Vec<Command>) -> Result<Committed, ProposeError> {
     let state = log.state();
     let office = Some(state.office.map_or(0, |office| office.term));
     log.propose(Proposal { incarnation: state.incarnation, office, at: Timestamp(1), commands }).await
 }
 
-/// Submits a job in the name of `user`.
+/// Submits a job as `user`.
 pub async fn submit(log: &Arc<dyn Log>, user: &str) -> Result<JobId, ProposeError> {
     match propose(log, vec![job(user)]).await?.applied.as_slice() {
         [Applied::Job(id)] => Ok(*id),
@@ -187,26 +187,26 @@ pub async fn submit(log: &Arc<dyn Log>, user: &str) -> Result<JobId, ProposeErro
     }
 }
 
-/// In whose name there are jobs, in the order of their numbers.
+/// Returns the users of all jobs, in job id order.
 pub fn users(log: &Arc<dyn Log>) -> Vec<String> {
     log.state().jobs.values().map(|job| job.user.clone()).collect()
 }
 
-/// Waits until the status is so.
+/// Waits until the status satisfies `predicate`.
 pub async fn until(log: &Arc<dyn Log>, so: impl FnMut(&Status) -> bool) -> Status {
     let mut status = log.watch_status();
     let found = tokio::time::timeout(LONG, status.wait_for(so)).await;
     found.unwrap_or_else(|_| panic!("the status never matched: {:?}", log.status())).unwrap().clone()
 }
 
-/// Waits until a member has applied what is in `index`.
+/// Waits until a member has applied the entry at `index`.
 pub async fn until_applied(log: &Arc<dyn Log>, index: u64) {
     let mut view = log.watch();
     let found = tokio::time::timeout(LONG, view.wait_for(|view| view.index >= index)).await;
     found.unwrap_or_else(|_| panic!("never applied {index}: {:?}", log.status())).unwrap();
 }
 
-/// Waits until one of these leads, and returns it.
+/// Waits until one of `logs` is the leader, and returns it.
 pub async fn leader_of(logs: &[&Arc<dyn Log>]) -> Arc<dyn Log> {
     let waits = logs.iter().map(|log| Box::pin(until(log, |status| status.is_leader)));
     let (_, index, _) = futures::future::select_all(waits).await;

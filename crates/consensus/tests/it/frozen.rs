@@ -11,16 +11,16 @@ use serde_json::{Value, json};
 
 use crate::fixture::{LONG, Lab, ids, info, until, until_applied};
 
-/// Each proposal in the stores with its index, its result, and the digest of the state after it.
+/// The file that lists each proposal in the stores with its index, its result and the digest of the resulting state.
 const LOG: &str = "store/log.jsonl";
 
-/// FNV-1a of the state's JSON. The order of keys counts, as it does where nodes compare their states.
+/// Returns the FNV-1a hash of the state's JSON. Key order matters, as it does when nodes compare their states.
 fn digest(state: &State) -> String {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
     format!("{:016x}", serde_json::to_vec(state).unwrap().into_iter().fold(0xcbf2_9ce4_8422_2325, step))
 }
 
-/// A result without its sentences, which are not part of the state and may be reworded.
+/// Strips the messages from a result. They are not part of the state and may be reworded.
 fn without_text(result: &Value) -> Value {
     match result {
         Value::String(text) if text.contains(' ') => Value::Null,
@@ -88,7 +88,7 @@ async fn a_store_opens_with_its_state_and_members_and_takes_new_entries() {
             assert_eq!((status.voters, status.learners), (ids([1]), ids([2])), "{store}");
             assert_eq!(status.members[&NodeId(2)], info(2), "{store}");
 
-            // The learner has lost its store: it gets the frozen entries, or the frozen snapshot.
+            // The learner has no store, so it receives the frozen entries or the frozen snapshot.
             let learner = lab.start(2).await;
             let job = crate::fixture::submit(&member, "root").await.unwrap();
             until_applied(&learner, member.view().index).await;
@@ -149,7 +149,7 @@ fn the_parameters_of_level_3_are_unchanged() {
     frozen::assert_listing_is_unchanged(3, "parameters.json", &new.map(entry).collect());
 }
 
-/// In a draft, a string `$/nodes/1/life` stands for that part of the state's JSON at that moment.
+/// Expands a draft: a string such as `$/nodes/1/life` is replaced by that part of the current state's JSON.
 fn filled(draft: &Value, state: &Value) -> Value {
     match draft {
         Value::String(text) if text.starts_with("$/") => state.pointer(&text[1..]).cloned().unwrap_or_default(),
@@ -159,7 +159,7 @@ fn filled(draft: &Value, state: &Value) -> Value {
     }
 }
 
-/// Proposes, and returns the line for [`LOG`].
+/// Proposes a draft, and returns its line for [`LOG`].
 async fn record(member: &Arc<dyn Log>, draft: &str) -> String {
     let proposal = filled(&serde_json::from_str(draft).unwrap(), &json!(member.state()));
     let proposal: Proposal = serde_json::from_value(proposal).expect(draft);

@@ -1,4 +1,4 @@
-//! What may enter the log, and the size of what travels between members.
+//! Limits on log entries and on the size of messages between members.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ async fn submit_a_megabyte(leader: &Arc<dyn Log>) {
     }
 }
 
-/// A proposal is nested more deeply in a message or a snapshot than by itself.
+/// A proposal is nested more deeply inside a message or a snapshot than on its own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whatever_is_accepted_is_read_back_by_a_learner_and_after_a_restart() {
     let lab = Lab::with(Config { snapshot_every: 2, keep_entries: 0, ..Config::for_lease(10_000) });
@@ -60,7 +60,8 @@ async fn a_member_that_is_behind_gets_entries_in_small_batches() {
     assert_eq!(learner.state(), leader.state());
 }
 
-/// The first job is too large for this network: it can arrive only in a snapshot, after the log was purged for its bytes.
+/// The first job exceeds this network's request size. It can arrive only in a snapshot, after the log was purged for
+/// its size.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_of_few_large_entries_is_purged_and_the_snapshot_travels_in_pieces() {
     let lab = lab(Config { snapshot_bytes: 200_000, ..Config::for_lease(10_000) });

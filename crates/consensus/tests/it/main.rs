@@ -1,4 +1,4 @@
-//! Consensus in one process: real time, real files, an in-memory network that can be cut.
+//! Consensus tests in one process, with real time, real files and an in-memory network that can be partitioned.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, missing_docs, reason = "tests: a failure is a failed test")]
 

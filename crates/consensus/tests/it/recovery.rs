@@ -37,7 +37,7 @@ async fn the_last_member_goes_on_alone_and_the_old_ones_stay_out() {
     assert_eq!(state.incarnation, recovered.incarnation);
     assert_eq!(state.lineage, [(before.incarnation, recovered.fork_point)]);
 
-    // An old member returns: it is refused, and it can't get through to the new incarnation either.
+    // Members of the old incarnation return. The two incarnations refuse each other.
     let one = lab.start(1).await;
     let two = lab.start(2).await;
     let old = leader_of(&[&one, &two]).await;
@@ -49,7 +49,7 @@ async fn the_last_member_goes_on_alone_and_the_old_ones_stay_out() {
     assert!(!users(&one).contains(&"in the new one".into()));
     three.remove(NodeId(1), LONG).await.unwrap();
 
-    // Wiped and added under a new number, it is welcome.
+    // An empty node with a new id can join.
     let four = lab.start(4).await;
     three.add_learner(NodeId(4), info(4), LONG).await.unwrap();
     until_applied(&four, three.view().index).await;
@@ -70,7 +70,7 @@ async fn recovery_outbids_every_incarnation_that_was_seen() {
     let first = recover(&lab.dir(3), NodeId(3), Uuid::from_u128(3), Vec::new(), Timestamp(5), None).await.unwrap();
     let three = lab.start(3).await;
     until(&three, |status| status.is_leader).await;
-    // Node 1 hears of it by being refused.
+    // Node 1 learns of the new incarnation when it refuses these messages.
     let one = lab.start(1).await;
     three.add_learner(NodeId(1), info(1), Duration::from_millis(500)).await.unwrap_err();
     lab.stop(1).await;
@@ -90,8 +90,8 @@ async fn recovery_refuses_a_running_daemon_and_an_empty_store() {
     assert!(matches!(error, RecoverError::Empty), "{error}");
 }
 
-/// Two nodes, the vote on the one that dies: the other goes on from its copy as a learner. What the dead one had alone is
-/// kept and told, and it gets the new log under its old number.
+/// In a two-node cluster the only voter dies, and the learner recovers from its own log. The entries that only the old
+/// voter had are saved and reported, and it rejoins under its old id.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_goes_on_alone_and_the_old_voter_comes_back_without_its_own_end_of_the_log() {
     let lab = Lab::new();

@@ -1,4 +1,4 @@
-//! Rules of the protocol: who is refused, and the witness that only fills in (section 2 and 8.7).
+//! Protocol rules: which members are refused, and that a witness leads only as a fallback (sections 2 and 8.7).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ async fn a_member_of_another_incarnation_is_refused() {
     let lab = Lab::new();
     let one = lab.found().await;
     let other = Incarnation { n: 1, id: Uuid::from_u128(0xbad) };
-    // Made beforehand with an incarnation of its own; the member that is started on it finds that.
+    // Create the store with a different incarnation before the member starts on it.
     let dir = lab.dir(2);
     drop(Store::open(&dir, NodeId(2), Some(other)).unwrap());
     let two = lab.start(2).await;
@@ -34,7 +34,7 @@ async fn a_joiner_takes_the_incarnation_of_who_adds_it() {
     assert_eq!(one.incarnation(), Incarnation { n: 1, id: Uuid::from_u128(0x11) });
 }
 
-/// Nodes 1 and 2, and 3 as the witness.
+/// Starts voters 1 and 2, and the witness 3.
 async fn with_witness(lab: &Lab) -> [Arc<dyn Log>; 3] {
     let one = lab.found().await;
     let two = lab.start(2).await;
@@ -55,7 +55,7 @@ async fn a_witness_votes_at_once_and_leaves_the_lead_to_others() {
     lab.stop(1).await;
     let status = until(&three, |status| status.leader.is_some_and(|leader| leader != NodeId(1))).await;
     assert_eq!(status.leader, Some(NodeId(2)));
-    // In the first election that was held.
+    // Node 2 won the first election.
     assert_eq!(two.status().term, term + 1);
 }
 
@@ -63,7 +63,7 @@ async fn a_witness_votes_at_once_and_leaves_the_lead_to_others() {
 async fn a_witness_with_the_longest_log_fills_in() {
     let lab = Lab::new();
     let [one, two, three] = with_witness(&lab).await;
-    // Node 2 misses what 1 and 3 agree on; then 1 is lost.
+    // Node 2 misses an entry that 1 and 3 commit. Then node 1 is lost.
     lab.net.cut(2);
     let done = propose(&one, vec![job("known to the witness")]).await.unwrap();
     until_applied(&three, done.index).await;
@@ -71,7 +71,7 @@ async fn a_witness_with_the_longest_log_fills_in() {
     lab.net.heal();
     until(&three, |status| status.is_leader).await;
     until_applied(&two, done.index).await;
-    // And hands over to the node that can be master.
+    // The witness then transfers leadership to the master candidate.
     three.transfer_leader(NodeId(2), LONG).await.unwrap();
     until(&two, |status| status.is_leader).await;
     assert_eq!(users(&two), ["known to the witness"]);

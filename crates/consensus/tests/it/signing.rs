@@ -1,5 +1,5 @@
-//! A witness that leads relays what master candidates have signed, and nothing of its own (protocol, A3 to A5). Nodes 1 and 2
-//! have the key; node 3 is the witness.
+//! A witness that is leader relays entries signed by master candidates, and cannot add its own (protocol, A3 to A5).
+//! Nodes 1 and 2 have the key; node 3 is the witness.
 
 use std::sync::Arc;
 
@@ -31,7 +31,8 @@ fn new_key() -> Arc<EcdsaKeyPair> {
     Arc::new(EcdsaKeyPair::from_pkcs8(algorithm, pkcs8.as_ref(), &random).unwrap())
 }
 
-/// Three voters at level 4. `witness_key`: what the witness signs with. `is_enforced`: without it the rule is left out.
+/// Starts three voters at feature level 4. The witness signs with `witness_key`. Signatures are verified only if
+/// `is_enforced`.
 async fn group(witness_key: Option<Arc<EcdsaKeyPair>>, is_enforced: bool) -> (Lab, Vec<Arc<dyn Log>>) {
     let lease = std::time::Duration::from_millis(500);
     let (mut lab, key) = (Lab::with(Config { lease, keep_entries: 0, ..Config::default() }), new_key());
@@ -50,7 +51,7 @@ async fn group(witness_key: Option<Arc<EcdsaKeyPair>>, is_enforced: bool) -> (La
     (lab, logs)
 }
 
-/// In whose names there are jobs on node 2, after the witness has led and proposed one.
+/// Lets the witness lead and propose a job, then returns the users of the jobs on node 2.
 async fn after_the_witness_has_led(witness_key: Option<Arc<EcdsaKeyPair>>, is_enforced: bool) -> Vec<String> {
     let (_lab, logs) = group(witness_key, is_enforced).await;
     submit(&logs[0], "before").await.unwrap();
@@ -79,7 +80,7 @@ async fn proposals_that_are_made_at_once_are_not_taken_for_replays() {
     }
 }
 
-/// Node 2 misses a job and a signed snapshot; then node 1 stops, and the witness has the only log that can be elected.
+/// Node 2 misses a job and a signed snapshot. Then node 1 stops, so only the witness can be elected.
 async fn witness_with_the_only_snapshot() -> (Lab, Vec<Arc<dyn Log>>, u64) {
     let (lab, logs) = group(None, true).await;
     lab.net.cut(2);

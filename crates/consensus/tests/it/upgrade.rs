@@ -1,4 +1,4 @@
-//! Members of different versions, and states that differ.
+//! Members of different versions, and diverged states.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ async fn checkpoint_of(log: &Arc<dyn Log>, index: u64) -> View {
     log.watch_checkpoint().borrow().clone().filter(|view| view.index == index).unwrap()
 }
 
-/// The commands of the proposals in a message.
+/// Returns the commands of the proposals in a message.
 fn commands(message: &mut Value) -> Vec<&mut Value> {
     let entries = message.pointer_mut("/body/append/entries").and_then(Value::as_array_mut).into_iter().flatten();
     entries.filter_map(|entry| entry.pointer_mut("/payload/Normal/commands/0")).collect()
@@ -63,7 +63,7 @@ async fn a_peer_that_states_no_level_counts_only_until_the_level_rises() {
     submit(&logs[0], "3 does not count").await.unwrap_err();
     assert_eq!(users(&logs[0]), ["committed by 1 and 3"]);
 
-    // Its requests are refused as well, in words that the first release can parse and log.
+    // Its requests are refused too, with a reply that the first release can parse and log.
     let vote = json!({"leader_id": {"term": 99, "voted_for": 3}, "committed": false});
     let body = json!({"vote": {"vote": vote, "last": {"leader_id": 98, "index": 999}, "transfer": true}});
     let request = json!({"incarnation": logs[1].incarnation(), "from": 3, "to": 2, "body": body});
@@ -120,7 +120,8 @@ async fn an_entry_that_can_not_be_parsed_is_kept_and_acknowledged_but_ends_apply
     assert!(fault.contains("newer version") && fault.contains("teleport") && !fault.contains("damaged"), "{fault}");
     assert_eq!(users(&logs[1]), ["known"]);
 
-    // Its store still opens, with that entry as it came; and it does not recover by force from half of its log.
+    // Its store still opens and holds the entry unchanged. Forced recovery refuses a log that it can apply only in
+    // part.
     logs[1].snapshot().await.unwrap();
     lab.stop(2).await;
     let recovered =
@@ -140,7 +141,7 @@ async fn a_field_that_is_not_known_is_passed_on_with_its_entry() {
         for job in commands(message).into_iter().filter_map(|command| command.get_mut("submit_job")) {
             match from {
                 1 => job["colour"] = json!("blue"),
-                // Makes visible what node 2 sends, which is read from its disk.
+                // Expose the unknown field in the entry that node 2 reads from its disk and sends.
                 _ => job["user"] = json!(job["colour"].to_string()),
             }
         }

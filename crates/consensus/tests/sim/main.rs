@@ -1,10 +1,11 @@
-//! The shipped consensus under simulated time, network and disks.
+//! Runs the production consensus code with simulated time, network and disks.
 //!
-//! One seed is one history: crashes that lose or keep any part of what was not synced, one-way cuts, lost, late and
-//! doubled messages, handovers, snapshots, while clients propose. What must hold is checked whenever a member publishes a
-//! state or a status ([`oracle`]); at the end everything is healed and must converge.
+//! Each seed gives one history. While clients propose, it injects crashes that lose any subset of unsynced writes,
+//! one-way partitions, lost, delayed and duplicated messages, leadership transfers and snapshots. The invariants are
+//! checked whenever a member publishes a state or a status ([`oracle`]). At the end all faults are healed and the
+//! members must converge.
 //!
-//! `SEEDS=17` runs one seed, `SEEDS=0..1000` many.
+//! `SEEDS=17` runs one seed, `SEEDS=0..1000` a range.
 
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests: a failure is a failed test")]
 
@@ -20,7 +21,7 @@ use std::ops::Range;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
 
-/// What a normal test run takes.
+/// The seeds of a normal test run.
 const USUAL: Range<u64> = 0..12;
 
 fn seeds() -> Range<u64> {
@@ -33,7 +34,7 @@ fn seeds() -> Range<u64> {
     from..to
 }
 
-/// Says how to see a failure again.
+/// A guard that prints how to reproduce a failure.
 struct Seed(u64);
 
 impl Drop for Seed {

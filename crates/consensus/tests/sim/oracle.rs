@@ -1,4 +1,4 @@
-//! What must hold in every history.
+//! The invariants that every history must satisfy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -6,23 +6,23 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 use consensus::{Status, View};
 use model::{JobId, State};
 
-/// Everything that was seen, and everything that was wrong with it.
+/// The observations of a history, and the violations found in them.
 #[derive(Default)]
 pub struct Oracle {
-    /// The one history: what the state is after each index.
+    /// The digest of the state after each index. All members must agree on it.
     states: BTreeMap<u64, u64>,
-    /// Who led in each term.
+    /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
-    /// Confirmed to the client: whose job got which number, by the index of its entry.
+    /// The proposals acknowledged to clients: log index, job id and user.
     acked: Vec<(u64, JobId, String)>,
-    /// Refused before it was appended: must never take effect.
+    /// The users of refused proposals, which must never take effect.
     refused: BTreeSet<String>,
     pub violations: Vec<String>,
     pub events: DefaultHasher,
 }
 
 impl Oracle {
-    /// A member has published a state.
+    /// Checks a state that a member has published.
     pub fn published(&mut self, node: u64, before: u64, view: &View) {
         (node, view.index, view.term).hash(&mut self.events);
         if view.index < before {
@@ -39,7 +39,7 @@ impl Oracle {
         self.violations.extend(lost);
     }
 
-    /// A member has changed its mind about the group.
+    /// Checks a status that a member has published.
     pub fn status(&mut self, status: &Status) {
         (status.id.0, status.term, status.leader.map(|id| id.0)).hash(&mut self.events);
         if status.is_leader {
@@ -63,18 +63,18 @@ impl Oracle {
         self.refused.insert(user);
     }
 
-    /// How much has been confirmed so far.
+    /// Returns the number of acknowledged proposals.
     pub fn acked_so_far(&self) -> usize {
         self.acked.len()
     }
 
-    /// A read behind a barrier shows all that was confirmed before the barrier began.
+    /// Checks that a read after a barrier shows every proposal acknowledged before the barrier began.
     pub fn read(&mut self, node: u64, confirmed: usize, state: &State) {
         let lost: Vec<String> = self.acked[..confirmed].iter().filter_map(|acked| missing(acked, state)).collect();
         self.violations.extend(lost.into_iter().map(|lost| format!("stale read at node {node}: {lost}")));
     }
 
-    /// The state at the end.
+    /// Checks the final state.
     pub fn finish(&mut self, state: &State) {
         let lost: Vec<String> = self.acked.iter().filter_map(|acked| missing(acked, state)).collect();
         self.violations.extend(lost);

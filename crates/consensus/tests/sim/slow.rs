@@ -1,4 +1,4 @@
-//! Elections where a voter's fsync is slow, and after a change of the lease.
+//! Elections with a voter whose fsync is slow, and after a change of the lease duration.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// Two servers and a witness. The master, node 1, dies after `prepare`; how long until node 2 has committed that it is master?
+/// Runs two servers and a witness, and crashes the master, node 1, after `prepare`. Returns the time until node 2 has
+/// committed its master term.
 fn failover(seed: u64, prepare: impl AsyncFn(&World) + Send + 'static) -> Duration {
     failover_with(None, seed, prepare)
 }
@@ -73,7 +74,7 @@ fn it_does_not_commit_if_heartbeats_wait_for_the_disk() {
     commit_beside_a_slow_voter(Some(Mutant::HeartbeatWaitsForFlush));
 }
 
-/// Also when every commit needs the slow voter, and writes overlap.
+/// Checks that the master commits even when every commit needs the slow voter and writes overlap.
 fn commit_beside_a_slow_voter(mutant: Option<Mutant>) {
     SimRuntime::with_seed(1).block_on(async move {
         let world = World::on_lan(WITNESS, mutant);

@@ -1,4 +1,4 @@
-//! Three nodes, what happens to them, and the clients.
+//! The simulated three-node cluster, its faults and its clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher as _;
@@ -21,7 +21,7 @@ use crate::oracle::Oracle;
 
 const NODES: u64 = 3;
 const STEPS: u64 = 250;
-/// Bound for what must happen once everything is healed.
+/// The time within which the cluster must converge once all faults are healed.
 pub const CONVERGE: Duration = Duration::from_secs(20);
 
 fn chance(percent: u32) -> bool {
@@ -32,7 +32,7 @@ pub fn any(range: std::ops::RangeInclusive<u64>) -> u64 {
     Rt::thread_rng().random_range(range)
 }
 
-/// What came of a history.
+/// The statistics of a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
     pub acked: u64,
@@ -55,17 +55,17 @@ struct Inner {
     mutant: Option<consensus::Mutant>,
     members: BTreeMap<u64, Member>,
     disks: BTreeMap<u64, Disk>,
-    /// Messages from the first to the second are lost.
+    /// Directed pairs of nodes between which messages are dropped.
     cut: BTreeSet<(u64, u64)>,
-    /// Once everything is healed messages are only late.
+    /// Whether random message loss is turned off. Messages are still delayed.
     calm: bool,
-    /// Messages are never lost, and hardly late.
+    /// Whether the network is a LAN: no loss, and delays under a millisecond.
     lan: bool,
     witness: Option<u64>,
     signers: BTreeMap<u64, Arc<dyn Signer>>,
     /// How many pieces of snapshots the witness has delivered.
     snapshots_from_witness: usize,
-    /// What a write takes on the nodes whose disks are slow.
+    /// The duration of a write on each node with a slow disk.
     fsync: BTreeMap<u64, Duration>,
     oracle: Oracle,
     outcome: Outcome,
@@ -115,7 +115,7 @@ impl Transport for Line {
                 return std::future::pending().await;
             }
             if chance(2) && !self.world.inner().lan {
-                // Delivered twice; the second time later, and nobody waits for the answer.
+                // Deliver a duplicate later, and discard its reply.
                 let (again, request, from) = (Arc::clone(&member), request.clone(), NodeId(self.from));
                 drop(Rt::spawn(async move {
                     Rt::sleep(Duration::from_millis(any(1..=500))).await;
@@ -162,7 +162,7 @@ impl World {
         self.inner().fsync.insert(node, fsync);
     }
 
-    /// The node `dead` loses its power. Returns how long it takes until `next` has committed that it is master.
+    /// Crashes the node `dead`. Returns the time until `next` has committed its master term.
     pub async fn replace_master(&self, dead: u64, next: u64) -> Duration {
         let (died, log) = (SimInstant::now(), self.log(next).unwrap());
         self.crash(dead);
@@ -215,7 +215,7 @@ impl World {
         self.inner().members.insert(node, Member { log, alive });
     }
 
-    /// Shows the oracle every state and status that a member publishes.
+    /// Passes every state and status that a member publishes to the oracle.
     fn observe(&self, node: u64, log: &dyn Log, alive: &Arc<AtomicBool>) {
         let (world, mut views, powered) = (self.clone(), log.watch(), Arc::clone(alive));
         drop(Rt::spawn(async move {
@@ -242,7 +242,7 @@ impl World {
         }));
     }
 
-    /// The power of a node fails.
+    /// Simulates a power failure of a node.
     pub fn crash(&self, node: u64) {
         let mut inner = self.inner();
         let Some(member) = inner.members.remove(&node) else { return };
@@ -251,7 +251,7 @@ impl World {
         inner.disks[&node].crash(|| dice.random_bool(0.5));
         inner.outcome.crashes += 1;
         drop(inner);
-        // Only so that its tasks end; it can't reach its disk or anybody any more.
+        // This only ends its tasks. It can no longer reach its disk or the network.
         drop(Rt::spawn(async move { member.log.shutdown().await }));
     }
 
@@ -259,15 +259,15 @@ impl World {
         let (a, b) = (any(1..=NODES), any(1..=NODES));
         let mut inner = self.inner();
         match any(0..=2) {
-            // one way between two
+            // One direction between two nodes.
             0 => inner.cut.extend([(a, b)]),
             1 => inner.cut.extend([(a, b), (b, a)]),
-            // a node on its own
+            // Isolate one node.
             _ => inner.cut.extend((1..=NODES).flat_map(|other| [(a, other), (other, a)])),
         }
     }
 
-    /// A client proposes one job, to whom it believes to lead.
+    /// Proposes one job to a node that believes it is the leader.
     fn propose(&self) {
         let leader = self.logs().into_iter().find(|(_, log)| log.status().is_leader);
         let Some((node, log)) = leader.or_else(|| self.log(any(1..=NODES)).map(|log| (0, log))) else { return };
@@ -286,7 +286,7 @@ impl World {
                     inner.outcome.acked += 1;
                     inner.oracle.acked(index, job, user);
                 }
-                // Rejected: the office had changed. Either way it must never show up.
+                // A rejection means that the master term had changed. In both cases the job must never appear.
                 Err(ProposeError::NotLeader { .. } | ProposeError::Rejected(_)) => {
                     inner.outcome.refused += 1;
                     inner.oracle.refused(user);
@@ -296,7 +296,7 @@ impl World {
         }));
     }
 
-    /// A client reads what is current.
+    /// Starts a linearizable read on every member.
     fn read(&self) {
         for (node, log) in self.logs() {
             let world = self.clone();
@@ -324,7 +324,7 @@ impl World {
     async fn step(&self) {
         match any(0..=99) {
             0..=3 if self.inner().members.len() as u64 == NODES => self.crash(any(1..=NODES)),
-            // Now and then all at once.
+            // Occasionally all nodes crash at once.
             4 => (1..=NODES).for_each(|node| self.crash(node)),
             5..=18 => {
                 let down = (1..=NODES).find(|node| self.log(*node).is_none());
@@ -337,7 +337,7 @@ impl World {
             33..=36 => self.hand_over(),
             37..=39 => {
                 for (_, log) in self.logs() {
-                    // One that has just crashed can't.
+                    // This fails on a member that has just crashed.
                     let _ = log.snapshot().await;
                 }
             }
@@ -352,7 +352,7 @@ impl World {
         assert!(violations.is_empty(), "{violations:#?}");
     }
 
-    /// Everything is well again: all members serve, and agree.
+    /// Heals all faults, and waits until the cluster commits again and all members agree.
     async fn converge(&self) {
         self.inner().calm = true;
         self.inner().cut.clear();
@@ -377,7 +377,7 @@ impl World {
             assert!(SimInstant::now() < deadline, "members do not agree after everything was healed");
             let views: Vec<_> = self.logs().into_iter().map(|(_, log)| log.view()).collect();
             if views.iter().all(|view| view.index == views[0].index && view.state == views[0].state) {
-                // What was under way has its answer by now, or its time is up.
+                // Wait until every pending proposal has completed or timed out.
                 Rt::sleep(Config::default().propose_timeout * 2).await;
                 let state = self.logs()[0].1.state();
                 self.inner().oracle.finish(&state);
@@ -405,17 +405,17 @@ pub async fn submit(log: &Arc<dyn Log>, user: &str) -> Result<(u64, model::JobId
     }
 }
 
-/// As a new master does.
+/// Starts a master term, as a new master does.
 pub async fn take_office(log: &Arc<dyn Log>, node: u64) {
     let status = log.status();
     let held = log.state().office.is_some_and(|office| office.node.0 == node && office.term == status.term);
     if status.is_leader && !held {
-        // Whatever comes of it, the proposal that follows shows.
+        // A failure shows in the result of the next proposal.
         let _ = propose(log, Command::TakeOffice { node: NodeId(node), term: status.term }).await;
     }
 }
 
-/// Founds a cluster of three voters, as an administrator does; nothing goes wrong yet.
+/// Bootstraps a cluster of three voters as an administrator would, without faults.
 pub async fn found(world: &World) {
     world.inner().calm = true;
     for node in 1..=NODES {
@@ -438,7 +438,7 @@ pub async fn found(world: &World) {
     world.inner().calm = false;
 }
 
-/// One history. Panics where something does not hold.
+/// Runs one history. Panics if an invariant is violated.
 pub async fn history() -> Outcome {
     let began = SimInstant::now();
     let world = World::default();

@@ -1,4 +1,4 @@
-//! Where requests go, by whether the node is in a cluster.
+//! Routes requests according to whether the node is in a cluster.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::Daemon;
 use super::entry::already_initialised;
 use crate::requests;
 
-/// The daemon, as its API sees it.
+/// The daemon's implementation of the API's [`Handle`].
 pub(super) struct Door(pub Arc<Daemon>);
 
 #[async_trait]
@@ -23,7 +23,7 @@ impl Handle for Door {
         let control = daemon.control().await;
         if let Request::PrepareShutdown { timeout, shutdown_timeout } = request {
             let timeouts = crate::shutdown::Timeouts { cluster: timeout, guest: shutdown_timeout };
-            // In a task of its own: it must not stop half-way if the client goes away.
+            // In a separate task, so that it completes even if the client disconnects.
             let task = tokio::spawn(crate::shutdown::prepare(Arc::clone(&daemon.agent), control, timeouts));
             return to_answer(&task.await.map_err(|error| Failure::failed(error.to_string()))??);
         }

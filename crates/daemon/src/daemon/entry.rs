@@ -1,4 +1,4 @@
-//! The two ways into a cluster: founding one, and joining one.
+//! The two ways into a cluster: initializing one, and joining one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use protocol::{ErrorCode, Failure};
 use super::{Daemon, LAST_WORDS, StartError};
 use crate::{founding, joining};
 
-/// How long a node that was let in waits for the log: longer than the master tries to bring it.
+/// How long an admitted node waits for the Raft log: longer than the master tries to replicate it.
 const ENROLMENT: Duration = Duration::from_secs(60);
 
 impl Daemon {
@@ -41,14 +41,14 @@ impl Daemon {
         drop(statuses);
         let at = founding.proposal.at;
         log.propose(founding.proposal).await.map_err(|error| unfounded(&error))?;
-        // A new cluster has nothing to go back to. Nobody is master yet, which counts as term 0.
+        // A new cluster has no older nodes to stay compatible with. There is no master yet, which counts as term 0.
         let raise = Command::SetLevel { level: Level::MAX, stamped: [NodeId(identity.node_id())].into() };
         let restrict = Command::SetAllowedPaths { add: Vec::new(), remove: vec!["/".into()] };
         for commands in [vec![raise], vec![Command::SetKeys(keys), restrict]] {
             let proposal = Proposal { incarnation: log.state().incarnation, office: Some(0), at, commands };
             log.propose(proposal).await.map_err(|error| unfounded(&error))?;
         }
-        // Only now: with an identity the node is in the cluster for good.
+        // Save the identity last, since it durably makes the node a member.
         self.home.settle(&identity)?;
         self.enter(identity, (log, client)).await?;
         let control =
@@ -60,7 +60,7 @@ impl Daemon {
         }
     }
 
-    /// A cluster that was just left or destroyed is no reason to refuse another one.
+    /// Completes a pending leave, so that a cluster that was just left or destroyed does not block `init` or `join`.
     async fn finish_leaving(&self) -> Result<(), Failure> {
         match self.member().await {
             Some(member) if member.is_leaving() => {
@@ -71,7 +71,7 @@ impl Daemon {
         }
     }
 
-    /// After an `init` or `join` that failed half-way the node is in no cluster, as it was before.
+    /// Takes the node out of the cluster again if `init` or `join` failed midway.
     async fn or_as_before(&self, outcome: Result<(), StartError>) -> Result<(), Failure> {
         if outcome.is_err()
             && let Err(error) = self.start_anew().await
@@ -97,15 +97,14 @@ impl Daemon {
             return Err(member.already_in_a_cluster());
         }
         let let_in = joining::join(&self.config, join).await?;
-        // Once let in, never heard of the cluster again: the node starts anew. Only now, because whoever is let in is a
-        // member of nothing else.
+        // Discard an earlier join that never received the log. This is safe only now that the node has been admitted.
         self.start_anew().await.map_err(|error| Failure::failed(crate::chain(&error)))?;
         let entered = self.enter_new(let_in).await;
         self.or_as_before(entered).await?;
         let Some(member) = self.member().await else {
             return Err(Failure::failed("this node was told to leave while it joined"));
         };
-        // A member is who has the log.
+        // The join is complete once the log has arrived.
         let mut views = member.log.watch();
         let known = views.wait_for(|view| view.state.nodes.contains_key(&member.id));
         tokio::select! {

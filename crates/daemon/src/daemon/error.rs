@@ -1,4 +1,4 @@
-//! What keeps a daemon from starting.
+//! Errors that prevent the daemon from starting.
 
 use std::io;
 
@@ -15,16 +15,16 @@ pub enum StartError {
     /// The store of the replicated log is damaged, or belongs to something else.
     #[error(transparent)]
     Store(#[from] consensus::StoreError),
-    /// The log of an older incarnation can't be read or given up.
+    /// The Raft log of an older incarnation can't be read or discarded.
     #[error("this node's Raft log can't be moved to the cluster's current incarnation")]
     Rejoin(#[source] consensus::RecoverError),
-    /// The replicated log can't be followed.
+    /// Raft can't be started.
     #[error(transparent)]
     Log(#[from] consensus::StartError),
-    /// The port between nodes can't be had.
+    /// The node port can't be opened.
     #[error("the port between nodes can't be opened")]
     Port(#[from] rpc::server::ServerError),
-    /// The API's port can't be had.
+    /// The API port can't be opened.
     #[error("the port of the API can't be opened")]
     Api(#[from] rpc::ListenError),
     /// TLS can't be set up.
@@ -36,10 +36,10 @@ pub enum StartError {
     /// The runtime refused a socket.
     #[error("the port of the API can't be served")]
     Serve(#[source] io::Error),
-    /// The agent can't work.
+    /// The agent can't be started.
     #[error("cannot adopt the guests of the previous daemon: {0}")]
     Agent(Failure),
-    /// The new cluster's log did not take its first entries.
+    /// The new cluster's first Raft log entries could not be committed.
     #[error("the cluster could not be initialized: {0}")]
     Founding(String),
 }

@@ -1,4 +1,4 @@
-//! From one incarnation of the cluster to another: going on alone by an operator's order, and coming back to a cluster that did.
+//! Transitions between incarnations of the cluster: forced recovery, and rejoining a cluster that was force-recovered.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,18 +17,18 @@ use super::{Apart, Daemon, StartError};
 use crate::recovery::look;
 use crate::recovery::rejoin::{self, Verdict};
 
-/// How long other nodes may take to say in which incarnation of the cluster they are.
+/// Timeout for asking other nodes for their incarnation.
 const GREETING: Duration = Duration::from_millis(700);
-/// How often they are asked where this node can't go on without their answer.
+/// Interval for asking again while this node cannot proceed without an answer.
 const GREET_AGAIN: Duration = Duration::from_secs(1);
-/// How long this node may take to get into office when it goes on alone.
+/// Timeout for this node to become master after forced recovery.
 const OFFICE: Duration = Duration::from_secs(15);
-/// How long the cluster's address may then take to come up. It is only waited for.
+/// How long to wait for the master IP afterwards. A timeout is not an error.
 const ADDRESS: Duration = Duration::from_secs(5);
 
 impl Daemon {
-    /// Goes on with the cluster that the node is in. Who votes first asks the others whether they went on without it: alone, or
-    /// with others who come back at the same time, it could choose a master of the older incarnation.
+    /// Resumes the node's cluster membership. A voter first asks the others whether they continued without it;
+    /// otherwise it could elect a master of the old incarnation, alone or with other returning voters.
     pub(super) async fn go_on(self: &Arc<Self>, identity: Arc<Identity>) -> Result<(), StartError> {
         let store = self.open_store(&identity).await?;
         let held = consensus::held(&store).map_err(StartError::Rejoin)?;
@@ -36,7 +36,7 @@ impl Daemon {
         if held.voters.contains(&id) && held.state.nodes.len() > 1 {
             let own = Greeting::new(held.incarnation, &held.state);
             let client = Client::new(Arc::clone(&identity));
-            // The only voter needs nobody to become master, and after a boot would start its guests anew: it asks for longer.
+            // A sole voter becomes master unaided, and would restart its guests after a boot, so it asks for longer.
             let was_off = held.state.nodes.get(&id).is_some_and(|node| node.boot != self.config.boot);
             let patience =
                 if was_off && held.voters.len() == 1 { agent::tolerance::lease(&held.state) } else { Duration::ZERO };
@@ -59,7 +59,7 @@ impl Daemon {
         self.enter(identity, log).await
     }
 
-    /// Does what the verdict on a member of an older incarnation says. Nothing of the log is open.
+    /// Acts on the verdict about this node's incarnation. The Raft log must be closed.
     fn yield_to<'a>(
         self: &'a Arc<Self>,
         identity: Arc<Identity>,
@@ -76,7 +76,7 @@ impl Daemon {
                 Verdict::Rejoin { into, fork_point } => {
                     let (dir, keep) = (self.home.make_log_dir()?, self.home.saved_log(n));
                     let id = NodeId(identity.node_id());
-                    // It forgets the keys that entries are signed with, and must not learn others from a witness.
+                    // Discarding the log loses the verifying keys, and new ones must not come from a witness.
                     let servers = held.state.nodes.iter().filter(|(_, node)| !node.is_witness()).map(|(id, _)| *id);
                     self.home.set_bootstrap_peers(held.state.is_authenticated().then(|| servers.collect()))?;
                     let surplus =
@@ -123,12 +123,13 @@ impl Daemon {
         *self.apart.lock().await = Some(Apart { why, status });
     }
 
-    /// A member met one of a newer incarnation.
+    /// Handles contact with a member of a newer incarnation.
     async fn overtaken(self: &Arc<Self>, member: &Arc<Member>, met: (NodeId, Greeting)) -> Result<(), StartError> {
         let _changing = self.changing.lock().await;
         let status = member.log.status();
         if status.voters.len() > 1 && master::has_master(member, &member.state()) {
-            // A majority that lives is not dissolved by an operator's word elsewhere: who is right is for him to say.
+            // A forced recovery elsewhere does not dissolve a working majority. The operator must decide which side
+            // stays.
             member.stands_apart(met.0);
             return Ok(());
         }
@@ -161,7 +162,7 @@ impl Daemon {
         if !commit {
             return look::look(member).await;
         }
-        // In a task of its own: who asked may go away, and this must not stop half-way.
+        // In a separate task, so that it completes even if the client disconnects.
         let (daemon, off) = (Arc::clone(self), off.to_vec());
         match tokio::spawn(async move { daemon.recover_now(&off).await }).await {
             Ok(outcome) => outcome,
@@ -211,7 +212,7 @@ impl Daemon {
         }
         let mut views = member.log.watch();
         let holds = views.wait_for(|view| view.state.address_owner == Some(member.id));
-        // It is kept trying for; nothing else waits for it.
+        // The master keeps trying, and nothing else depends on it.
         drop(tokio::time::timeout(ADDRESS, holds).await);
         Ok(found)
     }
@@ -233,7 +234,7 @@ impl Daemon {
         Ok(recovered.incarnation.n)
     }
 
-    /// Waits until the node is not between two incarnations.
+    /// Waits until no transition between incarnations is in progress.
     pub(super) async fn settled(&self) {
         let mut between = self.between.subscribe();
         // The sender lives as long as this daemon.
@@ -241,7 +242,7 @@ impl Daemon {
     }
 }
 
-/// The time between leaving one incarnation of the cluster and entering another.
+/// Marks a transition between two incarnations for as long as it exists.
 struct Between<'a>(&'a watch::Sender<bool>);
 
 impl<'a> Between<'a> {
@@ -260,7 +261,7 @@ impl Drop for Between<'_> {
 /// Watches for members of a newer incarnation of the cluster.
 pub(super) async fn watch_incarnation(daemon: Weak<Daemon>, member: Arc<Member>) {
     let met = member.is_overtaken().await;
-    // In a task of its own: leaving ends this one.
+    // In a separate task, because leaving aborts this one.
     tokio::spawn(async move {
         let Some(daemon) = daemon.upgrade() else { return };
         if let Err(error) = daemon.overtaken(&member, met).await {
@@ -269,7 +270,7 @@ pub(super) async fn watch_incarnation(daemon: Weak<Daemon>, member: Arc<Member>)
     });
 }
 
-/// Asks the others until one of the newer incarnation answers, and joins that.
+/// Polls the other nodes until one of the newer incarnation answers, then joins it.
 async fn wait_for_others(daemon: Weak<Daemon>, identity: Arc<Identity>, held: consensus::Held) {
     let id = NodeId(identity.node_id());
     let own = Greeting::new(held.incarnation, &held.state);

@@ -1,4 +1,4 @@
-//! The daemon's life: outside a cluster, inside one, and from one to the other.
+//! The daemon's lifecycle: outside a cluster, inside one, and the transitions between them.
 
 mod door;
 mod entry;
@@ -34,7 +34,7 @@ use crate::joining;
 use crate::service::PeerService;
 use crate::transport::Wire;
 
-/// How long an answer that is under way may take to leave before this node forgets the cluster.
+/// Time for an in-flight response to be sent before this node forgets its cluster.
 const LAST_WORDS: Duration = Duration::from_millis(300);
 
 /// The daemon of this node.
@@ -43,44 +43,44 @@ pub struct Daemon {
     home: Arc<Home>,
     agent: Arc<Agent>,
     phase: RwLock<Option<Inside>>,
-    /// Held while the phase changes, which takes longer than a request should wait for a lock.
+    /// Serializes phase changes, which take too long to hold the `phase` lock that requests need.
     changing: Mutex<()>,
-    /// Set while the node is out of its cluster for a moment, on its way into another incarnation of it.
+    /// Set while the node is briefly out of its cluster, moving to another incarnation.
     between: watch::Sender<bool>,
-    /// Why this node is kept out of its cluster, and what it knew last.
+    /// Set while this node is excluded from its cluster.
     apart: Mutex<Option<Apart>>,
-    /// Set when the daemon is to end: a change of the phase that is under way is given up.
+    /// Set when the daemon is stopping, which aborts any phase change in progress.
     ending: watch::Sender<bool>,
-    /// Why the daemon can't go on.
+    /// The fatal error, if one has occurred.
     failed: watch::Sender<Option<String>>,
-    /// What is served on port 5080 besides joining.
+    /// The routes of port 5080 other than joining.
     pages: joining::Pages,
-    /// Locked for as long as the daemon lives: guests and sockets are there.
+    /// Held for the daemon's lifetime, since the run directory has its guests' records and sockets.
     _run_dir_lock: File,
 }
 
-/// Out of its cluster, because that has gone on without this node.
+/// The status of a node that is excluded because its cluster continued without it.
 struct Apart {
     why: String,
     status: NodeStatus,
 }
 
-/// In a cluster.
+/// The services of a node that is in a cluster.
 struct Inside {
     control: Arc<ControlPlane>,
     server: Server,
     api: TlsServer,
-    /// Mirrored disks; a witness has none.
+    /// The replica manager; a witness has none.
     keeper: Option<Arc<Keeper>>,
     duties: JoinSet<()>,
-    /// What ends the membership; not to be waited for, because it may be one of them that ends it.
+    /// Tasks that can end the membership. Never awaited, because one of them may be the caller.
     watchers: JoinSet<()>,
 }
 
-/// Starts the daemon: takes running guests over, and goes on with the cluster that the node is in, if it is in one.
+/// Starts the daemon: adopts running guests, and resumes the node's cluster membership, if any.
 ///
 /// # Errors
-/// See [`StartError`]; nothing of the node's state was changed then.
+/// See [`StartError`]. The node's state is unchanged in that case.
 pub async fn start(config: Config) -> Result<Arc<Daemon>, StartError> {
     let home = Arc::new(Home::open(&config.state_dir)?);
     for folder in [&config.run_dir, &config.log_dir] {
@@ -107,7 +107,7 @@ pub async fn start(config: Config) -> Result<Arc<Daemon>, StartError> {
         Some(identity) => {
             daemon.go_on(Arc::new(identity)).await?;
         }
-        // What an interrupted `init`, `join` or removal left is of no cluster.
+        // Remove the leftovers of an interrupted `init`, `join` or removal.
         None => {
             daemon.home.forget()?;
             daemon.agent.guard.identify(None);
@@ -117,20 +117,20 @@ pub async fn start(config: Config) -> Result<Arc<Daemon>, StartError> {
 }
 
 impl Daemon {
-    /// What the API needs of it.
+    /// Returns the handle through which the API reaches the daemon.
     pub fn handle(self: &Arc<Self>) -> Arc<dyn Handle> {
         Arc::new(Door(Arc::clone(self)))
     }
 
-    /// Serves this on port 5080 for as long as the node is in a cluster, unless it is a witness. Only the first call counts.
-    /// What it serves knows this daemon, which then lives as long as the process.
+    /// Sets the routes to serve on port 5080 while the node is a member, unless it is a witness. Only the first call
+    /// counts. The routes refer to this daemon, which then lives as long as the process.
     pub fn serve_pages(&self, pages: impl FnOnce() -> axum::Router + Send + 'static) {
-        // An error gives back what comes too late.
+        // An error only means that the routes were already set.
         let _ = self.pages.set(LazyLock::new(Box::new(pages)));
     }
 
-    /// Resolves when the daemon can't go on, and says why. Its state is as it was written last; a restart goes on from it, or
-    /// says what is in the way.
+    /// Resolves with the reason when the daemon has failed fatally. The stored state is intact; a restart resumes from
+    /// it, or reports what prevents that.
     pub async fn failed(&self) -> String {
         let mut failed = self.failed.subscribe();
         match failed.wait_for(Option::is_some).await {
@@ -174,7 +174,7 @@ impl Daemon {
         Ok((log, client))
     }
 
-    /// Becomes a member of a cluster, for good or again.
+    /// Starts all services of a cluster member.
     async fn enter(
         self: &Arc<Self>,
         identity: Arc<Identity>,
@@ -193,7 +193,7 @@ impl Daemon {
             let member = Arc::clone(&member);
             Arc::new(move |peer: &rpc::PeerIdentity| member.admits(peer))
         };
-        // Before the first order can come: one that finds no disks would fail, though they only were not there yet.
+        // Start this before RPCs can arrive, or an early one would fail for lack of disks.
         let keeper = match self.home.is_witness() {
             true => None,
             false => Some(self.keep_disks(&member, Arc::clone(&identity)).await?),
@@ -242,7 +242,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// Opens this node's replicas of mirrored disks, and serves them as the log says.
+    /// Opens this node's replicas, and serves them according to the replicated state.
     async fn keep_disks(&self, member: &Arc<Member>, identity: Arc<Identity>) -> Result<Arc<Keeper>, KeeperError> {
         let config = KeeperConfig {
             node: member.id,
@@ -261,7 +261,7 @@ impl Daemon {
         Keeper::start(config, identity, Arc::new(DiskAuthority::new(member)), drbd::start).await
     }
 
-    /// What a member must never stop doing. If it ends in a bug, the daemon ends rather than go on as half a member.
+    /// Wraps a task that a member cannot do without. If it panics, the daemon exits instead of running half-functional.
     fn essential<D>(&self, what: &'static str, duty: D) -> impl Future<Output = ()> + use<D>
     where
         D: Future<Output = ()>,
@@ -274,8 +274,8 @@ impl Daemon {
         }
     }
 
-    /// Leaves the cluster of that membership, unless that was done meanwhile, and forgets it. What runs goes on running; the
-    /// cluster saw to that before.
+    /// Leaves and forgets the cluster of `member`, unless that has already happened. Guests are not stopped; the
+    /// cluster has dealt with them beforehand.
     async fn leave(&self, member: &Arc<Member>) -> Result<(), StartError> {
         let left = self.phase.write().await.take_if(|inside| Arc::ptr_eq(&inside.control.member, member));
         let Some(inside) = left else { return Ok(()) };
@@ -287,8 +287,8 @@ impl Daemon {
         Ok(forgotten?)
     }
 
-    /// Ends the daemon in good order: what is under way is given up, the cluster's address dropped, the log closed. Guests go
-    /// on.
+    /// Stops the daemon cleanly: aborts work in progress, removes the master IP and closes the Raft log. Guests keep
+    /// running.
     pub async fn shutdown(&self) {
         self.ending.send_replace(true);
         let _changing = self.changing.lock().await;
@@ -297,16 +297,16 @@ impl Daemon {
         }
     }
 
-    /// Stops being a member.
+    /// Stops all services of a cluster member.
     async fn stop(&self, mut inside: Inside) {
         inside.watchers.abort_all();
         inside.duties.shutdown().await;
         self.agent.set_keeper(None).await;
         if let Some(keeper) = &inside.keeper {
-            // As long as there is a log to tell of it.
+            // Before the Raft log closes, so that it can still commit its changes.
             keeper.shutdown().await;
         }
-        // Nobody brings it up any more.
+        // The task that would add it again has stopped.
         if let Err(failure) = self.agent.address.release().await {
             tracing::error!(failure = failure.text, "cannot remove the master IP from this node");
         }
@@ -315,7 +315,7 @@ impl Daemon {
         inside.control.member.log.shutdown().await;
     }
 
-    /// Carries out a change of the phase, unless the daemon is to end.
+    /// Runs a phase change, and aborts it if the daemon is stopping.
     async fn unless_ending(&self, change: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
         let mut ending = self.ending.subscribe();
         tokio::select! {
@@ -334,7 +334,7 @@ impl Daemon {
     }
 }
 
-/// Reports a log that has stopped for good. A member without one is of no use to anybody.
+/// Reports a permanent failure of the Raft log as fatal, since a member is useless without it.
 async fn watch_log(member: Arc<Member>, failed: watch::Sender<Option<String>>) {
     let mut statuses = member.log.watch_status();
     if let Ok(status) = statuses.wait_for(|status| status.failed.is_some()).await {
@@ -343,7 +343,7 @@ async fn watch_log(member: Arc<Member>, failed: watch::Sender<Option<String>>) {
     }
 }
 
-/// Watches for the end of this node's membership, and closes the connections of those whose membership ended.
+/// Watches for the end of this node's membership, and disconnects peers that were removed.
 async fn watch_membership(daemon: Weak<Daemon>, member: Arc<Member>) {
     let mut views = member.log.watch_configuration();
     let mut known = BTreeSet::new();
@@ -384,7 +384,7 @@ async fn watch_membership(daemon: Weak<Daemon>, member: Arc<Member>) {
     }
     tokio::time::sleep(LAST_WORDS).await;
     let Some(daemon) = daemon.upgrade() else { return };
-    // In a task of its own: leaving ends this one.
+    // In a separate task, because leaving aborts this one.
     tokio::spawn(async move {
         let _changing = daemon.changing.lock().await;
         match daemon.leave(&member).await {

@@ -1,4 +1,4 @@
-//! What a node looks at before it goes on alone (protocol, 11.1): who else is there, and what may be lost.
+//! The checks before a forced recovery (protocol, 11.1): which other nodes answer, and what data may be lost.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,13 +13,13 @@ use protocol::wire::Recovery;
 use protocol::{ErrorCode, Failure};
 use tokio::net::TcpStream;
 
-/// How long another machine may take to answer.
+/// Timeout for another machine to answer a probe.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// Looks, and changes nothing.
+/// Assesses a forced recovery on this node, without changing anything.
 ///
 /// # Errors
-/// Where this node can't be the master at all, or is it already.
+/// This node cannot be master, or is master already.
 pub async fn look(member: &Arc<Member>) -> Result<Recovery, Failure> {
     let state = member.state();
     let own = state.nodes.get(&member.id).ok_or_else(|| Failure::unknown("Node", member.name()))?;
@@ -52,7 +52,7 @@ pub async fn look(member: &Arc<Member>) -> Result<Recovery, Failure> {
     let answering = futures::future::join_all(probes).await.into_iter().flatten().collect();
     let replicas = match member.agent.carry_out(Call::Replicas { disks: Vec::new() }).await {
         Ok(Reply::Replicas(replicas)) => replicas,
-        // Without a word about them nothing is promised of them.
+        // Without a report, the replicas count as unknown.
         _ => Vec::new(),
     };
     Ok(Recovery {
@@ -64,8 +64,8 @@ pub async fn look(member: &Arc<Member>) -> Result<Recovery, Failure> {
     })
 }
 
-/// Whether a machine is there at an address; says where. One that refuses the connection is up as well, and a guest may be
-/// running on it, whatever became of its daemon.
+/// Probes a machine, and describes where it answered. A refused connection counts as an answer: the machine is up and
+/// may run guests, even without its daemon.
 async fn probe(name: &str, address: Ipv4Addr, which: &str, port: u16) -> Option<String> {
     let place = format!("{name} at its {which} address {address}");
     match tokio::time::timeout(ANSWER, TcpStream::connect(SocketAddr::from((address, port)))).await {
@@ -77,10 +77,10 @@ async fn probe(name: &str, address: Ipv4Addr, which: &str, port: u16) -> Option<
     }
 }
 
-/// Whether this node may go on alone now, with these nodes asserted off.
+/// Checks that this node may continue alone, and returns the nodes that the administrator has confirmed to be off.
 ///
 /// # Errors
-/// Somebody answers, or somebody is not named, or somebody is named who is no other node.
+/// Another node answers, `off` omits a node, or `off` names something that is not another node.
 pub fn permit(state: &State, found: &Recovery, off: &[String]) -> Result<Vec<NodeId>, Failure> {
     let refused = |text: String| Err(Failure::refused(ErrorCode::WrongState, text));
     if !found.answering.is_empty() {
@@ -109,7 +109,7 @@ pub fn permit(state: &State, found: &Recovery, off: &[String]) -> Result<Vec<Nod
     Ok(off.iter().filter_map(|name| state.node_by_name(name).map(|(id, _)| id)).collect())
 }
 
-/// What may be lost, one sentence for each disk.
+/// Describes what may be lost, in one sentence per disk.
 fn risks(state: &State, me: NodeId, replicas: &[ReplicaReport]) -> Vec<String> {
     let mut instances: Vec<&Instance> = state.instances.values().collect();
     instances.sort_by(|one, other| protocol::format::natural_cmp(&one.name, &other.name));
@@ -260,7 +260,7 @@ mod tests {
         let life = state.nodes[&NodeId(2)].life;
         let served = changed(&|mirror| mirror.primary = Some(model::NodeLife { node: NodeId(2), life }));
         assert!(served.contains("is served by this node; no data is lost"), "{served}");
-        // What is not mirrored waits for its node.
+        // An instance that is not mirrored waits for its node.
         let lone = risks(&state, NodeId(2), &[]);
         assert!(
             lone.iter().any(|text| text == "Instance 'vm1' is not mirrored and waits until node 'node01' is back.")

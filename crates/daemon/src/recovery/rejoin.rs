@@ -1,4 +1,4 @@
-//! A member that finds itself in an older incarnation of the cluster than others (protocol, 11.4).
+//! What a member does when it finds itself in an older incarnation than others (protocol, 11.4).
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
@@ -11,26 +11,26 @@ use consensus::Surplus;
 use hypervisor::Carrier;
 use model::{ForkPoint, Incarnation, NodeId, State, params};
 
-/// What a member does that looks at the others' incarnations.
+/// A member's decision after comparing incarnations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It goes on: it has met nobody newer.
+    /// No newer incarnation is known: continue.
     GoOn,
-    /// It was off in between, so it gives up its own end of the log, from this point on, and joins the newer incarnation.
+    /// The machine has rebooted since: discard the Raft log after the fork point, and join the newer incarnation.
     Rejoin {
-        /// That one.
+        /// The incarnation to join.
         into: Incarnation,
-        /// The end of what both have.
+        /// The end of the common history.
         fork_point: ForkPoint,
     },
-    /// There is a newer incarnation, but nobody of it answers: without it this node must not go on.
+    /// A newer incarnation exists, but none of its servers answers: this node must not continue.
     Wait(String),
-    /// It kept running, and may have acted: nothing is discarded, an operator decides.
+    /// The machine kept running and may have acted: nothing is discarded, and the administrator decides.
     Conflict(String),
 }
 
-/// Judges. `state` is this member's, with everything in its log; `boot` is the boot of its machine now, `highest_seen` the
-/// highest number of an incarnation that it has ever heard of.
+/// Decides what this member does, given the others' greetings. `state` has its whole Raft log applied, `boot` is the
+/// machine's current boot ID, and `highest_seen` is the highest incarnation number that it has ever seen.
 pub fn judge(
     own: &Greeting,
     state: &State,
@@ -50,11 +50,11 @@ pub fn judge(
             own.incarnation.n
         ))
     };
-    // No log is given up on the word of a witness alone (protocol, A6).
+    // A witness's greeting alone never makes a node discard its log (protocol, A6).
     let Some((node, into, fork_point)) = newer.max_by_key(|(node, into, _)| (state.trusts(*node), into.n)) else {
         return if highest_seen > own.incarnation.n { wait(highest_seen) } else { Verdict::GoOn };
     };
-    // Its boot in its own state: it has been in this incarnation since the machine was started.
+    // If the state records the current boot ID, the machine has not rebooted since it was active in this incarnation.
     match state.nodes.get(&me).is_some_and(|own| own.boot == boot) {
         false if state.trusts(node) => Verdict::Rejoin { into, fork_point },
         false => wait(into.n),
@@ -71,8 +71,8 @@ pub fn judge(
     }
 }
 
-/// Pauses all guests of this node, for good: their processes stand still. A monitor could not be asked for it, because it
-/// waits for disks that nobody serves any more.
+/// Pauses all guests of this node indefinitely, by stopping their processes. QEMU's monitor would hang, waiting for
+/// disks that are no longer served.
 pub async fn pause_guests(agent: &Agent) {
     for (name, _) in params::HYPERVISORS {
         let Ok(hypervisor) = agent.hypervisor(name) else { continue };
@@ -92,20 +92,19 @@ pub async fn pause_guests(agent: &Agent) {
 }
 
 fn stop(carrier: &Carrier) -> io::Result<()> {
-    // One that is gone runs no more either.
+    // A process that has exited needs no stopping.
     carrier.open()?.map_or(Ok(()), |grip| grip.stop())
 }
 
-/// Writes down what a member's log had beyond the point at which the others went on, one entry a line; nothing if it had
-/// nothing.
+/// Saves the Raft entries beyond the fork point to `path`, one per line. Creates no file if there are none.
 ///
 /// # Errors
-/// What the file system says.
+/// The file cannot be written.
 pub fn report(path: &Path, surplus: &[Surplus]) -> io::Result<()> {
     if surplus.is_empty() {
         return Ok(());
     }
-    // As secret as the log itself.
+    // The entries are as secret as the Raft log itself.
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     for entry in surplus {
         writeln!(file, "{}", serde_json::to_string(entry)?)?;
@@ -159,7 +158,7 @@ mod tests {
         assert!(
             matches!(verdict("now", 1, &[newer]), Verdict::Conflict(text) if text.contains("node 'node02' is in incarnation 2"))
         );
-        // It has heard of it once, and nobody is there to ask.
+        // A newer incarnation was seen before, but none of its members answers.
         assert!(matches!(verdict("later", 2, &[same]), Verdict::Wait(_)));
         assert!(matches!(verdict("now", 2, &[]), Verdict::Wait(_)));
     }

@@ -1,4 +1,4 @@
-//! Tables: what is done about a crash, given the crashes before it.
+//! Table tests of the restart policy.
 
 use model::{Command, NodeChange, RunId};
 
@@ -8,14 +8,14 @@ use crate::testing::{add, cluster, outdate, run, run_at, vm};
 const MINUTE: u64 = 60 * 1_000_000;
 const NOW: u64 = 100 * MINUTE;
 
-/// An instance on node01, mirrored on node02, that crashed so many minutes ago on these nodes.
+/// Returns a state in which vm1, on node01 and mirrored to node02, crashed at the given (minutes ago, node) pairs.
 fn crashed(before: &[(u64, u64)]) -> State {
     let mut state = cluster();
     add(&mut state, 1, 128, 5, &[1, 2]);
     add(&mut state, 2, 128, 5, &[1, 2]);
     for (minutes, node) in before {
         for number in 1..=2 {
-            // The other one crashes all the time.
+            // vm2 crashes constantly, which must not affect vm1.
             let mut times = if number == 1 { 1 } else { 6 };
             while times > 0 {
                 times -= 1;

@@ -1,4 +1,4 @@
-//! Tables: where instances go, and why.
+//! Table tests of takeover planning.
 
 use model::{Command, Evidence, Fence, InstanceChange, NodeChange};
 
@@ -39,7 +39,7 @@ fn lines(state: &State, choices: Vec<Choice>) -> Vec<String> {
     choices.into_iter().map(line).collect()
 }
 
-/// Each row: what the case is; what there is and what happens; free memory by node; what the plan says.
+/// Each row: description, setup, free memory by node, expected plan.
 #[test]
 fn instances_go_where_their_data_and_memory_are() {
     type Row = (&'static str, fn(&mut State), &'static [(u64, u64)], &'static [&'static str]);
@@ -261,7 +261,7 @@ fn instances_go_where_their_data_and_memory_are() {
         make(&mut state);
         let choices = plan(&state, &rooms(memory));
         for choice in &choices {
-            // What is planned is accepted.
+            // The state machine accepts every planned takeover.
             if let Ok((to, reason)) = &choice.to {
                 let takeover = Command::Takeover { instance: choice.instance, to: *to, reason: reason.clone() };
                 let applied = run(&mut state, takeover);
@@ -289,7 +289,7 @@ fn a_rehearsal_is_the_plan_for_one_node() {
         "the master's death too"
     );
     assert_eq!(rehearse(&state, NodeId(4), &memory), []);
-    // Of several orphans only the dying node's are told, but all take room.
+    // Only the failing node's instances are reported, but all orphans consume memory.
     die(&mut state, 2);
     assert_eq!(
         lines(&state, rehearse(&state, NodeId(3), &memory)),

@@ -1,5 +1,6 @@
-//! The master's leases (L2, L5 to L7). Events: `renew <node> <life> <q> [<without address>]`, `confirmed <voter> <round>`,
-//! `fenced <voter> <age>`, `nodes <node>:<life>[a][d]` (armed, dead), `voters <set> [<set>]`.
+//! Table tests of the master's side (L2, L5 to L7). Events: `renew <node> <generation> <q> [<without
+//! address>]`, `confirmed <voter> <round>`, `fenced <voter> <age>` (a term barrier answer), `nodes
+//! <node>:<generation>[a][d]` (armed, dead), `voters <set> [<set>]`.
 
 use ha_rules::Mutant;
 
@@ -112,8 +113,8 @@ fn a_life_that_has_ended_is_told_and_one_that_is_not_known_yet_is_not() {
     );
 }
 
-/// Node 3 falls silent. Its last lease is of the round that began at 310; the round that shows that this master is not the
-/// one that is cut off begins after 310 + 1101.
+/// Node 3 falls silent. Its last lease comes from the round begun at 310, so the round that proves this master's
+/// connectivity must begin after 310 + 1101.
 const SILENCE: &str = "
        0  voters 1,2,3         | fence 1,2,3
        0  nodes 1:4a 2:5a 3:6a |
@@ -151,7 +152,8 @@ fn who_is_silent_for_longer_than_a_lease_is_condemned_by_a_master_whose_rounds_a
     caught(Mutant::GrantToCondemned, SILENCE);
 }
 
-/// Node 3 confirmed the old master 400 ms before this one asked it: nobody can be declared dead before 410 − 400 + W.
+/// Node 3 confirmed the old master 400 ms before the barrier reached it, so no node can be declared dead before 410 −
+/// 400 + W.
 const FENCE: &str = "
      100  voters 1,2,3         | fence 1,2,3
      100  nodes 1:4a 2:5a 3:6a |
@@ -195,7 +197,7 @@ fn without_the_answers_of_a_majority_nobody_is_condemned() {
     );
 }
 
-/// After a long election all leases have ended; guards that live have to find the new master first.
+/// A long election lets all leases expire, so live guards need time to find the new master.
 #[test]
 fn a_new_master_waits_until_it_could_be_found() {
     holds(

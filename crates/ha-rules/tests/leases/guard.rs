@@ -1,4 +1,5 @@
-//! The guard of node 1 (L1, L4, L8, L9). Events: `granted <q> <life> <term> <master> <runs>`, `over <q> <life> <term>`.
+//! Table tests of node 1's guard (L1, L4, L8, L9). Events: `granted <q> <generation> <term> <master> <runs>`, `over <q>
+//! <generation> <term>`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +20,7 @@ fn caught(mutant: Mutant, table: &str) {
     must_differ(GuardTable::new(Some(mutant)), table, mutant);
 }
 
-/// It counts from when it asked, not from when it is answered.
+/// A lease counts from the request, not from the answer.
 const A_LEASE: &str = "
        0  daemon 7             | drop-address; renew 1 as 7 to all
       40  granted 1 7 5 1      | lease 1000
@@ -170,7 +171,7 @@ fn grants_of_deposed_masters_and_other_lives_do_not_count() {
     );
 }
 
-/// Once a term, also when the lease goes on.
+/// The master IP is dropped once per term, even while the lease stays valid.
 #[test]
 fn the_address_goes_when_another_node_is_master_and_the_guard_says_so() {
     holds(
@@ -243,7 +244,7 @@ fn outside_a_cluster_nothing_is_asked_for_and_what_is_stopped_stays() {
     );
 }
 
-/// As when its log has no room: each of them gives signs of life, and ends when it has to write.
+/// A crash loop, as with no space for the Raft log: each daemon sends heartbeats, then exits at its first write.
 #[test]
 fn daemons_that_end_again_and_again_keep_no_lease() {
     holds(
@@ -267,7 +268,7 @@ fn daemons_that_end_again_and_again_keep_no_lease() {
     );
 }
 
-/// Who has long leases has slow machines.
+/// Long leases indicate slow machines.
 #[test]
 fn a_guard_that_was_granted_a_long_lease_is_as_patient_with_its_daemon() {
     let at = |s: u64| Now::ZERO + Duration::from_secs(s);

@@ -1,4 +1,4 @@
-//! Random histories: what must hold after every step, whatever comes in.
+//! Property tests: invariants that must hold after every step of a random history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ enum ToGuard {
     Daemon(Option<u64>),
     Register(u64, bool),
     Ended(u64),
-    /// The how-many-last request, life, term, runs.
+    /// Age of the request (0 is the latest), generation, term, runs.
     Granted(u64, u64, u64, BTreeSet<u64>),
     Over(u64, u64, u64),
     Tick,
@@ -36,8 +36,8 @@ fn to_guard() -> impl Strategy<Value = ToGuard> {
 }
 
 proptest! {
-    /// A protected run goes on only under a lease that counts from a request, and if it was stopped, only when a grant of a
-    /// request that was sent afterwards listed it.
+    /// A protected run executes only under a lease counted from a request. Once paused, it resumes only if listed by
+    /// the grant of a later request.
     #[test]
     fn no_protected_run_goes_on_without_a_lease(history in prop::collection::vec((0u64..500, to_guard()), 1..80)) {
         let mut guard = Guard::new(times(), Now::ZERO);
@@ -120,7 +120,7 @@ proptest! {
         }
     }
 
-    /// What a voter answers is never older than what it confirmed, restarts included.
+    /// A voter's barrier answer is never older than its last confirmation, even across restarts.
     #[test]
     fn a_voter_never_forgets(history in prop::collection::vec((0u64..100, 0u64..10), 1..60)) {
         let mut voter = Voter::new(Now::ZERO);
@@ -169,8 +169,8 @@ fn to_master() -> impl Strategy<Value = ToMaster> {
 }
 
 proptest! {
-    /// Leases are granted for rounds that began after they were asked for and that a majority confirmed; and who is condemned
-    /// was granted none for so long, by this master or, as the voters remember it, by another one.
+    /// A lease is granted only by a majority-confirmed round that began after the request. It expires only after `W`
+    /// without a grant from this master or, according to the voters, an earlier one.
     #[test]
     fn grants_and_deaths_keep_apart(history in prop::collection::vec((0u64..300, to_master()), 1..120)) {
         let times: Times = times();
@@ -181,7 +181,7 @@ proptest! {
         let (mut now, mut q, mut round) = (0, 0, 0);
         let mut nodes: BTreeMap<NodeId, Standing> = BTreeMap::new();
         let mut asked: BTreeMap<(NodeId, u64), Now> = BTreeMap::new();
-        // Rounds: begin, and who confirmed them while they were the newest.
+        // For each round: its start, and the voters that confirmed it while it was the latest.
         let mut rounds: BTreeMap<u64, (Now, BTreeSet<u64>)> = BTreeMap::new();
         let mut granted: BTreeMap<NodeId, Now> = BTreeMap::new();
         let mut fenced: BTreeMap<u64, Now> = BTreeMap::new();
@@ -243,7 +243,7 @@ proptest! {
                         prop_assert!(fenced.len() >= 2, "a majority answered the term barrier");
                         let older = fenced.values().copied().max().unwrap_or_default();
                         let last = granted.get(&node).copied().unwrap_or_default();
-                        // The fence counts what a majority had answered first; later answers are not waited for.
+                        // The barrier uses the first majority of answers, and does not wait for later ones.
                         let majority = fenced.values().copied().min().unwrap_or_default();
                         prop_assert!(at >= last + times.wait() && at >= majority.min(older) + times.wait());
                         prop_assert_eq!(condemned.insert(node, life), None);

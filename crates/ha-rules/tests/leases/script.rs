@@ -1,5 +1,5 @@
-//! Readable tables: one line a step, `<milliseconds> <event> | <effects>`. A table is run and printed anew, and has to come out
-//! as it was written.
+//! Test tables with one step per line: `<milliseconds> <event> | <effects>`. A table is executed and printed again, and
+//! must come out unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,12 +15,12 @@ pub fn ms(ms: u64) -> Now {
     Duration::from_millis(ms)
 }
 
-/// The round figures that the tables are written in: h 100 ms, L 1000 ms, W 1101 ms.
+/// Returns the round figures that the tables use: h 100 ms, L 1000 ms, W 1101 ms.
 pub fn times() -> Times {
     Times { renew: ms(100), slack: ms(100), park: ms(5000), ..Times::for_lease(ms(1000)) }
 }
 
-/// What takes a line's event and says what came of it.
+/// A state machine that handles a line's event and formats the effects.
 pub trait Machine {
     fn take(&mut self, now: Now, words: &[&str]) -> String;
 }
@@ -31,7 +31,7 @@ pub fn check(machine: impl Machine, table: &str) {
     assert_eq!(came.join("\n"), written.join("\n"));
 }
 
-/// A mutant does not do what the table says.
+/// Asserts that a mutant deviates from the table.
 pub fn must_differ(machine: impl Machine, table: &str, mutant: Mutant) {
     let (written, came) = run(machine, table);
     assert_ne!(came, written, "{mutant:?} was not found");
@@ -89,7 +89,7 @@ impl Machine for GuardTable {
                 Event::Register { run: RunId(number(run)), protection }
             }
             ["ended", run] => Event::Ended(RunId(number(run))),
-            // granted <q> <life> <term> <master> <runs>
+            // granted <q> <generation> <term> <master> <runs>
             ["granted", q, life, term, master, rest @ ..] => {
                 let grant = message::Grant {
                     inc: inc(),
@@ -102,7 +102,7 @@ impl Machine for GuardTable {
                 };
                 Event::Answer { q: number(q), answer: message::Answer::Granted(grant) }
             }
-            // over <q> <life> <term>
+            // over <q> <generation> <term>
             ["over", q, life, term] => {
                 let answer = message::Answer::Ended { now: Life(number(life)), term: number(term) };
                 Event::Answer { q: number(q), answer }
@@ -145,7 +145,7 @@ impl GrantsTable {
 impl Machine for GrantsTable {
     fn take(&mut self, now: Now, words: &[&str]) -> String {
         use grants::{Effect, Event, Standing};
-        // `2:7a`: node 2 in life 7, armed; `2:7ad`: that life is dead.
+        // `2:7a` is node 2 in generation 7, armed; `2:7ad` is also dead.
         let standing = |word: &&str| {
             let (node, rest) = word.split_once(':').expect("a node and its generation");
             let life = Life(number(rest.trim_end_matches(['a', 'd'])));
@@ -157,7 +157,7 @@ impl Machine for GrantsTable {
                 let set = |word: &&str| word.split(',').map(|node| NodeId(number(node))).collect();
                 Event::Voters(sets.iter().map(set).collect())
             }
-            // renew <node> <life> <q>
+            // renew <node> <generation> <q>
             ["renew", node, life, q, rest @ ..] => Event::Renew(message::Renew {
                 inc: inc(),
                 node: NodeId(number(node)),

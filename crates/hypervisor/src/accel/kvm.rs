@@ -1,5 +1,5 @@
-//! A guest of a few bytes that counts down in 64-bit mode, timed.
-#![allow(unsafe_code)] // Guest memory is lent to the kernel, and a stuck virtual CPU is interrupted by a signal.
+//! Times a guest of a few bytes that counts down in 64-bit mode.
+#![allow(unsafe_code)] // Guest memory is shared with the kernel, and a stuck vCPU is interrupted by a signal.
 
 use std::os::fd::AsRawFd;
 use std::os::unix::thread::JoinHandleExt;
@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use kvm_bindings::{KVM_MAX_CPUID_ENTRIES, kvm_regs, kvm_segment, kvm_userspace_memory_region};
 use kvm_ioctls::{Kvm, VcpuExit, VcpuFd};
 
-/// The device that everything goes through.
+/// The KVM device.
 pub(super) const DEVICE: &str = "/dev/kvm";
 
-/// Times round the loop of two instructions: 0.1 ms on hardware, 0.3 to 0.8 s where they are interpreted.
+/// Iterations of the two-instruction loop: 0.1 ms on hardware, 0.3 to 0.8 s if interpreted.
 const LOOPS: u64 = 200_000;
 /// `loop: dec rcx; jnz loop; hlt`
 const CODE: [u8; 6] = [0x48, 0xff, 0xc9, 0x75, 0xfb, 0xf4];
@@ -25,8 +25,8 @@ const DIRECTORY: u64 = 0x3000;
 const TEXT: u64 = 0x4000;
 const PAGES: usize = 8;
 
-/// Interrupts the virtual CPU. Blocked in its thread but for the time inside KVM_RUN, where it is the only one that
-/// isn't: so it needs no handler and does nothing to anybody else, and no other signal disturbs the measurement.
+/// The signal that interrupts the vCPU. Its thread blocks it except inside `KVM_RUN`, where all others are blocked. So
+/// it needs no handler, affects no other thread, and no other signal disturbs the measurement.
 const KICK: libc::c_int = libc::SIGUSR2;
 
 /// Why the guest could not be timed.
@@ -42,8 +42,8 @@ pub(super) enum ProbeError {
     NoThread,
 }
 
-/// Runs the guest in a thread of its own, so that nothing the kernel does can hold up the caller much longer than
-/// `limit`. A guest that can't reach the speed `wanted` any more is interrupted, and its speed until then returned.
+/// Measures the guest's speed on a separate thread, so that the kernel cannot block the caller much longer than
+/// `limit`. A guest that can no longer reach the speed `wanted` is interrupted, and its speed so far is returned.
 pub(super) fn instructions_per_second(wanted: f64, limit: Duration) -> Result<f64, ProbeError> {
     let (done, result) = mpsc::channel();
     let (starts, started) = mpsc::channel();
@@ -55,14 +55,14 @@ pub(super) fn instructions_per_second(wanted: f64, limit: Duration) -> Result<f6
             let _ = done.send(run(starts));
         })
         .map_err(|_| ProbeError::NoThread)?;
-    // An error of the setup, or its timeout, shows below.
+    // A setup error or timeout is reported below.
     let _ = started.recv_timeout(limit);
     if let Ok(outcome) = result.recv_timeout(Duration::from_secs_f64((2 * LOOPS) as f64 / wanted)) {
         return outcome;
     }
     // SAFETY: the thread was not joined, so its handle is valid even if it has ended. The signal is blocked there.
     unsafe { libc::pthread_kill(thread.as_pthread_t(), KICK) };
-    // What doesn't react to a signal either is left behind: one sleeping thread costs less than a hung daemon.
+    // If the thread ignores the signal too, leak it: one stuck thread is better than a hung daemon.
     result.recv_timeout(deadline.saturating_duration_since(Instant::now())).unwrap_or(Err(ProbeError::Stuck(limit)))
 }
 
@@ -70,7 +70,7 @@ pub(super) fn instructions_per_second(wanted: f64, limit: Duration) -> Result<f6
 #[repr(align(4096))]
 struct Page([u8; PAGE]);
 
-/// `starts` is told when the timing has begun.
+/// Runs the guest, and notifies `starts` when the timing begins.
 fn run(starts: mpsc::Sender<()>) -> Result<f64, ProbeError> {
     let call = |name| move |error| ProbeError::Call(name, error);
     block_signals();
@@ -80,7 +80,7 @@ fn run(starts: mpsc::Sender<()>) -> Result<f64, ProbeError> {
     let mut write = |at: u64, bytes: &[u8]| {
         memory[at as usize / PAGE].0[..bytes.len()].copy_from_slice(bytes);
     };
-    // One 2 MiB page, mapped onto itself: present, writable; the last one large.
+    // Identity-map one 2 MiB page: present, writable, and large at the last level.
     write(PML4, &(PDPT | 0b11).to_le_bytes());
     write(PDPT, &(DIRECTORY | 0b11).to_le_bytes());
     write(DIRECTORY, &0b1000_0011_u64.to_le_bytes());
@@ -92,10 +92,10 @@ fn run(starts: mpsc::Sender<()>) -> Result<f64, ProbeError> {
         userspace_addr: memory.as_mut_ptr() as u64,
         flags: 0,
     };
-    // SAFETY: the pages are ours, aligned, and live until after the virtual machine, which is dropped before them.
+    // SAFETY: the pages are ours, aligned, and outlive the VM, which is dropped first.
     unsafe { vm.set_user_memory_region(region) }.map_err(call("KVM_SET_USER_MEMORY_REGION"))?;
     let mut vcpu = vm.create_vcpu(0).map_err(call("KVM_CREATE_VCPU"))?;
-    // Without it the processor knows no 64 bits, and real ones refuse to be put there.
+    // Without CPUID data the vCPU lacks long mode, and real hardware refuses to enter it.
     let features = kvm.get_supported_cpuid(KVM_MAX_CPUID_ENTRIES).map_err(call("KVM_GET_SUPPORTED_CPUID"))?;
     vcpu.set_cpuid2(&features).map_err(call("KVM_SET_CPUID2"))?;
     enter_long_mode(&vcpu)?;
@@ -115,12 +115,12 @@ fn run(starts: mpsc::Sender<()>) -> Result<f64, ProbeError> {
     Ok((2 * LOOPS.saturating_sub(left?)) as f64 / took.as_secs_f64().max(1e-9))
 }
 
-/// Puts the virtual CPU where a 64-bit kernel would be, in front of the loop.
+/// Puts the vCPU into 64-bit mode at the start of the loop.
 fn enter_long_mode(vcpu: &VcpuFd) -> Result<(), ProbeError> {
     let call = |name| move |error| ProbeError::Call(name, error);
     let mut sregs = vcpu.get_sregs().map_err(call("KVM_GET_SREGS"))?;
     let flat = kvm_segment { base: 0, limit: 0xffff_ffff, present: 1, s: 1, g: 1, ..Default::default() };
-    // Accessed, readable code of 64 bits; accessed, writable data.
+    // Segment types: accessed, readable 64-bit code; accessed, writable data.
     sregs.cs = kvm_segment { selector: 8, type_: 11, l: 1, ..flat };
     let data = kvm_segment { selector: 16, type_: 3, db: 1, ..flat };
     (sregs.ds, sregs.es, sregs.fs, sregs.gs, sregs.ss) = (data, data, data, data, data);
@@ -148,7 +148,7 @@ fn block_signals() {
     }
 }
 
-/// Unblocks the one signal while the guest runs: it ends KVM_RUN with EINTR and is blocked again before delivery.
+/// Unblocks the kick signal while the guest runs. It ends `KVM_RUN` with `EINTR` and is blocked again before delivery.
 fn let_kick_through(vcpu: &VcpuFd) -> Result<(), kvm_ioctls::Error> {
     /// The kernel's `struct kvm_signal_mask` with its set of 64 signals.
     #[repr(C, packed)]
@@ -156,7 +156,7 @@ fn let_kick_through(vcpu: &VcpuFd) -> Result<(), kvm_ioctls::Error> {
         len: u32,
         set: u64,
     }
-    /// `_IOW(0xAE, 0x8b, struct kvm_signal_mask)`, whose size counts without the set.
+    /// `_IOW(0xAE, 0x8b, struct kvm_signal_mask)`; the size excludes the set.
     const KVM_SET_SIGNAL_MASK: libc::c_ulong = 0x4004_ae8b;
     let mask = Mask { len: 8, set: !(1 << (KICK - 1)) };
     // SAFETY: the kernel reads the header and the eight bytes that it announces, all of which are there.

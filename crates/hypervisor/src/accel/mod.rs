@@ -1,8 +1,7 @@
-//! How guest code is run: by the hardware (KVM), or translated by QEMU (TCG).
+//! Chooses the accelerator: hardware virtualisation (KVM) or QEMU's emulation (TCG).
 //!
-//! That `/dev/kvm` can be opened says nothing about how guests run with it: inside some virtual machines it is there,
-//! answers every query, and then interprets each instruction, hundreds of times slower than TCG. So a guest of our own
-//! is timed.
+//! A working `/dev/kvm` does not prove that KVM is usable: inside some virtual machines it answers every query but
+//! interprets each instruction, hundreds of times slower than TCG. The probe therefore times a small guest.
 
 mod kvm;
 
@@ -17,20 +16,20 @@ use serde::{Deserialize, Serialize};
 
 use self::kvm::ProbeError;
 
-/// Instructions a second above which KVM is worth having. The slow kind of KVM, which interprets each, does 1.3 million;
-/// hardware a thousand times that. Emulated hardware with KVM on it does 15 to 30 million, and is still better than to emulate on it.
+/// The speed in instructions per second above which KVM is used. An interpreting KVM reaches 1.3 million, hardware a
+/// thousand times that. KVM on emulated hardware reaches 15 to 30 million, which still beats nested TCG.
 const USABLE: f64 = 4e6;
 /// How long one attempt may take.
 const LIMIT: Duration = Duration::from_secs(1);
-/// The best of this many attempts counts: a busy machine may take the CPU away in the middle of one.
+/// The best of this many attempts counts, because a busy machine may preempt one.
 const ATTEMPTS: usize = 3;
 
 /// The accelerator of this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Accelerator {
-    /// Which one.
+    /// The accelerator.
     pub kind: AcceleratorKind,
-    /// Why this one, in a sentence for people.
+    /// Why it was chosen, as a sentence for display.
     pub why: String,
 }
 
@@ -38,11 +37,11 @@ pub struct Accelerator {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AcceleratorKind {
-    /// The hardware, through the kernel.
+    /// Hardware virtualisation, through the kernel.
     Kvm,
-    /// QEMU's translator.
+    /// QEMU's binary translator.
     Tcg,
-    /// Xen, below this node's own kernel. QEMU beside it has only its translator.
+    /// Xen, with this node as dom0. QEMU can only use TCG there.
     Xen,
 }
 
@@ -56,8 +55,7 @@ impl fmt::Display for AcceleratorKind {
     }
 }
 
-/// The accelerator that guests get on this machine: the first call probes (a few seconds at most, blocking), later
-/// ones return what it found.
+/// Returns this machine's accelerator. The first call probes, blocking for a few seconds at most; the result is cached.
 pub fn detect() -> &'static Accelerator {
     &found().accelerator
 }
@@ -67,18 +65,18 @@ fn found() -> &'static Found {
     FOUND.get_or_init(look)
 }
 
-/// What a probe found.
+/// The result of a probe.
 struct Found {
     accelerator: Accelerator,
-    /// KVM's speed was measured. Otherwise it could not be used, and may be usable soon: its module is not loaded yet, or the
-    /// machine was too busy to answer in time.
+    /// Whether KVM's speed was measured. If not, KVM may become usable soon: its module may not be loaded yet, or the
+    /// machine was too busy.
     measured: bool,
 }
 
-/// As [`detect`], but what was measured since this machine was booted is read from `file`, so that a daemon that is restarted
-/// serves its guests sooner. A file that can't be read or written costs only the time of another probe.
+/// Like [`detect`], but caches the result in `file` for this boot, so that a restarted daemon serves its guests sooner.
+/// An unusable file only costs another probe.
 ///
-/// A probe that measured nothing is repeated, unless the node `has_guests`: they would wait for their disks meanwhile.
+/// An inconclusive probe is repeated, unless the node `has_guests`, which would wait for their disks in the meantime.
 pub fn remembered(file: &Path, has_guests: bool) -> Accelerator {
     let provisional = file.with_extension("provisional");
     let read = |file: &Path| serde_json::from_slice(&fs::read(file).ok()?).ok();
@@ -99,7 +97,7 @@ fn remember(file: &Path, found: &Accelerator) -> io::Result<()> {
     atomic_write(file, serde_json::to_vec(found)?, 0o644, Durability::Volatile)
 }
 
-/// Probes. Blocks for a few seconds at most, whatever the kernel does.
+/// Probes the accelerator. Blocks for a few seconds at most, even if KVM hangs.
 pub fn probe() -> Accelerator {
     look().accelerator
 }
@@ -109,7 +107,7 @@ fn look() -> Found {
     if !Path::new(kvm::DEVICE).exists() {
         return unusable(format!("there is no {}", kvm::DEVICE));
     }
-    // QEMU runs as a user of its own, in the device's group.
+    // QEMU runs as an unprivileged user in the device's group.
     if fs::metadata(kvm::DEVICE).is_ok_and(|device| device.mode() & 0o066 == 0) {
         return unusable(format!("{} is accessible only to root: 'chmod 660' lets its group use it", kvm::DEVICE));
     }
@@ -119,8 +117,8 @@ fn look() -> Found {
     }
 }
 
-/// Tries until KVM is fast enough. A daemon starts when its machine boots, and is busiest; one attempt that comes to no end then
-/// must not have all its guests emulated.
+/// Retries until KVM proves fast enough. The daemon starts while the machine boots and is busiest, and one slow attempt
+/// must not put all its guests on TCG.
 fn best_of(mut attempt: impl FnMut() -> Result<f64, ProbeError>) -> Result<f64, ProbeError> {
     let mut best = attempt();
     for _ in 1..ATTEMPTS {
@@ -172,7 +170,7 @@ mod tests {
         assert_eq!(best(&[None, None, None]), None);
     }
 
-    /// What it finds depends on the machine; that it returns does not.
+    /// The result depends on the machine, so this checks only that the probe returns.
     #[test]
     fn the_probe_returns_with_a_reason() {
         let found = probe();

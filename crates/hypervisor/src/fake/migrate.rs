@@ -1,4 +1,4 @@
-//! A fake migration: one line there, one line back.
+//! Fake live migration: the source sends one line, and the destination answers with one.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -14,9 +14,9 @@ use crate::error::{Error, Result};
 use crate::migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 use crate::state::{EventKind, LiveState, Running, StopReason};
 
-/// What the destination answers when it has everything.
+/// The destination's reply on success.
 const DONE: &str = "done";
-/// The longest line that is accepted, in bytes.
+/// Maximum line length in bytes.
 const MAX_LINE: u64 = 64 * 1024;
 
 /// The memory of a fake guest.
@@ -39,16 +39,16 @@ impl Memory {
     }
 }
 
-/// A migration that a guest is the source of.
+/// An outgoing migration.
 #[derive(Debug)]
 pub(super) struct Sending {
-    /// What the guest does meanwhile.
+    /// The guest's state during the migration.
     guest: LiveState,
-    /// Says that it is cancelled, or, by its end, that the run has ended.
+    /// Signals cancellation or, by being dropped, that the run has ended.
     cancel: oneshot::Sender<()>,
 }
 
-/// Ends a sending that was dropped half-way, as the end of the stream would.
+/// Cancels a migration whose future is dropped, as a closed stream would.
 struct Unfinished<'a> {
     fake: &'a Fake,
     run: &'a str,
@@ -80,7 +80,7 @@ impl Fake {
         match tokio::time::timeout(timeout, receive).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => {
-                // As a QEMU that got half of a guest.
+                // Like QEMU, exit after an incomplete stream.
                 self.end(run, StopReason::Crashed { how: error.to_string() })?;
                 Err(failed(error.to_string()))
             }
@@ -135,7 +135,8 @@ impl Fake {
         }
     }
 
-    /// The state file keeps what the guest does: if the daemon ends, so does the stream, and the guest goes on.
+    /// Marks the run as migrating, in memory only: if the daemon dies, the stream ends and the guest continues in its
+    /// stored state.
     fn begin_sending(&self, run: &str) -> Result<(Running, oneshot::Receiver<()>)> {
         let mut guests = self.guests();
         let guest = guests.get_mut(run).ok_or_else(|| Error::NoSuchRun { run: run.into() })?;
@@ -149,7 +150,7 @@ impl Fake {
         Ok((guest.running.clone(), cancelled))
     }
 
-    /// Says what the guest did, or `None` if the sending has just been cancelled.
+    /// Completes the migration and returns the guest's previous state, or `None` if it was just cancelled.
     fn complete_sending(&self, run: &str) -> Result<Option<LiveState>> {
         let Some(sending) = self.guests().get_mut(run).and_then(|guest| guest.sending.take()) else {
             return Ok(None);
@@ -158,13 +159,13 @@ impl Fake {
         Ok(Some(sending.guest))
     }
 
-    /// The guest goes on with what it did. Nothing happens to one that isn't being sent.
+    /// Cancels the outgoing migration, if any, and restores the guest's state.
     pub(super) fn stop_sending(&self, run: &str) {
         let mut guests = self.guests();
         let Some(guest) = guests.get_mut(run) else { return };
         if let Some(sending) = guest.sending.take() {
             guest.running.state = sending.guest;
-            // It may have ended in this moment.
+            // The migration may have just finished.
             let _ = sending.cancel.send(());
         }
     }
@@ -185,7 +186,7 @@ fn open(stream: OwnedFd) -> io::Result<BufReader<UnixStream>> {
     Ok(BufReader::new(UnixStream::from_std(stream)?))
 }
 
-/// The next line; the stream's end is an error.
+/// Reads the next line. End of stream is an error.
 async fn line(stream: &mut BufReader<UnixStream>) -> io::Result<String> {
     let mut line = String::new();
     stream.take(MAX_LINE).read_line(&mut line).await?;
@@ -255,7 +256,7 @@ mod tests {
         assert_eq!((seen.borrow().remaining, seen.borrow().transferred), (0, 128 << 20));
         assert_eq!(state(&source, "r1").await, Some(LiveState::PostMigrate));
         assert_eq!(state(&target, "r2").await, Some(LiveState::Paused));
-        // Later daemons see the same.
+        // Later daemons see the same states.
         let (source, target) = (fake(&dir, "source"), fake(&dir, "target"));
         assert_eq!(source.adopt().await.unwrap().running[0].state, LiveState::PostMigrate);
         assert_eq!(target.adopt().await.unwrap().running[0].state, LiveState::Paused);
@@ -271,18 +272,18 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let source = source(&dir).await;
         let progress = || watch::channel(MigrationProgress::default()).0;
-        // The other side goes away.
+        // The destination disconnects.
         let (near, far) = pair();
         drop(far);
         let gone = source.migrate_out("r1", near, &options(SOON), progress()).await.unwrap_err();
         assert!(matches!(&gone, Error::Migration { instance, run, .. } if instance == "vm1" && run == "r1"), "{gone}");
         assert_eq!(state(&source, "r1").await, Some(LiveState::Running));
-        // It says nothing in time.
+        // The destination does not answer in time.
         let (near, far) = pair();
         let late = source.migrate_out("r1", near, &options(Duration::from_millis(1)), progress()).await.unwrap_err();
         assert!(late.to_string().contains("not done within"), "{late}");
         drop(far);
-        // Somebody cancels; meanwhile nothing else can be done with the run.
+        // The migration is cancelled. Until then the run accepts no other operation.
         let (near, _far) = pair();
         let sending = options(SOON);
         let (sent, ()) = tokio::join!(source.migrate_out("r1", near, &sending, progress()), async {
@@ -294,7 +295,7 @@ mod tests {
         });
         assert!(matches!(sent, Err(Error::Cancelled { .. })));
         assert_eq!(state(&source, "r1").await, Some(LiveState::Running));
-        // The run ends under it.
+        // The run ends during the migration.
         let (near, _far) = pair();
         let (sent, ()) = tokio::join!(source.migrate_out("r1", near, &sending, progress()), async {
             source.crash("r1").unwrap();

@@ -1,6 +1,6 @@
-//! A hypervisor that only remembers: for tests of everything above it, at any scale.
+//! A hypervisor that only records state, for testing the layers above it at any scale.
 //!
-//! A run is a file in the run directory, as in Ganeti's driver of this name, so runs outlive the daemon like real ones.
+//! As in Ganeti's driver of this name, a run is a file in the run directory, so runs survive the daemon like real ones.
 
 #[cfg(test)]
 mod frozen;
@@ -32,21 +32,21 @@ use crate::state::{Adopted, Event, EventKind, LiveState, NodeInfo, Running, Shut
 /// The machine type of all fake runs.
 const MACHINE: &str = "fake-1";
 
-/// What a fake node has.
+/// The resources of a fake node.
 #[derive(Debug, Clone)]
 pub struct FakeConfig {
     /// Holds `<run>.json` for each run.
     pub run_dir: PathBuf,
-    /// Memory of the node in MiB; guests take theirs from it in full.
+    /// The node's memory in MiB. Guests are charged their full size.
     pub memory_mib: u64,
-    /// Memory of that which the node uses itself, in MiB.
+    /// Memory that the node uses itself, in MiB.
     pub memory_used_by_node_mib: u64,
     /// CPUs of the node.
     pub cpus: u32,
 }
 
-/// The driver that only remembers. Guests obey the power button at once, and their console says what happens to them.
-/// A migration ends, and the guest goes on, when the future of [`migrate_out`](Hypervisor::migrate_out) is dropped.
+/// The fake driver. Guests shut down at once when asked, and their console logs their state changes. Dropping the
+/// future of [`migrate_out`](Hypervisor::migrate_out) cancels the migration.
 #[derive(Debug)]
 pub struct Fake {
     config: FakeConfig,
@@ -58,9 +58,9 @@ pub struct Fake {
 struct Guest {
     running: Running,
     console: Arc<Hub>,
-    /// Keeps what is typed from being refused; nobody reads it.
+    /// Keeps the console's input channel open; the input is discarded.
     typed: mpsc::Receiver<Vec<u8>>,
-    /// The migration that it is the source of.
+    /// The outgoing migration, if any.
     sending: Option<Sending>,
 }
 
@@ -77,15 +77,15 @@ impl Guest {
 }
 
 impl Fake {
-    /// A driver that knows of no runs yet: see [`adopt`](Hypervisor::adopt).
+    /// Creates a driver with no runs; see [`adopt`](Hypervisor::adopt).
     pub fn new(config: FakeConfig) -> Fake {
         Fake { config, guests: Mutex::default(), events: broadcast::channel(1024).0 }
     }
 
-    /// Ends a run as a crash would, for tests of those who must notice.
+    /// Simulates a crash of a run, for tests.
     ///
     /// # Errors
-    /// [`Error::NoSuchRun`], or that the run's file can't be removed.
+    /// [`Error::NoSuchRun`], or an error removing the run's file.
     pub fn crash(&self, run: &str) -> Result<()> {
         self.end(run, StopReason::Crashed { how: "as the test wanted".into() })
     }
@@ -113,7 +113,7 @@ impl Fake {
     }
 
     fn tell(&self, running: &Running, kind: EventKind) {
-        // Nobody listening is no error.
+        // Having no subscribers is not an error.
         let _ = self.events.send(Event { instance: running.instance.clone(), run: running.run.clone(), kind });
     }
 
@@ -201,7 +201,7 @@ impl Hypervisor for Fake {
     async fn shutdown(&self, run: &str, timeout: Duration) -> Result<Shutdown> {
         let state = self.guests().get(run).map(|guest| guest.running.state);
         if state.is_some_and(|state| state != LiveState::Running) {
-            // Who doesn't run doesn't see the button.
+            // A guest that is not running ignores the power button.
             tokio::time::sleep(timeout).await;
             return Ok(Shutdown::TimedOut);
         }
@@ -319,7 +319,7 @@ impl Hypervisor for Fake {
     }
 }
 
-/// The files of all runs, in the order of their ids.
+/// Returns the files of all runs, sorted by ID.
 fn run_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

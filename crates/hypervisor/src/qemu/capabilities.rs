@@ -1,4 +1,4 @@
-//! What the installed QEMU is: asked once, of a QEMU without a machine.
+//! Queries the installed QEMU's version and machine types, by starting it without a machine.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -14,17 +14,18 @@ use tokio::process::Command;
 use super::qmp::Qmp;
 use crate::error::{Error, QmpError, Result};
 
-/// How long QEMU may take to tell.
+/// How long QEMU may take to answer a query.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The installed QEMU.
+/// The properties of the installed QEMU.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Capabilities {
-    /// `10.0.2 (Debian 1:10.0.2+ds-2)`.
+    /// The version for display, e.g. `10.0.2 (Debian 1:10.0.2+ds-2)`.
     pub version: String,
     /// Major and minor version.
     pub release: (u32, u32),
-    /// The versioned type that `pc` stands for. A guest keeps it, so that it can migrate to another version of QEMU.
+    /// The versioned machine type that `pc` is an alias of. A guest keeps it, so that it can migrate to another QEMU
+    /// version.
     pub machine: String,
 }
 
@@ -48,7 +49,7 @@ struct Machine {
     alias: Option<String>,
 }
 
-/// Asks the program.
+/// Queries the executable.
 pub(super) async fn ask(binary: &Path) -> Result<Capabilities> {
     let questions = |qmp: Qmp| async move {
         let version = qmp.execute("query-version", Value::Null, PATIENCE).await?;
@@ -62,7 +63,7 @@ pub(super) async fn ask(binary: &Path) -> Result<Capabilities> {
     converse(binary, "tcg", questions).await
 }
 
-/// Starts the program without a machine, asks it questions, and ends it.
+/// Starts QEMU without a machine, runs `queries` against it, and kills it.
 pub(super) async fn converse<T, F>(binary: &Path, accelerator: &str, questions: impl FnOnce(Qmp) -> F) -> Result<T>
 where
     F: Future<Output = std::result::Result<T, QmpError>>,
@@ -81,7 +82,7 @@ where
     let (qmp, conversation) = Qmp::open(ours, "(none)", |_| {});
     let told = questions(qmp).await;
     conversation.abort();
-    // What it has to say it has said; what is left is to reap it.
+    // The queries are done; kill and reap it.
     let _ = child.start_kill();
     let output = tokio::time::timeout(PATIENCE, child.wait_with_output()).await;
     told.map_err(|source| Error::Capabilities {
@@ -94,7 +95,7 @@ where
     })
 }
 
-/// A connection: our end, and the other one as a program's standard input and output.
+/// Returns a socket pair: our end, and the other as a child's standard input and output.
 fn socket_pair() -> io::Result<(UnixStream, (OwnedFd, OwnedFd))> {
     let (ours, its) = std::os::unix::net::UnixStream::pair()?;
     ours.set_nonblocking(true)?;
@@ -118,7 +119,7 @@ pub(super) fn understand(version: Value, machines: Value) -> serde_json::Result<
     })
 }
 
-/// A program that can't be started: most often it isn't there.
+/// Converts a spawn error, recognizing a missing executable.
 pub(super) fn spawn_error(binary: &Path, source: std::io::Error) -> Error {
     if source.kind() == std::io::ErrorKind::NotFound {
         Error::MissingBinary { binary: binary.to_owned(), package: "qemu-system-x86" }
@@ -147,7 +148,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_program_that_fails_is_quoted() {
-        // ls knows none of QEMU's options.
+        // `ls` rejects QEMU's options.
         let message = ask(Path::new("/bin/ls")).await.unwrap_err().to_string();
         assert!(message.contains("invalid option"), "{message}");
     }

@@ -1,7 +1,7 @@
-//! QEMU's command line.
+//! Builds QEMU's command line.
 //!
-//! Devices have fixed places on the PCI bus, so that a guest finds its disks and interfaces under the same names when
-//! another one was added or removed, and so that both ends of a migration agree.
+//! Devices have fixed PCI addresses, so that a guest's disks and NICs keep their names when another is added or
+//! removed, and so that both ends of a migration agree.
 
 use std::fmt::Display;
 use std::os::fd::RawFd;
@@ -14,20 +14,20 @@ use crate::machine::{
     Aio, Boot, DiskBus, DiskSource, DiskSpec, MachineSpec, NicModel, NicSpec, RebootBehavior, VncTls,
 };
 
-/// The first PCI slot of network interfaces; [`MAX_NICS`](crate::MAX_NICS) follow.
+/// The first of the [`MAX_NICS`](crate::MAX_NICS) PCI slots for NICs.
 const FIRST_NIC: usize = 0x03;
 /// The PCI slot of the balloon.
 const BALLOON: usize = 0x0b;
-/// The first PCI slot of disks; [`MAX_DISKS`](crate::MAX_DISKS) follow.
+/// The first of the [`MAX_DISKS`](crate::MAX_DISKS) PCI slots for disks.
 const FIRST_DISK: usize = 0x0c;
 /// The PCI slot of the SCSI controller.
 const SCSI: usize = FIRST_DISK + crate::MAX_DISKS;
-/// The place of the first CD on the IDE bus, unless a disk is there.
+/// The IDE position of the first CD-ROM drive, unless a disk occupies it.
 const FIRST_CDROM: usize = 2;
-/// The set of descriptors that holds the console's log; a disk's is its slot.
+/// The fdset of the console's log. A disk's fdset is its PCI slot.
 const CONSOLE_SET: usize = 1;
 
-/// What the command line needs to know beyond the machine. Descriptors go by their numbers in the daemon.
+/// What the command line needs besides the machine specification. Descriptors keep their numbers from the daemon.
 #[derive(Debug, Clone)]
 pub(super) struct Surroundings {
     pub accelerator: AcceleratorKind,
@@ -38,35 +38,35 @@ pub(super) struct Surroundings {
     pub qmp2: RawFd,
     /// The console's listening socket and log, if the machine has a console.
     pub serial: Option<(RawFd, RawFd)>,
-    /// What each disk is behind its descriptor; in the order of the machine's disks.
+    /// The storage of each disk, in the order of the machine's disks.
     pub disks: Vec<Backing>,
-    /// The queues of the taps, in the order of the machine's interfaces.
+    /// The tap queues of each NIC, in the order of the machine's NICs.
     pub taps: Vec<Vec<RawFd>>,
-    /// A file with the password for VNC.
+    /// A file with the VNC password.
     pub password: Option<RawFd>,
 }
 
-/// How the guest begins.
+/// How the guest starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Begin {
     /// From its firmware or kernel.
     Boot,
-    /// With the memory of a guest on another node.
+    /// From an incoming migration.
     Incoming,
 }
 
-/// What is behind a disk.
+/// The storage behind a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Backing {
     /// An opened file.
     File(RawFd),
     /// An opened block device.
     Device(RawFd),
-    /// Nothing that the daemon opens.
+    /// An NBD server, which QEMU connects to itself.
     Server,
 }
 
-/// The arguments that make the machine, paused.
+/// Returns the arguments that create the machine, paused.
 pub(super) fn arguments(spec: &MachineSpec, begin: Begin, around: &Surroundings) -> Vec<String> {
     let mut line = Line(Vec::new());
     line.flag("-S");
@@ -135,7 +135,7 @@ fn processor(line: &mut Line, spec: &MachineSpec, around: &Surroundings) {
     line.option("-cpu", cpu);
     let (most, [sockets, mut cores, mut threads]) = (spec.qemu.max_vcpus, spec.qemu.topology);
     if most > 0 {
-        // Nothing is left to QEMU: the place of each CPU has to be known here.
+        // Spell out the topology, because each hot-plugged vCPU needs its exact position.
         if cores == 0 {
             cores = most.checked_div(sockets * threads.max(1)).unwrap_or(1).max(1);
         }
@@ -218,7 +218,7 @@ fn boot(line: &mut Line, boot: &Boot) {
     line.option("-append", args);
 }
 
-/// `,bootindex=N` for a device that the firmware is to try.
+/// Returns `,bootindex=N` if the device is in the boot order.
 fn boot_index(boot: &Boot, id: &str) -> String {
     let Boot::Disk { order } = boot else {
         return String::new();
@@ -227,13 +227,13 @@ fn boot_index(boot: &Boot, id: &str) -> String {
     place.map_or_else(String::new, |place| format!(",bootindex={}", place + 1))
 }
 
-/// A connection to an NBD server.
+/// Returns the block node for a connection to an NBD server.
 pub(super) fn nbd(socket: &Path, export: &str, reconnect_delay_s: u32) -> Value {
     let server = json!({"type": "unix", "path": socket.to_string_lossy()});
     json!({"driver": "nbd", "server": server, "export": export, "reconnect-delay": reconnect_delay_s})
 }
 
-/// A block node with what all nodes of a disk have.
+/// Adds the options that all block nodes of a disk share.
 pub(super) fn node(disk: &DiskSpec, direct: bool, mut node: Value) -> Value {
     node["read-only"] = disk.read_only.into();
     node["cache"] = json!({"direct": direct, "no-flush": false});
@@ -241,7 +241,7 @@ pub(super) fn node(disk: &DiskSpec, direct: bool, mut node: Value) -> Value {
     node
 }
 
-/// The block nodes of a disk. Its file, or block device, is in that set of descriptors.
+/// Returns the block nodes of a disk whose file or block device is in the fdset `set`.
 pub(super) fn blockdev(disk: &DiskSpec, set: impl Display, is_device: bool) -> Value {
     let (source, direct) = match &disk.source {
         DiskSource::File { direct, aio, .. } => {
@@ -253,7 +253,7 @@ pub(super) fn blockdev(disk: &DiskSpec, set: impl Display, is_device: bool) -> V
             };
             (json!({"driver": driver, "filename": format!("/dev/fdset/{set}"), "aio": aio}), *direct)
         }
-        // The server has the disk; a cache on this side would only copy.
+        // Use direct I/O: a client-side cache would only add a copy.
         DiskSource::Nbd { socket, export, reconnect_delay_s } => (nbd(socket, export, *reconnect_delay_s), true),
     };
     let mut raw = node(disk, direct, json!({"driver": "raw", "node-name": disk.id}));
@@ -261,7 +261,7 @@ pub(super) fn blockdev(disk: &DiskSpec, set: impl Display, is_device: bool) -> V
     raw
 }
 
-/// What the guest sees of a disk, as `-device` takes it.
+/// Returns the `-device` value for a disk.
 pub(super) fn disk_device(disk: &DiskSpec, bus: DiskBus) -> String {
     let slot = usize::from(disk.slot);
     let (device, place) = match bus {
@@ -269,8 +269,7 @@ pub(super) fn disk_device(disk: &DiskSpec, bus: DiskBus) -> String {
         DiskBus::Ide => ("ide-hd", on_ide(slot)),
         DiskBus::Scsi => ("scsi-hd", format!("bus=scsi.0,scsi-id={slot}")),
     };
-    // A disk that fails stops the guest rather than telling it: nothing that was acknowledged turns into an error,
-    // and the guest goes on when the disk is back.
+    // An I/O error pauses the guest instead of reaching it, so the guest can continue once the disk is back.
     format!("{device},id={0}-dev,drive={0},{place},werror=stop,rerror=stop", disk.id)
 }
 
@@ -301,7 +300,7 @@ fn add_cdroms(line: &mut Line, spec: &MachineSpec) {
     }
 }
 
-/// What the guest sees of an interface, as `-device` takes it.
+/// Returns the `-device` value for a NIC.
 pub(super) fn nic_device(nic: &NicSpec, queues: usize, boots: bool) -> String {
     let model = match nic.model {
         NicModel::Virtio => "virtio-net-pci",
@@ -309,14 +308,14 @@ pub(super) fn nic_device(nic: &NicSpec, queues: usize, boots: bool) -> String {
         NicModel::Rtl8139 => "rtl8139",
     };
     let address = FIRST_NIC + usize::from(nic.slot);
-    // An interrupt for each direction of each queue, one for control, one for changes.
+    // One interrupt vector per direction of each queue, one for control and one for configuration changes.
     let queues = if queues > 1 { format!(",mq=on,vectors={}", 2 * queues + 2) } else { String::new() };
-    // The option ROM (network boot) is a package of its own; only who boots from the interface needs it.
+    // The option ROM for network boot is a separate package, so require it only for NICs that boot.
     let rom = if boots { "" } else { ",romfile=" };
     format!("{model},id={0}-dev,netdev={0},mac={1},addr={address:#04x}{queues}{rom}", nic.id, nic.mac)
 }
 
-/// The option by which a tap is given its descriptors, and its value.
+/// Returns the name and value of the option that passes a tap's descriptors.
 pub(super) fn tap_option(queues: &[impl ToString]) -> (&'static str, String) {
     (if queues.len() > 1 { "fds" } else { "fd" }, queues.iter().map(ToString::to_string).collect::<Vec<_>>().join(":"))
 }
@@ -457,7 +456,7 @@ mod tests {
         }
         assert!(text.ends_with("-device virtio-rng-pci"));
         assert!(!text.contains("serial") && !text.contains("-kernel"));
-        // A migration's destination is the same machine, however it begins.
+        // A migration's destination differs only in `-incoming`.
         let incoming = arguments(&spec, Begin::Incoming, &around).join(" ").replace(" -", "\n-");
         assert_eq!(incoming, text.replace("-S\n", "-S\n-incoming defer\n"));
     }

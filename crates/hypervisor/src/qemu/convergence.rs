@@ -1,13 +1,13 @@
-//! Decides how a migration is made to converge, and when it is given up. No I/O.
+//! Decides how to make a migration converge, and when to abort it. No I/O.
 //!
-//! Progress is judged in *rounds*. A round ends when QEMU has just collected the dirty pages, because only then is the
-//! remaining memory known. In a *stalled* round a good part of that memory was sent, and still it has not shrunk. Stalled
-//! rounds escalate:
+//! Progress is judged in *rounds*. A round ends when QEMU has just synchronized the dirty bitmap, because only then is
+//! the remaining memory known. A round is *stalled* if a good part of that memory was sent and it has still not shrunk.
+//! Stalled rounds escalate:
 //!
-//! 1. The downtime doubles up to [`SHORT_DOWNTIME`], which harms a guest less than throttling does.
-//! 2. QEMU throttles the CPUs step by step, by itself (auto-converge).
-//! 3. Once throttling is exhausted, the downtime doubles up to its maximum.
-//! 4. The migration is given up.
+//! 1. The downtime limit doubles up to [`SHORT_DOWNTIME`], which hurts a guest less than throttling.
+//! 2. QEMU throttles the vCPUs step by step (auto-converge).
+//! 3. Once throttling is exhausted, the downtime limit doubles up to its maximum.
+//! 4. The migration is aborted.
 
 use std::time::Duration;
 
@@ -19,21 +19,21 @@ pub(super) const THROTTLE_STEPS: (u64, u64) = (30, 20);
 const MAX_THROTTLE: u64 = 99;
 /// The downtime that is allowed before throttling is exhausted.
 const SHORT_DOWNTIME: Duration = Duration::from_millis(320);
-/// The shortest round. QEMU measures the dirty rate no more often.
+/// The minimum length of a round. QEMU measures the dirty rate no more often.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// Stalled rounds without a throttling step after which none is expected. QEMU takes one in every second pass.
 const THROTTLE_ROUNDS: u32 = 4;
-/// Stalled rounds at the maximum downtime after which the migration is given up.
+/// Stalled rounds at the maximum downtime after which the migration is aborted.
 const LAST_ROUNDS: u32 = 3;
 /// How long a migration may send nothing at all.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// QEMU's figures at one moment.
+/// QEMU's migration statistics at one moment.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Sample {
     /// Time since the migration began.
     pub elapsed: Duration,
-    /// How often the dirty pages were collected.
+    /// The number of dirty bitmap synchronizations.
     pub syncs: u64,
     /// Bytes sent.
     pub transferred: u64,
@@ -43,7 +43,7 @@ pub(super) struct Sample {
     pub throttle: u64,
 }
 
-/// What a sample calls for.
+/// The action to take after a sample.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Continue,
@@ -51,7 +51,7 @@ pub(super) enum Action {
     GiveUp(String),
 }
 
-/// The course of one migration.
+/// The convergence state of one migration.
 #[derive(Debug)]
 pub(super) struct Convergence {
     downtime: Duration,
@@ -63,7 +63,7 @@ pub(super) struct Convergence {
     best: u64,
     /// Stalled rounds since the last progress, throttling step or change of the downtime.
     stalled: u32,
-    /// Throttling has done what it can.
+    /// Throttling is exhausted or disabled.
     throttled: bool,
     idle: Duration,
 }
@@ -103,7 +103,7 @@ impl Convergence {
             (self.round_start, self.best, self.stalled) = (now, now.remaining, 0);
             return Action::Continue;
         }
-        // Newer versions of QEMU also collect in the middle of a long pass.
+        // Newer QEMU versions also synchronize in the middle of a long pass.
         if sent < now.remaining / 2 {
             return Action::Continue;
         }
@@ -165,7 +165,7 @@ mod tests {
         downtimes: Vec<(u128, u64)>,
     }
 
-    /// A model of QEMU's pre-copy. With `periodic` it also collects dirty pages every 5 s.
+    /// Simulates QEMU's pre-copy. With `periodic`, the dirty bitmap is also synchronized every 5 s.
     fn migrate(guest: Guest, throttle: bool, periodic: bool) -> Outcome {
         let mut downtime = Duration::from_millis(20);
         let options = MigrateOptions {

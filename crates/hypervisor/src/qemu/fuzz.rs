@@ -1,4 +1,4 @@
-//! What QEMU says over QMP. A guest that has broken into its QEMU chooses it.
+//! Fuzzes the QMP client, whose input a guest controls if it has compromised its QEMU.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::migration::{MigrateOptions, MigrationProgress};
 
 fuzzer::tests!(qmp_messages, event_sequences, host_replies, device_replies, migration_replies, run_records);
 
-/// Each message comes after a greeting, while a command waits for its answer.
+/// Each message arrives after the greeting, while a command is waiting for its reply.
 fn qmp_messages(fuzzer: Fuzzer) {
     let corpus = Corpus::new(vec![
         json!({"return": {"status": "running", "running": true}, "id": 1}),

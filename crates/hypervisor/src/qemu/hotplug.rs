@@ -1,4 +1,4 @@
-//! Devices that come and go while the guest runs.
+//! Hot-plugging and unplugging of devices.
 
 use std::io;
 use std::path::Path;
@@ -13,12 +13,13 @@ use super::run::Run;
 use crate::error::{Error, QmpError, Result};
 use crate::machine::Plug;
 
-/// How long a guest may take to let go of a device.
+/// Timeout for each hot-plug command, and for the guest to release a device.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// It is asked again after this time: one that was still booting missed it.
+/// Interval at which an unplug request is repeated, since a booting guest may miss it.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 
-/// A value of `-device` as the monitor takes it: a device has to be the very one that the destination of a migration makes.
+/// Converts a `-device` value to QMP's form, so that a hot-plugged device is identical to the one that a migration's
+/// destination creates.
 fn as_json(device: &str) -> Value {
     let typed = |value: &str| match value {
         "on" => json!(true),
@@ -73,7 +74,7 @@ impl Run {
         self.tell("device_add", device).await.map(drop)
     }
 
-    /// Inserts or ejects a CD, also if the guest has locked the tray. If the image can't be opened, the old CD stays.
+    /// Inserts or ejects a CD, even if the guest has locked the tray. If the image cannot be opened, the old CD stays.
     async fn change_cdrom(&self, drive: &str, image: Option<&Path>) -> Result<()> {
         let id = format!("{drive}-dev");
         match image.map(Path::to_string_lossy) {
@@ -84,7 +85,7 @@ impl Run {
             }
             None => self.tell("eject", json!({"id": id, "force": true})).await?,
         };
-        // The image of its start stays open until its block node is deleted.
+        // The image from the command line stays open until its block node is deleted.
         if self.list("query-named-block-nodes").await?.iter().any(|node| node["node-name"] == drive) {
             self.tell("blockdev-del", json!({"node-name": drive})).await?;
         }
@@ -98,7 +99,7 @@ impl Run {
             let why = match self.take_apart(id).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => "the guest does not release it".to_owned(),
-                // Some versions refuse to ask twice, and a disk is in use for a moment after its device is gone.
+                // Some versions reject a repeated request, and a disk stays in use briefly after its device is gone.
                 Err(QmpError::Refused { desc, .. }) => desc,
                 Err(error) => return Err(error.into()),
             };
@@ -111,7 +112,7 @@ impl Run {
         }
     }
 
-    /// Removes the device, and then what is behind it. Whether nothing is left.
+    /// Removes the device and then its backend. Returns whether nothing is left.
     async fn take_apart(&self, id: &str) -> std::result::Result<bool, QmpError> {
         for (command, id) in [("device_del", format!("{id}-dev")), ("netdev_del", id.to_owned())] {
             match self.qmp().execute(command, json!({"id": id}), PATIENCE).await {
@@ -121,7 +122,7 @@ impl Run {
         }
         let nodes = self.list("query-named-block-nodes").await?;
         let mut names: Vec<&str> = nodes.iter().filter_map(|node| node["node-name"].as_str()).collect();
-        // The disk before the connection that it got when it grew.
+        // Delete the disk's node before the NBD connection that a resize added.
         names.retain(|name| name.split('-').next() == Some(id));
         names.sort_unstable();
         for name in names {

@@ -1,7 +1,7 @@
-//! The part of a start that blocks: opens what QEMU needs and starts it.
+//! The blocking part of a start: opens what QEMU needs and spawns it.
 //!
-//! QEMU gets its sockets, logs, disks and taps as open descriptors, so its user needs no right to any path but those
-//! of kernel, initial RAM disk, firmware, CDs, certificates for VNC and NBD sockets.
+//! QEMU inherits its sockets, logs, disks and taps as descriptors. Its user needs access only to the kernel, initrd,
+//! firmware, CD images, VNC certificates and NBD sockets.
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
@@ -26,19 +26,19 @@ use crate::logs::{StartLog, append, rotate};
 use crate::machine::{DiskSource, DiskSpec, MachineSpec, NicPort, NicSpec, QemuUser};
 use crate::process::ProcessId;
 
-/// Held from the choice of a user of a pool until a process has that id.
+/// Held from choosing a UID from the pool until a process uses it.
 static CHOOSING: Mutex<()> = Mutex::new(());
 
-/// A QEMU that was started: it may be gone already.
+/// A spawned QEMU, which may have exited already.
 pub(super) struct Launched {
     pub pid: i32,
-    /// `None` if it is gone.
+    /// `None` if it has exited.
     pub process: Option<ProcessId>,
     pub record: Record,
     pub log: StartLog,
 }
 
-/// Starts QEMU in a directory that was just made.
+/// Spawns QEMU for a newly created run directory.
 pub(super) fn launch(
     config: &QemuConfig,
     spec: &MachineSpec,
@@ -116,17 +116,17 @@ pub(super) fn launch(
     Ok(Launched { pid, process, record, log })
 }
 
-/// Where QEMU's own words about an instance are kept.
+/// Returns the path of QEMU's log for an instance.
 pub(super) fn qemu_log(config: &QemuConfig, instance: &str) -> PathBuf {
     config.log_dir.join(format!("{instance}.log"))
 }
 
-/// Where an instance's console output is kept.
+/// Returns the path of an instance's console log.
 pub(super) fn console_log(config: &QemuConfig, instance: &str) -> PathBuf {
     config.log_dir.join(format!("{instance}.console"))
 }
 
-/// A file without a name: everybody can read a command line.
+/// Stores a secret in an anonymous file, because any user can read a command line.
 fn in_memory(secret: &str) -> std::io::Result<OwnedFd> {
     let mut file = File::from(memfd_create("secret", MFdFlags::MFD_CLOEXEC)?);
     file.write_all(secret.as_bytes())?;
@@ -143,7 +143,7 @@ pub(super) fn tap<'a>(instance: &str, nic: &'a NicSpec) -> Result<&'a [OwnedFd]>
     }
 }
 
-/// Opens a disk's file, and says whether it is a block device.
+/// Opens a disk's file, and returns it with whether it is a block device. `None` for an NBD disk.
 pub(super) fn open_disk(instance: &str, disk: &DiskSpec) -> Result<Option<(File, bool)>> {
     let DiskSource::File { path, direct, .. } = &disk.source else {
         return Ok(None);
@@ -160,7 +160,7 @@ pub(super) fn open_disk(instance: &str, disk: &DiskSpec) -> Result<Option<(File,
     Ok(Some((file, kind.is_block_device())))
 }
 
-/// Whom QEMU runs as: with KVM also in the group that may open the device.
+/// Chooses QEMU's user and groups. With KVM these include the group of `/dev/kvm`.
 fn identity(config: &QemuConfig, spec: &MachineSpec, accelerator: AcceleratorKind) -> Result<Identity> {
     let groups = match accelerator {
         AcceleratorKind::Tcg | AcceleratorKind::Xen => Vec::new(),
@@ -185,11 +185,12 @@ fn identity(config: &QemuConfig, spec: &MachineSpec, accelerator: AcceleratorKin
     Ok(Identity { uid, gid: config.gid, groups, cpus: spec.qemu.cpus.clone() })
 }
 
-/// Real, effective and saved ids of all processes. Nothing is noted of who was given which: what runs is true also after a crash.
+/// Returns the real, effective and saved UIDs of all processes. Pool allocations are not recorded anywhere, so this
+/// stays correct after a crash.
 fn users_of_processes() -> std::io::Result<BTreeSet<u32>> {
     let mut users = BTreeSet::new();
     for entry in std::fs::read_dir("/proc")? {
-        // It is no process, or has just ended. Its name need not be text.
+        // Skip entries that are not processes or have just exited. A process name need not be UTF-8.
         let Ok(status) = std::fs::read(entry?.path().join("status")) else { continue };
         let status = String::from_utf8_lossy(&status);
         let ids = status.lines().find_map(|line| line.strip_prefix("Uid:")).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! How runs come up, are looked after, are adopted and end.
+//! The lifecycle of QEMU runs: start, supervision, adoption and cleanup.
 
 use std::sync::Arc;
 
@@ -20,12 +20,12 @@ use crate::machine::MachineSpec;
 use crate::process::Pidfd;
 use crate::state::{EventKind, Gone};
 
-/// The file in the run directory that says what runs guests on this machine.
+/// The file in the run directory that caches the accelerator probe.
 const ACCELERATOR: &str = "accelerator.json";
 
-/// What is in the directory of an earlier daemon's run.
+/// What was found in a run directory of a previous daemon.
 pub(super) enum Found {
-    /// It lives. A process that was stopped by a signal (SIGSTOP, a frozen cgroup) lives too, but doesn't answer.
+    /// The process exists. If it is stopped (SIGSTOP, a frozen cgroup), it does not answer.
     Live(Box<Run>),
     Gone(Option<Gone>),
 }
@@ -33,7 +33,7 @@ pub(super) enum Found {
 impl Inner {
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut tasks = self.tasks.lock();
-        // Those that have ended take no room.
+        // Reap finished tasks.
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task);
     }
@@ -47,7 +47,7 @@ impl Inner {
         let detect = async || {
             let dir = self.config.run_dir.clone();
             let found = tokio::task::spawn_blocking(move || {
-                // Without it only the memory of it is missing.
+                // If this fails, the result is merely not cached.
                 let _ = logs::make_dir(&dir);
                 let has_guests = crate::rundir::RunDir::all(&dir).is_ok_and(|runs| !runs.is_empty());
                 accel::remembered(&dir.join(ACCELERATOR), has_guests)
@@ -61,7 +61,7 @@ impl Inner {
         self.accelerator.get_or_init(detect).await
     }
 
-    /// Starts QEMU and waits until it answers. After an error nothing is left.
+    /// Starts QEMU and waits until it answers. Cleans up after an error.
     pub(super) async fn bring_up(&self, spec: MachineSpec, begin: Begin) -> Result<Run> {
         let capabilities = self.capabilities().await?.clone();
         let accelerator = self.accelerator().await.clone();
@@ -94,7 +94,7 @@ impl Inner {
         let interrupted = |_| Error::Interrupted { instance: instance.clone() };
         let Launched { pid, process, record, log } = launching.await.map_err(interrupted)??;
         let own = || format!("watch process {pid} of instance {instance}");
-        // Ours and not reaped, so the number is still its.
+        // It is our unreaped child, so the PID cannot have been reused.
         let pidfd = Pidfd::open(pid).map_err(Error::io(own()))?;
         let failure = match process {
             None => None,
@@ -111,7 +111,7 @@ impl Inner {
                         Ok(run) => return Ok(run),
                         Err(error) => Some::<Error>(error),
                     },
-                    // Its guest has not run yet.
+                    // Killing is safe, because the guest has not run yet.
                     () = self.table.aborted(&name) => {
                         pidfd.signal(nix::sys::signal::Signal::SIGKILL).map_err(Error::io(own()))?;
                         None
@@ -119,7 +119,7 @@ impl Inner {
                 }
             }
         };
-        // A connection that broke is QEMU's end, most often: that says more.
+        // A broken connection usually means that QEMU exited, and its exit status is more informative.
         let ended = tokio::time::timeout(QUIT_PATIENCE, pidfd.exited()).await.is_ok();
         let reason = match failure {
             Some(error) if !ended => with_causes(&error),
@@ -133,7 +133,7 @@ impl Inner {
         Err(Error::Start { hypervisor: "QEMU", instance, reason, log: log.last_lines() })
     }
 
-    /// Looks after a run from now on.
+    /// Adds a run to the table and starts supervising it.
     pub(super) fn take_in(self: &Arc<Self>, run: Run) -> Arc<Run> {
         let run = Arc::new(run);
         self.table.insert(Arc::clone(&run));
@@ -149,7 +149,7 @@ impl Inner {
         run
     }
 
-    /// Waits for a run's end and clears up.
+    /// Waits for a run to end and cleans up.
     async fn watch_over(&self, run: &Run) {
         let reason = match run.outcome().await {
             Ok(reason) => reason,
@@ -167,12 +167,12 @@ impl Inner {
         run.mark_ended(reason);
     }
 
-    /// Finds out what an earlier daemon's run has become, and removes what is left of one that ended.
+    /// Inspects a run directory of a previous daemon, and cleans it up if the run has ended.
     pub(super) async fn look_into(self: &Arc<Self>, dir: &RunDir) -> Result<Found> {
         let (record, process) = dir.read()?;
         let gone = record.as_ref().map(|record| Gone { instance: record.instance.clone(), run: record.run.clone() });
         let (Some(record), Some(process)) = (record, process) else {
-            // The start was cut off, so the guest never ran and nobody counts on it.
+            // The start was interrupted, so the guest never ran.
             self.end_nameless(dir).await?;
             return self.clear(dir, gone);
         };
@@ -184,8 +184,9 @@ impl Inner {
         let backlog = logs::tail(&log, 0, BACKLOG as u64).unwrap_or_default();
         let log = StartLog::from_now(launch::qemu_log(&self.config, &record.instance));
         let events = self.events.clone();
-        // A guard that is new, too, has stopped its guests, and gets a lease only with a daemon that is ready: to wait for them
-        // here would be to wait until the lease is lost. `Run::follow` asks for their state when they go on.
+        // A guard that was also restarted keeps its guests stopped, and gets a lease only once the daemon is ready.
+        // Waiting for them here would block until the lease is lost. `Run::follow` queries their state once they
+        // resume.
         let is_stopped = process.is_stopped();
         let run = Run::connect(record, dir.clone(), process, pidfd, &backlog, log, events).await?;
         if is_stopped {
@@ -196,7 +197,7 @@ impl Inner {
         Ok(Found::Live(Box::new(run)))
     }
 
-    /// Ends a QEMU of which nothing but its socket is known.
+    /// Terminates a QEMU of which only the QMP socket is known.
     async fn end_nameless(&self, dir: &RunDir) -> Result<()> {
         let Ok(stream) = UnixStream::connect(dir.socket(rundir::QMP)).await else {
             return Ok(());
@@ -204,7 +205,7 @@ impl Inner {
         let name = dir.path().file_name().unwrap_or_default().to_string_lossy();
         let (qmp, _) = Qmp::open(stream, &name, |_| {});
         match qmp.execute("quit", Value::Null, START_PATIENCE).await {
-            // It can be gone before its answer is.
+            // It may exit before it replies.
             Ok(_) | Err(QmpError::Lost { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }

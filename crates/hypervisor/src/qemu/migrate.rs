@@ -1,8 +1,8 @@
 //! Live migration between two QEMUs.
 //!
-//! The stream is a descriptor that QEMU gets over its monitor (`getfd`), so its user needs no right to any path and no
-//! socket is left behind. QEMU tells each step by an event; it is also asked now and then, for figures and lest an
-//! event was lost with a connection.
+//! QEMU receives the stream as a descriptor over QMP (`getfd`), so its user needs no access to any path and no socket
+//! is left behind. QEMU reports each step as an event. It is also polled, for statistics and in case an event was lost
+//! with a connection.
 
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
@@ -21,18 +21,18 @@ use crate::error::{Error, QmpError, Result};
 use crate::migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgress};
 use crate::state::{LiveState, StopReason};
 
-/// How often QEMU is asked how far it is.
+/// How often QEMU is polled for progress.
 const POLL: Duration = Duration::from_millis(200);
-/// How long a cancelled migration may take to end.
+/// How long a cancelled migration may take to stop.
 const CANCEL_PATIENCE: Duration = Duration::from_secs(5);
-/// How long QEMU may take to tell the state in which a migration left it.
+/// How long QEMU may take to reach a stable state after a migration.
 const SETTLE_PATIENCE: Duration = Duration::from_secs(10);
-/// The stream's name in QEMU.
+/// The name of the stream's descriptor in QEMU.
 const STREAM: &str = "migration";
 
-/// What both sides must agree on, as far as the QEMU has it: events for each step; a way back, over which the
-/// destination says that it has everything before the source is done; disks that stay inactive until the guest is
-/// resumed (QEMU does so by itself from 10.0 on).
+/// The migration capabilities that both sides enable, where supported: events for each step; a return path, so that the
+/// source completes only when the destination has everything; and disks that stay inactive until the guest is resumed
+/// (the default since QEMU 10.0).
 const CAPABILITIES: [&str; 3] = ["events", "return-path", "late-block-activate"];
 
 /// QEMU's answer to `query-migrate`.
@@ -99,7 +99,7 @@ impl Info {
     }
 }
 
-/// What makes an error name the migration that it is about.
+/// Builds the errors of a migration, with its run and phase.
 struct About<'a> {
     run: &'a Run,
     phase: MigrationPhase,
@@ -117,7 +117,7 @@ impl About<'_> {
         Error::Cancelled { instance: record.instance.clone(), run: record.run.clone(), phase: self.phase }
     }
 
-    /// QEMU did not do what it was told. A connection that broke is its end, most often, and that says more.
+    /// Converts a QMP error. A broken connection usually means that QEMU exited, which is more informative.
     async fn refused(&self, error: QmpError) -> Error {
         if matches!(error, QmpError::Lost { .. })
             && let Ok(reason) = tokio::time::timeout(QUIT_PATIENCE, self.run.ended()).await
@@ -127,7 +127,7 @@ impl About<'_> {
         self.failed(error.to_string())
     }
 
-    /// QEMU is gone, and may have said why.
+    /// Reports that QEMU exited, with the end of its log.
     fn ended(&self, reason: &StopReason) -> Error {
         let how = match reason {
             StopReason::Crashed { how } => how.as_str(),
@@ -145,7 +145,7 @@ impl Run {
         self.qmp().execute(command, arguments, COMMAND_PATIENCE).await
     }
 
-    /// Readies QEMU for a migration, and gives it the stream.
+    /// Configures QEMU for a migration and passes it the stream.
     async fn prepare(&self, parameters: Value, stream: OwnedFd) -> Result<(), QmpError> {
         let known = self.command("query-migrate-capabilities", Value::Null).await?;
         let known: Vec<&str> =
@@ -170,7 +170,7 @@ impl Run {
         })
     }
 
-    /// The source's side, from the beginning to the end.
+    /// Runs the source side of a migration.
     pub async fn migrate_out(
         &self,
         stream: OwnedFd,
@@ -178,7 +178,7 @@ impl Run {
         progress: &watch::Sender<MigrationProgress>,
     ) -> Result<Migrated> {
         let mut switches = self.status.switches();
-        // Beside the rest: QEMU answers no question between the stop and the end of the switch.
+        // Watch for the switchover separately, because QEMU answers no query until it is over.
         let tell = async {
             while switches.changed().await.is_ok() {
                 progress.send_modify(|progress| progress.switching = true);
@@ -206,7 +206,7 @@ impl Run {
         let deadline = Instant::now() + options.timeout;
         let mut about = About { run: self, phase: MigrationPhase::Setup };
         let mut told = self.status.migrations();
-        // A bandwidth of 0 is one without a limit.
+        // A bandwidth of 0 means unlimited.
         let parameters = json!({
             "max-bandwidth": options.max_bandwidth.unwrap_or(0),
             "downtime-limit": options.downtime_limit.as_millis() as u64,
@@ -222,12 +222,12 @@ impl Run {
         if let Err(error) = begin.await {
             return Err(about.refused(error).await);
         }
-        // When it was given up, and why.
+        // When and why the migration was aborted.
         let mut given_up: Option<(Instant, String)> = None;
         let mut convergence = Convergence::new(options);
         loop {
             let mut action = Action::Continue;
-            // A QEMU that doesn't answer now may do so later; for how long is decided below.
+            // A failed query is retried; the deadline is checked below.
             if let Ok(info) = self.query_migrate().await {
                 match info.status.as_str() {
                     "completed" => {
@@ -236,7 +236,7 @@ impl Run {
                     }
                     "failed" | "cancelled" => {
                         self.settle(&about).await?;
-                        // One that is cancelled while its stream is stuck fails for QEMU.
+                        // QEMU reports a migration as failed if it is cancelled while its stream is stuck.
                         return Err(if let Some((_, why)) = given_up {
                             about.failed(why)
                         } else if info.status == "cancelled" || self.cancelled.load(Ordering::Relaxed) {
@@ -245,7 +245,7 @@ impl Run {
                             about.failed(info.error_desc.as_deref().unwrap_or("QEMU gave no reason"))
                         });
                     }
-                    // On its way to be cancelled it says nothing about how far it was.
+                    // This status says nothing about the phase reached.
                     "cancelling" => {}
                     _ => {
                         about.phase = info.phase();
@@ -263,11 +263,11 @@ impl Run {
             match (&given_up, action) {
                 (None, Action::SetDowntime(limit)) => {
                     let limit = json!({"downtime-limit": limit.as_millis() as u64});
-                    // Without it, it takes longer.
+                    // If this fails, the migration only takes longer.
                     let _ = self.command("migrate-set-parameters", limit).await;
                 }
                 (None, Action::GiveUp(why)) => {
-                    // Its answer shows in the state.
+                    // The outcome shows in the next query.
                     let _ = self.command("migrate_cancel", Value::Null).await;
                     given_up = Some((Instant::now(), why));
                     continue;
@@ -286,7 +286,7 @@ impl Run {
         }
     }
 
-    /// Waits until QEMU is in the state in which a migration that has ended left it.
+    /// Waits until QEMU has reached a stable state after a migration.
     async fn settle(&self, about: &About<'_>) -> Result<()> {
         tokio::select! {
             settled = tokio::time::timeout(SETTLE_PATIENCE, self.refresh(COMMAND_PATIENCE)) => match settled {
@@ -297,7 +297,7 @@ impl Run {
         }
     }
 
-    /// Cancels what the source's side does, and waits for its end.
+    /// Cancels an outgoing migration and waits for it to stop.
     pub async fn migrate_cancel(&self) -> Result<()> {
         let mut told = self.status.migrations();
         let about = About { run: self, phase: MigrationPhase::Transfer };
@@ -318,7 +318,7 @@ impl Run {
         }
     }
 
-    /// The destination's side, from the beginning to the end.
+    /// Runs the destination side of a migration.
     pub async fn accept(&self, stream: OwnedFd, timeout: Duration) -> Result<()> {
         if self.status.state() != LiveState::Incoming {
             return Err(self.wrong_state("receive the memory of"));
@@ -331,7 +331,7 @@ impl Run {
             self.command("migrate-incoming", json!({"uri": format!("fd:{STREAM}")})).await?;
             while self.status.state() == LiveState::Incoming {
                 if tokio::time::timeout(POLL, told.changed()).await.is_err() {
-                    // What can't be asked now is asked again.
+                    // A failed query is retried.
                     let _ = self.refresh(COMMAND_PATIENCE).await;
                 }
             }
@@ -347,15 +347,15 @@ impl Run {
         }
     }
 
-    /// Makes the guest's place in the network known.
+    /// Announces the guest's MAC addresses on the network.
     pub async fn announce_self(&self) -> Result<()> {
         self.command("announce-self", announcements("")).await?;
         Ok(())
     }
 }
 
-/// When the frames go out that make a guest's place known: five, the first at once, the next ones 10, 30, 50 and 70 ms
-/// after the one before. Names have the prefix that QEMU wants.
+/// Returns the announcement schedule, with `prefix` on each parameter name: five frames, the first at once and the
+/// others after 10, 30, 50 and 70 ms each.
 fn announcements(prefix: &str) -> Value {
     let times = [("initial", 10), ("step", 20), ("max", 100), ("rounds", 5)];
     times.into_iter().map(|(name, value): (_, u32)| (format!("{prefix}{name}"), value)).collect()

@@ -1,4 +1,4 @@
-//! The driver for QEMU, with KVM where that really runs guests and TCG elsewhere. Ganeti's hypervisor `kvm`.
+//! The QEMU driver, Ganeti's hypervisor `kvm`. It uses KVM where that is usable, and TCG otherwise.
 
 mod capabilities;
 mod command;
@@ -48,38 +48,38 @@ use crate::{Hypervisor, host, logs};
 pub use self::offer::Offer;
 pub use self::owner::run_of_process;
 
-/// How long QEMU may take until it answers for the first time.
+/// How long a new QEMU may take to answer for the first time.
 const START_PATIENCE: Duration = Duration::from_secs(30);
-/// How long QEMU may take for a command that is done at once.
+/// Timeout for QMP commands that complete immediately.
 const COMMAND_PATIENCE: Duration = Duration::from_secs(10);
-/// How long QEMU may take to quit by itself, before it is killed. It flushes its disks meanwhile.
+/// How long QEMU may take to flush its disks and quit before it is killed.
 const QUIT_PATIENCE: Duration = Duration::from_secs(2);
-/// How long a killed process may take to end.
+/// How long a killed process may take to exit.
 const KILL_PATIENCE: Duration = Duration::from_secs(30);
-/// How long a running QEMU is waited for when a daemon starts: it may be busy.
+/// How long a starting daemon waits for a running QEMU, which may be busy.
 const ADOPT_PATIENCE: Duration = Duration::from_secs(3);
-/// The power button is pressed again after this time: a guest that was still booting missed it.
+/// Interval at which the power button is pressed again, since a booting guest may miss it.
 const PRESS_AGAIN: Duration = Duration::from_secs(5);
 /// The oldest QEMU that is known to work.
 const OLDEST: (u32, u32) = (7, 2);
 
-/// Where and as whom QEMU runs.
+/// The configuration of the QEMU driver.
 #[derive(Debug, Clone)]
 pub struct QemuConfig {
-    /// The program, such as `/usr/bin/qemu-system-x86_64`.
+    /// The executable, such as `/usr/bin/qemu-system-x86_64`.
     pub binary: PathBuf,
     /// The user that QEMU runs as; not root.
     pub uid: u32,
     /// That user's group.
     pub gid: u32,
-    /// A directory that doesn't outlive the machine's boot; each run has one in it. The paths of sockets in there
-    /// must stay below 108 bytes.
+    /// A directory that does not survive a reboot, with a subdirectory per run. Socket paths in it must stay below 108
+    /// bytes.
     pub run_dir: PathBuf,
-    /// Holds `<instance>.log` (QEMU's own words) and `<instance>.console` (the serial console's output).
+    /// Holds `<instance>.log` (QEMU's output) and `<instance>.console` (the serial console's output).
     pub log_dir: PathBuf,
 }
 
-/// The driver for QEMU. Dropping it lets go of the guests; they run on, and the next one adopts them.
+/// The QEMU driver. Dropping it leaves the guests running for the next driver to adopt.
 #[derive(Debug)]
 pub struct Qemu {
     inner: Arc<Inner>,
@@ -93,7 +93,7 @@ struct Inner {
     capabilities: OnceCell<Capabilities>,
     accelerator: OnceCell<Accelerator>,
     offer: tokio::sync::Mutex<offer::Cached>,
-    /// What could not be adopted, for `verify`.
+    /// Adoption failures, reported by `verify`.
     unadopted: Mutex<Vec<String>>,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -105,7 +105,7 @@ impl Drop for Qemu {
 }
 
 impl Qemu {
-    /// A driver that knows of no runs yet: see [`adopt`](Hypervisor::adopt). To be used within a tokio runtime.
+    /// Creates a driver with no runs; see [`adopt`](Hypervisor::adopt). Must be used within a tokio runtime.
     pub fn new(config: QemuConfig) -> Qemu {
         Qemu {
             inner: Arc::new(Inner {
@@ -130,7 +130,7 @@ impl Qemu {
         Ok(())
     }
 
-    /// Does something to its end, also if nobody waits for it any more.
+    /// Runs `work` to completion even if the returned future is dropped.
     async fn detached<T: Send + 'static>(
         &self,
         instance: String,
@@ -180,7 +180,7 @@ impl Hypervisor for Qemu {
 
     async fn resume(&self, run: &str) -> Result<()> {
         let run = self.run(run)?;
-        // Told to go on while its memory is under way, QEMU would do so by itself when that is here.
+        // A `cont` during an incoming migration would make QEMU resume by itself on completion.
         if run.execute("query-status", COMMAND_PATIENCE).await?["status"] == "inmigrate" {
             return Err(run.wrong_state("resume"));
         }
@@ -204,7 +204,7 @@ impl Hypervisor for Qemu {
             let left = deadline.saturating_duration_since(Instant::now());
             match run.execute("system_powerdown", left.min(COMMAND_PATIENCE)).await {
                 Ok(_) | Err(QmpError::TimedOut { .. }) => {}
-                // It ended in this moment, or it can't be asked at all.
+                // QEMU has either just exited or is unreachable.
                 Err(error) => {
                     return if run.ends_within(QUIT_PATIENCE).await { Ok(Shutdown::Clean) } else { Err(error.into()) };
                 }
@@ -244,7 +244,7 @@ impl Hypervisor for Qemu {
             return Ok(());
         };
         run.condemn();
-        // A QEMU that doesn't obey is killed, whatever its answer was.
+        // If QEMU does not exit, kill it, whatever it replied.
         let quits = run.execute("quit", QUIT_PATIENCE).await.is_ok();
         if quits && run.ends_within(QUIT_PATIENCE).await {
             return Ok(());
@@ -279,7 +279,7 @@ impl Hypervisor for Qemu {
         let run = self.run(run)?;
         let options = options.clone();
         let instance = run.record.instance.clone();
-        // Its timeout holds also for who no longer waits.
+        // Detached, so that the timeout applies even if the caller stops waiting.
         self.detached(instance, async move { run.migrate_out(stream, &options, &progress).await }).await
     }
 
@@ -374,11 +374,11 @@ impl Hypervisor for Qemu {
         }
         adopted.running.sort_by(|a, b| a.run.cmp(&b.run));
         adopted.gone.sort_by(|a, b| a.run.cmp(&b.run));
-        // What takes a moment to find out is known when it is needed.
+        // Warm the caches, so that the first start does not wait for these probes.
         let inner = Arc::clone(&self.inner);
         self.inner.spawn(async move {
             inner.accelerator().await;
-            // Who needs it gets the error.
+            // An error is reported again when the capabilities are needed.
             let _ = inner.capabilities().await;
         });
         Ok(adopted)

@@ -17,19 +17,19 @@ use crate::error::{QmpError, Result};
 /// What QEMU offers with this node's CPU and accelerator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Offer {
-    /// It uses KVM.
+    /// Whether it uses KVM.
     pub kvm: bool,
     /// All CPU features that it can give to a guest.
     pub features: BTreeSet<String>,
-    /// Every CPU model that it knows, with the features that it lacks of it.
+    /// Every known CPU model, with the features of it that are unavailable.
     pub missing: BTreeMap<String, BTreeSet<String>>,
-    /// The versioned 64-bit models that lack nothing, the one with most features first.
+    /// The versioned 64-bit models that are fully available, the one with most features first.
     pub models: Vec<String>,
     /// Every machine type that it knows, aliases included.
     pub machines: BTreeSet<String>,
 }
 
-/// An offer, with the device, inode and change time of the program that made it.
+/// A cached offer, keyed by the executable's device, inode and change time.
 pub(super) type Cached = Option<((u64, u64, i64), Arc<Offer>)>;
 
 #[derive(Deserialize)]
@@ -42,7 +42,7 @@ struct Model {
 }
 
 impl Offer {
-    /// The versions of the machine type `pc`, the newest first.
+    /// Returns the versions of the machine type `pc`, newest first.
     pub fn pc_versions(&self) -> Vec<String> {
         let version = |name: &str| {
             let (major, minor) = name.strip_prefix("pc-i440fx-")?.split_once('.')?;
@@ -55,10 +55,11 @@ impl Offer {
 }
 
 impl Qemu {
-    /// What it offers. QEMU is asked once, and again when its program was replaced; that goes on if the future is dropped.
+    /// Returns what QEMU offers. The result is cached until the executable is replaced. The query continues if the
+    /// future is dropped.
     ///
     /// # Errors
-    /// [`crate::Error::MissingBinary`], [`crate::Error::Capabilities`].
+    /// [`crate::Error::MissingBinary`] or [`crate::Error::Capabilities`].
     pub async fn offer(&self) -> Result<Arc<Offer>> {
         let inner = Arc::clone(&self.inner);
         self.detached("(none)".into(), async move { inner.offer().await }).await
@@ -71,7 +72,7 @@ impl Inner {
         let mut cached = self.offer.lock().await;
         let identity = match std::fs::metadata(binary) {
             Ok(file) => (file.dev(), file.ino(), file.ctime()),
-            // It is looked for in PATH.
+            // It is looked up in `PATH`.
             Err(_) if binary.is_relative() => (0, 0, 0),
             Err(error) => return Err(spawn_error(binary, error)),
         };
@@ -111,7 +112,8 @@ pub(super) async fn ask(qmp: Qmp, kvm: bool) -> std::result::Result<Offer, QmpEr
     })
 }
 
-/// `Westmere-v1`. A name without a version is an alias, whose meaning may change with the machine type.
+/// Whether a model name has a version, like `Westmere-v1`. Other names are aliases whose meaning may depend on the
+/// machine type.
 fn is_versioned(model: &str) -> bool {
     model.rsplit_once("-v").is_some_and(|(_, version)| version.parse::<u32>().is_ok())
 }

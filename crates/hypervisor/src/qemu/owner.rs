@@ -1,4 +1,5 @@
-//! Which run a process belongs to. Read from the run directories, so it holds for guests that another daemon started.
+//! Maps a process to its run. The run directories are the source, so this also covers guests that a previous daemon
+//! started.
 
 use std::path::Path;
 
@@ -7,11 +8,11 @@ use parking_lot::RwLock;
 use super::rundir::RunDir;
 use crate::process::ProcessId;
 
-/// Held for reading from the start of a QEMU until its pid is on file.
+/// Read-locked from spawning a QEMU until its PID file is written.
 pub(super) static LAUNCHING: RwLock<()> = RwLock::new(());
 
-/// The name of the run in `run_dir` whose QEMU has this pid now. A later process with the pid of a QEMU that has ended belongs
-/// to none. Blocks.
+/// Returns the run in `run_dir` whose QEMU has this PID now. A process that has reused the PID of an exited QEMU
+/// belongs to no run. Blocks.
 pub fn run_of_process(run_dir: &Path, pid: i32) -> Option<String> {
     let process = ProcessId::of(pid).ok()?;
     let find = || {
@@ -56,7 +57,7 @@ mod tests {
         std::thread::scope(|scope| {
             let launching = LAUNCHING.read();
             let asking = scope.spawn(|| run_of_process(runs.path(), me().pid));
-            // A writer that waits keeps further readers out.
+            // A waiting writer blocks further readers.
             while !asking.is_finished() && LAUNCHING.try_read().is_some() {
                 std::thread::yield_now();
             }

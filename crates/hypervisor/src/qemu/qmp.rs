@@ -1,6 +1,6 @@
-//! A client of QEMU's machine protocol (QMP): commands, matched with their answers by id, and events.
+//! A client for the QEMU Machine Protocol (QMP): commands, matched to their replies by ID, and events.
 //!
-//! Fields that aren't known are passed over, so that one client talks to every QEMU from 7.2 on.
+//! Unknown fields are ignored, so that one client works with every QEMU from 7.2 on.
 
 use std::collections::HashMap;
 use std::io::{self, IoSlice};
@@ -18,21 +18,21 @@ use tokio::task::AbortHandle;
 
 use crate::error::QmpError;
 
-/// The longest line that is accepted, in bytes. QEMU runs code of strangers: it must not be able to fill our memory.
+/// Maximum line length in bytes. QEMU runs untrusted code and must not be able to exhaust our memory.
 const MAX_LINE: usize = 16 * 1024 * 1024;
 
-/// Something that QEMU tells unasked.
+/// An asynchronous event from QEMU.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub(crate) struct QmpEvent {
     /// Its name, such as `SHUTDOWN`.
     #[serde(rename = "event")]
     pub name: String,
-    /// What belongs to it; null if nothing does.
+    /// Its data, or null.
     #[serde(default)]
     pub data: Value,
 }
 
-/// What QEMU sends: exactly one of these is in a message, but for the id.
+/// A message from QEMU. Apart from `id`, exactly one field is set.
 #[derive(Deserialize)]
 struct Message {
     #[serde(rename = "QMP")]
@@ -45,7 +45,7 @@ struct Message {
     id: Option<u64>,
 }
 
-/// A field that is there, even if its value is null.
+/// Deserializes a field as `Some` even if its value is null.
 fn present<'de, D: serde::Deserializer<'de>>(de: D) -> Result<Option<Value>, D::Error> {
     Value::deserialize(de).map(Some)
 }
@@ -59,12 +59,12 @@ struct Refusal {
 struct Request {
     command: String,
     arguments: Value,
-    /// A descriptor that goes with the command.
+    /// A descriptor to pass with the command.
     descriptor: Option<OwnedFd>,
     answer: oneshot::Sender<Result<Value, QmpError>>,
 }
 
-/// A connection. Clones share it; it closes when the last one is dropped.
+/// A QMP connection. Clones share it, and it closes when the last one is dropped.
 #[derive(Debug, Clone)]
 pub(crate) struct Qmp {
     instance: String,
@@ -73,12 +73,12 @@ pub(crate) struct Qmp {
 }
 
 impl Qmp {
-    /// Speaks over a connected stream. Returns at once: commands wait for QEMU's greeting as they wait for answers.
+    /// Starts a client on a connected stream. Returns at once; commands wait for QEMU's greeting within their timeout.
     ///
-    /// `on_event` is called in the order in which QEMU sent things: an event that came before the answer to a command
-    /// was handled before the command returns.
+    /// `on_event` is called in protocol order: an event that precedes a command's reply is handled before the command
+    /// returns.
     ///
-    /// The handle ends the conversation when aborted.
+    /// Aborting the returned handle closes the connection.
     pub fn open(
         stream: UnixStream,
         instance: &str,
@@ -101,14 +101,14 @@ impl Qmp {
                 Err(error) => error.to_string(),
             };
             end.send_replace(Some(reason));
-            // Only now, when the reason is known, do those who wait for answers learn that none comes.
+            // Fail the pending commands only after the reason has been published.
             drop(conversation);
         });
         let qmp = Qmp { instance: instance.to_owned(), requests, ended };
         (qmp, task.abort_handle())
     }
 
-    /// Carries out a command and returns its result.
+    /// Executes a command and returns its result.
     ///
     /// # Errors
     /// See [`QmpError`].
@@ -116,7 +116,7 @@ impl Qmp {
         self.request(command, arguments, None, timeout).await
     }
 
-    /// Gives QEMU a descriptor, which later commands call by this name. One that had the name before is closed.
+    /// Passes QEMU a descriptor under `name`, closing any earlier one of that name.
     ///
     /// # Errors
     /// See [`QmpError`].
@@ -124,7 +124,7 @@ impl Qmp {
         self.request("getfd", json!({"fdname": name}), Some(descriptor), timeout).await.map(drop)
     }
 
-    /// Hands a file over as a new set of descriptors with that label, and says its number.
+    /// Passes QEMU a file as a new fdset with this label, and returns the set's ID.
     pub async fn give_file(&self, label: &str, file: OwnedFd, timeout: Duration) -> Result<Value, QmpError> {
         self.request("add-fd", json!({"opaque": label}), Some(file), timeout).await.map(|set| set["fdset-id"].clone())
     }
@@ -138,7 +138,7 @@ impl Qmp {
     ) -> Result<Value, QmpError> {
         let (answer, answered) = oneshot::channel();
         let request = Request { command: command.to_owned(), arguments, descriptor, answer };
-        // A closed channel shows below, as an answer that can't come any more.
+        // A closed channel shows up below as a dropped reply.
         let _ = self.requests.send(request);
         match tokio::time::timeout(timeout, answered).await {
             Ok(Ok(answer)) => answer,
@@ -153,14 +153,14 @@ impl Qmp {
         }
     }
 
-    /// Returns when the connection has ended and all events before that were handled.
+    /// Waits until the connection has ended and all its events have been handled.
     pub async fn closed(&self) {
-        // An error means that the task is gone: ended too.
+        // An error means that the task is gone, which also ends the connection.
         let _ = self.ended.clone().wait_for(Option::is_some).await;
     }
 }
 
-/// The one task that reads and writes, and owns what was asked and not answered.
+/// The task that does all I/O of a connection and owns its pending commands.
 struct Conversation<F> {
     instance: String,
     lines: Lines<BufReader<OwnedReadHalf>>,
@@ -170,11 +170,11 @@ struct Conversation<F> {
     on_event: F,
 }
 
-/// The id of `qmp_capabilities`; commands have higher ones.
+/// The ID of `qmp_capabilities`; other commands have higher ones.
 const CAPABILITIES: u64 = 0;
 
 impl<F: FnMut(QmpEvent)> Conversation<F> {
-    /// Talks until one side closes.
+    /// Runs until either side closes the connection.
     async fn talk(&mut self) -> io::Result<()> {
         let mut ready = false;
         let mut last_id = CAPABILITIES;
@@ -239,12 +239,12 @@ impl<F: FnMut(QmpEvent)> Conversation<F> {
                 Err(QmpError::Refused { instance: self.instance.clone(), command, class, desc })
             }
         };
-        // Who asked may have stopped waiting.
+        // The caller may have stopped waiting.
         let _ = answer.send(result);
     }
 }
 
-/// Sends the first of these bytes together with a descriptor, and says how many.
+/// Sends a descriptor with as many of `bytes` as possible, and returns their number.
 async fn send_with(writer: &OwnedWriteHalf, bytes: &[u8], descriptor: &OwnedFd) -> io::Result<usize> {
     let socket: &UnixStream = writer.as_ref();
     let descriptors = [descriptor.as_raw_fd()];
@@ -256,7 +256,7 @@ async fn send_with(writer: &OwnedWriteHalf, bytes: &[u8], descriptor: &OwnedFd) 
     socket.async_io(Interest::WRITABLE, send).await
 }
 
-/// Lines of bounded length.
+/// A line reader with a length limit.
 struct Lines<R> {
     reader: R,
     line: Vec<u8>,
@@ -267,7 +267,7 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
         Lines { reader, line: Vec::new() }
     }
 
-    /// The next line without its end, or `None` at the end of the stream. Nothing is lost if the future is dropped.
+    /// Returns the next line without its terminator, or `None` at end of stream. Cancel-safe.
     async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         loop {
             let bytes = self.reader.fill_buf().await?;
@@ -288,14 +288,14 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
     }
 }
 
-/// QEMU's side, for tests.
+/// A mock QEMU, for tests.
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 pub(crate) mod server {
     use super::*;
     use tokio::net::UnixListener;
 
-    /// The other end of the socket: says what the test says.
+    /// The server end of a QMP connection, scripted by the test.
     pub struct Server {
         pub reader: tokio::io::Lines<BufReader<OwnedReadHalf>>,
         pub writer: OwnedWriteHalf,
@@ -413,10 +413,10 @@ mod tests {
     #[tokio::test]
     async fn a_silent_qemu_is_waited_for_as_long_as_was_said() {
         let (qmp, mut server, _) = connected().await;
-        // Not even a greeting: a stopped process.
+        // No greeting, as from a stopped process.
         let result = qmp.execute("cont", Value::Null, Duration::from_millis(1)).await;
         assert!(matches!(result, Err(QmpError::TimedOut { .. })), "{result:?}");
-        // It comes back: the late answer goes nowhere, the next question gets its own.
+        // It resumes: the late reply is discarded, and the next command gets its own.
         server.greet().await;
         let late = server.hear().await;
         server.say(json!({"return": "late", "id": late["id"]})).await;

@@ -1,8 +1,7 @@
-//! Telling a running guest that a disk has grown, or how much memory it is to have.
+//! Resizes a running guest's disks and memory balloon.
 //!
-//! What is in a file, QEMU measures anew when it is told the size. An NBD connection has for ever the size that the server
-//! named at its beginning, so the disk gets a new connection: QEMU finishes what is under way on the old one, goes over to the
-//! new one, and closes the old one.
+//! For a file, `block_resize` is enough. An NBD connection keeps the size from its handshake, so the disk gets a new
+//! connection: QEMU drains the old one, switches over, and closes it.
 
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use super::run::Run;
 use crate::error::Result;
 use crate::machine::{DiskSource, DiskSpec, check_balloon};
 
-/// How long QEMU may take for one of the commands: it waits for what the guest has under way on its disks.
+/// Timeout for a device command, which waits for the guest's disk I/O in flight.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 impl Run {
@@ -35,7 +34,7 @@ impl Run {
             let mut raw = node(disk, true, json!({"driver": "raw", "node-name": disk.id}));
             raw["file"] = connection.as_str().into();
             self.tell("blockdev-reopen", json!({"options": [raw]})).await?;
-            // The first one of all has no name, and goes by itself.
+            // The original connection has no node name and is deleted automatically.
             for old in self.connections(disk).await?.iter().filter(|name| **name != connection) {
                 self.tell("blockdev-del", json!({"node-name": old})).await?;
             }
@@ -44,7 +43,7 @@ impl Run {
         Ok(())
     }
 
-    /// The names of connections that earlier calls have made for a disk.
+    /// Returns the node names of the connections that earlier resizes added to a disk.
     async fn connections(&self, disk: &DiskSpec) -> Result<Vec<String>> {
         let nodes = self.tell("query-named-block-nodes", json!({"flat": true})).await?;
         let prefix = format!("{}-", disk.id);

@@ -1,4 +1,4 @@
-//! A live QEMU: its process, its QMP connection, its console, and what they tell.
+//! A live QEMU: its process, QMP connection, console and state.
 
 use std::convert::Infallible;
 use std::io;
@@ -24,12 +24,12 @@ use crate::process::{Pidfd, ProcessId};
 use crate::state::{Event, EventKind, Running, StopReason};
 use crate::table::Entry;
 
-/// The first pause before a question is put again, or a connection tried again, which failed at once.
+/// The initial delay before retrying a query or a connection.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
-/// The longest such pause; it doubles each time.
+/// The maximum of that delay, which doubles each time.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long what QEMU said last may take to arrive after its process is gone. It is in our socket already.
+/// How long to wait for QEMU's last events after it has exited. They are already in our socket.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
 /// A live run.
@@ -40,12 +40,12 @@ pub(super) struct Run {
     pub process: ProcessId,
     pub pidfd: Pidfd,
     pub console: Option<Arc<Hub>>,
-    /// QEMU's words since the daemon has known the run.
+    /// QEMU's log since this daemon has known the run.
     pub log: StartLog,
     link: Mutex<Link>,
     pub status: Arc<Status>,
     killed: AtomicBool,
-    /// The last migration was told to end.
+    /// The last migration was cancelled.
     pub cancelled: AtomicBool,
     ended: watch::Sender<Option<StopReason>>,
     console_task: Option<AbortHandle>,
@@ -85,7 +85,7 @@ impl Entry for Run {
 
 impl Drop for Run {
     fn drop(&mut self) {
-        // Closes the sockets, so that the next daemon gets them; the guest goes on.
+        // Close the sockets so that the next daemon can connect. The guest keeps running.
         self.link().task.abort();
         if let Some(task) = &self.console_task {
             task.abort();
@@ -94,7 +94,7 @@ impl Drop for Run {
 }
 
 impl Run {
-    /// Connects to QEMU's sockets. `backlog` is console output from before. Says nothing about whether QEMU answers.
+    /// Connects to QEMU's sockets, without waiting for it to answer. `backlog` is earlier console output.
     pub async fn connect(
         record: Record,
         dir: RunDir,
@@ -133,17 +133,17 @@ impl Run {
         self.link.lock()
     }
 
-    /// The connection to QEMU as it is now.
+    /// Returns the current QMP connection.
     pub fn qmp(&self) -> Qmp {
         self.link().qmp.clone()
     }
 
-    /// Commands QEMU.
+    /// Executes a command without arguments.
     pub async fn execute(&self, command: &str, timeout: Duration) -> Result<Value, QmpError> {
         self.qmp().execute(command, Value::Null, timeout).await
     }
 
-    /// Asks QEMU for the state, which otherwise follows from events. QEMU has this time for each answer.
+    /// Queries QEMU's state, which is otherwise derived from events. `timeout` applies to each query.
     pub async fn refresh(&self, timeout: Duration) -> Result<(), QmpError> {
         let mut pause = FIRST_PAUSE;
         loop {
@@ -159,19 +159,19 @@ impl Run {
         }
     }
 
-    /// Keeps the state true: asks QEMU when it can't be known from events alone, and connects again when the
-    /// connection is lost. To be dropped when the run is over.
+    /// Keeps the state current: queries QEMU when events are not enough, and reconnects when the connection is lost.
+    /// Drop it when the run has ended.
     pub async fn follow(&self) -> Infallible {
         let mut migrations = self.status.migrations();
         loop {
-            // A QEMU that was stopped by a signal answers when it goes on.
+            // A QEMU stopped by a signal answers once it resumes.
             if let Ok(said) = self.execute("query-balloon", Duration::MAX).await {
                 self.status.ballooned(&said);
             }
             if let Err(error) = self.refresh(Duration::MAX).await {
                 tracing::debug!("cannot query QEMU's state: {error}");
             }
-            // Once its process is gone it is restarted as after any other crash.
+            // Kill it, so that it is restarted as after any other crash.
             if self.status.has_internal_error()
                 && let Err(error) = self.kill()
             {
@@ -189,7 +189,7 @@ impl Run {
         let instance = &self.record.instance;
         let mut pause = FIRST_PAUSE;
         loop {
-            // The connection of a QEMU that ends is lost, too: not worth a word at once.
+            // An exiting QEMU also drops the connection, so wait before logging anything.
             tokio::time::sleep(pause).await;
             match Link::open(&self.dir, &self.status, instance).await {
                 Ok(link) => {
@@ -203,7 +203,7 @@ impl Run {
         }
     }
 
-    /// The run as others see it.
+    /// Returns the run's public description.
     pub fn running(&self) -> Running {
         Running {
             instance: self.record.instance.clone(),
@@ -218,21 +218,21 @@ impl Run {
         }
     }
 
-    /// Tells the world.
+    /// Publishes an event.
     pub fn announce(&self, kind: EventKind) {
         self.status.announce(kind);
     }
 
-    /// What follows is our doing, not a crash.
+    /// Records that the coming exit is deliberate, not a crash.
     pub fn condemn(&self) {
         self.killed.store(true, Ordering::Relaxed);
     }
 
-    /// Waits for the process' end and says how it came. Called once, by who looks after the run.
+    /// Waits for the process to exit and returns why. Called once, by the run's supervisor.
     pub async fn outcome(&self) -> io::Result<StopReason> {
         self.pidfd.exited().await?;
         let exit = self.pidfd.reap();
-        // If the connection doesn't end with the process, what it told before must do.
+        // If the connection outlives the process, use the events received so far.
         let _ = tokio::time::timeout(LAST_WORDS, self.qmp().closed()).await;
         if let Some(hub) = &self.console {
             hub.close();
@@ -240,25 +240,25 @@ impl Run {
         Ok(stop_reason(self.status.shutdown().as_deref(), self.killed.load(Ordering::Relaxed), exit))
     }
 
-    /// Says that the run is over and nothing of it is left.
+    /// Records that the run has ended and is cleaned up.
     pub fn mark_ended(&self, reason: StopReason) {
         self.ended.send_replace(Some(reason));
     }
 
-    /// Returns when the run is over and nothing of it is left, and says how it ended.
+    /// Waits until the run has ended and is cleaned up, and returns why it ended.
     pub async fn ended(&self) -> StopReason {
         let mut ended = self.ended.subscribe();
         let reason = ended.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
-        // The sender is our own, so there is a reason.
+        // We own the sender, so the wait cannot fail.
         reason.unwrap_or(StopReason::Killed)
     }
 
-    /// Whether the run is over within this time.
+    /// Whether the run ends within `timeout`.
     pub async fn ends_within(&self, timeout: Duration) -> bool {
         tokio::time::timeout(timeout, self.ended()).await.is_ok()
     }
 
-    /// An error for what can't be done in the state that the run is in.
+    /// Returns the error for an operation that the run's state does not allow.
     pub fn wrong_state(&self, what: &'static str) -> Error {
         let Running { instance, run, state, .. } = self.running();
         Error::WrongState { what, instance, run, state }
@@ -271,7 +271,7 @@ impl Run {
     }
 }
 
-/// Carries bytes between QEMU's serial port and its console.
+/// Copies bytes between QEMU's serial port and the console hub.
 async fn serve(stream: UnixStream, hub: Arc<Hub>, mut typed: mpsc::Receiver<Vec<u8>>) {
     let (mut from_guest, mut to_guest) = stream.into_split();
     let show = async {
@@ -280,7 +280,7 @@ async fn serve(stream: UnixStream, hub: Arc<Hub>, mut typed: mpsc::Receiver<Vec<
             hub.publish(&buffer[..n]);
         }
     };
-    // A guest that reads nothing blocks who types, not who reads.
+    // A guest that does not read blocks only input, not output.
     let type_in = async {
         while let Some(bytes) = typed.recv().await {
             if to_guest.write_all(&bytes).await.is_err() {
@@ -306,7 +306,7 @@ pub(super) mod tests {
 
     const SOON: Duration = Duration::from_secs(30);
 
-    /// Answers what `follow` asks after each connection.
+    /// Answers the queries that `follow` makes after connecting.
     async fn answer(server: &mut Server, status: &str) {
         server.greet().await;
         tell_state(server, status).await;
@@ -319,7 +319,7 @@ pub(super) mod tests {
         }
     }
 
-    /// A run of that process, and the socket of its monitor.
+    /// Returns a run for this process, and the listener of its monitor socket.
     pub async fn run_of(root: &std::path::Path, pid: u32) -> (Run, tokio::net::UnixListener) {
         let dir = RunDir::of(root, "r1");
         dir.create().unwrap();
@@ -381,7 +381,7 @@ pub(super) mod tests {
             second
         };
         let command = async {
-            // A command in between is lost, one after it is not.
+            // A command sent before the reconnect would be lost, so wait for it.
             while run.running().state != LiveState::Running {
                 tokio::task::yield_now().await;
             }

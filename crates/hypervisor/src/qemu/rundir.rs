@@ -1,8 +1,8 @@
-//! The directory of a run: what a later daemon needs to take the guest over.
+//! A QEMU run's directory, which holds what a later daemon needs to adopt the guest.
 //!
-//! `<run_dir>/<run>/` holds `spec.json` (what was started, written before QEMU is), `pid` (the process, written right
-//! after), and the sockets `qmp.sock` (the daemon's), `qmp2.sock` (free for people and tools) and `serial.sock`. A
-//! directory without `pid` is a start that was cut off; its guest was never resumed.
+//! `<run_dir>/<run>/` has `spec.json` (written before QEMU starts), `pid` (written right after), and the sockets
+//! `qmp.sock` (for the daemon), `qmp2.sock` (for administrators and tools) and `serial.sock`. A directory without `pid`
+//! is from an interrupted start, whose guest was never resumed.
 
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
@@ -17,14 +17,14 @@ use crate::rundir::{optional, replace};
 
 /// The daemon's QMP socket.
 pub(super) const QMP: &str = "qmp.sock";
-/// A second one, for people and tools: a QMP socket serves one client at a time.
+/// A second QMP socket for administrators and tools, since each serves one client at a time.
 pub(super) const QMP2: &str = "qmp2.sock";
 /// The serial console.
 pub(super) const SERIAL: &str = "serial.sock";
 const RECORD: &str = "spec.json";
 const PID: &str = "pid";
 
-/// What is remembered of a run.
+/// The stored description of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub instance: String,
@@ -34,17 +34,17 @@ pub(super) struct Record {
     pub machine: String,
     pub serial: bool,
     pub since: SystemTime,
-    /// QEMU's arguments, for people who look.
+    /// QEMU's arguments, for debugging.
     pub arguments: Vec<String>,
 }
 
 impl RunDir {
-    /// A socket in the directory.
+    /// Returns the path of a socket in the directory.
     pub(super) fn socket(&self, name: &str) -> PathBuf {
         self.path().join(name)
     }
 
-    /// Makes a socket that can be connected to from this moment; QEMU inherits it.
+    /// Creates a listening socket for QEMU to inherit. It accepts connections immediately.
     pub(super) fn listen(&self, name: &str) -> Result<UnixListener> {
         let path = self.socket(name);
         UnixListener::bind(&path).map_err(Error::io(format!("listen on {}", path.display())))
@@ -59,7 +59,7 @@ impl RunDir {
         replace(&path, &format!("{process}\n")).map_err(Error::io(format!("write {}", path.display())))
     }
 
-    /// What was started here, and as which process; `None` where the start was cut off before that was written.
+    /// Reads the run's record and process. Each is `None` if the start was interrupted before it was written.
     pub(super) fn read(&self) -> Result<(Option<Record>, Option<ProcessId>)> {
         Ok((self.read_back(RECORD)?, self.read_process()?))
     }

@@ -1,5 +1,5 @@
-//! Starts QEMU as a process that depends on nothing of ours and may do nothing of ours.
-#![allow(unsafe_code)] // What happens between fork and exec can only be said in unsafe code.
+//! Spawns QEMU as an unprivileged process that is independent of the daemon.
+#![allow(unsafe_code)] // Code that runs between fork and exec is unsafe.
 
 use std::fs::File;
 use std::io;
@@ -14,19 +14,19 @@ use nix::sched::{CpuSet, sched_setaffinity};
 use nix::sys::stat::Mode;
 use nix::unistd::{Gid, Pid, Uid, setgroups, setresgid, setresuid, setsid, write};
 
-/// Whom the process runs as, and where.
+/// The credentials and CPU affinity of the process.
 #[derive(Debug, Clone)]
 pub(super) struct Identity {
     pub uid: u32,
     pub gid: u32,
-    /// Further groups: `/dev/kvm`'s, or none.
+    /// Supplementary groups: that of `/dev/kvm`, or none.
     pub groups: Vec<u32>,
-    /// The CPUs that it may use; empty: those of this process.
+    /// The CPUs that it may use; empty inherits the daemon's.
     pub cpus: Vec<usize>,
 }
 
-/// Starts the program in a session of its own, with the log as its output, and with these descriptors, by their own
-/// numbers, as the only ones beyond. Returns its number; it is our child and waits to be reaped after its end.
+/// Spawns the program in a new session with its output in `log`. Only the descriptors in `inherit` stay open, under
+/// their current numbers. Returns the PID of the child, which the caller must reap.
 pub(super) fn spawn(
     binary: &Path,
     arguments: &[String],
@@ -38,7 +38,7 @@ pub(super) fn spawn(
     command
         .args(arguments)
         .env_clear()
-        .env("LC_ALL", "C") // Its messages end up in ours.
+        .env("LC_ALL", "C") // Its messages are quoted in our errors.
         .current_dir("/")
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
@@ -49,12 +49,13 @@ pub(super) fn spawn(
     let mut cpus = CpuSet::new();
     identity.cpus.iter().try_for_each(|cpu| cpus.set(*cpu))?;
     let cpus = (!identity.cpus.is_empty()).then_some(cpus);
-    // SAFETY: only system calls, no allocation and no lock of ours: the child of a threaded process may do no more.
+    // SAFETY: the closure only makes system calls. It neither allocates nor takes locks, which the child of a threaded
+    // process must not do.
     unsafe {
         command.pre_exec(move || {
-            // The daemon's end, or a signal to its session, is not the guest's.
+            // The daemon's exit, or a signal to its session, must not affect the guest.
             setsid()?;
-            // Without it the guest starts all the same.
+            // A failure here does not prevent the start.
             let _ = give_up_protection();
             close_others_at_exec()?;
             for fd in &inherit {
@@ -74,16 +75,16 @@ pub(super) fn spawn(
     command.spawn().map(|child| child.id() as i32)
 }
 
-/// Marks all descriptors but standard input, output and error to be closed at exec: also those that a library opened
-/// without saying so.
+/// Marks all descriptors except the standard three as close-on-exec, including any that a library opened without that
+/// flag.
 fn close_others_at_exec() -> nix::Result<()> {
     // SAFETY: the call takes three integers.
     let done = unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC) };
     Errno::result(done).map(drop)
 }
 
-/// Has the kernel treat this process as any other when memory runs out. A service manager may have our own spared, and the guest,
-/// which is what uses the memory, would inherit that.
+/// Resets `oom_score_adj`. A service manager may protect the daemon from the OOM killer, and the guest, which is what
+/// uses the memory, must not inherit that.
 fn give_up_protection() -> nix::Result<()> {
     let score = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::empty())?;
     write(&score, b"0").map(drop)
@@ -99,7 +100,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("log");
         let before = std::fs::read_to_string(SCORE).unwrap();
-        // A lower one needs a capability that root does not have everywhere.
+        // Raise the score, because lowering it needs a capability that root may lack.
         std::fs::write(SCORE, "100").unwrap();
         let identity = Identity { uid: 0, gid: 0, groups: Vec::new(), cpus: Vec::new() };
         let started = spawn(Path::new("/bin/cat"), &[SCORE.into()], File::create(&log).unwrap(), Vec::new(), identity);

@@ -1,8 +1,7 @@
-//! What a QEMU has told about its run.
+//! The state of a run, derived from QEMU's events and query replies.
 //!
-//! Events say what changes; a question says what is. While a migration is under way, the guest's own state is kept
-//! apart from how far the migration is: QEMU stops the guest for the switch, which is nobody's pause, and starts it
-//! again if that fails.
+//! During a migration the guest's own state is tracked separately from the migration's: QEMU stops the guest for
+//! switchover, which does not count as a pause, and restarts it if the migration fails.
 
 use nix::sys::wait::WaitStatus;
 use parking_lot::{Mutex, MutexGuard};
@@ -11,36 +10,36 @@ use tokio::sync::{broadcast, watch};
 use super::qmp::QmpEvent;
 use crate::state::{Event, EventKind, LiveState, StopReason};
 
-/// QEMU's state after an error of KVM, from which a guest can't be resumed.
+/// QEMU's state after a KVM error, from which a guest cannot be resumed.
 const INTERNAL_ERROR: &str = "internal-error";
 
-/// What QEMU has told about a run.
+/// The state of a run as QEMU has reported it.
 #[derive(Debug)]
 pub(super) struct Status {
     instance: String,
     run: String,
     events: broadcast::Sender<Event>,
     live: Mutex<Live>,
-    /// Counts what QEMU told about migrations, and stops for which it gave no reason.
+    /// Counts migration events, and stops without a stated reason.
     migrations: watch::Sender<u64>,
-    /// Counts how often it has stopped the guest for a switch.
+    /// Counts the stops for switchover.
     switches: watch::Sender<u64>,
 }
 
 #[derive(Debug)]
 struct Live {
-    /// What the guest does, but for migrations.
+    /// The guest's state, ignoring migration.
     guest: LiveState,
     migration: Part,
-    /// Why QEMU said that it shuts down.
+    /// The reason in QEMU's `SHUTDOWN` event.
     shutdown: Option<String>,
-    /// MiB that the balloon leaves to the guest, if QEMU has said so.
+    /// The guest's memory after ballooning in MiB, if QEMU has reported it.
     memory_mib: Option<u64>,
     /// Counts events.
     changes: u64,
 }
 
-/// A run's part in a migration.
+/// A run's role in a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Part {
     None,
@@ -49,11 +48,11 @@ enum Part {
     Receives,
 }
 
-/// Whether an answer about the state is the last word.
+/// Whether the reply to a state query is final.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Answer {
     Settled,
-    /// QEMU is between two states and will tell nobody when it is through, or an event has overtaken the answer.
+    /// QEMU is in a transient state whose end it will not announce, or an event has overtaken the reply.
     AskAgain,
 }
 
@@ -69,7 +68,7 @@ impl Live {
 }
 
 impl Status {
-    /// Nothing is told yet: the virtual CPUs stand.
+    /// Creates the status of a new run, which is paused.
     pub fn new(instance: &str, run: &str, events: broadcast::Sender<Event>) -> Status {
         let live =
             Live { guest: LiveState::Paused, migration: Part::None, shutdown: None, memory_mib: None, changes: 0 };
@@ -87,59 +86,58 @@ impl Status {
         self.live.lock()
     }
 
-    /// The run's state.
+    /// Returns the run's state.
     pub fn state(&self) -> LiveState {
         self.live().state()
     }
 
-    /// What the guest does, or did when it was stopped for a switch.
+    /// Returns the guest's state, or the one that it had before switchover.
     pub fn guest(&self) -> LiveState {
         self.live().guest
     }
 
-    /// Why QEMU said that it shuts down, if it did.
+    /// Returns the reason for QEMU's shutdown, if it has reported one.
     pub fn shutdown(&self) -> Option<String> {
         self.live().shutdown.clone()
     }
 
-    /// MiB that the balloon leaves to the guest, if QEMU has said so.
+    /// Returns the guest's memory after ballooning in MiB, if QEMU has reported it.
     pub fn memory_mib(&self) -> Option<u64> {
         self.live().memory_mib
     }
 
-    /// Takes in what QEMU says of the balloon, asked or not.
+    /// Applies a balloon event or query reply.
     pub fn ballooned(&self, said: &serde_json::Value) {
         self.live().memory_mib = said["actual"].as_u64().map(|bytes| bytes >> 20);
     }
 
-    /// Whether the guest has stopped for good although QEMU goes on.
+    /// Whether the guest has stopped permanently although QEMU is still running.
     pub fn has_internal_error(&self) -> bool {
         self.live().shutdown.as_deref() == Some(INTERNAL_ERROR)
     }
 
-    /// Changes whenever QEMU tells something about a migration, or stops the guest without giving a reason.
+    /// Returns a watch that changes on each migration event, and on each stop without a stated reason.
     pub fn migrations(&self) -> watch::Receiver<u64> {
         self.migrations.subscribe()
     }
 
-    /// Changes whenever QEMU stops the guest for a switch.
+    /// Returns a watch that changes whenever QEMU stops the guest for switchover.
     pub fn switches(&self) -> watch::Receiver<u64> {
         self.switches.subscribe()
     }
 
-    /// How much QEMU has told, to be compared after a question.
+    /// Returns the event count, for detecting events during a query.
     pub fn changes(&self) -> u64 {
         self.live().changes
     }
 
-    /// Tells the world.
+    /// Publishes an event.
     pub fn announce(&self, kind: EventKind) {
-        // Nobody listening is no error.
+        // Having no subscribers is not an error.
         let _ = self.events.send(Event { instance: self.instance.clone(), run: self.run.clone(), kind });
     }
 
-    /// Takes in what QEMU answers about its state (`query-status`) and its migration (`query-migrate`), as of when
-    /// `changes` events had come.
+    /// Applies the replies to `query-status` and `query-migrate`, which were sent when the event count was `changes`.
     pub fn answered(&self, changes: u64, status: &str, migration: &str) -> Answer {
         let mut live = self.live();
         if live.changes != changes {
@@ -163,7 +161,7 @@ impl Status {
         Answer::Settled
     }
 
-    /// Takes an event of QEMU in.
+    /// Applies an event from QEMU.
     pub fn take(&self, event: &QmpEvent) {
         if event.name == "BALLOON_CHANGE" {
             return self.ballooned(&event.data);
@@ -179,11 +177,11 @@ impl Status {
                     if rested {
                         live.migration = Part::None;
                     }
-                    // After a switch that failed the guest goes on, and nobody was told that it stood.
+                    // After a failed switchover there is no `Resumed`, because no pause was reported.
                     (rested || guest != LiveState::Running).then_some(EventKind::Resumed)
                 }
-                // A stop also follows an I/O error, a panic and a shutdown, or is the switch of a migration, and then
-                // says nothing new.
+                // `STOP` also follows an I/O error, a panic or a shutdown, and marks a switchover. Only a running
+                // guest's stop is a pause.
                 "STOP" if live.state() == LiveState::Running => {
                     live.guest = LiveState::Paused;
                     Some(EventKind::Paused)
@@ -193,7 +191,7 @@ impl Status {
                     None
                 }
                 "BLOCK_IO_ERROR" if event.data["action"] == "stop" => {
-                    // Each request under way fails by itself; one word is enough.
+                    // Every request in flight fails separately; report only the first.
                     let before = std::mem::replace(&mut live.guest, LiveState::IoError);
                     let disk = text("node-name");
                     let reason = text("reason");
@@ -224,11 +222,11 @@ impl Status {
 }
 
 impl Live {
-    /// Takes a migration's new status in.
+    /// Applies a new migration status.
     fn migration(&mut self, status: &str) -> Option<EventKind> {
         let (part, told) = match (self.migration, status) {
             (Part::Receives, "completed") => (Part::None, Some(EventKind::MigratedIn)),
-            // One that fails ends the process.
+            // A failed incoming migration makes QEMU exit.
             (Part::Receives, _) => (Part::Receives, None),
             (Part::Sends, "completed") => (Part::HasSent, Some(EventKind::MigratedOut)),
             (_, status) if is_under_way(status) => (Part::Sends, None),
@@ -240,25 +238,25 @@ impl Live {
     }
 }
 
-/// Whether QEMU's `MigrationStatus` is one of a migration that has begun and not ended.
+/// Whether a QEMU `MigrationStatus` means that a migration is in progress.
 pub(super) fn is_under_way(status: &str) -> bool {
     !matches!(status, "" | "none" | "completed" | "failed" | "cancelled")
 }
 
-/// What the guest does in QEMU's `RunState`.
+/// Maps QEMU's `RunState` to the guest's state.
 fn guest_state(status: &str) -> LiveState {
     match status {
         "running" | "colo" => LiveState::Running,
         "io-error" => LiveState::IoError,
         "shutdown" => LiveState::Shutdown,
         "guest-panicked" | "internal-error" | "watchdog" => LiveState::Crashed,
-        // paused, prelaunch, inmigrate, … : the virtual CPUs stand.
+        // `paused`, `prelaunch`, `inmigrate` and others: the vCPUs are stopped.
         _ => LiveState::Paused,
     }
 }
 
-/// How a run ended, from the reason that QEMU gave (if it could), whether we killed it, and how its process exited
-/// (if it was our child).
+/// Determines why a run ended from QEMU's shutdown reason, whether we killed it, and its exit status if it was our
+/// child.
 pub(super) fn stop_reason(shutdown: Option<&str>, killed: bool, exit: Option<WaitStatus>) -> StopReason {
     let crashed = |how: String| StopReason::Crashed { how };
     match shutdown {
@@ -273,7 +271,7 @@ pub(super) fn stop_reason(shutdown: Option<&str>, killed: bool, exit: Option<Wai
     }
 }
 
-/// A process' end in words.
+/// Describes how a process exited.
 pub(super) fn describe(exit: Option<WaitStatus>) -> String {
     match exit {
         Some(WaitStatus::Exited(_, code)) => format!("QEMU exited with status {code}, see its log"),
@@ -342,7 +340,7 @@ mod tests {
         }
     }
 
-    /// Lets events come, `NAME` or `MIGRATION status`, and says what was told to others.
+    /// Applies events, given as `NAME` or `MIGRATION status`, and returns the events published.
     fn hear(status: &Status, seen: &mut broadcast::Receiver<Event>, names: &[&str]) -> Vec<EventKind> {
         for name in names {
             let (name, data) = match name.split_once(' ') {

@@ -1,4 +1,4 @@
-//! The configuration that `xl` makes a domain of, as in xl.cfg(5).
+//! Generates a domain's configuration for `xl`, as in xl.cfg(5).
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use super::Kind;
 use crate::error::{Error, Result};
 use crate::machine::{Boot, DiskSpec, MachineSpec, NicModel, NicPort, NicSpec};
 
-/// What a domain is made of beyond the machine's description.
+/// What the configuration needs besides the machine specification.
 pub(super) struct Surroundings<'a> {
     pub kind: Kind,
     /// The domain's name.
@@ -19,7 +19,7 @@ pub(super) struct Surroundings<'a> {
     pub disks: &'a [PathBuf],
 }
 
-/// The type of domain, in `xl`'s words.
+/// Returns the domain type, as `xl` names it.
 pub(super) fn domain_type(kind: Kind, spec: &MachineSpec) -> &'static str {
     match kind {
         Kind::Pvm if spec.xen.pvh => "pvh",
@@ -28,10 +28,10 @@ pub(super) fn domain_type(kind: Kind, spec: &MachineSpec) -> &'static str {
     }
 }
 
-/// Writes the configuration.
+/// Returns the configuration text.
 ///
 /// # Errors
-/// [`Error::BadSpec`] for what can't be said in it.
+/// [`Error::BadSpec`] for values that it cannot express.
 pub(super) fn write(spec: &MachineSpec, around: &Surroundings<'_>) -> Result<String> {
     let mut text = Text { spec, lines: String::new() };
     let domain_type = domain_type(around.kind, spec);
@@ -76,14 +76,14 @@ pub(super) fn write(spec: &MachineSpec, around: &Surroundings<'_>) -> Result<Str
     let disks = spec.disks.iter().zip(around.disks).enumerate();
     let mut disks =
         disks.map(|(index, (disk, path))| disk_line(spec, index, disk, path)).collect::<Result<Vec<_>>>()?;
-    // Behind the disks, from the second IDE channel on.
+    // CD-ROM drives follow the disks, starting no earlier than the second IDE channel.
     for (image, letter) in spec.cdroms.iter().flatten().zip(('a'..='z').skip(spec.disks.len().max(2))) {
         disks.push(format!("format=raw,vdev=hd{letter},devtype=cdrom,access=ro,target={}", in_text(spec, image)?));
     }
     text.list("disk", &disks)?;
     let nics = spec.nics.iter().map(|nic| nic_line(spec, around.kind, nic)).collect::<Result<Vec<_>>>()?;
     text.list("vif", &nics)?;
-    // A domain that has ended stays until the driver has read why, also if there is no daemon just then.
+    // Preserve a domain that has shut down until the driver has read the reason, even if no daemon is running then.
     for event in ["on_poweroff", "on_reboot", "on_crash", "on_watchdog", "on_soft_reset"] {
         text.string(event, "preserve")?;
     }
@@ -124,14 +124,14 @@ fn boot(text: &mut Text<'_>, kind: Kind) -> Result<()> {
     }
 }
 
-/// The name of a disk in the guest: `xvda`.
+/// Returns a disk's name in the guest, e.g. `xvda`.
 fn disk_name(spec: &MachineSpec, index: usize) -> String {
     format!("{}{}", spec.xen.disk_prefix, char::from(b'a' + index as u8))
 }
 
 fn disk_line(spec: &MachineSpec, index: usize, disk: &DiskSpec, path: &Path) -> Result<String> {
     let access = if disk.read_only { "ro" } else { "rw" };
-    // The last one, so that it may have commas.
+    // `target` comes last, so that it may contain commas.
     Ok(format!("format=raw,vdev={},access={access},target={}", disk_name(spec, index), in_text(spec, path)?))
 }
 
@@ -145,7 +145,7 @@ fn nic_line(spec: &MachineSpec, kind: Kind, nic: &NicSpec) -> Result<String> {
     }
     let model = match (kind, nic.model) {
         (Kind::Pvm, _) | (Kind::Hvm, NicModel::Virtio) => format!("type=vif,vifname={interface}"),
-        // The emulated one is a second interface, whose name is longer than the kernel allows if this one has ours.
+        // No `vifname`: the emulated NIC is a second interface whose derived name would exceed the kernel's limit.
         (Kind::Hvm, NicModel::E1000) => "type=ioemu,model=e1000".into(),
         (Kind::Hvm, NicModel::Rtl8139) => "type=ioemu,model=rtl8139".into(),
     };
@@ -188,7 +188,7 @@ impl Text<'_> {
         Ok(())
     }
 
-    /// A string can't have what would end it: what follows would be read as another setting.
+    /// Quotes a string. Characters that could end it, and so inject another setting, are rejected.
     fn quoted(&self, value: &str) -> Result<String> {
         if value.contains(['"', '\\']) || value.chars().any(char::is_control) {
             return Err(bad(self.spec, format!("{value:?} cannot be passed to xl")));

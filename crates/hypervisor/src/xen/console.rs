@@ -1,5 +1,5 @@
-//! A domain's console: a terminal that Xen's console daemon (or QEMU, for a serial port) has made and named in xenstore.
-#![allow(unsafe_code)] // tokio wants a promise to watch a descriptor that it has no type for.
+//! A domain's console: a pty that Xen's console daemon (or QEMU, for a serial port) creates and publishes in xenstore.
+#![allow(unsafe_code)] // Registering a raw descriptor with tokio is unsafe.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -18,13 +18,13 @@ use super::domctl::DomainId;
 use super::{Kind, xl};
 use crate::console::Hub;
 
-/// How often it is looked whether there is a console, or another one.
+/// How often to check for a new console. Also the timeout for writing input.
 const LOOK: Duration = Duration::from_millis(250);
 /// How long xenstore may take to answer.
 const ANSWER: Duration = Duration::from_secs(10);
 
-/// Carries bytes between a run's console and its readers, through all domains that the run has; to be dropped at the run's
-/// end. What is said while no daemon is there waits in the terminal, as far as that has room.
+/// Copies bytes between a run's console and its clients, across all domains of the run. Drop it when the run ends.
+/// Output produced while no daemon is running stays in the pty's buffer, as far as it fits.
 pub(super) async fn serve(
     kind: Kind,
     domain: Domain,
@@ -43,7 +43,7 @@ pub(super) async fn serve(
     }
 }
 
-/// The terminal that is a domain's console.
+/// Looks up the pty of a domain's console.
 async fn terminal(kind: Kind, id: DomainId) -> Option<PathBuf> {
     let place = match kind {
         Kind::Pvm => "console",
@@ -58,15 +58,15 @@ async fn terminal(kind: Kind, id: DomainId) -> Option<PathBuf> {
 fn open(path: &Path) -> io::Result<AsyncFd<File>> {
     let flags = libc::O_NOCTTY | libc::O_NONBLOCK;
     let terminal = File::options().read(true).write(true).custom_flags(flags).open(path)?;
-    // What the guest says is for its readers to interpret, and what they type for the guest.
+    // Use raw mode: only the clients and the guest interpret the bytes.
     let mut settings = tcgetattr(&terminal)?;
     cfmakeraw(&mut settings);
     tcsetattr(&terminal, SetArg::TCSANOW, &settings)?;
-    // SAFETY: a File gives the same descriptor for its whole life, and keeps it open.
+    // SAFETY: a `File` returns the same descriptor for its whole lifetime and keeps it open.
     Ok(unsafe { AsyncFd::register(terminal) }?)
 }
 
-/// Until the domain ends.
+/// Copies bytes until the domain ends.
 async fn carry(terminal: &AsyncFd<File>, hub: &Hub, typed: &mut mpsc::Receiver<Vec<u8>>, log: &mut Option<File>) {
     let mut buffer = vec![0; 4096];
     loop {
@@ -86,7 +86,7 @@ async fn carry(terminal: &AsyncFd<File>, hub: &Hub, typed: &mut mpsc::Receiver<V
                 let mut rest = &bytes[..];
                 while !rest.is_empty() {
                     let write = terminal.async_io(Interest::WRITABLE, |mut terminal| terminal.write(rest));
-                    // A guest that reads nothing loses what is typed, but not its readers.
+                    // If the guest does not read, drop the input rather than block its output.
                     match tokio::time::timeout(LOOK, write).await {
                         Ok(Ok(n)) => rest = &rest[n..],
                         _ => break,

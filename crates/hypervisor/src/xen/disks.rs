@@ -1,8 +1,8 @@
-//! What is behind a domain's disks on this node.
+//! The host devices behind a domain's disks.
 //!
-//! A block device is given to Xen as it is. For a file `xl` makes a loop device, which ends with the domain. What a server
-//! serves becomes a block device by the kernel's NBD client, marked with the run's directory, so that it is found and removed
-//! whoever made it.
+//! A block device is passed to Xen as it is. For a file, `xl` creates a loop device that ends with the domain. An NBD
+//! export becomes a block device through the kernel's NBD client, tagged with the run's directory so that any daemon
+//! can find and remove it.
 
 use std::fs;
 use std::io;
@@ -19,39 +19,40 @@ use crate::error::{Error, Result};
 use crate::machine::{DiskSource, DiskSpec};
 use crate::rundir::RunDir;
 
-/// Makes DRBD copy what it sends (its User's Guide 8.4, "Setting DRBD module parameters for use with Xen"). Else it lends the
-/// guest's own pages to the network; Xen's side of a disk does not end a request, nor close the disk, while one is lent.
+/// Makes DRBD copy the data that it sends (DRBD 8.4 User's Guide, "Setting DRBD module parameters for use with Xen").
+/// Otherwise it lends the guest's pages to the network stack, and blkback can neither complete a request nor close the
+/// disk while one is lent.
 const DRBD_COPIES: &str = "/sys/module/drbd/parameters/disable_sendpage";
 
-/// What is behind a disk.
+/// The host device behind a disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Backing {
     /// The disk's id.
     id: String,
     /// A file or block device.
     pub path: PathBuf,
-    /// Who serves the block device.
+    /// The NBD export behind the block device, if any.
     served: Option<Export>,
 }
 
-/// How a disk's device is marked.
+/// Returns the tag of a disk's NBD device.
 fn mark(dir: &RunDir, id: &str) -> String {
     dir.path().join(id).display().to_string()
 }
 
-/// Does what blocks where that does no harm.
+/// Runs blocking work off the runtime.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
-/// Makes a file or block device of a disk, and returns the connection to its server if it has one.
+/// Provides a file or block device for a disk. Also returns the connection to its NBD server, if it has one.
 pub(super) async fn attach(dir: &RunDir, instance: &str, disk: &DiskSpec) -> Result<(Backing, Option<UnixStream>)> {
     let id = disk.id.clone();
     match &disk.source {
         DiskSource::File { path, .. } => {
-            // `xl` would say so, too, but at length.
+            // Fail early, because `xl`'s own error is verbose.
             fs::metadata(path).map_err(Error::io(format!("find {id} of instance {instance}, {}", path.display())))?;
             if drbd_minor(path).is_some() {
                 fs::write(DRBD_COPIES, "1").map_err(Error::io(format!("write {DRBD_COPIES}")))?;
@@ -70,8 +71,8 @@ pub(super) async fn attach(dir: &RunDir, instance: &str, disk: &DiskSpec) -> Res
     }
 }
 
-/// Keeps a run's disks connected to their servers, for ever; `connections` are what they have now, as far as this daemon made
-/// them.
+/// Keeps a run's disks connected to their NBD servers, forever. `connections` are the current ones, where this daemon
+/// made them.
 pub(super) fn keep(
     dir: &RunDir,
     disks: &[Backing],
@@ -86,7 +87,7 @@ pub(super) fn keep(
     async move { while keeping.join_next().await.is_some() {} }
 }
 
-/// Removes the devices that were made for a run.
+/// Removes the NBD devices of a run.
 pub(super) async fn detach(dir: &RunDir) {
     let marks = mark(dir, "");
     if let Err(error) = blocking(move || nbd::detach(&marks)).await {
@@ -94,7 +95,7 @@ pub(super) async fn detach(dir: &RunDir) {
     }
 }
 
-/// Waits until what a suspended guest has written is on its disks. The kernel may still be at it.
+/// Waits until the kernel has completed and synced a suspended guest's writes.
 pub(super) async fn settle(run: &Run) -> Result<()> {
     for Backing { id, path, .. } in run.record.disks.clone() {
         let what = format!("wait for the writes of instance {} to {id}", run.record.instance);
@@ -111,7 +112,7 @@ pub(super) async fn settle(run: &Run) -> Result<()> {
     Ok(())
 }
 
-/// Whether the kernel is at requests to some of these disks. What can't be found out is none.
+/// Whether any of these disks has I/O in flight. False if that cannot be determined.
 pub(super) fn are_busy(disks: &[Backing]) -> bool {
     let busy = |disk: &Backing| {
         let mut devices = loops_of(&disk.path)?;
@@ -125,7 +126,7 @@ fn drbd_minor(device: &Path) -> Option<&str> {
     device.to_str()?.strip_prefix("/dev/drbd")
 }
 
-/// Whether it is a device of DRBD that stands still. Requests wait before it then, where no counter sees them.
+/// Whether this is a DRBD device with suspended I/O. Its waiting requests do not show in the in-flight counters.
 fn is_suspended(device: &Path) -> bool {
     let Some(minor) = drbd_minor(device) else { return false };
     let all = fs::read_to_string("/proc/drbd").unwrap_or_default();
@@ -133,7 +134,8 @@ fn is_suspended(device: &Path) -> bool {
     line.and_then(|line| line.split_whitespace().next_back()).is_some_and(|flags| flags.starts_with('s'))
 }
 
-/// Blocks until the disks were idle at two looks in a row, because one request may follow the other; `false` if that takes too long.
+/// Blocks until the disks are idle. After I/O was seen, that takes two idle polls in a row, because one request may
+/// follow another. Returns `false` on timeout.
 pub(super) fn rest(disks: &[Backing], patience: Duration) -> bool {
     let (begun, mut was_busy) = (Instant::now(), false);
     loop {
@@ -146,7 +148,7 @@ pub(super) fn rest(disks: &[Backing], patience: Duration) -> bool {
     }
 }
 
-/// Whether there are requests that one of these block devices has not done. Others than block devices have none.
+/// Whether any of these block devices has I/O in flight. Other files have none.
 fn in_flight(devices: &[PathBuf]) -> io::Result<bool> {
     for device in devices {
         let device = device.canonicalize()?;
@@ -159,7 +161,7 @@ fn in_flight(devices: &[PathBuf]) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Shows a guest that a disk has grown. Its driver looks at the device's size with each request.
+/// Makes a grown disk's new size visible to the guest. Blkback checks the device's size on each request.
 pub(super) async fn resize(run: &Run, disk: &DiskSpec, bytes: u64) -> Result<()> {
     let what = format!("show instance {} the new size of {}", run.record.instance, disk.id);
     match run.record.disks.iter().find(|backing| backing.id == disk.id) {
@@ -180,7 +182,7 @@ pub(super) async fn resize(run: &Run, disk: &DiskSpec, bytes: u64) -> Result<()>
     }
 }
 
-/// The loop devices of a file; a block device has none.
+/// Returns the loop devices of a file; a block device has none.
 fn loops_of(file: &Path) -> io::Result<Vec<PathBuf>> {
     let file = file.canonicalize()?;
     let mut found = Vec::new();

@@ -1,12 +1,13 @@
-//! A run's domain for those who must be able to stop it without the driver: the guard, and who takes its place.
+//! Controls a run's Xen domain without the driver, for the guard and the lease enforcer.
 //!
-//! Xen counts who paused a domain. The driver pauses for reasons of its own (a run that was not let go on yet, a migration),
-//! and whoever takes back a pause that is not his lets a guest run that must not. So the guard's pause is noted in the run's
-//! directory, which is in memory: `held` is the wish, and `held.<number>` says that the domain with this number was paused for
-//! it. Who creates the second one pauses, who removes it takes that back; a file system lets only one process do either.
+//! Xen counts pauses. The driver also pauses domains (before the first resume, for a migration), so undoing another's
+//! pause would run a guest that must not run. The guard's pause is therefore recorded in the run's directory, on a
+//! tmpfs: `held` is the request, and `held.<number>` records that the domain with this number was paused for it. The
+//! process that creates the second file pauses, and the one that removes it unpauses; the file system makes each of
+//! these exclusive.
 //!
-//! A guest that reboots gets another domain. The driver writes it into `domain` and then keeps the wish for it, too, before
-//! it lets the domain go on; so a guest that is held stays so.
+//! A guest that reboots gets a new domain. The driver writes its ID to `domain` and applies a pending hold before
+//! unpausing it, so a held guest stays held.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,21 +22,21 @@ use super::domctl::{self, DomainId, Info};
 use super::run::Record;
 use crate::rundir::RunDir;
 
-/// The file with the present domain.
+/// The file with the ID of the current domain.
 const DOMAIN: &str = "domain";
-/// There while the guard holds the run.
+/// Exists while the guard holds the run.
 const HELD: &str = "held";
-/// There while the driver keeps the run paused.
+/// Exists while the driver keeps the run paused.
 const PAUSED: &str = "paused";
 
-/// The domain that carries a run, named by the run's directory: it stays the same when the guest reboots.
+/// A run's domain, identified by the run's directory, which stays the same across guest reboots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Domain {
-    /// The directory; it vanishes with the run.
+    /// The run's directory, which is removed when the run ends.
     domain: PathBuf,
 }
 
-/// The calls to Xen that are needed here.
+/// The hypercalls that this module needs, as a trait for testing.
 trait Control {
     fn info(&self, domain: DomainId) -> io::Result<Option<Info>>;
     fn pause(&self, domain: DomainId) -> io::Result<()>;
@@ -63,12 +64,12 @@ impl Domain {
         Domain { domain: dir.to_owned() }
     }
 
-    /// Whether the run is there still.
+    /// Whether the run still exists.
     pub(crate) fn exists(&self) -> bool {
         self.domain.exists()
     }
 
-    /// The run's present domain; `None` if it has none now.
+    /// Returns the run's current domain, if it has one.
     pub(super) fn id(&self) -> io::Result<Option<DomainId>> {
         match fs::read_to_string(self.domain.join(DOMAIN)) {
             Ok(text) => text.parse().map(Some),
@@ -77,26 +78,26 @@ impl Domain {
         }
     }
 
-    /// The run has a new domain, which is paused. Returns when it is held if the run is.
+    /// Records the run's new, paused domain, and applies a pending hold to it.
     pub(super) fn set_id(&self, id: DomainId) -> io::Result<()> {
         atomic_write(&self.domain.join(DOMAIN), format!("{id}\n"), 0o644, Durability::Volatile)?;
         self.settle(&Xen)
     }
 
-    /// Stops the guest where it is, whatever the driver does with it. Repeatable. Takes microseconds.
+    /// Freezes the guest, regardless of the driver. Idempotent, and takes microseconds.
     pub(crate) fn hold(&self) -> io::Result<()> {
         self.hold_by(&Xen)
     }
 
     fn hold_by(&self, xen: &impl Control) -> io::Result<()> {
         match File::create(self.domain.join(HELD)) {
-            // The run is over.
+            // The run has ended.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             made => made.and_then(|_| self.settle(xen)),
         }
     }
 
-    /// Takes [`hold`](Self::hold) back: the guest does what the driver wants. Repeatable.
+    /// Undoes [`hold`](Self::hold), leaving the guest in the state that the driver wants. Idempotent.
     pub(crate) fn release(&self) -> io::Result<()> {
         self.release_by(&Xen)
     }
@@ -106,16 +107,17 @@ impl Domain {
         self.settle(xen)
     }
 
-    /// Ends the domain, at once as far as the guest can tell.
+    /// Destroys the domain. The guest stops executing at once.
     pub(crate) fn destroy(&self) -> io::Result<()> {
-        // One that reboots in this moment stays held.
+        // A guest that is just rebooting stays held.
         self.hold()?;
         let Some(id) = self.id()? else { return Ok(()) };
-        // Its memory is given back page by page; nobody has to wait for that.
+        // Freeing the memory takes a while, so it happens on another thread.
         let dir = RunDir::at(self.domain.clone());
         let ending = move || {
-            // Nor for its disks: one that goes with requests under way stays open for ever, and DRBD could never be secondary
-            // again. The daemon ends those when it hears that they are another node's, which is when a partition is over.
+            // Drain the disks first: one that is removed with I/O in flight stays open forever, and DRBD could never be
+            // demoted. The daemon ends that I/O when it learns that the disk has moved, which is after a partition
+            // heals.
             if let Ok(Some(record)) = Record::read(&dir) {
                 disks::rest(&record.disks, Duration::MAX);
             }
@@ -126,7 +128,8 @@ impl Domain {
         std::thread::Builder::new().name("destroy-domain".into()).spawn(ending).map(drop)
     }
 
-    /// Whether the guest does nothing now, nor will before somebody lets it go on. What can't be found out counts as no.
+    /// Whether the guest is stopped or gone, and so executes nothing until it is resumed. False if that cannot be
+    /// determined.
     pub(crate) fn is_still(&self) -> bool {
         match self.id() {
             Ok(Some(id)) => domctl::info(id).is_ok_and(|info| info.is_none_or(Info::is_still)),
@@ -145,17 +148,17 @@ impl Domain {
         self.domain.join(PAUSED).exists()
     }
 
-    /// Notes that the driver keeps the run paused, before it pauses it.
+    /// Records that the driver keeps the run paused. Called before pausing it.
     pub(super) fn note_paused(&self) -> io::Result<()> {
         File::create(self.domain.join(PAUSED)).map(drop)
     }
 
-    /// Notes that it doesn't any more, after it has let it go on.
+    /// Records that the driver no longer keeps the run paused. Called after unpausing it.
     pub(super) fn note_resumed(&self) -> io::Result<()> {
         remove(&self.domain.join(PAUSED)).map(drop)
     }
 
-    /// Makes true for the present domain what `held` wishes.
+    /// Pauses or unpauses the current domain to match the `held` file.
     fn settle(&self, xen: &impl Control) -> io::Result<()> {
         let Some(id) = self.id()? else { return Ok(()) };
         let applied = self.domain.join(format!("{HELD}.{}", id.number));
@@ -167,7 +170,7 @@ impl Domain {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                 Err(error) => return Err(error),
             };
-            // One that was noted as paused and isn't: who noted it was killed in between.
+            // If it is recorded as paused but is not, the recording process was killed in between.
             if first || xen.info(id)?.is_some_and(|info| !info.is_still()) {
                 xen.pause(id)?;
             }
@@ -177,7 +180,7 @@ impl Domain {
         }
         if remove(&applied)? {
             xen.unpause(id)?;
-            // Paused twice by two who came at the same moment.
+            // Undo a double pause by two concurrent callers.
             while !self.is_paused() && !self.is_held() && xen.info(id)?.is_some_and(|info| info.paused) {
                 xen.unpause(id)?;
             }
@@ -186,7 +189,7 @@ impl Domain {
     }
 }
 
-/// Removes a file; whether it was there.
+/// Removes a file and returns whether it existed.
 fn remove(path: &Path) -> io::Result<bool> {
     match fs::remove_file(path) {
         Ok(()) => Ok(true),
@@ -202,7 +205,7 @@ mod tests {
 
     use super::*;
 
-    /// Counts as Xen does.
+    /// A mock that counts pauses as Xen does.
     #[derive(Default)]
     struct Counts(RefCell<BTreeMap<u16, u32>>);
 
@@ -231,7 +234,7 @@ mod tests {
         }
     }
 
-    /// A domain that was created paused.
+    /// Creates a paused domain.
     fn create(domain: &Domain, xen: &Counts, number: u16) {
         xen.0.borrow_mut().insert(number, 1);
         domain.note_paused().unwrap();

@@ -1,9 +1,9 @@
-//! Asks Xen itself about domains, and stops them.
+//! Queries, pauses and destroys domains through direct hypercalls.
 //!
-//! `xl` can do the same, but it is a program to be started, which needs memory, its file and an answer of xenstore. These
-//! calls need none of that and take microseconds: a guest can be stopped in time on a node that is in distress, and a
-//! domain's end is seen soon without starting a program each time.
-#![allow(unsafe_code)] // The kernel hands calls through to Xen by an ioctl that nothing wraps.
+//! `xl` can do the same, but running it needs memory, its executable and a responsive xenstore. These calls need none
+//! of that and take microseconds. So a guest can be stopped in time on an overloaded node, and domains can be polled
+//! cheaply.
+#![allow(unsafe_code)] // No crate wraps the ioctl that passes hypercalls to Xen.
 
 use std::fmt;
 use std::fs::File;
@@ -15,15 +15,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use uuid::Uuid;
 
-/// The kernel's device for it; only the control domain has one that works.
+/// The hypercall device, which works only in the control domain.
 pub(super) const DEVICE: &str = "/dev/xen/privcmd";
 /// `IOCTL_PRIVCMD_HYPERCALL`: `_IOC(_IOC_NONE, 'P', 0, 48)`.
 const PRIVCMD_HYPERCALL: libc::Ioctl = 0x0030_5000;
 /// `__HYPERVISOR_domctl`.
 const DOMCTL: u64 = 36;
 
-/// The commands of `xen/include/public/domctl.h` that are used here. Their numbers and arguments, and the flags below, have
-/// been the same in all releases since 3.0; Xen still wants to be told the version of the whole interface.
+/// The commands of `xen/include/public/domctl.h` used here. Their numbers and arguments, and the flags below, are
+/// unchanged since Xen 3.0, but Xen still requires the interface version.
 mod command {
     pub const DESTROY: u32 = 2;
     pub const PAUSE: u32 = 3;
@@ -35,26 +35,26 @@ mod flag {
     pub const DYING: u32 = 1;
     pub const SHUTDOWN: u32 = 1 << 2;
     pub const PAUSED: u32 = 1 << 3;
-    /// Bits of the reason, behind [`SHUTDOWN`].
+    /// The position of the shutdown reason, valid with [`SHUTDOWN`].
     pub const REASON_SHIFT: u32 = 16;
 }
 
-/// Why a domain has shut down that was suspended, to be saved or sent: `SHUTDOWN_suspend`.
+/// `SHUTDOWN_suspend`: the shutdown reason of a domain that was suspended for saving or migration.
 pub(super) const SUSPENDED: u8 = 2;
 
-/// Versions of the interface that are tried; 4.17 has 0x15.
+/// The interface versions to try; Xen 4.17 has 0x15.
 const INTERFACES: std::ops::RangeInclusive<u32> = 0x10..=0x2f;
-/// A buffer that the kernel has just moved elsewhere can't be read by Xen in this moment.
+/// Attempts per hypercall. Xen cannot read a buffer whose page the kernel has just migrated.
 const ATTEMPTS: usize = 8;
 
-/// A domain of this boot of the machine: its number may be given to another one after its end.
+/// The identity of a domain. Its number alone is not enough, because that may be reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct DomainId {
     pub number: u16,
     pub uuid: Uuid,
 }
 
-/// `number uuid`: the number is the first word, for shell scripts.
+/// Formats as `number uuid`. The number comes first, for shell scripts.
 impl fmt::Display for DomainId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.number, self.uuid)
@@ -73,28 +73,28 @@ impl FromStr for DomainId {
     }
 }
 
-/// What a domain does.
+/// The state of a domain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Info {
-    /// It is being taken apart.
+    /// It is being destroyed.
     pub dying: bool,
-    /// Somebody stopped its CPUs from outside.
+    /// It is paused by the control domain.
     pub paused: bool,
-    /// It has ended by itself, and why: `SHUTDOWN_*` of `sched.h`.
+    /// Its shutdown reason (`SHUTDOWN_*` in `sched.h`), if it has shut itself down.
     pub shutdown: Option<u8>,
 }
 
 impl Info {
-    /// Whether it runs no instruction now, nor will by itself. One that is suspended goes on after its checkpoint.
+    /// Whether it executes nothing and will not resume by itself. A suspended domain resumes after its checkpoint.
     pub fn is_still(self) -> bool {
         self.dying || self.paused || self.shutdown.is_some_and(|why| why != SUSPENDED)
     }
 
-    /// Reads `xen_domctl_getdomaininfo`; `None` if it is another domain's.
+    /// Parses `xen_domctl_getdomaininfo`; `None` if it describes another domain.
     fn parse(answer: &[u8; PAYLOAD], domain: DomainId) -> Option<Info> {
         let number = u16::from_ne_bytes([answer[0], answer[1]]);
         let flags = u32::from_ne_bytes([answer[4], answer[5], answer[6], answer[7]]);
-        // Where in the rest it is differs between releases.
+        // The UUID's offset differs between releases.
         let is_it = answer[8..].windows(16).any(|bytes| bytes == domain.uuid.as_bytes());
         (number == domain.number && is_it).then(|| Info {
             dying: flags & flag::DYING != 0,
@@ -104,18 +104,18 @@ impl Info {
     }
 }
 
-/// What the domain does; `None` if it is gone, whatever has its number now.
+/// Returns a domain's state, or `None` if it is gone, even if its number has been reused.
 pub(super) fn info(domain: DomainId) -> io::Result<Option<Info>> {
     let mut call = Domctl::new(command::GET_INFO, domain.number);
     match call.execute() {
-        // For a number that is free Xen answers with the next domain.
+        // For an unused number Xen returns the next domain.
         Ok(()) => Ok(Info::parse(&call.payload, domain)),
         Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// The memory that it has, in MiB, rounded up; `None` if Xen does not say.
+/// Returns a domain's memory in MiB, rounded up, if Xen reports it.
 pub(super) fn memory_mib(domain: DomainId) -> Option<u64> {
     let mut call = Domctl::new(command::GET_INFO, domain.number);
     call.execute().ok()?;
@@ -124,7 +124,7 @@ pub(super) fn memory_mib(domain: DomainId) -> Option<u64> {
     Some(u64::from_ne_bytes(*call.payload[8..].first_chunk()?).div_ceil(256))
 }
 
-/// Stops its CPUs. Xen counts: it takes as many [`unpause`]s until they go on.
+/// Pauses a domain. Pauses are counted, and each needs its own [`unpause`].
 pub(super) fn pause(domain: DomainId) -> io::Result<()> {
     command(domain, command::PAUSE)
 }
@@ -134,13 +134,13 @@ pub(super) fn unpause(domain: DomainId) -> io::Result<()> {
     command(domain, command::UNPAUSE)
 }
 
-/// Ends the domain. Takes as long as it takes to give its memory back: seconds for a large one. What `xl` keeps of it stays
-/// until `xl destroy`.
+/// Destroys a domain. Blocks while its memory is freed, which takes seconds for a large one. The toolstack's state
+/// remains until `xl destroy`.
 pub(super) fn destroy(domain: DomainId) -> io::Result<()> {
     command(domain, command::DESTROY)
 }
 
-/// A domain that is gone takes a command without an error.
+/// Executes a command on a domain. Succeeds if the domain is gone.
 fn command(domain: DomainId, command: u32) -> io::Result<()> {
     if info(domain)?.is_none() {
         return Ok(());
@@ -151,15 +151,15 @@ fn command(domain: DomainId, command: u32) -> io::Result<()> {
     }
 }
 
-/// Whether Xen answers here.
+/// Checks that hypercalls work.
 pub(super) fn check() -> io::Result<()> {
-    // The control domain itself, which is always there.
+    // Query the control domain, which always exists.
     Domctl::new(command::GET_INFO, 0).execute()
 }
 
 const PAYLOAD: usize = 496;
 
-/// `struct xen_domctl`, with more room for answers than today's releases use.
+/// `struct xen_domctl`, with a larger payload than current releases use.
 #[repr(C, align(16))]
 struct Domctl {
     command: u32,
@@ -191,7 +191,7 @@ impl Domctl {
         for interface in INTERFACES {
             self.interface = interface;
             match self.call() {
-                // Another version's: nothing was done.
+                // Wrong interface version; the call had no effect.
                 Err(error) if error.raw_os_error() == Some(libc::EACCES) => {}
                 outcome => {
                     INTERFACE.store(interface, Ordering::Relaxed);
@@ -218,14 +218,13 @@ impl Domctl {
             if error.raw_os_error() != Some(libc::EFAULT) || attempts == ATTEMPTS {
                 return Err(error);
             }
-            // Writing to it brings it back.
-            // SAFETY: a plain write of what is there already.
+            // Touch the page to fault it back in. SAFETY: this rewrites the field with the value that it has.
             unsafe { std::ptr::write_volatile(&raw mut self.padding, [0; 3]) };
         }
     }
 }
 
-/// Opened once: later calls need no path.
+/// Returns the device, which is opened once so that later calls need no path lookup.
 fn device() -> io::Result<&'static File> {
     static OPEN: OnceLock<File> = OnceLock::new();
     if let Some(device) = OPEN.get() {
@@ -239,7 +238,7 @@ fn device() -> io::Result<&'static File> {
 mod tests {
     use super::*;
 
-    /// What Xen 4.17 said of domain 1, created and not yet let go on.
+    /// Xen 4.17's reply for domain 1, created and still paused.
     const PAUSED: &str = "010000000800ffff00800000000000000081000000000000000000000000000000000000000000000000000000000000\
                           f570050000000000000000000000000001000000000000000000000011111111222233334444555555555555000000002800";
 

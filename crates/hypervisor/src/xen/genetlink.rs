@@ -1,4 +1,4 @@
-//! The little of generic netlink that it takes to command the kernel's NBD client.
+//! The minimum of generic netlink needed to control the kernel's NBD client.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -9,16 +9,16 @@ use nix::sys::socket::{
 };
 use nix::sys::time::TimeVal;
 
-/// `GENL_ID_CTRL`: whom to ask for the number of a family.
+/// `GENL_ID_CTRL`: the family that resolves family names.
 const CONTROL: u16 = 0x10;
 const GET_FAMILY: u8 = 3;
 const FAMILY_ID: u16 = 1;
 const FAMILY_NAME: u16 = 2;
 const ERROR: u16 = 2;
 const REQUEST_AND_ACK: u16 = 1 | 4;
-/// Message and family header.
+/// The length of the netlink and generic netlink headers.
 const HEADERS: usize = 16 + 4;
-/// How long the kernel may take, in seconds.
+/// The receive timeout in seconds.
 const PATIENCE: i64 = 10;
 
 /// Attributes of a message.
@@ -42,7 +42,7 @@ impl Attributes {
         self.bytes(kind, &value.to_ne_bytes())
     }
 
-    /// Text, with the end that C wants.
+    /// Appends a NUL-terminated string.
     pub fn text(self, kind: u16, value: &str) -> Self {
         self.bytes(kind, &[value.as_bytes(), b"\0"].concat())
     }
@@ -53,7 +53,7 @@ impl Attributes {
     }
 }
 
-/// The value of an attribute.
+/// Returns the value of an attribute.
 fn find(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
     while let [l0, l1, k0, k1, ..] = *attributes {
         let length = usize::from(u16::from_ne_bytes([l0, l1]));
@@ -66,15 +66,17 @@ fn find(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
     None
 }
 
-/// A family of the kernel's commands.
+/// A socket for one generic netlink family.
 pub(super) struct Family {
     socket: OwnedFd,
     number: u16,
 }
 
 impl Family {
+    /// Resolves a family by name.
+    ///
     /// # Errors
-    /// `NotFound` if the kernel has no such family: its module isn't loaded.
+    /// `NotFound` if the kernel has no such family, because its module is not loaded.
     pub fn open(name: &str) -> io::Result<Family> {
         let generic = SockProtocol::NetlinkGeneric;
         let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, generic)?;
@@ -87,7 +89,7 @@ impl Family {
         Ok(family)
     }
 
-    /// Commands the kernel, and returns the attributes of its answer if it gives any.
+    /// Sends a command, and returns the attributes of the reply if there is one.
     pub fn command(&self, command: u8, attributes: Attributes) -> io::Result<Option<Vec<u8>>> {
         let length = (HEADERS + attributes.0.len()) as u32;
         let mut message = length.to_ne_bytes().to_vec();
@@ -98,7 +100,7 @@ impl Family {
         message.extend(attributes.0);
         send(self.socket.as_raw_fd(), &message, MsgFlags::empty())?;
         let (mut buffer, mut answer) = (vec![0; 16 * 1024], None);
-        // The answer comes first, if there is one, then what became of the command.
+        // The reply, if any, precedes the acknowledgement.
         loop {
             let n = recv(self.socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
             let mut rest = &buffer[..n];
@@ -117,7 +119,7 @@ impl Family {
     }
 }
 
-/// A number in an answer.
+/// Returns a `u32` attribute of a reply.
 pub(super) fn u32_of(answer: &[u8], kind: u16) -> Option<u32> {
     Some(u32::from_ne_bytes(find(answer, kind)?.try_into().ok()?))
 }

@@ -1,4 +1,4 @@
-//! How domains come up, are looked after, are adopted and end.
+//! The lifecycle of Xen runs: start, supervision, adoption and cleanup.
 
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -20,10 +20,10 @@ use crate::machine::{MachineSpec, RebootBehavior};
 use crate::rundir::RunDir;
 use crate::state::{EventKind, Gone, StopReason};
 
-/// In a run's directory while a guest that ran reboots: its new domain is to go on.
+/// A file in the run's directory while a running guest reboots: its new domain must be unpaused.
 const REBOOTING: &str = "rebooting";
 
-/// A guest that is suspended for this long, and not for a migration or a checkpoint, will never go on.
+/// A guest that has been suspended this long, outside a migration or checkpoint, will never be resumed.
 const FORSAKEN: Duration = Duration::from_secs(120);
 
 /// How a domain has ended.
@@ -32,19 +32,19 @@ enum End {
     PoweredOff,
     Rebooted,
     Crashed(&'static str),
-    /// Somebody destroyed it.
+    /// It was destroyed.
     Destroyed,
 }
 
 impl End {
-    /// `None` as long as it lives. One that was suspended lives: its memory is being saved or sent.
+    /// Returns `None` while the domain is alive. A suspended one is alive: its memory is being saved or sent.
     fn of(info: Option<Info>) -> Option<End> {
         match info {
             None => Some(End::Destroyed),
             Some(info) if info.dying => Some(End::Destroyed),
             Some(info) => match info.shutdown? {
                 0 => Some(End::PoweredOff),
-                // With "soft reset" a guest boots another kernel in its crashed one's place.
+                // 5 is a soft reset, by which a guest boots a crash kernel.
                 1 | 5 => Some(End::Rebooted),
                 2 => None,
                 4 => Some(End::Crashed("the guest's watchdog ended it")),
@@ -55,7 +55,8 @@ impl End {
 }
 
 impl Inner {
-    /// Makes a run with its domain; a migration's destination gets that with its memory. After an error nothing is left.
+    /// Creates a run and its domain. A migration's destination gets its domain later, with the memory. Cleans up after
+    /// an error.
     pub(super) async fn bring_up(&self, spec: &MachineSpec, moving: Option<Moving>) -> Result<Run> {
         let run = self.prepare(spec, moving).await?;
         if moving.is_none()
@@ -67,7 +68,7 @@ impl Inner {
         Ok(run)
     }
 
-    /// Makes the directory of a run, and in it all that the domain needs.
+    /// Creates a run's directory, disks and configuration.
     async fn prepare(&self, spec: &MachineSpec, moving: Option<Moving>) -> Result<Run> {
         logs::make_dir(&self.config.run_dir)?;
         logs::make_dir(&self.config.log_dir)?;
@@ -120,8 +121,8 @@ impl Inner {
         Ok(run)
     }
 
-    /// The run in a directory, with its console served. `connections` are those of its disks; `None` if an earlier daemon made
-    /// the run.
+    /// Builds the run for a directory and starts serving its console. `connections` are those of its disks, or `None`
+    /// if a previous daemon created the run.
     fn run_of(
         &self,
         record: Record,
@@ -158,7 +159,7 @@ impl Inner {
         self.create_domain(run, &["create", "-p", "-e", &config], None, START_PATIENCE).await
     }
 
-    /// Has `xl` make the run's domain, paused.
+    /// Runs `xl` to create the run's domain, paused.
     pub(super) async fn create_domain(
         &self,
         run: &Run,
@@ -172,7 +173,7 @@ impl Inner {
         let output = logs::append(&path)?;
         let log = StartLog::from_now(path);
         let noted = |error| Error::io(format!("record the domain of instance {}", record.instance))(error);
-        // Before it is so: who lets go of the domain meanwhile must not take it for running.
+        // Record the pause first, so that a concurrent release does not take the domain for running.
         run.domain.note_paused().map_err(noted)?;
         let aborted = self.table.aborted(&record.run);
         let made = xl::run(&self.config.xl, arguments, input, output, &run.dir, within, aborted).await;
@@ -190,21 +191,21 @@ impl Inner {
         }
     }
 
-    /// The number of the domain with this name.
+    /// Returns the number of the domain with this name.
     async fn find(&self, name: &str) -> Result<u16> {
         let said = xl::ask(&self.config.xl, &["domid", name], ANSWER).await?;
         let number = said.trim().parse();
         number.map_err(|_| Error::Xl { command: format!("domid {name}"), said })
     }
 
-    /// Ends a run's domain, with all that `xl` made for it. There may be none.
+    /// Destroys a run's domain, if it has one, with everything that `xl` created for it.
     pub(super) async fn end_domain(&self, Record { name, disks, .. }: &Record) {
         if self.find(name).await.is_err() {
             return;
         }
-        // Xen's side of a disk that goes while it has requests under way keeps the disk open for ever.
+        // If blkback is torn down with I/O in flight, it keeps the disk open forever.
         if disks::are_busy(disks) {
-            // Else it makes new ones. One that has ended can't be paused.
+            // Stop the guest from submitting more. This fails harmlessly if the domain has shut down.
             let _ = xl::ask(&self.config.xl, &["pause", name], ANSWER).await;
             let disks = disks.clone();
             if !tokio::task::spawn_blocking(move || disks::rest(&disks, REST_PATIENCE)).await.unwrap_or(false) {
@@ -216,7 +217,7 @@ impl Inner {
         }
     }
 
-    /// Looks after a run from now on.
+    /// Adds a run to the table and starts supervising it.
     pub(super) fn take_in(self: &Arc<Self>, run: Run) -> Arc<Run> {
         let run = Arc::new(run);
         self.table.insert(Arc::clone(&run));
@@ -232,18 +233,18 @@ impl Inner {
         run
     }
 
-    /// Finishes what a daemon that died was doing with a run.
+    /// Completes the operation that a previous daemon left unfinished.
     async fn finish(&self, run: &Run) -> Result<()> {
         let _alone = run.without_checkpoints().await;
         let _turn = run.turn.lock().await;
         if matches!(run.moving(), None | Some(Moving::Sending)) {
-            // A stream of its memory, or of checkpoints, died with it.
+            // Any migration or checkpoint stream died with that daemon.
             self.take_back(run).await?;
         }
         self.go_on_after_reboot(run).await
     }
 
-    /// Waits for a run's end and clears up.
+    /// Waits for a run to end, handling its reboots, and cleans up.
     async fn watch_over(&self, run: &Run) {
         let mut attended = Instant::now();
         let reason = loop {
@@ -258,7 +259,7 @@ impl Inner {
             if !has_ended(run) {
                 continue;
             }
-            // Somebody may just be giving it another domain.
+            // Another operation may be replacing the domain, so check again under the lock.
             let _alone = run.without_checkpoints().await;
             let _turn = run.turn.lock().await;
             if !has_ended(run) {
@@ -289,7 +290,7 @@ impl Inner {
         run.mark_ended(reason);
     }
 
-    /// Boots the guest anew in another domain, which goes on if the one before did. To be called in the run's turn.
+    /// Restarts the guest in a new domain, which is unpaused if the old one was. The caller must hold the run's lock.
     pub(super) async fn restart(&self, run: &Run, by_guest: bool) -> Result<()> {
         let note = run.dir.path().join(REBOOTING);
         if !run.domain.is_paused() {
@@ -301,7 +302,7 @@ impl Inner {
         self.go_on_after_reboot(run).await
     }
 
-    /// Lets a domain go on that was made anew for a guest that ran.
+    /// Unpauses the new domain of a guest that was running before its reboot.
     async fn go_on_after_reboot(&self, run: &Run) -> Result<()> {
         let note = run.dir.path().join(REBOOTING);
         if note.exists() {
@@ -311,11 +312,11 @@ impl Inner {
         Ok(())
     }
 
-    /// Lets the run's domain go on, as far as the driver has a say in it. To be called in the run's turn.
+    /// Undoes the driver's pause; a hold by the guard stays. The caller must hold the run's lock.
     pub(super) async fn unpause(&self, run: &Run) -> Result<()> {
         let what = || format!("unpause the domain of instance {}", run.record.instance);
         if run.record.machine == "hvm" {
-            // Its devices have to be told, too.
+            // The device model must be resumed too.
             xl::ask(&self.config.xl, &["unpause", &run.record.name], ANSWER).await?;
         } else if let Some(id) = run.domain.id().map_err(Error::io(what()))? {
             domctl::unpause(id).map_err(Error::io(what()))?;
@@ -323,16 +324,16 @@ impl Inner {
         run.domain.note_resumed().map_err(Error::io(what()))
     }
 
-    /// Removes all that is left of a run.
+    /// Removes everything that is left of a run.
     async fn clear_run(&self, run: &Run) {
         self.abandon(run).await;
-        // Who was told to make a domain and is waited for no longer may not be done.
+        // An abandoned `xl` may still be creating a domain.
         xl::wait_for_last(&run.dir, START_PATIENCE).await;
         self.end_domain(&run.record).await;
         self.clear(&run.dir).await;
     }
 
-    /// Removes a run's directory, after what it tells of.
+    /// Removes a run's NBD devices and then its directory.
     async fn clear(&self, dir: &RunDir) {
         disks::detach(dir).await;
         if let Err(error) = dir.remove() {
@@ -340,10 +341,10 @@ impl Inner {
         }
     }
 
-    /// Finds out what an earlier daemon's run has become, and removes what is left of one that ended.
+    /// Inspects a run directory of a previous daemon, and cleans it up if the run has ended.
     pub(super) async fn look_into(&self, dir: &RunDir) -> Result<Found> {
         let Some(record) = Record::read(dir)? else {
-            // The start was cut off before there could be a domain.
+            // The start was interrupted before a domain could exist.
             self.clear(dir).await;
             return Ok(Found::Gone(None));
         };
@@ -353,7 +354,7 @@ impl Inner {
         let info = domain.id().and_then(|id| id.map_or(Ok(None), domctl::info)).map_err(Error::io(look))?;
         let over = match End::of(info) {
             None => false,
-            // Booted again by who looks after it.
+            // Its supervisor restarts it.
             Some(End::Rebooted) => record.ends_at_reboot,
             Some(_) => true,
         };
@@ -363,7 +364,8 @@ impl Inner {
             self.clear(dir).await;
             return Ok(Found::Gone(Some(gone)));
         }
-        // What was cut off between a pause and the note of it, or the other way round; if the guard holds it, Xen can't tell.
+        // Repair the record if the daemon died between recording a pause and making it, or the reverse. While the guard
+        // holds the domain, Xen's state does not tell.
         if let Some(info) = info.filter(|_| !domain.is_held()) {
             let noted = if info.paused { domain.note_paused() } else { domain.note_resumed() };
             noted.map_err(Error::io(format!("record the state of instance {}", record.instance)))?;
@@ -373,13 +375,14 @@ impl Inner {
     }
 }
 
-/// What is in the directory of an earlier daemon's run.
+/// What was found in a run directory of a previous daemon.
 pub(super) enum Found {
     Live(Box<Run>),
     Gone(Option<Gone>),
 }
 
-/// Whether the run's domain has ended. One that can't be asked for is taken for alive; a destination has none yet.
+/// Whether the run's domain has ended. One that cannot be queried counts as alive, and a migration's destination has
+/// none yet.
 pub(super) fn has_ended(run: &Run) -> bool {
     if run.moving() == Some(Moving::Incoming) {
         return run.is_condemned();

@@ -1,13 +1,13 @@
 //! Live migration, from `xl migrate` to `xl restore`.
 //!
-//! By itself `xl migrate` starts the guest at the destination and destroys it here. But it asks its other side for leave before
-//! it does either, over two pipes to a command that it is given. That command only sleeps, and so holds the pipes; this driver
-//! opens them through it, greets `xl` in the destination's place, carries the memory away, and never gives the leave. So `xl`
-//! waits with the suspended guest until this driver takes it back, by ending the command, or destroys it, by ending `xl` first.
-//! A daemon that dies changes nothing of that.
+//! On its own, `xl migrate` would start the guest on the destination and destroy it here. But it first asks the other
+//! side for permission, over two pipes to a transport command. Our command, the *holder*, only sleeps and keeps the
+//! pipes open. The driver opens them through `/proc`, sends the destination's greeting, relays the memory, and never
+//! gives permission. So `xl` waits with the suspended guest until the driver either resumes it, by killing the holder,
+//! or destroys it, by killing `xl` first. A daemon crash changes nothing about that.
 //!
-//! The destination gives the memory to `xl restore`, which makes a paused domain of its own configuration and that memory.
-//! One byte of answer says that it has.
+//! The destination feeds the memory to `xl restore`, which creates a paused domain with the destination's own
+//! configuration. A one-byte reply confirms that.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -33,31 +33,32 @@ use crate::migration::{MigrateOptions, Migrated, MigrationPhase, MigrationProgre
 use crate::process::ProcessId;
 use crate::state::{EventKind, LiveState};
 
-/// What a destination says first, so that `xl migrate` begins.
+/// The receiver's greeting, which makes `xl migrate` start.
 const GREETING: &[u8] = b"xl migration receiver ready, send binary domain data.\n";
-/// What a destination answers when it has everything; anything else is its last words.
+/// The destination's reply on success. Anything else is an error message.
 const DONE: u8 = 0;
-/// Waits with the pipes. It says its number from a subshell: its own output must be the pipe whenever somebody has read that.
+/// The holder's shell command. It writes its PID from a subshell, so that its own output is the pipe whenever the PID
+/// can be read.
 const HOLDER: &str = "(echo $$>\"$HOLDER\");exec sleep infinity";
-/// In a run's directory: who sends its memory.
+/// The file in a run's directory that records the sending processes.
 const SENDER: &str = "sender.json";
-/// Bytes on their way in one piece: with small ones it takes several times as long.
+/// The buffer and pipe size in bytes. Small buffers make a migration several times slower.
 const PIECE: usize = 1 << 20;
-/// How often it is looked how far the guest is.
+/// How often progress is polled.
 const LOOK: Duration = Duration::from_millis(50);
-/// How long `xl` may take to begin, and to give a guest back.
+/// How long `xl` may take to start sending, or to resume a guest.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The processes that have a guest which is being sent, or was.
+/// The processes that control a guest during and after an outgoing migration.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Sender {
     xl: ProcessId,
-    /// `None` as long as `xl` has not begun, and so not touched the guest.
+    /// `None` until `xl` has started the holder; it has not touched the guest before that.
     holder: Option<ProcessId>,
 }
 
 impl Sender {
-    /// Ends the holder: `xl` then lets the guest go on here. Returns when it has done so.
+    /// Kills the holder, which makes `xl` resume the guest here, and waits for that.
     async fn give_back(&self) -> io::Result<()> {
         let xl = self.xl.open()?;
         if let Some(ends) = self.holder.as_ref().unwrap_or(&self.xl).open()? {
@@ -71,7 +72,7 @@ impl Sender {
         }
     }
 
-    /// Ends both, `xl` first: it can't let the guest go on.
+    /// Kills both processes, `xl` first so that it cannot resume the guest.
     async fn end(&self) -> io::Result<()> {
         for process in [Some(&self.xl), self.holder.as_ref()].into_iter().flatten() {
             if let Some(process) = process.open()? {
@@ -91,26 +92,26 @@ pub(super) struct Pipes {
 }
 
 impl Pipes {
-    /// Opens those that a holder has.
+    /// Opens the holder's pipes.
     fn of(holder: ProcessId) -> io::Result<Self> {
         let memory = pipe::OpenOptions::new().open_receiver(format!("/proc/{}/fd/0", holder.pid))?;
         let answers = pipe::OpenOptions::new().open_sender(format!("/proc/{}/fd/1", holder.pid))?;
         Ok(Self { memory, answers, holder })
     }
 
-    /// From now on they end with this daemon, and `xl` lets the guest go on then.
+    /// Kills the holder, so that the pipes close with this daemon and `xl` then resumes the guest.
     pub fn end_holder(&self) -> io::Result<()> {
         self.holder.open()?.map_or(Ok(()), |holder| holder.signal(Signal::SIGKILL))
     }
 
-    /// Lets memory come. The second pipe has to stay open until `xl` has read what was said.
+    /// Sends the greeting, which starts the transfer. The second pipe must stay open until `xl` has read it.
     pub async fn greet(mut self) -> io::Result<(pipe::Receiver, pipe::Sender)> {
         self.answers.write_all(GREETING).await?;
         Ok((self.memory, self.answers))
     }
 }
 
-/// Why a sending ended without success.
+/// Why an outgoing migration did not complete.
 enum Failure {
     Cancelled,
     Failed(String),
@@ -122,13 +123,13 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// What is said of a migration that fails.
+/// Returns the error for a failed migration.
 fn failed(run: &Run, phase: MigrationPhase, reason: impl Into<String>) -> Error {
     let (instance, run) = (run.record.instance.clone(), run.record.run.clone());
     Error::Migration { instance, run, phase, reason: reason.into() }
 }
 
-/// Copies until the end of `from`.
+/// Copies until the end of `from`, counting the bytes and limiting the rate.
 async fn carry(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
@@ -157,7 +158,7 @@ pub(super) fn socket(stream: OwnedFd) -> io::Result<UnixStream> {
 }
 
 impl Inner {
-    /// The source's side, from the beginning to the end.
+    /// Runs the source side of a migration.
     pub(super) async fn migrate_out(
         &self,
         run: &Run,
@@ -169,7 +170,8 @@ impl Inner {
         {
             let _alone = run.without_checkpoints().await;
             let _turn = run.turn.lock().await;
-            // A guest takes part in being suspended, and Xen refuses page tables that were caught half changed: it has to run.
+            // The guest must be running: it cooperates in its suspension, and Xen rejects page tables caught in
+            // mid-update.
             if run.state() != LiveState::Running {
                 return Err(run.wrong_state("migrate"));
             }
@@ -217,11 +219,11 @@ impl Inner {
         }
     }
 
-    /// Starts `xl` with a command that sends memory, up to where it waits for its greeting.
-    /// Whatever happens, its processes are noted.
+    /// Starts an `xl` command that sends memory, and returns once it waits for the greeting. Its processes are recorded
+    /// even on failure.
     pub(super) async fn start_sending(&self, run: &Run, how: &[&str]) -> io::Result<Pipes> {
         let ours = |error: Error| io::Error::other(with_causes(&error));
-        // One that was slow to end is not to be forgotten.
+        // An earlier sender may still be running; stop it before its record is overwritten.
         if let Some(earlier) = run.dir.read_back::<Sender>(SENDER).map_err(ours)? {
             earlier.give_back().await?;
         }
@@ -248,13 +250,14 @@ impl Inner {
             }
             tokio::time::sleep(LOOK).await;
         };
-        // Its exit is seen by its number; somebody has to take it all the same.
+        // Its exit is observed through a pidfd, but it still has to be reaped.
         tokio::spawn(async move { child.wait().await });
         run.dir.write(SENDER, &Sender { xl, holder: Some(holder.clone()) }).map_err(ours)?;
         Pipes::of(holder)
     }
 
-    /// Lets a guest that was being sent, or was sent, be as it was before. Nobody else may be changing the domain.
+    /// Resumes a guest on this node during or after an outgoing migration. No other operation may be changing the
+    /// domain.
     pub(super) async fn take_back(&self, run: &Run) -> Result<()> {
         let what = format!("take the guest of instance {} back from xl", run.record.instance);
         if let Some(sender) = run.dir.read_back::<Sender>(SENDER)? {
@@ -268,7 +271,7 @@ impl Inner {
         run.set_moving(None)
     }
 
-    /// Ends what has a guest that was being sent, or was sent, without letting it go on.
+    /// Kills the processes of an outgoing migration without resuming the guest.
     pub(super) async fn abandon(&self, run: &Run) {
         let ended = match run.dir.read_back::<Sender>(SENDER) {
             Ok(Some(sender)) => sender.end().await,
@@ -279,7 +282,7 @@ impl Inner {
         }
     }
 
-    /// The destination's side, from the beginning to the end.
+    /// Runs the destination side of a migration.
     pub(super) async fn accept(&self, run: &Run, stream: OwnedFd, timeout: Duration) -> Result<()> {
         let _turn = run.turn.lock().await;
         if run.moving() != Some(Moving::Incoming) {
@@ -288,7 +291,7 @@ impl Inner {
         let received = async {
             let stream = socket(stream)?;
             let (mut from, mut to) = stream.into_split();
-            // Nothing is made before something comes.
+            // Create nothing until data arrives.
             from.readable().await?;
             let (memory, end) = pipe2(OFlag::O_CLOEXEC)?;
             widen(&end);
@@ -300,7 +303,7 @@ impl Inner {
             let made = {
                 let making = self.create_domain(run, &arguments, Some(memory.into()), timeout);
                 let carrying = async {
-                    // Whatever goes wrong here, `xl` finds out by the end of its memory.
+                    // On any error here, `xl` sees a truncated stream and fails.
                     let _ = carry(&mut from, end, &carried, None).await;
                     std::future::pending::<()>().await
                 };
@@ -328,18 +331,19 @@ impl Inner {
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("the memory was not here within {timeout:?}"),
         };
-        // Nothing of use is left of it.
+        // The run is useless now.
         run.condemn();
         Err(failed(run, MigrationPhase::Receive, reason))
     }
 }
 
-/// Lets a pipe hold more. It works without.
+/// Enlarges a pipe's buffer, as an optimization.
 fn widen(pipe: &impl std::os::fd::AsFd) {
     let _ = fcntl(pipe, FcntlArg::F_SETPIPE_SZ(PIECE as i32));
 }
 
-/// Carries all memory to the destination and waits for its answer. The bytes, and since when the guest stands still.
+/// Relays the memory to the destination and waits for its reply. Returns the bytes sent and when the guest was
+/// suspended.
 async fn send(
     run: &Run,
     pipes: Pipes,
@@ -355,12 +359,12 @@ async fn send(
     let (mut answers, to) = socket(stream)?.into_split();
     let sending = async {
         carry(memory, to, &carried, options.max_bandwidth).await?;
-        // It ends only if `xl` does.
+        // The stream ends only if `xl` exits.
         Err::<(), _>(io::Error::other("xl ended"))
     };
     let answer = async {
         let mut answer = Vec::new();
-        // The destination's end is not always that of the stream: one byte is enough if it is the right one.
+        // Do not wait for end of stream after a success byte: it may not come.
         if answers.read_buf(&mut answer).await? > 0 && answer[0] != DONE {
             answers.read_to_end(&mut answer).await?;
         }
@@ -393,7 +397,7 @@ async fn send(
     Ok((carried.load(Ordering::Relaxed), stopped))
 }
 
-/// A reason with the last words of `xl`, which say more.
+/// Appends the end of `xl`'s log to a reason.
 pub(super) fn described(reason: String, log: &StartLog) -> String {
     let said = log.last_lines();
     if said.is_empty() { reason } else { format!("{reason}; the last output of xl:\n{said}") }

@@ -1,7 +1,7 @@
-//! The driver for Xen, by its tool `xl`: Ganeti's hypervisors `xen-pvm` and `xen-hvm`.
+//! The Xen driver, based on `xl`: Ganeti's hypervisors `xen-pvm` and `xen-hvm`.
 //!
-//! A run is a domain that is named after it. `xl` makes and destroys domains, with their disks and interfaces; what they do,
-//! and whether they go on, is between this driver, the guard and Xen itself ([`domctl`], [`domain`]).
+//! A run is a domain named after it. `xl` creates and destroys domains with their disks and NICs. The driver and the
+//! guard query, pause and unpause them through direct hypercalls ([`domctl`], [`domain`]).
 
 mod config;
 mod console;
@@ -45,41 +45,41 @@ use crate::{Hypervisor, logs};
 pub use self::domain::Domain;
 pub use self::remus::{Backup, Checkpoint};
 
-/// How long `xl` may take to make a domain: it does one after the other, and waits for scripts.
+/// How long `xl` may take to create a domain. It creates one at a time and waits for hotplug scripts.
 const START_PATIENCE: Duration = Duration::from_secs(120);
-/// How long `xl` may take for what is done at once.
+/// Timeout for `xl` commands that complete immediately.
 const ANSWER: Duration = Duration::from_secs(20);
-/// How long the disks of a domain that ends may take for what they were asked last.
+/// How long the disks of a domain being destroyed may take to finish their I/O.
 const REST_PATIENCE: Duration = Duration::from_secs(30);
-/// How long a domain may take to end, with its disks and interfaces.
+/// How long destroying a domain, with its disks and NICs, may take.
 const KILL_PATIENCE: Duration = Duration::from_secs(60);
-/// A guest is asked again to shut down after this time: one that was still booting missed it.
+/// Interval at which a shutdown request is repeated, since a booting guest may miss it.
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 
-/// How often something is looked at that Xen doesn't tell. It costs microseconds.
+/// Polling interval for state that Xen does not report. A poll takes microseconds.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// Where Xen's tools and files are.
+/// The configuration of the Xen driver.
 #[derive(Debug, Clone)]
 pub struct XenConfig {
-    /// The program `xl`.
+    /// The `xl` executable.
     pub xl: PathBuf,
-    /// A directory that doesn't outlive the machine's boot; each run has one in it.
+    /// A directory that does not survive a reboot, with a subdirectory per run.
     pub run_dir: PathBuf,
-    /// Holds `<instance>.log` (the words of `xl`) and `<instance>.console` (the console's output).
+    /// Holds `<instance>.log` (the output of `xl`) and `<instance>.console` (the console's output).
     pub log_dir: PathBuf,
 }
 
 /// How guests are virtualised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// The guest knows that it runs on Xen: PV, or PVH, which differs only in who keeps the page tables.
+    /// Paravirtualised: PV, or PVH, which differs only in how page tables are managed.
     Pvm,
-    /// It has a whole PC around it.
+    /// Fully virtualised, with an emulated PC.
     Hvm,
 }
 
-/// The driver for Xen. Dropping it lets go of the guests; they run on, and the next one adopts them.
+/// The Xen driver. Dropping it leaves the guests running for the next driver to adopt.
 #[derive(Debug)]
 pub struct Xen {
     inner: Arc<Inner>,
@@ -91,7 +91,7 @@ struct Inner {
     config: XenConfig,
     table: Table<Run>,
     events: broadcast::Sender<Event>,
-    /// What could not be adopted, for `verify`.
+    /// Adoption failures, reported by `verify`.
     unadopted: Mutex<Vec<String>>,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -105,7 +105,7 @@ impl Drop for Xen {
 impl Inner {
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut tasks = self.tasks.lock();
-        // Those that have ended take no room.
+        // Reap finished tasks.
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task);
     }
@@ -117,18 +117,18 @@ impl Inner {
 }
 
 impl Xen {
-    /// The driver for paravirtualised guests (PV and PVH), `xen-pvm`. It knows of no runs yet: see
-    /// [`adopt`](Hypervisor::adopt). To be used within a tokio runtime.
+    /// Creates the driver for paravirtualised guests (PV and PVH), `xen-pvm`, with no runs; see
+    /// [`adopt`](Hypervisor::adopt). Must be used within a tokio runtime.
     pub fn pvm(config: XenConfig) -> Xen {
         Xen::new(Kind::Pvm, config)
     }
 
-    /// The driver for fully virtualised guests, `xen-hvm`; otherwise as [`pvm`](Self::pvm).
+    /// Creates the driver for fully virtualised guests, `xen-hvm`; otherwise like [`pvm`](Self::pvm).
     pub fn hvm(config: XenConfig) -> Xen {
         Xen::new(Kind::Hvm, config)
     }
 
-    /// Whether this machine runs Xen, and this system is the one that commands it.
+    /// Whether this system is the control domain (dom0) of a Xen host.
     pub fn is_here() -> bool {
         domctl::check().is_ok()
     }
@@ -150,7 +150,7 @@ impl Xen {
         self.inner.table.get(run).ok_or_else(|| Error::NoSuchRun { run: run.into() })
     }
 
-    /// Does something to its end, also if nobody waits for it any more.
+    /// Runs `work` to completion even if the returned future is dropped.
     async fn detached<T: Send + 'static>(
         &self,
         instance: String,
@@ -207,7 +207,7 @@ impl Hypervisor for Xen {
         match run.moving() {
             Some(Moving::Incoming) => return Err(run.wrong_state("resume")),
             Some(Moving::Sending) => return Ok(()),
-            // The copy will never run.
+            // The caller guarantees that the destination will never run.
             Some(Moving::Sent) => {
                 self.inner.take_back(&run).await?;
                 run.announce(EventKind::Resumed);
@@ -244,7 +244,7 @@ impl Hypervisor for Xen {
         let _alone = run.without_checkpoints().await;
         let deadline = Instant::now() + timeout;
         loop {
-            // Without drivers for Xen a guest is asked by its power button.
+            // `-F` falls back to the ACPI power button for guests without PV drivers.
             let asked = xl::ask(&self.inner.config.xl, &["shutdown", "-F", &run.record.name], ANSWER).await;
             let left = deadline.saturating_duration_since(Instant::now());
             if run.ends_within(left.min(ASK_AGAIN)).await {
@@ -338,7 +338,7 @@ impl Hypervisor for Xen {
     ) -> Result<Migrated> {
         let run = self.run(run)?;
         let (inner, options, instance) = (Arc::clone(&self.inner), options.clone(), run.record.instance.clone());
-        // Its timeout holds also for who no longer waits.
+        // Detached, so that the timeout applies even if the caller stops waiting.
         self.detached(instance, async move { inner.migrate_out(&run, stream, &options, &progress).await }).await
     }
 
@@ -358,7 +358,7 @@ impl Hypervisor for Xen {
     }
 
     async fn announce(&self, run: &str) -> Result<()> {
-        // The guest's own driver does it when it finds itself on another node.
+        // The guest's own network driver announces itself after a migration.
         self.run(run).map(drop)
     }
 
@@ -378,7 +378,7 @@ impl Hypervisor for Xen {
 
     async fn node_info(&self) -> Result<NodeInfo> {
         let machine = self.inner.machine().await?;
-        // Also those of the other driver for Xen.
+        // This includes the guests of the other Xen driver.
         let guests = xl::guests_mib(&xl::ask(&self.inner.config.xl, &["list"], ANSWER).await?);
         let taken = machine.memory_total_mib.saturating_sub(machine.memory_free_mib);
         Ok(NodeInfo {

@@ -1,8 +1,8 @@
-//! A disk that a server on this node serves (NBD, on a unix socket), as a block device for Xen.
+//! Attaches a local NBD export as a block device for Xen, through the kernel's NBD client.
 //!
-//! The kernel speaks to the server by itself, so a guest's disk does not depend on the daemon, unless that is the server: when
-//! the connection breaks, requests wait until another one is given to the device ([`keep`]). That is why this doesn't use the
-//! program nbd-client: it can't tell the kernel to wait.
+//! The kernel talks to the server directly, so a guest's disk depends on the daemon only if that is the server. When
+//! the connection breaks, requests wait until the device gets a new one ([`keep_connected`]). `nbd-client` is not used
+//! because it cannot make the kernel wait.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -16,20 +16,20 @@ use serde::{Deserialize, Serialize};
 
 use super::genetlink::{Attributes, Family, u32_of};
 
-/// How long the server may take to answer while a connection is made.
+/// Timeout for each read and write of the handshake.
 const ANSWER: Duration = Duration::from_secs(10);
-/// How often it is looked whether the connection is there.
+/// How often the connection is checked.
 const LOOK: Duration = Duration::from_millis(250);
-/// The longest pause before a connection is tried again.
+/// The maximum delay between reconnection attempts.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// After this time the kernel sees that a request went out on a connection that is lost, and sends it again. In milliseconds.
+/// The request timeout in milliseconds, after which the kernel resends a request that went out on a lost connection.
 const RESEND_MS: &str = "1000";
 const BLOCK: u64 = 4096;
 
 mod option {
     pub const MAGIC: u64 = 0x4948_4156_454f_5054;
     pub const REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
-    /// Begin with the export of this name.
+    /// `NBD_OPT_GO`: select an export and enter transmission.
     pub const GO: u32 = 7;
     pub const ACKNOWLEDGED: u32 = 1;
     pub const INFO: u32 = 3;
@@ -50,9 +50,9 @@ mod attribute {
     pub const SOCKETS: u16 = 7;
     pub const SOCKET: u16 = 1;
     pub const DESCRIPTOR: u16 = 1;
-    /// Seconds that requests wait for another connection.
+    /// Seconds for which requests wait for a new connection.
     pub const DEAD_TIMEOUT: u16 = 8;
-    /// Our mark, by which a device is found again.
+    /// Our tag, by which a device is found again.
     pub const BACKEND: u16 = 10;
 }
 
@@ -63,7 +63,7 @@ pub(super) struct Export {
     pub name: String,
 }
 
-/// A connection that is ready for requests.
+/// A connection that has completed the handshake.
 struct Connection {
     stream: UnixStream,
     bytes: u64,
@@ -71,20 +71,20 @@ struct Connection {
 }
 
 impl Export {
-    /// Makes a connection. Blocks as long as the server thinks.
+    /// Connects and performs the handshake. Blocks.
     fn connect(&self) -> io::Result<Connection> {
         let mut stream = UnixStream::connect(&self.socket)?;
         stream.set_read_timeout(Some(ANSWER))?;
         stream.set_write_timeout(Some(ANSWER))?;
         let (bytes, flags) = shake_hands(&mut stream, &self.name)?;
-        // The kernel waits as long as it takes.
+        // The kernel must wait without a timeout.
         stream.set_read_timeout(None)?;
         stream.set_write_timeout(None)?;
         Ok(Connection { stream, bytes, flags })
     }
 }
 
-/// Agrees with the server on an export; its size in bytes and the server's flags.
+/// Performs the handshake, and returns the export's size in bytes and its transmission flags.
 fn shake_hands(stream: &mut (impl Read + Write), name: &str) -> io::Result<(u64, u16)> {
     let odd = |what: &str| io::Error::new(io::ErrorKind::InvalidData, format!("the server {what}"));
     let mut greeting = [0; 18];
@@ -92,7 +92,7 @@ fn shake_hands(stream: &mut (impl Read + Write), name: &str) -> io::Result<(u64,
     if !greeting.starts_with(b"NBDMAGICIHAVEOPT") {
         return Err(odd("does not speak NBD"));
     }
-    // Ours are the same as the server's: the fixed new style, no zeroes.
+    // Echo the server's flags: fixed newstyle, no zeroes.
     stream.write_all(&u32::from(greeting[17] & 3).to_be_bytes())?;
     let mut request = option::MAGIC.to_be_bytes().to_vec();
     request.extend(option::GO.to_be_bytes());
@@ -128,7 +128,7 @@ fn shake_hands(stream: &mut (impl Read + Write), name: &str) -> io::Result<(u64,
 fn family() -> io::Result<Family> {
     match Family::open("nbd") {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // Devices are made as they are needed.
+            // Devices are created on demand.
             let loaded = std::process::Command::new("modprobe").args(["nbd", "nbds_max=0"]).status()?;
             if loaded.success() {
                 Family::open("nbd")
@@ -140,15 +140,15 @@ fn family() -> io::Result<Family> {
     }
 }
 
-/// What tells the kernel of a connection.
+/// Returns the attribute that passes a connection to the kernel.
 fn socket(connection: &Connection) -> Attributes {
     let descriptor = connection.stream.as_raw_fd() as u32;
     let item = Attributes::default().u32(attribute::DESCRIPTOR, descriptor);
     Attributes::default().nested(attribute::SOCKET, item)
 }
 
-/// Makes a block device of an export, marked with `mark`; its path, and the connection to [`keep`]. Requests wait `patience`
-/// for another connection when this one is lost. Blocks.
+/// Creates a block device for an export, with the given tag. Returns its path and the connection for
+/// [`keep_connected`]. After a connection loss, requests wait `timeout` for a new one. Blocks.
 pub(super) fn attach(export: &Export, mark: &str, patience: Duration) -> io::Result<(PathBuf, UnixStream)> {
     let connection = export.connect()?;
     let attributes = Attributes::default()
@@ -165,7 +165,7 @@ pub(super) fn attach(export: &Export, mark: &str, patience: Duration) -> io::Res
     Ok((format!("/dev/nbd{index}").into(), connection.stream))
 }
 
-/// The devices with marks that begin so, by their numbers.
+/// Returns the index and tag of each device whose tag starts with `prefix`.
 fn marked(beginning: &str) -> io::Result<Vec<(u32, String)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/sys/block")? {
@@ -181,12 +181,12 @@ fn marked(beginning: &str) -> io::Result<Vec<(u32, String)>> {
     Ok(found)
 }
 
-/// The device with this mark.
+/// Returns the index of the device with this tag.
 fn marked_as(mark: &str) -> io::Result<Option<u32>> {
     Ok(marked(mark)?.into_iter().find_map(|(index, found)| (found == mark).then_some(index)))
 }
 
-/// Removes the devices with marks that begin so. What still waits for a server fails. Blocks.
+/// Removes the devices whose tags start with `prefix`. Requests still waiting for a server fail. Blocks.
 pub(super) fn detach(beginning: &str) -> io::Result<()> {
     let devices = marked(beginning)?;
     if devices.is_empty() {
@@ -199,7 +199,7 @@ pub(super) fn detach(beginning: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Tells a device how long its export is by now.
+/// Sets a device's size after its export has grown.
 pub(super) fn resize(export: &Export, mark: &str, bytes: u64) -> io::Result<()> {
     let index = marked_as(mark)?.ok_or(io::ErrorKind::NotFound)?;
     let attributes = Attributes::default().u32(attribute::INDEX, index).text(attribute::BACKEND, mark);
@@ -209,8 +209,8 @@ pub(super) fn resize(export: &Export, mark: &str, bytes: u64) -> io::Result<()> 
     Ok(())
 }
 
-/// Gives a device another connection when it has lost one, for ever. `connection` is what it has; `None` if an earlier daemon
-/// made it: that has served it itself, most often, and this one does as soon as it can.
+/// Reconnects a device whenever its connection is lost, forever. `connection` is the current one, or `None` if a
+/// previous daemon made it; that daemon was usually also the server, so the connection is usually dead.
 pub(super) async fn keep(export: Export, mark: String, mut connection: Option<UnixStream>) {
     let mut pause = LOOK;
     loop {
@@ -222,14 +222,14 @@ pub(super) async fn keep(export: Export, mark: String, mut connection: Option<Un
         let made = tokio::task::spawn_blocking(move || reconnect(&export, &mark)).await;
         (connection, pause) = match made {
             Ok(Ok(made)) => (made, LOOK),
-            // It still has the one that an earlier daemon made.
+            // The device still has the connection that a previous daemon made.
             Ok(Err(error)) if error.raw_os_error() == Some(libc::ENOSPC) => (None, LONGEST_PAUSE),
             _ => (None, LONGEST_PAUSE.min(pause * 2)),
         };
     }
 }
 
-/// Gives a device another connection if it has none.
+/// Gives a device a new connection, if it has none.
 fn reconnect(export: &Export, mark: &str) -> io::Result<Option<UnixStream>> {
     let Some(index) = marked_as(mark)? else { return Ok(None) };
     let connection = export.connect()?;
@@ -244,7 +244,7 @@ fn reconnect(export: &Export, mark: &str) -> io::Result<Option<UnixStream>> {
 
 /// Whether the server has closed a connection.
 fn is_over(connection: &UnixStream) -> bool {
-    // Both are told without being asked for.
+    // `POLLHUP` and `POLLERR` are reported without being requested.
     let mut polled = [PollFd::new(connection.as_fd(), PollFlags::empty())];
     let _ = poll(&mut polled, PollTimeout::ZERO);
     polled[0].revents().is_some_and(|events| events.intersects(PollFlags::POLLHUP | PollFlags::POLLERR))
@@ -254,7 +254,7 @@ fn is_over(connection: &UnixStream) -> bool {
 mod tests {
     use super::*;
 
-    /// A server's side: what it says, and what was said to it.
+    /// A mock server with scripted output, which records its input.
     struct Server {
         says: io::Cursor<Vec<u8>>,
         heard: Vec<u8>,

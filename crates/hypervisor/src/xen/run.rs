@@ -1,4 +1,4 @@
-//! A live run: its domain, its console, and what is known of both.
+//! A live Xen run: its domain, console and state.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,23 +24,23 @@ const RECORD: &str = "spec.json";
 const MOVING: &str = "moving.json";
 const CONFIG: &str = "domain.cfg";
 
-/// What is remembered of a run.
+/// The stored description of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub instance: String,
     pub run: String,
-    /// The domain's name: that of the instance and the run, so that no other run's domain is ever taken for it.
+    /// The domain's name, made of the instance's name and the run's ID, so that it is unique.
     pub name: String,
     pub uuid: Uuid,
     pub memory_mib: u64,
     pub vcpus: u32,
-    /// The type of domain.
+    /// The domain type.
     pub machine: String,
     pub serial: bool,
     /// The run ends when the guest reboots.
     pub ends_at_reboot: bool,
     pub since: SystemTime,
-    /// What is behind its disks on this node.
+    /// The host devices behind its disks.
     pub disks: Vec<Backing>,
 }
 
@@ -54,12 +54,12 @@ impl Record {
     }
 }
 
-/// Where a run's configuration is, which `xl` reads each time that the guest boots.
+/// Returns the path of a run's configuration, which `xl` reads at each boot of the guest.
 pub(super) fn config(dir: &RunDir) -> PathBuf {
     dir.path().join(CONFIG)
 }
 
-/// A run's part in a migration.
+/// A run's role in a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Moving {
@@ -67,7 +67,7 @@ pub(super) enum Moving {
     Incoming,
     /// Its memory is being sent.
     Sending,
-    /// Its memory was sent, all of it.
+    /// All of its memory was sent.
     Sent,
 }
 
@@ -78,19 +78,20 @@ pub(super) struct Run {
     pub dir: RunDir,
     pub domain: Domain,
     pub console: Option<Arc<Hub>>,
-    /// Who changes the domain does it alone.
+    /// Serializes the operations that change the domain.
     pub turn: tokio::sync::Mutex<()>,
-    /// Held alone while checkpoints are made, and shared by those who can't have that; taken before the turn.
+    /// Write-locked while checkpoints are being made, and read-locked by operations that exclude them. Taken before
+    /// `lock`.
     pub suspending: tokio::sync::RwLock<()>,
-    /// How many of the latter wait for it.
+    /// The number of operations waiting for checkpoints to stop.
     pub wanted_alone: watch::Sender<usize>,
     moving: Mutex<Option<Moving>>,
-    /// Its sending is to end.
+    /// Signals that its migration is cancelled.
     pub cancelled: watch::Sender<bool>,
     killed: AtomicBool,
     ended: watch::Sender<Option<StopReason>>,
     events: broadcast::Sender<Event>,
-    /// What goes on beside it: its console is served, its disks are kept connected.
+    /// The tasks that serve its console and keep its disks connected.
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -105,7 +106,7 @@ impl Entry for Run {
 }
 
 impl Run {
-    /// A run as its directory has it.
+    /// Creates the run for a directory.
     pub fn new(
         record: Record,
         dir: RunDir,
@@ -130,13 +131,13 @@ impl Run {
         }
     }
 
-    /// Does something beside the run, as long as this daemon looks after it.
+    /// Spawns a task that runs as long as this daemon manages the run.
     pub fn until_dropped(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.lock().spawn(task);
     }
 
-    /// Ends its checkpoints, and there are none while the result lives. A guest is asked to suspend itself in the same place as
-    /// to shut down, and Xen notes changed pages for one reader only.
+    /// Stops the run's checkpoints for as long as the guard value lives. Suspend and shutdown requests share one
+    /// xenstore key, and Xen tracks dirty pages for only one reader.
     pub async fn without_checkpoints(&self) -> tokio::sync::RwLockReadGuard<'_, ()> {
         struct Waiting<'a>(&'a watch::Sender<usize>);
         impl Drop for Waiting<'_> {
@@ -149,7 +150,7 @@ impl Run {
         self.suspending.read().await
     }
 
-    /// Whether the guest has stopped so that its memory can be read.
+    /// Whether the guest is suspended so that its memory can be read.
     pub fn is_suspended(&self) -> bool {
         self.look().ok().flatten().is_some_and(|info| info.shutdown == Some(domctl::SUSPENDED))
     }
@@ -158,19 +159,19 @@ impl Run {
         self.moving.lock()
     }
 
-    /// Its part in a migration.
+    /// Returns its role in a migration.
     pub fn moving(&self) -> Option<Moving> {
         *self.locked()
     }
 
-    /// Notes its part in a migration, also for the next daemon.
+    /// Sets its role in a migration, and records it for the next daemon.
     pub fn set_moving(&self, moving: Option<Moving>) -> Result<()> {
         self.dir.write(MOVING, &moving)?;
         *self.locked() = moving;
         Ok(())
     }
 
-    /// What was noted of it by an earlier daemon.
+    /// Reads the role that a previous daemon recorded.
     pub fn read_moving(dir: &RunDir) -> Result<Option<Moving>> {
         Ok(dir.read_back::<Option<Moving>>(MOVING)?.flatten())
     }
@@ -185,7 +186,7 @@ impl Run {
         }
     }
 
-    /// The run as others see it.
+    /// Returns the run's public description.
     pub fn running(&self) -> Running {
         let has = self.domain.id().ok().flatten().and_then(domctl::memory_mib);
         Running {
@@ -201,19 +202,19 @@ impl Run {
         }
     }
 
-    /// What Xen says of its domain; `None` if that is gone.
+    /// Queries Xen for the state of its domain; `None` if that is gone.
     pub fn look(&self) -> std::io::Result<Option<Info>> {
         self.domain.id()?.map_or(Ok(None), domctl::info)
     }
 
-    /// Tells the world.
+    /// Publishes an event.
     pub fn announce(&self, kind: EventKind) {
         let Record { instance, run, .. } = &self.record;
-        // Nobody listening is no error.
+        // Having no subscribers is not an error.
         let _ = self.events.send(Event { instance: instance.clone(), run: run.clone(), kind });
     }
 
-    /// What follows is our doing, not a crash.
+    /// Records that the coming exit is deliberate, not a crash.
     pub fn condemn(&self) {
         self.killed.store(true, Ordering::Relaxed);
     }
@@ -222,7 +223,7 @@ impl Run {
         self.killed.load(Ordering::Relaxed)
     }
 
-    /// Says that the run is over and nothing of it is left.
+    /// Records that the run has ended and is cleaned up.
     pub fn mark_ended(&self, reason: StopReason) {
         if let Some(hub) = &self.console {
             hub.close();
@@ -231,20 +232,20 @@ impl Run {
         self.ended.send_replace(Some(reason));
     }
 
-    /// Returns when the run is over and nothing of it is left, and says how it ended.
+    /// Waits until the run has ended and is cleaned up, and returns why it ended.
     pub async fn ended(&self) -> StopReason {
         let mut ended = self.ended.subscribe();
         let reason = ended.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
-        // The sender is our own, so there is a reason.
+        // We own the sender, so the wait cannot fail.
         reason.unwrap_or(StopReason::Killed)
     }
 
-    /// Whether the run is over within this time.
+    /// Whether the run ends within `timeout`.
     pub async fn ends_within(&self, timeout: Duration) -> bool {
         tokio::time::timeout(timeout, self.ended()).await.is_ok()
     }
 
-    /// An error for what can't be done in the state that the run is in.
+    /// Returns the error for an operation that the run's state does not allow.
     pub fn wrong_state(&self, what: &'static str) -> Error {
         let Running { instance, run, state, .. } = self.running();
         Error::WrongState { what, instance, run, state }

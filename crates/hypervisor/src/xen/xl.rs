@@ -1,4 +1,4 @@
-//! Runs `xl`, Xen's own tool, and reads what it says.
+//! Runs Xen's `xl` tool and parses its output.
 
 use std::fs::File;
 use std::path::Path;
@@ -11,30 +11,30 @@ use crate::error::{Error, Result};
 use crate::process::ProcessId;
 use crate::rundir::RunDir;
 
-/// Where the scripts are found that `xl` starts for disks and interfaces.
+/// The search path for the hotplug scripts that `xl` runs.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// In a run's directory: the process that is making its domain.
+/// The file in a run's directory that identifies the process creating its domain.
 const WORKER: &str = "xl.pid";
 
-/// A program of Xen's, in an environment of its own, in a group that signals to the daemon's don't reach.
+/// Builds a command with a clean environment, in its own process group so that signals to the daemon's do not reach it.
 pub(super) fn command(program: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
-    // Its messages end up in ours.
+    // Its messages are quoted in our errors.
     command.args(arguments).env_clear().env("LC_ALL", "C").env("PATH", PATH).current_dir("/");
     command.stdin(Stdio::null()).process_group(0);
     command
 }
 
-/// What became of a command.
+/// Returns the error for a failed command.
 fn failed(arguments: &[&str], said: impl Into<String>) -> Error {
     Error::Xl { command: arguments.join(" "), said: said.into() }
 }
 
-/// Runs a command that is done at once, and returns what it says.
+/// Runs a short command and returns its output.
 ///
 /// # Errors
-/// [`Error::Xl`] with its words if it fails or takes longer than `patience`; it is killed then.
+/// [`Error::Xl`] with its error output if it fails. It is killed after `timeout`.
 pub(super) async fn ask(program: &Path, arguments: &[&str], patience: Duration) -> Result<String> {
     let mut command = command(program, arguments);
     command.kill_on_drop(true);
@@ -49,12 +49,12 @@ pub(super) async fn ask(program: &Path, arguments: &[&str], patience: Duration) 
     }
 }
 
-/// Runs a command that starts what may outlive it, and so keeps its output open: that goes to a log. It isn't killed when
-/// nobody waits any more; the run's directory names its process until it is done, for who comes later. It is killed when
-/// `aborted` resolves.
+/// Runs a command whose children may outlive it and keep its output open, so the output goes to a log. Dropping the
+/// future does not kill it; its process is recorded in the run's directory until it exits. It is killed when `aborted`
+/// resolves.
 ///
 /// # Errors
-/// What went wrong in words, without those in the log.
+/// A description of the failure, without the log.
 pub(super) async fn run(
     program: &Path,
     arguments: &[&str],
@@ -72,7 +72,7 @@ pub(super) async fn run(
     let mut child = command.spawn().map_err(|error| format!("{}: {error}", program.display()))?;
     let note = dir.path().join(WORKER);
     if let Some(process) = child.id().and_then(|pid| ProcessId::of(pid as i32).ok()) {
-        // Without it, only a daemon that dies in the middle is missing something.
+        // The record matters only if the daemon dies in the meantime.
         let _ = std::fs::write(&note, process.to_string());
     }
     let ended = tokio::select! {
@@ -86,14 +86,14 @@ pub(super) async fn run(
         Ok(Ok(status)) => Err(format!("xl ended with {status}")),
         Ok(Err(error)) => Err(error.to_string()),
         Err(why) => {
-            // Whoever waits no longer must not find a domain later.
+            // Kill it, so that no domain appears after the caller has given up.
             let _ = child.kill().await;
             Err(why)
         }
     }
 }
 
-/// Waits for a command that an earlier daemon has [`run`] for this run, and that may yet make a domain.
+/// Waits for a command that a previous daemon started through [`run`] and that may still create a domain.
 pub(super) async fn wait_for_last(dir: &RunDir, patience: Duration) {
     let process = std::fs::read_to_string(dir.path().join(WORKER)).ok().and_then(|text| text.parse().ok());
     if let Some(Ok(Some(process))) = process.map(|process: ProcessId| process.open()) {
@@ -101,7 +101,7 @@ pub(super) async fn wait_for_last(dir: &RunDir, patience: Duration) {
     }
 }
 
-/// What `xl info` says of the machine. Memory is in MiB.
+/// The host's properties from `xl info`. Memory is in MiB.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Machine {
     pub version: String,
@@ -113,7 +113,7 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// `None` if something is missing.
+    /// Parses the output; `None` if a field is missing.
     pub fn parse(info: &str) -> Option<Machine> {
         let field = |name: &str| {
             let values = info.lines().filter_map(|line| line.split_once(':'));
@@ -133,10 +133,10 @@ impl Machine {
     }
 }
 
-/// Memory of all domains but the control domain in MiB, from what `xl list` says.
+/// Returns the memory of all domains except dom0 in MiB, from the output of `xl list`.
 pub(super) fn guests_mib(list: &str) -> u64 {
     let domains = list.lines().filter_map(|line| {
-        // From the end: time, state, CPUs, memory, number; a name may have spaces.
+        // Parse from the end (time, state, vCPUs, memory, number), because a name may contain spaces.
         let mut fields = line.split_ascii_whitespace().rev().skip(3);
         let memory: u64 = fields.next()?.parse().ok()?;
         let number: u32 = fields.next()?.parse().ok()?;

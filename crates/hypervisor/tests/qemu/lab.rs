@@ -1,5 +1,5 @@
-//! A place to run the guest of a boot sector, and what the tests look at it with.
-#![allow(unsafe_code)] // The ioctl that makes a tap.
+//! Fixtures for running and observing the boot sector guest.
+#![allow(unsafe_code)] // For the ioctl that creates a tap.
 
 use std::fs::{self, File};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 use tokio::io::AsyncReadExt;
 use tokio::sync::broadcast;
 
-/// How long a step may take before it counts as never. Generous: nothing is measured here.
+/// A timeout that only a hang can reach.
 pub const NEVER: Duration = Duration::from_secs(120);
 /// Debian's `nobody` and `nogroup`.
 pub const NOBODY: u32 = 65534;
@@ -34,7 +34,7 @@ const BOOT_SECTOR: [u8; 116] = [
     0x03, 0xee, 0x5a, 0xc3,
 ];
 
-/// A directory for a driver and its guest's disk; ends what is still running when the test is over, also by failing.
+/// A directory for a driver and its guest's disk. Dropping it kills any remaining QEMU, even if the test fails.
 pub struct Lab {
     pub dir: tempfile::TempDir,
 }
@@ -50,7 +50,7 @@ impl Lab {
         sector.extend([0x55, 0xaa]);
         fs::write(&disk, sector).unwrap();
         File::options().write(true).open(&disk).unwrap().set_len(1 << 20).unwrap();
-        // QEMU gets it as a descriptor: its user has no right to the path.
+        // QEMU's user has no access to the path and gets a descriptor instead.
         fs::set_permissions(&disk, fs::Permissions::from_mode(0o600)).unwrap();
         lab
     }
@@ -59,7 +59,7 @@ impl Lab {
         self.config_of("node")
     }
 
-    /// The configuration of one of several drivers.
+    /// Returns the configuration for one of several drivers.
     pub fn config_of(&self, node: &str) -> QemuConfig {
         let dir = self.dir.path().join(node);
         QemuConfig {
@@ -75,12 +75,12 @@ impl Lab {
         self.dir.path().join("disk0.raw")
     }
 
-    /// Serves the disk over NBD to several clients at once, under the export name `run-1`.
+    /// Serves the disk over NBD to several clients, as the export `run-1`.
     pub fn serve_disk(&self) -> (NbdServer, DiskSource) {
         self.serve_disk_at("nbd.sock")
     }
 
-    /// As [`Self::serve_disk`], on a socket of that name.
+    /// Like [`Self::serve_disk`], on a socket of this name.
     pub fn serve_disk_at(&self, socket: &str) -> (NbdServer, DiskSource) {
         assert!(fs::exists("/usr/bin/qemu-nbd").unwrap(), "the tests of disks over NBD need the package qemu-utils");
         // QEMU's user connects to the server itself.
@@ -88,7 +88,7 @@ impl Lab {
         let socket = self.dir.path().join(socket);
         let listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
         fs::set_permissions(&socket, fs::Permissions::from_mode(0o666)).unwrap();
-        // The socket is there before the server, which gets it the way systemd would give it.
+        // Pass the socket as systemd would, so that it exists before the server starts.
         let mut command = Command::new("/bin/sh");
         command
             .args(["-c", "exec env LISTEN_PID=$$ LISTEN_FDS=1 qemu-nbd -t -e 8 -f raw -x run-1 \"$0\" 3<&0"])
@@ -144,7 +144,7 @@ impl Counter {
         Counter { console, text: String::new() }
     }
 
-    /// The next number that comes, or `None` at the console's end.
+    /// Returns the next number, or `None` when the console ends.
     pub async fn next(&mut self) -> Option<u32> {
         loop {
             while let Some((line, rest)) = self.text.split_once('\n') {
@@ -163,7 +163,7 @@ impl Counter {
         }
     }
 
-    /// Reads on until a number above this one has come.
+    /// Reads until a number above `number` arrives.
     pub async fn passes(&mut self, number: u32) -> u32 {
         loop {
             let now = self.next().await.expect("the console ended");
@@ -180,7 +180,7 @@ pub async fn next_event(events: &mut broadcast::Receiver<Event>) -> EventKind {
     event.kind
 }
 
-/// Waits for the end of the run, past what comes before.
+/// Waits for the run to end, skipping other events.
 pub async fn stop_reason(events: &mut broadcast::Receiver<Event>) -> StopReason {
     loop {
         if let EventKind::Stopped(reason) = next_event(events).await {
@@ -189,7 +189,7 @@ pub async fn stop_reason(events: &mut broadcast::Receiver<Event>) -> StopReason 
     }
 }
 
-/// The process that carries a run.
+/// Returns a run's QEMU process.
 pub fn process(running: &Running) -> &ProcessId {
     match &running.carrier {
         Some(Carrier::Process(process)) => process,
@@ -205,14 +205,14 @@ pub fn exists(pid: i32) -> bool {
     fs::exists(format!("/proc/{pid}")).unwrap()
 }
 
-/// A value of `/proc/PID/status`.
+/// Returns a field of `/proc/PID/status`.
 pub fn status(pid: i32, field: &str) -> String {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
     line.unwrap().trim().to_owned()
 }
 
-/// A tap in a network namespace of its own, which goes with the last descriptor.
+/// Creates a tap in its own network namespace, which ends with the last descriptor.
 pub fn tap() -> OwnedFd {
     let open = || {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
@@ -220,16 +220,16 @@ pub fn tap() -> OwnedFd {
         // SAFETY: all zeros is a valid ifreq: no name, so the kernel chooses one.
         let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
         request.ifr_ifru.ifru_flags = (libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR) as libc::c_short;
-        // SAFETY: TUNSETIFF takes an ifreq, and this one lives over the call.
+        // SAFETY: `TUNSETIFF` takes an `ifreq`, and this one outlives the call.
         let done = unsafe { libc::ioctl(tun.as_raw_fd(), libc::TUNSETIFF as _, &raw mut request) };
         assert_eq!(done, 0, "TUNSETIFF: {}", std::io::Error::last_os_error());
         OwnedFd::from(tun)
     };
-    // In a thread of its own, for a thread that has left its namespace can't be used for other tests.
+    // Use a separate thread, because one that has left its namespace is unusable for other tests.
     std::thread::spawn(open).join().unwrap()
 }
 
-/// A server that is killed with the test.
+/// A server that is killed on drop.
 pub struct NbdServer(pub Child);
 
 impl Drop for NbdServer {

@@ -1,7 +1,7 @@
-//! The driver for QEMU with a real QEMU, and a guest that fits into a boot sector (`boot_sector.s`).
+//! Tests of the QEMU driver with a real QEMU and a guest that fits in a boot sector (`boot_sector.s`).
 //!
-//! Needs root, for QEMU is to run as somebody else, and a QEMU.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // Helpers of tests are not known as tests to the lint.
+//! They need root, because QEMU runs as another user.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // Clippy does not recognize test helpers as tests.
 
 mod lab;
 mod migration;
@@ -28,7 +28,7 @@ async fn a_start_that_hangs_is_aborted_by_destroy() {
     let pipe = lab.disk().with_file_name("pipe");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IROTH).unwrap();
     let spec = MachineSpec { extra_args: vec!["-readconfig".into(), pipe.display().to_string()], ..lab.spec() };
-    // The start is polled first, and so has claimed the run.
+    // The start is polled first, so it claims the run.
     let (started, destroyed) = tokio::join!(biased; driver.start(&spec), driver.destroy("run-1"));
     destroyed.unwrap();
     let error = started.unwrap_err().to_string();
@@ -66,8 +66,7 @@ async fn a_guest_starts_paused_runs_pauses_and_is_destroyed() {
     driver.pause("run-1").await.unwrap();
     assert_eq!(next_event(&mut events).await, EventKind::Paused);
     assert_eq!(driver.list().await[0].state, LiveState::Paused);
-    // Whatever came out before the pause is in the log by now; nothing is added to it. What can be waited for is
-    // that the paused guest keeps its count: a later one continues with the next number.
+    // All output from before the pause is in the log by now, and a second pause adds none.
     let log = lab.config().log_dir.join("vm1.console");
     let before = fs::read(&log).unwrap();
     driver.pause("run-1").await.unwrap();
@@ -92,7 +91,7 @@ async fn a_guest_starts_paused_runs_pauses_and_is_destroyed() {
 #[tokio::test]
 async fn qemu_is_unprivileged_and_sandboxed_and_has_only_its_own_descriptors() {
     let lab = Lab::new();
-    // One that a library might have left open for every child.
+    // Simulate a descriptor that a library left inheritable.
     let leaked = File::open("/etc/passwd").unwrap();
     nix::fcntl::fcntl(&leaked, nix::fcntl::FcntlArg::F_SETFD(nix::fcntl::FdFlag::empty())).unwrap();
     let driver = Qemu::new(lab.config());
@@ -132,7 +131,7 @@ async fn a_guest_outlives_its_daemon_and_is_adopted() {
     let mut counter = Counter::attach(&second, "run-1").await;
     assert!(counter.next().await.unwrap() <= seen, "the console remembers what was before");
     counter.passes(seen + 5).await;
-    // It can be commanded, and typed to.
+    // The adopted guest accepts commands and console input.
     second.pause("run-1").await.unwrap();
     second.resume("run-1").await.unwrap();
     counter.console.write_all(b"q").await.unwrap();
@@ -160,12 +159,12 @@ async fn a_guest_that_was_stopped_by_a_signal_is_adopted_too() {
     let begun = Instant::now();
     let adopted = soon("adoption", second.adopt()).await.unwrap();
     assert_eq!(adopted.running.len(), 1);
-    // It is not waited for: that takes 3 s, and a lease may be shorter.
+    // Adoption does not wait for it: that would take 3 s, which may exceed a lease.
     assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
     let mut counter = Counter::attach(&second, "run-1").await;
     kill(Pid::from_raw(pid(&running)), Signal::SIGCONT).unwrap();
     counter.passes(3).await;
-    // The first answer that QEMU gives is to the question for its state, so that comes before this one's.
+    // QEMU answers the pending state query before this command.
     second.resume("run-1").await.unwrap();
     assert_eq!(second.list().await[0].state, LiveState::Running);
     second.destroy("run-1").await.unwrap();
@@ -179,9 +178,9 @@ async fn what_ended_unwatched_is_reported_gone_and_cleared_away() {
     let pidfd = process(&running).open().unwrap().unwrap();
     let dir = lab.config().run_dir.join("run-1");
     drop(first);
-    // A start that was cut off before the process was noted: its guest never ran, and is ended.
+    // A start interrupted before the PID was recorded: its guest never ran, and QEMU is terminated.
     fs::remove_file(dir.join("pid")).unwrap();
-    // A run whose process number now is another's.
+    // A run whose PID has been reused.
     let stale = lab.config().run_dir.join("run-0");
     fs::create_dir(&stale).unwrap();
     let record = fs::read_to_string(dir.join("spec.json")).unwrap().replace("run-1", "run-0");
@@ -351,11 +350,11 @@ async fn a_guest_is_shown_that_its_disks_have_grown_while_it_runs() {
     for mib in [2, 3] {
         size(&lab.disk(), mib);
         size(&second, mib);
-        // A server of this kind knows only the size that the disk had at its start.
+        // qemu-nbd serves only the size that the disk had when it started.
         let (server, nbd) = lab.serve_disk_at(&format!("nbd{mib}.sock"));
         servers.push(server);
         for disk in [disk(0, nbd), disk(1, file.clone())] {
-            // Whoever lost the answer asks again.
+            // A resize can be repeated after a lost reply.
             for _ in 0..2 {
                 soon("the new size", driver.resize_disk("run-1", &disk, mib << 20)).await.unwrap();
             }
@@ -366,7 +365,7 @@ async fn a_guest_is_shown_that_its_disks_have_grown_while_it_runs() {
     driver.destroy("run-1").await.unwrap();
 }
 
-/// Bytes of the disks as the guest's devices have them.
+/// Returns the sizes of the guest's block devices in bytes.
 async fn disk_sizes(lab: &Lab) -> Vec<u64> {
     let path = lab.config().run_dir.join("run-1").join("qmp2.sock");
     let mut stream = BufReader::new(tokio::net::UnixStream::connect(path).await.unwrap());

@@ -1,4 +1,4 @@
-//! Live migration between two drivers on one machine: two run directories, one disk, and a pair of sockets between.
+//! Tests of live migration between two drivers on one machine, with two run directories, one disk and a socket pair.
 
 use std::fs;
 use std::os::fd::OwnedFd;
@@ -30,24 +30,24 @@ struct Pair {
     waiting: Running,
 }
 
-/// A migration under way.
+/// A migration in progress.
 struct UnderWay {
     sent: JoinHandle<Result<Migrated, Error>>,
     received: JoinHandle<Result<(), Error>>,
     tunnel: Tunnel,
 }
 
-/// Carries the bytes between both sides. Stops in the middle, until it is told to go on.
+/// Relays the migration stream, pausing midway until it is opened.
 struct Tunnel {
     gate: watch::Sender<Gate>,
     task: JoinHandle<()>,
 }
 
 impl Tunnel {
-    /// A tunnel with its two ends.
+    /// Creates a tunnel and returns it with its two ends.
     fn new() -> (Tunnel, OwnedFd, OwnedFd) {
         let ((near, ours), (theirs, far)) = (sockets(), sockets());
-        // What is on its way is less than a half.
+        // Keep the socket buffers smaller than the first half.
         setsockopt(&near, sockopt::SndBuf, &4096).unwrap();
         setsockopt(&theirs, sockopt::SndBuf, &4096).unwrap();
         let gate = watch::Sender::new(Gate::Ahead);
@@ -60,7 +60,7 @@ impl Tunnel {
     }
 }
 
-/// The middle of a migration.
+/// The state of the tunnel's midway pause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Gate {
     Ahead,
@@ -68,7 +68,7 @@ enum Gate {
     Open,
 }
 
-/// Bytes of a migration that are carried before the middle.
+/// Bytes relayed before the pause.
 const FIRST_HALF: u64 = 64 * 1024;
 
 async fn carry(source: tokio::net::UnixStream, target: tokio::net::UnixStream, gate: watch::Sender<Gate>) {
@@ -83,7 +83,7 @@ async fn carry(source: tokio::net::UnixStream, target: tokio::net::UnixStream, g
         std::future::pending::<std::io::Result<()>>().await
     };
     tokio::select! {
-        // Somebody went away.
+        // One side disconnected.
         _ = there => {}
         _ = tokio::io::copy(&mut from_target, &mut to_source) => {}
     }
@@ -115,7 +115,7 @@ impl Pair {
         Pair { lab, source, target, counter, running, waiting }
     }
 
-    /// Migrates to the end.
+    /// Runs a migration to completion.
     async fn migrate(&self) -> Migrated {
         let (near, far) = sockets();
         let (progress, told) = watch::channel(MigrationProgress::default());
@@ -132,7 +132,7 @@ impl Pair {
         self.target.accept("run-2", stream, NEVER).await
     }
 
-    /// Begins a migration that is in its middle when this returns.
+    /// Starts a migration and returns when it is paused midway.
     async fn begin(&self, options: MigrateOptions) -> UnderWay {
         let (tunnel, near, far) = Tunnel::new();
         let (progress, mut seen) = watch::channel(MigrationProgress::default());
@@ -149,7 +149,7 @@ impl Pair {
         UnderWay { sent, received, tunnel }
     }
 
-    /// The guest still runs at the source.
+    /// Asserts that the guest still runs at the source.
     async fn runs_on(&mut self) {
         let printed = printed(&self.lab);
         self.counter.passes(printed + 3).await;
@@ -158,7 +158,7 @@ impl Pair {
 }
 
 impl UnderWay {
-    /// Waits for its end.
+    /// Waits for both sides to finish.
     async fn outcome(self) -> (Result<Migrated, Error>, Result<(), Error>) {
         let both = async { tokio::join!(self.sent, self.received) };
         let (sent, received) = soon("the migration's end", both).await;
@@ -189,7 +189,7 @@ async fn state(driver: &Qemu) -> Option<LiveState> {
     driver.list().await.first().map(|running| running.state)
 }
 
-/// Waits until the driver's only run is in a state; who sees the state from outside has no event for some.
+/// Polls until the driver's only run is in a state, since some changes have no event.
 async fn becomes(driver: &Qemu, want: LiveState) {
     let look = async {
         while state(driver).await != Some(want) {
@@ -199,7 +199,7 @@ async fn becomes(driver: &Qemu, want: LiveState) {
     soon(&format!("the state {want}"), look).await;
 }
 
-/// Waits for this event, and returns those before it.
+/// Waits for this event and returns the earlier ones.
 async fn until(events: &mut broadcast::Receiver<Event>, want: EventKind) -> Vec<EventKind> {
     let mut before = Vec::new();
     loop {
@@ -211,7 +211,7 @@ async fn until(events: &mut broadcast::Receiver<Event>, want: EventKind) -> Vec<
     }
 }
 
-/// The last number that the guest has printed in full.
+/// Returns the last complete number that the guest has printed.
 fn printed(lab: &Lab) -> u32 {
     let log = fs::read_to_string(lab.config().log_dir.join("vm1.console")).unwrap();
     let (full, _) = log.rsplit_once('\n').unwrap();
@@ -241,7 +241,7 @@ async fn a_guest_goes_on_at_the_destination_with_its_memory_and_not_before_it_is
     pair.target.resume("run-2").await.unwrap();
     pair.target.announce("run-2").await.unwrap();
     assert_eq!(until(&mut came, EventKind::Resumed).await, []);
-    // What comes first may be the end of a number.
+    // The first output may be the tail of a number.
     counter.next().await.unwrap();
     let first = counter.next().await.unwrap();
     assert!((last + 1..=last + 2).contains(&first), "{first} after {last}");
@@ -250,7 +250,7 @@ async fn a_guest_goes_on_at_the_destination_with_its_memory_and_not_before_it_is
     assert_eq!(state(&pair.source).await, Some(LiveState::PostMigrate));
     pair.source.destroy("run-1").await.unwrap();
     assert_eq!(until(&mut left, EventKind::Stopped(StopReason::Killed)).await, []);
-    // It can leave again.
+    // The guest can be migrated back.
     let back = MachineSpec { run: "run-3".into(), ..incoming(&pair.lab, &pair.waiting) };
     soon("the start", pair.source.start_incoming(&back)).await.unwrap();
     let (near, far) = sockets();
@@ -427,7 +427,7 @@ async fn a_destination_that_does_not_fit_is_refused_in_qemu_s_words() {
     pair.runs_on().await;
 }
 
-/// Lets go of both drivers as the end of their daemons would, and returns later ones.
+/// Drops both drivers, as a daemon restart would, and returns new ones.
 async fn restart(pair: Pair, under_way: Option<UnderWay>) -> (Lab, Arc<Qemu>, Arc<Qemu>, Option<Tunnel>) {
     let mut tunnel = None;
     if let Some(under_way) = under_way {
@@ -459,7 +459,7 @@ async fn later_daemons_find_both_sides_as_they_are_before_a_migration() {
 async fn later_daemons_find_both_sides_as_they_are_in_the_middle() {
     let pair = Pair::new().await;
     let under_way = pair.begin(fast()).await;
-    // The tunnel is the test's, so this migration outlives the daemons.
+    // The test owns the tunnel, so this migration outlives the daemons.
     let (lab, source, target, _tunnel) = restart(pair, Some(under_way)).await;
     assert_eq!(state(&source).await, Some(LiveState::Migrating));
     assert_eq!(state(&target).await, Some(LiveState::Incoming));

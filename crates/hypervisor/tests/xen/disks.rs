@@ -1,4 +1,4 @@
-//! Disks that a server serves, which comes and goes; and one that has the kernel.
+//! Tests with a disk whose NBD server restarts, and with a disk that holds the kernel.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -8,11 +8,11 @@ use tokio::io::AsyncWriteExt;
 
 use crate::{Lab, hear, path, shell, soon};
 
-/// A server of the one disk, a child of ours.
+/// An NBD server for one disk, as a child process.
 struct Server(Child);
 
 impl Server {
-    /// `XEN_TEST_NBD` is qemu-nbd, or what understands its options.
+    /// Starts `XEN_TEST_NBD`, which defaults to qemu-nbd and must accept its options.
     fn start(socket: &Path, disk: &Path) -> Server {
         let program = std::env::var("XEN_TEST_NBD").unwrap_or_else(|_| "qemu-nbd".into());
         let _ = std::fs::remove_file(socket);
@@ -46,7 +46,7 @@ async fn a_guests_requests_wait_while_nobody_serves_its_disk() {
     let mut console = first.console("run-1").await.unwrap();
     shell(&mut console).await;
 
-    // The daemon is restarted, and with it who serves the disk; meanwhile the guest writes.
+    // Restart the daemon together with the NBD server, and let the guest write in between.
     drop((first, server));
     let second = lab.driver();
     second.adopt().await.unwrap();

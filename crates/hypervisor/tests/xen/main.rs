@@ -1,12 +1,12 @@
-//! The driver with real Xen. These tests run in the control domain of a machine with Xen, as root, one at a time;
-//! `make test-emulated` does that on an emulated node:
+//! Tests of the driver with real Xen. They run in dom0, as root, one at a time; `make test-emulated` does that on an
+//! emulated node:
 //!
 //! ```text
 //! XEN_TEST_KERNEL=/boot/vmlinux XEN_TEST_BZIMAGE=/boot/vmlinuz XEN_TEST_INITRD=/boot/initrd xen-test --test-threads=1
 //! ```
 //!
-//! The guest is a Linux whose initial RAM disk ends in a shell on the console, as root, with the commands of busybox. A fully
-//! virtualised one needs a compressed kernel (`vmlinuz`), others take either.
+//! The guest is a Linux whose initrd starts a busybox root shell on the console. An HVM guest needs a compressed kernel
+//! (`vmlinuz`); others take either.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
 mod disks;
@@ -64,7 +64,7 @@ impl Lab {
     }
 }
 
-/// Reads the console until it has said this.
+/// Reads the console until `expected` appears.
 async fn hear(console: &mut ConsoleStream, words: &str) {
     let mut heard = Vec::new();
     soon(words, async {
@@ -75,9 +75,9 @@ async fn hear(console: &mut ConsoleStream, words: &str) {
     .await;
 }
 
-/// Waits until the guest's shell answers, and has it obey when it is asked to shut down.
+/// Waits until the guest's shell answers, and sets it up to obey shutdown requests.
 async fn shell(console: &mut ConsoleStream) {
-    // What it said when it was asked before is no answer.
+    // A unique number keeps earlier output from passing as the answer.
     static ASKED: AtomicU32 = AtomicU32::new(1000);
     let number = ASKED.fetch_add(1, Ordering::Relaxed);
     soon("a shell", async {
@@ -176,7 +176,7 @@ async fn a_guest_outlives_the_driver_reboots_and_is_held_by_the_guard_all_the_wh
     .await;
     shell(&mut console).await;
 
-    // The guard's hold and the driver's pause don't meddle with each other.
+    // The guard's hold and the driver's pause are independent.
     let guard = carrier.open().unwrap().unwrap();
     guard.stop().unwrap();
     guard.stop().unwrap();
@@ -211,8 +211,7 @@ async fn a_guest_that_the_guard_kills_is_cleared_away() {
     assert!(!left.status.success(), "{left:?}");
 }
 
-/// Boots a guest that has the hardware's help, but not for its page tables: an emulated machine's Xen offers that, too, but Linux
-/// does not come up with it.
+/// Boots a PVH or HVM guest without HAP: Xen on an emulated machine offers HAP, but Linux does not boot with it.
 async fn boots_with_help(driver: fn(XenConfig) -> Xen, pvh: bool, console: &str) {
     let lab = Lab::new();
     let xen = driver(lab.config());

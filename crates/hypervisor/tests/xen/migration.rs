@@ -1,4 +1,4 @@
-//! Migrations from a driver to another one on the same machine: to Xen they are two domains like any others.
+//! Tests of migration between two drivers on one machine. To Xen these are just two domains.
 
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
@@ -23,7 +23,7 @@ async fn state(driver: &hypervisor::Xen) -> Option<LiveState> {
     driver.list().await.first().map(|running| running.state)
 }
 
-/// Sends the one's run to the other's.
+/// Migrates the source's run to the destination's.
 async fn migrate(
     (source, from): (&hypervisor::Xen, &str),
     (destination, to): (&hypervisor::Xen, &str),
@@ -32,7 +32,7 @@ async fn migrate(
     through((source, from, near), (destination, to, far)).await
 }
 
-/// Passes so many bytes on, and whatever comes back meanwhile; then it breaks.
+/// Relays `bytes` bytes, and any replies, then breaks the connection.
 fn carry(mut from: &UnixStream, mut to: &UnixStream, bytes: u64) {
     let (mut back_from, mut back_to) = (to, from);
     std::thread::scope(|scope| {
@@ -66,7 +66,7 @@ async fn a_guest_goes_on_where_it_is_let_and_only_there() {
     shell(&mut console).await;
     console.write_all(b"KEPT=in-memory\n").await.unwrap();
 
-    // A first one that is taken back when it is complete, by another daemon than the one that sent it.
+    // A completed migration is taken back, by another daemon than the one that sent it.
     let incoming = |run: &str| MachineSpec { machine: Some(running.machine.clone()), ..there.spec(run) };
     soon("a destination", destination.start_incoming(&incoming("run-2"))).await.unwrap();
     let (sent, received) = migrate((&source, "run-1"), (&destination, "run-2")).await;
@@ -85,7 +85,7 @@ async fn a_guest_goes_on_where_it_is_let_and_only_there() {
     let mut console = source.console("run-1").await.unwrap();
     shell(&mut console).await;
 
-    // One that is paused, and one that fails.
+    // A paused guest is refused, and a migration to a closed socket fails.
     source.pause("run-1").await.unwrap();
     let (near, _far) = UnixStream::pair().unwrap();
     let (progress, _told) = watch::channel(MigrationProgress::default());
@@ -100,7 +100,7 @@ async fn a_guest_goes_on_where_it_is_let_and_only_there() {
     assert!(matches!(failed, Err(Error::Migration { .. })), "{failed:?}");
     assert_eq!(state(&source).await, Some(LiveState::Running));
 
-    // One that breaks in the middle: nothing of it stays at the destination.
+    // A migration that breaks midway leaves nothing at the destination.
     let ((near, out), (into, far)) = (UnixStream::pair().unwrap(), UnixStream::pair().unwrap());
     let wire = std::thread::spawn(move || carry(&out, &into, 8 << 20));
     let (sent, received) = soon("a break", through((&source, "run-1", near), (&destination, "run-3", far))).await;
@@ -110,7 +110,7 @@ async fn a_guest_goes_on_where_it_is_let_and_only_there() {
     assert_eq!(domains.matches("vm1").count(), 1, "{domains}");
     assert_eq!(state(&source).await, Some(LiveState::Running));
 
-    // And one that stays.
+    // Finally, a migration that succeeds.
     soon("a destination", destination.start_incoming(&incoming("run-4"))).await.unwrap();
     let (sent, received) = migrate((&source, "run-1"), (&destination, "run-4")).await;
     sent.unwrap();

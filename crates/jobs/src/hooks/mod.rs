@@ -1,5 +1,5 @@
-//! Hooks: programs of the site's own that nodes run before an operation changes something, where they may refuse it, and after
-//! it. Names, nodes and variables are Ganeti's.
+//! Hooks: site-provided scripts that nodes run before an operation's first change, which they can veto, and after the
+//! operation. Names, nodes and variables are Ganeti's.
 
 mod variables;
 
@@ -21,13 +21,13 @@ use crate::ops;
 /// How long a node may take for the hooks of one phase.
 const LONGEST: Duration = Duration::from_secs(3600);
 
-/// Name of the step that records that no hook was against the operation.
+/// Name of the step that records that the pre hooks passed.
 const AGREED: &str = "hooks";
 
 /// Name of the hooks that are run with every opcode.
 const GLOBAL: &str = "global";
 
-/// The hooks of one run of an opcode.
+/// The hooks of one attempt to execute an opcode.
 pub struct Hooks {
     ctx: Context,
     opcode: Opcode,
@@ -35,7 +35,7 @@ pub struct Hooks {
     before: OnceLock<Scene>,
 }
 
-/// What an operation is about, at one moment.
+/// A snapshot of the operation's hook environment, taken before its first change.
 struct Scene {
     instance: Option<InstanceId>,
     variables: Variables,
@@ -48,20 +48,20 @@ impl Hooks {
         Self { ctx, opcode, before: OnceLock::new() }
     }
 
-    /// Whether those that come before the operation were asked, by this master or an earlier one.
+    /// Returns whether the pre hooks have passed, under this master or an earlier one.
     pub fn have_agreed(&self) -> bool {
         self.ctx.is_done(AGREED)
     }
 
-    /// Runs those that come before the operation.
+    /// Runs the pre hooks.
     ///
     /// # Errors
-    /// [`Halt::Failed`] if one of them is against it, or [`Halt::Interrupted`].
+    /// [`Halt::Failed`] if a hook fails, or [`Halt::Interrupted`].
     pub async fn before(&self) -> Result<(), Halt> {
         let instance = self.instance()?;
         let variables = variables(&self.ctx.state(), &self.opcode, instance.as_ref(), "GANETI_");
         let nodes = self.nodes(instance.as_ref(), HookPhase::Pre);
-        // An earlier master may have asked them, and changed things since.
+        // An earlier master may have run them and made changes since.
         if !self.ctx.is_done(AGREED) {
             let names = [Some(GLOBAL), self.name()];
             let failed = run(&self.ctx, &nodes, &names, HookPhase::Pre, &variables).await?;
@@ -70,15 +70,15 @@ impl Hooks {
             }
             self.ctx.commit(AGREED, Vec::new()).await?;
         }
-        // Whoever was first has the same.
+        // If it is already set, it holds the same value.
         let _ = self.before.set(Scene { instance: instance.map(|instance| instance.id), variables, nodes });
         Ok(())
     }
 
-    /// Runs those that come after an operation that has ended so. It has changed something.
+    /// Runs the post hooks of an operation that has made changes.
     ///
     /// # Errors
-    /// The outcome's own.
+    /// The error in `outcome`.
     pub async fn after(&self, outcome: Result<Value, Halt>) -> Result<Value, Halt> {
         let (status, name) = match &outcome {
             Ok(_) => ("success", self.name()),
@@ -91,17 +91,17 @@ impl Hooks {
         let mut given = variables(&state, &self.opcode, instance, "GANETI_POST_");
         given.extend(before.variables.clone());
         given.insert("GANETI_POST_STATUS".into(), status.into());
-        // After a failure only the master is told.
+        // After a failure, hooks run only on the master.
         let mut nodes = BTreeSet::new();
         if name.is_some() {
             nodes.extend(&before.nodes);
             nodes.extend(self.nodes(instance, HookPhase::Post));
         }
-        // Its own are what the verification itself runs.
+        // Group verification runs its own hooks as one of its checks.
         let own = name.filter(|_| !matches!(self.opcode, Opcode::ClusterVerifyGroup(_)));
         let failed = match run(&self.ctx, &nodes, &[own, Some(GLOBAL)], HookPhase::Post, &given).await {
             Ok(failed) => failed,
-            // What was done stays done.
+            // A post hook failure does not undo the operation.
             Err(Halt::Failed(why)) => {
                 self.ctx.warn(why.text).await?;
                 Vec::new()
@@ -119,7 +119,7 @@ impl Hooks {
         self.opcode.hooks().map(|(_, name)| name)
     }
 
-    /// The instance that it is about; one that is being made is as it was planned.
+    /// Returns the instance that the opcode acts on; for a creation, the planned instance.
     fn instance(&self) -> Result<Option<Instance>, Halt> {
         let state = self.ctx.state();
         let found = match self.opcode.hooks() {
@@ -152,7 +152,7 @@ impl Hooks {
                 in_group(group_name)
             }
             (Opcode::InstanceRemove(_), _) if phase == HookPhase::Pre => BTreeSet::new(),
-            // The node that it leaves may be down.
+            // The source node may be down.
             (Opcode::InstanceFailover(_) | Opcode::InstanceMigrate(_), Some(instance)) if phase == HookPhase::Pre => {
                 instance.secondaries.iter().copied().collect()
             }
@@ -162,8 +162,8 @@ impl Hooks {
     }
 }
 
-/// Runs hooks of these names on the master and on other nodes, at the same time. Those that failed, with their nodes. Where a
-/// node can't be asked that is only told.
+/// Runs the named hooks concurrently on the master and on `nodes`, and returns the failed hooks with their nodes. An
+/// unreachable node only causes a warning.
 async fn run(
     ctx: &Context,
     nodes: &BTreeSet<NodeId>,
@@ -196,7 +196,7 @@ async fn run(
     Ok(failed)
 }
 
-/// Runs the hooks that look for what is wrong with the nodes of a group. Those that failed, with their nodes.
+/// Runs the verification hooks on the nodes of a group, and returns the failed hooks with their nodes.
 ///
 /// # Errors
 /// [`Halt::Interrupted`].
@@ -211,7 +211,7 @@ pub async fn verify(ctx: &Context, nodes: &[NodeId], opcode: &Opcode) -> Result<
     run(ctx, &nodes.iter().copied().collect(), &[name], HookPhase::Post, &variables).await
 }
 
-/// As Ganeti writes it.
+/// Formats hook failures as Ganeti does.
 fn refusal(failed: &[(String, FailedHook)]) -> Failure {
     let lines = failed.iter().map(|(node, FailedHook { script, output })| match output.as_str() {
         "" => format!("  node: {node}, script: {script} (no output)"),

@@ -1,4 +1,4 @@
-//! What hooks are told, in environment variables.
+//! The environment variables of hooks.
 
 use model::{AdminState, DiskAccess, Instance, ParamValue, Params, State};
 use protocol::Opcode;
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::ops;
 
-/// Parameters of opcodes whose variables have other names than they: Ganeti's.
+/// Opcode parameters whose variables have a different name in Ganeti.
 const OTHER_NAMES: [(&str, &str, &str); 8] = [
     ("OP_CLUSTER_RENAME", "name", "NEW_NAME"),
     ("OP_INSTANCE_RENAME", "new_name", "INSTANCE_NEW_NAME"),
@@ -19,8 +19,8 @@ const OTHER_NAMES: [(&str, &str, &str); 8] = [
     ("OP_BACKUP_EXPORT", "target_node", "EXPORT_NODE"),
 ];
 
-/// What hooks are told of an operation: the cluster, the opcode's parameters, the object that it is about. Names of the latter
-/// two begin with `prefix`.
+/// Builds the hook environment: the cluster, the opcode's parameters and its object. The names of the last two begin
+/// with `prefix`.
 pub fn variables(state: &State, opcode: &Opcode, instance: Option<&Instance>, prefix: &str) -> Variables {
     let mut given = Variables::new();
     if let Ok(Value::Object(parameters)) = serde_json::to_value(opcode) {

@@ -25,12 +25,12 @@ use serde_json::Value;
 use crate::context::{Context, Halt};
 use crate::locks::{Lock, Mode, Wants};
 
-/// Locks that an opcode needs in that state.
+/// Returns the locks that an opcode needs in the given state.
 pub fn locks(opcode: &Opcode, state: &State) -> Wants {
     let mut wants = Wants::from([(Lock::Cluster, Mode::Shared)]);
     let node = |name: &str| state.node_by_name(name).map(|(id, _)| Lock::Node(id));
     let instance = |name: &str| Lock::Instance(name.to_owned());
-    // All nodes of an instance: none of them is to be taken out of the cluster meanwhile.
+    // Lock all nodes of an instance, so that none is removed from the cluster meanwhile.
     let homes = |name: &str| -> Wants {
         let nodes = state.instance_by_name(name).into_iter().flat_map(common::mirrors::nodes_of);
         nodes.map(|id| (Lock::Node(id), Mode::Shared)).collect()
@@ -41,7 +41,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         homes(name).into_iter().chain(new).chain([(instance(name), Mode::Exclusive)]).collect()
     };
     match opcode {
-        // No disk is to be on its way into the old folder.
+        // No job may be creating a disk in the old directory.
         Opcode::ClusterSetParams(op) if op.file_storage_dir.is_some() || op.shared_file_storage_dir.is_some() => {
             wants.insert(Lock::Cluster, Mode::Exclusive);
         }
@@ -76,7 +76,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         Opcode::ClusterRename(_) => {
             wants.insert(Lock::Cluster, Mode::Exclusive);
         }
-        // The power may be running out: it waits for no other job.
+        // The power may be about to fail, so wait for no other job.
         Opcode::ClusterShutdown(_) => wants.clear(),
         Opcode::NodeMaintenance(protocol::op::NodeMaintenance { node_name, .. })
         | Opcode::NodeRemoveOrphans(protocol::op::NodeRemoveOrphans { node_name }) => {
@@ -126,18 +126,18 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         | Opcode::InstanceMove(protocol::op::InstanceMove { instance_name: name, target_node: target, .. }) => {
             wants.extend(with_nodes(name, std::slice::from_ref(target)));
         }
-        // Not while one is being made.
+        // Excludes a concurrent export.
         Opcode::BackupRemove(op) => {
             wants.insert(instance(&op.instance_name), Mode::Exclusive);
         }
-        // It only submits the jobs that do it.
+        // It only submits other jobs.
         Opcode::InstanceChangeGroup(op) => {
             wants.insert(instance(&op.instance_name), Mode::Shared);
         }
         Opcode::NodeAdd(op) => {
             wants.insert(Lock::NodeName(op.node_name.clone()), Mode::Exclusive);
         }
-        // By name as well: a node that is still being added has its number already.
+        // Lock the name too: a node that is still being added already has an ID.
         Opcode::NodeSetParams(protocol::op::NodeSetParams { node_name, .. })
         | Opcode::NodeRemove(protocol::op::NodeRemove { node_name }) => {
             wants.insert(Lock::NodeName(node_name.clone()), Mode::Exclusive);
@@ -170,7 +170,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
         }
         Opcode::InstanceVerifyDisks(op) => {
             let found = state.instance_by_name(&op.instance_name);
-            // While it is in use its disks are compared beside everything else.
+            // Online verification needs no lock.
             if found.is_none_or(|found| instance::current_run(state, found).is_none()) {
                 wants.insert(instance(&op.instance_name), Mode::Exclusive);
                 wants.extend(homes(&op.instance_name));
@@ -197,7 +197,7 @@ pub fn locks(opcode: &Opcode, state: &State) -> Wants {
     wants
 }
 
-/// Carries an opcode out.
+/// Executes an opcode.
 ///
 /// # Errors
 /// See [`Halt`].
@@ -282,15 +282,15 @@ pub async fn execute(ctx: &Context, opcode: Opcode) -> Result<Value, Halt> {
     }
 }
 
-/// The node of that name.
+/// Looks up a node by name.
 ///
 /// # Errors
-/// There is none.
+/// The node does not exist.
 pub fn find_node(state: &State, name: &str) -> Result<NodeId, Failure> {
     state.node_by_name(name).map(|(id, _)| id).ok_or_else(|| Failure::unknown("Node", name))
 }
 
-/// The state as a command makes it, if it is taken.
+/// Returns the state that would result from a command, without proposing it.
 fn after(ctx: &Context, state: &State, command: Command) -> Result<State, Rejection> {
     let proposal = Proposal {
         incarnation: state.incarnation,
@@ -302,12 +302,12 @@ fn after(ctx: &Context, state: &State, command: Command) -> Result<State, Reject
     next.apply(&proposal).map(|_| next)
 }
 
-/// A refusal because the request makes no sense.
+/// Creates an error for an invalid request.
 fn wrong_input(text: impl Into<String>) -> Failure {
     Failure::refused(ErrorCode::WrongInput, text)
 }
 
-/// A refusal because of the state of the object.
+/// Creates an error for a request that the object's state does not allow.
 fn wrong_state(text: impl Into<String>) -> Failure {
     Failure::refused(ErrorCode::WrongState, text)
 }

@@ -17,7 +17,7 @@ fn at_level_4(lab: &Lab) {
     lab.apply(vec![Command::SetLevel { level: Level::FOURTH, stamped }]).unwrap();
 }
 
-/// With the stopped instance vm1.
+/// Returns a lab with the stopped instance vm1.
 fn lab() -> Arc<Lab> {
     let lab = Lab::new();
     at_level_4(&lab);
@@ -68,9 +68,9 @@ fn refused(lab: &Arc<Lab>, op: Opcode, words: &str) {
     assert!(failure.text.contains(words), "{op:?}: {failure}");
 }
 
-/// Each way to set a parameter to this path.
+/// Returns one opcode for each way of setting a parameter to this path.
 fn naming(path: &str) -> Vec<Opcode> {
-    // Different ones, because a value that holds already is not looked at.
+    // Use distinct values, because an unchanged value is not checked.
     let hv = |number: u8| json!({"kernel_path": format!("{path}{number}")});
     let nd = |number: u8| json!({"oob_program": format!("{path}{number}")});
     vec![
@@ -245,7 +245,7 @@ fn the_clusters_restarts_pass_a_drained_or_full_queue() {
     let full = Lab::new();
     (0..MAX_QUEUED_JOBS).for_each(|_| assert!(submit_as(&full, ALICE)));
     for lab in [drained, full] {
-        // Older builds refuse it, and all members have to agree.
+        // Older builds reject this, and all members must apply the same result.
         assert!(!submit_as(&lab, WATCHER));
         at_level_4(&lab);
         assert!(!submit_as(&lab, "root") && submit_as(&lab, WATCHER));

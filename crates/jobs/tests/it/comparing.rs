@@ -1,4 +1,4 @@
-//! Comparing the replicas of mirrored disks, in use or not.
+//! Online and offline verification of mirrored disks.
 
 use protocol::Opcode;
 use protocol::disks::DiskComparison;
@@ -8,12 +8,12 @@ use serde_json::json;
 use crate::disks::*;
 use crate::lab::Lab;
 
-/// The same, and what differs is copied from the primary node.
+/// A verification that repairs from the primary node.
 fn repair_disks(name: &str) -> Opcode {
     Opcode::InstanceVerifyDisks(InstanceVerifyDisks { instance_name: name.into(), repair: true, repair_from: None })
 }
 
-/// What a comparison of a disk finds.
+/// Builds the expected result of verifying one disk.
 fn comparison(index: usize, mib: u64, differing: &[(u64, u64)]) -> DiskComparison {
     DiskComparison {
         index,
@@ -25,7 +25,7 @@ fn comparison(index: usize, mib: u64, differing: &[(u64, u64)]) -> DiskCompariso
     }
 }
 
-/// How many bytes differed in an instance's disks at the newest comparison of each.
+/// Returns the differing bytes of each disk at its latest verification.
 fn last_compared(lab: &Lab, name: &str) -> Vec<Option<u64>> {
     let disks = lab.instance(name).unwrap().disks.into_iter();
     disks.map(|disk| Some(disk.mirror.unwrap().compared?.differing)).collect()

@@ -1,4 +1,4 @@
-//! Disks of one template that become those of another.
+//! Conversion between disk templates.
 
 use model::{DiskTemplate, NodeId};
 use protocol::Opcode;
@@ -9,7 +9,7 @@ use crate::disks::*;
 use crate::lab::{Fault, Lab};
 use crate::operations::*;
 
-/// Mirrored, if there is a second node; else files.
+/// Converts to mirrored disks if `node` is given, else to files.
 pub fn convert(name: &str, node: Option<&str>) -> Opcode {
     let disk_template = Some(if node.is_some() { DiskTemplate::Drbd } else { DiskTemplate::File });
     let remote_node = node.map(Into::into);

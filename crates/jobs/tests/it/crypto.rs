@@ -1,4 +1,4 @@
-//! Certificates that are renewed.
+//! Certificate renewal.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Disks that a stopped instance gets, loses, or has in another way.
+//! Adding, removing and modifying the disks of a stopped instance.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ fn disks_come_and_go_in_any_order() {
     lab.run(shutdown("vm1")).unwrap();
     let before = lab.instance("vm1").unwrap().disks;
 
-    // Of the two, the second one stays, between two new ones.
+    // The second of the two disks stays, between two new ones.
     let disks =
         json!([remove(0), add(0, json!({"size": 100, "mode": "ro"})), add(-1, json!({"size": 200, "name": "data"}))]);
     let told = lab.run(change("vm1", disks)).unwrap();
@@ -89,7 +89,7 @@ fn what_makes_no_sense_changes_nothing() {
         let why = lab.run(change("vm1", disks)).unwrap_err().text;
         assert!(why.contains(words), "{words}: {why}");
     }
-    // One that can't be made is given up, with what was made before.
+    // A failed creation also rolls back the disks created before it.
     lab.change_machine(2, |machine| machine.mirror_free_mib = 5000);
     lab.fault("create_disk vm1/3", 1000, Fault::Refused);
     lab.run(change("vm1", json!([add(-1, json!({"size": 1})), add(-1, json!({"size": 1}))]))).unwrap_err();
@@ -97,7 +97,7 @@ fn what_makes_no_sense_changes_nothing() {
     lab.check();
 }
 
-/// Interruptions of all this; see [`crate::interruption`].
+/// Interruption cases for these operations; see [`crate::interruption`].
 pub fn cases() -> Vec<Case> {
     fn stopped(lab: &Arc<Lab>) {
         lab.run(created_mirrored("vm1", false)).unwrap();

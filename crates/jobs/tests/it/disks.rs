@@ -1,4 +1,4 @@
-//! Instances with mirrored disks: making, starting, removing them, and what is done with their disks.
+//! Instances with mirrored disks: creation, start, removal and disk operations.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub fn created_mirrored(name: &str, start: bool) -> Opcode {
     Opcode::InstanceCreate(Box::new(InstanceCreate { start, ..mirrored(name) }))
 }
 
-/// Why a creation is refused; nothing is made.
+/// Returns the error of a creation, and asserts that nothing was created.
 fn refused(lab: &Arc<Lab>, op: InstanceCreate) -> String {
     let failure = lab.run(Opcode::InstanceCreate(Box::new(op))).unwrap_err();
     assert!(lab.instance("vm1").is_none());
@@ -129,7 +129,7 @@ fn a_node_that_lacks_writes_does_not_get_the_instance() {
     assert!(failure.text.contains("gnt-instance failover"), "{failure}");
 }
 
-/// The primary of an instance's disks goes on without the replicas on a node.
+/// Removes a node's replicas of an instance's disks from the in-sync set.
 pub fn outdate(lab: &Lab, name: &str, node: u64) {
     for disk in lab.instance(name).unwrap().disks {
         let mirror = disk.mirror.unwrap();
@@ -155,7 +155,7 @@ pub fn verify_disks(name: &str) -> Opcode {
     Opcode::InstanceVerifyDisks(InstanceVerifyDisks { instance_name: name.into(), repair: false, repair_from: None })
 }
 
-/// The second replicas go to that node; `None`: they are made anew.
+/// Moves the secondary replicas to `node`, or recreates them in place if it is `None`.
 pub fn replace(name: &str, node: Option<&str>) -> Opcode {
     Opcode::InstanceReplaceDisks(InstanceReplaceDisks {
         instance_name: name.into(),
@@ -170,12 +170,12 @@ pub fn add_replica(name: &str, node: &str) -> Opcode {
     Opcode::InstanceAddReplica(InstanceReplica { instance_name: name.into(), node_name: node.into() })
 }
 
-/// None any more on that node.
+/// Removes the replicas on `node`.
 pub fn remove_replica(name: &str, node: &str) -> Opcode {
     Opcode::InstanceRemoveReplica(InstanceReplica { instance_name: name.into(), node_name: node.into() })
 }
 
-/// Whether the host has an instance's disks.
+/// Returns whether the instance's disks are attached to the host.
 pub fn attached(lab: &Lab, name: &str) -> bool {
     let disks = lab.instance(name).unwrap().disks;
     (1..=4).any(|node| disks.iter().any(|disk| lab.machine(node).mirrored.attached.contains_key(&disk.id)))
@@ -200,7 +200,7 @@ fn disks_of_a_stopped_instance_are_shown_on_its_node() {
     assert_eq!(lab.run(activate("vm1", false)).unwrap(), paths);
     assert!(attached(&lab, "vm1"));
     lab.check();
-    // again: it is the same attachment
+    // A second activation reuses the attachment.
     let run = lab.instance("vm1").unwrap().run;
     assert_eq!(lab.run(activate("vm1", false)).unwrap(), paths);
     assert_eq!(lab.instance("vm1").unwrap().run, run);
@@ -208,7 +208,7 @@ fn disks_of_a_stopped_instance_are_shown_on_its_node() {
     lab.change_machine(1, |machine| machine.busy = true);
     let failure = lab.run(deactivate("vm1", false)).unwrap_err();
     assert_eq!(failure.text, "disk 0 of 'vm1' is in use");
-    // nor is it started on disks that somebody has open
+    // The instance does not start while its disks are open.
     lab.run(startup("vm1")).unwrap_err();
     assert_eq!(guest(&lab, "vm1"), None);
     lab.run(deactivate("vm1", true)).unwrap();
@@ -261,7 +261,7 @@ fn a_replica_that_lacks_writes_is_filled_while_the_disks_are_served() {
     lab.run(shutdown("vm1")).unwrap();
     let failure = lab.run(verify_disks("vm1")).unwrap_err();
     assert!(failure.text.starts_with("The disks of instance 'vm1' are not in sync on node02; "), "{failure}");
-    // nothing comes of it
+    // The resync makes no progress.
     let failure = lab.run(activate("vm1", true)).unwrap_err();
     assert!(failure.text.starts_with("the resync of the replica on node 'node02' makes no progress: "), "{failure}");
 
@@ -297,7 +297,7 @@ fn a_disk_grows_on_all_its_nodes() {
         assert_eq!(lab.instance("vm1").unwrap().disks[1].size_mib, 100);
         let guest = lab.machine(1).guests.into_values().next().unwrap();
         assert_eq!(guest.sizes, [(1, 100)].into());
-        // Where the hypervisor can't show it, the disk has grown all the same.
+        // The disk grows even if the hypervisor cannot notify the guest.
         lab.fault("show_size", 1000, Fault::Refused);
         let job = lab.submit(grow("vm1", 1, 1));
         lab.take_office(1).settle();
@@ -331,7 +331,7 @@ fn a_disk_neither_shrinks_nor_grows_beyond_the_space() {
     lab.check();
 }
 
-/// What the verification of the nodes finds about disks.
+/// Returns the verification's findings about instances.
 fn faulty_disks(lab: &Arc<Lab>) -> Vec<String> {
     let options = Verify { error_codes: true, ..Verify::default() };
     let job = lab.submit(Opcode::ClusterVerifyGroup(VerifyGroup { group_name: "default".into(), options }));
@@ -364,7 +364,7 @@ fn a_verification_finds_replicas_that_are_not_as_they_should_be() {
     assert_eq!(faulty_disks(&lab), [offline]);
 }
 
-/// Interruptions of all this; see [`crate::interruption`].
+/// Interruption cases for these operations; see [`crate::interruption`].
 pub fn cases() -> Vec<Case> {
     fn stopped(lab: &Arc<Lab>) {
         lab.run(created_mirrored("vm1", false)).unwrap();

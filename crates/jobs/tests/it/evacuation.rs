@@ -32,7 +32,7 @@ fn everything_is_migrated_off_a_node_at_the_same_time() {
         lab.run(created_mirrored(name, name != "vm3")).unwrap();
     }
     let op = NodeMigrate { node_name: "node01".into(), allow_failover: true, ..Default::default() };
-    // All of them have begun before any of them is let go on.
+    // All migrations start before any of them is allowed to continue.
     lab.fault("receive", 2, Fault::Gate);
     let job = lab.submit(Opcode::NodeMigrate(op));
     let office = lab.take_office(1);
@@ -57,7 +57,7 @@ fn a_node_is_evacuated() {
     let jobs = jobs_of(&lab, evacuate(EvacuationMode::PrimaryOnly, None));
     assert_eq!(jobs.len(), 1);
     assert_runs(&lab, 2, 2);
-    // Its second replica is there now.
+    // The node now holds the secondary replica.
     assert_eq!(jobs_of(&lab, evacuate(EvacuationMode::PrimaryOnly, None)), []);
     let jobs = jobs_of(&lab, evacuate(EvacuationMode::SecondaryOnly, None));
     assert_eq!(jobs.len(), 1);

@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::lab::{Fault, Lab};
 use crate::operations::*;
 
-/// So often that nobody asks any more.
+/// A fault count that outlasts all retries.
 const ALWAYS: usize = 1000;
 
 #[test]
@@ -60,7 +60,7 @@ fn a_call_that_is_lost_is_repeated() {
     }
 }
 
-/// The instance is whole; it is the start that failed.
+/// The instance is complete; only the start failed.
 #[test]
 fn an_instance_that_does_not_start_is_left_stopped() {
     for fault in [Fault::Refused, Fault::Failed, Fault::Unreachable, Fault::AnswerLost] {
@@ -80,7 +80,7 @@ fn an_instance_that_does_not_start_is_left_stopped() {
     }
 }
 
-/// Nobody knows whether the guest runs: the right to run it stays where it is until the node says.
+/// It is unknown whether the guest runs, so the node keeps ownership until it answers.
 #[test]
 fn a_start_of_which_nothing_is_known_keeps_the_right_to_run() {
     let lab = Lab::new();
@@ -95,7 +95,7 @@ fn a_start_of_which_nothing_is_known_keeps_the_right_to_run() {
     );
     assert!(lab.instance("vm1").unwrap().owner.is_some());
     assert!(guest(&lab, "vm1").is_some());
-    // it runs after all
+    // It is running after all.
     lab.run(startup("vm1")).unwrap();
     lab.check();
     lab.run(shutdown("vm1")).unwrap();
@@ -152,7 +152,7 @@ fn a_removal_that_ignores_failures_removes_the_instance_whatever_its_node_does()
         let lab = Lab::new();
         lab.run(created("vm1", false)).unwrap();
         lab.run(created("vm2", true)).unwrap();
-        // the node's own guests can't be ended, and neither can its disks be removed
+        // The node can neither stop its guests nor remove its disks.
         lab.fault("stop", ALWAYS, fault.clone());
         lab.fault("remove_disk", ALWAYS, fault.clone());
         for name in ["vm1", "vm2"] {

@@ -1,4 +1,4 @@
-//! Taking instances off a node that is off: by an operator's word, or because it was declared dead.
+//! Failover from a node that an operator asserts to be off or that was declared dead.
 
 use std::sync::Arc;
 
@@ -109,7 +109,7 @@ pub fn cases() -> Vec<Case> {
     ]
 }
 
-/// In manual mode nobody knows what a silent node wrote alone, whatever the in-sync set says (7.2).
+/// In manual mode an unreachable node may have written alone, whatever the in-sync set says (7.2).
 #[test]
 fn in_manual_mode_only_an_operator_takes_an_instance_off_a_node_that_is_silent() {
     let lab = Lab::new();
@@ -216,7 +216,7 @@ fn the_option_does_not_take_an_instance_off_a_node_that_answers() {
     let lab = Lab::new();
     create(&lab, "vm1", true);
     in_manual_mode(&lab);
-    // In sync: it is moved in good order.
+    // The replicas are in sync, so this is a clean failover.
     lab.run(forced("vm1")).unwrap();
     assert_eq!(homes(&lab, "vm1"), [1]);
     assert_eq!(lab.instance("vm1").unwrap().disks[0].mirror.as_ref().unwrap().forces, []);
@@ -234,7 +234,7 @@ fn the_option_does_not_take_an_instance_off_a_node_that_answers() {
     assert_eq!(homes(&lab, "vm1"), [1]);
 }
 
-/// Forced recovery on node01: what node04 served may have gone on without this node's copy of the log.
+/// After a forced recovery on node01, node04 may have kept serving disks without node01's Raft log showing it.
 #[test]
 fn what_is_doubtful_after_a_forced_recovery_is_promoted_by_the_option_alone() {
     let found = |lab: &Arc<Lab>| {
@@ -245,7 +245,7 @@ fn what_is_doubtful_after_a_forced_recovery_is_promoted_by_the_option_alone() {
         let mut next = State::clone(&inner.state);
         let (incarnation, at) = (next.incarnation, Timestamp(5));
         next.apply(&Proposal { incarnation, office: None, at, commands: vec![found] }).unwrap();
-        // Terms go on from the old ones.
+        // Raft terms continue from the old ones.
         next.office = inner.state.office;
         inner.state = Arc::new(next);
         lab.states.send_replace(Arc::clone(&inner.state));
@@ -261,7 +261,7 @@ fn what_is_doubtful_after_a_forced_recovery_is_promoted_by_the_option_alone() {
     assert!(lab.lines(job).contains(&" - WARNING: ignoring degraded disk 0 on target node node01".to_owned()));
     assert_moved(&lab);
 
-    // One that is stopped, and lives on the node that goes on: it stays there.
+    // A stopped instance whose primary is the surviving node stays there.
     let lab = Lab::new();
     create(&lab, "vm1", false);
     lab.run(failover("vm1")).unwrap();

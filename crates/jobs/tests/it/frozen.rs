@@ -22,7 +22,7 @@ fn calls_and_replies_are_read_and_written_as_they_were() {
     frozen::assert_messages::<Result<Reply, Failure>>("call-reply", &["Err"]);
 }
 
-/// Sets the case up and runs its job: from the transcript as far as that goes, and by this build after it.
+/// Sets the case up and runs its job: replayed from the transcript as far as it goes, then executed by this build.
 fn play(case: &Case, transcript: Transcript) -> (Arc<Lab>, JobId) {
     let lab = Lab::new();
     lab.inner().transcript = transcript;

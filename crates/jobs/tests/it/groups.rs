@@ -1,4 +1,4 @@
-//! Node groups, and where instances go when nobody names a node.
+//! Node groups and automatic placement.
 
 use std::sync::Arc;
 
@@ -56,7 +56,7 @@ fn a_mirrored_instance_is_not_divided_between_groups_unasked() {
     assert_eq!(group_of(&lab, 2), "default");
     lab.run(assign("rack2", &["node01", "node02"], false)).unwrap();
     lab.run(assign("default", &["node02"], true)).unwrap();
-    // It is divided already, so this changes nothing for the worse.
+    // The instance is already split across groups, so this is allowed.
     lab.run(assign("rack2", &["node02"], false)).unwrap();
 }
 

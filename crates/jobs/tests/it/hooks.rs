@@ -1,4 +1,4 @@
-//! Hooks: where they run, what they know, and that one that is against an operation stops it before it has changed anything.
+//! Hooks: where they run, their environment, and that a failing pre hook stops an operation before its first change.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub fn cases() -> Vec<Case> {
         lab.run(created("vm1", true)).unwrap();
         lab.change_machine(1, |machine| machine.against = Some("instance-stop-post.d/tell"));
     };
-    // Whether the node can be asked what it says of that depends on when the master is lost.
+    // Whether the hook's warning is logged depends on when the master is lost.
     vec![case("shutdown with a hook that fails afterwards", set_up, || shutdown("vm1"), success)]
 }
 
@@ -25,7 +25,7 @@ fn mirrored() -> Opcode {
     created_mirrored("vm1", false)
 }
 
-/// What a node was to run for a job, without what they were told.
+/// Returns the hooks that a node ran, without their environments.
 fn ran(lab: &Lab, node: u64) -> Vec<String> {
     lab.machine(node).hooks.into_iter().map(|(hooks, _)| hooks).collect()
 }
@@ -119,7 +119,7 @@ fn a_hook_that_fails_afterwards_is_told_of() {
     assert_eq!(lab.lines(job), [" - WARNING: On node01 script instance-start-post.d/tell failed, output: no"]);
 }
 
-/// The master is lost anywhere on the way; the next one has to hear the refusal too.
+/// The master is lost at each point in turn; the next one must see the veto too.
 #[test]
 fn nothing_is_made_that_a_hook_is_against() {
     for point in 1.. {

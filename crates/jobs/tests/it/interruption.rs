@@ -1,5 +1,5 @@
-//! The master is lost at every single proposal and call, before it takes effect and after. The next one has to bring the
-//! job to an end, and leave the cluster as if nothing had happened.
+//! Loses the master before and after every proposal and RPC. The next master must finish the job and leave the cluster
+//! as an uninterrupted job would.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use crate::operations::*;
 
 pub struct Case {
     pub name: &'static str,
-    /// What is there before.
+    /// Prepares the cluster.
     pub set_up: fn(&Arc<Lab>),
     pub op: fn() -> Opcode,
     /// What must hold after the job has ended, interrupted or not.
     pub check: fn(&Arc<Lab>, JobId),
-    /// It asks a node something only once, so it may fail where its answer is lost.
+    /// Whether the job sends a non-idempotent RPC, and so may fail if the reply is lost.
     pub once: bool,
 }
 
@@ -292,7 +292,7 @@ pub fn cases() -> Vec<Case> {
                 let ids = lab.outcome(job).unwrap();
                 assert_eq!(ids, json!({"jobs": [[true, job.0 + 1], [true, job.0 + 2]]}));
                 for id in [job.0 + 1, job.0 + 2] {
-                    // what it finds depends on who answers
+                    // The findings depend on which nodes answer.
                     assert!(lab.outcome(JobId(id)).unwrap().is_boolean());
                 }
             },
@@ -318,7 +318,7 @@ pub fn cases() -> Vec<Case> {
     cases
 }
 
-/// What can be seen of a cluster, but for who is in office, and what depends on the time or on how often was tried.
+/// Returns the observable state of a cluster, without the master term and anything that depends on time or retries.
 pub fn picture(lab: &Lab) -> Vec<String> {
     let state = lab.state();
     let instances = state.instances.values().map(|instance| {
@@ -349,7 +349,7 @@ fn unique(lines: &[String]) -> bool {
     lines.iter().collect::<BTreeSet<_>>().len() == lines.len()
 }
 
-/// Points at which a job of this case can be stopped, and what it leaves when it is not.
+/// Runs the case uninterrupted. Returns its number of interruption points, its final state and its log.
 fn undisturbed(case: &Case) -> (usize, Vec<String>, Vec<String>) {
     let lab = Lab::new();
     (case.set_up)(&lab);
@@ -386,7 +386,7 @@ fn check(case: &Case, lab: &Arc<Lab>, job: JobId, before: &[String], lines: &[St
     }
     let said = lab.lines(job);
     assert!(unique(&said), "said twice: {said:?}");
-    // The administrator is told the address of the master of that moment.
+    // The join command names the address of the current master.
     let expected = |line: &String| lines.contains(&line.replace("10.0.0.6", "10.0.0.5")) || line.contains("WARNING");
     assert!(said.iter().all(expected), "{said:?}");
     lab.check();

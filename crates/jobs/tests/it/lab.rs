@@ -1,4 +1,5 @@
-//! A cluster in memory: the log applies at once, nodes are [machines](Machine), time passes when nothing else happens.
+//! An in-memory cluster: proposals apply immediately, nodes are [machines](Machine), and time advances when all tasks
+//! are idle.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -17,14 +18,14 @@ use crate::master::Office;
 use crate::replicas;
 use crate::transcript::{Event, Transcript};
 
-/// What goes wrong with a call.
+/// A fault to inject into an RPC.
 #[derive(Clone, Debug)]
 pub enum Fault {
     /// The node refuses, and does nothing.
     Refused,
-    /// The node does it and then reports a failure all the same.
+    /// The node executes it, but reports a failure.
     Failed,
-    /// The node does not get it.
+    /// The RPC does not reach the node.
     Unreachable,
     /// The node does it, but the answer is lost.
     AnswerLost,
@@ -35,9 +36,9 @@ pub enum Fault {
 /// How the master is stopped at a point.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Stop {
-    /// It is gone.
+    /// The master dies.
     Death,
-    /// It stays in office, but what it asked for has no known outcome.
+    /// The master survives, but the outcome of its request is unknown.
     Doubt,
 }
 
@@ -45,7 +46,7 @@ pub struct Inner {
     pub state: Arc<State>,
     pub index: u64,
     pub machines: BTreeMap<NodeId, Machine>,
-    /// Members of the log.
+    /// The Raft membership.
     pub members: BTreeSet<NodeId>,
     /// Microseconds.
     pub clock: u64,
@@ -53,22 +54,22 @@ pub struct Inner {
     pub uuids: u128,
     pub journal: Vec<String>,
     pub faults: Vec<(String, usize, Fault)>,
-    /// Machines that use the next token that they can get.
+    /// Whether a machine uses the next join token.
     joining: bool,
     /// Points passed so far: a proposal or a call has two, before and after it takes effect.
     pub points: usize,
     pub stop: Option<(usize, Stop)>,
     pub halted: bool,
-    /// A machine that goes down at a point, and whether it is back at once.
+    /// A machine to crash: at which point, which one, and whether it reboots immediately.
     pub crash: Option<(usize, NodeId, bool)>,
-    /// Replicas are not filled by themselves.
+    /// Disables automatic resyncs.
     pub no_resync: bool,
     pub transcript: Transcript,
 }
 
 impl Inner {
-    /// Nothing is committed about a mirrored disk before the machines have done what it rests on. `next` is the state with
-    /// the command.
+    /// Asserts that the machines have done the work that a command about a mirrored disk depends on. `next` is the
+    /// state after the command.
     fn check_order(&self, command: &Command, next: &State) {
         let stored = |rid: &ReplicaId, node: NodeId| self.machines[&node].mirrored.stored.get(rid);
         match command {
@@ -102,7 +103,7 @@ impl Inner {
                 assert!(!member || mirror.primary.is_some(), "a replica in sync goes while nobody serves its disk");
             }
             Command::Disown { instance, run, .. } if !self.failures_ignored() => {
-                // Of what is removed in the same entry, nobody misses anything.
+                // An instance that is removed in the same entry needs no clean release.
                 let owner = next.instances.get(instance).and(self.state.instances[instance].owner);
                 let alive =
                     |owner: &NodeLife| self.state.nodes.get(&owner.node).is_some_and(|it| it.life == owner.life);
@@ -118,7 +119,7 @@ impl Inner {
         }
     }
 
-    /// An administrator has said that what is left behind does not matter.
+    /// Returns whether a running job has `ignore_failures` set.
     fn failures_ignored(&self) -> bool {
         let running = self.state.jobs.values().filter(|job| !job.status.is_final());
         running.flat_map(|job| &job.ops).any(|op| op.input["ignore_failures"] == true)
@@ -139,7 +140,7 @@ impl Inner {
         assert_eq!(contents.len(), 1, "replicas of disk {} differ: {contents:?}", disk.id);
     }
 
-    /// Primaries fill the replicas that are not in sync, a part at a time. What they propose when one is full.
+    /// Advances each resync by one part. Returns the commands that primaries propose for completed ones.
     fn fill(&mut self) -> Vec<Command> {
         let state = Arc::clone(&self.state);
         let mut full = Vec::new();
@@ -171,7 +172,7 @@ impl Inner {
     }
 }
 
-/// What outlives a master.
+/// The cluster state that outlives a master.
 pub struct Lab {
     inner: Mutex<Inner>,
     pub states: watch::Sender<Arc<State>>,
@@ -201,7 +202,7 @@ fn new_cluster() -> Cluster {
 }
 
 impl Lab {
-    /// node01 and node02 are candidates, node03 a witness, node04 regular. Nobody is in office.
+    /// Creates a cluster without a master: node01 and node02 are candidates, node03 a witness, node04 regular.
     pub fn new() -> Arc<Self> {
         let machines: BTreeMap<NodeId, Machine> = (1..=4).map(|id| (NodeId(id), Machine::new(NodeId(id)))).collect();
         let inner = Inner {
@@ -251,14 +252,14 @@ impl Lab {
         Arc::clone(&self.inner().state)
     }
 
-    /// Proposes in the name of whoever is in office.
+    /// Proposes on behalf of the current master.
     pub fn apply(&self, commands: Vec<Command>) -> Result<Vec<Applied>, Rejection> {
         let state = self.state();
         let office = state.office.map_or(0, |office| office.term);
         self.propose(office, commands)
     }
 
-    /// Proposes in the name of the office of that term.
+    /// Proposes on behalf of the master of the given term.
     pub fn propose(&self, office: u64, commands: Vec<Command>) -> Result<Vec<Applied>, Rejection> {
         let mut inner = self.inner();
         inner.clock += 1;
@@ -280,7 +281,7 @@ impl Lab {
         Ok(applied)
     }
 
-    /// A node's kernel is booted: its guests are gone, its disks are not.
+    /// Reboots a node: its guests are lost, its disks are kept.
     pub fn boot(&self, node: NodeId) {
         let state = self.state();
         if let Some(machine) = self.inner().machines.get_mut(&node) {
@@ -297,14 +298,14 @@ impl Lab {
         assert_ne!(self.state().nodes[&node].life, Life(0));
     }
 
-    /// A machine goes down at that point, counted from now; it is back at once, as another boot, or stays away.
+    /// Crashes a machine at the given point, counted from now. With `back` it reboots immediately.
     pub fn crash_at(&self, point: usize, node: u64, back: bool) {
         let mut inner = self.inner();
         inner.points = 0;
         inner.crash = Some((point, NodeId(node), back));
     }
 
-    /// The machine that is to crash does, if this is the point.
+    /// Performs the scheduled crash if its point has been reached.
     pub fn crash_if_due(&self) {
         let (node, back) = {
             let mut inner = self.inner();
@@ -362,7 +363,7 @@ impl Lab {
         self.job(id).status
     }
 
-    /// What a job's opcodes have told.
+    /// Returns a job's log lines.
     pub fn lines(&self, id: JobId) -> Vec<String> {
         self.job(id).ops.iter().flat_map(|op| &op.log).map(|line| line.message.clone()).collect()
     }
@@ -388,7 +389,7 @@ impl Lab {
         self.states.send_replace(Arc::clone(&inner.state));
     }
 
-    /// What nodes have carried out so far, `node01 create_disk vm1/0`; the list begins anew.
+    /// Returns and clears the RPCs that nodes have executed, such as `node01 create_disk vm1/0`.
     pub fn take_journal(&self) -> Vec<String> {
         std::mem::take(&mut self.inner().journal)
     }
@@ -420,7 +421,7 @@ impl Lab {
         self.inner().points
     }
 
-    /// A node takes office, in a new term, and runs jobs until it is dropped. It has started from a snapshot.
+    /// Makes a node master in a new term, starting from a snapshot. It runs jobs until the result is dropped.
     pub fn take_office(self: &Arc<Self>, node: u64) -> Office {
         let term = self.state().office.map_or(0, |office| office.term) + 1;
         self.apply(vec![Command::TakeOffice { node: NodeId(node), term }]).unwrap();
@@ -436,7 +437,8 @@ impl Lab {
         Office::new(self, term)
     }
 
-    /// Every task waits: somebody outside does something, or time passes, or it is the end.
+    /// Called when all tasks are idle: lets a machine join, or advances the time, or signals that the cluster has
+    /// settled.
     pub fn nothing_happens(&self) {
         let mut inner = self.inner();
         if inner.halted {
@@ -475,7 +477,7 @@ impl Lab {
         self.idle.notify_one();
     }
 
-    /// What must hold whenever no job is under way.
+    /// Asserts the invariants that hold whenever no job is running.
     pub fn check(self: &Arc<Self>) {
         let state = self.state();
         for job in state.jobs.values() {

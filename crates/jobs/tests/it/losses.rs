@@ -1,4 +1,4 @@
-//! Moves while masters and machines are lost.
+//! Migrations and failovers while masters and machines fail.
 
 use model::{Command, JobId, JobStatus, NodeId};
 use protocol::Opcode;
@@ -27,8 +27,8 @@ fn a_machine_that_is_lost_on_the_way_never_makes_two_guests_or_none() {
     lose_machines(5);
 }
 
-/// Both machines, at every `stride`th step, gone for good or back at once; and the job that was under way, and whatever an
-/// administrator does then.
+/// Crashes each of the two machines at every `stride`th point, with and without an immediate reboot. Checks the
+/// interrupted job and the administrator's recovery.
 fn lose_machines(stride: usize) {
     let ops: [fn() -> Opcode; 2] = [|| migrate("vm1", |_| ()), || failover("vm1")];
     for op in ops {
@@ -53,7 +53,7 @@ fn lose_machines(stride: usize) {
                     assert!(lab.take_office(1).settle());
                     assert!(lab.status(job).is_final(), "{place}");
                     if !back {
-                        // Who can't answer is waited for.
+                        // The error names the unreachable node.
                         if lab.status(job) == JobStatus::Error {
                             let text = lab.outcome(job).unwrap_err().text;
                             assert!(text.contains("node0"), "{place}: {text}");
@@ -74,7 +74,7 @@ fn lose_machines(stride: usize) {
     }
 }
 
-/// What is interrupted at every point.
+/// Interruption cases for migration and failover.
 pub fn cases() -> Vec<Case> {
     vec![
         case(

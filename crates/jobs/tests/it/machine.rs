@@ -1,4 +1,5 @@
-//! A node, as far as its agent shows: disks and guests. It does what its calls promise, and refuses what must never be asked.
+//! A simulated node agent with disks and guests. It implements the RPCs, and asserts that the master never sends an
+//! unsafe one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,12 +27,12 @@ pub struct Guest {
     pub id: InstanceId,
     pub name: String,
     pub paused: bool,
-    /// How often it was restarted in its process.
+    /// Number of resets within its process.
     pub resets: u32,
     pub phase: Phase,
-    /// The run in which it was booted: what it has in memory.
+    /// The run in which it was booted, which identifies its memory contents.
     pub booted: RunId,
-    /// Sizes that it was shown since, MiB by disk.
+    /// Disk sizes that it was notified of, in MiB by disk index.
     pub sizes: BTreeMap<usize, u64>,
 }
 
@@ -45,21 +46,21 @@ pub struct Machine {
     pub moving: Moving,
     /// It is switched off.
     pub down: bool,
-    /// Somebody has open what is attached.
+    /// Whether the attached disks are open.
     pub busy: bool,
     pub guests: BTreeMap<RunId, Guest>,
     /// Runs that have ended.
     pub ended: BTreeSet<RunId>,
-    /// 0: it does not tell, and only what is free counts.
+    /// Total memory; 0 means not reported, so that only free memory counts.
     pub memory_total_mib: u64,
     pub memory_free_mib: u64,
     pub disk_free_mib: u64,
     pub mirror_free_mib: u64,
-    /// Guests don't shut down by themselves.
+    /// Whether guests ignore shutdown requests.
     pub stubborn: bool,
     /// What a verification finds.
     pub problems: Vec<Problem>,
-    /// Highest term of a master heard of.
+    /// Highest master term seen.
     pub term: u64,
     /// It was told to leave.
     pub left: bool,
@@ -71,13 +72,13 @@ pub struct Machine {
     pub osparams: model::Params,
     /// Configuration of exported instances.
     pub exports: BTreeMap<String, String>,
-    /// What it had fence agents do.
+    /// The fence agent actions that it ran.
     pub fenced: Vec<String>,
-    /// The one that it was given.
+    /// Its installed certificate.
     pub certificate: String,
-    /// Hooks that fail there, `instance-add-pre.d/check`.
+    /// A hook that fails on this node, such as `instance-add-pre.d/check`.
     pub against: Option<&'static str>,
-    /// The hooks that it was to run, `pre global instance-add`, and what they were told.
+    /// The hooks that it was asked to run, such as `pre global instance-add`, with their environments.
     pub hooks: Vec<(String, Variables)>,
 }
 
@@ -132,7 +133,7 @@ impl Machine {
         self.guests.values().any(|guest| guest.name == instance)
     }
 
-    /// Does what the master asks. `state` is what is committed: nothing may be done without the right to it.
+    /// Executes an RPC, asserting that the committed `state` permits it.
     pub fn carry_out(&mut self, call: &Call, state: &State) -> Result<Reply, Failure> {
         match call {
             Call::Ping | Call::CaughtUp { .. } | Call::Delay { .. } | Call::AddressDown { .. } => {}
@@ -231,7 +232,7 @@ impl Machine {
             Call::RunCommand { command } => return Ok(Reply::Output(Output { code: Some(0), text: command.clone() })),
             Call::ReadFile { path, offset } => {
                 let content = self.file(path).ok_or_else(|| Failure::failed(format!("{path} is missing")))?;
-                // Four characters are three bytes.
+                // In base64, four characters encode three bytes.
                 let begin = *offset as usize / 3 * 4;
                 let data = content[begin..content.len().min(begin + 8)].to_owned();
                 let size = content.len() as u64 / 4 * 3;
@@ -294,7 +295,7 @@ impl Machine {
             }
             Call::Stop { run, id, timeout, disks, release, .. } => {
                 let ran = self.guests.remove(run).is_some();
-                // What was made for the instance is taken away with the run: that must not be another one's.
+                // Stopping a run removes the instance's resources, so no other run may be using them.
                 assert!(self.guests.values().all(|guest| guest.id != *id), "an old run is ended under a new one");
                 self.ended.insert(*run);
                 self.forget_run(*id, *run, disks);
@@ -344,13 +345,13 @@ impl Machine {
     }
 }
 
-/// Where a disk that is a file lies. One of an export is none of the instance's.
+/// Returns the storage key of a file disk. An export's disks have their own keys.
 pub fn place(disk: &DiskRef) -> (String, usize) {
     let exported = if disk.file_storage_dir == EXPORTS { "export:" } else { "" };
     (format!("{exported}{}", disk.instance), disk.index)
 }
 
-/// The kind of a call and what it is about, for scripts and journals: `create_disk vm1/0`.
+/// Describes an RPC for fault prefixes and the journal, such as `create_disk vm1/0`.
 pub fn words(call: &Call) -> String {
     let instance = |disks: &[DiskRef]| disks.first().map(|disk| disk.instance.clone()).unwrap_or_default();
     match call {

@@ -1,5 +1,5 @@
-//! Operations on a cluster of which only the log and the nodes are made up: what they do, in which order, and what is left
-//! when they fail, or when the master is lost in any moment.
+//! Tests of the operations against a simulated Raft log and simulated nodes: what they do, in which order, and what
+//! remains when they fail or the master is lost at any point.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

@@ -1,4 +1,4 @@
-//! A master: what its runner sees of the lab, and where it can be stopped.
+//! A simulated master: the lab as its job runner sees it, with interruption points.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use crate::lab::{Fault, Lab, Stop};
 use crate::machine::words;
 use crate::transcript::{self, Event};
 
-/// What a point of the master's way says.
+/// What happens at an interruption point.
 enum Passage {
     Free,
     Doubt,
 }
 
-/// A master. When it is dropped all its jobs stop where they are.
+/// A master term. Dropping it stops all its jobs where they are.
 pub struct Office {
     lab: Arc<Lab>,
     term: u64,
@@ -29,7 +29,7 @@ pub struct Office {
 }
 
 impl Office {
-    /// Runs jobs from now on, in the name of an office that was taken.
+    /// Starts a job runner for a term that has been committed.
     pub fn new(lab: &Arc<Lab>, term: u64) -> Self {
         let parked = Arc::clone(lab);
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -40,7 +40,7 @@ impl Office {
         Self { lab: Arc::clone(lab), term, runtime }
     }
 
-    /// Goes on until nothing happens any more, or the master is stopped. `false`: stopped.
+    /// Runs until the cluster is idle or the master is stopped. Returns `false` if it was stopped.
     pub fn settle(&self) -> bool {
         if !transcript::replay(&self.lab, &Master { lab: Arc::clone(&self.lab), term: self.term }) {
             self.runtime.block_on(self.lab.idle.notified());
@@ -106,7 +106,7 @@ impl Master {
         crate::replicas::replicate(&mut inner.machines, &state);
         crate::migration::deliver(&mut inner.machines);
         crate::migration::check_running(&inner.machines, &state);
-        // Each operation has hooks, and who asks for a journal has other things in mind.
+        // Leave hooks out of the journal: every operation runs them.
         if !matches!(call, Call::RunHooks { .. }) {
             inner.journal.push(format!("{name} {}", words(call)));
         }
@@ -197,7 +197,7 @@ impl World for Master {
         self.point().await;
         Ok(match told {
             Some(false) => None,
-            // who has left does not answer any more
+            // A node that has left no longer answers.
             _ => Some("connection refused".into()),
         })
     }
@@ -264,7 +264,7 @@ impl World for Master {
     fn new_uuid(&self) -> Uuid {
         let mut inner = self.lab.inner();
         inner.uuids += 1;
-        // the first bytes differ too: hardware addresses are made of them
+        // Vary the first bytes too, because MAC addresses are derived from them.
         Uuid::from_u128((inner.uuids << 104) | inner.uuids)
     }
 }

@@ -1,4 +1,4 @@
-//! Memory counts as promised: also between jobs that run at the same time.
+//! Memory accounting, including reservations between concurrent jobs.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A [machine](crate::machine)'s part in live migrations, and what must hold of them whatever happens.
+//! A [machine](crate::machine)'s part in live migrations, and the invariants that must always hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,17 +9,17 @@ use protocol::agent::{Call, LiveRun, Reply, RunState, Sending};
 use crate::machine::{Guest, Machine};
 use crate::replicas::find;
 
-/// Where a guest is on its way.
+/// A guest's migration phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
-    /// At home; it runs unless it is paused.
+    /// Not migrating; it runs unless it is paused.
     #[default]
     Home,
     /// A destination that waits for memory.
     Incoming,
-    /// A destination that has it all.
+    /// A destination that has received all memory.
     Arrived,
-    /// A source that has sent all of it.
+    /// A source that has sent all memory.
     Sent,
 }
 
@@ -29,19 +29,19 @@ struct Transfer {
     migration: Uuid,
     to: NodeId,
     to_run: RunId,
-    /// How often it is looked at before it ends.
+    /// Number of polls until it completes.
     looks: usize,
     end: Option<Sending>,
 }
 
-/// What a machine has of migrations.
+/// A machine's migration state.
 #[derive(Clone, Debug, Default)]
 pub struct Moving {
     transfers: BTreeMap<RunId, Transfer>,
     quiesced: BTreeMap<DiskId, Uuid>,
     /// Instances whose frames come here.
     frames: BTreeSet<InstanceId>,
-    /// Each transfer is looked at so often before it ends.
+    /// Number of polls that each transfer takes.
     pub slow: usize,
     /// Why a transfer fails.
     pub fails: Option<String>,
@@ -54,7 +54,7 @@ fn pending(state: &State, id: InstanceId, migration: Uuid) -> bool {
 }
 
 impl Machine {
-    /// A call that has to do with migrations.
+    /// Executes a migration RPC.
     pub fn move_guest(&mut self, call: &Call, state: &State) -> Result<Reply, Failure> {
         match call {
             Call::LookAtRun { run, .. } => {
@@ -185,7 +185,7 @@ impl Machine {
         Ok(Reply::Sending(transfer.end.clone().unwrap_or(active)))
     }
 
-    /// What a run leaves behind when it ends.
+    /// Clears the migration state of a run that has ended.
     pub fn forget_run(&mut self, id: InstanceId, run: RunId, disks: &[DiskId]) {
         self.moving.transfers.remove(&run);
         self.moving.frames.remove(&id);
@@ -203,7 +203,7 @@ impl Machine {
     }
 }
 
-/// Memory arrives where it was sent.
+/// Completes the transfers that are due.
 pub fn deliver(machines: &mut BTreeMap<NodeId, Machine>) {
     let sources: Vec<NodeId> = machines.keys().copied().collect();
     for source in sources {
@@ -240,7 +240,7 @@ pub fn deliver(machines: &mut BTreeMap<NodeId, Machine>) {
     }
 }
 
-/// What must hold at every moment: of an instance at most one guest runs, and it has the right to.
+/// Asserts that each instance has at most one running guest, on the node that owns it.
 pub fn check_running(machines: &BTreeMap<NodeId, Machine>, state: &State) {
     let mut running = BTreeSet::new();
     for machine in machines.values() {

@@ -12,7 +12,7 @@ use crate::lab::{Fault, Lab};
 use crate::machine::Guest;
 use crate::operations::*;
 
-/// So often that nobody asks any more.
+/// A fault count that outlasts all retries.
 pub const ALWAYS: usize = 1000;
 
 pub fn migrate(name: &str, change: impl FnOnce(&mut InstanceMigrate)) -> Opcode {
@@ -143,7 +143,7 @@ fn a_long_transfer_tells_how_far_it_is_and_a_paused_guest_stays_paused() {
     assert!(only(&lab).unwrap().2.paused);
 }
 
-/// Nothing of this changes anything.
+/// None of these refusals changes anything.
 #[test]
 fn what_can_not_be_migrated_or_failed_over_is_refused_with_the_reason() {
     type SetUp = fn(&Arc<Lab>);
@@ -280,7 +280,7 @@ fn what_can_not_be_migrated_is_failed_over_where_that_is_allowed() {
     assert_runs(&lab, 2, 3);
 }
 
-/// Whatever fails before it is decided: the guest stays where it is, with all that it has in memory.
+/// After any failure before the handover, the guest stays on the source with its memory intact.
 #[test]
 fn a_migration_that_fails_leaves_the_guest_where_it_is() {
     for fault in [Fault::Refused, Fault::Failed, Fault::Unreachable, Fault::AnswerLost] {
@@ -343,7 +343,7 @@ fn a_migration_that_nobody_decided_is_settled_also_when_its_source_was_started_a
     assert_runs(&lab, 1, 4);
 }
 
-/// The state gives it to the destination: there is no way back.
+/// The handover is committed, so there is no way back.
 #[test]
 fn a_guest_that_can_not_go_on_at_its_destination_is_restarted_there() {
     let lab = Lab::new();

@@ -1,4 +1,4 @@
-//! What the operations do when all goes well, and what they refuse.
+//! The operations' normal behaviour and their validation.
 
 use model::{AdminState, JobStatus, NodeId, NodeRole, ParamValue};
 use protocol::op::*;
@@ -57,7 +57,7 @@ pub fn modify(name: &str) -> Opcode {
     Opcode::InstanceSetParams(serde_json::from_value(json).unwrap())
 }
 
-/// With another system if one is named; `stop`: the instance may run.
+/// A reinstallation, with another OS if one is named. `stop` allows a running instance.
 pub fn reinstall(name: &str, os: Option<&str>, stop: bool) -> Opcode {
     let json = json!({"instance_name": name, "os_type": os, "shutdown": stop});
     Opcode::InstanceReinstall(serde_json::from_value(json).unwrap())
@@ -248,7 +248,7 @@ fn an_instance_is_started_once_and_stopped() {
     assert!(lab.lines(id).is_empty());
     let vm1 = lab.instance("vm1").unwrap();
     assert_eq!((vm1.want, vm1.owner, vm1.run), (AdminState::Down, None, None));
-    // stopping what is stopped is fine
+    // Stopping a stopped instance succeeds.
     lab.run(shutdown("vm1")).unwrap();
     assert_eq!(lab.take_journal(), [""; 0]);
     lab.check();
@@ -273,7 +273,7 @@ fn a_guest_that_has_gone_by_itself_is_started_in_a_new_run() {
     lab.run(startup("vm1")).unwrap();
     assert_eq!(guest(&lab, "vm1"), Some((2, false, 0)));
     lab.check();
-    // and so is one whose node was booted
+    // So is a guest whose node has rebooted.
     lab.boot(NodeId(1));
     lab.run(startup("vm1")).unwrap();
     assert_eq!(guest(&lab, "vm1"), Some((3, false, 0)));
@@ -330,7 +330,7 @@ fn an_instance_is_changed() {
     lab.run(offline(false)).unwrap();
     lab.run(startup("vm1")).unwrap();
     assert_eq!(lab.run(offline(true)).unwrap_err().code, Some(ErrorCode::WrongState));
-    // what was running on a node that was booted since is not running
+    // A guest whose node has rebooted since is not running.
     lab.boot(NodeId(1));
     lab.run(offline(true)).unwrap();
     lab.check();
@@ -400,7 +400,7 @@ fn a_verification_is_a_job_for_the_configuration_and_one_for_each_group() {
     for job in [config, group] {
         assert_eq!(lab.outcome(model::JobId(job)).unwrap(), json!(true), "{:?}", lab.lines(model::JobId(job)));
     }
-    // a guest that is gone is found
+    // A missing guest is detected.
     lab.change_machine(1, |machine| machine.guests.clear());
     let Opcode::ClusterVerifyGroup(op) = serde_json::from_value(json!({
         "OP_ID": "OP_CLUSTER_VERIFY_GROUP", "group_name": "default",

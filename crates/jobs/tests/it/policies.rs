@@ -1,4 +1,4 @@
-//! Instance policies, and whether the memory would do if a node were lost.
+//! Instance policies and the N+1 memory check.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ fn bounds() -> Value {
     json!([{"min": specs(64, 1, 1), "max": specs(1024, 256, 2)}])
 }
 
-/// What a verification of the nodes says.
+/// Returns the log of a group verification.
 fn verified(lab: &Arc<Lab>, skip: &[OptionalCheck]) -> Vec<String> {
     let options = Verify { error_codes: true, skip_checks: skip.iter().copied().collect(), ..Verify::default() };
     let job = lab.submit(Opcode::ClusterVerifyGroup(VerifyGroup { group_name: "default".into(), options }));
@@ -70,7 +70,7 @@ fn an_instance_is_made_and_changed_as_the_policy_allows() {
     refused(grow("vm1", 1, 100), "disk-size/1 value 1100");
     let disk = json!({"action": "add", "index": -1, "disk": {"size": 100}});
     refused(change(json!({"disks": [disk]})), "disk-count value 3");
-    // What it violated before is not held against it.
+    // Existing violations are tolerated.
     lab.run(change(json!({"beparams": {"memory": 256}}))).unwrap();
     lab.run(grow("vm1", 1, 24)).unwrap();
     lab.run(change(json!({"beparams": {"memory": 512}, "ignore_ipolicy": true}))).unwrap();
@@ -107,7 +107,7 @@ fn an_instance_comes_into_a_group_only_as_its_policy_allows() {
     let why = lab.run(replace("vm1", Some("node04"))).unwrap_err().text;
     assert!(why.contains("group 'rack2' violates policy: Disk template drbd is not allowed"), "{why}");
 
-    // Eight CPUs for a quarter of a guest each: two of them.
+    // Eight CPUs at a vCPU ratio of 0.25 allow two guests.
     let mut op = serde_json::to_value(create("vm2")).unwrap();
     (op["pnode"], op["group_name"], op["start"]) = (json!(null), json!("rack2"), json!(false));
     for name in ["vm2", "vm3"] {
@@ -119,7 +119,7 @@ fn an_instance_comes_into_a_group_only_as_its_policy_allows() {
     assert!(lab.run(create(&op)).unwrap_err().text.contains("Not enough capacity"));
     op["ignore_ipolicy"] = json!(true);
     lab.run(create(&op)).unwrap();
-    // Back to the cluster's.
+    // Restore the cluster's policy.
     lab.run(policy_of("rack2", json!({"disk-templates": null, "vcpu-ratio": "default"}))).unwrap();
     lab.run(replace("vm1", Some("node04"))).unwrap();
     lab.check();
@@ -145,7 +145,7 @@ fn a_verification_says_where_the_memory_would_not_do() {
                 (2000MiB needed, 1999MiB available)";
     assert_eq!(lacks(&lab, &[]), [line]);
     assert_eq!(lacks(&lab, &[OptionalCheck::SpareMemory]), Vec::<String>::new());
-    // What is stopped, or not to be counted, needs none.
+    // Stopped instances and those without `auto_balance` need no spare memory.
     let change = json!({"instance_name": "vm2", "beparams": {"auto_balance": false}});
     lab.run(Opcode::InstanceSetParams(serde_json::from_value(change).unwrap())).unwrap();
     assert_eq!(lacks(&lab, &[]), Vec::<String>::new());

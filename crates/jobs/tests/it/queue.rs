@@ -9,13 +9,13 @@ use protocol::op::TestDelay;
 use crate::lab::{Fault, Lab, Stop};
 use crate::operations::*;
 
-/// Holds node02 alone, until the gate is opened.
+/// Submits a job that locks node02 exclusively until the gate is opened.
 fn gated(lab: &Lab) -> JobId {
     lab.fault("delay 7", 1, Fault::Gate);
     lab.submit(delay(0.007))
 }
 
-/// Needs node02 alone.
+/// An opcode that locks node02 exclusively.
 fn delay(duration: f64) -> Opcode {
     let on_nodes = vec!["node02".to_owned()];
     Opcode::TestDelay(TestDelay { duration, on_master: false, on_nodes, ..Default::default() })
@@ -75,7 +75,7 @@ fn who_waits_for_locks_gets_them_by_priority_then_by_number() {
     office.settle();
     assert_eq!(lab.status(holder), JobStatus::Running);
     assert_eq!(lab.status(JobId(holder.0 + 1)), JobStatus::Waiting);
-    // what does not conflict does not wait
+    // A job without a conflict does not wait.
     assert_eq!(lab.status(other), JobStatus::Success);
     lab.open_gate();
     office.settle();
@@ -106,7 +106,7 @@ fn no_more_jobs_run_than_are_allowed() {
     lab.check();
 }
 
-/// Each row: how the first job ends, what the second demands, how that ends.
+/// Each row: the first job's status, the statuses that the second requires, and the second's status.
 #[test]
 fn a_job_waits_for_those_that_it_depends_on() {
     use JobStatus::{Canceled, Error, Success};
@@ -245,7 +245,7 @@ fn a_half_done_job_gets_its_locks_back_before_those_who_waited() {
     lab.check();
 }
 
-/// A job whose record is refused has nothing more to say, and asks nodes for nothing any more.
+/// A master whose job records are rejected sends no further RPCs.
 #[test]
 fn a_master_out_of_office_does_nothing_more() {
     let lab = Lab::new();
@@ -255,7 +255,7 @@ fn a_master_out_of_office_does_nothing_more() {
     old.settle();
     lab.take_journal();
     let new = lab.take_office(2);
-    // The old one has not noticed yet; its nodes and the log have.
+    // The old master has not noticed yet; the nodes and the Raft log have.
     lab.fault("facts", 0, Fault::Refused);
     new.settle();
     assert_eq!(lab.status(id), JobStatus::Success);
@@ -263,7 +263,7 @@ fn a_master_out_of_office_does_nothing_more() {
     assert!(whole.contains(&"node01 start vm1 1".into()));
     let state = lab.state();
     lab.open_gate();
-    // Its clock goes on for ever: an interrupted job is tried again now and then until the runner is dropped.
+    // Stop the old master eventually: it replays an interrupted job until its runner is dropped.
     lab.stop_at(20, Stop::Death);
     old.settle();
     assert_eq!(lab.take_journal(), [""; 0]);

@@ -1,4 +1,4 @@
-//! Which nodes have replicas of an instance's disks: one more, one less, one in the place of another.
+//! Adding, removing and replacing the replicas of an instance's disks.
 
 use model::{Command, NodeChange, NodeId};
 use protocol::Opcode;
@@ -54,7 +54,7 @@ fn a_third_replica_is_made_and_taken_away_whether_the_instance_runs_or_not() {
         assert_eq!((secondaries(&lab, "vm1"), in_sync(&lab, "vm1")), (vec![2, 4], vec![vec![1, 2, 4]; 2]));
         lab.check();
 
-        // Each of them can have the instance.
+        // The instance can move to each of them.
         lab.run(migrate("vm1", |op| (op.target_node, op.allow_failover) = (Some("node04".into()), true))).unwrap();
         assert_eq!(lab.instance("vm1").unwrap().primary, NodeId(4));
         assert_eq!((secondaries(&lab, "vm1"), in_sync(&lab, "vm1")), (vec![2, 1], vec![vec![1, 2, 4]; 2]));
@@ -110,7 +110,7 @@ fn replicas_that_can_not_be_added_or_have_to_stay_are_refused() {
         refused(add_replica("vm2", "node03"))
             .starts_with("Instance 'vm2' has 3 replicas of its disks, which is the maximum")
     );
-    // Which of two is meant has to be said.
+    // With two secondaries the request must name one.
     for op in [replace("vm2", None), replace("vm2", Some("node03"))] {
         assert!(refused(op).starts_with("Instance 'vm2' has more than one secondary node (node02, node04); "));
     }

@@ -1,5 +1,5 @@
-//! The mirrored disks of a [machine](crate::machine): which replicas it has, what is attached and served, and that the
-//! master asks for it in the right order.
+//! The mirrored disks of a [machine](crate::machine): its replicas, what is attached and served, and assertions on the
+//! order of the master's RPCs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,23 +19,23 @@ pub struct StoredReplica {
     pub content: String,
 }
 
-/// What a machine has of mirrored disks.
+/// A machine's mirrored disk state.
 #[derive(Clone, Debug, Default)]
 pub struct Replicas {
     pub stored: BTreeMap<ReplicaId, StoredReplica>,
-    /// Disks that are served here, and not brought to their end yet.
+    /// Disks that are served here and not yet closed.
     pub served: BTreeMap<DiskId, RunId>,
     /// Those of them that are host attachments.
     pub attached: BTreeMap<DiskId, RunId>,
-    /// What is here is in the middle of a resync.
+    /// Whether the replicas here are in the middle of a resync.
     pub inconsistent: bool,
-    /// How much of a replica elsewhere the primary here has filled, in percent.
+    /// Resync progress of each remote replica, in percent.
     pub resync: BTreeMap<ReplicaId, u64>,
     /// Replicas that can't be used.
     pub failed: BTreeSet<ReplicaId>,
     /// The newest comparison of each disk that was served here.
     pub verify: BTreeMap<DiskId, VerifyReport>,
-    /// Where a comparison finds that the replicas of a disk in use differ, in bytes.
+    /// The byte ranges that an online verification will find to differ.
     pub rot: BTreeMap<DiskId, Vec<(u64, u64)>>,
 }
 
@@ -126,7 +126,7 @@ impl Machine {
         Ok(())
     }
 
-    /// The disks of a run that is over.
+    /// Closes the disks of a run that has ended.
     pub fn end_run(&mut self, disks: &[DiskId], run: RunId, release: bool, state: &State) {
         for disk in disks {
             if self.mirrored.served.get(disk) != Some(&run) {
@@ -200,7 +200,7 @@ impl Machine {
         Ok(())
     }
 
-    /// How its replicas are. Comparisons get on from one look to the next.
+    /// Reports the replicas' status. Each call advances running verifications.
     pub fn reports(&mut self, disks: &[DiskId], state: &State) -> Vec<ReplicaReport> {
         for verify in self.mirrored.verify.values_mut() {
             verify.done = (verify.done + verify.total / 2).min(verify.total);
@@ -251,7 +251,7 @@ impl Machine {
     }
 }
 
-/// What is written at a disk's primary is on all members.
+/// Copies each primary's content to the in-sync replicas.
 pub fn replicate(machines: &mut BTreeMap<NodeId, Machine>, state: &State) {
     for disk in state.instances.values().flat_map(|instance| &instance.disks) {
         let Some(mirror) = &disk.mirror else { continue };

@@ -1,4 +1,4 @@
-//! What the watcher orders: an instance that has ended although it should run is started again, if that is still so.
+//! The watcher's restart job: it restarts an instance that has stopped, if that is still necessary.
 
 use std::sync::Arc;
 

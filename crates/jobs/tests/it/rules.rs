@@ -1,4 +1,4 @@
-//! What holds jobs up: a drained queue, rules, priorities; and what root can do on all nodes.
+//! Queue draining, job filters and priorities; commands that root runs on all nodes.
 
 use model::{Command, Fence, FilterAction, JobStatus, NodeId};
 use protocol::Opcode;

@@ -1,4 +1,4 @@
-//! Other names, other systems, other disks and other nodes for an instance that stays the same.
+//! Renaming, reinstalling, recreating the disks of, moving, exporting and importing an instance.
 
 use std::sync::Arc;
 

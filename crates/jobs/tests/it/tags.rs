@@ -1,4 +1,4 @@
-//! Tags of everything that can have some.
+//! Tags on every kind of object.
 
 use protocol::op::*;
 use protocol::{ErrorCode, Opcode};

@@ -1,5 +1,5 @@
-//! What masters did to the lab, recorded or replayed. A replay puts the lab where another build left it, without running any
-//! job of this build.
+//! Recording and replay of what masters do to the lab. A replay puts the lab in the state where another build left it,
+//! without running any job code of this build.
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::lab::Lab;
 
-/// Its JSON is in the frozen samples.
+/// One recorded event. Its JSON form is part of the frozen samples.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
@@ -22,9 +22,9 @@ pub enum Event {
     Expelled(NodeId),
     /// A machine used the join token.
     Joined,
-    /// Time passed until then.
+    /// The clock advanced to this time.
     Slept(u64),
-    /// The master had nothing more to do, and so many UUIDs had been made.
+    /// The master became idle, after this many UUIDs had been generated.
     Settled {
         uuids: u64,
     },
@@ -33,7 +33,7 @@ pub enum Event {
 pub enum Transcript {
     Off,
     Recording(Vec<Event>),
-    /// Masters do this instead of running jobs, until it is used up.
+    /// Masters replay these events instead of running jobs, until none are left.
     Replaying(VecDeque<Event>),
 }
 

@@ -1,4 +1,4 @@
-//! Dry runs: they say what would be refused, and change nothing.
+//! Dry runs report what would be refused, and change nothing.
 
 use model::{JobId, State};
 use protocol::op::RebootType;
@@ -15,9 +15,9 @@ fn configuration(state: &State) -> State {
     State { jobs: Default::default(), ..state.clone() }
 }
 
-/// All that the nodes have.
+/// Returns the state of all machines.
 fn machines(lab: &Lab) -> Vec<String> {
-    // Whom they obey is no matter.
+    // Ignore the master term that they have seen.
     (1..=4).map(|node| format!("{:?}", Machine { term: 0, ..lab.machine(node) })).collect()
 }
 
@@ -53,7 +53,7 @@ fn a_dry_run_changes_nothing() {
         assert_eq!(lab.outcome(id), Ok(json!(null)), "{}", op.summary());
         assert!(lab.lines(id).last().unwrap().contains("nothing was changed"), "{}", op.summary());
         let mut after = configuration(&lab.state());
-        // A dry run is a job all the same.
+        // A dry run still uses a job ID.
         after.last_job = before.last_job;
         assert_eq!(after, before, "{}", op.summary());
         assert_eq!(machines(&lab), before_on_nodes, "{}", op.summary());

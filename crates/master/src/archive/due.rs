@@ -1,22 +1,23 @@
-//! Which finished jobs are taken out of the queue. No clock, no I/O: asked with the state and the time.
+//! Selects the finished jobs to remove from the queue. Pure: the caller supplies the state and the time.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use model::{JobId, State, Timestamp};
 
-/// How long a finished job stays in the queue, microseconds: as with Ganeti's watcher, six hours.
+/// How long a finished job stays in the queue: six hours, as with Ganeti's watcher.
 const KEPT: u64 = 6 * 3600 * 1_000_000;
-/// How long it stays at least, so that every node has written it to its archive.
+/// Minimum retention, so that every node has time to archive the job.
 const KEPT_AT_LEAST: u64 = 3 * 1_000_000;
-/// How many finished jobs are kept at the most, and how many bytes. One that made an instance takes some 10 kB.
+/// Maximum number and total size of finished jobs in the queue. An instance creation takes about 10 kB.
 const MOST: usize = 2000;
 const MOST_BYTES: usize = 16 << 20;
-/// How many are archived in one entry of the log.
+/// Maximum number of jobs archived per Raft log entry.
 pub const BATCH: usize = 500;
 
-/// Jobs to archive now: those that ended more than [`KEPT`] ago, and the oldest beyond [`MOST`] or [`MOST_BYTES`]. Not those
-/// whose end another job still waits to know. Query jobs are counted apart, so that a reader can't push other jobs out.
+/// Returns the jobs to archive: those older than [`RETENTION_US`], and the oldest beyond [`MAX_JOBS`] or [`MAX_BYTES`].
+/// Jobs that others depend on stay. Query jobs are counted separately, so that a read-only user cannot evict other
+/// jobs.
 pub fn due(state: &State, now: Timestamp) -> Vec<JobId> {
     let unfinished = state.jobs.values().filter(|job| !job.status.is_final());
     let awaited: BTreeSet<JobId> = unfinished.flat_map(|job| job.depends.iter().map(|(id, _)| *id)).collect();
@@ -29,7 +30,7 @@ pub fn due(state: &State, now: Timestamp) -> Vec<JobId> {
         let (count, bytes) = &mut newer[usize::from(*is_query)];
         (*count, *bytes) = (*count + 1, *bytes + size);
         let is_surplus = *count > MOST || *bytes > MOST_BYTES;
-        // A clock that was set back must not keep the surplus.
+        // A clock that was set back must not keep excess jobs in the queue.
         now.0.saturating_sub(end.0) > KEPT || (is_surplus && now.0.abs_diff(end.0) >= KEPT_AT_LEAST)
     });
     let mut due: Vec<JobId> = old.map(|(_, id, ..)| id).collect();
@@ -46,7 +47,7 @@ mod tests {
 
     const NOW: Timestamp = Timestamp(1_000 * 3600 * 1_000_000);
 
-    /// A queue of jobs: number, state, hours since it ended.
+    /// Builds a queue from (id, status, hours since the job ended).
     fn queue(jobs: impl IntoIterator<Item = (u64, JobStatus, u64)>) -> State {
         let mut state = State::default();
         for (id, status, hours) in jobs {

@@ -15,7 +15,7 @@ use serde::Deserialize;
 
 const CURRENT: &str = "current.jsonl";
 
-/// Tells jobs apart. After a forced recovery an id may be given again.
+/// Identifies a job. The id alone does not, because it may be reused after forced recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub struct Key {
     id: JobId,
@@ -28,11 +28,11 @@ impl Key {
     }
 }
 
-/// Where the files are, and when they are rotated.
+/// The location and rotation settings of a series of files.
 #[derive(Clone, Debug)]
 pub struct Series {
     pub dir: PathBuf,
-    /// From this size on a file is full.
+    /// Size at which a file is rotated.
     pub file_size: u64,
     /// How many full files are kept.
     pub files: usize,
@@ -43,7 +43,7 @@ pub struct Writer {
     series: Series,
     file: File,
     size: u64,
-    /// What is in the current file.
+    /// The jobs in the current file.
     keys: BTreeSet<Key>,
 }
 
@@ -63,7 +63,7 @@ fn read(path: &Path) -> io::Result<String> {
     }
 }
 
-/// A line that a crash has cut off is skipped.
+/// Returns the keys of the jobs in a file, skipping a line truncated by a crash.
 fn keys(text: &str) -> impl Iterator<Item = Key> {
     text.lines().filter_map(|line| serde_json::from_str(line).ok())
 }
@@ -93,7 +93,7 @@ impl Series {
             let lines = text.lines().rev().filter(|line| line.starts_with(&prefix));
             io::Result::Ok(lines.into_iter().find_map(|line| serde_json::from_str(line).ok()))
         };
-        // The current file first: if it is rotated meanwhile, it is among the others.
+        // Search the current file first: if it is rotated meanwhile, the loop still finds it.
         let mut found = search(&self.dir.join(CURRENT))?;
         for file in self.rotated()?.iter().rev().filter(|file| file.ids.contains(&id.0)) {
             if found.is_none() {
@@ -117,7 +117,7 @@ impl Series {
 }
 
 impl Writer {
-    /// Appends those of the jobs that are in no file yet. Their steps are left out: they may hold secrets, and serve only to
+    /// Appends the jobs that are not in any file yet. Steps are omitted: they may hold secrets, and serve only to
     /// resume a job.
     pub fn append(&mut self, jobs: &[&Job]) -> io::Result<()> {
         let mut new: BTreeSet<Key> =

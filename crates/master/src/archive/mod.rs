@@ -1,8 +1,8 @@
 //! The archive of finished jobs.
 //!
-//! Every node but a witness writes each job to its own files as soon as the job has finished, so the record survives a
-//! change of master. Later the master takes the job out of the replicated state. A node that was away for that long lacks the
-//! job, and asks the others for it.
+//! Every node except witnesses writes each job to its own files as soon as the job finishes, so the record survives a
+//! change of master. The master later removes the job from the replicated state. A node that was down for that whole
+//! time lacks the job, and asks the others for it.
 
 mod due;
 mod files;
@@ -30,7 +30,7 @@ pub const PATH: &str = "/archived-job";
 
 /// How often a node writes the jobs that have finished.
 const WRITE_INTERVAL: Duration = Duration::from_millis(250);
-/// How often the master looks for jobs to take out of the state.
+/// Interval at which the master removes old jobs from the state.
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long another node may take to search its archive.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,7 +38,7 @@ const FILE_SIZE: u64 = 4 << 20;
 
 /// This node's files.
 pub struct Archive {
-    /// Query jobs have the second series, so that a reader can't push the record of changes out.
+    /// Query jobs go to the second series, so that a read-only user cannot evict the record of changes.
     series: [Series; 2],
     open: Mutex<Open>,
 }
@@ -46,7 +46,7 @@ pub struct Archive {
 #[derive(Default)]
 struct Open {
     writers: [Option<Writer>; 2],
-    /// The finished jobs of the state that was written last.
+    /// The finished jobs in the last state that was written.
     written: BTreeSet<Key>,
     /// The last error was logged, and nothing has succeeded since.
     failing: bool,
@@ -98,7 +98,7 @@ impl Archive {
     }
 }
 
-/// Runs `work` on a thread of its own. It does not wait for a turn among the listings, which readers can keep busy.
+/// Runs `work` on a blocking thread. It bypasses the offload permits, which listings can exhaust.
 async fn with_archive<T: Default + Send + 'static>(
     archive: &Arc<Archive>,
     state: Arc<State>,
@@ -108,7 +108,7 @@ async fn with_archive<T: Default + Send + 'static>(
     tokio::task::spawn_blocking(move || work(&archive, &state)).await.unwrap_or_default()
 }
 
-/// Every member's task.
+/// Archives finished jobs locally, for as long as this node is a member.
 pub async fn write_finished_jobs(control: Arc<ControlPlane>) {
     let member = &control.member;
     let mut views = member.log.watch();
@@ -128,7 +128,7 @@ fn keeps_archive(state: &State, node: model::NodeId) -> bool {
     state.nodes.get(&node).is_some_and(|node| node.master_capable || node.vm_capable)
 }
 
-/// A job that has left the state: from this node's archive, or else from that of a master candidate.
+/// Finds an archived job in this node's archive, or else in a master candidate's.
 pub(crate) async fn find(control: &ControlPlane, id: JobId) -> Option<Job> {
     let member = &*control.member;
     let state = member.state();
@@ -158,7 +158,7 @@ pub(crate) async fn find(control: &ControlPlane, id: JobId) -> Option<Job> {
 }
 
 impl Office {
-    /// Takes old jobs out of the state, which would grow for ever.
+    /// Periodically removes old jobs from the state, which would otherwise grow without bound.
     pub(crate) async fn archive_periodically(&self) {
         loop {
             let due = with_archive(&self.archive, self.member.state(), |archive, state| {
@@ -174,7 +174,7 @@ impl Office {
                 match self.submit(commands).await {
                     Ok(_) if count == due::BATCH => continue,
                     Ok(_) => {}
-                    // Somebody else has archived one of them, or the term ends.
+                    // One of them was archived concurrently, or the master term is ending.
                     Err(failure) => tracing::info!(failure = failure.text, "jobs were not archived"),
                 }
             }
@@ -182,10 +182,10 @@ impl Office {
         }
     }
 
-    /// Takes a finished job out of the state by request.
+    /// Archives a finished job on request.
     pub(crate) async fn archive(&self, job: JobId) -> Result<(), Failure> {
         if let Some(end) = self.member.state().jobs.get(&job).and_then(|job| job.end) {
-            // The other nodes have to see it finished first.
+            // Give the other nodes time to archive it first.
             let age = Duration::from_micros(now().0.abs_diff(end.0));
             tokio::time::sleep((3 * WRITE_INTERVAL).saturating_sub(age)).await;
             with_archive(&self.archive, self.member.state(), |archive, state| archive.write(state, true)).await;

@@ -1,4 +1,8 @@
-//! The master's leases: where guards ask, and what it asks of voters for them.
+//! The lease server: runs on the master for one master term.
+//!
+//! One task drives the [`Grants`] state machine. It takes renewals from guards, has a quorum confirm the term, then
+//! grants (L2). A node is reported expired only after `W` without a round that could have renewed it (L7). Expiries go
+//! to the HA controller, which commits `NodeDead`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,16 +23,16 @@ use tokio::task::JoinSet;
 
 use super::{CONFIRM_PATH, Doubts, FENCE_PATH, Voting};
 
-/// Words that may wait at the desk. More come only if nobody sits there.
+/// Capacity of the inbox, which fills only if the server's task is not running.
 const INBOX: usize = 1024;
 
-/// What comes to the desk.
+/// A message to the server's task.
 enum Word {
     Renew(Renew, oneshot::Sender<Answer>),
     Event(Event),
 }
 
-/// The leases of one term in office.
+/// The lease server of one master term.
 pub struct Desk {
     incarnation: Incarnation,
     term: u64,
@@ -38,18 +42,18 @@ pub struct Desk {
     inbox: mpsc::Sender<Word>,
 }
 
-/// What is needed to [run](Desk::run) a desk.
+/// The receiving end needed to [run](LeaseServer::run) the server.
 pub struct Inbox(mpsc::Receiver<Word>);
 
 impl Desk {
-    /// Of the master of `term`, which has just taken office.
+    /// Creates the server for the new master of `term`.
     pub fn new(times: Times, incarnation: Incarnation, term: u64, voting: Arc<Voting>) -> (Self, Inbox) {
         let (inbox, words) = mpsc::channel(INBOX);
         let grants = Mutex::new(Grants::new(times, incarnation, boottime()));
         (Self { incarnation, term, grants, voting, inbox }, Inbox(words))
     }
 
-    /// The times of this cluster's leases.
+    /// Returns the lease timing parameters.
     pub fn times(&self) -> Times {
         self.grants().times()
     }
@@ -59,7 +63,8 @@ impl Desk {
         self.grants().old_leases_ended(boottime())
     }
 
-    /// Answers a guard, after a round that began after it asked; [`Answer::NotYet`] if that takes too long to be of use.
+    /// Answers a renewal after a round that began after the request. Returns [`Answer::NotYet`] if that takes too long
+    /// to be useful.
     pub async fn renew(&self, renew: Renew) -> Answer {
         let (answer, answered) = oneshot::channel();
         if self.inbox.try_send(Word::Renew(renew, answer)).is_err() {
@@ -71,9 +76,9 @@ impl Desk {
         }
     }
 
-    /// A sentence was not carried out: that life goes on, or has ended another way.
+    /// Cancels an expiry that was not committed: the generation continues, or has ended in another way.
     pub async fn pardon(&self, node: NodeId, life: Life) {
-        // An inbox that is closed belongs to an office that is over.
+        // A closed inbox means that the master term is over.
         let _ = self.inbox.send(Word::Event(Event::Pardoned { node, life })).await;
     }
 
@@ -82,7 +87,7 @@ impl Desk {
         self.grants().without_address(node)
     }
 
-    /// How long ago the newest round began that could have granted the node a lease.
+    /// Returns the age of the latest round that could have granted the node a lease.
     pub fn age(&self, node: NodeId) -> Option<Duration> {
         self.grants().age(node, boottime())
     }
@@ -102,18 +107,18 @@ impl Desk {
         self.grants().grace_left(node, boottime())
     }
 
-    /// Whether everything that older masters granted has ended (L6).
+    /// Returns whether all leases from earlier masters have expired (L6).
     pub fn is_settled(&self) -> bool {
-        // A node that there never was got nothing from this one.
+        // Node 0 never exists, so it has no grant from this master.
         self.grants().has_lapsed(NodeId(0), boottime())
     }
 
-    /// Whether the node's guard gets leases.
+    /// Returns whether the node's guard is currently being granted leases.
     pub fn is_served(&self, node: NodeId) -> bool {
         self.age(node).is_some_and(|age| age < self.times().lease)
     }
 
-    /// How long an answer is of use to who asked: it asks again meanwhile.
+    /// Returns how long an answer stays useful; the requester retries meanwhile.
     fn patience(&self) -> Duration {
         self.times().renew * 4
     }
@@ -122,8 +127,7 @@ impl Desk {
         self.grants.lock()
     }
 
-    /// Sits at the desk until the log is closed, or nobody takes sentences any more. What is to be declared dead goes to
-    /// `sentences`.
+    /// Runs the server until the Raft log closes. Sends lease expiries to `expiries`.
     pub async fn run(
         self: Arc<Self>,
         member: Arc<Member>,
@@ -169,12 +173,12 @@ impl Desk {
             let due = [self.grants().next(), doubts.next()].into_iter().flatten().min();
             let event = tokio::select! {
                 biased;
-                // What has come is heard before anybody is judged for having been silent (L7).
+                // Process received requests before judging any node silent (L7).
                 word = words.recv() => match word {
                     None => return,
                     Some(Word::Event(event)) => Some(event),
                     Some(Word::Renew(renew, answer)) => {
-                        // A request comes once on each network.
+                        // Each request arrives once per network.
                         if waiting.newest.insert(renew.node, renew.q) != Some(renew.q) {
                             doubts.hear(renew.node);
                         }
@@ -229,7 +233,7 @@ impl Desk {
                 }
                 Effect::Refuse { node, q, now } => waiting.answer(node, q, Answer::Ended { now, term: self.term }),
                 Effect::Condemn { node, life, evidence } => {
-                    // Nobody takes it: the office is over.
+                    // Without a receiver, the master term is over.
                     let _ = sentences.send(Sentence { node, life, evidence });
                 }
             }
@@ -280,22 +284,23 @@ impl Desk {
         }
     }
 
-    /// For who sits at the desk and must not wait for itself. A full inbox loses it, as a network might.
+    /// Posts an event from the server's own task, which must not block on its inbox. A full inbox drops it, as a
+    /// network might.
     fn tell(&self, event: Event) {
         let _ = self.inbox.try_send(Word::Event(event));
     }
 }
 
-/// Guards that wait for their answers.
+/// Renewal requests that await an answer.
 #[derive(Default)]
 struct Waiting {
     answers: BTreeMap<(NodeId, u64), Vec<oneshot::Sender<Answer>>>,
-    /// The request that each guard has sent last.
+    /// Each guard's latest request number.
     newest: BTreeMap<NodeId, u64>,
 }
 
 impl Waiting {
-    /// Whether no copy of the request is waiting already.
+    /// Adds a request. Returns false if a duplicate is already waiting.
     fn add(&mut self, renew: &Renew, answer: oneshot::Sender<Answer>) -> bool {
         self.answers.retain(|_, copies| copies.iter().any(|answer| !answer.is_closed()));
         let copies = self.answers.entry((renew.node, renew.q)).or_default();
@@ -305,13 +310,13 @@ impl Waiting {
 
     fn answer(&mut self, node: NodeId, q: u64, answer: Answer) {
         for waiting in self.answers.remove(&(node, q)).into_iter().flatten() {
-            // One that does not wait any more has asked again.
+            // A guard that has stopped waiting has sent a new request.
             let _ = waiting.send(answer.clone());
         }
     }
 }
 
-/// Asks a voter. `None`: it did not answer in time; it will be asked again, so nobody needs the reason.
+/// Calls a voter. Returns `None` on any failure, since the call will be repeated.
 async fn ask<Q: Serialize, A: DeserializeOwned>(
     member: Arc<Member>,
     voter: NodeId,
@@ -331,9 +336,9 @@ async fn until(due: Option<Now>) {
     }
 }
 
-/// The nodes, as leases see them.
+/// Extracts the node status that the lease state machine needs.
 fn standings_in(state: &State) -> BTreeMap<NodeId, Standing> {
-    // The master can't declare itself dead, nor an exempt node.
+    // The master can declare neither itself nor an exempt node dead.
     let other = |id: NodeId| state.office.is_none_or(|office| office.node != id) && !state.exemptions.contains(id);
     let standing =
         |id: NodeId, node: &model::Node| Standing { life: node.life, dead: node.dead, armed: node.armed && other(id) };

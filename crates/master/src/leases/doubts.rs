@@ -1,4 +1,4 @@
-//! The master's doubts about nodes that are silent: [`ha_rules::suspicion`] with a clock.
+//! The master's failure detector: [`ha_rules::suspicion`] driven by the clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,12 +10,12 @@ use ha_rules::{Now, Times};
 use model::{Life, NodeId};
 use tokio::sync::mpsc;
 
-/// Where Linux says how long processes have waited for a processor. Kernels without it count as idle ones.
+/// Linux's CPU pressure stall information. A kernel without it counts as idle.
 const PRESSURE: &str = "/proc/pressure/cpu";
-/// How often that is read.
+/// Interval for reading the CPU pressure.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// What is suspected goes to who gets ready for it.
+/// Sends suspicions to the task that prepares takeovers.
 pub struct Doubts {
     suspicion: Suspicion,
     looked: Now,
@@ -23,34 +23,34 @@ pub struct Doubts {
 }
 
 impl Doubts {
-    /// Of the master that has just taken office.
+    /// Creates the detector of a new master.
     pub fn new(times: Times, to: mpsc::UnboundedSender<Effect>) -> Self {
         Self { suspicion: Suspicion::new(times.renew, LEVEL), looked: Now::ZERO, to }
     }
 
-    /// When [`Self::look`] is due at the latest.
+    /// Returns the deadline for the next [`Self::tick`].
     pub fn next(&self) -> Option<Now> {
         self.suspicion.next()
     }
 
-    /// The lease was changed. Until the old leases have ended a guard may renew at their interval.
+    /// Adapts to a changed lease duration. Until the old leases expire, a guard may still renew at their interval.
     pub fn follow(&mut self, times: Times) {
         self.suspicion.set_usual(Times::for_lease(times.lease.max(times.old_lease)).renew);
     }
 
-    /// Time has passed.
+    /// Handles a timer tick.
     pub fn look(&mut self) {
         self.take(Event::Tick);
     }
 
-    /// The nodes as the state has them: only who may be declared dead is suspected.
+    /// Updates the nodes. Only those that may be declared dead are suspected.
     pub fn know(&mut self, nodes: &BTreeMap<NodeId, Standing>) {
         let may = |it: &Standing| it.armed && !it.dead && it.life != Life(0);
         let nodes: BTreeSet<NodeId> = nodes.iter().filter(|(_, it)| may(it)).map(|(id, _)| *id).collect();
         self.take(Event::Nodes(nodes));
     }
 
-    /// A node's guard has asked for its lease.
+    /// Records a renewal request from a node's guard.
     pub fn hear(&mut self, node: NodeId) {
         let now = boottime();
         if now >= self.looked + LOOK {
@@ -65,13 +65,13 @@ impl Doubts {
         let mut out = Vec::new();
         self.suspicion.step(boottime(), event, &mut out);
         for effect in out {
-            // Nobody takes it: the office is over.
+            // Without a receiver, the master term is over.
             let _ = self.to.send(effect);
         }
     }
 }
 
-/// Percent of the last ten seconds in which some process waited: `some avg10=1.53 avg60=…`.
+/// Parses the percentage of the last ten seconds in which some process waited: `some avg10=1.53 avg60=…`.
 fn pressure(text: &str) -> Option<u8> {
     let some = text.lines().find_map(|line| line.strip_prefix("some avg10="))?;
     let percent: f64 = some.split(' ').next()?.parse().ok()?;

@@ -1,4 +1,4 @@
-//! The length of leases: what fits this cluster, and following a change (protocol, section 8 and L12).
+//! The lease duration: measuring what suits this cluster, and applying changes (protocol, section 8 and L12).
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -16,18 +16,18 @@ use tokio::time::Instant;
 
 use crate::office::{Office, TICK};
 
-/// Path of the question how long a node's fsync takes; answered in microseconds, or with an error's text.
+/// Path of the request to measure a node's fsync latency. The response is in microseconds, or an error message.
 pub const FSYNC_PATH: &str = "/fsync";
 
-/// How long a majority may take to confirm the master. If it is longer, there are other worries.
+/// Timeout for a quorum to confirm the master; beyond it, the measurement is skipped.
 const BARRIER: Duration = Duration::from_secs(2);
-/// Samples of each measurement. The fastest counts: a slow disk is slow each time, a busy moment is no reason to warn.
+/// Samples per measurement. The fastest counts, since a slow disk is always slow and a busy moment warrants no warning.
 const SAMPLES: usize = 3;
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 const FSYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Office {
-    /// Measures the way to a majority and back, and says so in the log if a lease can end before a new master renews it.
+    /// Measures the round trip to a majority, and logs a warning if a lease could expire before a new master renews it.
     pub(crate) async fn check_leases(&self) {
         let begun = Instant::now();
         if self.log().read_barrier(BARRIER).await.is_err() {
@@ -41,7 +41,7 @@ impl Office {
         }
     }
 
-    /// After leases were shortened, records when the longer ones have all ended.
+    /// After the lease duration was shortened, commits the end of the change once all longer leases have expired.
     pub(crate) async fn end_old_leases(&self) {
         loop {
             tokio::time::sleep(TICK).await;
@@ -92,7 +92,7 @@ impl Office {
     }
 }
 
-/// How long an fsync takes beside this node's Raft log, microseconds.
+/// Measures the fsync latency in the directory of this node's Raft log, in microseconds.
 pub async fn time_fsync(member: &Member) -> Result<u64, String> {
     let path = member.home.log_dir().join("fsync-probe");
     let measure = move || {
@@ -117,7 +117,7 @@ fn fastest_fsync(path: &Path) -> io::Result<Duration> {
     Ok(fastest)
 }
 
-/// Keeps this node's election timeouts, and the length that its next daemon and guard begin with, as the state has them.
+/// Applies the state's lease duration to this node's election timeouts, and saves it for the next daemon and guard.
 pub async fn follow_length(member: Arc<Member>) {
     let mut views = member.log.watch_configuration();
     let mut known = None;

@@ -1,7 +1,7 @@
-//! Leases on a node of the cluster (protocol, section 8): as a voter, and as the master in office.
+//! A member's part in the lease protocol (section 8): as a voter, and as the master.
 //!
-//! The decisions are in [`ha`]; here they meet the log, the clock and the other nodes. Messages about leases have a
-//! [lane](rpc::Lane::Lease) and tasks of their own: whatever the daemon is busy with, they wait for nobody.
+//! The decisions are made in `ha_rules`; this module connects them to the Raft log, the clock and the other nodes.
+//! Lease messages have their own [lane](rpc::Lane::Lease) and tasks, so they never wait for other work.
 
 mod desk;
 mod doubts;
@@ -13,7 +13,8 @@ pub(crate) use doubts::Doubts;
 pub use length::{FSYNC_PATH, follow_length, time_fsync};
 pub(crate) use voting::Voting;
 
-/// Path of the master's question whether it is deposed: [`ha_rules::message::Confirm`], answered by a bool.
+/// Path of [`ha_rules::message::Confirm`], by which the master checks that it has not been deposed. The response is a
+/// bool.
 pub const CONFIRM_PATH: &str = "/confirm";
-/// Path of the question about older masters: [`ha_rules::message::Fence`], answered by [`ha_rules::message::Fenced`], or none.
+/// Path of [`ha_rules::message::Fence`]. The response is an optional [`ha_rules::message::Fenced`].
 pub const FENCE_PATH: &str = "/fence";

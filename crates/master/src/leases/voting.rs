@@ -1,4 +1,4 @@
-//! A voter's answers about leases.
+//! A voter's answers in the lease protocol.
 
 use consensus::Status;
 use ha_rules::Now;
@@ -7,11 +7,11 @@ use ha_rules::voter::Voter;
 use model::Incarnation;
 use parking_lot::{Mutex, MutexGuard};
 
-/// This process as a voter.
+/// This process's voter state.
 ///
-/// Who gets a vote has confirmed nobody yet, though masters were confirmed by the voters before it; and of those a majority of
-/// the new voters may know none. So it begins as one whose process has just started: with everything forgotten that may have
-/// been until then.
+/// A node that gains a vote has confirmed no master, although its predecessors have, and a majority of the new voters
+/// may know of none. It therefore starts like a restarted process, which assumes that a confirmation may have happened
+/// just before.
 #[derive(Debug)]
 pub struct Voting(Mutex<Inner>);
 
@@ -22,23 +22,24 @@ struct Inner {
 }
 
 impl Voting {
-    /// Of a process that has just started.
+    /// Creates the state of a process that has just started.
     pub fn new(now: Now) -> Self {
         Self(Mutex::new(Inner { voter: Voter::new(now), votes: false }))
     }
 
-    /// Takes note of who votes, as soon as that is known.
+    /// Updates whether this node votes. Call it as soon as that changes.
     pub fn look(&self, status: &Status, now: Now) {
         drop(self.current(status, now));
     }
 
-    /// Whether the master is confirmed. `own`: the incarnation of this node.
+    /// Returns whether this node confirms the master. `own` is this node's incarnation.
     pub fn confirm(&self, own: Incarnation, status: &Status, asked: &Confirm, now: Now) -> bool {
         let mut inner = self.current(status, now);
         inner.votes && asked.inc == own && inner.voter.confirm(asked.term, status.term, now)
     }
 
-    /// How long ago a master of a lower term was confirmed; `None` if this node can't promise anything.
+    /// Answers a term barrier with the age of the last confirmation of a lower term; `None` if this node cannot promise
+    /// anything.
     pub fn fence(&self, own: Incarnation, status: &Status, asked: &Fence, now: Now) -> Option<Fenced> {
         let inner = self.current(status, now);
         let promises = inner.votes && asked.inc == own;
@@ -92,7 +93,7 @@ mod tests {
         assert_eq!(voting.fence(INC, &learner, &Fence { inc: INC, term: 3 }, at(100)), None);
     }
 
-    /// The voters before it may have confirmed an older master until the moment in which it became one of them.
+    /// The previous voters may have confirmed an earlier master up to the moment when this node gained its vote.
     #[test]
     fn who_gets_a_vote_answers_for_the_time_before() {
         let voting = Voting::new(at(0));
@@ -101,7 +102,7 @@ mod tests {
         voting.look(&status(4, &[2, 3, 4]), at(5000));
         voting.look(&status(4, &[1, 4, 5]), at(9000));
         assert_eq!(age(&status(4, &[1, 4, 5]), 9200), Some(200));
-        // Again after it had none.
+        // The same applies after losing and regaining the vote.
         voting.look(&status(4, &[2, 4, 5]), at(10_000));
         assert_eq!(age(&status(4, &[1, 4, 5]), 11_000), Some(0));
     }

@@ -1,4 +1,4 @@
-//! Where the cluster's address is (protocol, 8.6).
+//! Ownership of the master IP (protocol, 8.6).
 
 use std::time::Duration;
 
@@ -10,15 +10,15 @@ use tokio::time::Instant;
 
 use crate::office::{Office, TICK};
 
-/// How long the old master may take to drop the cluster's address.
+/// Timeout for the previous master to drop the master IP.
 const DROP_ADDRESS: Duration = Duration::from_secs(1);
 
-/// How long a new master waits before it takes the address of an old one that does not answer: the old one's
-/// [`address_lease`], and time for it to act.
+/// Time for an unreachable former master to remove the master IP. A new master waits this long beyond
+/// [`master_ip_lease`] before taking it.
 const ADDRESS_SLACK: Duration = Duration::from_millis(700);
 
 impl Office {
-    /// Keeps the cluster's address on this node for as long as a majority follows it.
+    /// Keeps the master IP on this node while a majority follows it.
     pub(crate) async fn keep_address(&self) {
         let mut views = self.log().watch_configuration();
         let since = Instant::now();
@@ -62,7 +62,7 @@ impl Office {
                 None
             }
         };
-        // From one node to another by way of nobody.
+        // The state allows a change of owner only by way of `None`.
         let mut commands = vec![Command::SetAddressOwner(next)];
         if next.is_none() && !*self.leaving.lock().await {
             commands.push(Command::SetAddressOwner(Some(own)));
@@ -73,12 +73,12 @@ impl Office {
         }
     }
 
-    /// Whether the node that held the address as an older master surely does not any more: its life is dead, or it says so
-    /// itself, its daemon or its guard. One whose guard was never armed has dropped it by itself after a time.
+    /// Returns whether an earlier master has certainly dropped the master IP: its generation is dead, its lease has
+    /// expired, or its daemon or guard confirms it. A node that was never armed drops the IP by itself after a timeout.
     async fn has_dropped_address(&self, state: &State, cluster: &model::Cluster, old: NodeId, since: Instant) -> bool {
         let gone = |state: &State| state.nodes.get(&old).is_none_or(|node| node.dead);
         let armed = state.nodes.get(&old).is_some_and(|node| node.armed);
-        // Its guard has dropped it with the lease, also where the node is exempt or within its grace period.
+        // Its guard dropped the IP when the lease expired, even if the node is exempt or within its grace period.
         let lapsed = armed && self.desk.has_lapsed(old);
         if gone(state) || lapsed || self.desk.without_address(old) >= self.term {
             return true;
@@ -88,10 +88,10 @@ impl Office {
         let mut views = self.log().watch_configuration();
         let dropped = tokio::select! {
             answer = self.ask(old, call, DROP_ADDRESS) => answer.is_ok(),
-            // It is declared dead while it is asked.
+            // The node was declared dead during the call.
             dead = views.wait_for(|view| gone(&view.state)) => dead.is_ok(),
         };
-        // It may not have heard that the lease was shortened.
+        // The node may not know that the lease duration was shortened.
         let lease = address_lease(state).max(Duration::from_millis(state.longest_lease_ms().into()));
         dropped || !armed && since.elapsed() >= lease + ADDRESS_SLACK
     }

@@ -1,4 +1,4 @@
-//! What the log knows of the nodes' fence agents and watchdogs.
+//! Records the nodes' fence agents and watchdogs in the replicated state.
 
 use ha_rules::message::Renew;
 use model::{Command, Fence, Node, NodeId};
@@ -9,10 +9,11 @@ use protocol::{ErrorCode, Failure};
 use super::Office;
 
 impl Office {
-    /// Says how a node is switched off from outside.
+    /// Sets or removes a node's fence agent.
     ///
     /// # Errors
-    /// There is no such node; the agent is no name of a program; its options prove nothing.
+    /// The node is unknown, the agent's name is invalid, or its options would let it succeed while the machine still
+    /// runs.
     pub(crate) async fn set_fence(&self, name: &str, fence: Option<Fence>) -> Result<(), Failure> {
         if let Some(fence) = &fence
             && !fence.agent.starts_with('/')
@@ -34,7 +35,7 @@ impl Office {
         let node = jobs::ops::find_node(&state, name)?;
         let mut command = Command::SetFence { node, fence };
         crate::secrets::refuse_ciphertext(&mut command)?;
-        // A value that is given again keeps its ciphertext, and with it the mark that a witness may know it.
+        // An unchanged value keeps its ciphertext, and with it the mark that a witness may know it.
         let stored = state.nodes.get(&node).into_iter().flat_map(|node| &node.fence).flat_map(|it| it.options.values());
         let stored: Vec<_> = stored.filter_map(|text| Some((self.member.decrypt(text).ok()?, text))).collect();
         for value in command.secrets_mut() {
@@ -45,10 +46,10 @@ impl Office {
         self.submit(vec![command]).await.map(drop)
     }
 
-    /// Asks agents whether their machines are on, from every node that may have to.
+    /// Queries the power status of nodes through their fence agents, from every node that may have to fence them.
     ///
     /// # Errors
-    /// There is no such node, or it has no agent.
+    /// A node is unknown or has no fence agent.
     pub(crate) async fn test_fences(&self, names: &[String]) -> Result<Vec<FenceTest>, Failure> {
         let state = self.member.state();
         let chosen: Vec<NodeId> = match names {
@@ -80,8 +81,8 @@ impl Office {
         Ok(futures::future::join_all(tests.into_iter().map(ask)).await)
     }
 
-    /// Brings into the log which watchdog a guard feeds that asks for a lease. Whether it may get one: not while the log
-    /// counts on another watchdog than it has.
+    /// Records the watchdog that a guard reports in its lease request. Returns whether the lease may be granted: not
+    /// while the state relies on a different watchdog.
     pub(crate) async fn heed_watchdog(&self, renew: &Renew) -> bool {
         let state = self.member.state();
         let Some(node) = state.nodes.get(&renew.node).filter(|node| node.life == renew.life && !node.dead) else {

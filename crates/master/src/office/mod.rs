@@ -1,8 +1,17 @@
-//! The master's office: what a node does while it leads.
+//! The master: everything a node does only while it is master.
 //!
-//! Being Raft's leader is not permission to act. The leader *takes office* by an entry of its own term; from then on it
-//! proposes in the name of that term, and every order to a node carries it. When the term is over everything that was
-//! under way here is dropped, and what was proposed too late is rejected by the state machine.
+//! A [`MasterTerm`] owns the lease server, the failover controller, the job runner, the master IP, the membership of
+//! the Raft log and the distribution of cluster keys.
+//!
+//! [`watch_leadership`] is the outer loop. When Raft elects this node, it commits an entry that begins the master term,
+//! then runs the services above until leadership or the Raft term changes. They are then dropped in mid-operation; the
+//! next master resumes from the replicated state.
+//!
+//! # Invariants
+//! - Raft leadership alone does not permit acting: the node first commits `BeginMasterTerm` in its own term.
+//! - Every proposal and every RPC to a node carries that term. The state machine rejects proposals of an earlier term.
+//! - The master IP is taken down before the role is handed over, and whenever the term ends.
+//! - Leases and takeovers run in their own tasks, so jobs and clients cannot delay them.
 
 mod address;
 mod fences;
@@ -35,52 +44,52 @@ use crate::archive::Archive;
 use crate::leases::{Desk, Doubts, Inbox};
 use crate::{ControlPlane, comparing};
 
-/// How often the master looks after what no event announces.
+/// Polling interval for conditions that no event signals.
 pub(crate) const TICK: Duration = Duration::from_millis(250);
-/// How often it is looked for disks that are to be compared.
+/// Interval between checks for disks that are due for a scrub.
 const COMPARE: Duration = Duration::from_secs(60);
-/// How long a change of members may take.
+/// Timeout for a change of Raft membership.
 const MEMBERSHIP: Duration = Duration::from_secs(20);
-/// How long a planned change of master may take.
+/// Timeout for a planned transfer of leadership.
 const TRANSFER: Duration = Duration::from_secs(5);
-/// A write to the master's log takes no longer on a disk that is good for one.
+/// Write latency of the Raft log above which this node's disk is unfit for a master.
 const SLOW_LOG: Duration = Duration::from_secs(1);
-/// How long an office is kept at the least, however slow the log is; also after it could not be handed over.
+/// Time after becoming master, or after a failed handover, during which a slow Raft log triggers no handover.
 const AT_LEAST: Duration = Duration::from_secs(20);
 
-/// A thread for jobs and one for failover: the work of both grows with the cluster.
+/// One thread for jobs and one for failover: the load of both grows with the cluster.
 static MASTER: Pool = Pool::new("master", 2, guard::priority::daemon_thread);
 
-/// One term in office.
+/// This node's services and state for one term as master.
 pub struct Office {
     pub(crate) member: Arc<Member>,
     pub(crate) archive: Arc<Archive>,
     incarnation: Incarnation,
     pub(crate) term: u64,
-    /// The office is about to be given up: the address is not taken again. Locked while it is brought up, so that it can't
-    /// come up behind the back of whoever takes it off.
+    /// Set when the role is about to be given up, so that the master IP is not brought up again. Held while the IP is
+    /// brought up, so that this cannot race with taking it down.
     pub(crate) leaving: Mutex<bool>,
-    /// Where guards get their nodes' leases.
+    /// Grants leases to the guards.
     pub(crate) desk: Arc<Desk>,
-    /// What becomes of lives and guests that end.
+    /// The failover controller's in-memory state.
     memory: ha_controller::Memory,
-    /// How long the entry took by which it took office.
+    /// Commit latency of the entry that began this term.
     pub(crate) commit: Duration,
-    /// The cluster key that it has made for a cluster without one. Locked while that is put to use.
+    /// The key generated for a cluster that has none yet. Held while that key is being enabled.
     pub(crate) first_key: Mutex<Option<model::Uuid>>,
-    /// Runs its jobs.
+    /// The job runner.
     runner: OnceLock<Weak<Runner>>,
 }
 
-/// Takes office whenever this node leads, and leaves it when it does not any more.
+/// Runs a master term whenever this node is the Raft leader, until the Raft log is closed.
 pub async fn lead(control: Arc<ControlPlane>) {
     let member = Arc::clone(&control.member);
     let mut statuses = member.log.watch_status();
-    // A daemon that was killed as master may have left the address behind.
+    // A daemon that was killed as master may have left the master IP configured.
     drop_address(&member).await;
     let mut faults = member.log.watch_fault();
-    // A term that this node was master in, and gave up because of a fault of its state. It is not resumed: the new lease
-    // server would not know what the old one has granted.
+    // A term in which this node was master and resigned because its state had a fault. It is not resumed: a new lease
+    // server would not know what the old one had granted.
     let mut resigned = None;
     loop {
         let (leads, term) = {
@@ -108,15 +117,15 @@ pub async fn lead(control: Arc<ControlPlane>) {
     }
 }
 
-/// The other voters that may be master.
+/// Returns the other voters that may be master.
 fn candidates(member: &Member) -> BTreeSet<NodeId> {
     let state = member.state();
     let may = |id: &NodeId| *id != member.id && state.nodes.get(id).is_some_and(|node| node.may_be_master());
     member.log.status().voters.into_iter().filter(may).collect()
 }
 
-/// Passes Raft leadership on, as a leader whose state has a fault must (protocol, U6). If no candidate takes it any voter
-/// will do: a witness hands it back, in a new term.
+/// Transfers Raft leadership, as a leader whose state has a fault must (protocol, U6). If no candidate accepts, any
+/// voter will do: a witness hands it back in a new term.
 async fn stand_down(member: &Member) {
     if member.log.transfer_to_any(&candidates(member), TRANSFER).await.is_err() {
         let others = member.log.status().voters.into_iter().filter(|id| *id != member.id).collect();
@@ -127,7 +136,7 @@ async fn stand_down(member: &Member) {
     tokio::time::sleep(TICK).await;
 }
 
-/// Takes the cluster's address off this node, if it is on it.
+/// Removes the master IP from this node, if it is configured here.
 async fn drop_address(member: &Member) {
     let state = member.state();
     if let Some(cluster) = &state.cluster
@@ -137,7 +146,7 @@ async fn drop_address(member: &Member) {
     }
 }
 
-/// The end of a term, however it comes.
+/// Unpublishes the master term when dropped, however the term ends.
 struct Term<'a>(&'a ControlPlane);
 
 impl Drop for Term<'_> {
@@ -146,11 +155,11 @@ impl Drop for Term<'_> {
     }
 }
 
-/// One term, from taking office to its end, which comes by being dropped.
+/// Becomes master and runs the master's services. The term ends when this future is dropped.
 async fn serve(control: &ControlPlane, term: u64) {
     let member = Arc::clone(&control.member);
     let Some((office, inbox)) = take(control, term).await else {
-        // Leads, but may not be master, or there is no cluster: a caretaker.
+        // This node leads Raft but may not be master, or there is no cluster.
         tokio::time::sleep(TICK).await;
         return;
     };
@@ -158,9 +167,9 @@ async fn serve(control: &ControlPlane, term: u64) {
     control.office.send_replace(Some(Arc::clone(&office)));
     let _term = Term(control);
     let runner = Runner::new(Arc::clone(&office) as Arc<dyn World>);
-    // The runner has the office; the other way round it must not keep it alive.
+    // The runner holds the master term, so the reference back is weak.
     let _ = office.runner.set(Arc::downgrade(&runner));
-    // In tasks of their own: leases and takeovers wait for nothing else that the master does.
+    // Separate tasks, so that leases and takeovers never wait for the master's other work.
     let mut tasks = JoinSet::new();
     let (sentences, condemned) = mpsc::unbounded_channel();
     let (silences, doubted) = mpsc::unbounded_channel();
@@ -205,7 +214,8 @@ async fn take(control: &ControlPlane, term: u64) -> Option<(Arc<Office>, Inbox)>
     let state = member.state();
     state.cluster.as_ref()?;
     if !state.nodes.get(&member.id)?.may_be_master() {
-        // The master before is likely to be among them, and dead. Without any this goes on as the caretaker, and tries again.
+        // The previous master is probably among them, and dead. If none accepts, this node stays Raft leader and
+        // retries.
         if let Err(error) = member.log.transfer_to_any(&candidates(member), TRANSFER).await {
             tracing::info!(%error, "no candidate can become master yet");
         }
@@ -222,7 +232,7 @@ async fn take(control: &ControlPlane, term: u64) -> Option<(Arc<Office>, Inbox)>
     let begun = Instant::now();
     match member.log.propose(proposal).await {
         Ok(_) => {}
-        // A restart of the daemon within one term finds itself in office already.
+        // After a daemon restart within one term, the entry is already committed.
         Err(_) if member.state().office == Some(model::Office { node: member.id, term }) => {}
         Err(error) => {
             tracing::info!(%error, term, "could not become master");
@@ -251,23 +261,23 @@ impl Office {
         &*self.member.log
     }
 
-    /// What it does by itself to keep instances running.
+    /// Returns the failover controller.
     pub fn failover(&self) -> Failover<'_> {
         Failover { master: self, memory: &self.memory }
     }
 
-    /// Switches automatic failover on or off. Off: when this returns every node is disarmed; on: the nodes are armed in the
-    /// background, as soon as they can be.
+    /// Enables or disables automatic failover. Disabling returns once every node is disarmed; after enabling, nodes are
+    /// armed in the background.
     ///
     /// # Errors
-    /// When it could not be committed.
+    /// The change could not be committed.
     pub(crate) async fn switch_ha(&self, on: bool) -> Result<(), Failure> {
         let change = ClusterChange { ha: Some(on), ..ClusterChange::default() };
         self.submit(vec![Command::ModifyCluster(change)]).await?;
         if on { Ok(()) } else { self.failover().disarm_all().await }
     }
 
-    /// Changes the settings of automatic failover that are given, and returns all of them.
+    /// Changes the given settings of automatic failover, and returns all settings.
     ///
     /// # Errors
     /// A value is out of range, or the change could not be committed.
@@ -289,7 +299,7 @@ impl Office {
         Ok(new)
     }
 
-    /// What its jobs have locked and wait for.
+    /// Returns the locks that jobs hold or wait for.
     pub(crate) fn lock_rows(&self) -> Vec<(String, LockRow)> {
         self.runner.get().and_then(Weak::upgrade).map_or_else(Vec::new, |runner| runner.lock_rows())
     }
@@ -316,7 +326,7 @@ impl Office {
     }
 
     async fn step_down(&self, to: NodeId) -> Result<(), Failure> {
-        // The address goes first: at no time two nodes have it.
+        // Release the master IP first, so that two nodes never have it at once.
         let state = self.member.state();
         if state.address_owner == Some(self.member.id) {
             if let Some(cluster) = &state.cluster {
@@ -333,7 +343,7 @@ impl Office {
         if !self.log().status().voters.contains(&to) {
             let both = BTreeSet::from([self.member.id, to]);
             let wanted = voters(&state, &both, to);
-            // With a single vote both have it for the moment of the change; the new master puts that right.
+            // In a cluster with one voter, both nodes vote during the transfer; the new master then corrects the set.
             let wanted = if wanted.len() < STRICT_VOTERS { both } else { wanted };
             if wanted.len() < STRICT_VOTERS {
                 self.failover().disarm_all().await?;
@@ -343,8 +353,8 @@ impl Office {
         self.log().transfer_leader(to, TRANSFER).await.map_err(|error| failed(&error))
     }
 
-    /// Gives the office to another node when the log hardly gets on here (L10). A master that is short of processor time loses it
-    /// without that: the others elect another one before a lease ends.
+    /// Hands the master role over when writes to the Raft log are slow on this node (L10). A master that is starved of
+    /// CPU needs no such help: the others elect a new one before a lease expires.
     async fn leave_slow_log(&self) {
         let mut looks = tokio::time::interval(TICK);
         looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -352,7 +362,8 @@ impl Office {
         loop {
             looks.tick().await;
             let took = self.log().write_time();
-            // Two nodes with slow disks must not send it to and fro, and each attempt takes the cluster's address off.
+            // Two nodes with slow disks must not pass the role back and forth, and each attempt takes the master IP
+            // down.
             if took < SLOW_LOG || since.elapsed() < AT_LEAST {
                 continue;
             }
@@ -375,7 +386,7 @@ impl Office {
         }
     }
 
-    /// Ends the cluster, which has this node only.
+    /// Destroys the cluster, which must consist of this node only.
     pub(crate) async fn destroy(&self) -> Result<(), Failure> {
         let state = self.member.state();
         if let Some(job) = state.jobs.values().find(|job| !job.status.is_final()) {
@@ -384,12 +395,12 @@ impl Office {
                 format!("Job {} ({}) has not ended yet", job.id, job.ops.first().map_or("", |op| op.summary.as_str())),
             ));
         }
-        // What will be refused is refused before anything is touched.
+        // Dry run, so that a rejection comes before any side effect.
         State::clone(&state).apply(&self.proposal(vec![Command::Destroy])).map_err(Failure::from)?;
         let Some(cluster) = &state.cluster else { return Err(Failure::not_a_cluster()) };
         *self.leaving.lock().await = true;
         let outcome = async {
-            // The address first: a daemon that dies behind the destruction would not know of it any more.
+            // The master IP first: a daemon that crashes after the commit would no longer know the address.
             self.member.agent.address.down(cluster.address, cluster.netmask, &cluster.netdev).await?;
             self.submit(vec![Command::Destroy]).await
         };
@@ -401,7 +412,7 @@ impl Office {
         Ok(())
     }
 
-    /// Keeps the log's members and voters as the state says they should be.
+    /// Keeps Raft's members and voters in line with the replicated state.
     async fn keep_members(&self) {
         let mut views = self.log().watch_configuration();
         let mut statuses = self.log().watch_status();
@@ -440,9 +451,9 @@ impl Office {
         }
     }
 
-    /// Whether the voters may be changed to these. With fewer than three nobody may be declared dead any more, so the nodes
-    /// are disarmed first (protocol, 7.3); and what older masters granted has to be over, because the new voters don't
-    /// remember it (L6).
+    /// Prepares a change to these voters, or returns why it must wait. With fewer than three voters no node may be
+    /// declared dead, so all are disarmed first (protocol, 7.3). Otherwise the leases of earlier masters must have
+    /// expired, because new voters do not remember them (L6).
     async fn may_change_voters(&self, state: &State, wanted: &BTreeSet<NodeId>) -> Result<(), String> {
         if !state.nodes.values().any(|node| node.armed) {
             return Ok(());
@@ -456,7 +467,7 @@ impl Office {
         }
     }
 
-    /// Has mirrored disks compared when it is time, one instance after the other.
+    /// Submits a scrub job whenever a mirrored instance is due, one instance at a time.
     async fn keep_compared(&self) {
         loop {
             let state = self.member.state();
@@ -465,7 +476,7 @@ impl Office {
                     Ok(job) => {
                         tracing::info!(instance = instance.name, "scheduling a comparison of the instance's replicas");
                         if let Err(failure) = self.submit(vec![Command::SubmitJob(job)]).await {
-                            // The queue is drained, or the office ends. The next look knows.
+                            // The queue is drained, or the term is ending. The next check retries.
                             tracing::info!(failure = failure.text, "could not submit the job that compares replicas");
                         }
                     }
@@ -489,24 +500,24 @@ impl Office {
         self.log().propose(self.proposal(commands)).await
     }
 
-    /// Changes the state in the name of this office, and tells an outcome that is not known from a refusal.
+    /// Commits commands in this master term. The error distinguishes an unknown outcome from a rejection.
     pub async fn submit(&self, commands: Vec<Command>) -> Result<Vec<Applied>, Failure> {
         self.commit_entry(commands).await.map(|committed| committed.applied)
     }
 
-    /// As [`Self::submit`], for a client's request. Proposals take turns, so one that waited on the threads for requests,
-    /// which clients can keep busy, would delay a takeover behind it.
+    /// Like [`Self::submit`], for a client's request. Proposals are serialized, so one that waited on the request
+    /// threads, which clients can keep busy, would delay a takeover queued behind it.
     pub(crate) async fn submit_for_client(self: &Arc<Self>, command: Command) -> Result<Vec<Applied>, Failure> {
         let office = Arc::clone(self);
         MASTER.run(async move { office.submit(vec![command]).await }).await
     }
 
-    /// As [`Self::submit`], with the place of the entry in the log.
+    /// Like [`Self::submit`], but also returns the entry's position in the Raft log.
     pub(crate) async fn commit_entry(&self, commands: Vec<Command>) -> Result<Committed, Failure> {
         match self.append(commands).await {
             Ok(committed) => Ok(committed),
             Err(ProposeError::Rejected(rejection)) => Err(rejection.into()),
-            // It was not even appended.
+            // The entry was not appended, so the outcome is known.
             Err(ProposeError::NotLeader { .. }) => Err(crate::requests::no_master(&self.member)),
             Err(error @ ProposeError::Unknown(_)) => Err(Failure::in_doubt(error.to_string())),
             Err(error) => Err(Failure::no_master(error.to_string())),
@@ -524,7 +535,7 @@ impl Office {
         }
     }
 
-    /// Asks a node something that belongs to no job.
+    /// Calls a node outside any job.
     pub(crate) async fn ask<R: NodeRpc>(
         &self,
         node: NodeId,
@@ -535,8 +546,8 @@ impl Office {
     }
 }
 
-/// Who should vote, of those that are members of the log already: a node that is only about to join counts for nothing, or
-/// the number of votes would be even until it has.
+/// Returns the desired voters among the current Raft members. A node that is still joining is ignored; otherwise the
+/// number of voters would be even until it has joined.
 fn wanted_voters(state: &State, status: &consensus::Status, master: NodeId) -> BTreeSet<NodeId> {
     if state.nodes.keys().all(|id| status.members.contains_key(id)) {
         return voters(state, &status.voters, master);

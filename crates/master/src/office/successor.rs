@@ -1,4 +1,4 @@
-//! Who becomes master when this node goes out of service.
+//! Choice of the next master when this node goes out of service.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 impl Office {
-    /// The best other node that can be master now: one in service before others, then a voter.
+    /// Returns the best other node that can be master now, preferring nodes in service, then voters.
     pub fn successor(&self, state: &State) -> Option<NodeId> {
         let voters = self.log().status().voters;
         let is_able = |(id, node): &(&NodeId, &Node)| {
@@ -41,7 +41,7 @@ impl Office {
     }
 }
 
-/// Whether a job is taking an instance off that node, or will.
+/// Returns whether an unfinished job evacuates an instance from `node`.
 fn is_being_emptied(state: &State, node: NodeId) -> bool {
     let name = state.node_name(node);
     let mut ops = state.jobs.values().filter(|job| !job.status.is_final()).flat_map(|job| &job.ops);

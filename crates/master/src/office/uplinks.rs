@@ -1,4 +1,4 @@
-//! Probes the nodes' uplinks, and carries out what [`ha_rules::uplink`] decides.
+//! Probes the nodes' uplinks, and executes what [`ha_rules::uplink`] decides.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,17 +14,17 @@ use rpc::Lane;
 
 use super::Office;
 
-/// Path of the question which of some nodes a node reaches on the primary network.
+/// Path of the request that asks a node which of the given nodes it reaches on the primary network.
 pub const UPLINK_PATH: &str = "/uplink";
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node may take to probe and to report.
+/// Timeout for a node to probe and report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
-/// The user that the jobs are recorded for.
+/// The user recorded for the migration jobs.
 const USER: &str = "uplink";
 
-/// Those of the nodes that answer at their primary addresses.
+/// Returns the nodes among `nodes` that answer at their primary address.
 pub async fn reached(member: &Member, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let probe = |node: NodeId| async move {
         member.client.answers_at(node.0, member.address_of(node)?, PROBE_TIMEOUT).await.then_some(node)
@@ -33,11 +33,11 @@ pub async fn reached(member: &Member, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeI
 }
 
 impl Office {
-    /// Moves guests and the master role off a server that is reached only on the secondary network.
+    /// Moves guests and the master role off a server that is reachable only on the secondary network.
     pub(super) async fn watch_uplinks(&self) {
         let mut uplinks = Uplinks::default();
         loop {
-            // A large cluster has long leases, and is not probed more often than it renews them.
+            // A large cluster has long leases; probe no more often than they are renewed.
             tokio::time::sleep(PROBE_INTERVAL.max(self.desk.times().renew)).await;
             let probes = self.probe_uplinks().await;
             let state = self.member.state();
@@ -47,7 +47,7 @@ impl Office {
             }
             if let Some(to) = moves.master {
                 tracing::warn!(to = state.node_name(to), "this node has lost its uplink; handing the master role over");
-                // A failure is logged there, and it is tried again.
+                // `hand_over` logs a failure, and a later round retries.
                 let _ = self.hand_over(to).await;
             }
         }
@@ -76,7 +76,7 @@ impl Office {
         probes
     }
 
-    /// Queues a live migration for each instance, unless this master or an earlier one has done so and it has not ended.
+    /// Queues a live migration for each instance, unless one is already queued or running.
     async fn migrate_all(&self, state: &State, moves: &[(InstanceId, NodeId)]) -> Result<(), Failure> {
         let mut jobs = Vec::new();
         for (instance, to) in moves.iter().filter_map(|(id, to)| Some((state.instances.get(id)?, *to))) {

@@ -1,4 +1,4 @@
-//! The master's side of a return: whoever of the state is in no log of this incarnation is taken into it.
+//! The master's side of a rejoin: adds nodes that are in the state but are not Raft members of this incarnation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,15 +8,15 @@ use agent::greeting::{Greeting, Relation, greet};
 use consensus::NodeInfo;
 use model::{Life, NodeId};
 
-/// How often it is looked for them.
+/// Interval between checks for such nodes.
 const PERIOD: Duration = Duration::from_secs(1);
-/// How long one may take to answer.
+/// Timeout for a node to answer a greeting.
 const ANSWER: Duration = Duration::from_millis(700);
-/// How long one may take to get the log.
+/// Timeout for a node to catch up with the Raft log.
 const ADMISSION: Duration = Duration::from_secs(20);
 
-/// Takes members back into the log that forced recovery has left out of it, as soon as they are ready for it. To be
-/// dropped with the office.
+/// Readmits the nodes that a forced recovery left out of Raft, as soon as they are ready. Runs for the whole master
+/// term.
 pub async fn welcome(member: &Arc<Member>) {
     loop {
         for node in absent(member) {
@@ -26,8 +26,8 @@ pub async fn welcome(member: &Arc<Member>) {
     }
 }
 
-/// Nodes of the state that are not in the log, but were once: one that is only being added has no life yet, and its job
-/// brings it in.
+/// Returns the nodes that were Raft members once and are not now. A node that is still being added has no generation
+/// yet; its job admits it.
 fn absent(member: &Member) -> Vec<NodeId> {
     let (state, status) = (member.state(), member.log.status());
     let absent = state.nodes.iter().filter(|(id, node)| node.life != Life(0) && !status.members.contains_key(id));
@@ -40,7 +40,7 @@ async fn invite(member: &Arc<Member>, node: NodeId) {
     let Some(theirs) = greet(&member.client, &own, node, address, ANSWER).await else { return };
     let name = member.state().node_name(node);
     match own.relation(&theirs) {
-        // It has emptied its store for this incarnation.
+        // The node has reset its store for this incarnation.
         Relation::Same if theirs.incarnation == own.incarnation => {
             let info = NodeInfo { address: address.to_string() };
             match member.log.add_learner(node, info, ADMISSION).await {

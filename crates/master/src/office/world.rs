@@ -1,4 +1,4 @@
-//! An office as its jobs and its failover see it.
+//! The master term's interface to the job runner and the failover controller.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::{MEMBERSHIP, Office};
 /// Delay before a node that has joined is called again.
 const JOIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// A command's name for fault points.
+/// Returns a command's name for fault points.
 fn command_name(command: &Command) -> &'static str {
     match command {
         Command::Prepare { .. } => "prepare",
@@ -49,7 +49,7 @@ impl World for Office {
             }
             drop(state);
             if views.changed().await.is_err() {
-                // The log is closed: nothing will change any more, and the office is about to be dropped.
+                // The Raft log is closed: the state will not change again, and the master term is about to be dropped.
                 std::future::pending::<()>().await;
             }
         }
@@ -81,7 +81,8 @@ impl World for Office {
             return Err("it is not in the cluster".into());
         };
         let info = NodeInfo { address: address.to_string() };
-        // Before it can be a voter, on which the cluster may depend. It opens its port a moment after it was let in.
+        // The node needs the keys before it can become a voter that the cluster depends on. It opens its port shortly
+        // after joining, hence the retries.
         let deadline = Instant::now() + MEMBERSHIP;
         while let Err(why) = self.send_keys(node).await {
             if Instant::now() >= deadline {
@@ -94,7 +95,7 @@ impl World for Office {
 
     async fn expel(&self, node: NodeId, address: Ipv4Addr) -> Result<Option<String>, String> {
         let mut statuses = self.log().watch_status();
-        // `keep_members` takes it out, because the state does not have it any more.
+        // `watch_members` removes the node, because the state no longer has it.
         let gone = statuses.wait_for(|status| !status.members.contains_key(&node));
         match tokio::time::timeout(MEMBERSHIP, gone).await {
             Ok(Ok(_)) => {}
@@ -132,7 +133,8 @@ impl World for Office {
     }
 
     async fn check_members(&self) -> Vec<Problem> {
-        // If the checkpoint can't be committed, neither can the job's next line, and the next master repeats the check.
+        // If the checkpoint can't be committed, neither can the job's next log line, and the next master repeats the
+        // check.
         let Ok((index, reports)) = self.compare_states().await else { return Vec::new() };
         let (state, voters) = (self.member.state(), self.log().status().configurations);
         [crate::upgrade::status::problems(&state, &voters, index, &reports), self.check_secrets().await].concat()
@@ -168,7 +170,7 @@ impl World for Office {
         let state = self.member.state();
         let name = &state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?.name;
         let ca = rpc::ClusterCa::generate(name).map_err(|error| Failure::failed(crate::chain(&error)))?;
-        // Encrypted here: it is recorded as the result of a step.
+        // Encrypt it here, because it is recorded as the result of a job step.
         let key = Secret(self.member.encrypt(&ca.to_pem())?);
         Ok(jobs::Authority { certificate: ca.cert_pem(), key, public_key: consensus::verifying_key(ca.public_key()) })
     }
@@ -185,7 +187,7 @@ impl World for Office {
     async fn is_at(&self, node: NodeId, address: Ipv4Addr) -> bool {
         let (member, timeout) = (&self.member, Duration::from_secs(3));
         let address = SocketAddr::from((address, member.config.node_port));
-        // A connection of its own: nothing that is open already, or leads elsewhere, may answer in its place.
+        // Use a new client, so that no existing connection to another address can answer instead.
         let client = rpc::Client::new(Arc::clone(&member.identity));
         let ping = self.order(Call::Ping, None);
         let answer: Result<serde_json::Value, _> =

@@ -1,4 +1,4 @@
-//! What the master does with keys: it distributes them, encrypts secrets, and signs snapshots.
+//! The master's key management: distributing keys, encrypting secrets and signing snapshots.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,25 +13,25 @@ use tokio::time::Instant;
 
 use crate::office::Office;
 
-/// Path on the port between nodes. The request is an order with a [`KeySet`].
+/// Path on the node port. The request carries a [`KeySet`].
 pub const KEYS_PATH: &str = "/keys";
 
-/// How long a node may take to store keys.
+/// Timeout for a node to store keys.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the master checks what is due.
+/// Interval between checks for pending work.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often keys are sent to a node that has them already, in case its file was moved away.
+/// Interval at which keys are sent again to a node that has them, in case its file was moved away.
 const RESEND_INTERVAL: Duration = Duration::from_secs(60);
-/// Bytes of secrets in one log entry, but for the last one.
+/// Size at which a batch of re-encrypted secrets is closed; the last secret may exceed it.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// The nodes that get keys from the master.
+/// Returns the nodes that get keys from the master.
 pub(super) fn recipients(state: &State, master: NodeId) -> impl Iterator<Item = (NodeId, &Node)> {
     let all = state.nodes.iter().map(|(id, node)| (*id, node));
     all.filter(move |(id, node)| *id != master && !node.is_witness() && !node.offline)
 }
 
-/// The secrets that are not encrypted with `key`, encrypted with it; as many as fit into one log entry.
+/// Re-encrypts with `key` the secrets that do not use it yet, as many as fit into one Raft entry.
 fn replacements(state: &State, keys: &KeySet, key: Uuid) -> Result<BTreeMap<u64, Secret>, Failure> {
     let (mut state, mut batch, mut bytes) = (state.clone(), BTreeMap::new(), 0);
     for old in state.secrets_mut().into_iter().filter(|it| Ciphertext::parse(it).is_none_or(|it| it.key != key)) {
@@ -46,7 +46,7 @@ fn replacements(state: &State, keys: &KeySet, key: Uuid) -> Result<BTreeMap<u64,
 }
 
 impl Office {
-    /// Gives a node the keys that it may have.
+    /// Sends a node the keys that it may have.
     pub(crate) async fn send_keys(&self, id: NodeId) -> Result<(), String> {
         let (member, state) = (&self.member, self.member.state());
         let Some((_, node)) = recipients(&state, member.id).find(|(it, _)| *it == id) else { return Ok(()) };
@@ -60,7 +60,7 @@ impl Office {
         sent.map_err(|error| crate::chain(&error))
     }
 
-    /// Gives all servers their keys, and returns those that have not stored them, with the reason.
+    /// Sends all servers their keys. Returns those that have not stored them, with the reason.
     pub(super) async fn distribute_keys(&self) -> Vec<(NodeId, String)> {
         let state = self.member.state();
         let sent = recipients(&state, self.member.id)
@@ -68,7 +68,7 @@ impl Office {
         futures::future::join_all(sent).await.into_iter().flatten().collect()
     }
 
-    /// Fails unless every server that is not offline has its keys: each candidate must be able to follow this master.
+    /// Fails unless every server that is not offline has its keys: each candidate must be able to succeed this master.
     async fn require_distribution(&self) -> Result<(), Failure> {
         match self.distribute_keys().await.first() {
             None => Ok(()),
@@ -104,7 +104,7 @@ impl Office {
         }
     }
 
-    /// Begins to encrypt and to sign, in a cluster that has reached feature level 4. Does nothing if that is done.
+    /// Enables encryption and signing once the cluster has reached feature level 4. Idempotent.
     pub(crate) async fn enable_keys(&self) -> Result<(), Failure> {
         let mut proposed = self.first_key.lock().await;
         let state = self.member.state();
@@ -178,7 +178,8 @@ impl Office {
         }
     }
 
-    /// Returns whether the members could use the signature: they keep the state of the last checkpoint only.
+    /// Signs the latest checkpoint. Returns whether the members could use the signature: they keep only the latest
+    /// checkpoint's state.
     async fn sign_snapshot(&self) -> Result<bool, Failure> {
         self.submit(Vec::new()).await?;
         let checkpoints = self.log().watch_checkpoint();

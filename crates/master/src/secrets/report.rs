@@ -1,4 +1,4 @@
-//! What `gnt-cluster verify` says about keys and secrets.
+//! The warnings of `gnt-cluster verify` about keys and secrets.
 
 use model::secret::was_exposed;
 use model::{Level, State};
@@ -11,7 +11,7 @@ fn warning(node: Option<String>, text: String) -> Problem {
     Problem { code: code.into(), kind: kind.into(), name: node.unwrap_or_default(), text, warning: true }
 }
 
-/// The secrets that were stored in the clear before the upgrade, and have not been replaced.
+/// Reports secrets that were stored unencrypted before the upgrade and have not been replaced.
 fn exposed(state: &State) -> Vec<Problem> {
     let (Some(cluster), Some(keys)) = (&state.cluster, &state.keys) else {
         let text =
@@ -47,11 +47,11 @@ fn exposed(state: &State) -> Vec<Problem> {
 }
 
 impl Office {
-    /// Secrets that are still to be replaced, and servers that lack their keys.
+    /// Reports secrets that still need replacing, and servers that lack their keys.
     pub(crate) async fn check_secrets(&self) -> Vec<Problem> {
         let state = self.member.state();
         let mut problems = exposed(&state);
-        // That a node is dead is reported elsewhere.
+        // Dead nodes are reported elsewhere.
         for (id, why) in self.distribute_keys().await.into_iter().filter(|(id, _)| state.live(*id).is_some()) {
             let text =
                 format!("it may lack the cluster key, without which it can't be master or use kernel DRBD: {why}");

@@ -1,8 +1,8 @@
-//! Finds and repairs a copy of the state that differs from the majority's (protocol, U5 to U7).
+//! Detects and repairs a copy of the state that differs from the majority's (protocol, U5 to U7).
 //!
-//! The master only appends checkpoints. Each member then asks the voters for their hashes, judges its own state, and
-//! fetches the majority's if it has to. So a master whose own state is wrong is handled like any other member, and can't
-//! impose its state on the rest.
+//! The master only appends checkpoints. Each member then asks the voters for their hashes, compares its own, and
+//! fetches the majority's state if they differ. A master whose state is wrong is thus treated like any other member,
+//! and cannot impose its state on the rest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,20 +22,22 @@ use rpc::{Fault, FaultKind, Lane};
 use crate::ControlPlane;
 use crate::office::Office;
 
-/// Path on the port between nodes. The request has the index of a checkpoint, the answer the state there.
+/// Path on the node port. The request is the index of a checkpoint, and the response the state at that index.
 pub const STATE_PATH: &str = "/state";
-/// The same in pieces, from feature level 4 on. The request has the index and an offset; a short answer is the last.
+/// Like [`STATE_PATH`], but in pieces, from feature level 4 on. The request is the index and an offset; a short
+/// response is the last.
 pub const STATE_PIECE_PATH: &str = "/state-piece";
 const PIECE_SIZE: usize = rpc::MAX_BODY / 2;
 
-/// How often the master appends a checkpoint while the log grows.
+/// Interval between checkpoints while the Raft log grows.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
-/// How often a member tries again while no majority has decided, or its state is not repaired.
+/// Interval between retries while no majority agrees, or the state is not repaired yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a member may take to send the whole state.
+/// Timeout for a member to send the whole state.
 const STATE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Every member's task: checks its state at each checkpoint, also at the last one that it applied before a restart.
+/// Checks this member's state at each checkpoint, including the last one applied before a restart. Runs on every
+/// member.
 pub async fn check_own_state(control: Arc<ControlPlane>) {
     let mut checkpoints = control.member.log.watch_checkpoint();
     loop {
@@ -51,7 +53,8 @@ pub async fn check_own_state(control: Arc<ControlPlane>) {
     }
 }
 
-/// Returns whether nothing is left to do until the next checkpoint.
+/// Compares this member's state with the majority's, and repairs it. Returns whether nothing is left to do until the
+/// next checkpoint.
 async fn check(control: &ControlPlane) -> Result<bool, String> {
     let member = &*control.member;
     let diverged = || match member.log.watch_fault().borrow().clone() {
@@ -72,7 +75,7 @@ async fn check(control: &ControlPlane) -> Result<bool, String> {
     }
 }
 
-/// What a majority of the voters has at the checkpoint `index`. Does not wait for the others.
+/// Returns the hash that a majority of the voters has at checkpoint `index`, as soon as they have answered.
 async fn majority_at(member: &Member, index: u64) -> Option<Checkpoint> {
     let status = member.log.status();
     let asked = status.voters.iter().map(|node| async move { (*node, report::ask(member, *node, index).await) });
@@ -90,14 +93,14 @@ async fn majority_at(member: &Member, index: u64) -> Option<Checkpoint> {
 
 async fn repair(control: &ControlPlane, majority: &Checkpoint) -> Result<(), String> {
     let member = &*control.member;
-    // The master's term ends because of the fault. Its jobs must not see the state change under them.
+    // The fault ends this node's master term. Wait for that: its jobs must not see the state being replaced.
     drop(control.office.subscribe().wait_for(Option::is_none).await);
     let mut failures = Vec::new();
     for node in member.log.status().voters.into_iter().filter(|node| *node != member.id) {
         let name = member.state().node_name(node);
         match fetch(member, node, majority).await {
             Ok(state) => {
-                // Locked meanwhile: no report has the new hash without the news of the repair.
+                // Hold the lock during the repair, so that no report has the new hash without mentioning the repair.
                 let mut repaired = member.reporter.repaired.lock().await;
                 member.log.repair(majority.index, Arc::new(state)).await.map_err(|error| error.to_string())?;
                 *repaired = Some(majority.index);
@@ -110,7 +113,7 @@ async fn repair(control: &ControlPlane, majority: &Checkpoint) -> Result<(), Str
     Err(format!("no voter has supplied the majority's state ({})", failures.join("; ")))
 }
 
-/// Gets the state at a checkpoint from a member, and accepts it only if it has the majority's hash.
+/// Fetches the state at a checkpoint from a member, and accepts it only if it has the majority's hash.
 async fn fetch(member: &Member, node: NodeId, majority: &Checkpoint) -> Result<State, String> {
     let json = download(member, node, majority.index).await?;
     let parsed = rpc::aside(move || {
@@ -142,13 +145,13 @@ async fn download(member: &Member, node: NodeId, index: u64) -> Result<Vec<u8>, 
     }
 }
 
-/// Answers [`STATE_PIECE_PATH`].
+/// Handles [`STATE_PIECE_PATH`].
 pub async fn supply_piece(member: &Member, (index, offset): (u64, usize)) -> Result<Bytes, Fault> {
     let json = supply(member, index).await?;
     Ok(json.slice(offset.min(json.len())..offset.saturating_add(PIECE_SIZE).min(json.len())))
 }
 
-/// Answers [`STATE_PATH`].
+/// Handles [`STATE_PATH`].
 pub async fn supply(member: &Member, index: u64) -> Result<Bytes, Fault> {
     let view = member.log.watch_checkpoint().borrow().clone().filter(|view| view.index == index);
     let view = view.ok_or_else(|| Fault::new(FaultKind::Conflict, format!("it has no checkpoint at index {index}")))?;
@@ -156,7 +159,7 @@ pub async fn supply(member: &Member, index: u64) -> Result<Bytes, Fault> {
 }
 
 impl Office {
-    /// Appends a checkpoint now and then. An idle cluster whose states agree gets none.
+    /// Appends checkpoints periodically, except in an idle cluster whose states agree.
     pub(crate) async fn compare_states_periodically(&self) {
         let mut agreed_at = None;
         loop {
@@ -175,8 +178,7 @@ impl Office {
         }
     }
 
-    /// Appends a checkpoint, and returns its index and what the members report of it. Repairs that they report go into the
-    /// history.
+    /// Appends a checkpoint, and returns its index and the members' reports. Records reported repairs in the history.
     pub(crate) async fn compare_states(&self) -> Result<(u64, Reports), Failure> {
         let index = self.commit_entry(Vec::new()).await?.index;
         let reports = report::collect(&self.member, index).await;

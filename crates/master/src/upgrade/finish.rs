@@ -11,13 +11,13 @@ use rpc::{Fault, FaultKind, Lane};
 use super::status::status;
 use crate::office::Office;
 
-/// Path on the port between nodes. The request has the level that the member is to stamp its store with.
+/// Path on the node port. The request is the level with which the member must stamp its store.
 pub const STAMP_PATH: &str = "/stamp";
 
-/// How long a member may take to stamp its store.
+/// Timeout for a member to stamp its store.
 const STAMP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Answers [`STAMP_PATH`].
+/// Handles [`STAMP_PATH`].
 pub async fn stamp(member: &Member, level: Level) -> Result<(), Fault> {
     member.log.stamp(level).await.map_err(|error| Fault::new(FaultKind::Conflict, error.to_string()))
 }
@@ -33,7 +33,7 @@ async fn ask_to_stamp(member: &Member, node: NodeId, level: Level) -> Result<(),
 }
 
 impl Office {
-    /// Raises the level to the one that all members support, and returns it. Can be repeated after any failure.
+    /// Raises the feature level to the one that all members support, and returns it. Safe to repeat after any failure.
     pub(crate) async fn finish_upgrade(&self) -> Result<Level, Failure> {
         let member = &*self.member;
         let (_, reports) = self.compare_states().await?;

@@ -1,6 +1,6 @@
 //! Rolling upgrades: the cluster's feature level, and the comparison of the members' states (protocol, section 15).
 //!
-//! Both rest on one question that any member may put to any other, answered by a [`agent::report::Report`].
+//! Both rely on one RPC that any member may send to any other, which returns a [`agent::report::Report`].
 
 pub mod compare;
 pub mod finish;

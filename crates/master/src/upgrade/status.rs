@@ -1,4 +1,4 @@
-//! From the members' reports to what `cardume cluster upgrade status` and `gnt-cluster verify` say. No I/O.
+//! Turns the members' reports into the output of `cardume cluster upgrade status` and `gnt-cluster verify`. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +8,10 @@ use model::{Level, NodeId, State};
 use protocol::agent::Problem;
 use protocol::upgrade::{NodeUpgrade, StateCheck, UpgradeStatus};
 
-/// How many jobs a message names.
+/// Maximum number of jobs named in a message.
 const NAMED_JOBS: usize = 5;
 
-/// How each reporting member's state compares with the majority's.
+/// Compares each reporting member's state with the majority's.
 fn checks(voters: &[BTreeSet<NodeId>], reports: &Reports) -> BTreeMap<NodeId, StateCheck> {
     let checkpoint =
         |(node, report): (&NodeId, &Result<Report, String>)| Some((*node, report.clone().ok()?.checkpoint?));
@@ -32,7 +32,7 @@ fn checks(voters: &[BTreeSet<NodeId>], reports: &Reports) -> BTreeMap<NodeId, St
     reports.iter().map(|(node, report)| (*node, report.as_ref().map_or(StateCheck::Unknown, check))).collect()
 }
 
-/// What is wrong with a member's state, and what to do.
+/// Describes what is wrong with a member's state, and what to do.
 fn state_problem(check: StateCheck) -> Option<&'static str> {
     match check {
         StateCheck::Same | StateCheck::Unknown => None,
@@ -47,7 +47,7 @@ fn state_problem(check: StateCheck) -> Option<&'static str> {
     }
 }
 
-/// How far an upgrade is. `voters`: [`consensus::Status::configurations`].
+/// Returns the progress of an upgrade. `voters` is [`consensus::Status::configurations`].
 pub fn status(state: &State, voters: &[BTreeSet<NodeId>], reports: &Reports) -> UpgradeStatus {
     let checks = checks(voters, reports);
     let target = reports.values().flatten().map(|report| report.supported).fold(state.level, Level::max);
@@ -83,7 +83,7 @@ pub fn status(state: &State, voters: &[BTreeSet<NodeId>], reports: &Reports) -> 
     UpgradeStatus { level: state.level, target, nodes, blockers }
 }
 
-/// What `gnt-cluster verify` says after a checkpoint at `index`.
+/// Returns the problems that `gnt-cluster verify` reports after a checkpoint at `index`.
 pub fn problems(state: &State, voters: &[BTreeSet<NodeId>], index: u64, reports: &Reports) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut add = |code: &str, kind: &str, name: String, text: String, warning| {
@@ -117,7 +117,8 @@ mod tests {
 
     use super::*;
 
-    /// A node a character. `a`, `b`, `c`: this build, with that state; `1`: the first release; `3`: a later one; `-`: silent.
+    /// Builds reports from one character per node. `a`, `b`, `c`: this build, with that state; `1`: the first release;
+    /// `3`: a later release; `-`: no answer.
     fn reports(nodes: &str) -> Reports {
         let report = |node: char| {
             let hash = StateHash::of(&State { last_run: node.into(), ..State::default() }).unwrap();

@@ -1,4 +1,4 @@
-//! The activity log as bytes: one page, in one of two slots. `docs/internals/disk-format.md` has the table.
+//! On-disk format of the activity log: one page, in one of two slots. See `docs/internals/disk-format.md`.
 
 use std::collections::BTreeSet;
 
@@ -7,19 +7,19 @@ use bytes::{Buf, BufMut};
 use super::sys::PAGE;
 use crate::engine::Activity;
 
-/// Where the two slots begin. They are far enough from each other that one write never damages both.
+/// Offsets of the two slots, far enough apart that a single write cannot damage both.
 pub(super) const SLOTS: [u64; 2] = [512 << 10, 576 << 10];
 
 const MAGIC: [u8; 8] = *b"CARDACTV";
 const VERSION: u32 = 1;
 const CHECKSUM_AT: usize = 8;
 const HEAD: usize = 40;
-/// Extents that a page has room for.
+/// Number of extents that fit in a page.
 const MOST: usize = (PAGE - HEAD) / 4;
-/// In place of a number of extents: anywhere.
+/// Extent count that means "every extent may be active".
 const ANYWHERE: u32 = u32::MAX;
 
-/// A page for one of the slots. What has no room in it is told as anywhere.
+/// Encodes one page. A log that does not fit is stored as "every extent may be active".
 pub(super) fn encode(activity: &Activity, generation: u64) -> Vec<u8> {
     let small =
         |active: &BTreeSet<u64>| active.iter().map(|number| u32::try_from(*number)).collect::<Result<Vec<_>, _>>();
@@ -40,7 +40,7 @@ pub(super) fn encode(activity: &Activity, generation: u64) -> Vec<u8> {
     page
 }
 
-/// Generation and content of a slot; `None` if it is not a whole page that this program knows.
+/// Returns the generation and content of a slot, or `None` if the page is invalid or of an unknown version.
 pub(super) fn decode(page: &[u8]) -> Option<(u64, Activity)> {
     if page.len() != PAGE || !page.starts_with(&MAGIC) {
         return None;
@@ -95,7 +95,7 @@ mod tests {
 
     fuzzer::tests!(damaged_pages_do_no_harm);
 
-    /// A page that is wrong although its checksum is right is refused, or can be stored again.
+    /// A malformed page with a valid checksum is either rejected or survives a round trip.
     fn damaged_pages_do_no_harm(fuzzer: fuzzer::Fuzzer) {
         let samples = [Some([3, 7, 900].into()), None].map(|active| encode(&Activity { extent: 1 << 20, active }, 5));
         fuzzer.times(10).cases(|mutator| {

@@ -1,18 +1,19 @@
-//! What outlives the daemon but not the kernel: the window, the bitmaps of a running replica, and a few marks.
+//! The boot-scoped file: state that survives a daemon restart but not a reboot (the write window, the live bitmaps and
+//! a few flags).
 //!
-//! A file on a tmpfs, written with plain `pwrite`s: what a process has written there is in the kernel, whatever becomes
-//! of the process. It counts only in the boot in which it was made. Its format may change with any version of the
-//! program: a file of another version is one of another boot.
+//! The file is on a tmpfs and written with plain `pwrite`, so completed writes survive a crash of the process. It is
+//! valid only in the boot that created it. The format may change between releases: a file of another version is treated
+//! like one from another boot.
 //!
-//! | at | what |
+//! | offset | content |
 //! |---|---|
 //! | 0 | identity: magic, version, boot, disk, replica |
-//! | 256 + 64·k | cells, each with a checksum: 0 validity, 1 quiesced, 2 applied, 3 to 5 whose the slots' bitmaps are |
-//! | 4096 + 64·k | cells of the window |
-//! | 2^40 + slot · 2^40 | bitmaps, a bit a block: room for 2^55 bytes of disk; the file is sparse |
+//! | 256 + 64·k | checksummed cells: 0 validity, 1 quiesced, 2 applied, 3 to 5 the owners of the slots' bitmaps |
+//! | 4096 + 64·k | window cells |
+//! | 2^40 + slot · 2^40 | bitmaps, one bit per block, enough for a disk of 2^55 bytes; the file is sparse |
 //!
-//! A process that is killed leaves each cell as it was or as it was to be: a cell never crosses a page, and the kernel
-//! does not give up a copy within one. The checksums are there for what nobody thought of.
+//! Cell updates are atomic even if the process is killed: a cell never crosses a page boundary, and the kernel does not
+//! interrupt a copy within a page. The checksums are a second line of defence.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -38,10 +39,10 @@ const APPLIED: u64 = CELLS + 2 * CELL as u64;
 const MARKS: u64 = CELLS + 3 * CELL as u64;
 const WINDOW: u64 = 4096;
 const BITMAPS: u64 = 1 << 40;
-/// Bytes that are read or written at once.
+/// Maximum bytes per read or write.
 const PIECE: u64 = 64 << 10;
 
-/// Where boot-scoped files are, and which boot this is.
+/// The directory of the boot-scoped files, and the current boot ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootPlace {
     /// A directory on a tmpfs, such as one in `/run`.
@@ -51,7 +52,7 @@ pub struct BootPlace {
 }
 
 impl BootPlace {
-    /// The place in `directory` for the boot that this machine runs in.
+    /// Returns the location in `directory` for the current boot.
     pub fn of_this_boot(directory: impl Into<PathBuf>) -> Result<Self, BackingError> {
         let path = Path::new("/proc/sys/kernel/random/boot_id");
         let boot = std::fs::read_to_string(path)
@@ -64,7 +65,7 @@ impl BootPlace {
         self.directory.join(format!("{rid}.boot"))
     }
 
-    /// What a replica that is not open has noted in this boot; `None` if that can't be read.
+    /// Reads the record that a closed replica left during this boot, or `None` if it is unreadable.
     pub fn read(&self, disk: DiskId, rid: ReplicaId) -> Option<BootRecord> {
         let (path, identity) = (self.file(rid), identity(self.boot, disk, rid));
         let (file, mut found) = (File::open(&path).ok()?, vec![0; identity.len()]);
@@ -72,13 +73,13 @@ impl BootPlace {
         BootFile { file, path }.record().ok().filter(|_| found == identity)
     }
 
-    /// Removes the file of a replica that is not open; one that is not there is no error.
+    /// Removes the file of a replica that is not open. A missing file is not an error.
     pub fn remove(&self, rid: ReplicaId) -> Result<(), BackingError> {
         medium::remove(&self.file(rid))
     }
 }
 
-/// The boot-scoped file of an open replica. Its calls are short: they don't wait for a medium.
+/// The boot-scoped file of an open replica. Its methods never wait for disk I/O.
 #[derive(Debug)]
 pub struct BootFile {
     file: File,
@@ -86,8 +87,8 @@ pub struct BootFile {
 }
 
 impl BootFile {
-    /// Opens the file and reads what it has of this boot; makes an empty one where there is none. To be called under the
-    /// lock of the replica's data.
+    /// Opens the file and loads its record if it is from this boot; otherwise creates an empty file. The caller must
+    /// hold the lock on the replica's data.
     pub(super) fn open(
         place: &BootPlace,
         disk: DiskId,
@@ -117,7 +118,7 @@ impl BootFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(source) => return Err(failed("open")(source)),
         }
-        // A file with an identity is a whole one, also if this process is killed here.
+        // Create and rename, so that a crash here cannot leave a partial identity.
         let fresh = path.with_extension("boot.new");
         let make = || {
             let mut options = OpenOptions::new();
@@ -130,19 +131,18 @@ impl BootFile {
         Ok((Self { file, path }, None))
     }
 
-    /// Where it is.
+    /// Returns the file's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Carries out a change: when this returns, it outlives the process.
+    /// Applies a change. Once this returns, the change survives a crash of the process.
     pub fn change(&self, change: &BootChange) -> Result<(), BackingError> {
         self.apply(change).map_err(|source| BackingError::io("write", &self.path, source))
     }
 
-    /// Says that what the slot's bitmap has now is complete for this replica from that version on. A bitmap that is filled
-    /// in several changes is begun without an owner, and given one at the end: of a process that is killed between, there
-    /// is no bitmap, rather than one with too little in it.
+    /// Declares the slot's bitmap complete for replica `rid` from version `since` on. A bitmap that is filled in
+    /// several steps gets its owner last, so that a crash in between leaves no bitmap rather than an incomplete one.
     pub fn own_marks(&self, slot: u8, rid: ReplicaId, since: Version) -> Result<(), BackingError> {
         let put = |at| self.put_owner(at, rid, since);
         marks_cell(slot).and_then(put).map_err(|source| BackingError::io("write", &self.path, source))
@@ -174,7 +174,7 @@ impl BootFile {
             }),
             BootChange::Marks(slot, owner) => {
                 let at = marks_cell(*slot)?;
-                // Its bits are never taken for those of the one that comes.
+                // Clear the owner first, so that the old bits are never attributed to the new owner.
                 self.clear(at)?;
                 self.empty(*slot)?;
                 match owner {
@@ -186,7 +186,7 @@ impl BootFile {
         }
     }
 
-    /// Everything that the file has.
+    /// Loads the whole record.
     fn record(&self) -> io::Result<BootRecord> {
         let mut record = BootRecord::default();
         if let Some(cell) = self.get(VALID)? {
@@ -260,7 +260,7 @@ impl BootFile {
         Ok(())
     }
 
-    /// Makes all bits of a slot zero.
+    /// Clears all bits of a slot.
     fn empty(&self, slot: u8) -> io::Result<()> {
         let start = bitmap_start(slot);
         if sys::punch(&self.file, Range::new(start, BITMAPS))? {
@@ -275,7 +275,7 @@ impl BootFile {
         Ok(())
     }
 
-    /// Reads at most `into.len()` bytes; what is behind the end of the file is zeroes.
+    /// Reads up to `into.len()` bytes. Bytes past the end of the file are left as zeroes.
     fn fill(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
         let mut done = 0;
         while done < into.len() {
@@ -287,7 +287,7 @@ impl BootFile {
         Ok(())
     }
 
-    /// Shows everything from `start` to `end` that is not a hole, in pieces that begin at multiples of a cell.
+    /// Visits the allocated parts of `start..end` in cell-aligned chunks.
     fn each_piece(&self, start: u64, end: u64, mut show: impl FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
         let mut at = start;
         while let Some(run) = sys::next_data(&self.file, at, end)? {
@@ -316,7 +316,7 @@ impl BootFile {
         self.file.write_all_at(&[0; CELL], at)
     }
 
-    /// The content of a cell; `None` if it is empty.
+    /// Reads a cell; `None` if it is empty.
     fn get(&self, at: u64) -> io::Result<Option<Vec<u8>>> {
         let mut raw = [0; CELL];
         self.fill(&mut raw, at)?;
@@ -350,7 +350,7 @@ fn bitmap_start(slot: u8) -> u64 {
     BITMAPS + u64::from(slot) * BITMAPS
 }
 
-/// What a cell has; `None` if it is empty.
+/// Verifies a cell and returns its payload; `None` if it is empty.
 fn open_cell(raw: &[u8]) -> io::Result<Option<&[u8]>> {
     if raw.iter().all(|byte| *byte == 0) {
         return Ok(None);

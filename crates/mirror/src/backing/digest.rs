@@ -5,10 +5,10 @@ use ring::digest::SHA256;
 
 use crate::wire::{Content, Digest};
 
-/// Bytes that are hashed at once where there is nothing to read.
+/// A buffer of zeroes, for hashing holes.
 static ZEROES: [u8; 64 << 10] = [0; 64 << 10];
 
-/// The digest of content of that length.
+/// Returns the digest of `content`, which is `len` bytes long.
 pub(super) fn digest(content: &Content, len: u64) -> Digest {
     match content {
         Content::Data(data) => finish(std::iter::once(data.as_ref())),
@@ -16,7 +16,7 @@ pub(super) fn digest(content: &Content, len: u64) -> Digest {
     }
 }
 
-/// Holes are compared in ranges of the same length, one after the other.
+/// Returns the digest of `len` zero bytes. The last result is cached, since consecutive ranges have the same length.
 fn of_zeroes(len: u64) -> Digest {
     static LAST: Mutex<Option<(u64, Digest)>> = Mutex::new(None);
     let mut last = LAST.lock();

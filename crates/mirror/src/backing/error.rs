@@ -1,13 +1,13 @@
-//! What can go wrong with a backing.
+//! Errors of the backing storage.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why an operation on a backing was not done.
+/// Why an operation on a backing failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackingError {
-    /// The file that is to be made is there already.
+    /// The file to be created already exists.
     #[error("{path} already exists: it belongs to a disk or was left behind by one; remove it first")]
     Exists {
         /// The file.
@@ -30,19 +30,19 @@ pub enum BackingError {
     Short {
         /// The data.
         path: PathBuf,
-        /// Bytes that are there.
+        /// Actual size in bytes.
         found: u64,
-        /// Bytes that should be.
+        /// Expected size in bytes.
         wanted: u64,
     },
-    /// A disk only grows.
+    /// Disks cannot shrink.
     #[error("{path} cannot shrink from {from} to {to} bytes")]
     Shrink {
         /// The data.
         path: PathBuf,
-        /// Bytes now.
+        /// Current size in bytes.
         from: u64,
-        /// Bytes wanted.
+        /// Requested size in bytes.
         to: u64,
     },
     /// Neither slot has a superblock.
@@ -59,12 +59,12 @@ pub enum BackingError {
     Newer {
         /// The meta file.
         path: PathBuf,
-        /// Its format.
+        /// The format of the file.
         found: String,
-        /// Ours.
+        /// The format that this release reads.
         known: String,
     },
-    /// The range is not on the disk.
+    /// The range is empty, outside the disk, or of another length than the buffer.
     #[error(
         "invalid request of {len} bytes at offset {offset} on {path} (size {size}): out of range, or the buffer has \
          another length"
@@ -76,10 +76,10 @@ pub enum BackingError {
         offset: u64,
         /// Number of bytes.
         len: u64,
-        /// Bytes of the disk.
+        /// Disk size in bytes.
         size: u64,
     },
-    /// The backing failed before, so this was not begun; or it failed while this ran.
+    /// The backing failed before or during this operation.
     #[error("{path} has failed and is no longer used: {failure}")]
     Failed {
         /// The data or meta file.
@@ -87,18 +87,18 @@ pub enum BackingError {
         /// The first failure.
         failure: Failure,
     },
-    /// The operating system refused.
+    /// A system call failed.
     #[error("cannot {attempt} {path}")]
     Io {
-        /// What was attempted.
+        /// The operation.
         attempt: &'static str,
-        /// On what.
+        /// The file.
         path: PathBuf,
-        /// Its reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// The program is ending.
+    /// The process is shutting down.
     #[error("the process is shutting down")]
     Ending,
 }
@@ -113,14 +113,14 @@ impl BackingError {
     }
 }
 
-/// What made a backing unusable.
+/// The error that made a backing unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot {attempt} {path}: {reason}", path = .path.display())]
 pub struct Failure {
-    /// What was attempted.
+    /// The operation.
     pub attempt: &'static str,
-    /// On what.
+    /// The file.
     pub path: PathBuf,
-    /// The operating system's reason.
+    /// The operating system's error message.
     pub reason: String,
 }

@@ -1,4 +1,4 @@
-//! The superblock as bytes. `docs/internals/disk-format.md` has the table.
+//! On-disk format of the superblock. See `docs/internals/disk-format.md`.
 
 use bytes::{Buf, BufMut};
 use model::{DiskId, Epoch, Incarnation, MirrorMode, ReplicaId, Uuid, Version};
@@ -6,36 +6,36 @@ use model::{DiskId, Epoch, Incarnation, MirrorMode, ReplicaId, Uuid, Version};
 use crate::engine::Superblock;
 use crate::wire::HighWater;
 
-/// Bytes of one of the two slots. They are the first things in the file.
+/// Size in bytes of each of the two slots at the start of the file.
 pub(super) const SLOT: usize = 256 << 10;
-/// Where the two places for bitmaps begin, each with room for those of a disk of 170 TiB. The file is sparse. Between the
-/// superblocks and them is the activity log.
+/// Offsets of the two bitmap areas, each large enough for a 170 TiB disk. The file is sparse. The activity log lies
+/// between the superblocks and these areas.
 pub(super) const MARKS: [u64; 2] = [4 << 20, (4 << 20) + (1 << 30)];
-/// The format that is written.
+/// The format version that this release writes.
 pub(super) const VERSION: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"CARDUME\0";
-/// What all versions have in common: magic, version, length, generation, checksum.
+/// Length of the header common to all versions: magic, version, length, generation, checksum.
 const ENVELOPE: usize = 32;
 const CHECKSUM_AT: usize = 24;
-/// Bytes before the window.
+/// Length of the fixed part, which precedes the window.
 const FIXED: usize = 160;
-/// Ranges of the window that a slot has room for. One that has more is stored as the one range around all: that says
-/// more than has to be, never less.
+/// Number of window ranges that fit in a slot. A larger window is stored as one enclosing range, which is a safe
+/// over-approximation.
 const MAX_WINDOW: usize = (SLOT - FIXED) / 16;
 
 const SOLO: u8 = 1;
 const CLEAN: u8 = 1 << 1;
 const CONSISTENT: u8 = 1 << 2;
 
-/// What a slot holds.
+/// The decoded content of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Slot {
-    /// Nothing valid: never written, torn, or damaged.
+    /// No valid superblock: never written, torn, or corrupt.
     Nothing,
-    /// A valid one in a format that this program doesn't know: its generation, and what to call the format.
+    /// A valid superblock in an unknown format: its generation and a description of the format.
     Newer(u64, String),
-    /// A valid one.
+    /// A valid superblock and its generation.
     Valid(u64, Box<Superblock>),
 }
 
@@ -48,7 +48,7 @@ impl Slot {
     }
 }
 
-/// The bytes of a slot, without what follows them up to its end.
+/// Encodes a slot, without padding.
 pub(super) fn encode(superblock: &Superblock, generation: u64) -> Vec<u8> {
     let around;
     let window = if superblock.left_window.len() <= MAX_WINDOW {
@@ -67,8 +67,8 @@ pub(super) fn encode(superblock: &Superblock, generation: u64) -> Vec<u8> {
     out.put_u64_le(generation);
     out.put_u32_le(0); // the checksum
     out.put_u32_le(0);
-    out.put_u64_le(0); // features without which it must not be opened
-    out.put_u64_le(0); // features that may be ignored
+    out.put_u64_le(0); // incompatible features
+    out.put_u64_le(0); // compatible features
     out.put_slice(superblock.disk.0.as_bytes());
     out.put_slice(superblock.rid.0.as_bytes());
     out.put_u64_le(superblock.size);
@@ -100,7 +100,7 @@ pub(super) fn encode(superblock: &Superblock, generation: u64) -> Vec<u8> {
     out
 }
 
-/// What the bytes of a slot say.
+/// Decodes a slot.
 pub(super) fn decode(slot: &[u8]) -> Slot {
     let Some(envelope) = slot.get(..ENVELOPE) else { return Slot::Nothing };
     let (magic, mut rest) = envelope.split_at(MAGIC.len());
@@ -123,7 +123,7 @@ pub(super) fn decode(slot: &[u8]) -> Slot {
     }
 }
 
-/// The fields after the envelope; an error has the features that are not known.
+/// Decodes the fields after the envelope. `Err` holds the unknown incompatible features.
 fn fields(mut raw: &[u8]) -> Option<Result<Superblock, u64>> {
     if raw.len() < FIXED - ENVELOPE {
         return None;
@@ -176,7 +176,7 @@ pub(super) fn take16(raw: &mut &[u8]) -> [u8; 16] {
     out
 }
 
-/// CRC-32C of everything, the checksum itself taken as zero.
+/// Returns the CRC-32C of `all`, with the checksum field taken as zero.
 fn checksum(all: &[u8]) -> u32 {
     let zeroed = crc32c::crc32c_append(crc32c::crc32c(&all[..CHECKSUM_AT]), &[0; 4]);
     crc32c::crc32c_append(zeroed, &all[CHECKSUM_AT + 4..])

@@ -1,11 +1,11 @@
-//! The stored bitmaps as bytes: a head and pages of pieces, each with a checksum and the number of the store that wrote it.
-//! `docs/internals/disk-format.md` has the tables.
+//! On-disk format of the bitmaps: a header page followed by pages of bitmap pieces, each page with a checksum and the
+//! generation that wrote it. See `docs/internals/disk-format.md`.
 //!
-//! Blocks are coarser here than in memory: a loss of power costs a little more to copy, and little has to be written while
-//! a replica is away.
+//! The granularity is coarser than in memory. That means slightly more to resync after a power loss, but few metadata
+//! writes while a replica is disconnected.
 //!
-//! A page that is not what it was written as, or is of another store, makes the whole bitmap of its slot count as all
-//! dirty. A head that is not valid makes all of them unknown.
+//! If a page is corrupt or from another generation, its slot's whole bitmap counts as dirty. If the header is invalid,
+//! all bitmaps are unknown.
 
 use std::collections::BTreeMap;
 
@@ -21,20 +21,20 @@ const HEAD_MAGIC: [u8; 8] = *b"CARDMRKS";
 const PAGE_MAGIC: [u8; 4] = *b"CMPG";
 const VERSION: u32 = 1;
 
-/// Bytes of a block in what is written. What is read says it itself.
+/// Bytes per bit when writing. When reading, the header gives the granularity.
 const GRAIN: u64 = 64 << 10;
 
-/// The largest block that is believed: each stands for that much to copy.
+/// Largest accepted granularity; each set bit causes that much resync.
 const MAX_GRAIN: u64 = 1 << 20;
 
-/// Words of a piece: it stands for 4096 blocks.
+/// Number of 64-bit words in a piece, which covers 4096 blocks.
 const WORDS: usize = 64;
 const PIECE_BLOCKS: u64 = WORDS as u64 * 64;
 const PIECE_LEN: usize = 8 + WORDS * 8;
 const PAGE_HEAD: usize = 24;
 const PIECES: usize = (PAGE - PAGE_HEAD) / PIECE_LEN;
 
-/// The head's page followed by all others, as they lie in the file.
+/// Encodes the header page and the bitmap pages, in file order.
 pub(super) fn encode(marks: &[(u8, MarkRecord)], store: u64) -> Vec<u8> {
     let mut pages = Vec::new();
     let mut head = Vec::with_capacity(PAGE);
@@ -92,11 +92,11 @@ fn pieces(bits: &Bitmap) -> BTreeMap<u64, [u64; WORDS]> {
     pieces
 }
 
-/// What a valid head says.
+/// A decoded, valid header page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub store: u64,
-    /// Bytes of a block.
+    /// Bytes per bit.
     grain: u64,
     slots: Vec<SlotHead>,
 }
@@ -110,7 +110,7 @@ struct SlotHead {
 }
 
 impl Head {
-    /// `None` if the page is not a head that this program knows.
+    /// Parses a header page; `None` if it is invalid or of an unknown version.
     pub fn parse(page: &[u8]) -> Option<Self> {
         let mut raw = open(page, &HEAD_MAGIC)?;
         if raw.get_u32_le() != VERSION {
@@ -131,13 +131,12 @@ impl Head {
         Some(Self { store, grain, slots: slots.collect() })
     }
 
-    /// How many bytes of pages follow the head.
+    /// Returns the total length in bytes of the pages after the header.
     pub fn pages_len(&self) -> u64 {
         self.slots.iter().map(|slot| u64::from(slot.pages) * PAGE as u64).sum()
     }
 
-    /// The bitmaps, for a disk of `size` bytes, from the pages that follow the head. Fewer pages than there should be
-    /// count as torn.
+    /// Decodes the bitmaps of a disk of `size` bytes from the pages after the header. Missing pages count as torn.
     pub fn decode(&self, pages: &[u8], size: u64) -> BTreeMap<u8, MarkRecord> {
         let mut pages = pages.chunks(PAGE);
         let mut marks = BTreeMap::new();
@@ -156,7 +155,7 @@ impl Head {
         marks
     }
 
-    /// Adds what a page has; `None` if it is not the page that it should be.
+    /// Adds a page's bits to `bits`; `None` if the page is corrupt or not the expected one.
     fn decode_page(&self, page: &[u8], slot: u8, number: u32, bits: &mut Bitmap) -> Option<()> {
         let mut raw = open(page, &PAGE_MAGIC)?;
         if (raw.get_u64_le(), raw.get_u32_le(), raw.get_u8()) != (self.store, number, slot) {
@@ -181,13 +180,13 @@ impl Head {
     }
 }
 
-/// Writes the checksum of a page, which follows the magic, as if it were zero.
+/// Computes a page's checksum and stores it at `at`, where the page must still be zero.
 fn seal(page: &mut [u8], at: usize) {
     let checksum = crc32c::crc32c(page);
     page[at..at + 4].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// What follows the checksum of a whole page whose magic and checksum are right.
+/// Verifies a page's length, magic and checksum, and returns what follows the checksum.
 fn open<'a>(page: &'a [u8], magic: &[u8]) -> Option<&'a [u8]> {
     if page.len() != PAGE || !page.starts_with(magic) {
         return None;

@@ -14,35 +14,35 @@ use super::error::BackingError;
 use super::sys::{self, Aligned, PAGE};
 use crate::wire::{Content, Range};
 
-/// Zeroes are written in pieces of this many bytes where the medium can't make them by itself.
+/// Chunk size for writing zeroes where the device cannot zero a range itself.
 const ZEROES: u64 = 1 << 20;
 
-/// Open and locked.
+/// The data file or block device, open and locked.
 #[derive(Debug)]
 pub(super) struct Medium {
     file: Flock<File>,
     pub path: PathBuf,
-    /// Multiple of offsets and lengths.
+    /// Required alignment of offsets and lengths.
     align: u64,
     is_file: bool,
-    /// The file has all of its space, and keeps it.
+    /// The file is preallocated and must never be deallocated.
     is_reserved: bool,
     /// The file system has refused to punch a hole.
     no_holes: AtomicBool,
-    /// Writes of parts of an aligned block read it first: two at a time would undo each other.
+    /// Serializes the read-modify-write of unaligned writes, which would otherwise overwrite each other.
     part: Mutex<()>,
 }
 
-/// How a new file has its space.
+/// How a new file is allocated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Space {
-    /// It takes what is written to.
+    /// On first write.
     Sparse,
-    /// It has all of it from the beginning.
+    /// In full, at creation.
     Reserved,
 }
 
-/// Makes a file of zeroes, durably.
+/// Creates a zero-filled file durably.
 pub(super) fn create(path: &Path, size: u64, space: Space) -> Result<(), BackingError> {
     let failed = |attempt| move |source| BackingError::io(attempt, path, source);
     let file = match OpenOptions::new().write(true).create_new(true).mode(0o600).open(path) {
@@ -62,7 +62,7 @@ pub(super) fn create(path: &Path, size: u64, space: Space) -> Result<(), Backing
     };
     let made = fill();
     made.map_err(|source| {
-        // Nobody knows of it yet.
+        // Nothing refers to the file yet.
         let _ = std::fs::remove_file(path);
         BackingError::io("make", path, source)
     })
@@ -100,7 +100,7 @@ impl Medium {
         if self.is_file { Ok(self.file.metadata()?.len()) } else { (&*self.file).seek(SeekFrom::End(0)) }
     }
 
-    /// Whether it has at least `size` bytes.
+    /// Fails unless the device has at least `size` bytes.
     pub fn has(&self, size: u64) -> Result<(), BackingError> {
         let found = self.len().map_err(|source| BackingError::io("measure", &self.path, source))?;
         if found < size {
@@ -109,12 +109,12 @@ impl Medium {
         Ok(())
     }
 
-    /// A file can; a device has to have grown before.
+    /// Fails unless the device can grow to `size`. A file can; a block device must have been resized already.
     pub fn can_grow(&self, size: u64) -> Result<(), BackingError> {
         if self.is_file { Ok(()) } else { self.has(size) }
     }
 
-    /// Takes the space that a larger file will need, if this one has all of its space. Nothing else of it changes.
+    /// Reserves the space for growing a preallocated file to `size`, without changing its length.
     pub fn reserve(&self, size: u64) -> io::Result<()> {
         let len = self.len()?;
         if !self.is_reserved || size <= len {
@@ -122,7 +122,7 @@ impl Medium {
         }
         let taken = sys::reserve_within(&self.file, Range::new(len, size - len));
         if taken.is_err() {
-            // To cut a file to its length gives back what it has taken beyond that.
+            // Truncating to the current length releases what was allocated beyond it.
             self.file.set_len(len)?;
         }
         taken
@@ -161,11 +161,11 @@ impl Medium {
         let mut buffer = self.read_aligned(outer)?;
         let start = (offset - outer.offset) as usize;
         buffer.as_mut_slice()[start..start + data.len()].copy_from_slice(data);
-        // A file that ends within the block gets longer by less than a block, all of it beyond the disk.
+        // If the file ends within this block it grows by less than a block, all past the end of the disk.
         self.file.write_all_at(buffer.as_slice(), outer.offset)
     }
 
-    /// Makes a range read as zeroes, by whatever way there is.
+    /// Makes a range read as zeroes: by punching a hole, by `FALLOC_FL_ZERO_RANGE`, or by writing.
     pub fn zero(&self, range: Range, may_unmap: bool) -> io::Result<()> {
         let (inner, may_unmap) = (self.inner(range), may_unmap && !self.is_reserved);
         if inner.len > 0 {
@@ -184,7 +184,7 @@ impl Medium {
         self.zero_edges(range, inner)
     }
 
-    /// Whether zeroes become holes, as far as is known.
+    /// Whether zeroing punches holes, as far as is known.
     pub fn punches_holes(&self) -> bool {
         self.is_file && !self.is_reserved && !self.no_holes.load(Ordering::Relaxed)
     }
@@ -193,7 +193,7 @@ impl Medium {
         self.is_file
     }
 
-    /// Zeroes what `range` has beyond `inner`: holes are made of whole pages.
+    /// Zeroes the parts of `range` outside `inner`, since holes consist of whole pages.
     fn zero_edges(&self, range: Range, inner: Range) -> io::Result<()> {
         let zeroes = [0; 2 * PAGE];
         if inner.len == 0 {
@@ -209,7 +209,7 @@ impl Medium {
         Ok(())
     }
 
-    /// An error here says that writes acknowledged by the kernel may be lost. Never ask again.
+    /// Syncs the data. After an error, writes that the kernel acknowledged may be lost, so it must never be retried.
     pub fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }
@@ -222,27 +222,27 @@ impl Medium {
         while at < within.end()
             && let Some(run) = sys::next_data(&self.file, at, within.end())?
         {
-            // An empty run would be asked for for ever.
+            // Always advance: an empty run would loop forever.
             at = run.end().max(at + 1);
             found.push(run);
         }
         Ok(found)
     }
 
-    /// The smallest aligned range around `range`.
+    /// Returns the smallest aligned range that contains `range`.
     fn outer(&self, range: Range) -> Range {
         let (start, end) = (range.offset - range.offset % self.align, range.end().next_multiple_of(self.align));
         Range::new(start, end - start)
     }
 
-    /// The greatest range of whole pages in `range`; empty if there is none.
+    /// Returns the largest range of whole pages within `range`, which may be empty.
     fn inner(&self, range: Range) -> Range {
         let page = PAGE as u64;
         let (start, end) = (range.offset.next_multiple_of(page), range.end() - range.end() % page);
         Range::new(start, end.saturating_sub(start))
     }
 
-    /// Reads an aligned range; what is beyond the end of the file is zeroes.
+    /// Reads an aligned range. Bytes past the end of the file are zeroes.
     fn read_aligned(&self, range: Range) -> io::Result<Aligned> {
         let mut buffer = Aligned::zeroed(range.len as usize);
         let mut done = 0;
@@ -253,7 +253,7 @@ impl Medium {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
-            // The end of a file that is not a multiple of the alignment: there is nothing behind it.
+            // An unaligned short read means end of file.
             if !(done as u64).is_multiple_of(self.align) {
                 break;
             }

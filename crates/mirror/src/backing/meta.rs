@@ -1,5 +1,5 @@
-//! The meta file: superblocks, activity logs and bitmaps, two places for each, so that one is whole at any time. Every call
-//! here may block.
+//! The meta file. The superblock, the activity log and the bitmaps each have two slots, so that one is always complete.
+//! Every call here may block.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -19,23 +19,23 @@ use super::{activity, marks};
 use crate::engine::{Activity, MarkRecord, Stored, Superblock};
 use crate::wire::Range;
 
-/// Open and locked.
+/// The meta file, open and locked.
 #[derive(Debug)]
 pub(super) struct Meta {
     file: Flock<File>,
     pub path: PathBuf,
-    /// Of the newer superblock. A generation's lowest bit says in which place it is.
+    /// Generation of the current superblock. The lowest bit of a generation selects its slot.
     generation: u64,
-    /// Of the newer activity log.
+    /// Generation of the current activity log.
     activity: u64,
-    /// Of the newer bitmaps.
+    /// Generation of the current bitmaps.
     marks: u64,
 }
 
-/// Bytes of extents before anybody has chosen another size.
+/// Initial extent size of the activity log, in bytes.
 const EXTENT: u64 = 1 << 20;
 
-/// The place of a generation.
+/// Returns the slot in which a generation is stored.
 fn place(generation: u64) -> usize {
     (generation & 1) as usize
 }
@@ -50,7 +50,7 @@ impl Meta {
         }
     }
 
-    /// Makes the file as a whole and durably: there is none, or one with a superblock.
+    /// Creates the file atomically and durably.
     pub fn create(path: &Path, superblock: &Superblock) -> Result<(), BackingError> {
         let mut fresh = path.to_owned().into_os_string();
         fresh.push(".new");
@@ -58,7 +58,7 @@ impl Meta {
         let make = || {
             let options = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&fresh);
             let file = options?;
-            // Space for the slots is taken now: a superblock must not fail to be stored for want of it.
+            // Allocate the slots now, so that storing a superblock cannot run out of space.
             let fixed = activity::SLOTS[1] + PAGE as u64;
             if !sys::reserve(&file, Range::new(0, fixed))? {
                 file.write_all_at(&vec![0; fixed as usize], 0)?;
@@ -66,7 +66,7 @@ impl Meta {
             file.write_all_at(&layout::encode(superblock, 0), 0)?;
             file.write_all_at(&activity::encode(&Activity::none(EXTENT), 0), activity::SLOTS[0])?;
             file.sync_all()?;
-            // No other meta file is replaced, should one have appeared meanwhile.
+            // Unlike a rename, a link does not replace a meta file that has appeared in the meantime.
             std::fs::hard_link(&fresh, path)?;
             std::fs::remove_file(&fresh)?;
             fsutil::sync_parent(path)
@@ -80,7 +80,7 @@ impl Meta {
         })
     }
 
-    /// Removes the file if there is one, and what an interrupted creation left.
+    /// Removes the file, if any, and the leftovers of an interrupted creation.
     pub fn remove(path: &Path) -> Result<(), BackingError> {
         let mut fresh = path.to_owned().into_os_string();
         fresh.push(".new");
@@ -88,7 +88,7 @@ impl Meta {
         medium::remove(path)
     }
 
-    /// Opens and locks the file, and reads what it has. The boot-scoped record is for the caller to find.
+    /// Opens, locks and loads the file. The caller adds the boot-scoped record.
     pub fn open(path: &Path, patience: Duration) -> Result<(Self, Stored), BackingError> {
         let file = sys::lock(open_direct(path)?, path, patience)?;
         let mut meta = Self { file, path: path.to_owned(), generation: 0, activity: 0, marks: 0 };
@@ -114,7 +114,7 @@ impl Meta {
         Ok((meta, Stored { superblock, boot: None, saved_marks, activity }))
     }
 
-    /// Writes the slot that has the older superblock, so that the newer one stays whole until this one is.
+    /// Overwrites the older superblock, so that the current one survives a torn write.
     pub fn store_superblock(&mut self, superblock: &Superblock) -> io::Result<()> {
         let generation = self.generation + 1;
         self.write((place(generation) * SLOT) as u64, &layout::encode(superblock, generation))?;
@@ -123,8 +123,8 @@ impl Meta {
         Ok(())
     }
 
-    /// Writes the slot that has the older activity log. If that fails half-way, no write has counted on it yet, and the other
-    /// one has all that went before.
+    /// Overwrites the older activity log. A torn write is harmless: no data write depends on the new log yet, and the
+    /// other slot covers all earlier ones.
     pub fn store_activity(&mut self, log: &Activity) -> io::Result<()> {
         let generation = self.activity + 1;
         self.write(activity::SLOTS[place(generation)], &activity::encode(log, generation))?;
@@ -144,7 +144,7 @@ impl Meta {
         Ok(log)
     }
 
-    /// Writes the bitmaps to the place that has the older ones; the head, which makes them count, when the rest is durable.
+    /// Overwrites the older bitmaps. The header, which commits them, is written once the pages are durable.
     pub fn store_marks(&mut self, records: &[(u8, MarkRecord)]) -> io::Result<()> {
         let generation = self.marks + 1;
         let encoded = marks::encode(records, generation);

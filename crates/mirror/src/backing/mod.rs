@@ -1,13 +1,12 @@
-//! The medium of a replica: where its data, its superblock and its bitmaps are.
+//! The backing storage of a replica: its data, superblock and bitmaps.
 //!
-//! - The *data* file or block device is a plain raw image of the disk: the guest's first byte is its first byte.
-//! - The *meta* file beside it has the superblock, the activity log and the bitmaps. Its format, with room to grow, is
-//!   described in `docs/internals/disk-format.md`.
-//! - The *boot* file on a tmpfs has what outlives the daemon but not the kernel.
+//! - The *data* file or block device is a plain raw image of the disk, starting at offset 0.
+//! - The *meta* file holds the superblock, the activity log and the bitmaps. `docs/internals/disk-format.md` describes
+//!   its format.
+//! - The *boot* file, on a tmpfs, holds the state that survives a daemon restart but not a reboot.
 //!
-//! All are read and written with O_DIRECT but the boot file, so an error is the medium's answer to this very request and
-//! never that of somebody else's cached write. Both durable files stay locked until the last I/O has ended, also one
-//! whose future was dropped.
+//! The data and meta files use O_DIRECT, so an error always belongs to the request that reports it, never to an earlier
+//! cached write. Both stay locked until the last I/O has completed, even if its future was dropped.
 
 mod activity;
 mod boot;
@@ -45,7 +44,7 @@ pub struct Paths {
 }
 
 impl Paths {
-    /// A data file with its meta file beside it: `<data>.meta`.
+    /// Returns the paths for a data file whose meta file is `<data>.meta`.
     pub fn beside(data: impl Into<PathBuf>) -> Self {
         let data = data.into();
         let mut meta = data.clone().into_os_string();
@@ -54,12 +53,12 @@ impl Paths {
     }
 }
 
-/// How a backing is used.
+/// Limits on the use of a backing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// I/Os that run at one time; more wait.
+    /// Maximum number of concurrent I/Os.
     pub concurrency: usize,
-    /// How long to wait at open for the lock, which an older process keeps until the end of its last I/O.
+    /// How long opening waits for the file lock, which a previous process holds until its last I/O completes.
     pub lock: Duration,
 }
 
@@ -69,42 +68,43 @@ impl Default for Limits {
     }
 }
 
-/// What [`Backing::open`] finds.
+/// The result of [`Backing::open`].
 #[derive(Debug)]
 pub struct Opened {
     /// The durable files.
     pub backing: Backing,
     /// The boot-scoped file.
     pub boot: BootFile,
-    /// What all of them hold.
+    /// The state read from these files.
     pub stored: Stored,
 }
 
-/// The open medium of a replica. Clones are the same.
+/// The open backing storage of a replica. Clones share it.
 ///
-/// Operations run at the same time. They have no order between them but that an overlap of two *writes* is for the caller
-/// to avoid (rule W2). Their futures end when the I/O has ended, never before, however long that takes: it is the
-/// engine that times them. To drop a future does not stop its I/O.
+/// Operations run concurrently and are unordered; the caller must avoid overlapping *writes* (rule W2). A future
+/// resolves only when its I/O has completed, however long that takes: timeouts are the engine's job. Dropping a future
+/// does not cancel the I/O.
 ///
-/// A failed write or sync fails the backing for good: nothing more is begun, nothing is ever tried again
-/// (rule S7), and [`Backing::failure`] tells. A failed read fails only itself.
+/// A failed write or sync fails the backing permanently: no further I/O is started, nothing is retried (rule S7), and
+/// [`Backing::failure`] reports the cause. A failed read affects only that request.
 #[derive(Clone, Debug)]
 pub struct Backing {
     pool: Arc<Pool>,
 }
 
 impl Backing {
-    /// Makes the files of a new replica: a sparse data file of zeroes, and the meta
-    /// file, which comes last and as a whole. A data file that is there already is refused.
+    /// Creates the files of a new replica: a sparse data file, then the meta file, atomically. Fails if the data file
+    /// exists.
     pub async fn create(paths: &Paths, superblock: &Superblock) -> Result<(), BackingError> {
         Self::make(paths, superblock, Space::Sparse).await
     }
 
-    /// As [`Self::create`], with a data file that has all of its space from now on: no write to it, and no growth that was
-    /// granted, fails for want of space, and nothing gives the space back before the file is removed.
+    /// Like [`Self::create`], but preallocates the data file: neither a write nor an accepted resize can run out of
+    /// space, and the space is held until the file is removed.
     ///
     /// # Errors
-    /// [`BackingError::Io`] if there is not enough space, or the file system can't reserve it: nothing was made then.
+    /// [`BackingError::Io`] if there is not enough space or the file system cannot reserve it. Nothing is created in
+    /// that case.
     pub async fn create_reserved(paths: &Paths, superblock: &Superblock) -> Result<(), BackingError> {
         Self::make(paths, superblock, Space::Reserved).await
     }
@@ -119,7 +119,7 @@ impl Backing {
         .await
     }
 
-    /// Makes the meta file for data that is there already, with at least the superblock's size.
+    /// Creates the meta file for existing data, which must be at least as large as the superblock says.
     pub async fn adopt(paths: &Paths, superblock: &Superblock) -> Result<(), BackingError> {
         let (paths, superblock) = (paths.clone(), superblock.clone());
         pool::blocking(move || {
@@ -132,8 +132,8 @@ impl Backing {
         .await
     }
 
-    /// Removes the files of a replica that nobody has open; a block device stays, without its meta file. What is gone
-    /// already is no error. The data file is kept with `keep_data`.
+    /// Removes the files of a replica that is not open. Missing files are ignored. The data is kept if it is a block
+    /// device or `keep_data` is set.
     pub async fn remove(paths: &Paths, keep_data: bool) -> Result<(), BackingError> {
         let paths = paths.clone();
         pool::blocking(move || {
@@ -149,7 +149,7 @@ impl Backing {
         .await
     }
 
-    /// Locks and opens a replica's files and reads what they hold (protocol, section 6).
+    /// Locks and opens a replica's files and loads their state (protocol, section 6).
     pub async fn open(paths: &Paths, boot: &BootPlace, limits: Limits) -> Result<Opened, BackingError> {
         let (paths, boot) = (paths.clone(), boot.clone());
         pool::blocking(move || {
@@ -164,12 +164,12 @@ impl Backing {
         .await
     }
 
-    /// Bytes of the disk.
+    /// Returns the disk size in bytes.
     pub fn size(&self) -> u64 {
         self.pool.size()
     }
 
-    /// Where the data is.
+    /// Returns the path of the data file or device.
     pub fn data_path(&self) -> &Path {
         &self.pool.medium.path
     }
@@ -180,13 +180,14 @@ impl Backing {
         self.pool.read("read", move |pool| pool.medium.read(range)).await
     }
 
-    /// The digest of a range's content.
+    /// Returns the digest of a range's content.
     pub async fn digest(&self, range: Range) -> Result<Digest, BackingError> {
         self.pool.check(range)?;
         self.pool.read("read", move |pool| Ok(digest::digest(&pool.medium.read(range)?, range.len))).await
     }
 
-    /// Writes a range. Zeroes are written as a hole, unless the space is reserved. With `fua` it is durable at its end.
+    /// Writes a range. Zeroes become a hole unless the space is reserved. With `fua` the write is durable on
+    /// completion.
     pub async fn write(&self, range: Range, content: Content, fua: bool) -> Result<(), BackingError> {
         self.pool.check(range)?;
         if let Content::Data(data) = &content
@@ -205,8 +206,8 @@ impl Backing {
             .await
     }
 
-    /// Makes a range read as zeroes; with `may_unmap` its space is given back where the medium can do that, unless it is
-    /// reserved.
+    /// Makes a range read as zeroes. With `may_unmap` it is deallocated, if the device supports that and the space is
+    /// not reserved.
     pub async fn write_zeroes(&self, range: Range, may_unmap: bool, fua: bool) -> Result<(), BackingError> {
         self.pool.check(range)?;
         self.pool
@@ -217,35 +218,36 @@ impl Backing {
             .await
     }
 
-    /// Whether zeroes give space back and cost no writes (rule W8): the data is a sparse file that can have holes.
+    /// Whether zeroing deallocates space instead of writing (rule W8), i.e. the data is a sparse file that supports
+    /// holes.
     pub fn punches_holes(&self) -> bool {
         self.pool.medium.punches_holes()
     }
 
-    /// Whether the data is a file, and not a block device.
+    /// Whether the data is a regular file rather than a block device.
     pub fn is_file(&self) -> bool {
         self.pool.medium.is_file()
     }
 
-    /// Makes every write that ended before this call durable.
+    /// Makes every write that completed before this call durable.
     pub async fn sync(&self) -> Result<(), BackingError> {
         self.pool.change("sync", |pool| pool.medium.sync()).await
     }
 
-    /// The parts of a range that are not holes, ascending. On a block device that is all of it.
+    /// Returns the allocated parts of a range in ascending order. On a block device that is the whole range.
     pub async fn allocated(&self, within: Range) -> Result<Vec<Range>, BackingError> {
         self.pool.check(within)?;
         self.pool.read("map", move |pool| pool.medium.allocated(within)).await
     }
 
-    /// Makes room for a disk of `size` bytes, and reserves it if the disk has all of its space; if there is not enough,
-    /// nothing changes. The superblock, which says how large the disk is, is for the caller to store afterwards.
+    /// Grows the data to `size` bytes, reserving the space if the disk is preallocated. If there is not enough space,
+    /// nothing changes. The caller must then store a superblock with the new size.
     pub async fn grow(&self, size: u64) -> Result<(), BackingError> {
         if size < self.size() {
             return Err(BackingError::Shrink { path: self.pool.medium.path.clone(), from: self.size(), to: size });
         }
         self.pool.medium.can_grow(size)?;
-        // Before anything that would fail the backing.
+        // Reserve first, in a way that does not fail the backing if space runs out.
         self.pool.read("reserve space for", move |pool| pool.medium.reserve(size)).await?;
         self.pool
             .change("grow", move |pool| {
@@ -256,28 +258,28 @@ impl Backing {
             .await
     }
 
-    /// Stores the superblock durably, in the slot that has the older one.
+    /// Stores the superblock durably, overwriting the older slot.
     pub async fn store_superblock(&self, superblock: &Superblock) -> Result<(), BackingError> {
         let superblock = superblock.clone();
         self.pool.change_meta("store the superblock in", move |meta| meta.store_superblock(&superblock)).await
     }
 
-    /// Stores the activity log durably, in the slot that has the older one.
+    /// Stores the activity log durably, overwriting the older slot.
     pub async fn store_activity(&self, activity: Activity) -> Result<(), BackingError> {
         self.pool.change_meta("store the activity log in", move |meta| meta.store_activity(&activity)).await
     }
 
-    /// Stores the bitmaps of the other slots durably; those stored before count until these are whole.
+    /// Stores the peers' bitmaps durably. The previous bitmaps stay valid until the new ones are complete.
     pub async fn store_marks(&self, marks: Vec<(u8, MarkRecord)>) -> Result<(), BackingError> {
         self.pool.change_meta("store the bitmaps in", move |meta| meta.store_marks(&marks)).await
     }
 
-    /// Waits until no I/O runs or waits. Others may be begun meanwhile: it is for the caller to stop them.
+    /// Waits until no I/O is running or queued. The caller must stop submitting new I/O.
     pub async fn drained(&self) {
         self.pool.drained().await;
     }
 
-    /// Why the backing failed, as soon as it has.
+    /// Returns a channel that reports the cause as soon as the backing fails.
     pub fn failure(&self) -> watch::Receiver<Option<Failure>> {
         self.pool.failure()
     }

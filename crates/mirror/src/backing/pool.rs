@@ -1,4 +1,4 @@
-//! Threads for I/O: not more than so many at a time, and none forgotten.
+//! Runs blocking I/O on a bounded number of threads and tracks every operation until it completes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,20 +14,20 @@ use super::medium::Medium;
 use super::meta::Meta;
 use crate::wire::Range;
 
-/// The files, and who may use them now.
+/// The open files and the state of the I/O on them.
 #[derive(Debug)]
 pub(super) struct Pool {
     pub medium: Medium,
     meta: Mutex<Meta>,
     meta_path: PathBuf,
     size: AtomicU64,
-    /// One permit a thread; closed when the backing has failed.
+    /// One permit per thread; closed when the backing has failed.
     threads: Arc<Semaphore>,
     running: watch::Sender<usize>,
     failure: watch::Sender<Option<Failure>>,
 }
 
-/// Counts one I/O, from before it waits for a thread until it has ended.
+/// Counts one I/O as in flight, from before it waits for a thread until it completes.
 struct Counted(Arc<Pool>);
 
 impl Counted {
@@ -43,7 +43,7 @@ impl Drop for Counted {
     }
 }
 
-/// Fails the backing if it is dropped: by an I/O that panics, of which nobody knows what it did.
+/// Fails the backing when dropped, which happens only if an I/O panics and its effect is thus unknown.
 struct Unwinding<'a> {
     pool: &'a Pool,
     attempt: &'static str,
@@ -56,7 +56,7 @@ impl Drop for Unwinding<'_> {
     }
 }
 
-/// What an I/O works on, for messages.
+/// The file that an I/O works on, for error messages.
 #[derive(Clone, Copy)]
 enum Part {
     Data,
@@ -84,7 +84,7 @@ impl Pool {
         self.size.store(size, Ordering::Release);
     }
 
-    /// Whether a range can be asked for.
+    /// Fails unless the range is non-empty and within the disk.
     pub fn check(&self, range: Range) -> Result<(), BackingError> {
         let fits = range.offset.checked_add(range.len).is_some_and(|end| end <= self.size());
         if range.len == 0 || !fits { Err(self.wrong_range(range)) } else { Ok(()) }
@@ -94,7 +94,7 @@ impl Pool {
         BackingError::Range { path: self.medium.path.clone(), offset: range.offset, len: range.len, size: self.size() }
     }
 
-    /// Runs what changes nothing.
+    /// Runs an I/O whose failure does not fail the backing.
     pub async fn read<T, F>(self: &Arc<Self>, attempt: &'static str, io: F) -> Result<T, BackingError>
     where
         T: Send + 'static,
@@ -103,7 +103,7 @@ impl Pool {
         self.run(attempt, Part::Data, false, io).await
     }
 
-    /// Runs what changes the medium; an error fails the backing.
+    /// Runs an I/O that modifies the data. An error fails the backing.
     pub async fn change<T, F>(self: &Arc<Self>, attempt: &'static str, io: F) -> Result<T, BackingError>
     where
         T: Send + 'static,
@@ -112,7 +112,7 @@ impl Pool {
         self.run(attempt, Part::Data, true, io).await
     }
 
-    /// Runs what changes the meta file, one at a time; an error fails the backing.
+    /// Runs an I/O that modifies the meta file, one at a time. An error fails the backing.
     pub async fn change_meta<F>(self: &Arc<Self>, attempt: &'static str, io: F) -> Result<(), BackingError>
     where
         F: FnOnce(&mut Meta) -> io::Result<()> + Send + 'static,
@@ -138,7 +138,7 @@ impl Pool {
         };
         let task = tokio::task::spawn_blocking(move || {
             let pool = counted.0.clone();
-            // Told here and not where the result is waited for, because that future may be gone.
+            // Record a failure on this thread, because the awaiting future may have been dropped.
             let unwinding = Unwinding { pool: &pool, attempt, part };
             let result = io(&pool);
             std::mem::forget(unwinding);
@@ -171,14 +171,14 @@ impl Pool {
         self.failure.borrow().is_some()
     }
 
-    /// Nothing more is begun. The first failure is the one that is told.
+    /// Fails the backing, so that no more I/O starts. Only the first failure is reported.
     fn fail(&self, attempt: &'static str, part: Part, reason: String) {
         let path = self.path(part);
         self.failure.send_if_modified(|failure| {
             let first = failure.is_none();
             if first {
                 tracing::error!(%reason, "cannot {attempt} {}: the replica has failed", path.display());
-                // Before anybody can learn of the failure: who waits for a thread then gets none any more.
+                // Close before publishing the failure, so that no queued I/O starts after it is visible.
                 self.threads.close();
                 *failure = Some(Failure { attempt, path: path.to_owned(), reason });
             }
@@ -203,7 +203,7 @@ impl Pool {
     }
 }
 
-/// Runs what may block and has no backing yet, or no more.
+/// Runs blocking work outside any open backing.
 pub(super) async fn blocking<T, F>(work: F) -> Result<T, BackingError>
 where
     T: Send + 'static,

@@ -1,5 +1,5 @@
-//! What the standard library has no word for.
-#![allow(unsafe_code)] // nix wraps neither statx, which tells the alignment for direct I/O, nor extended attributes.
+//! System calls that the standard library does not wrap.
+#![allow(unsafe_code)] // nix wraps neither statx, which reports the alignment for direct I/O, nor extended attributes.
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -16,10 +16,10 @@ use nix::unistd::{Whence, lseek};
 use super::error::BackingError;
 use crate::wire::Range;
 
-/// Bytes to which offsets, lengths and buffers of any direct I/O may be aligned.
+/// An alignment in bytes that suffices for the offsets, lengths and buffers of any direct I/O.
 pub(super) const PAGE: usize = 4096;
 
-/// To how many bytes direct I/O on the file has to be aligned; [`PAGE`] if the kernel doesn't say.
+/// Returns the file's direct I/O alignment in bytes, or [`PAGE`] if the kernel does not report it.
 pub(super) fn direct_alignment(file: &File) -> io::Result<u64> {
     let mut found = std::mem::MaybeUninit::<libc::statx>::zeroed();
     // SAFETY: the descriptor is open, the path is an empty C string, and the buffer is one statx.
@@ -36,7 +36,7 @@ pub(super) fn direct_alignment(file: &File) -> io::Result<u64> {
     Ok(if told { align.max(512) } else { PAGE as u64 })
 }
 
-/// Takes the exclusive lock of a file, for which it waits at most `patience`. It lasts until the file is closed.
+/// Takes an exclusive lock on a file, waiting at most `timeout`. The lock is held until the file is closed.
 pub(super) fn lock(mut file: File, path: &Path, patience: Duration) -> Result<Flock<File>, BackingError> {
     let start = Instant::now();
     loop {
@@ -44,7 +44,7 @@ pub(super) fn lock(mut file: File, path: &Path, patience: Duration) -> Result<Fl
             Ok(locked) => return Ok(locked),
             Err((again, Errno::EWOULDBLOCK)) if start.elapsed() < patience => {
                 file = again;
-                // The lock can only be waited for by a call that nothing ends.
+                // Poll, because a blocking `flock` has no timeout.
                 std::thread::sleep(Duration::from_millis(10));
             }
             Err((_, Errno::EWOULDBLOCK)) => return Err(BackingError::Locked { path: path.to_owned() }),
@@ -53,21 +53,21 @@ pub(super) fn lock(mut file: File, path: &Path, patience: Duration) -> Result<Fl
     }
 }
 
-/// Makes a hole. `false` if the file can't have one that reads as zeroes.
+/// Punches a hole. Returns `false` if the file does not support that.
 pub(super) fn punch(file: &File, range: Range) -> io::Result<bool> {
     preallocate(file, FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE, range)
 }
 
-/// Makes a range read as zeroes and keeps its space. `false` if the file can't do it by itself.
+/// Zeroes a range without deallocating it. Returns `false` if the file does not support that.
 pub(super) fn zero_range(file: &File, range: Range) -> io::Result<bool> {
     preallocate(file, FallocateFlags::FALLOC_FL_ZERO_RANGE | FallocateFlags::FALLOC_FL_KEEP_SIZE, range)
 }
 
-/// Takes space for a range whose length the file has or will have; its length stays.
+/// Allocates a range without changing the file's length.
 pub(super) fn reserve_within(file: &File, range: Range) -> io::Result<()> {
     let found = fstatvfs(file)?;
     if found.blocks_available().saturating_mul(found.fragment_size()) < range.len {
-        // Some file systems would first give away all that they have.
+        // Some file systems would use up all free space before failing.
         return Err(Errno::ENOSPC.into());
     }
     match preallocate(file, FallocateFlags::FALLOC_FL_KEEP_SIZE, range)? {
@@ -79,7 +79,7 @@ pub(super) fn reserve_within(file: &File, range: Range) -> io::Result<()> {
 /// The extended attribute of a file whose space is reserved.
 const RESERVED: &CStr = c"user.cardume.reserved";
 
-/// Notes that a file has all of its space.
+/// Marks a file as preallocated.
 pub(super) fn mark_reserved(file: &File) -> io::Result<()> {
     // SAFETY: the descriptor is open, the name is a C string, and the value is one readable byte.
     let result = unsafe { libc::fsetxattr(file.as_raw_fd(), RESERVED.as_ptr(), c"1".as_ptr().cast(), 1, 0) };
@@ -92,9 +92,9 @@ pub(super) fn mark_reserved(file: &File) -> io::Result<()> {
     }
 }
 
-/// Whether that was noted.
+/// Whether the file is marked as preallocated.
 pub(super) fn is_reserved(file: &File) -> io::Result<bool> {
-    // SAFETY: the descriptor is open, the name is a C string; of length 0 the buffer is not looked at.
+    // SAFETY: the descriptor is open, the name is a C string, and with length 0 the buffer is not accessed.
     let len = unsafe { libc::fgetxattr(file.as_raw_fd(), RESERVED.as_ptr(), std::ptr::null_mut(), 0) };
     match len {
         0.. => Ok(true),
@@ -111,7 +111,7 @@ fn no_reservation() -> io::Error {
     io::Error::new(io::ErrorKind::Unsupported, text)
 }
 
-/// Takes space for a range and lets it read as zeroes where it has none. `false` if the file system has no such thing.
+/// Allocates a range; new space reads as zeroes. Returns `false` if the file system does not support that.
 pub(super) fn reserve(file: &File, range: Range) -> io::Result<bool> {
     preallocate(file, FallocateFlags::empty(), range)
 }
@@ -127,12 +127,12 @@ fn preallocate(file: &File, flags: FallocateFlags, range: Range) -> io::Result<b
     }
 }
 
-/// The first run of data in the file that begins or goes on at `from`, cut at `end`. The file's own position is moved.
+/// Returns the first run of data within `from..end`. Moves the file position.
 pub(super) fn next_data(file: &File, from: u64, end: u64) -> io::Result<Option<Range>> {
     let data = match lseek(file, from as i64, Whence::SeekData) {
         Ok(data) => data as u64,
         Err(Errno::ENXIO) => return Ok(None),
-        // The file system knows no holes.
+        // The file system does not support `SEEK_DATA`.
         Err(Errno::EINVAL) => from,
         Err(error) => return Err(error.into()),
     };
@@ -141,14 +141,14 @@ pub(super) fn next_data(file: &File, from: u64, end: u64) -> io::Result<Option<R
     }
     let hole = match lseek(file, data as i64, Whence::SeekHole) {
         Ok(hole) => hole as u64,
-        // The file ended meanwhile, or knows no holes.
+        // The file was truncated in the meantime, or `SEEK_HOLE` is unsupported.
         Err(Errno::ENXIO | Errno::EINVAL) => end,
         Err(error) => return Err(error.into()),
     };
     Ok(Some(Range::new(data, hole.min(end).saturating_sub(data))))
 }
 
-/// Memory that begins at a multiple of [`PAGE`], as direct I/O needs it.
+/// A buffer aligned to [`PAGE`], for direct I/O.
 pub(super) struct Aligned {
     memory: Vec<u8>,
     start: usize,
@@ -158,7 +158,7 @@ pub(super) struct Aligned {
 impl Aligned {
     pub fn zeroed(len: usize) -> Self {
         let memory = vec![0; len + PAGE];
-        // For bytes and a power of two this is always a number.
+        // `align_offset` cannot fail for a byte pointer and a power of two.
         let start = memory.as_ptr().align_offset(PAGE).min(PAGE);
         Self { memory, start, len }
     }
@@ -171,7 +171,7 @@ impl Aligned {
         &mut self.memory[self.start..self.start + self.len]
     }
 
-    /// The bytes of `within`, without a copy.
+    /// Returns the bytes of `within` without copying.
     pub fn into_bytes(self, within: std::ops::Range<usize>) -> bytes::Bytes {
         bytes::Bytes::from(self.memory).slice(self.start + within.start..self.start + within.end)
     }

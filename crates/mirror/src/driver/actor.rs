@@ -1,4 +1,4 @@
-//! The task that owns a replica: it is told what happened and does what it wants done.
+//! The task that owns a replica's engine: it feeds it events and executes its effects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,32 +26,32 @@ use crate::engine::{
 };
 use crate::wire::Content;
 
-/// What the actor is told from outside.
+/// A message to the actor.
 pub(super) enum Message {
-    /// News for the replica.
+    /// An event for the engine.
     Event(Event),
     /// A guest's request.
     Guest(RunId, GuestOp, oneshot::Sender<GuestReply>),
-    /// A connection that came in.
+    /// An incoming connection.
     Incoming(Box<Incoming>),
-    /// How the replica is.
+    /// Requests a status report.
     Report(oneshot::Sender<Report>),
-    /// Make room for a disk of so many bytes.
+    /// Grows the backing to this many bytes.
     Grow(u64, oneshot::Sender<Result<(), BackingError>>),
-    /// The medium, to look at it.
+    /// Requests the backing, for inspection.
     Backing(oneshot::Sender<Backing>),
-    /// The same, if it holds everything that the run may read.
+    /// Requests the backing, provided that it has all data that the run may read.
     Complete(RunId, oneshot::Sender<Option<Backing>>),
-    /// End.
+    /// Stops the actor.
     Close,
 }
 
-/// Who and what a replica has to do with.
+/// The actor's identity and its links to the rest of the daemon.
 pub(crate) struct Surroundings {
     pub disk: DiskId,
     pub node: NodeId,
     pub life: Life,
-    /// Bytes of the disk.
+    /// Disk size in bytes.
     pub size: Arc<AtomicU64>,
     pub authority: Arc<dyn Authority>,
     pub connector: Arc<Connector>,
@@ -66,13 +66,13 @@ pub(super) struct Files {
     pub boot: BootFile,
 }
 
-/// What ended that an effect began.
+/// The completion of an asynchronous operation.
 enum Ended {
     Event(Event),
     Grown(u64, Result<(), BackingError>, oneshot::Sender<Result<(), BackingError>>),
 }
 
-/// Why an actor ended before it was told to.
+/// Why an actor stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Fault {
     #[error("cannot write its boot-scoped file")]
@@ -84,10 +84,10 @@ pub(super) enum Fault {
 pub(super) struct Actor {
     around: Surroundings,
     replica: Replica,
-    /// Whether the replica believes that the lease holds.
+    /// The lease validity last reported to the engine.
     leased: bool,
     files: Files,
-    /// What the boot file holds: the replica begins by telling all of it.
+    /// A copy of the boot file's content. The engine replays all of it on opening.
     boot: BootRecord,
     incarnation: Incarnation,
     origin: Instant,
@@ -106,7 +106,7 @@ pub(super) struct Actor {
 }
 
 impl Actor {
-    /// Opens the replica, and runs it until it is told to close and no I/O is under way any more.
+    /// Opens the replica and runs it until it is closed and all I/O has completed.
     pub async fn run(
         around: Surroundings,
         opening: Opening,
@@ -119,7 +119,7 @@ impl Actor {
         let mut actor = Self {
             around,
             replica,
-            // As every replica does at first.
+            // The engine's initial assumption.
             leased: true,
             files,
             boot: BootRecord::default(),
@@ -150,7 +150,7 @@ impl Actor {
                 Some((token, news)) = reports.recv() => actor.reported(token, news)?,
                 Some(ended) = actor.connections.join_next() => ended?,
                 () = lease.renewed() => if !actor.leased {
-                    // What waited for it goes on.
+                    // Resume the requests that waited for the lease.
                     actor.look_at_lease()?;
                 },
                 () = at(actor.wake) => {
@@ -162,11 +162,12 @@ impl Actor {
                 }
             }
         }
-        // What was sent last should go out. Guests that wait get no answer: they ask again where the disk is served next.
+        // Let the last frames go out. Waiting guests get no reply: they repeat their requests wherever the disk is
+        // served next.
         actor.links.clear();
         let goodbyes = async { while actor.connections.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(LAST_WORDS, goodbyes).await;
-        // The medium stays locked until it is quiet.
+        // Keep the backing locked until its I/O has drained.
         let backing = actor.files.backing.clone();
         drop(actor);
         backing.drained().await;
@@ -201,12 +202,12 @@ impl Actor {
                 self.resyncs.look(now, &status);
                 let linked = self.links.keys().any(|conn| matches!(conn, Conn::In(_)));
                 let resyncs = self.resyncs.report(now);
-                // Who asked may have gone.
+                // The requester may be gone.
                 let _ = answer.send(Report { status, linked, counters: self.counters, changed: self.changed, resyncs });
                 Ok(())
             }
             Message::Backing(answer) => {
-                // Who asked may have gone.
+                // The requester may be gone.
                 let _ = answer.send(self.files.backing.clone());
                 Ok(())
             }
@@ -232,7 +233,7 @@ impl Actor {
                     self.around.size.fetch_max(size, Ordering::Relaxed);
                     self.step(Event::Grown(size))?;
                 }
-                // Who asked may have gone.
+                // The requester may be gone.
                 let _ = answer.send(result);
                 Ok(())
             }
@@ -240,7 +241,7 @@ impl Actor {
     }
 
     fn reported(&mut self, token: Token, news: News) -> Result<(), Fault> {
-        // A connection that was closed has nothing to say any more.
+        // Ignore late events from a closed connection.
         let Some(conn) = self.conns.get(&token).copied() else { return Ok(()) };
         match news {
             News::Open => self.step(Event::Connected(conn)),
@@ -261,8 +262,8 @@ impl Actor {
     }
 
     fn step(&mut self, event: Event) -> Result<(), Fault> {
-        // Before every event: when one brings what was read, the lease is looked at after that was fetched, however long the
-        // whole process may have stood still meanwhile (R2).
+        // Check the lease before every event. A read's completion thus sees a check made after the data was fetched,
+        // however long the process was paused in between (R2).
         self.look_at_lease()?;
         self.give(event)
     }
@@ -281,11 +282,11 @@ impl Actor {
         self.carry_out()
     }
 
-    /// Carries out what the replica wants, in order, until it wants nothing more.
+    /// Executes the engine's pending effects in order.
     fn carry_out(&mut self) -> Result<(), Fault> {
         let mut lost = Vec::new();
-        // What promises that something is complete is written when it is: a process that is killed in the middle of a
-        // step promises too little, which costs a longer resync, and never too much.
+        // Flags that declare a record complete are written last. A process killed mid-step then claims too little,
+        // which costs a longer resync, and never too much.
         let mut owned = BTreeSet::new();
         let mut complete = false;
         for effect in std::mem::take(&mut self.out) {
@@ -297,7 +298,7 @@ impl Actor {
                     match &io {
                         Io::Read(range) | Io::Digest(range) => self.counters.read += range.len,
                         Io::Write { content: Content::Data(data), .. } => self.counters.written += data.len() as u64,
-                        // Zeroes are made as holes.
+                        // Zeroes are written as holes.
                         Io::Write { content: Content::Zeroes, .. } | Io::Sync => {}
                     }
                     let backing = self.files.backing.clone();
@@ -348,7 +349,7 @@ impl Actor {
                     self.run_io(async move { Event::Proposed(id, authority.propose(incarnation, command).await) });
                 }
                 Effect::Reply(id, reply) => {
-                    // Who asked may have gone.
+                    // The requester may be gone.
                     if let Some(guest) = self.guests.remove(&id) {
                         let _ = guest.send(reply);
                     }
@@ -370,7 +371,7 @@ impl Actor {
             self.files.boot.change(&BootChange::Valid(true))?;
         }
         for (conn, error) in lost {
-            // It may have been closed by one that was lost before it.
+            // Handling an earlier lost connection may have closed this one.
             if self.links.contains_key(&conn) {
                 self.lost(conn, &error)?;
             }
@@ -428,8 +429,8 @@ async fn stored(store: impl Future<Output = Result<(), BackingError>>) -> IoResu
 async fn answer(result: Result<Option<Content>, BackingError>) -> IoResult {
     match result {
         Ok(content) => Ok(content),
-        // It was not done because the program ends, which says nothing about the medium. Nobody must hear that it
-        // failed: a primary would have itself outdated.
+        // The process is shutting down, which says nothing about the device. Reporting a failure would make a primary
+        // outdate its own replica.
         Err(BackingError::Ending) => std::future::pending().await,
         Err(error) => {
             tracing::error!(error = %Chain(&error), "replica I/O failed");

@@ -1,4 +1,4 @@
-//! What the mirror needs of the replicated log.
+//! The interface from mirrored disks to the Raft log.
 
 use std::sync::Arc;
 
@@ -8,28 +8,28 @@ use tokio::sync::watch;
 
 use crate::engine::{DiskCommand, Outcome};
 
-/// The log, as far as mirrored disks ask for it. Calls come at the same time, and must not wait for jobs, locks, name
-/// service or a mirrored disk (protocol, section 12).
+/// Access to the Raft log for mirrored disks. Calls are concurrent and must not wait for jobs, locks, DNS or a mirrored
+/// disk (protocol, section 12).
 #[async_trait]
 pub trait Authority: Send + Sync + 'static {
-    /// Proposes a command of a disk's primary, made in this incarnation. It ends within some seconds: where there is no
-    /// answer, or it can't be told whether there was one, the outcome is [`Outcome::Unknown`]. See [`outcome_of`].
+    /// Proposes a command of a disk's primary in this incarnation. Returns within a few seconds, with
+    /// [`Outcome::Unknown`] if there was no definite result. See [`outcome_of`].
     async fn propose(&self, incarnation: Incarnation, command: Command) -> Outcome;
 
-    /// A state that has everything which was committed anywhere before this call; `None` if the log can't be reached
-    /// within some seconds.
+    /// Returns a state that includes everything committed before this call, or `None` if there is no quorum within a
+    /// few seconds.
     async fn barrier(&self) -> Option<Arc<State>>;
 
-    /// The newest state that this node has applied.
+    /// Returns a watch on the latest state that this node has applied.
     fn watch(&self) -> watch::Receiver<Arc<State>>;
 
-    /// The shared secret of a disk of kernel DRBD. `None`: this node lacks the key that it is derived from.
+    /// Returns the shared secret of a kernel DRBD disk, or `None` if this node lacks the key that it is derived from.
     fn drbd_secret(&self, _state: &State, kernel: &KernelDrbd) -> Option<Uuid> {
         Some(kernel.secret)
     }
 }
 
-/// What the answer of [`State::apply`] means for the one who proposed.
+/// Converts the result of [`State::apply`] to the proposer's outcome.
 pub fn outcome_of(answer: &Result<Vec<Applied>, Rejection>) -> Outcome {
     match answer {
         Ok(_) => Outcome::Accepted,
@@ -38,7 +38,7 @@ pub fn outcome_of(answer: &Result<Vec<Applied>, Rejection>) -> Outcome {
     }
 }
 
-/// The command of a primary, with its disk and who asks.
+/// Builds the Raft command for a primary's disk command.
 pub(super) fn command(disk: DiskId, by: NodeLife, epoch: Epoch, ver: Version, command: DiskCommand) -> Command {
     match command {
         DiskCommand::Outdate(replicas) => Command::Outdate { disk, by, epoch, ver, replicas },

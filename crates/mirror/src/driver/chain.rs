@@ -1,6 +1,6 @@
-//! Errors in one line.
+//! Single-line formatting of errors.
 
-/// An error with all its causes.
+/// Displays an error followed by all its causes.
 pub(crate) struct Chain<'a>(pub &'a (dyn std::error::Error + 'static));
 
 impl std::fmt::Display for Chain<'_> {

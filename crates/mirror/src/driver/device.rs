@@ -1,4 +1,4 @@
-//! The replica as a guest of one run sees it.
+//! The block device that a replica presents to the guest of one run.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,13 +15,13 @@ use crate::engine::{GuestError, GuestOp, GuestReply};
 use crate::wire::{Content, Range};
 use nbd::device::{Device, Extent, IoRefusal};
 
-/// Most bytes of one write of zeroes (W8). A device without offload writes all of them, within `t_disk`.
+/// Maximum size of one write of zeroes (W8). A device without offload has to write it all within `t_disk`.
 const ZERO_PIECE: u64 = 4 << 20;
 
 pub(crate) struct RunDevice {
     /// The replica; `None` while it is being reopened.
     pub drivers: watch::Receiver<Option<Driver>>,
-    /// Bytes of the disk, as they were seen last.
+    /// The last known disk size in bytes.
     pub size: AtomicU64,
     pub states: watch::Receiver<Arc<State>>,
     pub run: RunId,
@@ -41,22 +41,22 @@ impl RunDevice {
                 Ok(GuestReply::Read(content)) => return Ok(Some(content)),
                 Ok(GuestReply::Error(GuestError::RunOver)) => return Err(IoRefusal::Closing),
                 Ok(GuestReply::Error(GuestError::Medium)) => return Err(IoRefusal::Medium),
-                // The replica is gone, not the guest: the request is repeated when it is back (W1: never an error for a
-                // lost role).
+                // The replica closed under a running guest: repeat the request once it is reopened (W1: a lost role is
+                // never an I/O error).
                 Err(_) if drivers.changed().await.is_ok() => {}
                 Err(_) => std::future::pending().await,
             }
         }
     }
 
-    /// The own medium, if it holds everything that the run may read.
+    /// Returns the local backing, if it has all data that the run may read.
     async fn complete(&self) -> Option<Backing> {
         let (reply, answer) = oneshot::channel();
         self.drivers.borrow().as_ref()?.tell(Message::Complete(self.run, reply));
         answer.await.ok()?
     }
 
-    /// Whether replicas may be logical volumes. The primary does not know the media of the others.
+    /// Whether any replica may be a logical volume. The primary does not know its peers' backing devices.
     fn may_have_volumes(&self) -> bool {
         self.states.borrow().cluster.as_ref().is_some_and(|cluster| !cluster.volume_group.is_empty())
     }
@@ -69,7 +69,7 @@ impl Device for RunDevice {
         self.size.fetch_max(now, Ordering::Relaxed).max(now)
     }
 
-    /// The replica orders flushes by what it has acknowledged, wherever that came from.
+    /// A flush covers everything that the replica has acknowledged, on any connection.
     fn multi_conn(&self) -> bool {
         true
     }
@@ -93,7 +93,7 @@ impl Device for RunDevice {
         self.ask(GuestOp::Flush).await.map(drop)
     }
 
-    /// Ignored unless it makes holes: anywhere else it would be written, and give no space back (W8).
+    /// Ignores the discard unless it punches holes; otherwise it would write zeroes and free no space (W8).
     async fn trim(&self, offset: u64, len: u64, fua: bool) -> Result<(), IoRefusal> {
         let punches = || async { self.complete().await.is_some_and(|backing| backing.punches_holes()) };
         if self.may_have_volumes() || !punches().await {
@@ -101,7 +101,7 @@ impl Device for RunDevice {
         }
         for range in pieces(offset, &self.map(offset, len).await?) {
             self.ask(GuestOp::Zero { range, fua }).await?;
-            // That a file system has no holes shows at the first attempt.
+            // The first attempt reveals whether the file system supports holes.
             if !punches().await {
                 break;
             }
@@ -109,7 +109,7 @@ impl Device for RunDevice {
         Ok(())
     }
 
-    /// A replica gives the space back or keeps it as it was made to, whatever `may_unmap` says.
+    /// Ignores `may_unmap`: a replica is either sparse or preallocated.
     async fn write_zeroes(&self, offset: u64, len: u64, fua: bool, _may_unmap: bool) -> Result<(), IoRefusal> {
         if len <= ZERO_PIECE {
             return self.ask(GuestOp::Zero { range: Range::new(offset, len), fua }).await.map(drop);
@@ -117,11 +117,11 @@ impl Device for RunDevice {
         for range in pieces(offset, &self.map(offset, len).await?) {
             self.ask(GuestOp::Zero { range, fua: false }).await?;
         }
-        // Also for the holes that were left out: they may not be durable yet.
+        // The flush also covers the skipped holes, which may not be durable yet.
         if fua { self.flush().await } else { Ok(()) }
     }
 
-    /// Holes of this replica's medium, if that is one of those that hold every acknowledged write.
+    /// Reports the holes of the local backing, provided that it has every acknowledged write.
     async fn map(&self, offset: u64, len: u64) -> Result<Vec<Extent>, IoRefusal> {
         let unknown = vec![Extent { len, hole: false }];
         let Some(backing) = self.complete().await else { return Ok(unknown) };
@@ -130,7 +130,7 @@ impl Device for RunDevice {
     }
 }
 
-/// Ranges of at most [`ZERO_PIECE`] bytes that cover the data in a map which begins at `offset`.
+/// Splits the data extents of a map that starts at `offset` into ranges of at most [`MAX_ZERO_WRITE`] bytes.
 fn pieces(offset: u64, map: &[Extent]) -> Vec<Range> {
     let (mut pieces, mut at) = (Vec::<Range>::new(), offset);
     for extent in map {
@@ -147,7 +147,7 @@ fn pieces(offset: u64, map: &[Extent]) -> Vec<Range> {
     pieces
 }
 
-/// A map of a range in which `data` is stored, ascending and inside it.
+/// Builds the allocation map of `range` from its allocated parts `data`, which must be sorted and inside it.
 fn extents(range: Range, data: &[Range]) -> Vec<Extent> {
     let mut map = Vec::new();
     let mut at = range.offset;

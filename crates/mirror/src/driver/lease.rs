@@ -1,10 +1,10 @@
-//! The node's lease, as far as reads need it (protocol, R2).
+//! The node's lease, which reads depend on (protocol, R2).
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 
-/// Until when the node has a lease, and the clock that tells whether that is past.
+/// The expiry time of the node's lease, and the clock that it refers to.
 #[derive(Clone, Debug)]
 pub struct Lease {
     until: watch::Receiver<Duration>,
@@ -12,26 +12,26 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// One that ends at what `until` says by that clock, if it is not renewed before.
+    /// Returns a lease that is valid until the time in `until`, by the clock `now`.
     pub fn new(until: watch::Receiver<Duration>, now: fn() -> Duration) -> Self {
         Self { until, now }
     }
 
-    /// One that never ends.
+    /// Returns a lease that never expires.
     pub fn endless() -> Self {
         let (_, until) = watch::channel(Duration::MAX);
         Self { until, now: || Duration::ZERO }
     }
 
-    /// Whether it holds now.
+    /// Whether the lease is valid now.
     pub fn holds(&self) -> bool {
         (self.now)() < *self.until.borrow()
     }
 
-    /// Returns when it was renewed.
+    /// Waits for the next renewal.
     pub(super) async fn renewed(&mut self) {
         if self.until.changed().await.is_err() {
-            // Nobody renews it any more.
+            // There will be no more renewals.
             std::future::pending::<()>().await;
         }
     }

@@ -1,8 +1,8 @@
-//! One connection of a link: frames in and out of a byte stream.
+//! One connection of a replication link: frames over a byte stream.
 //!
-//! Neither side ever waits for the replica, and the replica never waits for it: what is to be sent is put into an outbox
-//! whose size counts, and what comes is handed over against a budget that the replica gives back as it has looked at the
-//! frame. So two replicas that send to each other as fast as they can don't lock each other up.
+//! The replica never blocks on a connection. Outgoing frames go into a size-limited queue. Incoming frames take permits
+//! from a budget, which the replica returns as it processes them. Two replicas that send to each other at full speed
+//! therefore cannot deadlock.
 
 use std::io;
 use std::sync::Arc;
@@ -15,30 +15,31 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::wire::{self, DecodeError, Encoded, Frame, HEADER_LEN, MAX_BODY, MAX_DATA};
 
-/// Bytes of frames that were received and that the replica has not looked at.
+/// Maximum bytes of frames received but not yet processed.
 const UNREAD: usize = 64 << 20;
-/// Bytes that wait to be sent. An engine keeps far fewer under way; a connection with more is as good as lost.
+/// Maximum bytes queued for sending. The engine keeps far less in flight, so a connection that exceeds this is treated
+/// as lost.
 const UNSENT: usize = 512 << 20;
-/// Data up to this many bytes is written together with what is before and behind it.
+/// Frames are coalesced into writes of up to this many bytes.
 const GATHERED: usize = 64 << 10;
-/// How long what was sent before a connection was closed may take to go out.
+/// How long a closed connection may take to send its queued frames.
 pub(super) const LAST_WORDS: Duration = Duration::from_secs(2);
 
-/// Which connection, among all that one replica ever had.
+/// Identifies a connection among all that a replica has ever had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Token(pub u64);
 
-/// What a connection reports.
+/// An event on a connection.
 pub(super) enum News {
-    /// It is open.
+    /// The connection is established.
     Open,
-    /// A frame came. Dropping the permit makes room for others.
+    /// A frame arrived. Dropping the permit returns its share of the receive budget.
     Frame(Frame, OwnedSemaphorePermit),
-    /// It is over, or could not be made.
+    /// The connection was lost or could not be established.
     Lost(LinkError),
 }
 
-/// Why a connection is over.
+/// Why a connection was lost.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkError {
     #[error("closed by the peer")]
@@ -55,16 +56,16 @@ pub(super) enum LinkError {
     Stuffed,
 }
 
-/// The replica's end of a connection. Dropping it closes the connection, after what was sent, if that goes out soon.
+/// The replica's handle to a connection. Dropping it closes the connection, after a short time to send queued frames.
 pub(super) struct Link {
     pub token: Token,
     outbox: mpsc::UnboundedSender<Encoded>,
     unsent: Arc<AtomicUsize>,
-    /// Says by its end that the connection is not wanted any more.
+    /// Dropped to signal that the connection should close.
     _open: oneshot::Sender<()>,
 }
 
-/// The connection's own end: what it takes to serve a stream.
+/// The I/O side of a connection, which serves the stream.
 pub(super) struct Port {
     token: Token,
     outbox: mpsc::UnboundedReceiver<Encoded>,
@@ -74,7 +75,7 @@ pub(super) struct Port {
 }
 
 impl Link {
-    /// The two ends of a connection that reports to `news`.
+    /// Creates both sides of a connection that reports its events to `events`.
     pub fn new(token: Token, news: mpsc::UnboundedSender<(Token, News)>) -> (Self, Port) {
         let (sender, outbox) = mpsc::unbounded_channel();
         let (open, closed) = oneshot::channel();
@@ -83,21 +84,21 @@ impl Link {
         (Self { token, outbox: sender, unsent, _open: open }, port)
     }
 
-    /// Sends a frame, behind those before it; its bytes.
+    /// Queues a frame and returns its encoded length.
     pub fn send(&self, frame: &Frame) -> Result<usize, LinkError> {
         let encoded = wire::encode(frame);
         let len = encoded.head.len() + encoded.data.len();
         if self.unsent.fetch_add(len, Ordering::Relaxed) + len > UNSENT {
             return Err(LinkError::Stuffed);
         }
-        // A connection that is over has said so by itself.
+        // A lost connection has already reported that.
         let _ = self.outbox.send(encoded);
         Ok(len)
     }
 }
 
 impl Port {
-    /// Makes the connection, as long as it is wanted, and carries its frames.
+    /// Connects, unless the link is closed first, and then transfers frames.
     pub async fn connect_and_serve<S: AsyncRead + AsyncWrite>(
         mut self,
         connect: impl Future<Output = Result<S, LinkError>>,
@@ -116,7 +117,7 @@ impl Port {
         }
     }
 
-    /// Carries frames until the stream ends, or the replica closes its end. `received`: what was read already.
+    /// Transfers frames until the stream ends or the replica closes the link. `received` holds bytes already read.
     pub async fn serve<S: AsyncRead + AsyncWrite>(self, stream: S, received: BytesMut) {
         let Port { token, outbox, unsent, news, closed } = self;
         let (read, write) = tokio::io::split(stream);
@@ -128,7 +129,7 @@ impl Port {
         let why = tokio::select! {
             why = receive(read, received, hand_on) => why,
             sent = transmit(write, outbox, &unsent) => match sent {
-                // Nobody is there to be told.
+                // The replica closed the link itself.
                 Ok(()) => return,
                 Err(error) => error.into(),
             },
@@ -138,7 +139,7 @@ impl Port {
     }
 }
 
-/// Sends what is in the outbox until nobody can put more in.
+/// Sends queued frames until the queue is closed.
 async fn transmit(
     mut stream: impl AsyncWrite + Unpin,
     mut outbox: mpsc::UnboundedReceiver<Encoded>,
@@ -168,7 +169,7 @@ async fn transmit(
     stream.shutdown().await
 }
 
-/// Receives frames until the stream ends, and hands them on with the room that each takes in the budget.
+/// Receives frames until the stream ends, and delivers each with its permits from the receive budget.
 async fn receive(
     mut stream: impl AsyncRead + Unpin,
     mut received: BytesMut,
@@ -193,7 +194,7 @@ async fn receive(
     }
 }
 
-/// Reads some more; at most one frame and a bit are kept.
+/// Reads more bytes. The buffer never holds much more than one frame.
 pub(super) async fn read_more(stream: &mut (impl AsyncRead + Unpin), received: &mut BytesMut) -> io::Result<usize> {
     debug_assert!(
         received.len() <= HEADER_LEN + MAX_BODY + MAX_DATA + GATHERED,

@@ -1,7 +1,8 @@
-//! What carries out a replica's effects: one task a replica, with its medium, its connections, its guests, and the log.
+//! Executes a replica's effects. Each replica has one task, which connects its engine to the backing storage, the
+//! network, the guest and the Raft log.
 //!
-//! The task never waits for anything but its next event: I/O, proposals and connections run beside it and report. A
-//! fault in it ends that replica, not the daemon.
+//! The task only ever waits for its next event: I/O, proposals and connections run concurrently and report back. A
+//! panic in it stops that replica, not the daemon.
 
 mod actor;
 mod authority;
@@ -33,38 +34,38 @@ use crate::backing::{Backing, BackingError, BootPlace, Limits, Opened, Paths};
 use crate::engine::{Config, Event, Notice, Opening};
 use actor::{Actor, Fault, Files, Message, Surroundings};
 
-/// What a replica has to do with outside of itself.
+/// What a replica needs from the rest of the daemon.
 pub(crate) struct Outside {
     pub disk: DiskId,
     pub node: NodeId,
-    /// The node's life at this time.
+    /// The node's current generation.
     pub life: Life,
-    /// The name of this boot.
+    /// The current boot ID.
     pub boot: String,
     pub engine: Config,
     pub authority: Arc<dyn Authority>,
     pub connector: Arc<Connector>,
     pub lease: Lease,
-    /// How far it has come.
+    /// Publishes the replica's progress.
     pub progress: watch::Sender<Progress>,
-    /// Everything that it tells.
+    /// Publishes the replica's notices.
     pub notices: broadcast::Sender<(DiskId, Notice)>,
 }
 
-/// A running replica. Clones are the same.
+/// A handle to a running replica. Clones share the replica.
 #[derive(Clone)]
 pub(crate) struct Driver {
     inbox: mpsc::UnboundedSender<Message>,
     size: Arc<AtomicU64>,
 }
 
-/// The task of a replica. It ends when this is dropped.
+/// A replica's task. Dropping this aborts it.
 pub(crate) struct Running {
     task: JoinSet<Result<(), Fault>>,
 }
 
 impl Driver {
-    /// Locks and opens a replica's files and starts it, as a secondary that serves nobody (protocol, section 6).
+    /// Locks and opens a replica's files and starts it as an idle secondary (protocol, section 6).
     pub async fn open(outside: Outside, paths: &Paths, place: &BootPlace) -> Result<(Self, Running), BackingError> {
         let Opened { backing, boot, stored } = Backing::open(paths, place, Limits::default()).await?;
         let size = Arc::new(AtomicU64::new(stored.superblock.size));
@@ -79,43 +80,44 @@ impl Driver {
         Ok((Self { inbox, size }, Running { task }))
     }
 
-    /// Bytes of the disk.
+    /// Returns the disk size in bytes.
     pub fn size(&self) -> u64 {
         self.size.load(Ordering::Relaxed)
     }
 
-    /// Tells the replica something. One that has ended does not hear it.
+    /// Sends an event to the replica. It is dropped if the replica has stopped.
     pub fn event(&self, event: Event) {
         self.tell(Message::Event(event));
     }
 
-    /// Hands it a connection that came in.
+    /// Passes an incoming connection to the replica.
     pub fn incoming(&self, incoming: Incoming) {
         self.tell(Message::Incoming(Box::new(incoming)));
     }
 
-    /// How it is; `None` if it has ended.
+    /// Returns the replica's status, or `None` if it has stopped.
     pub async fn report(&self) -> Option<Report> {
         let (answer, report) = oneshot::channel();
         self.tell(Message::Report(answer));
         report.await.ok()
     }
 
-    /// Makes room for a disk of `size` bytes; `None` if the replica has ended.
+    /// Grows the backing to `size` bytes. Returns `None` if the replica has stopped.
     pub async fn grow(&self, size: u64) -> Option<Result<(), BackingError>> {
         let (answer, grown) = oneshot::channel();
         self.tell(Message::Grow(size, answer));
         grown.await.ok()
     }
 
-    /// Its medium, to look at it; `None` if it has ended. As long as that is kept the files stay locked.
+    /// Returns the replica's backing for inspection, or `None` if it has stopped. The files stay locked while the
+    /// backing is held.
     pub async fn backing(&self) -> Option<Backing> {
         let (answer, backing) = oneshot::channel();
         self.tell(Message::Backing(answer));
         backing.await.ok()
     }
 
-    /// Lets it end, without an orderly end in the sense of the protocol.
+    /// Stops the task, without the protocol's clean shutdown.
     pub fn close(&self) {
         self.tell(Message::Close);
     }
@@ -126,7 +128,7 @@ impl Driver {
 }
 
 impl Running {
-    /// Waits for the end: `None` if it was asked for, else what went wrong.
+    /// Waits for the task to exit. Returns the error, or `None` if it was asked to stop.
     pub async fn ended(&mut self) -> Option<String> {
         match self.task.join_next().await {
             None | Some(Ok(Ok(()))) => None,

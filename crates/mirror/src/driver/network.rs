@@ -20,21 +20,21 @@ use super::chain::Chain;
 use super::link::{LinkError, read_more};
 use crate::wire::{self, Frame, Hello};
 
-/// How long a connection may take to be made, its handshake included.
+/// Timeout for connecting, including the TLS handshake.
 const CONNECT_TIME: Duration = Duration::from_millis(1500);
-/// How long a caller may take until its Hello is there.
+/// How long an incoming connection may take to send its Hello.
 const HELLO_TIME: Duration = Duration::from_secs(5);
-/// Pause after accepting failed for want of file descriptors or memory.
+/// Delay after `accept` fails for lack of file descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Where a node's replication port is; `None` if the node is not known.
+/// Looks up a node's replication address; `None` if the node is unknown.
 pub(crate) type Addresses = Box<dyn Fn(NodeId) -> Option<SocketAddr> + Send + Sync>;
 
-/// Makes connections to other nodes.
+/// Opens connections to other nodes.
 pub(crate) struct Connector {
     identity: Arc<Identity>,
     addresses: Addresses,
-    /// One a node: each accepts the certificate of that node alone.
+    /// One configuration per node, which accepts only that node's certificate.
     configs: Mutex<BTreeMap<NodeId, Arc<ClientConfig>>>,
 }
 
@@ -43,14 +43,14 @@ impl Connector {
         Self { identity, addresses, configs: Mutex::default() }
     }
 
-    /// Connects to a node, and makes sure that it is that node.
+    /// Connects to a node and verifies its identity.
     pub(super) async fn connect(&self, node: NodeId) -> Result<client::TlsStream<TcpStream>, LinkError> {
         let address = (self.addresses)(node).ok_or(LinkError::NoAddress)?;
         let config = self.config(node).map_err(|error| LinkError::Connect(io::Error::other(error)))?;
         let connect = async {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
-            // Certificates name nodes, not addresses; the configuration knows which node is meant.
+            // Certificates identify nodes, not addresses, and the configuration already names the node.
             TlsConnector::from(config).connect(address.ip().into(), stream).await
         };
         let connected = tokio::time::timeout(CONNECT_TIME, connect).await;
@@ -68,16 +68,16 @@ impl Connector {
     }
 }
 
-/// A connection that came in and has said what it is for.
+/// An incoming connection that has sent its Hello.
 pub(crate) struct Incoming {
     pub stream: server::TlsStream<rpc::tls::Socket>,
-    /// What was read behind the Hello.
+    /// Bytes read after the Hello.
     pub received: BytesMut,
     pub hello: Hello,
 }
 
-/// Accepts connections for ever, and hands those of peers that said Hello to `route`. What it does not want it drops: a
-/// primary tries again.
+/// Accepts connections forever and passes each to `route` once its Hello has arrived. Unwanted connections are dropped;
+/// the primary retries.
 pub(crate) async fn accept<R>(
     listener: TcpListener,
     identity: Arc<Identity>,
@@ -87,7 +87,8 @@ pub(crate) async fn accept<R>(
 ) where
     R: Fn(NodeId, Incoming) + Clone + Send + Sync + 'static,
 {
-    // Both count until the Hello. Other addresses are not refused outright: routing may give a node another source address.
+    // A connection counts against its quota until the Hello. Unknown addresses are not rejected outright, because
+    // routing may change a node's source address.
     let of_nodes = Quota::new(limits::TLS_HANDSHAKES, limits::TLS_HANDSHAKES_PER_ADDRESS);
     let of_others = Quota::new(limits::REPLICATION_HANDSHAKES, limits::REPLICATION_HANDSHAKES_PER_ADDRESS);
     let acceptor = TlsAcceptor::from(tls);
@@ -97,7 +98,7 @@ pub(crate) async fn accept<R>(
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                // Errors of one connection are over with it; errors of the process last until something is freed.
+                // An error of one connection is transient; exhausted resources need time to be freed.
                 if !matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset) {
                     tracing::warn!(%error, "cannot accept replication connections for now");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -126,7 +127,7 @@ pub(crate) async fn accept<R>(
     }
 }
 
-/// The TLS handshake, and the first frame.
+/// Performs the TLS handshake and reads the Hello.
 async fn meet(acceptor: TlsAcceptor, identity: &Identity, stream: TcpStream) -> Result<(NodeId, Incoming), LinkError> {
     stream.set_nodelay(true)?;
     let mut stream = acceptor.accept(rpc::tls::socket(stream)).await?;

@@ -1,36 +1,36 @@
-//! How far a replica has come with what it was asked for: its notices, kept for whoever waits for them.
+//! A replica's notices, accumulated into a state that other tasks can wait on.
 
 use model::{Epoch, RunId, Uuid};
 
 use crate::engine::Notice;
 
-/// What a replica has told, as far as it still holds.
+/// The notices of a replica that still apply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// It admits this run, in this epoch.
+    /// The epoch and the run that the replica serves.
     pub serving: Option<(Epoch, Option<RunId>)>,
-    /// The epoch in which it served when another one began.
+    /// The epoch in which it was serving when it was deposed.
     pub deposed: Option<Epoch>,
-    /// The migration for which its run is closed, with the epoch and the number of the last write.
+    /// The migration for which it is quiesced, with the epoch and the last write's sequence number.
     pub quiesced: Option<(Uuid, Epoch, u64)>,
-    /// It has come to the orderly end that was asked for.
+    /// The requested release has completed.
     pub released: bool,
-    /// It may be closed.
+    /// The replica has shut down cleanly and may be closed.
     pub stopped: bool,
-    /// Its guest is suspended, because nothing can be acknowledged.
+    /// Guest I/O is suspended because nothing can be acknowledged.
     pub suspended: bool,
-    /// Its medium failed.
+    /// The backing device failed.
     pub medium_failed: bool,
-    /// Its medium was only slow, and answers again: it is to be reopened.
+    /// The backing device was only slow and responds again; the replica must be reopened.
     pub recovered: bool,
-    /// It has been closed for too long to let a guest wait for it.
+    /// The replica has been closed for too long to keep a guest waiting.
     pub unusable: bool,
-    /// Why the replica is not there at all: its files can't be opened, or a fault of the program ended it.
+    /// Why the replica is not running: its files cannot be opened, or an internal error stopped it.
     pub failed: Option<String>,
 }
 
 impl Progress {
-    /// Notes what the replica has told.
+    /// Applies a notice.
     pub fn note(&mut self, notice: &Notice) {
         match notice {
             Notice::Serving { epoch, run } => {
@@ -53,7 +53,7 @@ impl Progress {
             Notice::Suspended => self.suspended = true,
             Notice::MediumFailed => self.medium_failed = true,
             Notice::MediumRecovered => self.recovered = true,
-            // Said of another replica.
+            // Concerns another replica.
             Notice::Refused { .. } => {}
         }
     }

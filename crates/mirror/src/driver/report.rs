@@ -1,4 +1,4 @@
-//! How a replica is, with what its driver has counted.
+//! A replica's status and its driver's statistics.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,43 +8,43 @@ use serde::{Deserialize, Serialize};
 
 use crate::engine::{PeerStatus, Status};
 
-/// Bytes that were moved since the replica was opened.
+/// Bytes transferred since the replica was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
     /// Sent to other replicas.
     pub sent: u64,
     /// Received from other replicas.
     pub received: u64,
-    /// Written to the own medium.
+    /// Written to the local backing device.
     pub written: u64,
-    /// Read from the own medium.
+    /// Read from the local backing device.
     pub read: u64,
 }
 
-/// A resync under way.
+/// A resync in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resync {
-    /// Bytes that were copied.
+    /// Bytes copied so far.
     pub done: u64,
-    /// Bytes that were to be copied as it began.
+    /// Bytes to copy when the resync began.
     pub total: u64,
-    /// Bytes copied in a second, on the average since it began.
+    /// Average rate since the start, in bytes per second.
     pub rate: u64,
 }
 
-/// A replica's account of itself and its driver's.
+/// The status of a replica's engine and driver.
 #[derive(Clone, Debug)]
 pub(crate) struct Report {
     pub status: Status,
-    /// Whether a connection of a primary is open.
+    /// Whether a primary is connected.
     pub linked: bool,
     pub counters: Counters,
-    /// When the last write to the medium began; before the first one, when the replica was opened.
+    /// When the last write to the backing device began or, if there was none, when the replica was opened.
     pub changed: Instant,
     pub resyncs: BTreeMap<ReplicaId, Resync>,
 }
 
-/// Watches resyncs, to know how fast they are.
+/// Samples resync progress to compute rates.
 #[derive(Default)]
 pub(super) struct Resyncs {
     seen: BTreeMap<ReplicaId, Seen>,
@@ -57,7 +57,7 @@ struct Seen {
     left: u64,
 }
 
-/// How often it is worth to look.
+/// Minimum time between samples.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 impl Resyncs {
@@ -79,7 +79,7 @@ impl Resyncs {
         for (rid, left) in left {
             let seen = self.seen.entry(rid).or_insert(Seen { began: now, total: left, left });
             if left > seen.total {
-                // There is more to do than before: another one has begun.
+                // The remainder has grown, so a new resync has begun.
                 *seen = Seen { began: now, total: left, left };
             }
             seen.left = left;

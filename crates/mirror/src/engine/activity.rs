@@ -1,8 +1,8 @@
-//! The activity log: where writes may have left replicas that differ (S3).
+//! The activity log: the *extents* in which replicas may differ because of recent writes (S3).
 //!
-//! It is a set of *extents*. One is durable in the log before a write in it reaches the medium, and leaves the log when all
-//! its writes are known to be on all members, and flushed there. After a loss of power it so tells what this replica may
-//! have lost, or hold without the others: little beside the whole disk.
+//! An extent is durable in the log before a write to it reaches the backing device. It is evicted once all its writes
+//! are known to be flushed on all members. After a power loss the log thus bounds what this replica may have lost, or
+//! may hold alone, to a small part of the disk.
 
 use std::collections::BTreeMap;
 
@@ -10,22 +10,22 @@ use super::stored::{Activity, Session};
 use super::{Config, Micros};
 use crate::wire::Range;
 
-/// What is still open in an extent; nothing by default.
+/// What keeps an extent in the log. The default is nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Heat {
-    /// Writes of earlier sessions, or copies: until all members are known to be equal.
+    /// It has resync writes, or writes of earlier sessions. Set until all members are known to be equal.
     open: bool,
-    /// Its last write of this session, until that is known to be flushed on all members.
+    /// Sequence number of its last write in this session, which must be flushed on all members.
     write: u64,
 }
 
 impl Heat {
-    /// A write of this session.
+    /// Returns the state after a write of this session.
     pub fn write(seq: u64) -> Self {
         Self { open: false, write: seq }
     }
 
-    /// Something else than that.
+    /// Returns the state after any other write.
     pub fn open() -> Self {
         Self { open: true, write: 0 }
     }
@@ -40,24 +40,25 @@ pub(super) struct ActivityLog {
     ahead: u64,
     most: usize,
     extents: BTreeMap<u64, Heat>,
-    /// What was found can't be told by extents: this is for all of them.
+    /// Set if the loaded log did not list its extents; applies to the whole disk.
     anywhere: Option<Heat>,
     session: Session,
-    /// All writes of the session up to this one are on all members, flushed.
+    /// All writes of the session up to this sequence number are flushed on all members.
     flushed: u64,
     touched: Micros,
-    /// What the medium has.
+    /// The log as it is on disk.
     stored: Activity,
-    /// What it will have.
+    /// The log that is being written.
     storing: Option<Activity>,
-    /// Extents that leave as soon as the bitmaps are durable that stand for them.
+    /// Extents to evict once the bitmaps that take over for them are durable.
     leaving: BTreeMap<u64, Heat>,
-    /// All that were never told.
+    /// Whether `anywhere` is cleared with that eviction.
     rest_leaves: bool,
 }
 
 impl ActivityLog {
-    /// `equal`: the replica came to an orderly end, so that nothing of what was found is open.
+    /// Creates the log from what was loaded. `equal` means that the replica shut down cleanly, so no loaded extent is
+    /// pending.
     pub fn new(cfg: &Config, found: Activity, size: u64, equal: bool) -> Self {
         let heat = Heat { open: !equal, write: 0 };
         let anywhere = found.active.is_none();
@@ -73,7 +74,7 @@ impl ActivityLog {
             session: Session::default(),
             flushed: 0,
             touched: Micros(0),
-            // Extents of another size are written anew before anything is counted on.
+            // A log with another extent size must be rewritten before it covers any write.
             stored: if same { found } else { Activity::none(cfg.extent_bytes) },
             storing: None,
             leaving: BTreeMap::new(),
@@ -81,14 +82,14 @@ impl ActivityLog {
         }
     }
 
-    /// There will be a write.
+    /// Records an upcoming write.
     pub fn touch(&mut self, range: Range, heat: Heat, now: Micros) {
         self.touched = now;
         for number in numbers(range, self.extent) {
             let known = self.extents.get(&number).copied();
             self.extents.insert(number, known.unwrap_or_default().and(heat));
             if known.is_none() && number > 0 && self.extents.contains_key(&(number - 1)) {
-                // Who writes one after the other doesn't wait for each.
+                // Sequential writes: activate the next extents too, to avoid a log update for each.
                 for next in number + 1..=number + self.ahead {
                     self.extents.entry(next).or_default();
                 }
@@ -96,13 +97,13 @@ impl ActivityLog {
         }
     }
 
-    /// Whether writes there may reach the medium: what is there covers them, and what is under way does, too.
+    /// Whether a write to `range` may be submitted: both the stored log and the one being written cover it.
     pub fn covers(&self, range: Range) -> bool {
         let storing = |number| self.storing.as_ref().is_none_or(|storing| storing.has(number));
         numbers(range, self.extent).all(|number| self.stored.has(number) && storing(number))
     }
 
-    /// What is to be stored now, if anything.
+    /// Returns the log to store now, if it has changed and no store is in progress.
     pub fn begin_store(&mut self) -> Option<Activity> {
         let fits = self.anywhere.is_none() && self.extents.len() <= self.most;
         let active = fits.then(|| self.extents.keys().copied().collect());
@@ -118,7 +119,7 @@ impl ActivityLog {
         self.stored = self.storing.take().unwrap_or_else(|| self.stored.clone());
     }
 
-    /// Writes are counted within a session. What others left open stays so.
+    /// Starts a session. Sequence numbers are per session, so extents written in earlier ones stay pending.
     pub fn begin_session(&mut self, session: Session) {
         if self.session != session {
             self.session = session;
@@ -127,18 +128,18 @@ impl ActivityLog {
         }
     }
 
-    /// All writes of the session up to this one are on all members, flushed.
+    /// Records that all writes of the session up to `upto` are flushed on all members.
     pub fn flushed(&mut self, upto: u64) {
         self.flushed = self.flushed.max(upto);
     }
 
-    /// All members are equal, and flushed, but for writes of this session.
+    /// Records that all members are equal and flushed, except for writes of this session.
     pub fn settle(&mut self) {
         self.extents.values_mut().chain(&mut self.anywhere).for_each(|heat| heat.open = false);
     }
 
-    /// Chooses extents that can leave: most of them if the log begins to fill, all if nothing was written for a time.
-    /// Whether there are any.
+    /// Selects cold extents to evict: most of them if the log is filling up, all of them if the disk is idle. Returns
+    /// whether there are any.
     pub fn choose_leaving(&mut self, now: Micros, rest_ms: u64) -> bool {
         let keep = match self.is_filling() {
             true => self.most / 4,
@@ -151,7 +152,7 @@ impl ActivityLog {
             .filter(|(_, heat)| self.is_cold(**heat))
             .map(|(number, heat)| (*heat, *number))
             .collect();
-        // Those that were written last are the likeliest to be written next.
+        // Keep the most recently written extents.
         cold.sort_unstable();
         cold.truncate(cold.len().saturating_sub(keep));
         self.leaving = cold.into_iter().map(|(heat, number)| (number, heat)).collect();
@@ -159,7 +160,7 @@ impl ActivityLog {
         self.rest_leaves || !self.leaving.is_empty()
     }
 
-    /// The bitmaps are durable as they were when the extents were chosen: those leave that were not written since.
+    /// Evicts the selected extents that were not written since. The bitmaps must be durable as of the selection.
     pub fn leave(&mut self) {
         for (number, heat) in std::mem::take(&mut self.leaving) {
             if self.extents.get(&number) == Some(&heat) {
@@ -175,19 +176,19 @@ impl ActivityLog {
         !heat.open && heat.write <= self.flushed
     }
 
-    /// Whether it has less room than it should.
+    /// Whether the log is more than half full, or covers the whole disk.
     pub fn is_filling(&self) -> bool {
         self.anywhere.is_some() || self.extents.len() > self.most / 2
     }
 
-    /// Whether a flush would let extents leave.
+    /// Whether a flush is needed to make extents evictable.
     pub fn wants_flush(&self) -> bool {
         let hot = |heat: &&Heat| !heat.open && heat.write > self.flushed;
         self.is_filling() && self.extents.values().filter(hot).count() > self.most / 4
     }
 }
 
-/// The extents that a range touches.
+/// Returns the numbers of the extents that a range touches.
 fn numbers(range: Range, extent: u64) -> std::ops::Range<u64> {
     range.offset / extent..range.end().div_ceil(extent)
 }

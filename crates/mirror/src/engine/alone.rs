@@ -1,7 +1,7 @@
-//! Becoming primary without the log, in manual mode or on an exempt node (7.6).
+//! Promotion without the Raft log, in manual mode or on an exempt node (7.6).
 //!
-//! A daemon that restarts without a majority gets neither the read barrier nor the empty Outdate of 5.6. If its replica holds
-//! everything that was acknowledged, it goes on alone instead, as it would have without the restart.
+//! A daemon that restarts without a quorum can get neither the read barrier nor the empty `Outdate` of 5.6. If its
+//! replica has every acknowledged write, it continues alone, as it would have without the restart.
 
 use model::{NodeLife, ReplicaId};
 
@@ -11,7 +11,7 @@ use super::primary::{Primary, Step};
 use super::replica::Replica;
 
 impl Replica {
-    /// Goes on alone if a guest waits for a promotion that waits for the log.
+    /// Continues alone if a guest is waiting for a promotion that is blocked on the Raft log.
     pub(super) fn promote_alone(&mut self) {
         let base = &mut self.base;
         let waits_for_log = match &self.primary {
@@ -22,13 +22,13 @@ impl Replica {
             return;
         }
         let Some(view) = base.view.clone() else { return };
-        // Without a guest the run may be over, and the disk another node's by now.
+        // Without a waiting guest, the run may have ended and the disk may belong to another node.
         if !self.guest.held.iter().any(|request| Some(request.run) == view.mirror.run) {
             return;
         }
         if self.primary.is_none() {
             let is_mine = view.mirror.primary == Some(NodeLife { node: base.node, life: base.life });
-            // The outcome of a migration is known only to the log.
+            // Only the Raft log knows the outcome of a migration.
             let may_have_moved = base.boot.quiesced.is_some() && base.sb.epoch == view.mirror.epoch;
             if !is_mine || self.unconfirmed_epoch != Some(view.mirror.epoch) || may_have_moved {
                 return;
@@ -41,8 +41,8 @@ impl Replica {
     }
 }
 
-/// Whether the own replica has every acknowledged write. The view may be old, but a primary that outdated its own replica
-/// began a bitmap for it first.
+/// Whether the local replica has every acknowledged write. The view may be stale, but a primary that outdates its own
+/// replica first starts a bitmap for it.
 fn holds_everything(base: &Base) -> bool {
     let own = base.sb.rid;
     let is_member = base.view.as_ref().is_some_and(|view| view.mirror.is_member(own));
@@ -63,7 +63,7 @@ impl Primary {
     fn leave_all_peers(&mut self, base: &mut Base) {
         let restarted = std::mem::take(&mut self.restarted);
         self.unconfirmed |= restarted && !base.broken(Mutant::ResumeTrustsView);
-        // The earlier start may have learned of versions from the answers to its proposals that the view does not show yet.
+        // Before the restart, proposal results may have revealed versions that the view does not show yet.
         if base.sb.hw.ver > self.ver {
             self.ver = base.sb.hw.ver;
             self.unread = Some(self.ver);
@@ -77,7 +77,8 @@ impl Primary {
         self.adopt(base, false);
     }
 
-    /// While an InSync of the earlier start may still take effect, any other replica may be a member that lacks writes.
+    /// While an `InSync` proposed before the restart may still take effect, treats every other replica as a possible
+    /// member that lacks writes.
     pub fn distrust_view(&mut self) {
         if self.unconfirmed {
             self.soloed.extend(self.peers.keys().filter(|rid| **rid != self.own));

@@ -1,4 +1,5 @@
-//! What both roles share: the medium, the stored records, the view of the log, and the list of effects.
+//! State shared by both roles: local I/O, the stored records, the view of the replicated state, and the pending
+//! effects.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,13 +13,13 @@ use super::stored::{Activity, BootRecord, Session, Superblock, WindowEntry};
 use super::{Bitmap, Config, Micros};
 use crate::wire::{Frame, Range};
 
-/// Most ranges of a window that are kept at an orderly end; closer ones are joined.
+/// Maximum number of window ranges stored at a clean shutdown. Beyond that, the closest ranges are merged.
 const MAX_LEFT_WINDOW: usize = 64;
 
-/// What an I/O or a store was for.
+/// The purpose of an I/O or a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Job {
-    /// For a role or a link that is no more. It counts until it has ended.
+    /// Started for a role or link that no longer exists. It is tracked until it completes.
     Orphan,
     /// The superblock.
     Superblock(Box<Superblock>),
@@ -26,29 +27,29 @@ pub(super) enum Job {
     Marks,
     /// The activity log.
     Activity,
-    /// The medium, at an orderly end.
+    /// The sync of a clean shutdown.
     CleanSync,
-    /// Primary: its own part of a write.
+    /// Primary: the local part of a write.
     OwnWrite(u64),
-    /// Primary: its own part of a flush.
+    /// Primary: the local part of a flush.
     OwnSync(u64),
-    /// Primary: the medium's answer to a guest's read.
+    /// Primary: a guest's read.
     GuestRead(u64),
-    /// Primary: the source of a copy.
+    /// Primary: reading the source of a resync copy.
     CopyRead(u64),
-    /// Primary: the digest of what a copy would bring.
+    /// Primary: the digest of a resync copy's source.
     CopyDigest(u64),
-    /// Primary: its own replica as the target of a copy.
+    /// Primary: writing a resync copy to the local replica.
     CopyWrite(u64),
-    /// Primary: the digest of a range that is compared.
+    /// Primary: the digest of a range being verified.
     CheckDigest(u64),
-    /// Primary: its own replica at the end of its resync.
+    /// Primary: the sync at the end of the local replica's resync.
     FinishSync,
     /// Secondary: a write, with its range.
     Apply(u64, Range),
     /// Secondary: a flush.
     ApplySync(u64),
-    /// Secondary: a copy.
+    /// Secondary: a resync copy.
     ApplyCopy(Range),
     /// Secondary: a read for the primary.
     Serve(u64),
@@ -66,29 +67,29 @@ impl Job {
     }
 }
 
-/// How far an orderly end has come.
+/// The progress of a clean shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Clean {
-    /// Not begun, or it is over because something happened since.
+    /// Not started, or cancelled by later activity.
     No,
-    /// The medium is being flushed.
+    /// The backing device is being flushed.
     Syncing,
     /// The bitmaps are being saved.
     Saving,
-    /// The superblock says so, as soon as it is durable.
+    /// The superblock is updated; the shutdown is complete once that is durable.
     Stored,
 }
 
-/// Whether the bitmaps are durable.
+/// The state of saving the bitmaps.
 #[derive(Clone, Copy, Debug, Default)]
 struct Saving {
-    /// They have changed since they were stored last.
+    /// They have changed since they were last stored.
     changed: bool,
-    /// One has begun or ended: that is to be stored soon, so that little has to be copied after a loss of power.
+    /// A bitmap was started or dropped. Storing that promptly keeps the resync after a power loss short.
     soon: bool,
     /// They are being stored.
     under_way: bool,
-    /// They are to be stored again after that.
+    /// They must be stored again after the current store.
     again: bool,
 }
 
@@ -99,36 +100,36 @@ pub(super) struct Base {
     pub boot_id: String,
     pub now: Micros,
     pub out: Vec<Effect>,
-    /// As it shall be.
+    /// The current superblock, which may not be durable yet.
     pub sb: Superblock,
-    /// As it is on the medium.
+    /// The superblock as it is on disk.
     durable: Superblock,
     storing: bool,
     pub log: ActivityLog,
-    /// Writes whose extents the activity log does not have on the medium yet.
+    /// Writes waiting for their extents to be durable in the activity log.
     unlogged: Vec<(IoId, Io)>,
     marks: Saving,
-    /// Ends of resyncs that wait until the bitmaps are durable.
+    /// Resync completions waiting for the bitmaps to be durable.
     finishing: Vec<Job>,
     pub boot: BootRecord,
     free_places: Vec<u32>,
     places: u32,
     pub view: Option<View>,
     pub lease: bool,
-    /// Strict, whatever the log says.
+    /// Strict mode is forced, regardless of the replicated state.
     pub held_strict: bool,
     /// See [`super::Event::Exempt`].
     pub exempt: bool,
     /// See [`super::Event::PostponeSync`].
     pub postponed: std::collections::BTreeSet<NodeId>,
-    /// The medium failed (S7): nothing is asked of it any more.
+    /// The backing device has failed (S7) and gets no more I/O.
     pub failed: bool,
-    /// It failed by `t_disk` alone, and [`Notice::MediumRecovered`] is still to come.
+    /// It failed only by exceeding `t_disk`, and [`Notice::BackingRecovered`] has not been sent yet.
     only_slow: bool,
     pub clean: Clean,
     jobs: BTreeMap<IoId, (Micros, Job)>,
     next: u64,
-    /// I/O that has ended with its job, to be given to the role.
+    /// Completed I/O, to be handed to the current role.
     pub ended: VecDeque<(Job, IoResult)>,
 }
 
@@ -157,7 +158,7 @@ impl Base {
             storing: false,
             log,
             unlogged: Vec::new(),
-            // An earlier daemon may have changed them since.
+            // A previous daemon may have changed them after the last store.
             marks: Saving { changed: true, ..Saving::default() },
             finishing: Vec::new(),
             boot,
@@ -177,7 +178,7 @@ impl Base {
         }
     }
 
-    /// Takes a view if it is not older than the one that is known; whether it is.
+    /// Adopts a view unless it is older than the current one. Returns whether it did.
     pub fn see(&mut self, view: &View) -> bool {
         let newer = self
             .view
@@ -190,8 +191,7 @@ impl Base {
         newer
     }
 
-    /// The mode that the replica keeps to: strict if the log says so, or the node was told to be; the one that it was told
-    /// last as long as it knows no better.
+    /// Returns the effective mode: strict if forced, otherwise that of the view or, without a view, the stored one.
     pub fn mode(&self) -> MirrorMode {
         match &self.view {
             _ if self.held_strict => MirrorMode::Strict,
@@ -200,17 +200,18 @@ impl Base {
         }
     }
 
-    /// Whether a primary needs neither a lease nor the log to answer its guest (7.2, 7.5).
+    /// Whether a primary may acknowledge requests without a lease or the Raft log (7.2, 7.5).
     pub fn may_write_alone(&self) -> bool {
         self.exempt || self.mode() == MirrorMode::Manual
     }
 
-    /// How long such a primary waits for the log, milliseconds. An exempt one has no operator's mistake to wait out.
+    /// Returns how long such a primary waits for the Raft log, in milliseconds. An exempt one waits less, since there
+    /// is no operator error to guard against.
     pub fn solo_delay_ms(&self) -> u64 {
         if self.exempt { 2 * self.cfg.t_out_strict_ms } else { self.cfg.t_out_manual_ms }
     }
 
-    /// Stores the mode, if it is another one.
+    /// Stores the mode if it has changed.
     pub fn store_mode(&mut self) {
         let mode = self.mode();
         if self.sb.mode != mode {
@@ -218,7 +219,7 @@ impl Base {
         }
     }
 
-    /// A number that was not used yet.
+    /// Returns an unused ID.
     pub fn fresh(&mut self) -> u64 {
         self.next += 1;
         self.next
@@ -236,7 +237,7 @@ impl Base {
         self.out.push(Effect::Tell(notice));
     }
 
-    /// Begins an I/O on the medium; a write when the activity log is durable that has its extents (S3).
+    /// Starts an I/O on the backing device. A write is held until its extents are durable in the activity log (S3).
     pub fn submit(&mut self, io: Io, job: Job) {
         let id = IoId(self.fresh());
         let heat = self.heat(&job);
@@ -252,8 +253,8 @@ impl Base {
         self.out.push(Effect::Io(id, io));
     }
 
-    /// Begins the sync at the end of a resync, when the bitmaps are durable. Those that are on the medium from before may
-    /// lack what this replica has missed, and it is to be trusted with them from then on (J4).
+    /// Starts the sync that completes a resync, once the bitmaps are durable. The previously stored bitmaps may lack
+    /// writes that this replica missed, and they will be trusted from now on (J4).
     pub fn submit_finish(&mut self, job: Job) {
         if (self.marks.changed || self.marks.under_way) && !self.broken(Mutant::FinishBeforeMarks) {
             self.finishing.push(job);
@@ -263,8 +264,8 @@ impl Base {
         }
     }
 
-    /// What a write leaves open; nothing if its range is in the bitmaps for this replica until it is flushed, as what is
-    /// copied to one that joins.
+    /// Returns the activity log state for a write. Resync copies to a joining replica need none, because they stay in
+    /// its bitmap until flushed.
     fn heat(&self, job: &Job) -> Option<Heat> {
         match job {
             Job::Apply(..) | Job::ApplyCopy(_) if self.broken(Mutant::LogOnlyAtPrimary) => None,
@@ -285,7 +286,7 @@ impl Base {
         }
     }
 
-    /// The activity log on the medium is another one: what waited for that goes on.
+    /// Submits the writes that the newly stored activity log covers.
     fn activity_stored(&mut self) {
         self.log.end_store();
         for (id, io) in std::mem::take(&mut self.unlogged) {
@@ -297,8 +298,8 @@ impl Base {
         self.store_activity();
     }
 
-    /// Lets extents leave the activity log if it fills, or the disk is at rest. The bitmaps are made durable first, which
-    /// stand for them from then on (S4).
+    /// Evicts extents from the activity log if it is filling up or the disk is idle. The bitmaps, which take over for
+    /// them, are made durable first (S4).
     pub fn tidy_activity(&mut self) {
         if self.failed || self.marks.under_way || !self.log.choose_leaving(self.now, self.cfg.t_rest_ms) {
             return;
@@ -311,7 +312,7 @@ impl Base {
         }
     }
 
-    /// Makes the bitmaps durable as they are, after those that are being stored.
+    /// Stores the bitmaps durably, after any store in progress.
     fn store_marks(&mut self) {
         if self.marks.under_way {
             self.marks.again = true;
@@ -323,7 +324,8 @@ impl Base {
         self.out.push(Effect::Store(id, StoreKind::Marks));
     }
 
-    /// At the end of a step, when a bitmap that has begun has what it begins with.
+    /// Stores bitmaps that were started or dropped. Called at the end of a step, when a new bitmap has its initial
+    /// bits.
     pub fn store_new_marks(&mut self) {
         if std::mem::take(&mut self.marks.soon) && !self.failed {
             self.store_marks();
@@ -348,12 +350,12 @@ impl Base {
         }
     }
 
-    /// Whether an I/O on the medium is under way or about to begin, for whatever role or link.
+    /// Whether any data I/O is in flight or about to start, for any role or link.
     pub fn is_busy(&self) -> bool {
         !self.finishing.is_empty() || self.jobs.values().any(|(_, job)| !job.is_store())
     }
 
-    /// Whether a write or a copy that overlaps is under way as a secondary.
+    /// Whether the secondary has a write or resync copy in flight that overlaps `range`.
     pub fn is_applying(&self, range: Range) -> bool {
         self.jobs.values().any(|(_, job)| match job {
             Job::Apply(_, other) | Job::ApplyCopy(other) => other.overlaps(range),
@@ -361,7 +363,7 @@ impl Base {
         })
     }
 
-    /// Whether a rule is left out, for the tests of the tests.
+    /// Whether `mutant` is active, i.e. its rule is disabled to check that the tests notice.
     pub fn broken(&self, mutant: Mutant) -> bool {
         #[cfg(feature = "mutants")]
         return self.cfg.mutant == Some(mutant);
@@ -372,12 +374,12 @@ impl Base {
         }
     }
 
-    /// What is under way was for a role or link that is no more. A standby export's reads are for neither.
+    /// Detaches the I/O in flight from a role or link that has ended. Reads of a standby export belong to neither.
     pub fn orphan(&mut self) {
         for (_, job) in self.jobs.values_mut().filter(|(_, job)| !job.is_store() && !matches!(job, Job::Standby(_))) {
             *job = Job::Orphan;
         }
-        // Those were never begun.
+        // These were never submitted.
         for (id, _) in std::mem::take(&mut self.unlogged) {
             self.jobs.remove(&id);
         }
@@ -417,7 +419,7 @@ impl Base {
         }
     }
 
-    /// The medium failed (S7).
+    /// Marks the backing device as failed (S7).
     pub fn fail(&mut self) {
         self.only_slow &= self.broken(Mutant::ReopenAfterError);
         if !self.failed {
@@ -431,7 +433,7 @@ impl Base {
         !self.jobs.is_empty()
     }
 
-    /// Fails the medium if an I/O has taken too long (S7).
+    /// Fails the backing device if an I/O has exceeded `t_disk` (S7).
     pub fn check_timeouts(&mut self) {
         if !self.failed && self.jobs.values().any(|(since, _)| self.now.ms_since(*since) >= self.cfg.t_disk_ms) {
             self.fail();
@@ -439,7 +441,7 @@ impl Base {
         }
     }
 
-    /// Tells when a slow medium has ended all I/O that was begun on it (S7).
+    /// Reports when a slow backing device has completed all submitted I/O (S7).
     pub fn check_recovery(&mut self) {
         if self.only_slow && self.jobs.len() == self.unlogged.len() {
             self.only_slow = false;
@@ -447,7 +449,7 @@ impl Base {
         }
     }
 
-    /// Changes the superblock; [`Self::is_settled`] tells when that is durable.
+    /// Changes the superblock. [`Self::is_settled`] reports when the change is durable.
     pub fn set_superblock(&mut self, change: impl FnOnce(&mut Superblock)) {
         change(&mut self.sb);
         self.store();
@@ -464,17 +466,17 @@ impl Base {
         self.out.push(Effect::Store(id, StoreKind::Superblock(copy)));
     }
 
-    /// Whether the superblock is durable as it shall be.
+    /// Whether the current superblock is durable.
     pub fn is_settled(&self) -> bool {
         self.sb == self.durable
     }
 
-    /// Whether the superblock on the medium says what is asked about.
+    /// Evaluates a predicate on the durable superblock.
     pub fn durably(&self, holds: impl FnOnce(&Superblock) -> bool) -> bool {
         holds(&self.durable)
     }
 
-    /// The replica comes into use: it is not clean any more.
+    /// Marks the replica as in use, and so no longer clean.
     pub fn begin_use(&mut self) {
         self.clean = Clean::No;
         self.set_superblock(|sb| {
@@ -483,7 +485,7 @@ impl Base {
         });
     }
 
-    /// Begins an orderly end: nothing is under way, and nothing will be begun.
+    /// Starts a clean shutdown. No I/O may be in flight or be started afterwards.
     pub fn begin_clean(&mut self) {
         if self.clean == Clean::No {
             self.clean = Clean::Syncing;
@@ -491,7 +493,7 @@ impl Base {
         }
     }
 
-    /// Whether the orderly end is durable.
+    /// Whether the clean shutdown is durable.
     pub fn is_clean(&self) -> bool {
         self.clean == Clean::Stored && self.is_settled()
     }
@@ -502,7 +504,7 @@ impl Base {
         self.out.push(Effect::Boot(change));
     }
 
-    /// Enters a write into the window.
+    /// Adds a write to the window and returns its index.
     pub fn enter_window(&mut self, session: Session, seq: u64, range: Range) -> u32 {
         let place = self.free_places.pop().unwrap_or_else(|| {
             self.places += 1;
@@ -512,7 +514,7 @@ impl Base {
         place
     }
 
-    /// Takes a write out of the window.
+    /// Removes a write from the window.
     pub fn leave_window(&mut self, place: u32) {
         if self.boot.window.contains_key(&place) {
             self.change_boot(BootChange::Window(place, None));
@@ -520,7 +522,7 @@ impl Base {
         }
     }
 
-    /// Takes every write out of the window of which `which` says so.
+    /// Removes the writes that match `which` from the window.
     pub fn prune_window(&mut self, which: impl Fn(&WindowEntry) -> bool) {
         let places: Vec<u32> =
             self.boot.window.iter().filter(|(_, entry)| which(entry)).map(|(place, _)| *place).collect();
@@ -539,7 +541,8 @@ impl Base {
         }
     }
 
-    /// Begins a bitmap anew. Nothing waits until it is durable: the activity log stands for it, or a full resync.
+    /// Starts an empty bitmap. Nothing waits for it to be durable: until then the activity log or a full resync covers
+    /// it.
     pub fn begin_marks(&mut self, slot: u8, rid: ReplicaId, since: Version) {
         self.change_boot(BootChange::Marks(slot, Some((rid, since))));
         self.marks.soon = true;
@@ -562,7 +565,7 @@ impl Base {
         }
     }
 
-    /// Marks a write for every replica that is not in sync (S4).
+    /// Marks a write as dirty for every replica that is out of sync (S4).
     pub fn mark_all(&mut self, range: Range) {
         for slot in 0..model::MAX_REPLICAS as u8 {
             if self.boot.marks.contains_key(&slot) {
@@ -571,18 +574,18 @@ impl Base {
         }
     }
 
-    /// The whole disk.
+    /// Returns the range of the whole disk.
     pub fn everything(&self) -> Range {
         Range::new(0, self.sb.size)
     }
 
-    /// A run of whole blocks, as far as the disk goes.
+    /// Clips a range to the disk size.
     pub fn within(&self, range: Range) -> Range {
         Range::new(range.offset, range.end().min(self.sb.size).saturating_sub(range.offset))
     }
 }
 
-/// A list of at most [`MAX_LEFT_WINDOW`] ranges that covers these.
+/// Merges ranges into a covering list of at most [`MAX_LEFT_WINDOW`] entries.
 fn joined(mut ranges: Vec<Range>) -> Vec<(u64, u64)> {
     ranges.sort_unstable();
     let mut list: Vec<Range> = Vec::new();

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use crate::wire::Range;
 
-/// Bytes of a block, the unit in which differences are noted.
+/// Bytes per block, the granularity of dirty tracking.
 pub const BLOCK: u64 = 4096;
 
-/// Words of 64 blocks in one piece: 16 MiB of disk.
+/// 64-bit words per piece; a piece covers 16 MiB of disk.
 const WORDS: usize = 64;
 /// Blocks in one piece.
 const PIECE: u64 = WORDS as u64 * 64;
 
-/// A set of blocks. Takes memory only where something is set: 512 bytes for 16 MiB of disk.
+/// A set of blocks. Memory is allocated only where bits are set, at 512 bytes per 16 MiB of disk.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Bitmap {
     pieces: BTreeMap<u64, Box<[u64; WORDS]>>,
@@ -25,7 +25,7 @@ impl std::fmt::Debug for Bitmap {
 }
 
 impl Bitmap {
-    /// Every block of a disk of `size` bytes.
+    /// Returns the set of all blocks of a disk of `size` bytes.
     pub fn full(size: u64) -> Self {
         let mut all = Self::default();
         all.set(Range::new(0, size));
@@ -39,7 +39,7 @@ impl Bitmap {
         }
     }
 
-    /// Takes away the blocks that `range` touches.
+    /// Removes the blocks that `range` touches.
     pub fn clear(&mut self, range: Range) {
         for (piece, word, mask) in words(outer(range)) {
             if let Some(words) = self.pieces.get_mut(&piece) {
@@ -67,7 +67,7 @@ impl Bitmap {
         }
     }
 
-    /// Takes away all blocks of `other`.
+    /// Removes all blocks of `other`.
     pub fn subtract(&mut self, other: &Bitmap) {
         for (piece, words) in &other.pieces {
             let Some(own) = self.pieces.get_mut(piece) else { continue };
@@ -80,17 +80,17 @@ impl Bitmap {
         }
     }
 
-    /// Whether nothing is in it.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.pieces.is_empty()
     }
 
-    /// Number of blocks in it.
+    /// Returns the number of blocks in the set.
     pub fn count(&self) -> u64 {
         self.pieces.values().flat_map(|words| words.iter()).map(|word| u64::from(word.count_ones())).sum()
     }
 
-    /// The first run of blocks from byte `from` on, at most `most` bytes of it.
+    /// Returns the first run of blocks at or after byte `from`, limited to `max_len` bytes.
     pub fn next_run(&self, from: u64, most: u64) -> Option<Range> {
         let first = self.next_block(from / BLOCK)?;
         let mut end = first + 1;
@@ -100,7 +100,7 @@ impl Bitmap {
         Some(Range::new(first * BLOCK, (end - first) * BLOCK))
     }
 
-    /// All runs of blocks, ascending, whole blocks.
+    /// Returns all runs of blocks in ascending order.
     pub fn ranges(&self) -> impl Iterator<Item = Range> + '_ {
         let mut from = 0;
         std::iter::from_fn(move || {
@@ -129,12 +129,12 @@ impl Bitmap {
     }
 }
 
-/// The blocks that a range touches: first, and one after the last.
+/// Returns the half-open interval of blocks that a range touches.
 fn outer(range: Range) -> (u64, u64) {
     (range.offset / BLOCK, range.end().div_ceil(BLOCK))
 }
 
-/// Piece, word and mask for each word with blocks of `first..end`.
+/// Returns piece, word index and mask for each word that has blocks of `first..end`.
 fn words((first, end): (u64, u64)) -> impl Iterator<Item = (u64, usize, u64)> {
     let mut at = first;
     std::iter::from_fn(move || {
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// It is the set of blocks that a set of numbers would be.
+        /// The bitmap behaves like a `BTreeSet` of block numbers.
         #[test]
         fn is_a_set_of_blocks(steps in proptest::collection::vec((0u64..9000, 1u64..400, any::<bool>()), 0..20)) {
             let (mut bitmap, mut blocks) = (Bitmap::default(), BTreeSet::new());

@@ -1,53 +1,53 @@
-//! Times and limits.
+//! Timeouts and limits of the engine.
 
-/// What can be set. The defaults are the protocol's.
+/// The engine's settings. The defaults are those of the protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Without a frame from a replica for this long while something waits for it, its link is lost; milliseconds.
+    /// A link is lost after this many milliseconds without a frame while a reply is awaited.
     pub t_peer_ms: u64,
-    /// How long acknowledgements are held for a lost member before it is outdated, in strict mode; milliseconds.
+    /// Milliseconds for which acknowledgements are held for a lost member before it is outdated, in strict mode.
     pub t_out_strict_ms: u64,
     /// The same in manual mode.
     pub t_out_manual_ms: u64,
-    /// An I/O of the medium that takes longer fails the replica; milliseconds.
+    /// An I/O that takes longer than this many milliseconds fails the replica.
     pub t_disk_ms: u64,
-    /// How often timeouts are looked at, and links are pinged; milliseconds.
+    /// Interval of timeout checks and pings, in milliseconds.
     pub t_tick_ms: u64,
-    /// Pause before a lost link is tried again; milliseconds.
+    /// Delay before reconnecting a lost link, in milliseconds.
     pub t_reconnect_ms: u64,
-    /// Pause before a proposal is made again whose outcome is unknown; milliseconds.
+    /// Delay before repeating a proposal whose outcome is unknown, in milliseconds.
     pub t_propose_ms: u64,
-    /// In manual mode: whether a primary that lost its peer and can't reach the log goes on alone (protocol, 7.2).
+    /// Whether a primary in manual mode continues alone when it has lost both its peer and the quorum (protocol, 7.2).
     pub continue_alone: bool,
-    /// Guest writes under way at once.
+    /// Maximum number of guest writes in flight.
     pub max_writes: usize,
-    /// How far the newest write's number may be ahead of the oldest one under way.
+    /// Maximum distance between the sequence numbers of the newest and the oldest write in flight.
     pub max_span: u64,
-    /// Bytes of guest writes under way at once; a single larger one is taken alone.
+    /// Maximum bytes of guest writes in flight. A single larger write is admitted on its own.
     pub max_write_bytes: u64,
-    /// Copies under way at once while the guest is idle.
+    /// Maximum number of resync copies in flight while the guest is idle.
     pub max_copies: usize,
-    /// Copies under way at once while the guest has requests under way.
+    /// Maximum number of resync copies in flight while the guest has I/O in flight.
     pub busy_copies: usize,
-    /// Bytes of one copy; a multiple of the bitmap's block.
+    /// Size of one resync copy in bytes; a multiple of the bitmap's block size.
     pub copy_bytes: u64,
-    /// Bytes a second that resync and comparison may move at least while the guest has requests; 0: no limit.
+    /// Bytes per second allowed for resync and verification while the guest is active; 0 means unlimited.
     pub min_rate: u64,
-    /// The same while it has none.
+    /// The same while the guest is idle.
     pub max_rate: u64,
-    /// Bytes of an extent of the activity log.
+    /// Size of an activity log extent in bytes.
     pub extent_bytes: u64,
-    /// Extents that the activity log has room for.
+    /// Capacity of the activity log, in extents.
     pub max_extents: usize,
-    /// Extents that are entered together with one behind which writing goes on.
+    /// Number of extents activated ahead of a sequential write.
     pub extents_ahead: u64,
-    /// Without a write for this long the activity log is emptied, as far as it can be; milliseconds.
+    /// After this many milliseconds without a write, all evictable extents leave the activity log.
     pub t_rest_ms: u64,
-    /// Joins within [`Self::t_flap_ms`] after which a replica waits before its next one.
+    /// Number of joins within [`Self::t_flap_ms`] after which a replica's next join is delayed.
     pub flap_joins: usize,
-    /// See there; milliseconds.
+    /// The window for [`Self::flap_joins`], in milliseconds.
     pub t_flap_ms: u64,
-    /// A rule to leave out.
+    /// A rule to disable, for mutation testing.
     #[cfg(feature = "mutants")]
     pub mutant: Option<super::Mutant>,
 }

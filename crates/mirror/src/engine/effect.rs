@@ -1,4 +1,4 @@
-//! What a replica wants done.
+//! Effects: the actions that a replica asks its driver to execute.
 
 use model::{Epoch, Life, NodeId, ReplicaId, RunId, Uuid, Version};
 
@@ -7,23 +7,24 @@ use super::stored::{Activity, Session, Superblock, WindowEntry};
 use super::{Micros, stored};
 use crate::wire::{Channel, Content, Frame, Range};
 
-/// An I/O on the medium.
+/// An I/O on the backing device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Io {
-    /// Read a range; the answer has its content, [`Content::Zeroes`] for a hole.
+    /// Reads a range. The result is its content, or [`Content::Zeroes`] for a hole.
     Read(Range),
-    /// Write; with `fua` it is durable at its end. [`Content::Zeroes`] may punch a hole if that reads as zeroes.
+    /// Writes a range. [`Content::Zeroes`] may punch a hole, if that reads as zeroes.
     Write {
-        /// Where.
+        /// The range to write.
         range: Range,
-        /// What.
+        /// The data.
         content: Content,
-        /// Durable.
+        /// Whether the write must be durable on completion.
         fua: bool,
     },
-    /// Read a range; the answer is the [`Digest`](crate::wire::Digest) of its content, the same for a hole and for zeroes.
+    /// Reads a range and returns the [`Digest`](crate::wire::Digest) of its content. A hole has the same digest as
+    /// zeroes.
     Digest(Range),
-    /// Make durable every write that ended before this was begun.
+    /// Makes durable every write that completed before the sync started.
     Sync,
 }
 
@@ -38,24 +39,24 @@ pub enum StoreKind {
     Activity(Activity),
 }
 
-/// A change of the boot-scoped record ([`stored::BootRecord`]).
+/// A change to the boot-scoped record ([`stored::BootRecord`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BootChange {
     /// Whether the window is complete.
     Valid(bool),
-    /// An entry of the window is set, or cleared.
+    /// Sets or clears a window entry.
     Window(u32, Option<WindowEntry>),
     /// See [`stored::BootRecord::quiesced`].
     Quiesced(Option<Uuid>),
     /// See [`stored::BootRecord::applied`].
     Applied(Session, u64),
-    /// A bitmap begins, empty, or ends.
+    /// Starts an empty bitmap in a slot, or drops it.
     Marks(u8, Option<(ReplicaId, Version)>),
-    /// Blocks of a bitmap are set or cleared; the range is whole blocks.
+    /// Sets or clears bits of a bitmap. The range consists of whole blocks.
     Bits(u8, Range, bool),
 }
 
-/// A command of the disk's primary, to which the driver adds the disk and who asks.
+/// A command of the disk's primary. The driver adds the disk and the proposer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskCommand {
     /// [`model::Command::Outdate`].
@@ -66,82 +67,82 @@ pub enum DiskCommand {
     InSync(ReplicaId, Life),
 }
 
-/// What the guest is answered.
+/// The reply to a guest request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GuestReply {
-    /// Done.
+    /// The request succeeded.
     Done,
-    /// What was read.
+    /// The data read.
     Read(Content),
-    /// Not done.
+    /// The request failed.
     Error(GuestError),
 }
 
-/// Why a request is not done.
+/// Why a guest request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GuestError {
-    /// Its run is over: the export has to be closed.
+    /// Its run has ended; the export must be closed.
     RunOver,
-    /// The medium failed, and there is no other copy.
+    /// The backing device failed, and there is no other replica.
     Medium,
 }
 
-/// What the node's agent has to know.
+/// A notification to the node agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// The run is admitted: after the promotion, and again after [`Event::Resume`](super::Event::Resume).
+    /// The run is admitted: after promotion, and again after [`Event::Resume`](super::Event::Resume).
     Serving {
         /// The epoch.
         epoch: Epoch,
         /// The run.
         run: Option<RunId>,
     },
-    /// Another epoch has begun, or this life has ended: the guest has to be stopped.
+    /// A new epoch has begun or this node generation has ended; the guest must be stopped.
     Deposed {
         /// The epoch in which this replica served.
         epoch: Epoch,
     },
-    /// The run is closed for a migration, everything is on all members and flushed.
+    /// The run is quiesced for a migration, and all writes are flushed on all members.
     Quiesced {
         /// The migration.
         migration: Uuid,
         /// The epoch.
         epoch: Epoch,
-        /// Number of the last write.
+        /// Sequence number of the last write.
         seq: u64,
     },
-    /// The disk has come to an orderly end.
+    /// The disk has been released cleanly.
     Released,
-    /// The replica has come to an orderly end; it can be closed.
+    /// The replica has shut down cleanly and can be closed.
     Stopped,
-    /// The guest is suspended: no member can be reached, or none can be proved to hold what was acknowledged.
+    /// Guest I/O is suspended: no member is reachable, or none provably has all acknowledged writes.
     Suspended,
-    /// This replica's medium failed.
+    /// This replica's backing device failed.
     MediumFailed,
-    /// The medium had failed only by being slow, and all of its I/O has ended without an error: the replica is to be closed and
-    /// opened again (S7).
+    /// The backing device failed only by being slow, and all its I/O has since completed without error. The replica
+    /// must be closed and reopened (S7).
     MediumRecovered,
-    /// A replica is kept aside: it holds writes that are not part of the disk's history, or its state went back in time.
+    /// A replica is not allowed to join: it has diverged from the disk's history, or its state went back in time.
     Refused {
         /// The replica.
         replica: ReplicaId,
-        /// Why, for people.
+        /// The reason, for display.
         why: &'static str,
     },
 }
 
-/// What a replica wants done, in order. See the module's contract.
+/// An action for the driver to execute, in order. See the module documentation for the contract.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// An I/O on the medium.
+    /// An I/O on the backing device.
     Io(IoId, Io),
     /// A durable store.
     Store(IoId, StoreKind),
-    /// A boot-scoped store, done before the next effect.
+    /// A change to the boot-scoped record, completed before the next effect.
     Boot(BootChange),
     /// Open a connection to a node's replica.
     Open {
-        /// Its name from now on.
+        /// The ID of the new connection.
         conn: Conn,
         /// The node.
         node: NodeId,
@@ -152,29 +153,29 @@ pub enum Effect {
     },
     /// Send a frame.
     Send(Conn, Frame),
-    /// Close a connection; nothing is reported for it any more. What was sent may or may not arrive.
+    /// Close a connection. No more events are reported for it, and frames already sent may or may not arrive.
     Close(Conn),
     /// Propose a command.
     Propose {
-        /// To match the outcome.
+        /// Matches the outcome to the proposal.
         id: ProposalId,
-        /// The epoch to name.
+        /// The expected epoch.
         epoch: Epoch,
-        /// The version to name.
+        /// The expected version.
         ver: Version,
         /// The command.
         command: DiskCommand,
     },
-    /// Answer a guest.
+    /// Reply to a guest request.
     Reply(RequestId, GuestReply),
-    /// Send [`Event::Tick`](super::Event::Tick) at this time. The last one counts.
+    /// Send [`Event::Tick`](super::Event::Tick) at this time. Replaces any earlier request.
     Wake(Micros),
-    /// Tell the node's agent.
+    /// Notify the node agent.
     Tell(Notice),
 }
 
 impl stored::BootRecord {
-    /// The changes that make it from an empty record.
+    /// Returns the changes that rebuild this record from an empty one.
     pub fn changes(&self) -> Vec<BootChange> {
         let window = self.window.iter().map(|(place, entry)| BootChange::Window(*place, Some(*entry)));
         let marks = self.marks.iter().flat_map(|(slot, marks)| {
@@ -187,7 +188,7 @@ impl stored::BootRecord {
         window.chain(marks).chain(applied).chain(quiesced).chain([BootChange::Valid(self.valid)]).collect()
     }
 
-    /// Carries out a change; for drivers that keep the record in memory, and for the replica's own copy.
+    /// Applies a change to an in-memory record.
     pub fn change(&mut self, change: &BootChange) {
         match change {
             BootChange::Valid(valid) => self.valid = *valid,

@@ -1,4 +1,4 @@
-//! Closing admission: for a handover (H4), and for good (5.7).
+//! Closing admission of guest requests: for a handover (H4), or to release the disk (5.7).
 
 use model::Uuid;
 
@@ -10,7 +10,7 @@ use super::primary::{Closed, Primary, Step};
 use crate::wire::Frame;
 
 impl Primary {
-    /// H4 begins. If it was done already it is reported again.
+    /// Starts quiescing (H4). If that is already complete, reports it again.
     pub fn quiesce(&mut self, base: &mut Base, migration: Uuid) {
         match self.closed {
             Closed::Quiesce(id, _, true) if id == migration => self.report_quiesced(base, migration),
@@ -20,7 +20,7 @@ impl Primary {
         }
     }
 
-    /// The migration ended without a handover, as was seen committed.
+    /// Reopens admission after the migration's cancellation was committed.
     pub fn resume(&mut self, base: &mut Base, migration: Uuid) {
         if matches!(self.closed, Closed::Quiesce(id, ..) if id == migration) {
             self.closed = Closed::Open;
@@ -39,7 +39,7 @@ impl Primary {
         }
     }
 
-    /// Whether the disk is coming to an orderly end.
+    /// Whether the disk is being released.
     pub fn is_ending(&self) -> bool {
         matches!(self.closed, Closed::Release(..)) && self.step == Step::Serve
     }
@@ -49,13 +49,13 @@ impl Primary {
         self.writes.is_empty() && self.waiting_writes.is_empty() && self.reads.is_empty() && !guest_flush
     }
 
-    /// Gets on with what was begun.
+    /// Advances a quiesce or release in progress.
     pub fn close_down(&mut self, base: &mut Base) {
-        // What was acknowledged alone has to be in the log before anybody else may get the disk (7.2).
+        // Writes acknowledged alone must be recorded in the Raft log before another node may get the disk (7.2).
         if self.high_water().solo {
             return;
         }
-        // No member is there to bring to an end. For them it is as if this node had died.
+        // No member is reachable for a clean shutdown. To the members this looks like a crash of this node.
         let holds_nothing = base.failed || !self.in_sync.contains(&self.own);
         if self.suspended && holds_nothing && matches!(self.closed, Closed::Release(..)) {
             self.released = true;
@@ -110,7 +110,7 @@ impl Primary {
         base.tell(Notice::Quiesced { migration, epoch, seq });
     }
 
-    /// Nothing is under way: members may forget their windows, and flush.
+    /// Starts the final flush. Nothing is in flight, so members may also clear their windows.
     fn last_flush(&mut self, base: &mut Base) -> u64 {
         let (stable, flushed) = (self.stable(), self.flushed);
         for data in self.peers.values().filter(|peer| peer.receives()).filter_map(|peer| peer.data) {
@@ -120,7 +120,7 @@ impl Primary {
         self.begin_flush(base, None, members)
     }
 
-    /// All members are equal and flushed, and are told that this is the end.
+    /// Sends `Bye` to the members, which are now equal and flushed.
     fn say_bye(&mut self, base: &mut Base) {
         for peer in self.peers.values().filter(|peer| !peer.local && peer.stage == Stage::Member) {
             if let Some(data) = peer.data {
@@ -137,9 +137,10 @@ impl Primary {
 }
 
 impl Base {
-    /// Whether this replica went on alone, and the log still takes others for its equals (7.2).
+    /// Whether this replica continued alone while the replicated state may still list others as in sync (7.2).
     pub fn is_ahead_of_log(&self) -> bool {
-        // As long as this life is the primary, an InSync that it proposed before a restart may still be accepted (7.6).
+        // While this generation is the primary, an `InSync` that it proposed before a restart may still be accepted
+        // (7.6).
         let is_primary =
             |view: &View| view.mirror.primary == Some(model::NodeLife { node: self.node, life: self.life });
         let unaware =

@@ -1,4 +1,4 @@
-//! What a replica is told.
+//! Events: the inputs of a replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,163 +8,166 @@ use model::{DiskRejection, Incarnation, Life, Mirror, NodeId, ReplicaId, RunId, 
 use super::DiskCommand;
 use crate::wire::{Content, Frame, Hello, Range};
 
-/// A request of a guest; chosen by the driver.
+/// The ID of a guest request, chosen by the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// An I/O on the medium or a store; chosen by the replica, not used twice while it is open.
+/// The ID of an I/O or a store, chosen by the replica and unique while it is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IoId(pub u64);
 
-/// A proposal; chosen by the replica.
+/// The ID of a proposal, chosen by the replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProposalId(pub u64);
 
-/// A connection.
+/// The ID of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Conn {
-    /// One that this replica asked for by [`Effect::Open`](super::Effect::Open); the number is its choice.
+    /// An outgoing connection, opened by [`Effect::Open`](super::Effect::Open) and numbered by the replica.
     Out(u64),
-    /// One that came in; the number is the driver's choice.
+    /// An incoming connection, numbered by the driver.
     In(u64),
 }
 
-/// What a guest asks for.
+/// A guest operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GuestOp {
     /// Read a range.
     Read(Range),
     /// Write.
     Write {
-        /// Where to.
+        /// The byte offset.
         offset: u64,
-        /// What. The buffer is the replica's from now on: nobody changes it.
+        /// The data. The buffer now belongs to the replica and must not change.
         data: Bytes,
-        /// Durable before it is answered.
+        /// Whether the write must be durable before it is acknowledged.
         fua: bool,
     },
     /// Make a range read as zeroes: write-zeroes, and discard on a backing that reads zeroes after it.
     Zero {
-        /// Where.
+        /// The range to zero.
         range: Range,
-        /// Durable before it is answered.
+        /// Whether the zeroes must be durable before they are acknowledged.
         fua: bool,
     },
-    /// Make every write durable that was acknowledged before.
+    /// Make every previously acknowledged write durable.
     Flush,
 }
 
-/// A request with its origin.
+/// A guest operation and its origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GuestRequest {
-    /// To match the answer.
+    /// Matches the reply to the request.
     pub id: RequestId,
     /// The run whose export it came through.
     pub run: RunId,
-    /// What it asks for.
+    /// The operation.
     pub op: GuestOp,
 }
 
-/// What the log said about the disk at some time.
+/// The committed state of the disk at some point in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
     /// Incarnation of the cluster.
     pub inc: Incarnation,
     /// The disk's record.
     pub mirror: Mirror,
-    /// Current life of each node that has a replica.
+    /// The current generation of each node that has a replica.
     pub lives: BTreeMap<NodeId, Life>,
     /// The migration of the disk's instance, with the run that it prepares.
     pub migration: Option<(Uuid, RunId)>,
 }
 
-/// An I/O failed; the message has been logged by the driver.
+/// An I/O failed. The driver has logged the error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IoFailed;
 
-/// How an I/O or a store ended. `Some`: the content that was read.
+/// The result of an I/O or a store; `Some` holds the content read.
 pub type IoResult = Result<Option<Content>, IoFailed>;
 
-/// How a proposal ended.
+/// The outcome of a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// It was committed and has taken effect.
     Accepted,
-    /// It was committed and refused, or refused before: it will never take effect.
+    /// It was rejected, before or when it was applied, and will never take effect.
     Rejected(DiskRejection),
     /// It was refused for another reason and will never take effect.
     Refused,
-    /// Not known: it may still take effect, at any time.
+    /// The outcome is unknown: it may still take effect at any time.
     Unknown,
 }
 
-/// What a replica is told.
+/// An input to a replica.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The time that was asked for by [`Effect::Wake`](super::Effect::Wake) has come.
+    /// The time requested by [`Effect::Wake`](super::Effect::Wake) has come.
     Tick,
-    /// News of the disk's record.
+    /// An update of the disk's record.
     View(View),
-    /// The node has begun another life in the same boot.
+    /// The node has a new generation within the same boot.
     Life(Life),
-    /// This node is the primary by a committed entry, or was before a restart of its daemon: begin to serve (protocol,
-    /// 5.6). The view was read with a barrier. Harmless if repeated.
+    /// Start serving (protocol, 5.6): a committed entry makes this node the primary, or did before its daemon
+    /// restarted. The view was read with a barrier. Idempotent.
     Promote(View),
-    /// A destination's export for `run`: reads are served, flushes succeed, writes wait (protocol, H2).
+    /// Open a migration target's export for `run`: reads are served, flushes succeed, writes wait (protocol, H2).
     Standby(RunId),
-    /// A run is over, its hypervisor gone: its requests are refused from now on, also the held ones.
+    /// A run has ended and its hypervisor is gone. Its requests, including held ones, are rejected from now on.
     EndRun(RunId),
     /// Close admission, drain and flush for this migration (H4); answered by
     /// [`Notice::Quiesced`](super::Notice::Quiesced).
     Quiesce(Uuid),
-    /// The end of this migration without a handover was seen committed: admit the run again.
+    /// This migration's cancellation was committed: admit the run again.
     Resume(Uuid),
-    /// The run is over and the disk will be disowned: bring it to an orderly end (5.7); answered by
+    /// The run has ended and the disk will be disowned: release it cleanly (5.7). Answered by
     /// [`Notice::Released`](super::Notice::Released).
     Release,
-    /// The daemon is about to end in good order. A secondary leaves cleanly; answered by
-    /// [`Notice::Stopped`](super::Notice::Stopped). A primary does not: its run goes on when the daemon is back.
+    /// The daemon is shutting down. A secondary shuts down cleanly and sends
+    /// [`Notice::Stopped`](super::Notice::Stopped). A primary does not, because its run continues when the daemon is
+    /// back.
     Shutdown,
-    /// Whether the node's lease is valid (R2). Valid until told otherwise.
+    /// Whether the node's lease is valid (R2). Initially true.
     Lease(bool),
-    /// Whether the node was told to get ready for leases (protocol, 7.3): the replica is strict then, durably, whatever the
-    /// log says. Not until told so.
+    /// Whether the node is preparing for leases (protocol, 7.3), which makes the replica durably strict regardless of
+    /// the replicated state. Initially false.
     Strict(bool),
-    /// Whether the node is exempt from its lease (protocol, 7.5): a primary then acts as in manual mode. Not until told so.
+    /// Whether the node is exempt from its lease (protocol, 7.5), which makes a primary act as in manual mode.
+    /// Initially false.
     Exempt(bool),
     /// The nodes whose replicas are not declared in sync until this node's exemption has been reviewed (E5).
     PostponeSync(BTreeSet<NodeId>),
     /// The node's copy of the state makes it the primary of this epoch, and the log can't be reached to confirm that (7.6).
     Unconfirmed(model::Epoch),
-    /// Compare all members with this one, which serves the disk, under the guest's I/O; `true`: copy what differs to them.
-    /// [`Status`](super::Status) has what was found.
+    /// Compare all members with this primary, online. With `true`, overwrite the blocks that differ on them.
+    /// [`Status`](super::Status) reports the result.
     Verify(bool),
-    /// The same; what differs is copied from this member to all others (R3).
+    /// Compare all members, and copy differing blocks from this member to all others (R3).
     RepairFrom(model::ReplicaId),
-    /// The limits of resync and comparison have changed: [`Config::min_rate`](super::Config::min_rate), `max_rate`.
+    /// New rate limits for resync and verification: [`Config::min_rate`](super::Config::min_rate) and `max_rate`.
     Rates(u64, u64),
-    /// `t_peer` from now on, milliseconds: it follows the cluster's lease.
+    /// A new `t_peer` in milliseconds. It scales with the cluster's lease duration.
     PeerTimeout(u64),
     /// The backing has grown to this size in bytes.
     Grown(u64),
     /// A guest's request.
     Guest(GuestRequest),
-    /// A connection that was asked for is there.
+    /// An outgoing connection is established.
     Connected(Conn),
-    /// A connection came in and said this. Its channel is in the Hello.
+    /// An incoming connection sent this Hello, which names its channel.
     Accepted(Conn, Hello),
-    /// A frame came.
+    /// A frame arrived.
     Received(Conn, Frame),
-    /// A connection ended, or could not be made.
+    /// A connection was lost or could not be established.
     Disconnected(Conn),
-    /// An I/O or a store has ended.
+    /// An I/O or a store has completed.
     IoDone(IoId, IoResult),
     /// A proposal's outcome.
     Proposed(ProposalId, Outcome),
 }
 
 impl View {
-    /// What it is after a command that was compared with its version and accepted. `boot`: of a replica's node.
+    /// Returns the view after `command` was accepted at this view's version. `boot` looks up the boot ID of a replica's
+    /// node.
     pub(super) fn after(&self, command: &DiskCommand, boot: impl Fn(ReplicaId) -> Option<String>) -> Self {
         let mut next = self.clone();
         let mirror = &mut next.mirror;
@@ -183,7 +186,7 @@ impl View {
                 }
             }
         }
-        // The log counts within the incarnation that it is in.
+        // The new version belongs to the current incarnation.
         mirror.ver = model::Version { n: self.inc.n, v: before.v + 1 };
         next
     }

@@ -1,4 +1,4 @@
-//! Flushes of a primary (W7), the guest's and its own.
+//! Flushes on the primary (W7), both the guest's and internal ones.
 
 use std::collections::BTreeSet;
 
@@ -12,13 +12,13 @@ use super::peer::{Peer, Stage};
 use super::primary::{Primary, Step};
 use crate::wire::Frame;
 
-/// A flush under way.
+/// A flush in flight.
 pub(super) struct FlushOp {
-    /// The guest's request; none for one of the primary's own.
+    /// The guest's request; `None` for an internal flush.
     request: Option<RequestId>,
-    /// Who has not confirmed yet.
+    /// The replicas that have not confirmed yet.
     pub waiting: BTreeSet<ReplicaId>,
-    /// Of all members: every write up to this one was on all of them when it began.
+    /// For a flush of all members: the sequence number up to which all of them had every write when it began.
     covers: Option<u64>,
 }
 
@@ -34,7 +34,8 @@ impl Primary {
         self.begin_flush(base, Some(request), members);
     }
 
-    /// Begins a flush of these replicas; its number. A member whose link is lost gets it when it is back.
+    /// Starts a flush of these replicas and returns its sequence number. A disconnected member gets it when it
+    /// reconnects.
     pub fn begin_flush(&mut self, base: &mut Base, request: Option<RequestId>, waiting: BTreeSet<ReplicaId>) -> u64 {
         let covers = (waiting == self.must_ack).then(|| self.stable());
         let upto = self.next_seq;
@@ -51,7 +52,7 @@ impl Primary {
         upto
     }
 
-    /// A replica has confirmed a flush.
+    /// Handles a replica's confirmation of a flush.
     pub fn flushed(&mut self, base: &mut Base, rid: ReplicaId, upto: u64) {
         if let Some(flush) = self.flushes.get_mut(&upto) {
             flush.waiting.remove(&rid);
@@ -59,7 +60,7 @@ impl Primary {
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         let mut covered = peer.unflushed.confirm(upto);
         if matches!(peer.stage, Stage::Syncing | Stage::Flushing(_)) {
-            // S6: what is confirmed, and has not been touched since, does not differ any more.
+            // S6: clear the bits of blocks that are confirmed flushed and have not been written since.
             let slot = peer.slot;
             peer.exact = true;
             covered.subtract(&peer.todo);
@@ -75,7 +76,7 @@ impl Primary {
         self.settle_flushes(base);
     }
 
-    /// Whether a flush of the primary's own is confirmed by all that still count; it is forgotten then.
+    /// Completes an internal flush if no confirmation is outstanding. Returns whether it did.
     pub fn take_flush(&mut self, base: &mut Base, upto: u64) -> bool {
         let confirmed = self.flushes.get(&upto).is_none_or(|flush| flush.waiting.is_empty());
         if confirmed {
@@ -84,7 +85,7 @@ impl Primary {
         confirmed
     }
 
-    /// It is done: extents of the activity log may be closed by that (S3).
+    /// Completes a flush, which may make activity log extents evictable (S3).
     fn end_flush(&mut self, base: &mut Base, upto: u64) {
         if let Some(covers) = self.flushes.remove(&upto).and_then(|flush| flush.covers) {
             self.flushed = self.flushed.max(covers);
@@ -92,7 +93,7 @@ impl Primary {
         }
     }
 
-    /// Keeps the activity log from filling, and empties it while the disk is at rest.
+    /// Keeps the activity log from filling up, and empties it while the disk is idle.
     pub fn tidy_activity(&mut self, base: &mut Base) {
         if self.step != Step::Serve || self.deposed {
             return;

@@ -1,4 +1,4 @@
-//! Requests of guests that are not being carried out: held until they may be, refused, or parked (W1).
+//! Guest requests that are not being executed: held, rejected or parked (W1).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,16 +11,16 @@ use crate::wire::Content;
 
 #[derive(Default)]
 pub(super) struct Guest {
-    /// In the order in which they came.
+    /// Requests waiting for admission, in arrival order.
     pub held: VecDeque<GuestRequest>,
-    /// Begun in a role that was lost: nobody knows whether they took effect, so they get no answer until their run ends.
+    /// Requests started in a role that was lost. Their outcome is unknown, so they get no reply until their run ends.
     parked: BTreeMap<RequestId, RunId>,
     ended: BTreeSet<RunId>,
     standby: Option<RunId>,
 }
 
 impl Guest {
-    /// Whether a run is over. Numbers of runs grow, so a run is over as well when the disk serves a later one.
+    /// Whether a run has ended. Run IDs increase, so a run has also ended if the disk serves a later one.
     pub fn is_over(&self, base: &Base, run: RunId) -> bool {
         let later = base.view.as_ref().and_then(|view| view.mirror.run).is_some_and(|now| run < now);
         self.ended.contains(&run) || later
@@ -36,7 +36,7 @@ impl Guest {
 
     pub fn end_run(&mut self, base: &mut Base, run: RunId) {
         self.ended.insert(run);
-        // The number alone says it of those before the current one.
+        // Runs before the current one are recognized by their ID.
         if let Some(now) = base.view.as_ref().and_then(|view| view.mirror.run) {
             self.ended.retain(|run| *run >= now);
         }
@@ -51,7 +51,7 @@ impl Guest {
         self.refuse_ended(base);
     }
 
-    /// Refuses what is held of runs that are over.
+    /// Rejects the held requests of runs that have ended.
     pub fn refuse_ended(&mut self, base: &mut Base) {
         for request in std::mem::take(&mut self.held) {
             if self.is_over(base, request.run) {
@@ -62,7 +62,7 @@ impl Guest {
         }
     }
 
-    /// Answers what a standby export may: reads, for probing, and flushes, of which there is nothing to do.
+    /// Serves what a standby export allows: reads, for probing, and flushes, which are no-ops.
     pub fn serve_standby(&mut self, base: &mut Base) {
         let Some(run) = self.standby else { return };
         for request in std::mem::take(&mut self.held) {
@@ -89,7 +89,7 @@ impl Guest {
         }
     }
 
-    /// Number of requests that wait for something.
+    /// Returns the number of held and parked requests.
     pub fn waiting(&self) -> usize {
         self.held.len() + self.parked.len()
     }

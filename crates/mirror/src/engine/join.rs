@@ -1,4 +1,4 @@
-//! Bringing a replica in sync (5.5), and the copies of which that consists.
+//! Resynchronizing a replica so that it can join the in-sync set (5.5), and the block copies that this consists of.
 
 use std::collections::BTreeSet;
 
@@ -13,38 +13,38 @@ use super::primary::{Holder, Primary, Step};
 use super::{Bitmap, Micros};
 use crate::wire::{Channel, Content, Digest, Frame, HighWater, MAX_RANGES, Mark, Range, ReplicaState};
 
-/// Without a request for this long the guest counts as idle, milliseconds.
+/// The guest counts as idle after this many milliseconds without a request.
 const GUEST_PAUSE_MS: u64 = 100;
 
-/// Bytes that are copied before a replica is asked to flush, so that an interrupted resync goes on where it was.
+/// Bytes copied between flushes of the target, so that an interrupted resync can resume where it stopped.
 const FLUSH_EVERY: u64 = 64 << 20;
 
-/// A copy under way. It holds the lock of its range from before it is read until it is written.
+/// A resync copy in flight. It holds its range lock from before the read until the write has completed.
 pub(super) struct Copy {
     pub target: ReplicaId,
     pub range: Range,
-    /// Of a repair: the only replica that may be its source (R3).
+    /// For a repair: the only replica allowed as its source (R3).
     repair_from: Option<ReplicaId>,
-    /// Where it is read, once its range is free.
+    /// The replica that is read, chosen once the range is locked.
     source: Option<ReplicaId>,
-    /// Digests of the source's and the target's content, where these are compared first; what can't be read has none.
+    /// Digests of the source and the target, if they are compared first. `Some(None)` means unreadable.
     digests: [Option<Option<Digest>>; 2],
 }
 
 impl Primary {
-    /// Gets on with every replica that is not in sync.
+    /// Advances the resync of every replica that is not in sync.
     pub fn get_on_joining(&mut self, base: &mut Base) {
         if self.step != Step::Serve || self.deposed {
             return;
         }
         let ends = self.is_ending();
-        // As with a peer's links (5.1), what was submitted to the own medium before has to end first: a write whose range is
-        // not locked any more would come after a copy, or a later write.
+        // As with a peer's links (5.1), earlier local I/O must complete first: a write whose range is no longer locked
+        // could otherwise land after a copy or a later write.
         let drained = !base.is_busy() || base.broken(Mutant::NoOwnDrain);
         if self.peers.get(&self.own).is_some_and(|own| own.stage == Stage::Down) && !base.failed && !ends && drained {
             self.join_own(base);
         }
-        // At an orderly end only those get on whose InSync may be decided any moment.
+        // During a release, only replicas whose `InSync` may be committed at any moment continue.
         let wanted = |rid: &&ReplicaId| !ends || self.must_ack.contains(rid);
         let rids: Vec<ReplicaId> = self.peers.keys().filter(wanted).copied().collect();
         for rid in rids {
@@ -70,7 +70,7 @@ impl Primary {
                 if !self.take_flush(base, upto) {
                     return;
                 }
-                // J4: from here on it leaves `must_ack` only through a committed Outdate.
+                // J4: from here on the replica leaves `must_ack` only through a committed `Outdate`.
                 if !base.broken(Mutant::InSyncBeforeMustAck) {
                     self.must_ack.insert(rid);
                 }
@@ -101,7 +101,8 @@ impl Primary {
         }
     }
 
-    /// Everything is on the replica: it says so durably, after it has flushed the writes that were answered since.
+    /// Completes a resync: the replica flushes the writes that it has acknowledged since, then durably marks itself
+    /// consistent.
     fn finish(&mut self, base: &mut Base, rid: ReplicaId) {
         self.set_stage(rid, Stage::Finishing);
         let ver = self.ver;
@@ -117,7 +118,7 @@ impl Primary {
         }
     }
 
-    /// A replica has answered Hello and is not in sync (J1, J2).
+    /// Starts the resync of an out-of-sync replica that has answered the Hello (J1, J2).
     pub fn begin_join(&mut self, base: &mut Base, rid: ReplicaId, state: Box<ReplicaState>) {
         let Some(view) = base.view.clone() else { return };
         if let Some(why) = self.reason_to_refuse(base, &view, &state) {
@@ -129,7 +130,7 @@ impl Primary {
         peer.joins.push(base.now);
         let slot = peer.slot;
         let left = view.mirror.replicas.get(&rid).map(|replica| replica.left).unwrap_or_default();
-        // S5.
+        // S5: the bitmap is usable only if it goes back to when the replica left.
         let marks = base.boot.marks.get(&slot).filter(|marks| marks.rid == rid && marks.since <= left);
         let known = marks.map(|marks| marks.bits.clone());
         let everything = known.is_none();
@@ -139,7 +140,7 @@ impl Primary {
             extra = vec![base.everything()];
         } else {
             extra.extend(state.window.iter().flatten());
-            // What it may have lost with its kernel, or holds without the others; the bitmap may have all of that, too.
+            // Add what it may have lost in a crash or hold alone, unless the bitmap is known to cover that.
             if !peer.exact {
                 extra.extend(&state.active);
             }
@@ -159,11 +160,12 @@ impl Primary {
         peer.doubt = doubt;
         peer.cursor = 0;
         peer.copied = 0;
-        // Of this boot it has answered nothing yet, or that was looked at just now.
+        // It has acknowledged nothing in this boot, or that was just checked.
         peer.acked = 0;
-        // What it does not flush from here on stays in the bitmap.
+        // From here on, blocks stay in the bitmap until it flushes them.
         peer.unflushed = Default::default();
-        // What it got from an earlier primary and has not flushed is in no bitmap: that it flushed has to be known first.
+        // Unflushed writes from an earlier primary are in no bitmap, so a partial resync is exact only after a
+        // confirmed flush.
         peer.exact |= everything;
         peer.stage = Stage::Starting;
         peer.state = Some(state);
@@ -177,7 +179,7 @@ impl Primary {
         }
     }
 
-    /// J1.
+    /// Returns why a replica must not join, if it must not (J1).
     fn reason_to_refuse(&self, base: &Base, view: &View, state: &ReplicaState) -> Option<&'static str> {
         let hw = state.hw;
         if state.epoch > self.session.epoch || hw.ver > self.ver {
@@ -194,13 +196,13 @@ impl Primary {
         if state.size < base.sb.size {
             return Some("it is smaller than the disk");
         }
-        // The own medium was held all the time: what it answered is there.
+        // The local backing has been locked throughout, so it cannot have lost writes.
         let peer = self.peers.get(&state.rid).filter(|peer| !peer.local)?;
         peer.went_back(state, self.session.start)
             .then_some("it has lost writes that it had acknowledged: it went back in time")
     }
 
-    /// Keeps a replica aside.
+    /// Rejects a replica's attempt to join and leaves its data untouched.
     pub fn refuse(&mut self, base: &mut Base, rid: ReplicaId, why: &'static str) {
         self.lose(base, rid);
         let Some(peer) = self.peers.get_mut(&rid) else { return };
@@ -211,7 +213,7 @@ impl Primary {
         }
     }
 
-    /// The primary's own replica is not in sync: it joins like any other, without a link.
+    /// Starts the resync of the primary's own replica, which joins like any other but without a link.
     fn join_own(&mut self, base: &mut Base) {
         let state = ReplicaState {
             rid: self.own,
@@ -231,13 +233,13 @@ impl Primary {
         self.begin_join(base, own, Box::new(state));
     }
 
-    /// Its `InSync` was seen committed.
+    /// Handles the commit of a replica's `InSync`.
     pub fn joined(&mut self, base: &mut Base, rid: ReplicaId) {
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         let slot = peer.slot;
         self.must_ack.insert(rid);
         if peer.stage != Stage::Joined {
-            // It was lost after InSync was proposed: what it lacks is still being marked.
+            // It was lost after `InSync` was proposed, so the writes that it misses are still being marked.
             return;
         }
         peer.stage = Stage::Member;
@@ -250,13 +252,13 @@ impl Primary {
         }
     }
 
-    /// Data connections of the linked members besides one replica.
+    /// Returns the data connections of all connected members except `rid`.
     fn members_but(&self, rid: ReplicaId) -> Vec<Conn> {
         let others = self.peers.values().filter(|peer| peer.rid != rid && peer.stage >= Stage::Finishing);
         others.filter_map(|peer| peer.data).collect()
     }
 
-    /// Tells the other members what to mark for a replica (S4, S5).
+    /// Sends the other members the ranges to mark dirty for a replica (S4, S5).
     pub fn tell_members(&self, base: &mut Base, slot: u8, rid: ReplicaId, fresh: bool, ranges: &[Range]) {
         let Some(since) = base.boot.marks.get(&slot).map(|marks| marks.since) else { return };
         for conn in self.members_but(rid) {
@@ -264,7 +266,7 @@ impl Primary {
         }
     }
 
-    /// Tells a replica what it has to know as a member about those that are not in sync. `fresh`: in place of what it knew.
+    /// Sends a member the bitmaps of the out-of-sync replicas. With `fresh` they replace its own.
     pub fn send_marks(&self, base: &mut Base, to: ReplicaId, fresh: bool) {
         let Some((conn, own_slot)) = self.peers.get(&to).and_then(|peer| Some((peer.data?, peer.slot))) else { return };
         for slot in (0..MAX_REPLICAS as u8).filter(|slot| *slot != own_slot) {
@@ -283,7 +285,7 @@ impl Primary {
         }
     }
 
-    /// Begins copies, as many as may be under way (5.5: paced, and yielding to the guest).
+    /// Starts as many resync copies as the limits allow (5.5: rate-limited, and yielding to the guest).
     pub fn copy(&mut self, base: &mut Base) {
         if self.deposed || self.is_ending() {
             return;
@@ -293,7 +295,7 @@ impl Primary {
         let targets: Vec<ReplicaId> = self.peers.values().filter(wanted).map(|it| it.rid).collect();
         for target in targets {
             while self.copies.values().filter(|copy| copy.target == target).count() < most {
-                // The guest waits for the copies that make its disk ready.
+                // Copies during a promotion are not rate-limited, because the guest is waiting for them.
                 if self.step == Step::Serve && !self.may_move(base) {
                     break;
                 }
@@ -303,10 +305,10 @@ impl Primary {
         }
     }
 
-    /// Begins a copy as soon as its range is free.
+    /// Queues a copy, which starts once its range is locked.
     pub fn queue_copy(&mut self, base: &mut Base, target: ReplicaId, range: Range, repair_from: Option<ReplicaId>) {
         if repair_from.is_some() {
-            // A replica that is away may have the wrong content too.
+            // A disconnected replica may have the wrong content too.
             base.mark_all(range);
         }
         let id = base.fresh();
@@ -316,19 +318,19 @@ impl Primary {
         }
     }
 
-    /// Whether the guest has requests, or had some a moment ago.
+    /// Whether the guest has requests in flight or had some recently.
     pub fn is_guest_busy(&self, base: &Base) -> bool {
         let recent = self.last_guest > Micros(0) && base.now.ms_since(self.last_guest) < GUEST_PAUSE_MS;
         recent || !self.writes.is_empty() || !self.reads.is_empty()
     }
 
-    /// Whether a resync or a comparison may move something now.
+    /// Whether the rate limit allows another resync or verification I/O now.
     pub fn may_move(&mut self, base: &Base) -> bool {
         let rate = if self.is_guest_busy(base) { base.cfg.min_rate } else { base.cfg.max_rate };
         self.pace.allows(base.now, rate)
     }
 
-    /// The next range to copy to a replica, which is taken off its list.
+    /// Takes the next range to copy to a replica.
     fn next_copy(&mut self, base: &mut Base, target: ReplicaId) -> Option<Range> {
         self.source_for(target)?;
         let most = base.cfg.copy_bytes;
@@ -351,7 +353,8 @@ impl Primary {
         Some(range)
     }
 
-    /// Who holds what `target` is to get: the source of a promotion, else the own replica if it is a member, else another.
+    /// Chooses the source of a copy to `target`: the promotion's source, else the local replica if it is a member, else
+    /// another member.
     fn source_for(&self, target: ReplicaId) -> Option<&Peer> {
         let holds = |peer: &&Peer| {
             let member = peer.stage == Stage::Member && self.must_ack.contains(&peer.rid);
@@ -364,7 +367,7 @@ impl Primary {
         self.peers.get(&first).filter(holds).or_else(|| self.peers.values().find(holds))
     }
 
-    /// The range of a copy is free: read it, or compare it first.
+    /// Starts a copy whose range is now locked: reads it, or compares digests first.
     pub fn begin_copy(&mut self, base: &mut Base, id: u64) {
         let Some((target, range)) = self.copies.get(&id).map(|copy| (copy.target, copy.range)) else { return };
         let is_repair = self.copies.get(&id).is_some_and(|copy| copy.repair_from.is_some());
@@ -379,7 +382,7 @@ impl Primary {
         }
     }
 
-    /// A digest of a copy's range is there, of the source or of the target (`theirs`).
+    /// Handles the digest of a copy's range, from the source or, with `theirs`, the target.
     pub fn copy_compared(&mut self, base: &mut Base, id: u64, theirs: bool, digest: Option<Digest>) {
         let Some(copy) = self.copies.get_mut(&id) else { return };
         copy.digests[usize::from(theirs)] = Some(digest);
@@ -392,7 +395,7 @@ impl Primary {
 
     fn read_copy(&mut self, base: &mut Base, id: u64) {
         let Some((target, range)) = self.copies.get(&id).map(|copy| (copy.target, copy.range)) else { return };
-        // What was compared and is equal costs next to nothing.
+        // Only actual copies count against the rate limit.
         self.pace.take(range.len);
         let source = match self.copies.get(&id).and_then(|copy| copy.repair_from) {
             Some(named) if !base.broken(Mutant::RepairFromAnyMember) => {
@@ -412,12 +415,12 @@ impl Primary {
         }
     }
 
-    /// It was read.
+    /// Sends the data read for a copy to its target.
     pub fn copy_was_read(&mut self, base: &mut Base, id: u64, content: Option<Content>) {
         let Some(copy) = self.copies.get(&id) else { return };
         let (target, range) = (copy.target, copy.range);
         let Some(content) = content else {
-            // The source can't read it: then it is no source any more.
+            // A local read error fails the local replica, so it is not chosen as a source again.
             if copy.source == Some(self.own) {
                 base.fail();
             }
@@ -431,7 +434,7 @@ impl Primary {
         }
     }
 
-    /// A replica has a copy.
+    /// Completes a copy that the target has written.
     pub fn copied(&mut self, base: &mut Base, id: u64) {
         let Some(copy) = self.copies.remove(&id) else { return };
         if let Some(peer) = self.peers.get_mut(&copy.target) {
@@ -440,14 +443,14 @@ impl Primary {
         self.release(base, Holder::Copy(id));
     }
 
-    /// The copy to a replica that has this range.
+    /// Finds the copy of `range` to `target`.
     pub fn copy_of(&self, target: ReplicaId, range: Range) -> Option<u64> {
         self.copies.iter().find(|(_, copy)| copy.target == target && copy.range == range).map(|(id, _)| *id)
     }
 
     fn give_up_copy(&mut self, base: &mut Base, id: u64) {
         match self.copies.remove(&id) {
-            // It is reported, and never made from another source.
+            // A repair is reported as unchecked; it is never retried from another source.
             Some(Copy { repair_from: Some(_), range, .. }) => {
                 self.verify.iter_mut().for_each(|verify| verify.unchecked += range.len);
             }
@@ -461,7 +464,7 @@ impl Primary {
         self.release(base, Holder::Copy(id));
     }
 
-    /// Copies from or to a replica that was lost are begun anew, or not at all.
+    /// Aborts the copies from or to a lost replica, requeueing them where possible.
     pub fn copies_lost(&mut self, base: &mut Base, rid: ReplicaId) {
         let hit = |copy: &Copy| copy.target == rid || copy.source == Some(rid);
         let lost: Vec<u64> = self.copies.iter().filter(|(_, copy)| hit(copy)).map(|(id, _)| *id).collect();
@@ -472,7 +475,7 @@ impl Primary {
 }
 
 impl Peer {
-    /// Whether it has applied less than it answered, although its kernel has not been away (J1).
+    /// Whether the replica has applied less than it acknowledged, without having rebooted (J1).
     pub fn went_back(&self, state: &ReplicaState, start: u64) -> bool {
         let applied = state.applied.filter(|(of, _)| *of == start).map_or(0, |(_, seq)| seq);
         self.boot.as_ref() == Some(&state.boot) && applied < self.acked

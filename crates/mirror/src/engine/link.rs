@@ -1,4 +1,4 @@
-//! A primary's links (5.1).
+//! The primary's links to its peers (5.1).
 
 use model::ReplicaId;
 
@@ -12,7 +12,7 @@ use super::write::send_write;
 use crate::wire::{Channel, Frame, Hello, Link, RefuseReason, ReplicaState};
 
 impl Primary {
-    /// Opens a link if there is to be one.
+    /// Opens a link to a replica, if one is wanted now.
     pub fn try_link(&mut self, base: &mut Base, rid: ReplicaId) {
         let wanted = match self.must_ack.contains(&rid) {
             true => self.step >= Step::Greet(super::Micros(0)) && !self.outdating.contains(&rid),
@@ -22,7 +22,7 @@ impl Primary {
         if !wanted {
             return;
         }
-        // A replica that joins again and again waits longer each time.
+        // Back off from a flapping replica.
         let joins = peer.joins.iter().filter(|at| base.now.ms_since(**at) < base.cfg.t_flap_ms).count();
         if joins >= base.cfg.flap_joins
             && let Some(last) = peer.joins.last()
@@ -58,7 +58,7 @@ impl Primary {
         })
     }
 
-    /// A connection that was asked for is there.
+    /// Sends the Hello on a newly established connection.
     pub fn connected(&mut self, base: &mut Base, conn: Conn) {
         let (Some((rid, channel)), Some(view)) = (self.whose(conn), &base.view) else { return base.close(conn) };
         let Some(peer) = self.peers.get_mut(&rid) else { return };
@@ -83,7 +83,7 @@ impl Primary {
     pub fn disconnected(&mut self, base: &mut Base, conn: Conn) {
         let Some((rid, channel)) = self.whose(conn) else { return };
         let Some(peer) = self.peers.get_mut(&rid) else { return };
-        // It has ended already.
+        // The connection is already closed; do not close it again.
         match channel {
             Channel::Data => peer.data = None,
             Channel::Resync => peer.resync = None,
@@ -91,7 +91,7 @@ impl Primary {
         self.lose(base, rid);
     }
 
-    /// A frame of a replica.
+    /// Handles a frame from a replica.
     pub fn received(&mut self, base: &mut Base, conn: Conn, frame: Frame) {
         let Some((rid, channel)) = self.whose(conn) else { return };
         let Some(peer) = self.peers.get_mut(&rid) else { return };
@@ -129,12 +129,12 @@ impl Primary {
                 }
                 self.lose(base, rid);
             }
-            // Nothing else makes sense here.
+            // Any other frame is a protocol error.
             _ => self.lose(base, rid),
         }
     }
 
-    /// A replica says what it is.
+    /// Handles a replica's reply to the Hello.
     fn stated(&mut self, base: &mut Base, rid: ReplicaId, state: Box<ReplicaState>) {
         if !self.must_ack.contains(&rid) {
             return self.begin_join(base, rid, state);
@@ -149,7 +149,7 @@ impl Primary {
             && state.epoch == self.session.epoch
             && !peer.went_back(&state, self.session.start);
         if !same {
-            // O4: it may have lost writes that were not flushed.
+            // O4: it may have lost unflushed writes.
             self.forgetful.insert(rid);
             self.outdating.insert(rid);
             return self.lose(base, rid);
@@ -162,7 +162,7 @@ impl Primary {
         self.resend(base, rid);
     }
 
-    /// O2: a member is back as it was; what it has not answered is sent again.
+    /// Resends the unacknowledged writes and flushes to a member that reconnected intact (O2).
     fn resend(&mut self, base: &mut Base, rid: ReplicaId) {
         self.send_marks(base, rid, false);
         let (ver, stable) = (self.ver, self.stable());
@@ -180,5 +180,5 @@ impl Primary {
     }
 }
 
-/// How much longer a flapping replica waits with each join, milliseconds.
+/// Extra delay per recent join of a flapping replica, in milliseconds.
 const FLAP_WAIT_MS: u64 = 10_000;

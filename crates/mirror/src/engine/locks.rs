@@ -1,11 +1,11 @@
-//! Locks on ranges: writes and copies that overlap follow each other (W2, J3).
+//! Range locks, which serialize overlapping writes and resync copies (W2, J3).
 
 use std::collections::VecDeque;
 
 use crate::wire::Range;
 
-/// First come, first served: a lock waits for those that overlap it and came before it, held or waiting. There are as
-/// many as there are writes and copies under way, so lists are searched from end to end.
+/// FIFO range locks: a request waits for all earlier overlapping ones, held or waiting. There is one entry per write or
+/// copy in flight, so linear search suffices.
 #[derive(Debug)]
 pub(super) struct Locks<T> {
     held: Vec<(Range, T)>,
@@ -19,7 +19,7 @@ impl<T> Default for Locks<T> {
 }
 
 impl<T: Copy + PartialEq> Locks<T> {
-    /// Asks for a lock; whether it was granted at once. Else [`Self::release`] of another will grant it.
+    /// Requests a lock and returns whether it was granted. If not, a later [`Self::release`] grants it.
     pub fn acquire(&mut self, range: Range, who: T) -> bool {
         let mut before = self.held.iter().chain(&self.waiting);
         let free = !before.any(|(other, _)| other.overlaps(range));
@@ -31,7 +31,7 @@ impl<T: Copy + PartialEq> Locks<T> {
         free
     }
 
-    /// Gives a lock back, or gives up waiting for it; who is granted one by that.
+    /// Releases a lock or cancels a request. Returns the holders that are granted their locks as a result.
     pub fn release(&mut self, who: T) -> Vec<T> {
         self.held.retain(|(_, holder)| *holder != who);
         self.waiting.retain(|(_, waiter)| *waiter != who);
@@ -49,7 +49,7 @@ impl<T: Copy + PartialEq> Locks<T> {
         granted
     }
 
-    /// A holder gets another name.
+    /// Transfers a held lock to another holder.
     pub fn rename(&mut self, old: T, new: T) {
         for (_, holder) in self.held.iter_mut().filter(|(_, holder)| *holder == old) {
             *holder = new;

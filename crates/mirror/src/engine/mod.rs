@@ -1,20 +1,31 @@
-//! The protocol of the replicated disk, without I/O (protocol, sections 2 to 6 and 10).
+//! The mirror engine: the disk replication protocol, without I/O (protocol, sections 2 to 6 and 10).
 //!
-//! [`Replica`] is one replica of one disk on one node, in whatever role it has. It is a state machine: its driver hands it
-//! [`Event`]s with the time, and carries out the [`Effect`]s that it answers. It has no clock, no thread, no socket and no
-//! file, so the code that ships is the code that runs under the simulator.
+//! A [`Replica`] owns the protocol state of one replica of one disk, as primary or secondary: its superblock, activity
+//! log, bitmaps and write window, its links, and the guest requests in flight.
 //!
-//! # What the driver promises
-//! - The effects of one step are begun in the order in which they were given. Effects that change the *boot-scoped* record
-//!   ([`Effect::Boot`]) have taken place before the next effect is begun: they are plain stores into a mapped file.
-//! - Every [`Effect::Io`], [`Effect::Store`] and [`Effect::Propose`] is answered exactly once, in any order. An I/O that
-//!   was begun is never reported as ended before it has ended.
-//! - Frames of one connection are sent and delivered in order, or the connection ends. Nothing is delivered for a
-//!   connection after its [`Event::Disconnected`] or [`Effect::Close`]. A frame for a connection that has ended is dropped.
-//! - A [`View`] is what the log had committed at some time; views may be late, skip states, and repeat.
-//!   [`Event::Promote`] carries one that was read with a barrier after the promotion was committed.
-//! - A boot-scoped record of another boot is emptied before the replica is opened, and given as absent.
-//! - Guest requests lie within the disk; their number is bounded by the export.
+//! It is a state machine. The driver's loop passes it an [`Event`] and the time, then executes the [`Effect`]s that it
+//! returns. The engine has no clock, thread, socket or file, so the simulator runs exactly the code that ships.
+//!
+//! # Invariants
+//! - A write is acknowledged only when every replica in `must_ack` has it (W5), and `must_ack` always contains the
+//!   committed in-sync set (W6). A *member* is a replica in that set.
+//! - An epoch is durable before anything is applied or acknowledged in it, and lower epochs are rejected from then on
+//!   (S1).
+//! - An extent is durable in the activity log before a write to it reaches the backing device (S3).
+//! - Every block that may differ from a non-member is in that replica's bitmap or in the activity log (S4).
+//! - A replica that loses its role holds guest requests; it never fails them (W1).
+//!
+//! # What the driver guarantees
+//! - The effects of one step start in order. A change to the *boot-scoped* record ([`Effect::Boot`]) completes before
+//!   the next effect starts: it is a plain write to a file on a tmpfs.
+//! - Every [`Effect::Io`], [`Effect::Store`] and [`Effect::Propose`] completes exactly once, in any order. An I/O is
+//!   never reported as complete while it is still running.
+//! - The frames of one connection are delivered in order, or the connection ends. Nothing is delivered after
+//!   [`Event::Disconnected`] or [`Effect::Close`], and frames sent on a closed connection are dropped.
+//! - A [`View`] is a committed state. Views may be late, skip states and repeat. [`Event::Promote`] carries one that
+//!   was read with a barrier after the promotion was committed.
+//! - A boot-scoped record from another boot is cleared before the replica is opened, and passed as absent.
+//! - Guest requests lie within the disk, and the export bounds their number.
 
 mod activity;
 mod alone;
@@ -53,17 +64,17 @@ pub use replica::{Opening, Replica};
 pub use status::{PeerStatus, ReplicaStatus, RoleStatus, Status, VerifyStatus};
 pub use stored::{Activity, BootRecord, MarkRecord, Session, Stored, Superblock, WindowEntry};
 
-/// Microseconds of the driver's monotonic clock, from any origin.
+/// A time on the driver's monotonic clock, in microseconds from an arbitrary origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Micros(pub u64);
 
 impl Micros {
-    /// `ms` milliseconds later.
+    /// Returns the time `ms` milliseconds later.
     pub fn plus_ms(self, ms: u64) -> Self {
         Self(self.0 + ms * 1000)
     }
 
-    /// Milliseconds since `earlier`.
+    /// Returns the milliseconds since `earlier`.
     pub fn ms_since(self, earlier: Micros) -> u64 {
         self.0.saturating_sub(earlier.0) / 1000
     }

@@ -1,22 +1,22 @@
-//! Deliberate faults, for the tests of the tests: a simulation that does not find them proves nothing. They exist only
-//! with the feature `mutants`.
+//! Deliberate protocol bugs, which show that the simulator detects violations. They can be enabled only with the
+//! feature `mutants`.
 
-/// A rule that is left out.
+/// A protocol rule to disable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mutant {
     /// O3: writes are acknowledged before the member that lacks them is outdated.
     AckBeforeOutdate,
     /// 5.6: no empty Outdate after a restart of the daemon.
     NoEmptyOutdate,
-    /// 7.6: a daemon that resumes without the log takes its view of the in-sync set for current.
+    /// 7.6: a daemon that resumes without the Raft log trusts its view of the in-sync set.
     ResumeTrustsView,
     /// J5: a replica leaves `must_ack` although its InSync may still be accepted.
     DropBeforeVersionGrew,
     /// J4: InSync is proposed before the replica is in `must_ack`.
     InSyncBeforeMustAck,
-    /// 5.1: a Hello is answered before the I/O of older links has ended.
+    /// 5.1: a Hello is answered before the I/O of older links has completed.
     NoDrainAtHello,
-    /// 5.1, for the primary's own replica: it joins again before the I/O of its time as a member has ended.
+    /// 5.1, for the primary's own replica: it rejoins before its earlier I/O has completed.
     NoOwnDrain,
     /// 5.1: frames of an older link are still read.
     OldLinkStillRead,
@@ -30,29 +30,29 @@ pub enum Mutant {
     CopyWithoutLock,
     /// J4: no flush before InSync.
     NoFlushBeforeInSync,
-    /// J4 as first written: nothing flushes what is answered while the replica flushes its copies.
+    /// J4: writes acknowledged while the replica flushes its copies are not flushed.
     NoFlushAtFinish,
-    /// J4: a replica that was resynced counts as consistent before the bitmaps that it was told are durable.
+    /// J4: a resynced replica counts as consistent before the bitmaps that it received are durable.
     FinishBeforeMarks,
     /// O3: the bitmap of an outdated member is not seeded.
     WindowNotSeeded,
     /// S4: what is sent to a joining replica is not marked.
     JoiningNotMarked,
-    /// S4: secondaries don't mark.
+    /// S4: secondaries do not mark writes in their bitmaps.
     MarksOnlyAtPrimary,
     /// 5.6: what a newly admitted guest sees is not flushed first.
     NoFlushAtPromotion,
-    /// J1: a replica with writes that are not part of the disk's history is resynced like any other.
+    /// J1: a diverged replica is resynced like any other.
     NoForkTest,
     /// W1: requests of any run are admitted.
     AnyRun,
-    /// W8: writes of zeroes don't count against the limit of bytes under way.
+    /// W8: writes of zeroes do not count against the limit on bytes in flight.
     ZeroesNotCounted,
     /// S7: a replica that was only slow stays failed.
     SlowFailsForGood,
-    /// S7: a slow replica is opened again although one of its writes has failed.
+    /// S7: a slow replica is reopened although one of its writes has failed.
     ReopenAfterError,
-    /// R3: a repair copies from the usual source, and not from the replica that was named.
+    /// R3: a repair copies from the usual source instead of the named replica.
     RepairFromAnyMember,
     /// S3: a write does not wait until its extent is in the activity log.
     WriteBeforeLog,
@@ -60,6 +60,6 @@ pub enum Mutant {
     LogOnlyAtPrimary,
     /// S3: an extent leaves the activity log when its writes are on all members, flushed or not.
     LeavesUnflushed,
-    /// S4: an extent leaves the activity log before the bitmaps are durable that stand for it.
+    /// S4: an extent leaves the activity log before the bitmaps that take over for it are durable.
     MarksNotStored,
 }

@@ -1,4 +1,4 @@
-//! Members that do not answer (5.4), and going on alone in manual mode (7.2).
+//! Handling of unresponsive members (5.4), and continuing alone in manual mode (7.2).
 
 use model::{ReplicaId, Version};
 
@@ -10,7 +10,7 @@ use super::primary::{Primary, Step, close_link};
 use crate::wire::{Frame, Range};
 
 impl Primary {
-    /// A replica's link is gone.
+    /// Closes a replica's link and handles the consequences.
     pub fn lose(&mut self, base: &mut Base, rid: ReplicaId) {
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         let was = peer.stage;
@@ -27,14 +27,14 @@ impl Primary {
             return;
         }
         match was {
-            // J5: it holds everything, but what became of its InSync is not known.
+            // J5: it has all data, but the outcome of its `InSync` is unknown.
             Stage::Confirming(_) | Stage::Finishing | Stage::Joined => {
                 if base.broken(Mutant::DropBeforeVersionGrew) && !self.in_sync.contains(&rid) {
                     return self.drop_member(base, rid);
                 }
                 self.outdating.insert(rid);
             }
-            // The only one whose content counts is waited for.
+            // It is the promotion's source, so wait for it indefinitely.
             Stage::Ready if self.source == Some(rid) => {
                 self.source = None;
                 self.step = Step::Greet(super::Micros(u64::MAX));
@@ -46,7 +46,7 @@ impl Primary {
         }
     }
 
-    /// Nothing waits for a replica any more.
+    /// Stops waiting for a replica's acknowledgements.
     fn forget_answers(&mut self, rid: ReplicaId) {
         for write in self.writes.values_mut() {
             write.waiting.remove(&rid);
@@ -54,11 +54,11 @@ impl Primary {
         for flush in self.flushes.values_mut() {
             flush.waiting.remove(&rid);
         }
-        // A flush that was for it alone is nobody's.
+        // Drop internal flushes that no longer wait for any replica.
         self.flushes.retain(|_, flush| flush.request().is_some() || !flush.waiting.is_empty());
     }
 
-    /// Whether something waits for a replica.
+    /// Whether any operation is waiting for this replica.
     fn is_awaited(&self, rid: ReplicaId) -> bool {
         self.writes.values().any(|write| write.waiting.contains(&rid))
             || self.flushes.values().any(|flush| flush.waiting.contains(&rid))
@@ -66,13 +66,13 @@ impl Primary {
             || self.byes.contains(&rid)
     }
 
-    /// Whether acknowledgements are held until a member has stored what to mark (S5).
+    /// Whether acknowledgements are held until this member has adopted the current version and its marks (S5).
     fn is_gating(&self, rid: ReplicaId) -> bool {
         let behind = self.peers.get(&rid).is_some_and(|peer| peer.adopted != self.ver);
         behind && self.must_ack.contains(&rid) && !(self.writes.is_empty() && self.flushes.is_empty())
     }
 
-    /// Looks at the time (O1, O3, `t_peer`).
+    /// Checks the timeouts of all links, reconnects and pings (O1, O3, `t_peer`).
     pub fn look_at_links(&mut self, base: &mut Base) {
         let rids: Vec<ReplicaId> = self.peers.values().filter(|peer| !peer.local).map(|peer| peer.rid).collect();
         for rid in rids {
@@ -86,7 +86,7 @@ impl Primary {
             } else {
                 let steady = peer.stage == Stage::Member && peer.adopted == self.ver;
                 let waits = awaited || !steady;
-                // From when something began to wait, because a steady link is silent for longer.
+                // Measure from when the wait began, because an idle link is normally silent for longer.
                 let (since, limit) = match waits {
                     true => {
                         let since = *peer.waiting_since.get_or_insert(base.now);
@@ -111,7 +111,7 @@ impl Primary {
         }
     }
 
-    /// How long a member may stay away (O1, O3, 7.2).
+    /// Outdates a disconnected member, or continues without it, once its timeout has expired (O1, O3, 7.2).
     fn look_at_member(&mut self, base: &mut Base, rid: ReplicaId, awaited: bool) {
         let member = self.must_ack.contains(&rid);
         let Some(peer) = self.peers.get_mut(&rid) else { return };
@@ -132,7 +132,7 @@ impl Primary {
         }
     }
 
-    /// Manual mode: the master can't be reached, and the peer neither (7.2).
+    /// Continues without a member while neither it nor the master is reachable (7.2).
     fn go_on_alone(&mut self, base: &mut Base, rid: ReplicaId) {
         let own_holds = self.must_ack.contains(&self.own) && !self.outdating.contains(&self.own);
         if !own_holds || !self.in_sync.contains(&rid) || self.soloed.contains(&rid) {
@@ -144,13 +144,13 @@ impl Primary {
         self.adopt(base, false);
     }
 
-    /// An Outdate of this member was seen committed.
+    /// Handles the commit of this member's `Outdate`.
     pub fn drop_member(&mut self, base: &mut Base, rid: ReplicaId) {
         let left = base.view.as_ref().and_then(|view| view.mirror.replicas.get(&rid)).map(|replica| replica.left);
         self.let_go(base, rid, left.unwrap_or_default());
     }
 
-    /// Goes on without a member: what it lacks is marked from here on (O3).
+    /// Removes a replica from `must_ack` and starts tracking the writes that it misses (O3).
     pub fn let_go(&mut self, base: &mut Base, rid: ReplicaId, left: Version) {
         self.outdating.remove(&rid);
         let exact = self.step == Step::Serve;
@@ -162,7 +162,7 @@ impl Primary {
         peer.held_since = None;
         peer.exact = exact;
         let marked = base.boot.marks.get(&slot).is_some_and(|marks| marks.rid == rid);
-        // A replica that was lost before its InSync was known has a bitmap already, from before it began to join.
+        // A replica lost before its `InSync` was decided still has the bitmap from before its resync.
         if !marked {
             base.begin_marks(slot, rid, left);
         }
@@ -184,15 +184,15 @@ impl Primary {
         self.lose(base, rid);
     }
 
-    /// A proposal's outcome.
+    /// Handles the outcome of a proposal.
     pub fn proposed(&mut self, base: &mut Base, id: ProposalId, outcome: Outcome) {
         let Some(proposal) = self.proposal.take_if(|proposal| proposal.id == id) else { return };
         let again = base.now.plus_ms(base.cfg.t_propose_ms);
         match outcome {
             Outcome::Accepted => {
-                // The version has grown past every proposal of an earlier start.
+                // The version is now past every proposal made before the restart.
                 self.unconfirmed = false;
-                // It was compared with the version, so the record is what it was with this change.
+                // The command was a compare-and-set on this version, so the new record can be computed locally.
                 if let Some(view) = base.view.as_ref().filter(|view| view.mirror.ver == proposal.ver) {
                     let boot = |rid| self.peers.get(&rid).and_then(|peer| Some(peer.state.as_ref()?.boot.clone()));
                     let view = view.after(&proposal.command, boot);
@@ -204,14 +204,14 @@ impl Primary {
             Outcome::Rejected(model::DiskRejection::VersionMoved { now, .. }) => {
                 self.unread = (now > self.ver).then_some(now);
             }
-            // Proposed in a life that has ended, answered when the log has given the disk to the next one.
+            // Proposed in a node generation that has ended, but the disk now belongs to this node's next one: retry.
             Outcome::Rejected(model::DiskRejection::LifeEnded(of)) if is_renewed(base, of) => {
                 self.propose_after = again
             }
             Outcome::Rejected(_) => self.depose(base),
             Outcome::Refused => {
                 self.propose_after = again;
-                // The life that was named is over, or the replica is none any more.
+                // The peer's generation has ended, or the replica was removed.
                 if let super::DiskCommand::InSync(rid, _) = proposal.command {
                     self.outdating.insert(rid);
                 }
@@ -227,11 +227,11 @@ impl Primary {
     }
 }
 
-/// Whether the log names this node as the primary in a later life than that.
+/// Whether the replicated state names this node as the primary in a generation later than `of`.
 fn is_renewed(base: &Base, of: model::NodeLife) -> bool {
     let primary = base.view.as_ref().and_then(|view| view.mirror.primary);
     primary.is_some_and(|now| now.node == base.node && now.node == of.node && now.life > of.life)
 }
 
-/// A steady link is looked after this often, milliseconds.
+/// Ping interval on an idle link, in milliseconds.
 const IDLE_PING_MS: u64 = 1_000;

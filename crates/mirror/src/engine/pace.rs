@@ -1,17 +1,17 @@
-//! How fast a resync or a comparison may go (5.5: paced, and yielding to the guest).
+//! Rate limiting for resync and verification (5.5).
 
 use super::Micros;
 
-/// Bytes that may be moved: so many a second; what is not used is saved up for a twentieth of one.
+/// A token bucket in bytes, with a burst of 50 ms at the current rate.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pace {
     at: Micros,
-    /// Below zero it has to be waited for.
+    /// Available bytes. While this is negative, nothing may start.
     credit: i64,
 }
 
 impl Pace {
-    /// Whether something may be begun now; `rate`: bytes a second, 0 for no limit.
+    /// Whether an I/O may start now. `rate` is in bytes per second; 0 means unlimited.
     pub fn allows(&mut self, now: Micros, rate: u64) -> bool {
         let passed = now.0.saturating_sub(self.at.0);
         if rate == 0 {
@@ -25,7 +25,7 @@ impl Pace {
         self.credit >= 0
     }
 
-    /// So many bytes are moved.
+    /// Charges `bytes` to the bucket.
     pub fn take(&mut self, bytes: u64) {
         self.credit = self.credit.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
     }

@@ -1,4 +1,4 @@
-//! A replica as its primary sees it. The primary's own replica is one like the others, only without a link.
+//! The primary's state for each replica. Its own replica is tracked like the others, but has no link.
 
 use model::{NodeId, ReplicaId, Version};
 
@@ -6,39 +6,39 @@ use super::event::Conn;
 use super::{Bitmap, Micros};
 use crate::wire::{Link, Range, ReplicaState};
 
-/// How far the primary is with a replica.
+/// A replica's progress towards membership. The order of the variants matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
-    /// No link; it is tried again.
+    /// No link; it will be retried.
     Down,
-    /// The data connection is being made.
+    /// The data connection is being established.
     Opening,
     /// Hello was sent.
     Greeting,
-    /// A member that has answered, before the promotion is complete. Copies go to it, writes don't yet.
+    /// A member that has answered during promotion. It gets copies, but no writes yet.
     Ready,
-    /// Its resync begins: from here on it gets every write.
+    /// Its resync is starting; from here on it gets every write.
     Starting,
-    /// It gets copies of what differs.
+    /// Dirty blocks are being copied to it.
     Syncing,
-    /// Everything was copied; it flushes (number of the flush).
+    /// Everything was copied; waiting for the flush with this number.
     Flushing(u64),
-    /// It is in `must_ack`; it still has to answer the writes up to this one.
+    /// It is in `must_ack`, and must still acknowledge the writes up to this number.
     Confirming(u64),
-    /// It was told that it holds everything.
+    /// `FinishSync` was sent.
     Finishing,
-    /// It is durably consistent; `InSync` is to be proposed, or was.
+    /// It is durably consistent; its `InSync` is due or pending.
     Joined,
-    /// It is a member.
+    /// It is in the in-sync set.
     Member,
 }
 
-/// Writes that a replica has answered, but is not known to have flushed.
+/// Writes that a replica has acknowledged but is not known to have flushed.
 #[derive(Debug, Default)]
 pub(super) struct Unflushed {
-    /// Answered since the last flush was sent.
+    /// Acknowledged since the last flush was sent.
     fresh: Bitmap,
-    /// Answered before the flush of that number was sent.
+    /// Acknowledged before the flush with this number was sent.
     flushing: Vec<(u64, Bitmap)>,
 }
 
@@ -47,12 +47,12 @@ impl Unflushed {
         self.fresh.set(range);
     }
 
-    /// A flush is sent.
+    /// Records that a flush was sent.
     pub fn begin(&mut self, upto: u64) {
         self.flushing.push((upto, std::mem::take(&mut self.fresh)));
     }
 
-    /// A flush is confirmed, and with it those that were sent before; what that covers.
+    /// Records that a flush, and thus every earlier one, is confirmed. Returns the blocks covered.
     pub fn confirm(&mut self, upto: u64) -> Bitmap {
         let mut covered = Bitmap::default();
         self.flushing.retain(|(number, bits)| {
@@ -81,40 +81,40 @@ pub(super) struct Peer {
     pub rid: ReplicaId,
     pub slot: u8,
     pub node: NodeId,
-    /// The primary's own replica.
+    /// Whether this is the primary's own replica.
     pub local: bool,
     pub stage: Stage,
     pub link: Link,
     pub data: Option<Conn>,
-    /// With whether it is there.
+    /// The resync connection, and whether it is established.
     pub resync: Option<(Conn, bool)>,
     pub last_heard: Micros,
     pub last_ping: Micros,
-    /// Since when something waits for it, while linked.
+    /// Since when an operation has been waiting for it while connected.
     pub waiting_since: Option<Micros>,
-    /// Since when an acknowledgement is held for it, while its link is lost.
+    /// Since when an acknowledgement has been held for it while disconnected.
     pub held_since: Option<Micros>,
     pub retry_at: Micros,
-    /// Its last answer to a Hello.
+    /// Its last reply to a Hello.
     pub state: Option<Box<ReplicaState>>,
-    /// The boot of its node in which it came to hold everything.
+    /// The boot ID of its node when it became a member.
     pub boot: Option<String>,
-    /// Highest number of a write that it has answered.
+    /// The highest sequence number that it has acknowledged.
     pub acked: u64,
     pub unflushed: Unflushed,
-    /// What it lacks is known from this session alone: all of it is in the bitmap, even if it loses what it did not flush.
+    /// The bitmap is known to cover everything that it lacks, even if it loses its unflushed writes.
     pub exact: bool,
     /// Blocks to copy.
     pub todo: Bitmap,
-    /// Of those, the ones that may well be equal: they are compared first.
+    /// The blocks of `todo` that may well be equal, and are compared by digest first.
     pub doubt: Bitmap,
     pub cursor: u64,
     /// Bytes copied since the last flush.
     pub copied: u64,
     pub joins: Vec<Micros>,
-    /// It was told why it is kept aside.
+    /// Why it was last refused, to report each reason once.
     pub refused: Option<&'static str>,
-    /// It has said that it leaves.
+    /// It has announced that it is shutting down.
     pub left: bool,
     /// The version that it has adopted.
     pub adopted: Version,
@@ -155,18 +155,18 @@ impl Peer {
         }
     }
 
-    /// Whether it gets the guest's writes.
+    /// Whether it receives the guest's writes.
     pub fn receives(&self) -> bool {
         self.stage >= Stage::Starting
     }
 
-    /// Whether it can be asked for something.
+    /// Whether it can be sent requests.
     pub fn is_linked(&self) -> bool {
         self.stage >= Stage::Ready
     }
 
-    /// Whether it gets copies: windows before the run is admitted, what differs in a resync, and as a member what a
-    /// comparison found, or what its medium could not read.
+    /// Whether it can receive copies: windows during promotion, dirty blocks during a resync and, as a member, repairs
+    /// after a verification or a read error.
     pub fn is_copied_to(&self) -> bool {
         matches!(self.stage, Stage::Ready | Stage::Syncing | Stage::Member)
     }

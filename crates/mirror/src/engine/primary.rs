@@ -1,4 +1,4 @@
-//! The primary: what it knows, and how it gets on.
+//! The primary role: its state, its proposals, and the function that drives it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,45 +21,45 @@ use super::verify::Verify;
 use super::write::{WaitingWrite, Write};
 use crate::wire::{Content, Digest, Frame, HighWater};
 
-/// What a lock on a range is for.
+/// The holder of a range lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Holder {
-    /// A write that waits, by its ticket.
+    /// A waiting write, by its ticket.
     Ticket(u64),
-    /// A write under way, by its number.
+    /// A write in flight, by its sequence number.
     Write(u64),
-    /// A copy.
+    /// A resync copy.
     Copy(u64),
-    /// A comparison.
+    /// A verification check.
     Check(u64),
 }
 
-/// How far the promotion has come (5.6).
+/// The progress of a promotion (5.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Step {
-    /// The I/O of earlier roles and links has to end, the superblock to promise the epoch, and after a restart the empty
-    /// Outdate to be committed.
+    /// Waiting for the I/O of earlier roles and links to complete, for the epoch to be durable and, after a restart,
+    /// for the empty `Outdate` to be committed.
     Drain,
-    /// The other members are asked; until then.
+    /// Waiting, until this deadline, for the other members to answer the Hello.
     Greet(Micros),
-    /// Windows are copied.
+    /// Copying the windows.
     Reconcile,
-    /// Everything is flushed.
+    /// Waiting for the flush with this number on all members.
     Settle(u64),
-    /// Members forget the windows.
+    /// Waiting for the members to adopt the version and clear their windows.
     Adopt,
     /// The run is admitted.
     Serve,
 }
 
-/// Why admission is closed.
+/// Whether admission of guest requests is closed, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Closed {
-    /// It is not.
+    /// Requests are admitted.
     Open,
-    /// For a migration; with the number of the flush, and whether all is done.
+    /// For a migration; with the number of the final flush, and whether quiescing is complete.
     Quiesce(Uuid, Option<u64>, bool),
-    /// For good; with the number of the flush, and whether members were told.
+    /// For a release; with the number of the final flush, and whether `Bye` was sent.
     Release(Option<u64>, bool),
 }
 
@@ -79,28 +79,28 @@ pub(super) struct Primary {
     pub ver: Version,
     pub in_sync: BTreeSet<ReplicaId>,
     pub must_ack: BTreeSet<ReplicaId>,
-    /// Members that it goes on without in manual mode, before the log knows (7.2).
+    /// Members that the primary continues without in manual mode, before the Raft log records that (7.2).
     pub soloed: BTreeSet<ReplicaId>,
     pub peers: BTreeMap<ReplicaId, Peer>,
-    /// To be outdated; what is here leaves `must_ack` only by a committed Outdate.
+    /// Replicas to be outdated. They leave `must_ack` only through a committed `Outdate`.
     pub outdating: BTreeSet<ReplicaId>,
     pub proposal: Option<Proposal>,
     pub propose_after: Micros,
-    /// The log is at this version; nothing is proposed before that was read.
+    /// The disk is known to be at this version. Nothing is proposed until a view of it has arrived.
     pub unread: Option<Version>,
-    /// An Outdate has to be committed whatever it names (5.6, step 1).
+    /// An `Outdate` must be committed, even an empty one (5.6, step 1).
     pub restarted: bool,
-    /// It went on alone in place of that Outdate, and no proposal of this start has been accepted yet (7.6).
+    /// The primary continued alone instead of committing that `Outdate`, and no proposal has been accepted since (7.6).
     pub unconfirmed: bool,
     /// When the promotion began.
     pub began: Micros,
-    /// Where the content of this epoch comes from, once that is decided.
+    /// The replica whose content is authoritative for this epoch, once chosen.
     pub source: Option<ReplicaId>,
     pub suspended: bool,
-    /// Members that are back without knowing what they had answered.
+    /// Members that reconnected but may have lost writes that they had acknowledged.
     pub forgetful: BTreeSet<ReplicaId>,
     pub deposed: bool,
-    /// The orderly end is done.
+    /// The release is complete.
     pub released: bool,
     pub next_link: u64,
     pub next_seq: u64,
@@ -108,13 +108,13 @@ pub(super) struct Primary {
     pub waiting_writes: BTreeMap<u64, WaitingWrite>,
     pub write_bytes: u64,
     pub flushes: BTreeMap<u64, FlushOp>,
-    /// All writes up to this one are on all members, flushed.
+    /// All writes up to this sequence number are flushed on all members.
     pub flushed: u64,
-    /// The flush that is to let extents leave the activity log.
+    /// The internal flush that will make activity log extents evictable.
     pub tidying: Option<u64>,
     pub verify: Option<Verify>,
     pub pace: Pace,
-    /// When the guest began a request last.
+    /// When the last guest request was admitted.
     pub last_guest: Micros,
     pub reads: BTreeMap<u64, ReadOp>,
     pub copies: BTreeMap<u64, Copy>,
@@ -124,15 +124,16 @@ pub(super) struct Primary {
 }
 
 impl Primary {
-    /// Whether what was done under this version may be acknowledged (S2, S5).
+    /// Whether operations may be acknowledged under the current version (S2, S5).
     pub fn may_acknowledge(&self, base: &Base) -> bool {
         let hw = self.high_water();
-        // A replica that may be a member by now has to have stored what to mark; one that just begins to join is told later.
+        // Every replica that may be a member by now must have stored its marks. One that is still resyncing receives
+        // them later.
         let mut members = self.peers.values().filter(|peer| {
             let begins = peer.stage >= Stage::Starting && peer.stage < Stage::Finishing;
             !peer.local && !begins && self.must_ack.contains(&peer.rid)
         });
-        // A medium that failed holds no member: there is nothing to promise on it.
+        // A failed local replica cannot store the high-water mark, and need not, since it counts as no member.
         (base.failed || base.durably(|sb| sb.hw == hw)) && members.all(|peer| peer.adopted == self.ver)
     }
 
@@ -140,12 +141,12 @@ impl Primary {
         HighWater { ver: self.ver, solo: !self.soloed.is_empty() || self.unconfirmed }
     }
 
-    /// All writes up to this one are on all members.
+    /// Returns the sequence number up to which all writes are on all members.
     pub fn stable(&self) -> u64 {
         self.writes.keys().next().copied().unwrap_or(self.next_seq) - 1
     }
 
-    /// Gives the news of the disk's record.
+    /// Applies a new view of the disk's record.
     pub fn learn(&mut self, base: &mut Base, view: &View) {
         let mirror = &view.mirror;
         if mirror.ver < self.ver || self.deposed {
@@ -167,7 +168,7 @@ impl Primary {
             return;
         }
         self.restarted = false;
-        // Solo has been recorded for those that the log has let go.
+        // The solo period is now recorded for the replicas that have left the in-sync set.
         self.soloed.retain(|rid| self.in_sync.contains(rid) || self.unconfirmed);
         self.forgetful.retain(|rid| self.in_sync.contains(rid));
         let joined: Vec<ReplicaId> =
@@ -182,7 +183,8 @@ impl Primary {
             if joining && !self.outdating.contains(&rid) {
                 continue;
             }
-            // As long as an InSync that was proposed for it may still be accepted, it stays; an Outdate ends that (J5).
+            // The replica stays in `must_ack` while its `InSync` may still be accepted; an `Outdate` rules that out
+            // (J5).
             if peer.proposed.is_none_or(|ver| ver < self.ver) {
                 self.drop_member(base, rid);
             } else {
@@ -193,7 +195,7 @@ impl Primary {
         self.adopt(base, false);
     }
 
-    /// Replicas that were added or removed.
+    /// Applies the addition and removal of replicas.
     fn learn_replicas(&mut self, base: &mut Base, view: &View) {
         for (rid, replica) in &view.mirror.replicas {
             let local = *rid == self.own;
@@ -203,7 +205,7 @@ impl Primary {
         let removed: Vec<ReplicaId> =
             self.peers.keys().filter(|rid| !view.mirror.replicas.contains_key(rid)).copied().collect();
         for rid in removed {
-            // A member may be removed while others stay: from then on nothing waits for it.
+            // A member may be removed while others remain; stop waiting for it.
             self.must_ack.remove(&rid);
             self.outdating.remove(&rid);
             self.lose(base, rid);
@@ -211,7 +213,7 @@ impl Primary {
                 base.end_marks(peer.slot);
             }
             if self.source == Some(rid) && self.step < Step::Serve {
-                // Its content was to count; one of those that stay has to be chosen.
+                // It was the promotion's source, so another must be chosen.
                 self.source = None;
                 self.step = Step::Greet(base.now.plus_ms(base.cfg.t_out_strict_ms));
             }
@@ -231,13 +233,14 @@ impl Primary {
         }
     }
 
-    /// Another epoch has begun, or this life is over: nothing is acknowledged or read any more (O3).
+    /// Gives up the role because a new epoch has begun or this node generation has ended. Nothing more is acknowledged
+    /// or read (O3).
     pub fn depose(&mut self, base: &mut Base) {
         self.deposed = true;
         base.tell(Notice::Deposed { epoch: self.session.epoch });
     }
 
-    /// What is left when the role ends: no links, and no answers for what was begun.
+    /// Cleans up after the role has ended: closes the links and parks the requests in flight.
     pub fn abandon(mut self, base: &mut Base, guest: &mut Guest) {
         let rids: Vec<ReplicaId> = self.peers.keys().copied().collect();
         for rid in rids {
@@ -256,7 +259,7 @@ impl Primary {
         base.orphan();
     }
 
-    /// Gets on as far as possible.
+    /// Advances every operation as far as possible.
     pub fn progress(&mut self, base: &mut Base, guest: &mut Guest) {
         if base.failed {
             self.own_failed(base);
@@ -272,7 +275,7 @@ impl Primary {
         self.propose(base);
     }
 
-    /// The medium failed (O5).
+    /// Handles a failure of the local backing device (O5).
     fn own_failed(&mut self, base: &mut Base) {
         let own = self.own;
         if self.peers.get(&own).is_some_and(|peer| peer.stage != Stage::Down) {
@@ -283,7 +286,7 @@ impl Primary {
         }
     }
 
-    /// Makes the proposal that is due, one at a time.
+    /// Makes the next proposal that is due. Only one is pending at a time.
     fn propose(&mut self, base: &mut Base) {
         if self.proposal.is_some() || base.now < self.propose_after || self.unread.is_some() || self.deposed {
             return;
@@ -293,8 +296,8 @@ impl Primary {
         lost.extend(&solo);
         let last = self.in_sync.iter().all(|rid| lost.contains(rid));
         if last {
-            // One has to stay: another node's rather than the own, which is here only because its medium failed. It is
-            // waited for, and the guest with it. But none that lacks what was written alone.
+            // The in-sync set cannot be empty. Keep a peer rather than the local replica, which is listed only because
+            // its device failed, but never a peer that lacks solo writes. The guest waits until that peer is back.
             let kept =
                 self.in_sync.iter().find(|rid| **rid != self.own && !solo.contains(rid)).copied().unwrap_or(self.own);
             lost.retain(|rid| *rid != kept);
@@ -326,7 +329,7 @@ impl Primary {
         self.proposal = Some(Proposal { id, ver, command });
     }
 
-    /// An I/O of the own medium has ended.
+    /// Handles a completed local I/O.
     pub fn io_done(&mut self, base: &mut Base, job: Job, result: IoResult) {
         let own = self.own;
         match (job, result) {
@@ -346,20 +349,21 @@ impl Primary {
         }
     }
 
-    /// For tests of the tests: may an acknowledgement go out although `rid` did not answer?
+    /// Whether a mutant lets an acknowledgement go out without `rid`.
     pub fn ignores(&self, base: &Base, rid: ReplicaId) -> bool {
         base.broken(Mutant::AckBeforeOutdate) && self.outdating.contains(&rid)
     }
 }
 
-/// E5. An exemption that does not end must not keep the disk degraded, so the wait has a limit.
+/// Whether a replica's `InSync` is postponed (E5). The wait is bounded, so that an exemption that never ends cannot
+/// keep the disk degraded.
 fn is_postponed(base: &Base, peer: &Peer) -> bool {
     const POSTPONE_TIMEOUT_MS: u64 = 15_000;
     base.postponed.contains(&peer.node)
         && peer.joins.last().is_some_and(|at| base.now.ms_since(*at) < POSTPONE_TIMEOUT_MS)
 }
 
-/// The digest that an I/O has answered; nothing if the range can't be read.
+/// Extracts the digest from an I/O result; `None` if the range was unreadable.
 pub(super) fn digest_in(result: IoResult) -> Option<Digest> {
     match result {
         Ok(Some(Content::Data(digest))) => digest.as_ref().try_into().ok(),

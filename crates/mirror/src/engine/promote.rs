@@ -1,4 +1,4 @@
-//! Becoming primary (5.6).
+//! Promotion to primary (5.6).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,21 +17,22 @@ use super::stored::{MarkRecord, Session, Superblock};
 use crate::wire::{Range, ReplicaState};
 
 impl Primary {
-    /// Begins. The view was read with a barrier, and names this node as primary.
+    /// Starts a promotion. The view must have been read with a barrier and name this node as the primary.
     pub fn begin(base: &mut Base, own: ReplicaId, view: &View) -> Self {
         let mirror = &view.mirror;
-        // The epoch was promised before: this node may have served in it. An InSync of that time may still be under way.
+        // If the epoch was promised before, this node may have served in it, and an `InSync` from then may still be
+        // pending.
         let restarted = base.sb.epoch == mirror.epoch && !base.broken(Mutant::NoEmptyOutdate);
         base.begin_use();
-        // What an earlier start wrote alone, no other has, and the log may not know that yet: the mark stays until it does.
+        // No peer has what was written alone before the restart. The flag stays set until the Raft log records that.
         let alone = base.sb.hw.solo;
         let soloed = mirror.in_sync().into_iter().filter(|rid| alone && *rid != own).collect();
         if !restarted {
             mark_those_that_left(base, mirror, own);
         }
         let (epoch, inc) = (mirror.epoch, view.inc);
-        // Links and writes are numbered within a start, and a daemon may begin twice in an epoch: its node was declared dead
-        // and is back, and nobody could take the disk over.
+        // Links and writes are numbered per `start`. One daemon may be promoted twice in an epoch: if its node was
+        // declared dead and rejoined, and no other node could take the disk over.
         base.set_superblock(|sb| {
             sb.epoch = epoch;
             sb.inc = inc;
@@ -89,7 +90,7 @@ impl Primary {
         }
     }
 
-    /// Gets on with the promotion as far as possible.
+    /// Advances the promotion as far as possible.
     pub fn promote(&mut self, base: &mut Base) {
         loop {
             let before = self.step;
@@ -132,7 +133,7 @@ impl Primary {
         }
     }
 
-    /// A member answers before the run is admitted.
+    /// Handles a member's reply to the Hello during promotion.
     pub fn greeted(&mut self, base: &mut Base, rid: ReplicaId, state: Box<ReplicaState>) {
         let Some(peer) = self.peers.get_mut(&rid) else { return };
         if state.hw.ver > self.ver || state.hw.solo || !state.consistent || state.size < base.sb.size {
@@ -145,13 +146,13 @@ impl Primary {
         peer.left = false;
     }
 
-    /// Waits until every other member has answered, or has to be done without (step 3).
+    /// Waits until every other member has answered or timed out (step 3).
     fn greet(&mut self, base: &mut Base, until: Micros) {
         let others: Vec<ReplicaId> =
             self.in_sync.intersection(&self.must_ack).copied().filter(|rid| *rid != self.own).collect();
         for rid in others {
             let ready = self.peers.get(&rid).is_some_and(|peer| peer.stage == Stage::Ready);
-            // What this node wrote alone, no other has.
+            // No peer has what this node wrote alone.
             let alone = base.sb.hw.solo && base.durably(|sb| sb.hw.solo);
             if (!ready && base.now >= until) || alone {
                 self.outdating.insert(rid);
@@ -161,7 +162,7 @@ impl Primary {
             }
         }
         let Some(source) = self.choose_source(base) else {
-            // Nobody who could be asked holds everything for certain: wait for one who does.
+            // No reachable replica provably has all acknowledged writes: wait for one that does.
             if !std::mem::replace(&mut self.suspended, true) {
                 base.tell(Notice::Suspended);
             }
@@ -175,7 +176,7 @@ impl Primary {
         self.copy(base);
     }
 
-    /// Whose content counts.
+    /// Chooses the replica whose content is authoritative.
     fn choose_source(&mut self, base: &mut Base) -> Option<ReplicaId> {
         let own_member = self.in_sync.contains(&self.own) && !base.failed;
         if own_member && base.boot.valid {
@@ -195,13 +196,14 @@ impl Primary {
                 }
                 Some(other)
             }
-            // All windows are lost: the own content counts.
+            // All windows are lost, so the local content wins.
             None => own_member.then_some(self.own),
         }
     }
 
-    /// The own replica was to be outdated for its lost window, but the better one has left the set first, with the death of
-    /// its node. Nothing was copied yet, and the version has grown past that proposal: the source is chosen again.
+    /// Chooses the source again if the local replica was about to be outdated for its lost window, but the better
+    /// replica's node died first. That is safe because nothing has been copied yet and the version is past that
+    /// proposal.
     pub fn fall_back_on_own(&mut self, base: &Base) {
         let alone = self.in_sync.iter().eq([&self.own]) && !base.failed && self.step <= Step::Reconcile;
         let Some(own) = self.peers.get_mut(&self.own).filter(|own| alone && own.stage == Stage::Down) else { return };
@@ -211,7 +213,7 @@ impl Primary {
         self.step = self.step.min(Step::Greet(base.now));
     }
 
-    /// Plans the copies that make the members equal; those whose window is lost are outdated instead.
+    /// Plans the copies that make the members equal. Members that have lost their window are outdated instead.
     fn reconcile(&mut self, base: &mut Base, source: ReplicaId) {
         let window = |peer: &Peer| -> Option<Vec<Range>> {
             if peer.local {
@@ -239,8 +241,8 @@ impl Primary {
                 }
             }
         }
-        // Step 4, for those that have a bitmap by now; who is outdated gets its own from the own window. For a window that is
-        // lost stands the activity log.
+        // Step 4, for replicas that already have a bitmap; one outdated later is seeded from the local window. The
+        // activity log substitutes for a lost window.
         let active = self.peers.values().filter_map(|peer| peer.state.as_ref()).flat_map(|state| &state.active);
         for range in active {
             base.mark_all(*range);
@@ -250,7 +252,7 @@ impl Primary {
         }
     }
 
-    /// Step 5.
+    /// Flushes all members (step 5).
     fn settle(&mut self, base: &mut Base) {
         let members = match base.broken(Mutant::NoFlushAtPromotion) {
             true => BTreeSet::new(),
@@ -265,7 +267,7 @@ impl Primary {
         self.step = Step::Settle(upto);
     }
 
-    /// All members are equal and flushed.
+    /// Continues once all members are equal and flushed.
     fn settled(&mut self, base: &mut Base) {
         if self.must_ack.contains(&self.own) {
             self.close_own(base);
@@ -288,7 +290,7 @@ impl Primary {
         self.adopt(base, true);
     }
 
-    /// The own replica is equal to the members. Until then its window tells what it holds that they may lack.
+    /// Records that the local replica equals the members. Until then its window lists the writes that they may lack.
     pub fn close_own(&mut self, base: &mut Base) {
         let session = self.session;
         base.prune_window(|entry| entry.session != session);
@@ -296,7 +298,7 @@ impl Primary {
         base.log.settle();
     }
 
-    /// Step 6.
+    /// Admits the run (step 6).
     fn serve(&mut self, base: &mut Base) {
         self.step = Step::Serve;
         self.suspended = false;
@@ -315,9 +317,9 @@ impl Primary {
     }
 }
 
-/// Begins the bitmaps of replicas that left with the death of their node, and not by a primary's Outdate. If this one was a
-/// member with them in the last version that it followed, they differ in what the windows tell and no more; else they would
-/// have to be compared as a whole (S5).
+/// Starts bitmaps for replicas that left the in-sync set through their node's death rather than a primary's `Outdate`.
+/// If they were members in the last version that this replica adopted, they differ from it only by the windows. Without
+/// the bitmap they would need a full resync (S5).
 fn mark_those_that_left(base: &mut Base, mirror: &Mirror, own: ReplicaId) {
     let known = base.sb.hw;
     let forced = mirror.forces.iter().any(|force| force.at > known.ver);

@@ -11,13 +11,13 @@ use super::peer::{Peer, Stage};
 use super::primary::Primary;
 use crate::wire::{Content, Frame, Range};
 
-/// A guest's read under way.
+/// A guest read in flight.
 pub(super) struct ReadOp {
     pub request: RequestId,
     range: Range,
-    /// Who was asked.
+    /// The replica that is reading.
     asked: Option<ReplicaId>,
-    /// Who could not read it.
+    /// The replicas that failed to read it.
     failed: BTreeSet<ReplicaId>,
 }
 
@@ -28,8 +28,8 @@ impl Primary {
         self.dispatch_reads(base);
     }
 
-    /// Asks for every read that nobody was asked for: the own medium, else another member (R1). With no member at hand it
-    /// waits.
+    /// Dispatches the pending reads to the local replica, or else to another member (R1). Reads wait while no member is
+    /// available.
     pub fn dispatch_reads(&mut self, base: &mut Base) {
         if self.deposed || !self.has_lease(base) {
             return;
@@ -57,13 +57,13 @@ impl Primary {
         self.reads.retain(|_, read| read.asked.is_some() || !must_ack.iter().all(|rid| read.failed.contains(rid)));
     }
 
-    /// The own medium has answered.
+    /// Handles a completed local read.
     pub fn own_read(&mut self, base: &mut Base, id: u64, result: IoResult) {
         let own = self.own;
         self.was_read(base, own, id, result.ok().flatten());
     }
 
-    /// A replica has answered; with nothing if it can't read that.
+    /// Handles a replica's read result; `None` is a read error.
     pub fn was_read(&mut self, base: &mut Base, from: ReplicaId, id: u64, content: Option<Content>) {
         let Some(read) = self.reads.get_mut(&id).filter(|read| read.asked == Some(from)) else { return };
         read.asked = None;
@@ -72,24 +72,25 @@ impl Primary {
             return self.dispatch_reads(base);
         };
         let (request, range, mend) = (read.request, read.range, read.failed.contains(&self.own));
-        // R2: the lease has to be valid after the data was fetched; else it is fetched again when it is.
+        // R2: the lease must be valid after the data was fetched. Otherwise the read is repeated once it is.
         if self.deposed || !self.has_lease(base) {
             return;
         }
         self.reads.remove(&id);
         base.out.push(Effect::Reply(request, GuestReply::Read(content)));
         if mend && let Some(own) = self.peers.get_mut(&self.own) {
-            // It is copied over, under the range's lock like every copy.
+            // Repair the unreadable range with a copy, under the range lock.
             own.todo.set(range);
         }
     }
 
-    /// R2. Writes and flushes need it as reads do: a node whose life is over may not know that it was replaced.
+    /// Whether the lease is valid or not needed (R2). Writes and flushes check it too: a node whose generation has
+    /// ended may not know that it was replaced.
     pub fn has_lease(&self, base: &Base) -> bool {
         base.lease || base.may_write_alone()
     }
 
-    /// Whoever was asked is gone: ask another.
+    /// Makes the reads sent to a lost replica pending again.
     pub fn reads_lost(&mut self, rid: ReplicaId) {
         for read in self.reads.values_mut().filter(|read| read.asked == Some(rid)) {
             read.asked = None;

@@ -14,22 +14,22 @@ use super::stored::{Activity, BootRecord, MarkRecord, Session, Stored, Superbloc
 use super::{Config, Micros};
 use crate::wire::{Hello, Range, RefuseReason};
 
-/// What a replica has to know to be opened.
+/// The parameters for opening a replica.
 #[derive(Clone, Debug)]
 pub struct Opening {
-    /// Times and limits.
+    /// Timeouts and limits.
     pub config: Config,
-    /// The node that it is on.
+    /// The local node.
     pub node: NodeId,
-    /// The node's current life.
+    /// The node's current generation.
     pub life: Life,
-    /// Identity of the node's boot.
+    /// The node's boot ID.
     pub boot: String,
-    /// What was found, under the exclusive lock of the backing.
+    /// The stored state, loaded under the backing's exclusive lock.
     pub stored: Stored,
 }
 
-/// One replica of one disk on one node, in whatever role. See the [module](super).
+/// One replica of one disk on one node, in either role. See the [module documentation](super).
 pub struct Replica {
     pub(super) base: Base,
     pub(super) guest: Guest,
@@ -41,9 +41,9 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Opens a replica (protocol, section 6). It is a secondary and does not serve: that needs a
-    /// [`Hello`] or [`Event::Promote`]. The effects begin with the boot-scoped record, which is written whole, and the
-    /// superblock with its new `start`; it answers nobody before that is durable.
+    /// Opens a replica (protocol, section 6) as an idle secondary, which waits for a [`Hello`] or [`Event::Promote`].
+    /// The first effects rewrite the boot-scoped record and store the superblock with a new `start`. The replica
+    /// answers no peer until that is durable.
     pub fn open(opening: Opening, now: Micros, out: &mut Vec<Effect>) -> Self {
         let Opening { config, node, life, boot, stored } = opening;
         let Stored { superblock, boot: found, saved_marks, activity } = stored;
@@ -65,7 +65,7 @@ impl Replica {
         }
     }
 
-    /// Takes an event, and gives what it wants done.
+    /// Processes an event and appends the resulting effects to `out`.
     pub fn step(&mut self, now: Micros, event: Event, out: &mut Vec<Effect>) {
         self.base.now = self.base.now.max(now);
         self.take(event);
@@ -98,7 +98,7 @@ impl Replica {
             }
             Event::Release => match &mut self.primary {
                 Some(primary) => primary.release_disk(),
-                // Its promotion tells the log; who asks again then is answered.
+                // Solo writes must first be recorded by a promotion. The caller repeats the request.
                 None if base.is_ahead_of_log() => {}
                 None => base.tell(Notice::Released),
             },
@@ -162,9 +162,9 @@ impl Replica {
         }
     }
 
-    /// Gets on as far as possible.
+    /// Runs until no more progress is possible.
     fn settle(&mut self) {
-        // What is done may let other things be done; each pass that changes something has effects.
+        // One step may enable others. Every pass that changes something emits an effect.
         loop {
             let before = self.base.out.len();
             while let Some((job, result)) = self.base.ended.pop_front() {
@@ -189,7 +189,7 @@ impl Replica {
         }
     }
 
-    /// The primary's role ends when it is deposed or the disk was released.
+    /// Ends the primary role if it was deposed or the disk was released.
     fn end_role(&mut self) {
         let Some(primary) = self.primary.take_if(|primary| primary.deposed || primary.released) else { return };
         let released = primary.released && !primary.deposed;
@@ -241,7 +241,7 @@ impl Replica {
         self.secondary.accepted(&mut self.base, conn, hello);
     }
 
-    /// Asks to be woken while there is a time to look at.
+    /// Requests a tick while there are timeouts to check.
     fn wake(&mut self) {
         let timed = self.primary.is_some() || self.base.has_jobs();
         if timed && self.wake_at.is_none() {
@@ -251,14 +251,14 @@ impl Replica {
         }
     }
 
-    /// The replica's identity.
+    /// Returns the replica's ID.
     pub fn rid(&self) -> ReplicaId {
         self.base.sb.rid
     }
 }
 
-/// The boot-scoped record of a kernel that has not seen the replica yet. After an orderly end everything is known; else the
-/// window is lost, and the activity log stands for it, and for what was not stored of the bitmaps (section 6).
+/// Builds the boot-scoped record after a reboot. After a clean shutdown the stored window and bitmaps are exact.
+/// Otherwise the activity log substitutes for the window and for the unsaved bits (section 6).
 fn after_boot(superblock: &Superblock, mut marks: BTreeMap<u8, MarkRecord>, activity: &Activity) -> BootRecord {
     let valid = superblock.clean;
     let window: Vec<Range> = if valid {

@@ -1,4 +1,4 @@
-//! A replica that is not primary: it answers Hellos, and applies what it is sent.
+//! The secondary role: answers a primary's Hello and applies its frames.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -20,11 +20,11 @@ struct Current {
     resync: Option<Conn>,
     /// The version named in the Hello.
     ver: Version,
-    /// Not answered yet: the state as it was before this Hello.
+    /// Set until the Hello is answered.
     unanswered: Option<Before>,
 }
 
-/// What a Hello's answer tells of the time before it.
+/// The state from before a Hello, which the reply reports.
 struct Before {
     epoch: Epoch,
     clean: bool,
@@ -33,21 +33,21 @@ struct Before {
 #[derive(Default)]
 pub(super) struct Secondary {
     current: Option<Current>,
-    /// Frames of the current link that were not handled yet, each connection's in order.
+    /// Unprocessed frames of the current link, in order per connection.
     data_frames: VecDeque<Frame>,
     resync_frames: VecDeque<Frame>,
-    /// Places in the window of the writes of this session, by number.
+    /// The window indexes of this session's writes, by sequence number.
     places: BTreeMap<u64, u32>,
-    /// All members were equal at some time of this session: what is copied to a member since repairs its medium.
+    /// The members were equal at some point in this session, so later copies are repairs.
     settled: bool,
-    /// An orderly end that the primary asked for: answer Bye.
+    /// The primary sent `Bye`, which is answered after a clean shutdown.
     bye: bool,
-    /// An orderly end that this daemon wants.
+    /// This daemon is shutting down.
     leaving: bool,
     stopped: bool,
-    /// A reply waits until the superblock is durable.
+    /// Replies held until the superblock is durable.
     replies: Vec<Frame>,
-    /// For tests of the tests: links that should be dead.
+    /// Old links that a mutant keeps reading.
     zombies: BTreeSet<Conn>,
 }
 
@@ -56,7 +56,7 @@ impl Secondary {
         self.current.as_ref().map(|current| Session { epoch: current.epoch, start: current.link.start })
     }
 
-    /// This node becomes primary: all links end.
+    /// Closes all links, because this node is becoming primary.
     pub fn end(&mut self, base: &mut Base) {
         if let Some(current) = self.current.take() {
             close(base, &current);
@@ -66,7 +66,7 @@ impl Secondary {
         base.orphan();
     }
 
-    /// A primary has opened a connection. The caller has made sure that this node is not primary in that epoch.
+    /// Handles a connection from a primary. The caller has checked that this node is not the primary of that epoch.
     pub fn accepted(&mut self, base: &mut Base, conn: Conn, hello: &Hello) {
         let reason = self.reason_to_refuse(base, hello);
         if let Some(reason) = reason {
@@ -110,7 +110,7 @@ impl Secondary {
         stale.then_some(RefuseReason::Stale)
     }
 
-    /// A higher link: the old one's connections end here, and it is answered when the old one's I/O has ended (5.1).
+    /// Switches to a newer link. Closes the old connections; the Hello is answered once their I/O has completed (5.1).
     fn begin_link(&mut self, base: &mut Base, conn: Conn, hello: &Hello) {
         let mut before = Before { epoch: base.sb.epoch, clean: base.sb.clean };
         let session = self.session();
@@ -144,13 +144,13 @@ impl Secondary {
         if let Some(session) = self.session() {
             base.log.begin_session(session);
         }
-        // Writes of this session that were received by an earlier link are in the window under their numbers.
+        // Writes of this session that arrived on an earlier link are still in the window.
         let session = self.session();
         let known = base.boot.window.iter().filter(|(_, entry)| Some(entry.session) == session);
         self.places = known.map(|(place, entry)| (entry.seq, *place)).collect();
     }
 
-    /// A frame came.
+    /// Queues a received frame.
     pub fn received(&mut self, conn: Conn, frame: Frame) {
         let Some(current) = &self.current else { return };
         if conn == current.data || self.zombies.contains(&conn) {
@@ -167,7 +167,7 @@ impl Secondary {
             current.resync = None;
             self.resync_frames.clear();
         } else if conn == current.data {
-            // Frames that came before the end may be dropped as well: nobody waits for their answers.
+            // Queued frames can be dropped, since their replies could not be delivered.
             self.data_frames.clear();
             self.resync_frames.clear();
             self.replies.clear();
@@ -177,12 +177,12 @@ impl Secondary {
         }
     }
 
-    /// The daemon is to end: flush, and leave cleanly.
+    /// Starts a clean shutdown.
     pub fn leave(&mut self) {
         self.leaving = true;
     }
 
-    /// Gets on as far as possible.
+    /// Advances every operation as far as possible.
     pub fn progress(&mut self, base: &mut Base) {
         if base.failed {
             if let Some(current) = self.current.take() {
@@ -199,7 +199,7 @@ impl Secondary {
                 self.send(base, reply);
             }
         }
-        // Whatever raises a promise in the superblock holds back what comes after it (S1, S2, S8).
+        // A superblock change holds back all later frames until it is durable (S1, S2, S8).
         while base.is_settled() && !self.bye && !self.leaving && self.is_answered() {
             let Some(frame) = self.data_frames.pop_front() else { break };
             self.handle(base, frame);
@@ -253,7 +253,7 @@ impl Secondary {
         }
     }
 
-    /// A frame of the data connection.
+    /// Handles a frame from the data connection.
     fn handle(&mut self, base: &mut Base, frame: Frame) {
         match frame {
             Frame::Write { seq, range, content, fua, stable } => {
@@ -265,7 +265,7 @@ impl Secondary {
             Frame::Adopt { ver, settled } => {
                 raise(base, ver);
                 if settled {
-                    // All members are equal: what earlier sessions left open is closed.
+                    // All members are equal, so window entries of earlier sessions can go.
                     let session = self.session();
                     base.prune_window(|entry| Some(entry.session) != session);
                     base.log.settle();
@@ -301,7 +301,7 @@ impl Secondary {
         }
     }
 
-    /// A reply to something that the superblock has to say first.
+    /// Sends the held replies if the superblock is durable.
     fn flush_replies(&mut self, base: &mut Base) {
         if base.is_settled() {
             for reply in std::mem::take(&mut self.replies) {
@@ -313,11 +313,11 @@ impl Secondary {
     fn handle_copy(&mut self, base: &mut Base, frame: Frame) {
         match frame {
             Frame::Copy { range, content } if self.fits(base, range) => {
-                // What is copied differs from what a third replica may have just as a write does.
+                // Like a write, a copy makes this replica differ from a third one.
                 base.mark_all(range);
                 if base.sb.consistent && !self.settled && !base.broken(Mutant::CopyNotInWindow) {
-                    // A promotion makes the members equal: if it does not come to its end, who is the next one has to know
-                    // that a third member may lack this (5.6, step 3).
+                    // This copy is part of a promotion. If that is interrupted, the next primary must know that a third
+                    // member may lack the range (5.6, step 3).
                     base.enter_window(Session::default(), 0, range);
                 }
                 base.submit(Io::Write { range, content, fua: false }, Job::ApplyCopy(range));
@@ -326,8 +326,8 @@ impl Secondary {
         }
     }
 
-    /// Inside the disk, and over nothing that is under way: the primary locks ranges until both ends are done, so that
-    /// overlapping writes need no order here (W4).
+    /// Whether a range is within the disk and overlaps no I/O in flight. The primary locks a range until both sides are
+    /// done, so overlapping writes never need ordering here (W4).
     fn fits(&self, base: &Base, range: Range) -> bool {
         let lenient = base.broken(Mutant::CopyWithoutLock) || base.broken(Mutant::OldLinkStillRead);
         range.end() <= base.sb.size && (lenient || !base.is_applying(range))
@@ -346,7 +346,7 @@ impl Secondary {
         base.submit(Io::Write { range, content, fua }, Job::Apply(seq, range));
     }
 
-    /// Writes up to this one are on all members.
+    /// Removes the writes up to `stable`, which are on all members, from the window.
     fn forget(&mut self, base: &mut Base, stable: u64) {
         let later = self.places.split_off(&(stable + 1));
         for (_, place) in std::mem::replace(&mut self.places, later) {
@@ -363,7 +363,7 @@ impl Secondary {
         }
     }
 
-    /// An I/O has ended.
+    /// Handles a completed I/O.
     pub fn io_done(&mut self, base: &mut Base, job: Job, result: IoResult) {
         match (job, result) {
             (Job::Serve(id), result) => self.send(base, Frame::Data { id, content: result.ok().flatten() }),
@@ -379,7 +379,7 @@ impl Secondary {
             (Job::ApplySync(upto), Ok(_)) => self.send(base, Frame::Flushed { upto }),
             (Job::ApplyCopy(range), Ok(_)) => self.send(base, Frame::Copied { range }),
             (Job::ApplyFinish(ver, mode), Ok(_)) => {
-                // It holds what every member holds; only this session's writes can still be open.
+                // This replica now equals the members, except for this session's writes in flight.
                 let session = self.session();
                 base.prune_window(|entry| Some(entry.session) != session);
                 base.set_valid(true);
@@ -397,13 +397,13 @@ impl Secondary {
         }
     }
 
-    /// Bye of the primary, or of this daemon.
+    /// Advances a clean shutdown, whether the primary or this daemon asked for it.
     fn end_in_order(&mut self, base: &mut Base) {
         if self.stopped || !(self.bye || self.leaving) || (base.is_busy() && base.clean == super::base::Clean::No) {
             return;
         }
         if self.bye && base.clean == super::base::Clean::No {
-            // The primary has said that all members are equal and flushed.
+            // `Bye` means that all members are equal and flushed.
             base.prune_window(|_| true);
             self.places.clear();
         }
@@ -425,7 +425,7 @@ impl Secondary {
         }
     }
 
-    /// Which primary's link is accepted, for the status.
+    /// Returns the epoch and version of the current link, for the status.
     pub fn linked(&self) -> Option<(Epoch, Version)> {
         self.current.as_ref().map(|current| (current.epoch, current.ver))
     }
@@ -439,7 +439,7 @@ fn raise(base: &mut Base, ver: Version) {
     }
 }
 
-/// Carries out a Mark (S4, S5).
+/// Applies a `Mark` frame (S4, S5).
 fn note(base: &mut Base, mark: Mark) {
     let Some(since) = mark.since else { return base.end_marks(mark.slot) };
     if usize::from(mark.slot) >= model::MAX_REPLICAS {

@@ -1,4 +1,4 @@
-//! What `disk status` shows.
+//! The engine's status, as shown by `disk status`.
 
 use model::{Epoch, NodeId, ReplicaId, RunId, Version};
 use serde::{Deserialize, Serialize};
@@ -12,28 +12,28 @@ use super::replica::Replica;
 /// The role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoleStatus {
-    /// It follows.
+    /// It is a secondary.
     Secondary,
     /// It is becoming primary.
     Promoting,
     /// It serves its run.
     Primary,
-    /// It is primary, and admission is closed for a migration or for good.
+    /// It is primary, and admission is closed for a migration or a release.
     Closed,
 }
 
-/// How far a primary is with another replica.
+/// The state of a replica, as its primary sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerStatus {
     /// There is no link.
     Disconnected,
-    /// A link is being made.
+    /// A link is being established.
     Connecting,
-    /// It gets what it lacks; bytes that are left.
+    /// It is resyncing, with this many bytes left.
     Syncing(u64),
     /// It has every acknowledged write.
     InSync,
-    /// It is kept aside, for this reason.
+    /// It may not join, for this reason.
     Refused(&'static str),
 }
 
@@ -44,15 +44,15 @@ pub struct ReplicaStatus {
     pub rid: ReplicaId,
     /// Its node.
     pub node: NodeId,
-    /// Whether it is in the in-sync set as far as is known.
+    /// Whether it is in the in-sync set, as far as the primary knows.
     pub member: bool,
-    /// Where it is.
+    /// Its link and resync state.
     pub state: PeerStatus,
-    /// Bytes that it lacks or may lack.
+    /// Bytes that are or may be out of sync.
     pub lacks: u64,
 }
 
-/// A replica's own account of itself.
+/// The status of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// Its role.
@@ -61,53 +61,53 @@ pub struct Status {
     pub epoch: Epoch,
     /// The version that it has adopted.
     pub ver: Version,
-    /// Whether its content is one that the disk had at some time.
+    /// Whether its content is a state that the disk had at some time.
     pub consistent: bool,
-    /// Whether it is strict, durably, and the log knows of all that it did before.
+    /// Whether it is durably strict and has no solo writes that the Raft log does not record.
     pub strict: bool,
-    /// Whether its medium failed.
+    /// Whether its backing device has failed.
     pub failed: bool,
     /// Whether a secondary has a link to its primary.
     pub linked: bool,
-    /// The replicas, on the primary only; its own is among them.
+    /// All replicas, including this one. Empty except on the primary.
     pub replicas: Vec<ReplicaStatus>,
-    /// Writes under way.
+    /// Writes in flight.
     pub writes: usize,
-    /// Requests that wait, for whatever reason.
+    /// Guest requests that are held or parked.
     pub waiting: usize,
     /// Whether the guest is suspended: see [`Notice::Suspended`](super::Notice::Suspended).
     pub suspended: bool,
-    /// The run that can never go on: every member has lost writes that its guest was told are done (the exception in G2). It
-    /// has to be ended, and booted anew on a member.
+    /// A run that can never continue, because every member has lost acknowledged writes (the exception in G2). It must
+    /// be stopped and restarted on a member.
     pub stranded: Option<RunId>,
-    /// Whether acknowledgements are held because of a member that does not answer.
+    /// Whether acknowledgements are held for an unresponsive member.
     pub holding: bool,
-    /// The comparison of the members that is under way, or was the last.
+    /// The current or last verification.
     pub verify: Option<VerifyStatus>,
 }
 
-/// A comparison of a disk's members with its primary.
+/// The status of an online verification, which compares a disk's members with its primary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerifyStatus {
-    /// Bytes that were compared.
+    /// Bytes compared so far.
     pub done: u64,
-    /// Bytes of the disk.
+    /// Disk size in bytes.
     pub total: u64,
-    /// What differed: offset and length in bytes, ascending; the first thousand ranges.
+    /// The first 1000 differing ranges, as offset and length in bytes, ascending.
     pub differing: Vec<(u64, u64)>,
     /// Bytes that differed.
     pub differing_bytes: u64,
-    /// Bytes that could not be compared with every member, because one was away or could not read them.
+    /// Bytes that could not be compared on every member, because one was disconnected or could not read them.
     pub unchecked_bytes: u64,
-    /// Whether it is over, and what was to be copied is durable everywhere.
+    /// Whether it has finished and all repairs are durable.
     pub finished: bool,
 }
 
-/// Ranges that are told of a comparison.
+/// Maximum number of differing ranges reported.
 const MOST_RANGES: usize = 1000;
 
 impl Replica {
-    /// What it knows about itself.
+    /// Returns the replica's status.
     pub fn status(&self) -> Status {
         let base = &self.base;
         let role = match &self.primary {
@@ -142,8 +142,8 @@ impl Replica {
         }
     }
 
-    /// Whether the medium of this replica holds everything that the run may read, now: it is served here, from here, and the
-    /// lease is valid.
+    /// Whether the local backing has all data that `run` may read now: this replica is a member, serves the run and has
+    /// a valid lease.
     pub fn holds_all(&self, run: RunId) -> bool {
         let served = |primary: &&Primary| {
             let own = primary.peers.get(&primary.own).is_some_and(|own| own.stage == Stage::Member);
@@ -152,7 +152,7 @@ impl Replica {
         self.primary.as_ref().filter(served).is_some_and(|primary| primary.has_lease(&self.base))
     }
 
-    /// The replicas whose answers a write needs, on a primary that serves: for the tests of invariant I3.
+    /// Returns the epoch and `must_ack` of a serving primary, for checking invariant I3 in tests.
     pub fn must_ack(&self) -> Option<(Epoch, Vec<ReplicaId>)> {
         let primary = self.primary.as_ref().filter(|primary| primary.step == Step::Serve)?;
         Some((primary.session.epoch, primary.must_ack.iter().copied().collect()))
@@ -162,7 +162,7 @@ impl Replica {
 fn replicas(primary: &Primary, base: &Base) -> Vec<ReplicaStatus> {
     let status = |peer: &Peer| {
         let state = match (peer.stage, peer.refused) {
-            // It is asked again from time to time, and stays aside until its answer is another.
+            // A refused replica is retried periodically and is shown as refused until its reply changes.
             (Stage::Down | Stage::Opening | Stage::Greeting, Some(why)) => PeerStatus::Refused(why),
             (Stage::Down, None) => PeerStatus::Disconnected,
             (Stage::Opening | Stage::Greeting, _) => PeerStatus::Connecting,

@@ -1,4 +1,4 @@
-//! What a replica stores, and what it finds when it is opened (protocol, sections 4 and 6).
+//! The state that a replica stores and loads (protocol, sections 4 and 6).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Bitmap;
 use crate::wire::{HighWater, Range};
 
-/// The durable record: two slots on the medium, the newer valid one counts.
+/// A replica's durable metadata. It is stored in two slots, of which the newer valid one is current.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Superblock {
     /// The disk.
@@ -17,26 +17,26 @@ pub struct Superblock {
     pub rid: ReplicaId,
     /// Size in bytes.
     pub size: u64,
-    /// Incarnation of the cluster that it follows.
+    /// The cluster incarnation that the replica belongs to.
     pub inc: Incarnation,
-    /// The highest epoch that it has promised; lower ones are refused for ever.
+    /// The highest epoch that it has promised; lower ones are rejected from then on.
     pub epoch: Epoch,
     /// Its high-water mark.
     pub hw: HighWater,
-    /// The mode that it was told.
+    /// The last known mode of the disk.
     pub mode: MirrorMode,
-    /// How often it was opened, or began to serve as the primary's.
+    /// A counter incremented whenever the replica is opened or promoted.
     pub start: u64,
-    /// It came to an orderly end: flushed, `left_window` and the stored bitmaps are exact.
+    /// It was shut down cleanly: the data is flushed, and `left_window` and the stored bitmaps are exact.
     pub clean: bool,
-    /// Its content is one that the disk had at some time.
+    /// Its content is a state that the disk had at some time.
     pub consistent: bool,
-    /// The window at the orderly end: pairs of offset and length.
+    /// The window at the clean shutdown, as pairs of offset and length.
     pub left_window: Vec<(u64, u64)>,
 }
 
 impl Superblock {
-    /// Of a replica that is born with its disk, all zeroes, and in sync.
+    /// Returns the superblock of a replica created together with its disk: all zeroes, and in sync.
     pub fn newborn(disk: DiskId, rid: ReplicaId, size: u64, inc: Incarnation, mode: MirrorMode) -> Self {
         Self {
             disk,
@@ -53,13 +53,13 @@ impl Superblock {
         }
     }
 
-    /// Of a replica that is added to a disk later: it has to be filled first.
+    /// Returns the superblock of a replica added to an existing disk, which needs a full resync.
     pub fn added(disk: DiskId, rid: ReplicaId, size: u64, inc: Incarnation, mode: MirrorMode) -> Self {
         Self { consistent: false, ..Self::newborn(disk, rid, size, inc, mode) }
     }
 }
 
-/// Which primary's daemon sent a write: numbers of writes count within it.
+/// One period of service of a primary. Write sequence numbers are per session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Session {
     /// The primary's epoch.
@@ -71,68 +71,68 @@ pub struct Session {
 /// A write that is not yet known to be on all members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WindowEntry {
-    /// Who sent it.
+    /// The session that sent it.
     pub session: Session,
-    /// Its number there.
+    /// Its sequence number in that session.
     pub seq: u64,
-    /// Where it wrote.
+    /// The range written.
     pub range: Range,
 }
 
-/// The boot-scoped record: a mapped file on tmpfs. It outlives the daemon, not the kernel, and counts only in the boot in
-/// which it was written.
+/// The boot-scoped record, kept in a file on a tmpfs. It survives a daemon restart but is valid only in the boot that
+/// wrote it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BootRecord {
-    /// Whether the window is complete. Not, after the kernel was lost, until the replica was brought in sync again: until
-    /// then the window has what the activity log had.
+    /// Whether the window is complete. False from a host crash until the replica is in sync again; meanwhile the window
+    /// holds the activity log's extents.
     pub valid: bool,
-    /// The window, by the entry's place in the file.
+    /// The window, by index in the file.
     pub window: BTreeMap<u32, WindowEntry>,
-    /// The migration for which this replica's run was closed.
+    /// The migration for which this replica is quiesced.
     pub quiesced: Option<Uuid>,
-    /// Up to which write of a session every one that was received is applied.
+    /// The highest sequence number applied, and its session.
     pub applied: Option<(Session, u64)>,
     /// The bitmaps of the other slots.
     pub marks: BTreeMap<u8, MarkRecord>,
 }
 
-/// The bitmap for a replica that is not in sync.
+/// The dirty bitmap for a replica that is out of sync.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MarkRecord {
     /// The replica.
     pub rid: ReplicaId,
-    /// From which version on it covers every difference.
+    /// The version from which it covers every difference.
     pub since: Version,
     /// The blocks that may differ.
     pub bits: Bitmap,
 }
 
-/// The activity log: where a replica may differ from others after a loss of power (S3).
+/// The stored activity log: where a replica may differ from the others after a power loss (S3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Activity {
-    /// Bytes of an extent.
+    /// Extent size in bytes.
     pub extent: u64,
-    /// Numbers of the extents. `None`: anywhere, because there are too many, or nobody knows.
+    /// The active extents. `None` means all of them, because there are too many or they are unknown.
     pub active: Option<BTreeSet<u64>>,
 }
 
 impl Activity {
-    /// Nowhere.
+    /// Returns a log with no active extent.
     pub fn none(extent: u64) -> Self {
         Self { extent, active: Some(BTreeSet::new()) }
     }
 
-    /// Anywhere.
+    /// Returns a log that covers the whole disk.
     pub fn anywhere(extent: u64) -> Self {
         Self { extent, active: None }
     }
 
-    /// Whether an extent is in it.
+    /// Whether an extent is active.
     pub(super) fn has(&self, number: u64) -> bool {
         self.active.as_ref().is_none_or(|active| active.contains(&number))
     }
 
-    /// The same as ranges of a disk of `size` bytes, ascending and as few as possible.
+    /// Returns the active extents of a disk of `size` bytes as merged, ascending ranges.
     pub fn ranges(&self, size: u64) -> Vec<Range> {
         let Some(active) = &self.active else { return vec![Range::new(0, size)] };
         let mut ranges: Vec<Range> = Vec::new();
@@ -149,14 +149,14 @@ impl Activity {
     }
 }
 
-/// What the driver finds when it opens a replica, under the exclusive lock of its backing.
+/// The state that the driver loads when it opens a replica, under the backing's exclusive lock.
 #[derive(Clone, Debug)]
 pub struct Stored {
     /// The newer valid superblock.
     pub superblock: Superblock,
     /// The boot-scoped record if it was written in this boot.
     pub boot: Option<BootRecord>,
-    /// The bitmaps that were stored durably last.
+    /// The bitmaps last stored durably.
     pub saved_marks: BTreeMap<u8, MarkRecord>,
     /// The activity log.
     pub activity: Activity,

@@ -1,7 +1,7 @@
-//! Comparing the members of a disk with its primary, by digests, while the guest goes on.
+//! Online verification: compares the members of a disk with its primary by digest while the guest keeps running.
 //!
-//! A range is locked against writes from before its digests are asked for until all of them are there, so what they are of
-//! is the same moment everywhere. Of a range that differs each block is looked at by itself.
+//! A range is locked against writes until all its digests have arrived, so they describe the same point in time. A
+//! range that differs is then compared block by block.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,28 +14,28 @@ use super::peer::Stage;
 use super::primary::{Holder, Primary, Step};
 use crate::wire::{Digest, Frame, Range};
 
-/// Ranges that are compared at once while the guest is idle.
+/// Number of ranges compared concurrently while the guest is idle.
 const CHECKS: usize = 4;
 
-/// A digest that is awaited, or what came: nothing if the range can't be read.
+/// `None` while a digest is awaited; `Some(None)` if the range was unreadable.
 type Answer = Option<Option<Digest>>;
 
-/// A comparison under way, or done.
+/// A verification in progress or finished.
 #[derive(Default)]
 pub(super) struct Verify {
-    /// The member whose content replaces what differs from it (R3).
+    /// For a repair: the member whose content is authoritative (R3).
     source: Option<ReplicaId>,
-    /// Blocks that are still to be copied from it, and to whom.
+    /// Pending repair copies, with their targets.
     repairs: VecDeque<(ReplicaId, Range)>,
-    /// Everything before this byte has been begun.
+    /// Checks have been started for everything before this offset.
     at: u64,
-    /// Blocks of ranges that differ.
+    /// Single blocks to compare, from ranges that differ.
     closer: Vec<Range>,
     checks: BTreeMap<u64, Check>,
     pub differing: Bitmap,
-    /// Bytes that were not compared with every member, because one was away or could not read them.
+    /// Bytes that were not compared on every member, because one was disconnected or could not read them.
     pub unchecked: u64,
-    /// At the end members flush what was copied to them.
+    /// The final flush, which makes the repairs durable.
     flush: Option<u64>,
     pub finished: bool,
 }
@@ -47,7 +47,7 @@ struct Check {
 }
 
 impl Verify {
-    /// Bytes from the beginning on that were compared.
+    /// Returns the offset up to which the disk has been compared.
     pub fn done(&self) -> u64 {
         let open = self.checks.values().map(|check| check.range).chain(self.closer.iter().copied());
         open.map(|range| range.offset).fold(self.at, u64::min)
@@ -55,14 +55,14 @@ impl Verify {
 }
 
 impl Primary {
-    /// Begins a comparison; one that is under way goes on instead.
+    /// Starts a verification, unless one is in progress.
     pub fn begin_verify(&mut self, source: Option<ReplicaId>) {
         if self.verify.as_ref().is_none_or(|verify| verify.finished) {
             self.verify = Some(Verify { source, ..Verify::default() });
         }
     }
 
-    /// Gets on with the comparison.
+    /// Advances the verification.
     pub fn compare(&mut self, base: &mut Base) {
         let own = self.peers.get(&self.own).is_some_and(|own| own.stage == Stage::Member);
         if self.step != Step::Serve || self.deposed || self.is_ending() || !own {
@@ -81,7 +81,7 @@ impl Primary {
         self.finish_verify(base);
     }
 
-    /// Begins the copies that are due, as many as may be under way.
+    /// Starts as many pending repair copies as the limits allow.
     fn repair(&mut self, base: &mut Base) {
         let most = if self.is_guest_busy(base) { base.cfg.busy_copies } else { base.cfg.max_copies };
         while self.copies.len() < most {
@@ -120,14 +120,14 @@ impl Primary {
         (range.len > 0).then_some(range)
     }
 
-    /// The range is free.
+    /// Requests the digests of a check whose range is now locked.
     pub fn begin_check(&mut self, base: &mut Base, id: u64) {
         let Some(check) = self.verify.as_mut().and_then(|verify| verify.checks.get_mut(&id)) else { return };
         base.submit(Io::Digest(check.range), Job::CheckDigest(id));
         let members = self.peers.values().filter(|peer| !peer.local && self.must_ack.contains(&peer.rid));
         for peer in members {
             let data = peer.data.filter(|_| peer.stage == Stage::Member);
-            // Who is away has no answer.
+            // A disconnected member counts as unreadable.
             check.theirs.insert(peer.rid, if data.is_some() { None } else { Some(None) });
             if let Some(data) = data {
                 base.send(data, Frame::Digest { id, range: check.range });
@@ -135,7 +135,7 @@ impl Primary {
         }
     }
 
-    /// A digest is there: of the own replica, or of another.
+    /// Handles a digest from the peer `of`, or from the local replica if that is `None`.
     pub fn checked(&mut self, base: &mut Base, id: u64, of: Option<ReplicaId>, digest: Option<Digest>) {
         let Some(check) = self.verify.as_mut().and_then(|verify| verify.checks.get_mut(&id)) else { return };
         match of {
@@ -145,7 +145,7 @@ impl Primary {
         self.end_check(base, id);
     }
 
-    /// A member is lost: nothing more comes from it.
+    /// Stops waiting for the digests of a lost member.
     pub fn checks_lost(&mut self, base: &mut Base, rid: ReplicaId) {
         let Some(verify) = &mut self.verify else { return };
         let mut open = Vec::new();
@@ -187,7 +187,7 @@ impl Primary {
         self.release(base, Holder::Check(id));
     }
 
-    /// When everything was compared and copied, the members make that durable.
+    /// Flushes the members once everything is compared and repaired.
     fn finish_verify(&mut self, base: &mut Base) {
         let Some(verify) = self.verify.as_ref().filter(|verify| !verify.finished) else { return };
         let compared = verify.at >= base.sb.size && verify.checks.is_empty() && verify.closer.is_empty();

@@ -13,7 +13,7 @@ use super::peer::{Peer, Stage};
 use super::primary::{Closed, Holder, Primary, Step};
 use crate::wire::{Content, Frame, Range};
 
-/// A write that waits for its range.
+/// A write waiting for its range lock.
 pub(super) struct WaitingWrite {
     pub request: RequestId,
     pub range: Range,
@@ -21,21 +21,21 @@ pub(super) struct WaitingWrite {
     pub fua: bool,
 }
 
-/// A write under way.
+/// A write in flight.
 pub(super) struct Write {
     pub request: RequestId,
     pub range: Range,
     pub content: Content,
     pub fua: bool,
-    /// Who has not answered yet, joining replicas too.
+    /// The replicas that have not acknowledged it, including joining ones.
     pub waiting: BTreeSet<ReplicaId>,
     pub acked: bool,
-    /// Its place in the window.
+    /// Its index in the window.
     pub place: u32,
 }
 
 impl Primary {
-    /// Whether a run may use the disk now (W1).
+    /// Whether the request's run may use the disk now (W1).
     fn is_admitted(&self, base: &Base, request: &GuestRequest) -> bool {
         self.step == Step::Serve
             && self.closed == Closed::Open
@@ -43,7 +43,7 @@ impl Primary {
             && (self.run == Some(request.run) || base.broken(Mutant::AnyRun))
     }
 
-    /// Begins what is held and may be begun.
+    /// Starts the held requests that can be admitted.
     pub fn admit(&mut self, base: &mut Base, guest: &mut Guest) {
         if guest.held.is_empty() || self.step != Step::Serve {
             return;
@@ -69,7 +69,7 @@ impl Primary {
         }
     }
 
-    /// Whether as much is under way as may be.
+    /// Whether a limit on writes in flight is reached.
     fn is_full(&self, base: &Base) -> bool {
         self.writes.len() + self.waiting_writes.len() >= base.cfg.max_writes
             || self.next_seq - self.stable() > base.cfg.max_span
@@ -85,7 +85,7 @@ impl Primary {
         }
     }
 
-    /// Its range is free (W3).
+    /// Starts a write whose range is now locked (W3).
     pub fn begin_write(&mut self, base: &mut Base, ticket: u64) {
         let Some(write) = self.waiting_writes.remove(&ticket) else { return };
         let seq = self.next_seq;
@@ -104,12 +104,12 @@ impl Primary {
         for peer in self.peers.values_mut().filter(|peer| peer.receives()) {
             send_write(base, peer, seq, &write, stable);
         }
-        // The lock is known by the write's number from now on.
+        // From here on the lock is identified by the write's sequence number.
         self.locks.rename(Holder::Ticket(ticket), Holder::Write(seq));
         self.writes.insert(seq, write);
     }
 
-    /// Marks a write for all that are not in sync, joining ones included (S4).
+    /// Marks a write as dirty for every out-of-sync replica, including joining ones (S4).
     fn mark_for_absent(&self, base: &mut Base, range: Range) {
         if base.broken(Mutant::JoiningNotMarked) {
             let absent = self.peers.values().filter(|peer| peer.stage < Stage::Ready);
@@ -121,7 +121,7 @@ impl Primary {
         base.mark_all(range);
     }
 
-    /// A replica has a write (W4).
+    /// Handles a replica's acknowledgement of a write (W4).
     pub fn answered(&mut self, base: &mut Base, rid: ReplicaId, seq: u64) {
         let Some(write) = self.writes.get_mut(&seq) else { return };
         if !write.waiting.remove(&rid) {
@@ -136,7 +136,8 @@ impl Primary {
         self.settle_write(base, seq);
     }
 
-    /// Acknowledges what may be, and ends what every end has done with (W5).
+    /// Acknowledges the writes and flushes that are complete, and retires the writes that every replica has finished
+    /// (W5).
     pub fn acknowledge(&mut self, base: &mut Base) {
         let open: Vec<u64> = self.writes.keys().copied().collect();
         for seq in open {
@@ -165,7 +166,7 @@ impl Primary {
         }
     }
 
-    /// Gives a range back, and begins what waited for it.
+    /// Releases a range lock and starts the operations that waited for it.
     pub fn release(&mut self, base: &mut Base, holder: Holder) {
         for granted in self.locks.release(holder) {
             match granted {
@@ -178,12 +179,13 @@ impl Primary {
     }
 }
 
-/// What a write counts against `max_write_bytes`. Zeroes count too: a device may have to write every one of them (W8).
+/// Returns what a write counts against `max_write_bytes`. Zeroes count too, because a device may have to write them all
+/// (W8).
 fn cost(base: &Base, range: Range, content: &Content) -> u64 {
     if *content == Content::Zeroes && base.broken(Mutant::ZeroesNotCounted) { 0 } else { range.len }
 }
 
-/// Gives a replica its part of a write.
+/// Sends a write to a peer, or submits it locally.
 pub(super) fn send_write(base: &mut Base, peer: &mut Peer, seq: u64, write: &Write, stable: u64) {
     let (range, content, fua) = (write.range, write.content.clone(), write.fua);
     if peer.local {

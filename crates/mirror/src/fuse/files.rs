@@ -21,12 +21,12 @@ use nbd::device::{Device, IoRefusal};
 
 const ROOT: INodeNo = INodeNo(1);
 const FILE: INodeNo = INodeNo(2);
-/// Bytes of the largest request; more than the kernel asks for by default.
+/// Maximum request size in bytes, above the kernel's default.
 const MAX_WRITE: u32 = 1 << 20;
-/// The kernel asks each time: a disk may have grown.
+/// Attributes are not cached, because a disk may grow.
 const TTL: Duration = Duration::ZERO;
 
-/// Whether the disk may still be asked.
+/// A flag that cuts off access to the disk.
 #[derive(Debug)]
 pub(super) struct Gate {
     closed: AtomicBool,
@@ -37,7 +37,7 @@ impl Gate {
         Arc::new(Self { closed: AtomicBool::new(false) })
     }
 
-    /// No request that comes from now on reaches the disk.
+    /// Stops all further requests from reaching the disk.
     pub fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
     }
@@ -47,11 +47,11 @@ impl Gate {
     }
 }
 
-/// The file's device, as requests of the kernel use it.
+/// The device behind the file, adapted to unaligned requests.
 struct Disk {
     device: Arc<dyn Device>,
     gate: Arc<Gate>,
-    /// Writes of whole blocks share this; a write of parts of blocks, which reads them first, has it alone.
+    /// Held shared by aligned writes, and exclusively by the read-modify-write of unaligned ones.
     parts: RwLock<()>,
 }
 
@@ -102,7 +102,7 @@ impl DiskFile {
         }
     }
 
-    /// Runs a request beside others; the reply is sent when it has ended.
+    /// Runs a request concurrently; it sends its own reply.
     fn start<F, W>(&self, work: W)
     where
         W: FnOnce(Arc<Disk>) -> F,
@@ -123,7 +123,7 @@ impl DiskFile {
 
 impl Filesystem for DiskFile {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // The nearest allowed is taken where this is not.
+        // If the kernel rejects this value, use the nearest that it allows.
         if let Err(nearest) = config.set_max_write(MAX_WRITE) {
             let _ = config.set_max_write(nearest);
         }
@@ -159,8 +159,7 @@ impl Filesystem for DiskFile {
         _flags: Option<BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        // A disk keeps its size. Programs that would cut a file before they write it get what they get of a device:
-        // nothing happens. Who wants more than there is has to know.
+        // As on a block device, truncation is ignored. Extending the file fails.
         if size.is_some_and(|size| size > self.disk.device.size()) {
             return reply.error(Errno::EFBIG);
         }
@@ -169,7 +168,7 @@ impl Filesystem for DiskFile {
 
     fn open(&self, _request: &Request, inode: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
         match inode {
-            // Past the page cache: what is written here is read elsewhere, and the other way round.
+            // Bypass the page cache, to stay coherent with other users of the disk.
             FILE => reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES),
             _ => reply.error(Errno::EISDIR),
         }
@@ -216,7 +215,7 @@ impl Filesystem for DiskFile {
         });
     }
 
-    /// Called at each close. A script that writes and closes, and never heard of fsync, is done when it is done.
+    /// Flushes on every close, so that the writes of a script that never calls fsync are durable when it exits.
     fn flush(&self, _request: &Request, _inode: INodeNo, _handle: FileHandle, _owner: LockOwner, reply: ReplyEmpty) {
         self.flush_to(reply);
     }
@@ -239,15 +238,14 @@ impl Filesystem for DiskFile {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        // Whoever makes a hole in a file counts on zeroes there, and mkfs leaves them unwritten: a trim, which may be
-        // ignored, is not enough.
+        // A punched hole must read as zeroes, and mkfs relies on that, so a trim, which may be ignored, is not enough.
         let may_unmap = match mode & !libc::FALLOC_FL_KEEP_SIZE {
             libc::FALLOC_FL_PUNCH_HOLE => true,
             libc::FALLOC_FL_ZERO_RANGE => false,
             _ => return reply.error(Errno::EOPNOTSUPP),
         };
         self.start(|disk| async move {
-            // A loop device turns the discard of mkfs into this. It must not become a write of the whole disk.
+            // A loop device turns mkfs's discard into this call. It must not become a write of the whole disk.
             if may_unmap && !disk.device.has_holes().await {
                 return reply.error(Errno::EOPNOTSUPP);
             }
@@ -282,7 +280,7 @@ impl Filesystem for DiskFile {
 }
 
 impl Disk {
-    /// What there is of the range; nothing behind the end.
+    /// Reads the part of the range that lies within the disk.
     async fn read(&self, offset: u64, len: u32) -> Result<Bytes, Errno> {
         self.gate.check()?;
         let len = u64::from(len).min(self.device.size().saturating_sub(offset));
@@ -292,12 +290,12 @@ impl Disk {
         let outer = self.outer(offset..offset + len);
         let data = self.device.read(outer.start, (outer.end - outer.start) as u32).await.map_err(errno)?;
         let start = (offset - outer.start) as usize;
-        // A device that answers with too little is no reason to panic.
+        // A short read from the device is an error, not a panic.
         let inner = data.get(start..start + len as usize).ok_or(Errno::EIO)?;
         Ok(data.slice_ref(inner))
     }
 
-    /// Writes what has room and answers how much that is.
+    /// Writes the part that fits on the disk and returns its length.
     async fn write(&self, offset: u64, mut data: Bytes, durable: bool) -> Result<u32, Errno> {
         self.gate.check()?;
         let room = self.device.size().saturating_sub(offset);
@@ -330,7 +328,7 @@ impl Disk {
         if offset >= end {
             return Ok(());
         }
-        // Parts of blocks at both ends are written; all between is asked for as one.
+        // Write the unaligned ends as data, and zero the rest in one request.
         let block = u64::from(self.device.block_size());
         let (first, last) = (offset.next_multiple_of(block), end - end % block);
         if first >= last {
@@ -352,7 +350,7 @@ impl Disk {
         self.device.flush().await.map_err(errno)
     }
 
-    /// The smallest range of whole blocks around another.
+    /// Returns the smallest block-aligned range that contains `range`.
     fn outer(&self, range: Range<u64>) -> Range<u64> {
         let block = u64::from(self.device.block_size());
         range.start - range.start % block..range.end.next_multiple_of(block)

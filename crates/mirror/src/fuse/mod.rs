@@ -1,14 +1,13 @@
-//! A disk as a file: for OS installation scripts, rescue, and whatever else wants a path and not a socket.
+//! Exports a disk as a file through FUSE, for OS installation scripts, rescue, and other tools that need a path.
 //!
-//! `<mountpoint>/<name>` has the size of the disk. It behaves like a block device that happens to be a regular file: it
-//! keeps its size, writes beyond its end find no space, and truncation does nothing (`dd of=` does that first). Nothing
-//! is cached on the way, so what was written by the file is what is read by NBD, and a loop device on it works, without
-//! `--direct-io`.
+//! `<mountpoint>/<name>` is a regular file that behaves like a block device: its size is the disk's, writes past the
+//! end fail with `ENOSPC`, and truncation (as by `dd of=`) does nothing. Nothing is cached, so the file is coherent
+//! with NBD. Loop devices work on it, without `--direct-io`.
 //!
-//! A loop device or another user may still be there when the mount is given up. It is cut off: the mount point is free at
-//! once, and whatever they do from then on fails and does not reach the disk.
+//! If the mount is dropped while still in use, the mount point is freed at once and all further I/O by its users fails
+//! without reaching the disk.
 //!
-//! The kernel waits for us here. A daemon that has such a mount must not itself wait for a file system on it.
+//! The kernel waits for the daemon to serve this file, so the daemon must never wait for a file system on it.
 
 mod files;
 mod mounts;
@@ -30,48 +29,48 @@ use tokio::task::JoinError;
 use files::{DiskFile, Gate};
 use nbd::device::Device;
 
-/// How often it is tried to unmount what is in use.
+/// Delay between attempts to unmount a busy mount.
 const RETRY: Duration = Duration::from_millis(10);
 
-/// Why there is no mount, or still one.
+/// Why mounting or unmounting failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MountError {
-    /// The name of the file is not one.
+    /// The file name is invalid.
     #[error("invalid file name {name:?} for a disk: it is empty or a path")]
     Name {
         /// The name.
         name: OsString,
     },
-    /// A live mount is there.
+    /// Something is already mounted there.
     #[error("{path} is already an active mount point: unmount it first")]
     InUse {
         /// The mount point.
         path: PathBuf,
     },
-    /// Somebody uses the file.
+    /// The file is in use.
     #[error("{path} is in use by a loop device or an open file: detach or close it first")]
     Busy {
         /// The mount point.
         path: PathBuf,
     },
-    /// The program is ending.
+    /// The process is shutting down.
     #[error("the process is shutting down")]
     Ending,
-    /// The operating system refused.
+    /// A system call failed.
     #[error("cannot {attempt} {path}")]
     Io {
-        /// What was attempted.
+        /// The operation.
         attempt: &'static str,
-        /// On what.
+        /// The path.
         path: PathBuf,
-        /// Its reason.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
 }
 
-/// A disk that is a file. Dropping this cuts off who uses it, and unmounts.
+/// A disk mounted as a file. Dropping this unmounts it and cuts off its users.
 #[derive(Debug)]
 pub struct Mount {
     mountpoint: PathBuf,
@@ -81,10 +80,10 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Mounts a file system with the one file `name` on the directory `mountpoint`, only for root. What a daemon that is
-    /// gone left mounted there is cleared away first.
+    /// Mounts a file system with the single file `name` on `mountpoint`, accessible only to root. A stale mount left by
+    /// a previous daemon is removed first.
     ///
-    /// Requests are run by the tokio runtime that this is called in.
+    /// Requests run on the calling tokio runtime.
     pub async fn new(
         mountpoint: impl Into<PathBuf>,
         name: impl Into<OsString>,
@@ -96,7 +95,7 @@ impl Mount {
         }
         let gate = Gate::new();
         let files = DiskFile::new(name.clone(), device, runtime.clone(), gate.clone());
-        // The kernel asks the new file system before it answers us.
+        // Mounting blocks, because the kernel queries the new file system before it returns.
         let mounted = runtime.spawn_blocking(move || {
             let mountpoint = mounts::resolve(&mountpoint)?;
             mounts::clear(&mountpoint)?;
@@ -106,22 +105,22 @@ impl Mount {
         ended(mounted.await)
     }
 
-    /// Where the file is.
+    /// Returns the path of the file.
     pub fn path(&self) -> PathBuf {
         self.mountpoint.join(&self.name)
     }
 
-    /// Unmounts if nobody uses the file, or will not any more within `patience`; else it stays as it is. A loop device may
-    /// have the file a moment longer than its detaching takes, because another program was just looking at it.
+    /// Unmounts, waiting up to `timeout` for the file to be closed; on failure it stays mounted. A loop device may hold
+    /// the file briefly after detaching, if another program was probing it.
     pub async fn unmount(&mut self, patience: Duration) -> Result<(), MountError> {
         let mountpoint = self.mountpoint.clone();
         let unmounted = tokio::task::spawn_blocking(move || {
             let start = Instant::now();
             loop {
                 match umount2(&mountpoint, MntFlags::empty()) {
-                    // Somebody else unmounted it.
+                    // `EINVAL`: it is already unmounted.
                     Ok(()) | Err(Errno::EINVAL) => return Ok(()),
-                    // The kernel has no event for this.
+                    // Poll, since the kernel has no notification for this.
                     Err(Errno::EBUSY) if start.elapsed() < patience => std::thread::sleep(RETRY),
                     Err(Errno::EBUSY) => return Err(MountError::Busy { path: mountpoint }),
                     Err(error) => return Err(failed("unmount", &mountpoint, error.into())),
@@ -135,14 +134,14 @@ impl Mount {
     }
 }
 
-/// Clears away what a daemon that is gone left mounted on the directory `mountpoint`, if it did.
+/// Removes a stale mount that a previous daemon left on `mountpoint`, if there is one.
 ///
 /// # Errors
-/// [`MountError::InUse`] if what is mounted there is alive or not ours; what the operating system says.
+/// [`MountError::InUse`] if the mount is active or not ours; otherwise the error of the system call.
 pub async fn clear(mountpoint: &Path) -> Result<(), MountError> {
     let mountpoint = mountpoint.to_owned();
     let cleared = tokio::task::spawn_blocking(move || {
-        // What is not there has nothing mounted on it.
+        // Nothing can be mounted on a path that does not exist.
         if std::fs::symlink_metadata(&mountpoint).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             return Ok(());
         }
@@ -183,7 +182,7 @@ fn start(mountpoint: &Path, files: DiskFile) -> Result<BackgroundSession, MountE
 }
 
 fn attach(mountpoint: &Path, fuse: &File) -> io::Result<()> {
-    // The session doesn't know that we mounted, so that it never unmounts what may be another mount by then.
+    // Mount here rather than in the FUSE session, which would later unmount whatever is at that path by then.
     let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", fuse.as_raw_fd());
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME;
     Ok(mount(Some(mounts::SOURCE), mountpoint, Some(mounts::KIND), flags, Some(options.as_str()))?)

@@ -1,4 +1,4 @@
-//! What is mounted where, and the clearing away of what is dead.
+//! Reads the mount table and removes stale mounts.
 
 use std::ffi::OsString;
 use std::io;
@@ -9,12 +9,13 @@ use nix::mount::{MntFlags, umount2};
 
 use super::{MountError, failed};
 
-/// The name of the source of our mounts, by which they are known to be ours.
+/// The source name of our mounts.
 pub(super) const SOURCE: &str = "cardume";
-/// The type of the file system.
+/// The file system type, which identifies our mounts.
 pub(super) const KIND: &str = "fuse.cardume";
 
-/// The mount point's path as the kernel tells it. The last part is not looked at, because a dead mount can't be.
+/// Returns the mount point's path as the mount table shows it. Only the parent is canonicalized, because a stale mount
+/// cannot be accessed.
 pub(super) fn resolve(mountpoint: &Path) -> Result<PathBuf, MountError> {
     let Some(name) = mountpoint.file_name() else {
         return Err(failed("mount on", mountpoint, io::Error::from(io::ErrorKind::InvalidInput)));
@@ -26,9 +27,9 @@ pub(super) fn resolve(mountpoint: &Path) -> Result<PathBuf, MountError> {
     Ok(parent.canonicalize().map_err(|source| failed("find", parent, source))?.join(name))
 }
 
-/// Clears away what a dead daemon left mounted there. Anything that lives, or is not ours, is left alone.
+/// Removes the stale mounts that a previous daemon left at `mountpoint`. Fails on an active or foreign mount.
 pub(super) fn clear(mountpoint: &Path) -> Result<(), MountError> {
-    // Several may be there, one on another.
+    // Mounts may be stacked.
     while let Some(kind) = mounted(mountpoint)? {
         let dead = match std::fs::metadata(mountpoint) {
             Ok(_) => false,
@@ -44,7 +45,7 @@ pub(super) fn clear(mountpoint: &Path) -> Result<(), MountError> {
     Ok(())
 }
 
-/// The type of what is mounted exactly there, the uppermost if there are several.
+/// Returns the file system type of the topmost mount at exactly this path.
 fn mounted(mountpoint: &Path) -> Result<Option<String>, MountError> {
     let table = Path::new("/proc/self/mountinfo");
     let text = std::fs::read(table).map_err(|source| failed("read", table, source))?;
@@ -59,11 +60,11 @@ fn uppermost(table: &[u8], mountpoint: &Path) -> Option<String> {
         let kind = fields.skip_while(|field| *field != b"-").nth(1)?;
         (path.as_bytes() == mountpoint.as_os_str().as_bytes()).then(|| String::from_utf8_lossy(kind).into_owned())
     });
-    // Later lines are mounted upon earlier ones.
+    // Later lines are mounted on top of earlier ones.
     on_it.next_back()
 }
 
-/// The table writes blanks and the like as a backslash and three octal digits.
+/// Decodes the mount table's octal escapes, such as `\040` for a space.
 fn unescape(field: &[u8]) -> OsString {
     let (mut out, mut rest) = (Vec::with_capacity(field.len()), field);
     while let Some((first, after)) = rest.split_first() {

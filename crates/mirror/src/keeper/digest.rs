@@ -3,7 +3,7 @@
 use crate::backing::{Backing, BackingError};
 use crate::wire::Range;
 
-/// SHA-256 of each `chunk` bytes, hexadecimal.
+/// Returns the hexadecimal SHA-256 of each `chunk` bytes.
 pub(super) async fn digests(backing: &Backing, chunk: u64) -> Result<Vec<String>, BackingError> {
     let size = backing.size();
     let mut digests = Vec::new();

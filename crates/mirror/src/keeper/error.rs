@@ -1,4 +1,4 @@
-//! What can go wrong when the replicas of a node are asked for something.
+//! Errors of the replica manager.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,11 +10,11 @@ use model::{DiskId, ReplicaId, Uuid};
 use crate::backing::BackingError;
 use nbd::{BindError, ExportError};
 
-/// Why a node's replicas did not do what was asked.
+/// Why a request to the replica manager failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeeperError {
-    /// The replication port is not free, or not ours.
+    /// The replication address cannot be bound.
     #[error("cannot listen on {address} for replication")]
     Listen {
         /// Address and port.
@@ -26,7 +26,7 @@ pub enum KeeperError {
     /// This node's certificate can't be used.
     #[error("cannot set up replication with this node's certificate")]
     Tls(#[from] rpc::tls::TlsError),
-    /// The socket for the guests can't be made.
+    /// The NBD socket cannot be created.
     #[error("cannot export disks to guests")]
     Socket(#[from] BindError),
     /// A disk can't be exported.
@@ -38,21 +38,21 @@ pub enum KeeperError {
         #[source]
         source: ExportError,
     },
-    /// A folder can't be made, read or removed.
+    /// A directory or file cannot be created, read or removed.
     #[error("cannot {attempt} {path}")]
     Folder {
-        /// What was attempted.
+        /// The operation.
         attempt: &'static str,
-        /// On what.
+        /// The path.
         path: PathBuf,
         /// Cause.
         #[source]
         source: io::Error,
     },
-    /// The files of a replica can't be made, opened or removed.
+    /// The files of a replica cannot be created, opened or removed.
     #[error("cannot {attempt} replica {replica} of disk {disk}")]
     Files {
-        /// What was attempted.
+        /// The operation.
         attempt: &'static str,
         /// The disk.
         disk: DiskId,
@@ -65,19 +65,19 @@ pub enum KeeperError {
     /// There is not enough space.
     #[error("{needed_mib} MiB are needed in {path}, where {available_mib} MiB are free")]
     NoSpace {
-        /// The folder of the replicas.
+        /// The directory of the replicas.
         path: PathBuf,
-        /// MiB that are needed.
+        /// MiB needed.
         needed_mib: u64,
-        /// MiB that there are.
+        /// MiB available.
         available_mib: u64,
     },
-    /// This node has no replica of the disk that is open.
+    /// This node has no open replica of the disk.
     #[error("this node has no replica of disk {disk} that can be used{}", because(.why))]
     NotOpen {
         /// The disk.
         disk: DiskId,
-        /// Why it can't be used, if there is one.
+        /// Why the replica is unusable, if it exists.
         why: Option<String>,
     },
     /// The disk is in use.
@@ -86,39 +86,39 @@ pub enum KeeperError {
         /// The disk.
         disk: DiskId,
     },
-    /// The disk is not in use here.
+    /// This node does not serve the disk.
     #[error("disk {disk} is not served by this node")]
     NotServed {
         /// The disk.
         disk: DiskId,
     },
-    /// It did not happen in time; it may still.
+    /// The operation timed out; it may still complete.
     #[error("disk {disk} was not {what} within {} s{}", .within.as_secs_f32(), because(.why))]
     Late {
         /// The disk.
         disk: DiskId,
-        /// What it should have become.
+        /// The state that was awaited.
         what: &'static str,
-        /// The time that it had.
+        /// The timeout.
         within: Duration,
-        /// Why, if that is known.
+        /// The cause, if known.
         why: Option<String>,
     },
-    /// The kernel's DRBD does not do it.
+    /// The operation failed on, or is unsupported by, kernel DRBD.
     #[error("disk {disk} is replicated by the kernel's DRBD: {why}")]
     Drbd {
         /// The disk.
         disk: DiskId,
-        /// Why not.
+        /// The reason.
         why: String,
     },
-    /// The log can't be reached, so it is not known what has been decided.
+    /// There is no quorum, so the outcome of the migration is unknown.
     #[error("the cluster's quorum is unreachable, so the outcome of migration {migration} is unknown")]
     NoLog {
         /// The migration.
         migration: Uuid,
     },
-    /// A migration goes on, or has moved the disk: its source must not run on.
+    /// The migration is still in progress or has moved the disk, so the source must not resume.
     #[error("migration {migration} of disk {disk} was not cancelled, so its guest must not resume on this node")]
     NotCancelled {
         /// The disk.
@@ -126,7 +126,7 @@ pub enum KeeperError {
         /// The migration.
         migration: Uuid,
     },
-    /// There is no such migration, or not any more: its source runs on.
+    /// The migration does not exist or has ended, so the source keeps running.
     #[error("migration {migration} of disk {disk} is not in progress, so its guest must not be paused for it")]
     NotPrepared {
         /// The disk.

@@ -1,4 +1,4 @@
-//! The exports of a node's disks: one for each run.
+//! The NBD exports of a node's disks, one per disk and run.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,12 +20,12 @@ pub struct Export {
     pub name: String,
 }
 
-/// The exports, and which runs get none any more. An export's name has its run, so that what an old run's hypervisor
-/// does never reaches a disk (W1).
+/// The exports, and the runs that have ended. An export's name contains its run, so the hypervisor of an old run can
+/// never reach the disk (W1).
 pub(super) struct Exports {
     pub table: ExportTable,
     socket: PathBuf,
-    /// Per disk the last run that ended. Numbers of runs grow.
+    /// The last run that ended, per disk. Run IDs increase.
     ended: Mutex<BTreeMap<DiskId, RunId>>,
 }
 
@@ -38,7 +38,7 @@ impl Exports {
         Export { socket: self.socket.clone(), name: name(disk, run) }
     }
 
-    /// Offers a disk to a run, unless the run is over.
+    /// Exports a disk to a run, unless the run has ended.
     pub fn offer(&self, disk: DiskId, run: RunId, device: Arc<dyn Device>) -> Result<(), KeeperError> {
         let ended = self.ended();
         if ended.get(&disk).is_some_and(|last| run <= *last) {
@@ -50,7 +50,8 @@ impl Exports {
         }
     }
 
-    /// A run is over: its hypervisor is connected no more, and never again. `refuse` is to refuse what it waits for.
+    /// Permanently removes a run's export and disconnects its hypervisor. `refuse` must reject the run's pending
+    /// requests.
     pub async fn end(&self, disk: DiskId, run: RunId, refuse: impl FnOnce()) {
         let removed = {
             let mut ended = self.ended();
@@ -64,7 +65,7 @@ impl Exports {
         }
     }
 
-    /// The disk's replica is gone: hypervisors are disconnected, and connect again when it is back.
+    /// Removes all exports of a disk whose replica was closed. Hypervisors reconnect when it is back.
     pub fn withdraw(&self, disk: DiskId) {
         let prefix = format!("{disk}-");
         for name in self.table.names().iter().filter(|name| name.starts_with(&prefix)) {

@@ -1,4 +1,4 @@
-//! Where a node's replicas lie, and room for them.
+//! The files of a node's replicas, and free-space checks.
 
 use std::fs;
 use std::io;
@@ -13,39 +13,40 @@ use super::KeeperError;
 use crate::backing::{Backing, BackingError, Paths};
 use crate::engine::Superblock;
 
-/// What a new replica is.
+/// The parameters of a new replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewReplica {
     /// Its disk.
     pub disk: DiskId,
-    /// Its identity.
+    /// Its ID.
     pub replica: ReplicaId,
-    /// Bytes of the disk.
+    /// Disk size in bytes.
     pub size: u64,
     /// Incarnation of the cluster.
     pub incarnation: Incarnation,
     /// The disk's mode.
     pub mode: MirrorMode,
-    /// It is made together with all others of its disk, which are all empty and so equal. Else it has to be filled.
+    /// Whether it is created together with the disk's other replicas, all empty and thus in sync. Otherwise it needs a
+    /// full resync.
     pub born_in_sync: bool,
-    /// It takes space as the guest writes. Else all of it is reserved now, and what a guest discards stays reserved.
+    /// Whether space is allocated on write. Otherwise all of it is reserved now, and discards do not free it.
     pub sparse: bool,
-    /// A block device for its data, which holds zeroes. Else it is a file.
+    /// A zeroed block device for the data. Without one, the data is a file.
     pub device: Option<PathBuf>,
 }
 
-/// Whether the directory of a node's replicas has one of this disk that the daemon serves; the kernel's have no meta file.
+/// Whether `directory` has a user-space replica of this disk. Kernel DRBD replicas have no meta file and do not count.
 pub fn has_replica(directory: &Path, disk: DiskId) -> bool {
     let files = fs::read_dir(Folder(directory.to_owned()).disk(disk)).into_iter().flatten().flatten();
     files.map(|file| file.path()).any(|path| path.extension().is_some_and(|extension| extension == "meta"))
 }
 
-/// The folder of a node's replicas.
+/// The directory of a node's replicas.
 #[derive(Clone, Debug)]
 pub(super) struct Folder(pub PathBuf);
 
 impl Folder {
-    /// The files of a replica.
+    /// Returns the paths of a replica's files.
     pub fn paths(&self, disk: DiskId, replica: ReplicaId) -> Paths {
         let folder = self.disk(disk);
         Paths { data: folder.join(format!("{replica}.data")), meta: folder.join(format!("{replica}.meta")) }
@@ -55,12 +56,12 @@ impl Folder {
         self.0.join(disk.to_string())
     }
 
-    /// Whether a replica is there. Its meta file is made last and removed first.
+    /// Whether a replica exists. Its meta file is created last and removed first.
     pub fn has(&self, disk: DiskId, replica: ReplicaId) -> bool {
         self.paths(disk, replica).meta.exists()
     }
 
-    /// Makes a replica's files, if they are not there: all of them or none.
+    /// Creates a replica's files, all or none, unless they exist.
     pub async fn create(&self, new: NewReplica) -> Result<(), KeeperError> {
         let NewReplica { disk, replica, size, incarnation, mode, born_in_sync, sparse, device } = new;
         if self.has(disk, replica) {
@@ -72,7 +73,7 @@ impl Folder {
         let superblock = make(disk, replica, size, incarnation, mode);
         let paths = self.paths(disk, replica);
         let failed = |source| KeeperError::Files { attempt: "make", disk, replica, source: Box::new(source) };
-        // Data without a meta file was left by an attempt that was interrupted; nobody was told that it is there.
+        // Data without a meta file is the leftover of an interrupted attempt, which never reported success.
         Backing::remove(&paths, false).await.map_err(failed)?;
         if let Some(device) = device {
             let data = paths.data.clone();
@@ -90,20 +91,20 @@ impl Folder {
         created.map_err(failed)
     }
 
-    /// Removes a replica's files, if they are there. Of a device only the link to it goes.
+    /// Removes a replica's files, if they exist. Of a block device only the symlink is removed.
     pub async fn remove(&self, disk: DiskId, replica: ReplicaId) -> Result<(), BackingError> {
         let paths = self.paths(disk, replica);
         Backing::remove(&paths, false).await?;
         if paths.data.is_symlink() {
             fs::remove_file(&paths.data).map_err(|source| BackingError::io("remove", &paths.data, source))?;
         }
-        // Other replicas of the disk may be there; then the folder stays, as it should.
+        // This fails, as it should, if the directory has other replicas of the disk.
         let folder = self.disk(disk);
         let _ = spawn_blocking(move || fs::remove_dir(folder)).await;
         Ok(())
     }
 
-    /// Checks that there is space for so many bytes more. Sparse files don't take it now, so this is no promise to them.
+    /// Checks that `bytes` more bytes are free. For a sparse file this is no guarantee, since it allocates later.
     pub async fn has_room(&self, bytes: u64) -> Result<(), KeeperError> {
         let folder = self.0.clone();
         make_folder(folder.clone()).await?;
@@ -122,7 +123,7 @@ impl Folder {
     }
 }
 
-/// Makes a link to a device. One that an interrupted attempt left is replaced.
+/// Creates a symlink to a device, replacing one left by an interrupted attempt.
 fn point(link: &Path, device: &Path) -> io::Result<()> {
     if link.is_symlink() {
         fs::remove_file(link)?;
@@ -131,7 +132,7 @@ fn point(link: &Path, device: &Path) -> io::Result<()> {
     fsutil::sync_parent(link)
 }
 
-/// Makes a folder, durably.
+/// Creates a directory durably.
 async fn make_folder(path: PathBuf) -> Result<(), KeeperError> {
     let folder = path.clone();
     let make = move || {
@@ -141,13 +142,13 @@ async fn make_folder(path: PathBuf) -> Result<(), KeeperError> {
     joined(spawn_blocking(make).await).map_err(|source| KeeperError::Folder { attempt: "make", path, source })
 }
 
-/// Makes a folder for what lives as long as the kernel.
+/// Creates a directory for files that do not survive a reboot.
 pub(super) fn make_run_folder(path: &Path) -> Result<(), KeeperError> {
     let made = fs::DirBuilder::new().recursive(true).mode(0o755).create(path);
     made.map_err(|source| KeeperError::Folder { attempt: "make", path: path.to_owned(), source })
 }
 
-/// The identity of a boot by its name, which may have any form.
+/// Derives a UUID from a boot ID, which may be any string.
 pub(super) fn boot_uuid(name: &str) -> Uuid {
     let digest = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
     let mut half = [0; 16];

@@ -16,28 +16,29 @@ pub type StartKernelDriver = fn(&KeeperConfig, Arc<dyn Authority>) -> Result<Arc
 /// The kernel-replicated disks of one node.
 #[async_trait]
 pub trait KernelDriver: Send + Sync {
-    /// The disk, if it is one of the kernel's and has a replica here.
+    /// Returns the disk, if it uses kernel DRBD and has a replica on this node.
     fn disk(&self, disk: DiskId) -> Option<Arc<dyn KernelDisk>>;
 
-    /// The disk, as soon as the log has given it to this node.
+    /// Waits until the replicated state assigns the disk to this node.
     async fn wait_for(&self, disk: DiskId, within: Duration) -> Result<Arc<dyn KernelDisk>, KeeperError>;
 
-    /// Whether there is such a replica, known to the log or not.
+    /// Whether this replica exists locally, whether or not the replicated state lists it.
     fn has(&self, disk: DiskId, replica: ReplicaId) -> bool;
 
-    /// Notes a new replica on a block device; it is made when the log has the disk.
+    /// Records a new replica on a block device. It is initialized once the replicated state has the disk.
     fn create(&self, disk: DiskId, replica: ReplicaId, device: &std::path::Path) -> Result<(), KeeperError>;
 
-    /// Ends a replica and forgets it. Nothing happens to its block device. What is gone is no error.
+    /// Takes a replica down and removes its records, leaving its block device untouched. A missing replica is not an
+    /// error.
     async fn remove(&self, disk: DiskId, replica: ReplicaId) -> Result<(), KeeperError>;
 
-    /// Lets this node's replica take the other one's history.
+    /// Discards this replica's divergent writes, so that it resyncs from the peer.
     fn give_up(&self, disk: DiskId) -> Result<(), KeeperError>;
 
-    /// All of them.
+    /// Returns all disks.
     fn all(&self) -> Vec<Arc<dyn KernelDisk>>;
 
-    /// Nobody decides any more.
+    /// Stops all control tasks. The devices keep running.
     async fn shutdown(&self);
 }
 
@@ -47,32 +48,32 @@ pub trait KernelDisk: Send + Sync {
     /// Returns the disk's ID.
     fn id(&self) -> DiskId;
 
-    /// The device, as soon as the run may use it.
+    /// Waits until the run may use the device, and returns its path.
     ///
     /// # Errors
-    /// [`KeeperError::Late`].
+    /// Fails if that takes longer than `within`.
     async fn usable(&self, part: Part, within: Duration) -> Result<PathBuf, KeeperError>;
 
-    /// Gives the device back after the end of all runs up to this one, before the disk is disowned.
+    /// Demotes the device once all runs up to `run` have ended, before the disk is disowned.
     ///
     /// # Errors
-    /// [`KeeperError::Late`]: somebody has it open yet.
+    /// Fails after `within`, typically because the device is still open.
     async fn release(&self, run: Option<RunId>, within: Duration) -> Result<(), KeeperError>;
 
-    /// Waits until the log knows of all that was answered here without the other node (protocol, 7.2).
+    /// Waits until the Raft log records that writes were acknowledged here without the peer (protocol, 7.2).
     async fn accounted_for(&self, what: &'static str, within: Duration) -> Result<(), KeeperError>;
 
-    /// SHA-256 of each `chunk` bytes of this node's replica, hexadecimal. Nobody uses the disk.
+    /// Returns the hexadecimal SHA-256 of each `chunk` bytes of the local replica. The disk must not be in use.
     ///
     /// # Errors
-    /// [`KeeperError::Folder`] with what the device says.
+    /// Fails if the device cannot be read.
     async fn digests(&self, chunk: u64) -> Result<Vec<String>, KeeperError>;
 
-    /// How it is, in the words of `/proc/drbd`.
+    /// Returns the replica's status, in the terms of `/proc/drbd`.
     fn status(&self, mirror: &Mirror) -> ReplicaStatus;
 }
 
-/// Whether a run is to be served, or waits for its memory.
+/// What a node does for a run: serve it, or receive it by live migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     /// The run is the primary.

@@ -1,4 +1,4 @@
-//! The task that minds one replica: opens it, tells it what the log says of its disk, promotes it where the log has.
+//! The task of one replica: opens it, feeds it the disk's record, and promotes it when the replicated state says so.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,32 +13,32 @@ use super::{Shared, views};
 use crate::driver::{Chain, Driver, Outside, Progress, Running};
 use crate::engine::{Event, View};
 
-/// Pause before files that can't be opened are tried again.
+/// Delay before trying again to open a replica.
 const REOPEN: Duration = Duration::from_secs(2);
-/// So many attempts in a row may fail before a replica counts as unusable.
+/// Number of consecutive failures after which a replica counts as unusable.
 const OPEN_ATTEMPTS: u32 = 5;
-/// A replica that has been open for this long has its attempts counted from zero.
+/// The failure count is reset once a replica has been open for this long.
 const STABLE_DELAY: Duration = Duration::from_secs(60);
-/// A slow replica that is no member waits this long before it is reopened, times the number of earlier times. Each of its
-/// failures stalls the guest for `t_disk`.
+/// Delay before a slow non-member is reopened, multiplied by the number of earlier reopenings. Each of its failures
+/// stalls the guest for `t_disk`.
 const SLOW_REOPEN_DELAY: Duration = Duration::from_secs(300);
-/// Pause before the log is asked again.
+/// Delay before a failed read barrier is retried.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
-/// A replica that this node should have, and how it is doing. Dropping it ends it at once.
+/// A replica assigned to this node, and its task. Dropping it aborts the task.
 pub(super) struct Slot {
     pub replica: ReplicaId,
-    /// `None` while it can't be opened.
+    /// `None` while the replica is not open.
     pub driver: watch::Receiver<Option<Driver>>,
     pub progress: watch::Sender<Progress>,
-    /// Its files may be there now.
+    /// Signals that the replica's files may exist now.
     pub files: Arc<Notify>,
     stop: watch::Sender<bool>,
     task: tokio::sync::Mutex<JoinSet<()>>,
 }
 
 impl Slot {
-    /// Begins to mind a replica.
+    /// Starts the task of a replica.
     pub fn start(shared: Arc<Shared>, disk: DiskId, replica: ReplicaId) -> Self {
         let (driver, drivers) = watch::channel(None);
         let progress = watch::Sender::new(Progress::default());
@@ -51,7 +51,7 @@ impl Slot {
         Self { replica, driver: drivers, progress: seen, files, stop, task: task.into() }
     }
 
-    /// Closes the replica and waits until nothing of it is under way.
+    /// Closes the replica and waits until its I/O has completed.
     pub async fn stop(&self) {
         self.stop.send_replace(true);
         while self.task.lock().await.join_next().await.is_some() {}
@@ -89,7 +89,7 @@ impl Minder {
                 never = self.follow(&driver, life, states) => match never {},
             };
             self.driver.send_replace(None);
-            // After a slow medium the hypervisor stays connected, and its requests are repeated.
+            // When only a slow device is reopened, the hypervisor stays connected and its requests are repeated.
             if failed.is_some() || *self.stop.borrow() {
                 self.shared.exports.withdraw(self.disk);
             }
@@ -106,9 +106,9 @@ impl Minder {
         }
     }
 
-    /// Resolves when a replica that failed only by being slow is to be reopened (S7). `times`: how often it was before.
+    /// Resolves when a replica that failed only by being slow should be reopened (S7). `times` counts the reopenings.
     async fn recovered(&self, times: &mut u32) {
-        // The sender is this minder's own.
+        // This cannot fail, because the task owns the sender.
         drop(self.progress.subscribe().wait_for(|progress| progress.recovered).await);
         let state = self.shared.authority.watch().borrow().clone();
         if !views::find(&state, self.disk).is_some_and(|(_, mirror)| mirror.is_member(self.replica)) {
@@ -118,7 +118,7 @@ impl Minder {
         tracing::warn!(disk = %self.disk, replica = %self.replica, "a slow replica is responding again; reopening it");
     }
 
-    /// The replica is not open, and that is tried again.
+    /// Records a failure to open or run the replica.
     fn note_failure(&self, why: String, failures: &mut u32) {
         *failures = failures.saturating_add(1);
         if self.progress.borrow().failed.as_ref() != Some(&why) {
@@ -129,19 +129,19 @@ impl Minder {
     }
 
     async fn stopped(&self) {
-        // A slot that is dropped takes this task with it.
+        // Dropping the slot also aborts this task.
         if self.stop.clone().wait_for(|stop| *stop).await.is_err() {
             std::future::pending::<()>().await;
         }
     }
 
-    /// Opens the replica, as soon as its files are there and the node has a life in this boot.
+    /// Opens the replica, once its files exist and the node has joined in this boot.
     async fn open(&self, states: &mut watch::Receiver<Arc<State>>, failures: &mut u32) -> (Driver, Running, Life) {
         let Shared { config, .. } = &*self.shared;
         loop {
             let life = joined(states, self.shared.config.node, &self.shared.config.boot).await;
             if !self.shared.folder.has(self.disk, self.replica) {
-                // A job is about to make them, or their file system is not mounted yet.
+                // A job is about to create the files, or their file system is not mounted yet.
                 if tokio::time::timeout(REOPEN, self.files.notified()).await.is_err() {
                     let meta = self.shared.folder.paths(self.disk, self.replica).meta;
                     self.note_failure(format!("{} is missing", meta.display()), failures);
@@ -149,7 +149,8 @@ impl Minder {
                 continue;
             }
             let mut engine = config.engine.clone();
-            // Where a node may stand still for longer, so may its replicas: they would be outdated again and again.
+            // Scale with the lease duration; otherwise a node that pauses within its lease would have its replicas
+            // outdated repeatedly.
             engine.t_peer_ms = (engine.t_peer_ms as f64 * super::views::stretch(&states.borrow())) as u64;
             let outside = Outside {
                 disk: self.disk,
@@ -178,14 +179,14 @@ impl Minder {
                 Ok((driver, running)) => return (driver, running, life),
                 Err(error) => {
                     self.note_failure(Chain(&error).to_string(), failures);
-                    // Something else may use them for a while yet, or somebody may put them right.
+                    // The files may be locked for a while yet, or an operator may repair them.
                     let _ = tokio::time::timeout(REOPEN, self.files.notified()).await;
                 }
             }
         }
     }
 
-    /// Tells the replica what the log says.
+    /// Feeds the replica the changes of the replicated state.
     async fn follow(
         &self,
         driver: &Driver,
@@ -202,7 +203,7 @@ impl Minder {
         let mut rates = None;
         let mut peer_timeout = None;
         let mut standby: Option<RunId> = None;
-        // As what it was promoted, or is being.
+        // The epoch and generation of the current or pending promotion.
         let mut promoted: Option<(Epoch, Life)> = None;
         let mut barrier: OptionFuture<BoxFuture<'_, Arc<State>>> = None.into();
         loop {
@@ -213,8 +214,8 @@ impl Minder {
                 life = now;
                 driver.event(Event::Life(life));
                 if promoted.is_some() {
-                    // What was begun in the life that ended is never answered. A hypervisor that goes on in the new one asks
-                    // again when it is connected anew.
+                    // Requests from the ended generation are never answered. A hypervisor that keeps running repeats
+                    // them after it reconnects.
                     self.shared.exports.withdraw(self.disk);
                 }
             }
@@ -240,7 +241,7 @@ impl Minder {
                     told = view;
                 }
                 if let Some(run) = views::run_of(mirror, me) {
-                    // Hypervisors that were connected before a restart of the daemon wait for their export.
+                    // Hypervisors that were connected before a daemon restart are waiting for their export.
                     self.offer(driver, run);
                     if promoted != Some((mirror.epoch, life)) {
                         promoted = Some((mirror.epoch, life));
@@ -256,14 +257,14 @@ impl Minder {
             }
             tokio::select! {
                 changed = states.changed() => if changed.is_err() {
-                    // The log is gone, and the daemon with it.
+                    // Consensus has stopped, so the daemon is shutting down.
                     std::future::pending::<()>().await;
                 },
                 Ok(()) = strict.changed() => driver.event(Event::Strict(*strict.borrow_and_update())),
                 Ok(()) = exempt.changed() => driver.event(Event::Exempt(*exempt.borrow_and_update())),
                 Some(state) = &mut barrier => {
                     barrier = None.into();
-                    // If the disk has gone on meanwhile, the news of that is on its way.
+                    // If the disk has moved in the meantime, the watch will deliver that.
                     if let Some((_, mirror)) = views::find(&state, self.disk)
                         && views::run_of(mirror, me).is_some()
                         && let Some(view) = views::view(&state, self.disk)
@@ -283,7 +284,7 @@ impl Minder {
         }
     }
 
-    /// A state that was read with a barrier. Until there is one, the replica may serve `epoch` alone (protocol, 7.6).
+    /// Reads a state with a barrier. Until that succeeds, the replica may serve `epoch` alone (protocol, 7.6).
     async fn barrier(&self, driver: &Driver, epoch: Epoch) -> Arc<State> {
         loop {
             if let Some(state) = self.shared.authority.barrier().await {
@@ -295,7 +296,7 @@ impl Minder {
     }
 }
 
-/// Waits until the node has a life in this boot.
+/// Waits until the node has joined in this boot, and returns its generation.
 async fn joined(states: &mut watch::Receiver<Arc<State>>, node: model::NodeId, boot: &str) -> Life {
     loop {
         if let Some(life) = views::life(&states.borrow_and_update(), node, boot) {

@@ -1,8 +1,17 @@
-//! All replicas of one node, and what they serve.
+//! The replica manager: runs all replicas of one node.
 //!
-//! The keeper follows the replicated state by itself: it opens the replicas that the state gives to its node, tells each
-//! what the log says of its disk, promotes those of which this node in its current life is the primary, and exports them
-//! to the run that the state names. Jobs ask for what the state does not say: files, and the steps of a migration.
+//! It owns the replication listener, the NBD server and its exports, the kernel DRBD disks, and one task per replica.
+//!
+//! Its loop follows the replicated state, starting and stopping tasks to match the replicas assigned to this node. Each
+//! task opens its replica, feeds it the disk's record, promotes it when the state names this node generation as the
+//! primary, and exports it to the run that the state names. Jobs request only what the state does not express: creating
+//! and removing files, and the steps of a migration.
+//!
+//! # Invariants
+//! - A replica is promoted only from a state read with a barrier, unless it may continue alone (protocol, 5.6 and 7.6).
+//! - An export belongs to one run and is never offered again once that run has ended (W1).
+//! - A removed replica is not reopened, even if a stale state still lists it.
+//! - A connection reaches a replica only if it comes from the node that has the replica named in its Hello.
 
 mod digest;
 mod error;
@@ -46,47 +55,47 @@ use nbd::{RunOfProcess, Server, SocketOptions};
 
 /// The NBD socket's name in the run directory.
 const SOCKET: &str = "disks.nbd";
-/// Notices that may wait for one who follows them.
+/// Capacity of the notice channel.
 const NOTICES: usize = 1024;
-/// How long a replica may take to be there that the state has only just given to this node.
+/// How long to wait for a newly assigned replica to be opened.
 const OPEN_TIME: Duration = Duration::from_secs(10);
-/// How long replicas may take for their orderly end when the daemon ends.
+/// How long replicas may take for a clean shutdown when the daemon stops.
 const STOP_TIME: Duration = Duration::from_secs(5);
-/// How often a replica is looked at that is to store something.
+/// Polling interval while waiting for a replica to become durably strict.
 const LOOK: Duration = Duration::from_millis(5);
-/// How long a replica may take to say how it is.
+/// How long a replica may take to report its status.
 const STATUS_TIME: Duration = Duration::from_secs(1);
 
-/// What a node's keeper has to know.
+/// The configuration of a node's replica manager.
 #[derive(Clone, Debug)]
 pub struct KeeperConfig {
     /// The node.
     pub node: NodeId,
-    /// Name of its boot, as the state has it.
+    /// The node's boot ID, as recorded in the replicated state.
     pub boot: String,
-    /// Where replicas are: `<disk>/<replica>.data` and `.meta`.
+    /// The directory of the replicas: `<disk>/<replica>.data` and `.meta`.
     pub folder: PathBuf,
-    /// On a tmpfs: what outlives the daemon but not the kernel, and the socket for guests.
+    /// A directory on a tmpfs, for the boot-scoped files and the NBD socket.
     pub run_dir: PathBuf,
-    /// Where to listen for other nodes.
+    /// The address of the replication listener.
     pub listen: SocketAddr,
-    /// Where other nodes listen, at their secondary address.
+    /// The replication port of the other nodes, at their secondary IP address.
     pub port: u16,
-    /// User and group that may connect to the socket for guests besides root. `None`: those of this process.
+    /// The user and group that may connect to the NBD socket besides root. `None` means those of this process.
     pub user: Option<(u32, u32)>,
-    /// Which run a process on that socket belongs to: it gets only the disks of that run.
+    /// Maps an NBD client process to its run, whose disks are the only ones it may open.
     pub runs: RunOfProcess,
-    /// Times and limits of the protocol.
+    /// Timeouts and limits of the protocol.
     pub engine: Config,
-    /// The node's lease: without it strict disks are not read.
+    /// The node's lease, without which strict disks serve no I/O.
     pub lease: Lease,
-    /// Whether all replicas are strict, whatever the log says (protocol, 7.3).
+    /// Whether all replicas are strict, regardless of the replicated state (protocol, 7.3).
     pub strict: watch::Receiver<bool>,
     /// Whether the node is exempt from its lease (protocol, 7.5).
     pub exempt: watch::Receiver<bool>,
 }
 
-/// What everything of a keeper shares.
+/// The state shared between the manager and its tasks.
 struct Shared {
     config: KeeperConfig,
     folder: Folder,
@@ -96,23 +105,23 @@ struct Shared {
     exports: Exports,
     notices: broadcast::Sender<(DiskId, Notice)>,
     slots: watch::Sender<Slots>,
-    /// Replicas whose files are being removed, or were: they are not opened, whatever an old state says.
+    /// Replicas that were or are being removed. They are not opened even if a stale state still lists them.
     removed: Mutex<BTreeSet<ReplicaId>>,
-    /// The list of replicas to be had may have changed.
+    /// Signals that the set of wanted replicas may have changed.
     changed: Notify,
 }
 
 /// The replicas of the node.
 struct Slots {
     by_disk: BTreeMap<DiskId, Arc<Slot>>,
-    /// No others come.
+    /// The manager is shutting down and opens no more replicas.
     closed: bool,
 }
 
-/// All replicas of a node. Dropping it ends everything at once, as a crash would.
+/// The manager of a node's replicas. Dropping it stops everything at once, like a crash.
 pub struct Keeper {
     shared: Arc<Shared>,
-    /// Those disks that the kernel replicates.
+    /// The disks that use kernel DRBD.
     drbd: Arc<dyn KernelDriver>,
     server: Mutex<Option<Server>>,
     tasks: tokio::sync::Mutex<JoinSet<()>>,
@@ -131,11 +140,11 @@ impl Drop for Keeper {
 }
 
 impl Keeper {
-    /// Starts: listens for other nodes and for guests, and opens what the state gives to this node. To be called within a
+    /// Starts listening for peers and guests, and opens the replicas assigned to this node. Must be called within a
     /// multi-threaded tokio runtime.
     ///
     /// # Errors
-    /// [`KeeperError`]: a port, a socket or a folder is not to be had, or the certificate can't be used.
+    /// [`ReplicaManagerError`] if a port, socket or directory is unavailable, or the certificate is unusable.
     pub async fn start(
         config: KeeperConfig,
         identity: Arc<Identity>,
@@ -179,32 +188,32 @@ impl Keeper {
         Ok(Arc::new(Self { shared, drbd, server: Mutex::new(Some(server)), tasks: tasks.into() }))
     }
 
-    /// The node whose replicas these are.
+    /// Returns the local node's ID.
     pub fn node(&self) -> NodeId {
         self.shared.config.node
     }
 
-    /// The newest state that this node has applied.
+    /// Returns the latest state that this node has applied.
     pub fn state(&self) -> Arc<State> {
         self.shared.authority.watch().borrow().clone()
     }
 
-    /// A state with everything that is committed by now; `None` if the log can't be reached.
+    /// Returns a state that includes everything committed so far, or `None` without a quorum.
     pub async fn newest(&self) -> Option<Arc<State>> {
         self.shared.authority.barrier().await
     }
 
-    /// Whether this node in its current life is the disk's primary in that run, by the newest state that it has applied.
+    /// Whether this node generation is the disk's primary for `run`, according to the latest applied state.
     pub fn is_primary(&self, disk: DiskId, run: RunId) -> bool {
         let state = self.state();
         let me = self.shared.me(&state);
         me.is_some_and(|me| views::find(&state, disk).is_some_and(|(_, mirror)| views::run_of(mirror, me) == Some(run)))
     }
 
-    /// Makes a replica's files; nothing is made if there is not enough space. What is there already is left alone.
+    /// Creates a replica's files. Does nothing if they exist, and creates nothing if there is not enough space.
     ///
     /// # Errors
-    /// [`KeeperError::NoSpace`], or what the file system says.
+    /// [`ReplicaManagerError::NoSpace`], or a file system error.
     pub async fn create(&self, new: NewReplica) -> Result<(), KeeperError> {
         let (disk, replica) = (new.disk, new.replica);
         self.shared.folder.create(new).await?;
@@ -216,27 +225,27 @@ impl Keeper {
         Ok(())
     }
 
-    /// Gives up what only this node's replica of a disk of the kernel's DRBD has, after a split brain.
+    /// Discards the divergent writes of this node's kernel DRBD replica after a split brain.
     ///
     /// # Errors
-    /// What the file system says.
+    /// A file system error.
     pub fn give_up_in_kernel(&self, disk: DiskId) -> Result<(), KeeperError> {
         self.drbd.give_up(disk)
     }
 
-    /// Notes a replica for the kernel's DRBD on a block device, which holds zeroes.
+    /// Records a kernel DRBD replica on a zeroed block device.
     ///
     /// # Errors
-    /// What the file system says.
+    /// A file system error.
     pub fn create_in_kernel(&self, disk: DiskId, replica: ReplicaId, device: &Path) -> Result<(), KeeperError> {
         self.drbd.create(disk, replica, device)
     }
 
-    /// The device of a disk that the kernel's DRBD replicates, as soon as the run may use it: as its owner's, or with `standby`
-    /// as that of a migration's destination.
+    /// Waits until the run may use a kernel DRBD disk, as its owner or, with `standby`, as a migration target. Returns
+    /// the device path.
     ///
     /// # Errors
-    /// [`KeeperError::Late`]: not within that time; it may still happen.
+    /// [`ReplicaManagerError::TimedOut`]; the device may still become usable later.
     pub async fn kernel_device(
         &self,
         disk: DiskId,
@@ -250,10 +259,10 @@ impl Keeper {
         found.usable(part, within.saturating_sub(start.elapsed())).await
     }
 
-    /// Closes a replica and removes its files. What is gone already is no error.
+    /// Closes a replica and removes its files. A missing replica is not an error.
     ///
     /// # Errors
-    /// What the file system says.
+    /// A file system error.
     pub async fn remove(&self, disk: DiskId, replica: ReplicaId) -> Result<(), KeeperError> {
         if self.drbd.has(disk, replica) || self.drbd.disk(disk).is_some() {
             return self.drbd.remove(disk, replica).await;
@@ -269,31 +278,31 @@ impl Keeper {
         self.shared.boot_place.remove(replica).map_err(failed)
     }
 
-    /// Whether a replica has been made on this node.
+    /// Whether the replica exists on this node.
     pub fn has(&self, disk: DiskId, replica: ReplicaId) -> bool {
         self.drbd.has(disk, replica) || self.shared.folder.has(disk, replica)
     }
 
-    /// Bytes of this node's replica. It grows before the log knows.
+    /// Returns the size in bytes of this node's replica. During a resize it grows before the replicated state does.
     ///
     /// # Errors
-    /// [`KeeperError::NotOpen`].
+    /// [`ReplicaManagerError::NotOpen`].
     pub async fn size(&self, disk: DiskId) -> Result<u64, KeeperError> {
         Ok(self.open_slot(disk, OPEN_TIME).await?.1.size())
     }
 
-    /// The block device that has a replica's data; `None` if that is a file.
+    /// Returns the block device that holds a replica's data, or `None` if that is a file.
     pub fn device_of(&self, disk: DiskId, replica: ReplicaId) -> Option<PathBuf> {
         std::fs::read_link(self.shared.folder.paths(disk, replica).data).ok()
     }
 
-    /// Makes room in this node's replica for a disk of `size` bytes. A block device has to have grown before.
+    /// Grows this node's replica to `size` bytes. A block device must have been resized already.
     ///
     /// # Errors
-    /// [`KeeperError::NoSpace`]; [`KeeperError::NotOpen`]; what the file system says.
+    /// [`ReplicaManagerError::NoSpace`], [`ReplicaManagerError::NotOpen`], or a file system error.
     pub async fn grow(&self, disk: DiskId, size: u64) -> Result<(), KeeperError> {
         if self.drbd.disk(disk).is_some() {
-            // The device follows when it is in use and has room on both nodes.
+            // The DRBD device is resized later, once it is in use and both backing devices have grown.
             return Ok(());
         }
         let (slot, driver) = self.open_slot(disk, OPEN_TIME).await?;
@@ -310,11 +319,11 @@ impl Keeper {
         }
     }
 
-    /// Waits until all replicas of this node are strict, durably; they were told so by [`KeeperConfig::strict`]. Those that
-    /// can't be used are skipped, unless they may hold writes that the other members lack.
+    /// Waits until all replicas of this node are durably strict, as requested through [`ReplicaManagerConfig::strict`].
+    /// Unusable replicas are skipped, unless they may hold writes that the other members lack.
     ///
     /// # Errors
-    /// [`KeeperError::Late`]: not within that time; it may still happen.
+    /// [`ReplicaManagerError::TimedOut`]; they may still become strict later.
     pub async fn all_strict(&self, within: Duration) -> Result<(), KeeperError> {
         let start = tokio::time::Instant::now();
         let (what, state) = ("switched to strict mode", self.state());
@@ -357,20 +366,19 @@ impl Keeper {
         Ok(())
     }
 
-    /// Begins to compare all members of a disk with this node's replica, which serves it, while its guest goes on. With
-    /// `repair` what differs is copied to them. One that is under way goes on instead. [`ReplicaStatus::verify`] tells how far
-    /// it is, and what it found.
+    /// Starts an online verification of a disk served by this node, unless one is in progress. With `repair`, differing
+    /// blocks are copied to the other members. [`ReplicaStatus::verify`] reports progress and results.
     ///
     /// # Errors
-    /// [`KeeperError::NotOpen`]; [`KeeperError::NotServed`].
+    /// [`ReplicaManagerError::NotOpen`] or [`ReplicaManagerError::NotServed`].
     pub async fn verify(&self, disk: DiskId, repair: bool) -> Result<(), KeeperError> {
         self.compare(disk, Event::Verify(repair)).await
     }
 
-    /// As [`Self::verify`]; what differs is copied from the replica on `node` to all others.
+    /// Like [`Self::verify`], but copies differing blocks from the replica on `node` to all others.
     ///
     /// # Errors
-    /// As [`Self::verify`].
+    /// As for [`Self::verify`].
     pub async fn repair_from(&self, disk: DiskId, node: NodeId) -> Result<(), KeeperError> {
         let source = views::find(&self.state(), disk).and_then(|(_, mirror)| Some(mirror.replica_on(node)?.0));
         let missing = || KeeperError::NotOpen { disk, why: Some("the node to copy from has no replica".to_owned()) };
@@ -390,10 +398,10 @@ impl Keeper {
         Ok(())
     }
 
-    /// The disk as the guest of a run sees it, for a use without NBD.
+    /// Returns the disk as the guest of `run` sees it, for use without NBD.
     ///
     /// # Errors
-    /// [`KeeperError::NotOpen`].
+    /// [`ReplicaManagerError::NotOpen`].
     pub fn device(&self, disk: DiskId, run: RunId) -> Result<Arc<dyn Device>, KeeperError> {
         let slot = self.shared.slot(disk);
         match slot.as_ref().and_then(|slot| Some((slot.driver.clone(), slot.driver.borrow().clone()?))) {
@@ -402,11 +410,11 @@ impl Keeper {
         }
     }
 
-    /// SHA-256 of each `chunk` bytes of this node's replica, hexadecimal; the last may be of less. Nobody serves the disk,
-    /// which is read in the log first. Holes are not read.
+    /// Returns the hexadecimal SHA-256 of each `chunk` bytes of this node's replica; the last chunk may be shorter.
+    /// First checks with a barrier that the disk has no primary. Holes are not read.
     ///
     /// # Errors
-    /// [`KeeperError::Served`]; [`KeeperError::NotOpen`], also if the log can't be reached; what the medium says.
+    /// [`ReplicaManagerError::Served`]; [`ReplicaManagerError::NotOpen`], also without a quorum; or a read error.
     pub async fn digests(&self, disk: DiskId, chunk: u64) -> Result<Vec<String>, KeeperError> {
         let no_log = || KeeperError::NotOpen { disk, why: Some("the cluster's quorum is unreachable".to_owned()) };
         let state = self.shared.authority.barrier().await.ok_or_else(no_log)?;
@@ -428,7 +436,7 @@ impl Keeper {
         })
     }
 
-    /// How this node's replicas are, in the order of their disks.
+    /// Returns the status of this node's replicas, sorted by disk.
     pub async fn status(&self) -> Vec<ReplicaStatus> {
         let state = self.state();
         let slots = self.shared.slots.borrow().by_disk.clone();
@@ -448,31 +456,31 @@ impl Keeper {
         all
     }
 
-    /// When the last write to this node's replica of a disk began, or it was opened; `None` if that is not known.
+    /// Returns when this node's replica of a disk was last written to or opened, if known.
     pub async fn last_change(&self, disk: DiskId) -> Option<std::time::Instant> {
         let driver = self.shared.slot(disk)?.driver.borrow().clone()?;
         Some(driver.report().await?.changed)
     }
 
-    /// How far a disk's replica has come, to follow it; `None` if this node has none.
+    /// Returns a watch on the progress of a disk's replica, or `None` if this node has none.
     pub fn watch(&self, disk: DiskId) -> Option<watch::Receiver<Progress>> {
         self.shared.slot(disk).map(|slot| slot.progress.subscribe())
     }
 
-    /// Everything that replicas tell from now on. Who is too slow misses the oldest and learns that.
+    /// Subscribes to the notices of all replicas. A slow receiver loses the oldest and gets a lag error.
     pub fn notices(&self) -> broadcast::Receiver<(DiskId, Notice)> {
         self.shared.notices.subscribe()
     }
 
-    /// Ends in good order: secondaries leave their links, primaries leave theirs as they are. Guests that run are
-    /// disconnected without an answer, and connect again to the next daemon.
+    /// Shuts down cleanly. Secondaries say goodbye to their primaries; primaries keep their role. Running guests are
+    /// disconnected without a reply and reconnect to the next daemon.
     pub async fn shutdown(&self) {
         let server = self.server.lock().take();
         if let Some(server) = server {
             server.close().await;
         }
         self.drbd.shutdown().await;
-        // Nothing is opened any more, and nobody comes in.
+        // Stop opening replicas and accepting connections.
         self.tasks.lock().await.shutdown().await;
         let slots = self.shared.close();
         let ends = slots.values().map(|slot| async move {
@@ -488,7 +496,7 @@ impl Keeper {
         futures::future::join_all(ends).await;
     }
 
-    /// Asks a disk's replica for something, and waits until it is so.
+    /// Sends a request to a disk's replica and waits until its progress satisfies `done`.
     async fn wait(
         &self,
         disk: DiskId,
@@ -509,7 +517,7 @@ impl Keeper {
         Err(KeeperError::Late { disk, what, within, why })
     }
 
-    /// A disk's replica, as soon as it is open.
+    /// Waits until a disk's replica is open.
     async fn open_slot(&self, disk: DiskId, within: Duration) -> Result<(Arc<Slot>, Driver), KeeperError> {
         let mut slots = self.shared.slots.subscribe();
         let mut found = None;
@@ -542,12 +550,12 @@ impl Shared {
         self.slots.borrow().by_disk.get(&disk).cloned()
     }
 
-    /// The disk as the guest of a run sees it: through `driver`, and through those that follow it when it is reopened.
+    /// Returns the disk as the guest of a run sees it. The device keeps working when the replica is reopened.
     fn device(&self, drivers: watch::Receiver<Option<Driver>>, driver: &Driver, run: RunId) -> Arc<dyn Device> {
         Arc::new(RunDevice { drivers, size: driver.size().into(), states: self.authority.watch(), run })
     }
 
-    /// Takes all replicas, for good.
+    /// Takes all slots and prevents new ones.
     fn close(&self) -> BTreeMap<DiskId, Arc<Slot>> {
         let mut taken = BTreeMap::new();
         self.slots.send_modify(|slots| {
@@ -566,7 +574,8 @@ impl Shared {
         views::life(state, node, &self.config.boot).map(|life| model::NodeLife { node, life })
     }
 
-    /// Hands a connection to the replica that is meant, if the peer is the node whose replica it says it is.
+    /// Passes a connection to the replica that it names, provided that the peer node has the replica that it claims to
+    /// be.
     fn route(&self, peer: NodeId, incoming: Incoming) {
         let hello = &incoming.hello;
         let states = self.authority.watch();
@@ -584,7 +593,7 @@ impl Shared {
     }
 }
 
-/// Has the replicas that the state gives to this node, and no others.
+/// Starts and stops replica tasks to match the replicated state.
 async fn follow(shared: Arc<Shared>) {
     let mut states = shared.authority.watch();
     let mut stopping = JoinSet::new();
@@ -616,7 +625,7 @@ async fn follow(shared: Arc<Shared>) {
         while stopping.try_join_next().is_some() {}
         tokio::select! {
             changed = states.changed() => if changed.is_err() {
-                // The log is gone, and the daemon with it.
+                // Consensus has stopped, so the daemon is shutting down.
                 std::future::pending::<()>().await;
             },
             () = shared.changed.notified() => {}

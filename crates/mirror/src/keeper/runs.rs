@@ -1,4 +1,4 @@
-//! A disk through the life of a run: admitted, closed for a migration and opened again, ended, released.
+//! The operations on a disk during a run: admit, quiesce for a migration, resume, end and release.
 
 use std::time::Duration;
 
@@ -10,15 +10,15 @@ use super::{Export, Keeper, KeeperError, OPEN_TIME, views};
 use crate::driver::{Driver, Progress};
 use crate::engine::Event;
 
-/// How long a replica may be silent about its release before it is asked again.
+/// Interval at which an unanswered release request is repeated.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
 impl Keeper {
-    /// Waits until this node's replica admits the run, and tells by which export. The run was given to this node by a
-    /// committed entry.
+    /// Waits until this node's replica admits the run, and returns its export. A committed entry must have assigned the
+    /// run to this node.
     ///
     /// # Errors
-    /// [`KeeperError::Late`]: not within that time; it may still happen.
+    /// [`KeeperError::Late`]; the run may still be admitted later.
     pub async fn serving(&self, disk: DiskId, run: RunId, within: Duration) -> Result<Export, KeeperError> {
         let admitted = |progress: &Progress| progress.serving.is_some_and(|(_, served)| served == Some(run));
         self.wait(disk, "served", within, |_, _| {}, admitted).await?;
@@ -26,7 +26,7 @@ impl Keeper {
         Ok(self.shared.exports.export(disk, run))
     }
 
-    /// As [`Self::serving`], however the run comes to the disk.
+    /// Like [`Self::serving`], but also for kernel DRBD disks, which have no export.
     ///
     /// # Errors
     /// [`KeeperError::Late`].
@@ -37,8 +37,8 @@ impl Keeper {
         }
     }
 
-    /// Exports the disk to the run of a migration's destination (protocol, H2): reads are served for probing, flushes
-    /// succeed, writes wait until the run is admitted.
+    /// Exports the disk to the run on a migration target (protocol, H2): reads are served for probing, flushes succeed,
+    /// and writes wait until the run is admitted.
     ///
     /// # Errors
     /// [`KeeperError::NotOpen`].
@@ -49,15 +49,15 @@ impl Keeper {
         Ok(self.shared.exports.export(disk, run))
     }
 
-    /// Closes the disk's run for a migration (H4): everything acknowledged is on all members and flushed. Answers the
-    /// epoch and the number of the last write.
+    /// Quiesces the disk for a migration (H4), so that every acknowledged write is flushed on all members. Returns the
+    /// epoch and the last write's sequence number.
     ///
     /// # Errors
-    /// [`KeeperError::Late`]: not within that time; it may still happen. [`KeeperError::NotPrepared`] or
-    /// [`KeeperError::NoLog`]: nobody would ever open the disk again.
+    /// [`KeeperError::Late`]; the disk may still be quiesced later. [`KeeperError::NotPrepared`] or
+    /// [`KeeperError::NoLog`] if the migration is not known to be pending, since nothing would resume the disk.
     pub async fn quiesce(&self, disk: DiskId, migration: Uuid, within: Duration) -> Result<(Epoch, u64), KeeperError> {
         if let Some(found) = self.drbd.disk(disk) {
-            // What the stopped guest was answered is on both nodes, or the log refuses the handover.
+            // Either both nodes have every write acknowledged to the paused guest, or the handover command is rejected.
             found.accounted_for("quiesced", within).await?;
             let state = self.state();
             let epoch = views::find(&state, disk).map(|(_, mirror)| mirror.epoch);
@@ -65,10 +65,10 @@ impl Keeper {
         }
         let start = tokio::time::Instant::now();
         let done = |progress: &Progress| progress.quiesced.is_some_and(|(id, ..)| id == migration);
-        // After a restart of the daemon it becomes primary first; then it may know of the migration already.
+        // After a daemon restart, wait for the promotion first. It may restore the quiesced state by itself.
         let primary = |progress: &Progress| progress.serving.is_some() || done(progress);
         self.wait(disk, "quiesced", within, |_, _| {}, primary).await?;
-        // An order that comes late, or was waiting until now, must not close the disk of a guest that stays.
+        // A delayed request must not quiesce the disk of a guest that is no longer migrating.
         if !views::is_pending(&self.state(), disk, migration) {
             let newest = self.shared.authority.barrier().await.ok_or(KeeperError::NoLog { migration })?;
             if !views::is_pending(&newest, disk, migration) {
@@ -84,10 +84,10 @@ impl Keeper {
         }
     }
 
-    /// Admits the disk's run again after its migration was cancelled, which is read in the log first.
+    /// Admits the disk's run again, after checking with a barrier that its migration was cancelled.
     ///
     /// # Errors
-    /// [`KeeperError::NotCancelled`] or [`KeeperError::NoLog`]: the guest must not go on.
+    /// [`KeeperError::NotCancelled`] or [`KeeperError::NoLog`]; the guest must not be resumed.
     pub async fn resume(&self, disk: DiskId, migration: Uuid) -> Result<(), KeeperError> {
         let state = self.shared.authority.barrier().await.ok_or(KeeperError::NoLog { migration })?;
         let me = self.shared.me(&state);
@@ -109,29 +109,29 @@ impl Keeper {
         Ok(())
     }
 
-    /// A run is over, its hypervisor gone: its export goes for good, and what it waits for is refused. Harmless if
-    /// repeated.
+    /// Permanently removes the export of a run whose hypervisor has exited, and rejects its pending requests.
+    /// Idempotent.
     pub async fn end_run(&self, disk: DiskId, run: RunId) {
         let driver = self.shared.slot(disk).and_then(|slot| slot.driver.borrow().clone());
         let refuse = || driver.into_iter().for_each(|driver| driver.event(Event::EndRun(run)));
         self.shared.exports.end(disk, run, refuse).await;
     }
 
-    /// Brings a disk whose run has ended to its orderly end (protocol, 5.7), before it is disowned.
+    /// Releases a disk cleanly after its run has ended (protocol, 5.7), before it is disowned.
     ///
     /// # Errors
-    /// [`KeeperError::Late`]: not within that time; it may still happen.
+    /// [`KeeperError::Late`]; the disk may still be released later.
     pub async fn release(&self, disk: DiskId, within: Duration) -> Result<(), KeeperError> {
         if let Some(found) = self.drbd.disk(disk) {
             let run = views::find(&self.state(), disk).and_then(|(_, mirror)| mirror.run);
             return found.release(run, within).await;
         }
         let ask = |slot: &Slot, driver: &Driver| {
-            // What was told of an earlier time does not answer this.
+            // An earlier release does not answer this request.
             slot.progress.send_modify(|progress| progress.released = false);
             driver.event(Event::Release);
         };
-        // A replica that is ahead of the log does not listen before its promotion.
+        // A replica with unrecorded solo writes ignores the request until it is promoted.
         let again = async {
             loop {
                 tokio::time::sleep(ASK_AGAIN).await;
@@ -142,7 +142,7 @@ impl Keeper {
         };
         tokio::select! {
             biased;
-            // Nothing is there to bring to an end. For the members it is as if this node had died.
+            // There is no open replica to release. To the members this looks like a crash of this node.
             () = self.given_up(disk) => Ok(()),
             released = self.wait(disk, "released", within, ask, |progress| progress.released) => released.map(drop),
             never = again => never,

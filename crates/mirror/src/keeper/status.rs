@@ -1,4 +1,4 @@
-//! How a node's replicas are, in the words of `/proc/drbd`.
+//! The status of a node's replicas, in the terms of `/proc/drbd`.
 
 use std::fmt;
 
@@ -25,9 +25,9 @@ words!(Role DiskState Connection);
 pub enum Role {
     /// Its node serves the guest.
     Primary,
-    /// It follows.
+    /// It receives the primary's writes.
     Secondary,
-    /// Not known here.
+    /// Not known on this node.
     Unknown,
 }
 
@@ -38,30 +38,30 @@ pub enum DiskState {
     UpToDate,
     /// It holds a state that the disk once had.
     Outdated,
-    /// It holds a state that the disk once had; whether the newest, the kernel's DRBD has to find out.
+    /// It holds a state that the disk once had; kernel DRBD has yet to determine whether it is the latest.
     Consistent,
-    /// It is in the middle of a resync, or was never filled.
+    /// Its resync is incomplete.
     Inconsistent,
-    /// Its medium failed.
+    /// Its backing device has failed.
     Failed,
     /// It is not open.
     Diskless,
-    /// Not known here.
+    /// Not known on this node.
     DUnknown,
 }
 
-/// A connection to another replica.
+/// The state of the connection to another replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Connection {
-    /// None, and none is tried: the other is kept aside, or both are secondaries.
+    /// Not connected and not trying: the peer was refused, or both are secondaries.
     StandAlone,
-    /// It is waited for.
+    /// Waiting for a connection.
     WFConnection,
-    /// It is there.
+    /// Connected.
     Connected,
-    /// It is there, and the other is given what it lacks.
+    /// Connected, and resyncing the peer.
     SyncSource,
-    /// It is there, and this one is given what it lacks.
+    /// Connected, and being resynced.
     SyncTarget,
 }
 
@@ -78,11 +78,11 @@ pub struct PeerStatus {
     pub role: Role,
     /// The state of its data.
     pub disk: DiskState,
-    /// Bytes that it lacks or may lack, as far as the primary knows.
+    /// Bytes that are or may be out of sync, as far as the primary knows.
     pub out_of_sync: u64,
-    /// The resync to it that is under way.
+    /// The resync to it that is in progress.
     pub resync: Option<Resync>,
-    /// Why it is kept aside, if it is.
+    /// Why it is not allowed to join, if it is not.
     pub refused: Option<String>,
 }
 
@@ -99,34 +99,33 @@ pub struct ReplicaStatus {
     pub state: DiskState,
     /// The disk's other replicas.
     pub peers: Vec<PeerStatus>,
-    /// The disk's epoch in the log.
+    /// The disk's committed epoch.
     pub epoch: Epoch,
-    /// The disk's version in the log.
+    /// The disk's committed version.
     pub ver: Version,
     /// The disk's mode.
     pub mode: MirrorMode,
-    /// The disk's in-sync set in the log.
+    /// The disk's committed in-sync set.
     pub in_sync: Vec<ReplicaId>,
     /// The run that is served here.
     pub serving: Option<RunId>,
-    /// What was moved since the replica was opened.
+    /// Bytes transferred since the replica was opened.
     pub counters: Counters,
-    /// Guest writes under way.
+    /// Guest writes in flight.
     pub pending: u64,
-    /// Guest requests that wait, for whatever reason.
+    /// Guest requests that are held or parked.
     pub waiting: u64,
-    /// Whether acknowledgements are held for a member that does not answer.
+    /// Whether acknowledgements are held for an unresponsive member.
     pub holding: bool,
-    /// Whether its guest is suspended, because nothing can be acknowledged.
+    /// Whether guest I/O is suspended because nothing can be acknowledged.
     pub suspended: bool,
-    /// The comparison with the other replicas that is under way, or was the last, since this one began to serve.
+    /// The current or last verification since this replica was promoted.
     pub verify: Option<VerifyStatus>,
-    /// Why it can't be used, if it can't.
+    /// Why the replica is unusable, if it is.
     pub failed: Option<String>,
-    /// The version under which it last applied or acknowledged anything; `None` while its content is no state of the disk,
-    /// or can't be read.
+    /// The version under which it last applied or acknowledged a write; `None` while it is inconsistent or unreadable.
     pub held: Option<Version>,
-    /// After the kernel's DRBD has found a split brain: this replica's history, as `drbdadm get-gi` tells it.
+    /// After a kernel DRBD split brain: this replica's generation identifiers, from `drbdadm get-gi`.
     pub generations: Option<String>,
 }
 
@@ -220,7 +219,7 @@ fn seen_by_secondary(
     let connection = match (linked, own) {
         (true, DiskState::Inconsistent) => Connection::SyncTarget,
         (true, _) => Connection::Connected,
-        // Secondaries have nothing to say to each other.
+        // Secondaries do not connect to each other.
         (false, _) if primary.is_some_and(|primary| primary != node) => Connection::StandAlone,
         (false, _) => Connection::WFConnection,
     };

@@ -1,4 +1,4 @@
-//! Runs that would wait for their disks for ever. They are ended, and booted on a member (protocol, O6).
+//! Detects runs that would wait for their disks forever. They are stopped and restarted on a member (protocol, O6).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use super::minder::Slot;
 use super::{Keeper, STATUS_TIME, views};
 use crate::engine::BootRecord;
 
-/// How often a release checks whether the replica has been given up.
+/// How often a release checks whether the replica has been abandoned.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Why a run can't go on.
+/// Why a run cannot continue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stranded {
     /// See [`Status::stranded`](crate::engine::Status::stranded).
@@ -21,11 +21,11 @@ pub enum Stranded {
     Unusable(String),
 }
 
-/// Whether the instance of a disk could be booted on another node without the replica on `node`, and lose nothing. `record` is
-/// what that replica has noted in this boot.
+/// Whether the disk's instance could be restarted on another node, without the replica on `node` and without losing
+/// data. `record` is that replica's boot-scoped record.
 pub fn can_move(state: &State, disk: DiskId, node: NodeId, record: Option<&BootRecord>) -> bool {
     let Some((instance, mirror)) = views::find(state, disk) else { return false };
-    // Before it goes on alone (7.2, 7.5), a primary begins a bitmap for each member that it leaves behind.
+    // Before it continues alone (7.2, 7.5), a primary starts a bitmap for each member that it leaves behind.
     let never_alone = record.is_some_and(|it| it.valid && !it.marks.values().any(|marks| mirror.is_member(marks.rid)));
     if state.may_write_alone(mirror) && mirror.is_member_on(node) && !never_alone {
         return false;
@@ -36,7 +36,7 @@ pub fn can_move(state: &State, disk: DiskId, node: NodeId, record: Option<&BootR
 }
 
 impl Keeper {
-    /// The runs that can never go on here. An unusable replica of such a run is outdated first.
+    /// Returns the runs that can never continue on this node. An unusable replica of such a run is outdated first.
     pub async fn stranded(&self) -> Vec<(RunId, Stranded)> {
         let slots = self.shared.slots.borrow().by_disk.clone();
         let asked = slots.iter().map(|(disk, slot)| async move {
@@ -52,8 +52,8 @@ impl Keeper {
         futures::future::join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Takes a replica that can't be opened out of the in-sync set, as its engine would have (O5). Returns the run that
-    /// waits for it, if that can be booted elsewhere.
+    /// Removes a replica that cannot be opened from the in-sync set, as its engine would (O5). Returns the run that
+    /// waits for it, if that can be restarted elsewhere.
     async fn outdate_own(&self, disk: DiskId, slot: &Slot) -> Option<RunId> {
         let (place, replica) = (self.shared.boot_place.clone(), slot.replica);
         let record = tokio::task::spawn_blocking(move || place.read(disk, replica)).await.ok()?;
@@ -66,7 +66,7 @@ impl Keeper {
         waiting(&self.state())?;
         let mut state = self.newest().await?;
         if let (_, Some(outdate)) = waiting(&state)? {
-            // The state below tells the outcome.
+            // The outcome is read from the state below.
             self.shared.authority.propose(state.incarnation, outdate).await;
             state = self.newest().await?;
         }
@@ -74,7 +74,7 @@ impl Keeper {
         (outdate.is_none() && slot.progress.borrow().unusable).then_some(run)
     }
 
-    /// Resolves when this node's replica of a disk can't be opened and is no member.
+    /// Resolves when this node's replica of a disk is unusable and not in the in-sync set.
     pub(super) async fn given_up(&self, disk: DiskId) {
         loop {
             if let Some(slot) = self.shared.slot(disk)

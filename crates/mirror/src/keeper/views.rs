@@ -1,4 +1,4 @@
-//! What the state says about the disks of a node.
+//! Queries on the replicated state about a node's disks.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use model::{DiskId, DiskTemplate, Instance, Life, Mirror, NodeId, NodeLife, Repl
 
 use crate::engine::View;
 
-/// A mirrored disk, with its instance.
+/// Finds a mirrored disk and its instance.
 pub fn find(state: &State, disk: DiskId) -> Option<(&Instance, &Mirror)> {
     state.instances.values().find_map(|instance| {
         let found = instance.disks.iter().find(|it| it.id == disk)?;
@@ -14,14 +14,14 @@ pub fn find(state: &State, disk: DiskId) -> Option<(&Instance, &Mirror)> {
     })
 }
 
-/// All replicas that a node has, but for those of the kernel's DRBD.
+/// Returns a node's replicas, except those of kernel DRBD.
 pub(crate) fn replicas_on(state: &State, node: NodeId) -> BTreeMap<DiskId, ReplicaId> {
     let disks = state.instances.values().flat_map(|instance| &instance.disks);
     let mirrors = disks.filter_map(|disk| Some((disk.id, disk.mirror.as_ref().filter(|it| it.kernel.is_none())?)));
     mirrors.filter_map(|(disk, mirror)| Some((disk, mirror.replica_on(node)?.0))).collect()
 }
 
-/// What a replica of the disk has to know.
+/// Builds the engine's view of a disk.
 pub(crate) fn view(state: &State, disk: DiskId) -> Option<View> {
     let (instance, mirror) = find(state, disk)?;
     let nodes = mirror.replicas.values().map(|replica| replica.node);
@@ -33,8 +33,8 @@ pub(crate) fn view(state: &State, disk: DiskId) -> Option<View> {
     })
 }
 
-/// What a resync may take, bytes a second: while the guest uses the disk, and while it does not.
-/// `node`: the one that it comes from.
+/// Returns the resync rate limits of the source `node` in bytes per second: while the guest is active, and while it is
+/// idle.
 pub fn rates(state: &State, node: NodeId) -> (u64, u64) {
     let params = state.filled_diskparams(DiskTemplate::Drbd, state.group_of(node));
     let rate = |name| {
@@ -44,23 +44,23 @@ pub fn rates(state: &State, node: NodeId) -> (u64, u64) {
     (rate("c-min-rate"), rate("c-max-rate"))
 }
 
-/// A node's life, if it is one in this boot that was not declared dead.
+/// Returns a node's generation, if it joined in this boot and has not been declared dead.
 pub fn life(state: &State, node: NodeId, boot: &str) -> Option<Life> {
     state.nodes.get(&node).filter(|it| it.boot == boot && it.life != Life(0) && !it.dead).map(|it| it.life)
 }
 
-/// The run that `me` may serve as the disk's primary.
+/// Returns the run that `me` may serve as the disk's primary.
 pub fn run_of(mirror: &Mirror, me: NodeLife) -> Option<RunId> {
     mirror.run.filter(|_| mirror.primary == Some(me))
 }
 
-/// Whether a migration of the disk's instance is undecided.
+/// Whether this migration of the disk's instance is still undecided.
 pub(crate) fn is_pending(state: &State, disk: DiskId, migration: Uuid) -> bool {
     let found = find(state, disk).and_then(|(instance, _)| instance.migration);
     found.is_some_and(|pending| pending.id == migration)
 }
 
-/// The run that a migration prepares for `me`.
+/// Returns the run that a migration or standby prepares on `me`.
 pub fn prepared_for(instance: &Instance, me: NodeLife) -> Option<RunId> {
     let coming = instance.migration.filter(|migration| migration.to == me).map(|migration| migration.run);
     coming.or(instance.standby.filter(|standby| standby.to == me).map(|standby| standby.run))

@@ -17,20 +17,20 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::Frame;
 use super::fields::{Reader, body_of};
 
-/// Version of this encoding. The two ends must have the same.
+/// The version of this encoding. Both ends must use the same.
 pub const PROTOCOL_VERSION: u8 = 2;
-/// Bytes of the header.
+/// Header length in bytes.
 pub const HEADER_LEN: usize = 16;
-/// Longest body in bytes.
+/// Maximum body length in bytes.
 pub const MAX_BODY: usize = model::limits::FRAME_FIELDS_SIZE.value;
-/// Longest data of a frame in bytes.
+/// Maximum data length of a frame in bytes.
 pub const MAX_DATA: usize = model::limits::FRAME_DATA_SIZE.value;
-/// Most ranges in a frame.
+/// Maximum number of ranges in a frame.
 pub const MAX_RANGES: usize = 8192;
 
 const MAGIC: [u8; 2] = [0xCA, 0x4D];
 
-/// A frame to be sent: `head`, then `data`, which is not copied.
+/// An encoded frame: `head`, followed by `data`, which is not copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Encoded {
     /// Header and body.
@@ -39,10 +39,10 @@ pub struct Encoded {
     pub data: Bytes,
 }
 
-/// Why bytes are not a frame. The connection can't be used any more: where the next frame begins is not known.
+/// Why a frame cannot be decoded. The connection is unusable afterwards, because the frame boundary is lost.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// They don't begin as a frame does.
+    /// The magic number is wrong.
     #[error("the peer does not speak the replication protocol")]
     Magic,
     /// Another version of the protocol.
@@ -53,15 +53,15 @@ pub enum DecodeError {
         "a frame claims {body} bytes of body and {data} bytes of data, which exceeds the limit 'frame-fields-size' or 'frame-data-size'"
     )]
     TooLong {
-        /// Of the body.
+        /// The claimed body length.
         body: u32,
-        /// Of the data.
+        /// The claimed data length.
         data: u32,
     },
     /// The checksum is wrong.
     #[error("a frame was corrupted in transit: its checksum is wrong")]
     Checksum,
-    /// The body makes no sense.
+    /// The body is malformed.
     #[error("a frame of kind {kind} is malformed")]
     Body {
         /// The frame's kind.
@@ -69,7 +69,7 @@ pub enum DecodeError {
     },
 }
 
-/// Encodes a frame. Its lists and data are within the limits: that is up to who makes frames.
+/// Encodes a frame. The caller must keep its lists and data within the limits.
 pub fn encode(frame: &Frame) -> Encoded {
     let (kind, body, data) = body_of(frame);
     debug_assert!(body.len() <= MAX_BODY && data.len() <= MAX_DATA, "a frame of kind {kind} is too long");
@@ -85,11 +85,11 @@ pub fn encode(frame: &Frame) -> Encoded {
     Encoded { head: head.freeze(), data }
 }
 
-/// Takes the first frame out of what was received; `None` if it is not complete. Allocates nothing for what has not been
-/// received yet.
+/// Removes the first frame from `received`, or returns `None` if it is incomplete. Never allocates for bytes that have
+/// not arrived.
 ///
 /// # Errors
-/// [`DecodeError`]: the connection has to be closed.
+/// After a [`DecodeError`] the connection must be closed.
 pub fn decode(received: &mut BytesMut) -> Result<Option<Frame>, DecodeError> {
     let Some(header) = received.get(..HEADER_LEN) else {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! The bodies of frames, field by field.
+//! Encoding and decoding of frame bodies.
 
 use bytes::{BufMut, Bytes};
 use model::{DiskId, Epoch, Incarnation, Life, MirrorMode, ReplicaId, Uuid, Version};
@@ -7,10 +7,10 @@ use super::{
     Channel, Content, Frame, Hello, HighWater, Link, MAX_DATA, MAX_RANGES, Mark, Range, RefuseReason, ReplicaState,
 };
 
-/// Longest name of a boot in bytes.
+/// Maximum length of a boot ID in bytes.
 const MAX_BOOT: usize = 256;
 
-/// Kind, body and data of a frame.
+/// Returns the kind, body and data of a frame.
 pub(super) fn body_of(frame: &Frame) -> (u8, Vec<u8>, Bytes) {
     let mut out = Writer(Vec::new());
     let mut data = Bytes::new();
@@ -225,7 +225,7 @@ impl Writer {
     }
 }
 
-/// Reads the fields of one frame. Every method answers `None` when the bytes don't make sense.
+/// Reads the fields of one frame. Every method returns `None` on malformed input.
 pub(super) struct Reader<'a> {
     body: &'a [u8],
     data: Bytes,
@@ -269,7 +269,7 @@ impl<'a> Reader<'a> {
             16 => Frame::Copied { range: self.range()? },
             17 => {
                 let (id, range) = (self.u64()?, self.range()?);
-                // It will be answered in one frame.
+                // The reply must fit in one frame.
                 (range.len <= MAX_DATA as u64).then_some(Frame::Read { id, range })?
             }
             18 => {
@@ -283,7 +283,7 @@ impl<'a> Reader<'a> {
             22 => Frame::Bye,
             23 => {
                 let (id, range) = (self.u64()?, self.range()?);
-                // It is read at once.
+                // The range is read in one I/O.
                 (range.len <= MAX_DATA as u64).then_some(Frame::Digest { id, range })?
             }
             24 => Frame::Digested { id: self.u64()?, digest: self.option(Self::take)? },
@@ -345,7 +345,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// A range that is not empty and has an end.
+    /// Reads a range, which must be non-empty and must not overflow.
     fn range(&mut self) -> Option<Range> {
         let range = Range { offset: self.u64()?, len: self.u64()? };
         (range.len > 0 && range.offset.checked_add(range.len).is_some()).then_some(range)
@@ -363,7 +363,7 @@ impl<'a> Reader<'a> {
         Some(if self.bool()? { Some(read(self)?) } else { None })
     }
 
-    /// The content, which takes all of the data; it is as long as the range it is for.
+    /// Reads the content, which consumes all data and must be as long as its range.
     fn content(&mut self, range: Option<Range>) -> Option<Content> {
         match self.u8()? {
             0 => Some(Content::Zeroes),

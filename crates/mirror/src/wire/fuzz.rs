@@ -1,10 +1,10 @@
-//! Frames from a peer that does not send what it should.
+//! Fuzzes the frame decoder.
 
 use bytes::BytesMut;
 
 use super::{HEADER_LEN, MAX_BODY, PROTOCOL_VERSION, decode, encode};
 
-/// Gives what follows a header one that is right for it: kind and, as far as possible, the length of the data are kept.
+/// Rewrites a frame's header to match the rest, keeping the kind and, where possible, the data length.
 fn with_header(mut frame: Vec<u8>) -> Vec<u8> {
     frame.resize(frame.len().max(HEADER_LEN), 0);
     let rest = frame.split_off(HEADER_LEN);
@@ -21,7 +21,7 @@ fn with_header(mut frame: Vec<u8>) -> Vec<u8> {
 
 fuzzer::tests!(damaged_frames_do_no_harm);
 
-/// Nothing that arrives panics, or takes much more memory than it has bytes. What is understood has one encoding.
+/// Decoding never panics or allocates much more than the input size, and every frame has exactly one encoding.
 fn damaged_frames_do_no_harm(fuzzer: fuzzer::Fuzzer) {
     let samples = fuzzer::corpus!("frames");
     fuzzer.times(15).cases(|mutator| {

@@ -1,7 +1,7 @@
-//! Frames of the replication protocol (protocol, section 5.1) and their encoding. No I/O.
+//! Frames of the replication protocol (protocol, section 5.1) and their encoding, without I/O.
 //!
-//! Between a primary and a replica there is one *data* and one *resync* connection per link. Frames of one connection
-//! keep their order; between the two there is none. The first frame on each is a [`Hello`].
+//! A link between a primary and a replica consists of a *data* and a *resync* connection. Frames are ordered within a
+//! connection but not between the two. The first frame on each is a [`Hello`].
 
 mod codec;
 mod fields;
@@ -13,7 +13,7 @@ use model::{DiskId, Epoch, Incarnation, Life, MirrorMode, ReplicaId, Version};
 
 pub use codec::{DecodeError, Encoded, HEADER_LEN, MAX_BODY, MAX_DATA, MAX_RANGES, PROTOCOL_VERSION, decode, encode};
 
-/// Bytes of a disk, from `offset` up to `offset + len`.
+/// A byte range of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Range {
     /// First byte.
@@ -23,63 +23,62 @@ pub struct Range {
 }
 
 impl Range {
-    /// `len` bytes from `offset` on.
+    /// Returns the range of `len` bytes at `offset`.
     pub fn new(offset: u64, len: u64) -> Self {
         Self { offset, len }
     }
 
-    /// The first byte after it.
+    /// Returns the offset just past the range.
     pub fn end(self) -> u64 {
         self.offset.saturating_add(self.len)
     }
 
-    /// Whether the two share a byte.
+    /// Whether the ranges share a byte.
     pub fn overlaps(self, other: Range) -> bool {
         self.offset < other.end() && other.offset < self.end()
     }
 }
 
-/// What a range of a disk holds.
+/// The content of a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// These bytes.
+    /// Literal data.
     Data(Bytes),
-    /// Zeroes, of which nothing needs to be stored. A medium that can punch holes may do so.
+    /// Zeroes, which may be stored as a hole.
     Zeroes,
 }
 
-/// SHA-256 of the content of a range; a hole has that of as many zeroes.
+/// The SHA-256 of a range's content. A hole is hashed as zeroes.
 pub type Digest = [u8; 32];
 
-/// Generation of a primary's connection to a replica. Ordered as a pair.
+/// The ID of a primary's link to a replica, ordered as a pair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Link {
-    /// How often the primary's daemon had opened its replica, durably counted.
+    /// The `start` counter in the primary's superblock.
     pub start: u64,
-    /// Number of the connection within that.
+    /// The number of the link within that `start`.
     pub k: u64,
 }
 
-/// Which of the two connections of a link.
+/// One of the two connections of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Channel {
-    /// The guest's writes, and everything that has an order with them.
+    /// Guest writes, and everything that is ordered with them.
     Data,
-    /// Copies.
+    /// Resync copies.
     Resync,
 }
 
-/// Highest version under which a replica has applied or acknowledged anything; `solo` after it went on alone without the
-/// log (protocol, 7.2).
+/// A replica's high-water mark: the highest version under which it has applied or acknowledged anything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct HighWater {
     /// The version.
     pub ver: Version,
-    /// Whether it went on alone in it.
+    /// Whether it continued alone in that version, without the Raft log (protocol, 7.2).
     pub solo: bool,
 }
 
-/// A primary opens a connection.
+/// The first frame that a primary sends on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// Incarnation of its cluster.
@@ -88,28 +87,28 @@ pub struct Hello {
     pub disk: DiskId,
     /// The primary's replica.
     pub from: ReplicaId,
-    /// The replica that is meant.
+    /// The replica addressed.
     pub to: ReplicaId,
     /// The primary's epoch.
     pub epoch: Epoch,
     /// The link.
     pub link: Link,
-    /// Which connection of it.
+    /// Which connection of the link this is.
     pub channel: Channel,
     /// The version that the primary knows.
     pub ver: Version,
 }
 
-/// A replica's answer to a [`Hello`] on the data connection: what it is.
+/// A replica's reply to a [`Hello`] on the data connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaState {
     /// The replica.
     pub rid: ReplicaId,
     /// Its size in bytes.
     pub size: u64,
-    /// The current life of its node.
+    /// The current generation of its node.
     pub life: Life,
-    /// The boot of its node.
+    /// The boot ID of its node.
     pub boot: String,
     /// The epoch that it had promised before this Hello.
     pub epoch: Epoch,
@@ -117,175 +116,176 @@ pub struct ReplicaState {
     pub hw: HighWater,
     /// The mode in its superblock.
     pub mode: MirrorMode,
-    /// Whether it came to an orderly end before this Hello.
+    /// Whether it was shut down cleanly before this Hello.
     pub clean: bool,
-    /// Whether its content is one that the disk had at some time; not in the middle of a resync.
+    /// Whether its content is a state that the disk had at some time. False during a resync.
     pub consistent: bool,
-    /// The writes that are not yet known to be on all members; `None` if that was lost with the kernel.
+    /// The writes that are not yet known to be on all members; `None` if the window was lost in a host crash.
     pub window: Option<Vec<Range>>,
-    /// Where it may have lost writes with its kernel, or hold some without the others: its activity log, if the window was
-    /// lost.
+    /// Its activity log if the window was lost: where it may have lost writes, or hold writes that the others lack.
     pub active: Vec<Range>,
-    /// Up to which write of the session with this `start` it has applied every one that it was sent.
+    /// The `start` of the session, and the highest sequence number applied in it.
     pub applied: Option<(u64, u64)>,
 }
 
 /// Why a replica refuses a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefuseReason {
-    /// It has promised a higher epoch, or serves a later link.
+    /// It has promised a higher epoch or accepted a later link.
     Stale,
     /// It belongs to another incarnation of the cluster, or to a fork.
     Foreign,
-    /// It is not the replica that is meant.
+    /// It is not the replica addressed.
     WrongReplica,
-    /// Its medium failed.
+    /// Its backing device has failed.
     Failed,
-    /// A frame made no sense in its place.
+    /// It received an unexpected frame.
     Protocol,
 }
 
-/// Writes that the receiver's bitmap for a replica which is not in sync has to cover.
+/// Ranges that the receiver must mark in its bitmap for an out-of-sync replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mark {
     /// The replica's slot.
     pub slot: u8,
     /// The replica.
     pub rid: ReplicaId,
-    /// From which version on the bitmap covers every difference. `None`: the replica is in sync, its bitmap ends.
+    /// The version from which the bitmap covers every difference. `None` drops the bitmap, because the replica is in
+    /// sync.
     pub since: Option<Version>,
-    /// Whether the bitmap starts empty; else the ranges are added to what is there.
+    /// Whether to clear the bitmap before adding the ranges.
     pub fresh: bool,
-    /// What to mark; at most [`MAX_RANGES`].
+    /// The ranges to mark; at most [`MAX_RANGES`].
     pub ranges: Vec<Range>,
 }
 
-/// What the two ends of a link say to each other. P: the primary; X: the replica.
+/// A message on a link. P is the primary, X the replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
     /// P→X, first on each connection.
     Hello(Hello),
-    /// X→P, the answer on the data connection, after everything of older links has ended.
+    /// X→P: the reply to the Hello on the data connection, sent once all I/O of older links has completed.
     State(Box<ReplicaState>),
     /// X→P, on either connection; it is closed afterwards.
     Refused {
         /// The epoch that X has promised.
         epoch: Epoch,
-        /// Why.
+        /// The reason.
         reason: RefuseReason,
     },
-    /// P→X: a write of the guest.
+    /// P→X: a guest write.
     Write {
-        /// Its number within the session.
+        /// Its sequence number within the session.
         seq: u64,
-        /// Where.
+        /// The range written.
         range: Range,
-        /// What.
+        /// The data.
         content: Content,
-        /// Durable before it is answered.
+        /// Whether it must be durable before it is acknowledged.
         fua: bool,
         /// All writes up to this one are on all members.
         stable: u64,
     },
     /// X→P: the write has completed.
     Ack {
-        /// Its number.
+        /// Its sequence number.
         seq: u64,
     },
-    /// P→X: make durable what was answered so far.
+    /// P→X: make all acknowledged writes durable.
     Flush {
-        /// A number of the same count as the writes': it covers the writes below it that were answered.
+        /// A number from the writes' sequence. The flush covers the acknowledged writes below it.
         upto: u64,
     },
-    /// X→P: done.
+    /// X→P: the flush has completed.
     Flushed {
         /// The flush's number.
         upto: u64,
     },
-    /// P→X: what to mark from now on; answered by the [`Frame::Adopted`] of the Adopt that follows.
+    /// P→X: update a bitmap. Acknowledged by the [`Frame::Adopted`] for the next `Adopt`.
     Mark(Mark),
     /// P→X: everything after this belongs to `ver`.
     Adopt {
         /// The version.
         ver: Version,
-        /// All members are equal and flushed: windows of earlier sessions are void.
+        /// All members are equal and flushed, so window entries of earlier sessions can be dropped.
         settled: bool,
     },
-    /// X→P: the marks before the Adopt are stored, and the high-water mark has been raised.
+    /// X→P: the marks before the `Adopt` are stored, and the high-water mark is raised.
     Adopted {
         /// The version.
         ver: Version,
     },
     /// P→X: a resync begins; X is inconsistent from now on.
     StartSync {
-        /// The version under which.
+        /// The current version.
         ver: Version,
     },
-    /// X→P: that is durable.
+    /// X→P: X is durably marked inconsistent.
     SyncStarted,
-    /// P→X: X holds everything.
+    /// P→X: the resync is complete.
     FinishSync {
-        /// The version under which.
+        /// The current version.
         ver: Version,
         /// The disk's mode.
         mode: MirrorMode,
     },
-    /// X→P: X's superblock says so, durably.
+    /// X→P: X is durably marked consistent.
     SyncFinished,
-    /// P→X on the resync connection: content of a range.
+    /// P→X on the resync connection: the content of a range.
     Copy {
-        /// Where.
+        /// The range.
         range: Range,
-        /// What.
+        /// The data.
         content: Content,
     },
     /// X→P on the resync connection: the copy has completed.
     Copied {
-        /// Where.
+        /// The range.
         range: Range,
     },
     /// P→X: read a range.
     Read {
-        /// To match the answer.
+        /// Matches the reply to the request.
         id: u64,
-        /// Where.
+        /// The range.
         range: Range,
     },
-    /// X→P: what is there; `None` if it can't be read.
+    /// X→P: the result of a read.
     Data {
-        /// The read's.
+        /// The ID of the request.
         id: u64,
-        /// What.
+        /// The data; `None` after a read error.
         content: Option<Content>,
     },
-    /// P→X: compare this range with yours.
+    /// P→X: compute the digest of a range.
     Digest {
-        /// To match the answer.
+        /// Matches the reply to the request.
         id: u64,
-        /// Where.
+        /// The range.
         range: Range,
     },
-    /// X→P: the digest of what is there; `None` if it can't be read.
+    /// X→P: the result of a digest request.
     Digested {
-        /// The request's.
+        /// The ID of the request.
         id: u64,
-        /// What.
+        /// The digest; `None` after a read error.
         digest: Option<Digest>,
     },
-    /// P→X, when nothing else was sent for a while.
+    /// P→X: a keepalive.
     Ping {
         /// As in [`Frame::Write`].
         stable: u64,
-        /// All writes up to this one are on all members, flushed.
+        /// All writes up to this one are flushed on all members.
         flushed: u64,
     },
-    /// X→P: the answer.
+    /// X→P: the reply to a ping.
     Pong,
     /// P→X: all writes of checkpoint `k` were sent (protocol, section 13). Reserved: nothing sends it yet.
     Barrier {
         /// The checkpoint.
         k: u64,
     },
-    /// P→X: the disk is at an orderly end, all members are equal and flushed. X→P: done; or X leaves by itself.
+    /// P→X: the disk is being released, and all members are equal and flushed. X→P: the clean shutdown is complete,
+    /// whether requested or X's own.
     Bye,
 }

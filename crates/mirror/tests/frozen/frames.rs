@@ -9,10 +9,10 @@ use model::{DiskId, Epoch, Incarnation, Life, MirrorMode, ReplicaId, Uuid, Versi
 
 use crate::bytes_of;
 
-/// A name and a frame in hexadecimal on each line.
+/// Each line has a name and a frame in hexadecimal.
 const FRAMES: &str = "mirror/frames.txt";
 
-/// What the samples mean. Neighbouring fields differ, so that two that change places are noticed.
+/// Returns the decoded form of the samples. Adjacent fields have different values, so that swapping two is detected.
 fn frames() -> Vec<(&'static str, Frame)> {
     let (epoch, ver, range) = (Epoch { n: 1, e: 2 }, Version { n: 3, v: 4 }, Range::new(5 << 20, 6));
     let (rid, ranges) = (ReplicaId(Uuid::from_u128(7)), vec![range, Range::new(8 << 30, 9 << 10)]);

@@ -35,7 +35,7 @@ fn activity() -> Activity {
     Activity { extent: MIB, active: Some([0, 7, 4095].into()) }
 }
 
-/// Two bitmaps; one has more pieces than fit into a page.
+/// Returns two bitmaps, one of which needs more than one page.
 fn marks() -> BTreeMap<u8, MarkRecord> {
     let record = |slot: u8, pieces: u64| {
         let mut bits = Bitmap::default();
@@ -46,13 +46,13 @@ fn marks() -> BTreeMap<u8, MarkRecord> {
     [record(1, 9), record(2, 1)].into()
 }
 
-/// The samples, and where the replica has them.
+/// Returns the sample names and the corresponding paths of the replica.
 fn files(lab: &Lab) -> [(&'static str, PathBuf); 2] {
     let boot = lab.boot.directory.join(format!("{}.boot", superblock().rid));
     [("mirror/meta.extents", lab.paths.meta.clone()), ("mirror/boot.extents", boot)]
 }
 
-/// A sparse file as text: its length, then an offset and 32 bytes in hexadecimal wherever they are not all zero.
+/// Dumps a sparse file as text: its length, then the offset and hexadecimal content of each non-zero 32 bytes.
 fn extents(path: &Path) -> String {
     let file = File::open(path).unwrap();
     let mut text = format!("{}\n", file.metadata().unwrap().len());
@@ -94,7 +94,7 @@ async fn a_replica_is_written_as_it_was() {
     let lab = Lab::new();
     Backing::create(&lab.paths, &newborn(SIZE)).await.unwrap();
     let Opened { backing, boot, .. } = lab.open().await.unwrap();
-    // Both slots of each part are used.
+    // Use both slots of each part.
     backing.store_superblock(&superblock()).await.unwrap();
     backing.store_activity(activity()).await.unwrap();
     backing.store_marks(marks().into_iter().skip(1).collect()).await.unwrap();

@@ -1,5 +1,5 @@
-//! A guest that writes without pause and checks what it reads. Each of its workers has a part of the disk for itself and
-//! does one thing after the other, so that it is always known what every sector has to hold.
+//! A simulated guest that does continuous I/O and checks what it reads. Each worker uses its own part of the disk
+//! sequentially, so the expected content of every sector is always known.
 
 use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,9 +13,9 @@ use tokio::task::JoinSet;
 use crate::lab::PATIENCE;
 
 const SECTOR: usize = 512;
-/// Workers of a guest.
+/// Number of workers.
 const WORKERS: u64 = 4;
-/// Sectors of each worker's part.
+/// Sectors per worker.
 const PART: u64 = 4096;
 
 /// Returns a generator seeded from `MIRROR_SEED` or the clock, and prints the seed.
@@ -31,12 +31,12 @@ pub struct Guest {
     going: watch::Sender<bool>,
     done: watch::Sender<u64>,
     workers: JoinSet<()>,
-    /// What each worker's part has to hold.
+    /// The expected content of each worker's part.
     parts: Vec<Arc<Mutex<Vec<u8>>>>,
 }
 
 impl Guest {
-    /// A guest that runs, and whose disk is not there yet. All of its disk reads as zeroes.
+    /// Creates a running guest with no disk attached. It expects the disk to be all zeroes.
     pub fn new(rng: &mut Rng) -> Self {
         let (device, going, done) = (watch::Sender::new(None), watch::Sender::new(true), watch::Sender::new(0));
         let parts: Vec<_> = (0..WORKERS).map(|_| Arc::new(Mutex::new(vec![0; PART as usize * SECTOR]))).collect();
@@ -59,7 +59,7 @@ impl Guest {
         }
     }
 
-    /// Its disk is there: what was not answered is asked again.
+    /// Attaches a disk. Unanswered requests are repeated on it.
     pub fn attach(&self, device: Arc<dyn Device>) {
         self.device.send_replace(Some(device));
     }
@@ -68,7 +68,7 @@ impl Guest {
         self.device.send_replace(None);
     }
 
-    /// Waits until so many more operations have been answered.
+    /// Waits until this many more operations have completed.
     pub async fn gets_on(&self, operations: u64) {
         let target = *self.done.borrow() + operations;
         let mut done = self.done.subscribe();
@@ -76,7 +76,7 @@ impl Guest {
         reached.unwrap_or_else(|_| panic!("the guest makes no progress")).unwrap();
     }
 
-    /// Pauses it: everything that it asked is answered.
+    /// Pauses the guest and waits for its pending requests.
     pub async fn pause(&mut self) {
         self.going.send_replace(false);
         let ended = async {
@@ -87,7 +87,7 @@ impl Guest {
         tokio::time::timeout(PATIENCE, ended).await.expect("the guest's requests are not answered");
     }
 
-    /// Lets it go on.
+    /// Resumes the guest.
     pub fn resume(&mut self, rng: &mut Rng) {
         self.go_on(rng);
     }
@@ -96,13 +96,13 @@ impl Guest {
         *self.done.borrow()
     }
 
-    /// What the beginning of the disk has to hold, while the guest is paused.
+    /// Returns the expected content of the start of the disk. The guest must be paused.
     pub fn expected(&self) -> Vec<u8> {
         assert!(self.workers.is_empty());
         self.parts.iter().flat_map(|part| part.lock().unwrap().clone()).collect()
     }
 
-    /// Reads everything and compares it, while the guest is paused.
+    /// Reads everything and checks it. The guest must be paused.
     pub async fn verify(&self, device: &Arc<dyn Device>) {
         let expected = self.expected();
         for (number, piece) in expected.chunks(1 << 20).enumerate() {
@@ -112,7 +112,7 @@ impl Guest {
     }
 }
 
-/// Where the two differ first is of more use than what they hold.
+/// Asserts equality, reporting only the first difference.
 pub fn same(found: &[u8], expected: &[u8], at: u64) {
     assert_eq!(found.len(), expected.len());
     if let Some(first) = found.iter().zip(expected).position(|(found, expected)| found != expected) {
@@ -184,7 +184,7 @@ impl Worker {
         }
     }
 
-    /// Asks until there is an answer, as a hypervisor does that connects again when its disk is gone.
+    /// Submits a request and repeats it on each newly attached disk, like a reconnecting hypervisor.
     async fn ask(&mut self, op: Op) -> Bytes {
         loop {
             let device = self.device.borrow_and_update().clone();

@@ -1,5 +1,5 @@
-//! Nodes in one process: each keeper on a runtime of its own, so that it can be killed with all its tasks; real files, a
-//! tmpfs, TLS over loopback addresses, and a log that is a state behind a lock.
+//! Test nodes in one process, with real files, a tmpfs and TLS over loopback. Each replica manager has its own runtime,
+//! so it can be killed with all its tasks. The Raft log is replaced by a state behind a mutex.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
@@ -22,14 +22,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-/// A bound for what has to happen at once: only a fault makes a test wait for its end.
+/// A timeout that only a hang can reach.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The replicated log: one for all.
+/// A stand-in for the Raft log, shared by all nodes.
 pub struct Log {
     state: Mutex<State>,
     newest: watch::Sender<Arc<State>>,
-    /// Everything that was accepted.
+    /// All accepted commands.
     pub accepted: Mutex<Vec<Command>>,
 }
 
@@ -60,7 +60,7 @@ impl Log {
         self.newest.borrow().clone()
     }
 
-    /// Waits until the state is as it should be.
+    /// Waits until the state satisfies `is`.
     pub async fn until(&self, what: &str, is: impl Fn(&State) -> bool) -> Arc<State> {
         let mut newest = self.newest.subscribe();
         let seen = tokio::time::timeout(2 * PATIENCE, newest.wait_for(|state| is(state))).await;
@@ -68,13 +68,13 @@ impl Log {
     }
 }
 
-/// A node's way to the log, which can be cut.
+/// A node's access to the log, which can be cut.
 pub struct Way {
     log: Arc<Log>,
     cut: watch::Sender<bool>,
-    /// Proposals that got no answer.
+    /// The number of proposals that got no result.
     unanswered: watch::Sender<u64>,
-    /// The next proposal panics, in the task of the replica that makes it.
+    /// Makes the next proposal panic in the proposing replica's task.
     panics: AtomicBool,
 }
 
@@ -126,7 +126,7 @@ struct Node {
     boot: AtomicU32,
     way: Arc<Way>,
     identity: Arc<Identity>,
-    /// Until when it has a lease, by a clock that stands still.
+    /// The lease's expiry time, on a clock that is fixed at zero.
     until: watch::Sender<Duration>,
     strict: watch::Sender<bool>,
     running: Mutex<Option<(Runtime, Arc<Keeper>)>>,
@@ -143,7 +143,7 @@ pub struct Lab {
     run: tempfile::TempDir,
 }
 
-/// The loopback network of a lab, which it has for itself as long as it holds the listener in it.
+/// A lab's loopback subnet, claimed by holding a listener in it.
 struct Network {
     third: u8,
     _claim: TcpListener,
@@ -167,13 +167,13 @@ impl Network {
 /// The port of every node.
 pub const PORT: u16 = 25_082;
 
-/// Times for a machine that does other things as well: what is alive is not taken for dead.
+/// Returns timeouts long enough that a busy machine does not make live peers look dead.
 pub fn patient() -> Config {
     Config { t_peer_ms: 5_000, t_out_strict_ms: 5_000, ..Config::default() }
 }
 
 impl Lab {
-    /// A cluster of running nodes.
+    /// Starts a cluster of `nodes` nodes.
     pub async fn new(nodes: u64, engine: Config) -> Self {
         let (ca, cluster) = (ClusterCa::generate("lab").unwrap(), Uuid::new_v4());
         let log = Log::new();
@@ -225,7 +225,7 @@ impl Lab {
         format!("boot-{node}.{}", self.node(node).boot.load(Ordering::SeqCst))
     }
 
-    /// A fresh boot of a node, and its keeper.
+    /// Simulates a new boot of a node and starts its replica manager.
     pub async fn boot(&self, node: usize) {
         self.node(node).boot.fetch_add(1, Ordering::SeqCst);
         self.join(node);
@@ -241,7 +241,7 @@ impl Lab {
         self.log.run(vec![Command::Arm { node: id, life }]);
     }
 
-    /// Starts a node's keeper.
+    /// Starts a node's replica manager.
     pub async fn start(&self, node: usize) -> Arc<Keeper> {
         self.start_as(node, self.node(node).identity.clone()).await
     }
@@ -273,25 +273,25 @@ impl Lab {
         keeper
     }
 
-    /// Gives a node a lease, or takes it.
+    /// Grants or revokes a node's lease.
     pub fn lease(&self, node: usize, held: bool) {
         self.node(node).until.send_replace(if held { Duration::MAX } else { Duration::ZERO });
     }
 
-    /// Tells a node to be strict, or not to be any more.
+    /// Forces strict mode on a node, or stops forcing it.
     pub fn strict(&self, node: usize, strict: bool) {
         self.node(node).strict.send_replace(strict);
     }
 
-    /// Ends a node's keeper as SIGKILL would: at once, but for what the kernel has been asked already.
+    /// Stops a node's replica manager as SIGKILL would: only I/O already submitted to the kernel completes.
     pub async fn kill(&self, node: usize) {
         let (runtime, keeper) = self.node(node).running.lock().unwrap().take().unwrap();
         tokio::task::spawn_blocking(move || runtime.shutdown_timeout(PATIENCE)).await.unwrap();
-        // Its destructor would do more than a process that was killed.
+        // A killed process would not run the destructor.
         std::mem::forget(keeper);
     }
 
-    /// Ends a node's keeper in good order.
+    /// Shuts a node's replica manager down cleanly.
     pub async fn stop(&self, node: usize) {
         let (runtime, keeper) = self.node(node).running.lock().unwrap().take().unwrap();
         let ending = runtime.spawn(async move { keeper.shutdown().await });
@@ -303,17 +303,17 @@ impl Lab {
         self.node(node).running.lock().unwrap().as_ref().unwrap().1.clone()
     }
 
-    /// Cuts a node's way to the log, or mends it.
+    /// Cuts or restores a node's access to the log.
     pub fn cut_log(&self, node: usize, cut: bool) {
         self.node(node).way.cut.send_replace(cut);
     }
 
-    /// Ends the task of the next replica on a node that proposes something.
+    /// Makes the next replica on a node that proposes something panic.
     pub fn panic_at_proposal(&self, node: usize) {
         self.node(node).way.panics.store(true, Ordering::SeqCst);
     }
 
-    /// Waits until so many proposals of a node got no answer.
+    /// Waits until `count` proposals of a node have had no result.
     pub async fn unanswered(&self, node: usize, count: u64) {
         let mut unanswered = self.node(node).way.unanswered.subscribe();
         let reached = tokio::time::timeout(PATIENCE, unanswered.wait_for(|so_far| *so_far >= count)).await;
@@ -328,12 +328,12 @@ impl Lab {
         self.folder(node).join(disk.disk.to_string()).join(format!("{}.data", disk.replica(node)))
     }
 
-    /// A replica's content, as it is on its medium.
+    /// Returns the content of a replica's data file.
     pub fn content(&self, node: usize, disk: &TestDisk) -> Vec<u8> {
         std::fs::read(self.data(node, disk)).unwrap()
     }
 
-    /// Makes a disk on these nodes, born in sync.
+    /// Creates a disk with in-sync replicas on these nodes.
     pub async fn add_disk(&self, nodes: &[usize], size_mib: u64) -> TestDisk {
         let disk = TestDisk {
             instance: InstanceId(Uuid::new_v4()),
@@ -371,7 +371,7 @@ impl Lab {
         self.keeper(node).serving(disk.disk, run, PATIENCE).await.unwrap()
     }
 
-    /// The hypervisor is gone: ends the run in good order and gives the disk back.
+    /// Ends a run whose hypervisor has exited, then releases and disowns the disk.
     pub async fn disown(&self, disk: &TestDisk, node: usize, run: RunId) {
         let keeper = self.keeper(node);
         keeper.end_run(disk.disk, run).await;
@@ -394,8 +394,8 @@ impl Lab {
         }
     }
 
-    /// Says Hello to a node as the primary's replica on another, with any certificate, and in a later link; the answer, if
-    /// there is one.
+    /// Sends node `to` a Hello from the replica on `from`, with the certificate `who` and a later link. Returns the
+    /// reply, if any.
     pub async fn say_hello(&self, disk: &TestDisk, from: usize, to: usize, who: &Identity) -> Option<Frame> {
         let state = self.log.state();
         let mirror = disk.mirror(&state);
@@ -409,7 +409,7 @@ impl Lab {
             channel: Channel::Data,
             ver: mirror.ver,
         });
-        // The one who is called is not in doubt here.
+        // The server's identity is not under test.
         let mut tls = (*rpc::tls::client_config(who, to as u64).ok()?).clone();
         tls.dangerous().set_certificate_verifier(Arc::new(Anybody));
         let address = self.network.address(to as u64);
@@ -428,7 +428,7 @@ impl Lab {
         }
     }
 
-    /// Ends everything in good order.
+    /// Shuts all nodes down cleanly.
     pub async fn end(self) {
         for node in 1..=self.nodes.len() {
             if self.node(node).running.lock().unwrap().is_some() {
@@ -438,7 +438,7 @@ impl Lab {
     }
 }
 
-/// A test that failed has no use for good order.
+/// Aborts the nodes of a failed test.
 impl Drop for Lab {
     fn drop(&mut self) {
         for node in &self.nodes {
@@ -449,7 +449,7 @@ impl Drop for Lab {
     }
 }
 
-/// Takes whoever answers for the right one.
+/// Accepts any server certificate.
 #[derive(Debug)]
 struct Anybody;
 

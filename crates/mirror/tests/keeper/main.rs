@@ -1,7 +1,7 @@
-//! Replicas of real nodes: real files, TLS over loopback, NBD, and a log; kept equal through restarts, losses, planned
-//! failovers and handovers.
+//! Tests of replica managers with real files, TLS over loopback, NBD and an in-memory log. The replicas must stay equal
+//! through restarts, losses, planned failovers and handovers.
 //!
-//! `MIRROR_SEED=n` repeats the choices of a run; times are the machine's own.
+//! `MIRROR_SEED=n` repeats the random choices of a run, but not its timing.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -60,7 +60,7 @@ async fn a_new_disk_is_in_sync_and_what_a_hypervisor_writes_is_on_both_nodes() {
     assert!(one[1 << 20..(1 << 20) + 65536].iter().all(|byte| *byte == 0xa5));
     assert!(one[3584..4608].iter().all(|byte| *byte == 0x5a) && one[4608] == 0);
 
-    // Who copies the disk can leave out what was never written.
+    // Ranges that were never written are reported as holes.
     let map = tokio::process::Command::new("nbdinfo").arg("--map").arg(uri(&export)).output().await.unwrap();
     let map = String::from_utf8(map.stdout).unwrap();
     let parts: Vec<Vec<&str>> = map.lines().map(|line| line.split_whitespace().collect()).collect();
@@ -98,22 +98,22 @@ async fn a_strict_disk_answers_nothing_without_a_lease() {
     lab.end().await;
 }
 
-/// Whatever the replica on node 1 has decided about a request, it does not answer it now.
+/// Asserts that the replica on node 1 has processed a request and is holding it.
 async fn held<T>(lab: &Lab, disk: &TestDisk, request: &mut (impl Future<Output = T> + Unpin)) {
     assert!(futures::poll!(&mut *request).is_pending());
-    // Asked after the request, and answered in the same order.
+    // The replica handles messages in order, so it has seen the request by now.
     assert!(lab.keeper(1).status().await.iter().any(|status| status.disk == disk.disk));
     assert!(futures::poll!(request).is_pending(), "it is answered without a lease");
 }
 
-/// Nobody could take its guest over, so that the node goes on with it when it is back.
+/// No other node could take the guest over, so its node resumes it after rejoining.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hypervisor_whose_node_was_declared_dead_is_answered_in_the_nodes_next_life() {
     let lab = Lab::new(2, patient()).await;
     let disk = lab.add_disk(&[1, 2], 16).await;
     let (run, export) = lab.own(&disk, 2).await;
 
-    // A write that waits for the other node, and for the log.
+    // Start a write that waits for both the peer and the log.
     lab.cut_log(2, true);
     lab.kill(1).await;
     let server = format!("server.type=unix,server.path={}", export.socket.display());
@@ -154,7 +154,7 @@ async fn a_node_that_was_told_to_be_strict_is_so_whatever_the_log_says() {
     }
     let mut read = device.read(0, 4096);
     held(&lab, &disk, &mut read).await;
-    // It is stored: a daemon that is started anew knows it before it has heard anything.
+    // Strict mode is durable, so a restarted daemon knows it from the start.
     lab.kill(2).await;
     lab.start(2).await;
     lab.in_sync(&disk).await;
@@ -165,7 +165,7 @@ async fn a_node_that_was_told_to_be_strict_is_so_whatever_the_log_says() {
     lab.end().await;
 }
 
-/// A disk in use on node 1, its copy on node 2, and a guest that works on it.
+/// Sets up a disk served on node 1, with a replica on node 2 and an active guest.
 async fn busy(lab: &Lab, rng: &mut Rng) -> (TestDisk, RunId, Guest) {
     let disk = lab.add_disk(&[1, 2], 16).await;
     let (run, _) = lab.own(&disk, 1).await;
@@ -175,7 +175,7 @@ async fn busy(lab: &Lab, rng: &mut Rng) -> (TestDisk, RunId, Guest) {
     (disk, run, guest)
 }
 
-/// Pauses the guest and compares what it should see, what it sees, and what every replica holds.
+/// Pauses the guest and compares the expected content with what it reads and what every replica holds.
 async fn compare(lab: &Lab, disk: &TestDisk, guest: &mut Guest, device: &Arc<dyn Device>, nodes: &[usize]) {
     guest.pause().await;
     guest.verify(device).await;
@@ -196,13 +196,13 @@ async fn a_killed_daemon_comes_back_and_nothing_acknowledged_is_lost() {
     for _ in 0..3 {
         lab.kill(1).await;
         lab.start(1).await;
-        // The run is the same: its hypervisor connects again. The keeper has promoted itself.
+        // The run is unchanged and its hypervisor reconnects. The manager has promoted the replica by itself.
         lab.serving(&disk, 1, run).await;
         guest.attach(lab.keeper(1).device(disk.disk, run).unwrap());
         guest.gets_on(50).await;
     }
     for _ in 0..3 {
-        // The primary waits for what this node has not answered, and it is a member all the time.
+        // The primary waits for this node's acknowledgements, and it stays a member throughout.
         let ver = disk.mirror(&lab.log.state()).ver;
         lab.kill(2).await;
         lab.start(2).await;
@@ -230,7 +230,7 @@ async fn without_its_peer_the_primary_goes_on_and_only_what_it_wrote_meanwhile_i
     guest.attach(device.clone());
     guest.gets_on(20).await;
 
-    // It can be left in good order, or its daemon can die.
+    // The peer either shuts down cleanly or is killed.
     for in_order in [true, false] {
         match in_order {
             true => lab.stop(2).await,
@@ -245,7 +245,7 @@ async fn without_its_peer_the_primary_goes_on_and_only_what_it_wrote_meanwhile_i
 
         lab.start(2).await;
         lab.in_sync(&disk).await;
-        // What was under way as it was lost counts besides.
+        // Allow for the writes that were in flight when it was lost.
         let copied = lab.status(2, &disk).await.counters.written;
         assert!(copied < peer.out_of_sync + (1 << 20), "{copied} bytes copied for {}", peer.out_of_sync);
         compare_all(&lab, &disk, &mut guest, &device).await;
@@ -256,7 +256,7 @@ async fn without_its_peer_the_primary_goes_on_and_only_what_it_wrote_meanwhile_i
     lab.end().await;
 }
 
-/// As `compare`, for a disk of which the guest knows only the beginning.
+/// Like `compare`, for a disk of which the guest uses only the beginning.
 async fn compare_all(lab: &Lab, disk: &TestDisk, guest: &mut Guest, device: &Arc<dyn Device>) {
     guest.verify(device).await;
     same(&lab.content(1, disk), &lab.content(2, disk), 0);
@@ -297,7 +297,7 @@ async fn fail_over(rounds: usize) {
         (run, _) = lab.own(&disk, there).await;
         (here, there) = (there, here);
         let device = lab.keeper(here).device(disk.disk, run).unwrap();
-        // The guest's own reads check it as well, but not everything.
+        // The guest's own reads check only part of the disk.
         if round % 10 == 0 {
             guest.verify(&device).await;
         }
@@ -328,7 +328,7 @@ async fn a_handover_moves_the_right_to_write_and_nothing_else() {
     for _ in 0..6 {
         guest.gets_on(20).await;
         let (migration, next, export) = prepare(&lab, &disk, there).await;
-        // An incoming hypervisor probes, and flushes; what it writes waits.
+        // An incoming hypervisor may probe and flush, but its writes wait.
         qemu_io(&export, &["read 0 512", "flush"]).await;
         let coming = lab.keeper(there).device(disk.disk, next).unwrap();
         let marked = Bytes::from(vec![0xee; 4096]);
@@ -350,7 +350,7 @@ async fn a_handover_moves_the_right_to_write_and_nothing_else() {
         coming.write_zeroes(12 << 20, 4096, false, true).await.unwrap();
         guest.verify(&coming).await;
 
-        // The source's run is over: what its hypervisor still asks has no effect, and then no answer but a refusal.
+        // The source's run has ended: late requests have no effect and are rejected.
         let old = lab.keeper(here).device(disk.disk, run).unwrap();
         let late = tokio::spawn(async move { old.write(0, marked, false).await });
         lab.keeper(here).end_run(disk.disk, run).await;
@@ -377,7 +377,7 @@ async fn a_cancelled_migration_goes_on_at_the_source_also_after_a_restart_of_its
         if restart {
             lab.kill(1).await;
             lab.start(1).await;
-            // It remembers, and promotes itself without admitting the run.
+            // The quiesced state survives the restart, so promotion does not admit the run.
             lab.keeper(1).quiesce(disk.disk, migration, PATIENCE).await.unwrap();
         }
         let held = guest.answered();
@@ -386,7 +386,7 @@ async fn a_cancelled_migration_goes_on_at_the_source_also_after_a_restart_of_its
         lab.keeper(2).end_run(disk.disk, next).await;
         lab.keeper(1).resume(disk.disk, migration).await.unwrap();
         lab.serving(&disk, 1, run).await;
-        // An order that comes late would close the disk for good.
+        // A delayed quiesce request would close the disk permanently.
         assert!(lab.keeper(1).quiesce(disk.disk, migration, PATIENCE).await.is_err(), "it was cancelled");
         guest.attach(lab.keeper(1).device(disk.disk, run).unwrap());
         guest.gets_on(50).await;
@@ -452,7 +452,7 @@ async fn a_node_with_the_wrong_certificate_is_no_peer() {
     let disk = lab.add_disk(&[1, 2], 16).await;
     lab.stop(2).await;
 
-    // Node 3, at node 2's address and with its files: the primary does not talk to it.
+    // Node 3 runs at node 2's address with its files, and the primary rejects it.
     let imposter = identity(&lab.ca, lab.cluster, 3);
     lab.start_as(2, Arc::new(imposter)).await;
     let (run, _) = lab.own(&disk, 1).await;
@@ -462,7 +462,7 @@ async fn a_node_with_the_wrong_certificate_is_no_peer() {
     assert!(lab.content(2, &disk)[..4096].iter().all(|byte| *byte == 0));
     lab.stop(2).await;
 
-    // Node 3 as itself, and a node of another cluster with the right number, say Hello as node 1's replica.
+    // Node 3, and a node of another cluster with node 1's number, both claim to be node 1's replica.
     lab.start(2).await;
     lab.in_sync(&disk).await;
     let stranger = ClusterCa::generate("other").unwrap();
@@ -470,10 +470,10 @@ async fn a_node_with_the_wrong_certificate_is_no_peer() {
         let answer = tokio::time::timeout(PATIENCE, lab.say_hello(&disk, 1, 2, &who)).await.expect("it hangs");
         assert!(answer.is_none(), "{answer:?}");
     }
-    // And the one that it is: this is why the others got no answer.
+    // With node 1's certificate the same Hello is answered, so the certificate was the reason.
     let answer = tokio::time::timeout(PATIENCE, lab.say_hello(&disk, 1, 2, &identity(&lab.ca, lab.cluster, 1))).await;
     assert!(matches!(answer.expect("it hangs"), Some(Frame::State(_))));
-    // It said that it was a later link, so the real primary is refused until nobody knows of that any more.
+    // That Hello claimed a later link, so the real primary is refused until node 2 restarts.
     lab.kill(2).await;
     lab.start(2).await;
     device.write(4096, Bytes::from(vec![8; 4096]), true).await.unwrap();
@@ -561,10 +561,10 @@ async fn a_disk_grows_while_it_is_in_use() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_is_replaced_by_an_empty_one_on_another_node_while_the_disk_is_in_use() {
     let mut rng = seeded_rng("replaced");
-    // Nobody is outdated by the clock.
+    // No replica is outdated by a timeout.
     let lab = Lab::new(3, Config { t_out_strict_ms: 600_000, ..patient() }).await;
     let (mut disk, run, mut guest) = busy(&lab, &mut rng).await;
-    // The guest waits for the one that is lost, until it is removed although it is in sync.
+    // The guest waits for the lost replica until that is removed, although it is in sync.
     lab.kill(2).await;
     let old = disk.replicas.pop().unwrap().1;
     let ver = disk.mirror(&lab.log.state()).ver;
@@ -592,13 +592,13 @@ async fn a_replica_is_replaced_by_an_empty_one_on_another_node_while_the_disk_is
     let device = lab.keeper(1).device(disk.disk, run).unwrap();
     compare(&lab, &disk, &mut guest, &device, &[1, 3]).await;
 
-    // The node that was lost has nothing to open any more, and can take its files away.
+    // The lost node no longer opens the replica and can remove its files.
     lab.start(2).await;
     lab.keeper(2).remove(disk.disk, old).await.unwrap();
     assert!(lab.keeper(2).status().await.is_empty());
     assert!(!lab.folder(2).join(disk.disk.to_string()).exists());
 
-    // What is on both is the same, and is not looked at while somebody writes.
+    // Both replicas have the same digests, which are refused while the disk is served.
     assert!(matches!(lab.keeper(1).digests(disk.disk, 1 << 20).await, Err(KeeperError::Served { .. })));
     lab.disown(&disk, 1, run).await;
     let (one, three) = (lab.keeper(1), lab.keeper(3));

@@ -1,4 +1,4 @@
-//! Discards, and replicas that are slow, end by a fault, or can't be opened.
+//! Tests of discards, and of replicas that are slow, panic, or cannot be opened.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
@@ -21,19 +21,19 @@ async fn a_discard_makes_holes_or_does_nothing() {
     qemu_io(&export, &["write -P 7 1M 9M", "write -P 7 900M 1M", "discard 0 512M", "read -P 0 0 16M"]).await;
     assert_eq!(allocated_mib(), [1, 1]);
 
-    // The other replica may be a logical volume now, which would have to write the zeroes.
+    // With a volume group, the peer may be a logical volume that would have to write the zeroes.
     let change = ClusterChange { volume_group: Some("xenvg".into()), ..ClusterChange::default() };
     lab.log.run(vec![Command::ModifyCluster(change)]);
     qemu_io(&export, &["discard 0 1G", "read -P 7 900M 1M"]).await;
     assert!(!lab.keeper(1).device(disk.disk, run).unwrap().has_holes().await);
 
-    // Zeroes that are asked for are no hint.
+    // Unlike a discard, a write of zeroes is always executed.
     qemu_io(&export, &["write -P 7 1M 9M", "write -z 512 1023M", "read -P 0 0 16M", "read -P 0 900M 1M"]).await;
     assert_eq!(allocated_mib(), [0, 0]);
     lab.end().await;
 }
 
-/// A file system that holds all writes, as long as this lives.
+/// A frozen file system, which is thawed on drop.
 struct Frozen<'a>(&'a std::path::Path);
 
 fn run(program: &str, options: &[&str], path: &std::path::Path) -> bool {
@@ -46,7 +46,7 @@ impl Drop for Frozen<'_> {
     }
 }
 
-/// A file system of its own on a directory.
+/// A mounted file system, which is unmounted on drop.
 struct Mounted(std::path::PathBuf);
 
 impl Drop for Mounted {
@@ -106,7 +106,7 @@ async fn a_run_whose_replica_cannot_be_opened_is_stranded_only_if_a_member_can_h
     let (mirrored, alone) = (lab.add_disk(&[1, 2], 16).await, lab.add_disk(&[1], 16).await);
     let ((run, _), (waits, _)) = (lab.own(&mirrored, 1).await, lab.own(&alone, 1).await);
     lab.keeper(1).device(mirrored.disk, run).unwrap().write(0, Bytes::from(vec![5; 512]), false).await.unwrap();
-    // In manual mode too: the boot-scoped record shows that it has not gone on alone.
+    // This also holds in manual mode, because the boot-scoped record shows that it never continued alone.
     lab.log.run(vec![Command::Disarm { node: NodeId(1) }]);
     assert_eq!(mirrored.mirror(&lab.log.state()).mode, MirrorMode::Manual);
     lab.kill(1).await;

@@ -1,4 +1,4 @@
-//! Connections to the replication port from what is no node.
+//! Tests of connections to the replication port from hosts that are not nodes.
 
 use model::limits::{REPLICATION_HANDSHAKES, REPLICATION_HANDSHAKES_PER_ADDRESS};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -6,7 +6,7 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use crate::lab::{Lab, PORT, patient};
 
-/// A server that has taken the connection answers what is no TLS with an alert.
+/// Whether the server accepted the connection, in which case it answers non-TLS input with an alert.
 async fn is_served(mut stream: TcpStream) -> bool {
     stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.is_ok() && stream.read_u8().await.is_ok()
 }

@@ -27,7 +27,7 @@ impl State {
         node: &NewNode,
         at: Timestamp,
     ) -> Result<Applied, Rejection> {
-        // Numbers go on counting where a destroyed cluster left off; nothing else of it counts any more.
+        // Ids continue from a destroyed cluster's counters; everything else is discarded.
         let mut fresh = State {
             incarnation: Incarnation { n: self.incarnation.n + 1, id: incarnation },
             cluster: Some(Cluster { ctime: at, mtime: at, serial_no: 1, ..cluster.clone() }),
@@ -124,7 +124,7 @@ impl State {
         next.os.retain(|_, settings| *settings != OsSettings::default());
         tags::change(&mut next.tags, &change.add_tags, &change.remove_tags).map_err(Rejection::Invalid)?;
         touch(&mut next.serial_no, &mut next.mtime, at);
-        // Behind all other checks: it changes the state.
+        // This mutates the state, so it must follow all other checks.
         if let Some(lease_ms) = change.lease_ms {
             crate::check_lease(lease_ms).map_err(Rejection::Invalid)?;
             self.keep_old_lease(lease_ms, next.serial_no);
@@ -136,7 +136,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// What is enabled, and the parameters of it.
+    /// Applies changes to the enabled hypervisors and disk templates, the default parameters and the policy.
     fn change_parameters(&self, next: &mut Cluster, change: &ClusterChange) -> Result<(), Rejection> {
         if let Some(names) = &change.hypervisors {
             if let Some(name) = names.iter().find(|name| params::hypervisor(name).is_none()) {
@@ -212,7 +212,7 @@ impl State {
         if let Some(job) = self.jobs_in_progress().next() {
             return Err(Rejection::State(format!("Job {} is in progress", job.id)));
         }
-        // Memory counts as promised from level 3 on. Instances that were made before have to start as they did.
+        // Level 3 limits committed memory. Disable the limit, so that existing instances can still start.
         let has_old_instances = self.level < Level::THIRD && level >= Level::THIRD && !self.instances.is_empty();
         if let Some(cluster) = self.cluster.as_mut().filter(|_| has_old_instances) {
             cluster.ndparams.insert("memory_percent".into(), params::ParamValue::Int(0));
@@ -241,7 +241,7 @@ impl State {
     }
 
     pub(super) fn set_address_owner(&mut self, owner: Option<NodeId>) -> Result<Applied, Rejection> {
-        // From one holder to another only by way of nobody: the old one has to have dropped the address.
+        // The master IP must be released before another node may take it.
         if let (Some(old), Some(new)) = (self.address_owner, owner)
             && old != new
         {
@@ -281,7 +281,7 @@ impl State {
         for instance in self.instances.values_mut() {
             instance.migration = None;
         }
-        // This copy of the log may be behind. Only what this node itself serves is known to be as it says.
+        // This node's Raft log may be stale. Only the records of disks that it serves itself can be trusted.
         let own = node.and_then(|node| self.live(node));
         for mirror in self.mirrors_mut() {
             mirror.mode = MirrorMode::Manual;

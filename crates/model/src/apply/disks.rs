@@ -1,5 +1,5 @@
-//! Commands on mirrored disks (protocol, section 3). Whatever changes a disk's record goes through [`Mirror::touch`], so
-//! that its version grows with every accepted command.
+//! Commands on mirrored disks (protocol, section 3). Every change to a disk's record calls [`Mirror::bump_version`], so
+//! each accepted command increments the version.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::ids::{DiskId, InstanceId, Life, NodeId, ReplicaId, RunId, Timestamp, 
 use crate::instance::{Disk, DiskTemplate, Instance, NodeLife, Provision};
 use crate::state::State;
 
-/// As whom, and on which knowledge of the disk, a primary proposes.
+/// The identity, epoch and version under which a primary proposes.
 pub(super) struct Primary {
     pub disk: DiskId,
     pub by: NodeLife,
@@ -22,12 +22,12 @@ pub(super) struct Primary {
 }
 
 impl Mirror {
-    /// One more accepted command.
+    /// Increments the version, in incarnation `n`.
     pub(super) fn touch(&mut self, n: u64) {
         self.ver = Version { n, v: self.ver.v + 1 };
     }
 
-    /// A new primary: the next epoch.
+    /// Makes `owner` the primary, in a new epoch.
     pub(super) fn promote(&mut self, n: u64, owner: NodeLife, run: RunId) {
         self.epoch = Epoch { n, e: self.epoch.e + 1 };
         self.primary = Some(owner);
@@ -58,7 +58,7 @@ impl State {
         disks.find(|it| it.id == disk).and_then(|it| it.mirror.as_mut()).ok_or_else(|| unknown("Mirrored disk", disk))
     }
 
-    /// Whether the proposer is the disk's primary and knows its newest version.
+    /// Checks that the proposer is the disk's primary and knows the current version.
     fn check_primary(&self, proposer: &Primary) -> Result<&Mirror, Rejection> {
         let mirror = self.mirror(proposer.disk)?;
         if self.is_void(proposer.by) {
@@ -196,7 +196,7 @@ impl State {
         };
         let instance = self.instance_of(disk)?;
         if removed.member.is_some() {
-            // The members that stay hold everything that was acknowledged.
+            // The remaining members hold every acknowledged write.
             if mirror.in_sync().len() == 1 {
                 return Err(Rejection::State(format!("replica {replica} is the only one that is in sync")));
             }
@@ -269,7 +269,7 @@ impl State {
         Ok(Applied::Run(run))
     }
 
-    /// As whom `to` could get an instance that runs on another node, and it.
+    /// Checks that an instance running elsewhere can move to `to`. Returns the instance and the target's generation.
     pub(super) fn check_destination(&self, id: InstanceId, to: NodeId) -> Result<(&Instance, NodeLife), Rejection> {
         let Some(instance) = self.instances.get(&id) else {
             return Err(unknown("Instance", id));
@@ -397,7 +397,7 @@ impl State {
         Ok(Applied::Run(run))
     }
 
-    /// Whether `node` may become the primary of all disks of an instance that nobody owns.
+    /// Checks that `node` may become the primary of all disks of an unowned instance.
     pub(super) fn check_own_mirrors(&self, instance: &Instance, node: NodeId) -> Result<(), Rejection> {
         let held = |mirror: &Mirror| mirror.primary.is_some_and(|primary| !self.is_void(primary));
         for mirror in instance.disks.iter().filter_map(|disk| disk.mirror.as_ref()) {
@@ -430,14 +430,15 @@ impl State {
         }
     }
 
-    /// The node whose life ended while it served a disk in manual mode or exempt. It may have gone on alone without a word to the log
-    /// (protocol, 7.2), so the other members prove nothing until it has been promoted again.
+    /// Returns the node whose generation ended while it served this disk in manual mode or under an exemption. It may
+    /// have written alone without recording that in the Raft log (protocol, 7.2), so the other members cannot be
+    /// trusted until it is promoted again.
     pub fn may_be_ahead(&self, mirror: &Mirror) -> Option<NodeId> {
         let last = mirror.primary.filter(|primary| self.is_void(*primary) && self.may_write_alone(mirror))?;
         mirror.is_member_on(last.node).then_some(last.node)
     }
 
-    /// Before the log forgets who served an instance's disks: where that one may be ahead, it is the only member.
+    /// Leaves a former primary that may be ahead as the only member. Must be called before the primary is cleared.
     pub(super) fn doubt_others(&mut self, id: InstanceId) {
         let disks = self.instances.get(&id).into_iter().flat_map(|it| &it.disks);
         let ahead: Vec<Option<NodeId>> = disks.map(|disk| self.may_be_ahead(disk.mirror.as_ref()?)).collect();
@@ -449,7 +450,7 @@ impl State {
         }
     }
 
-    /// What a new owner is given with the instance.
+    /// Assigns an instance and its disks to a new owner.
     pub(super) fn own_mirrors(&mut self, id: InstanceId, owner: NodeLife, run: RunId) {
         let Some(mut instance) = self.instances.get(&id).cloned() else { return };
         for mirror in instance.disks.iter_mut().filter_map(|disk| disk.mirror.as_mut()) {
@@ -459,7 +460,8 @@ impl State {
         self.instances.insert(id, instance);
     }
 
-    /// The members with which `node` begins as a disk's primary: itself in this boot, and none that is dead.
+    /// Prepares the in-sync set for `node` to become primary: records its current boot, and removes members on dead
+    /// nodes.
     pub(super) fn ready_for(&self, mirror: &mut Mirror, node: NodeId) {
         if let Some(own) = mirror.replicas.values_mut().find(|replica| replica.node == node) {
             own.member = Some(self.boot(node));
@@ -469,7 +471,7 @@ impl State {
         mirror.leave(&gone);
     }
 
-    /// The disks of an instance that its owner gave back.
+    /// Clears the primary of each disk, and any migration or standby, after the owner has released the instance.
     pub(super) fn disown_mirrors(instance: &mut Instance, n: u64) {
         instance.migration = None;
         instance.standby = None;
@@ -480,7 +482,7 @@ impl State {
         }
     }
 
-    /// The disks of an instance that lives on in its owner's new life.
+    /// Transfers the disks of a surviving run to its owner's new generation.
     pub(super) fn renew_mirrors(instance: &mut Instance, n: u64, owner: NodeLife) {
         for mirror in instance.disks.iter_mut().filter_map(|disk| disk.mirror.as_mut()) {
             if mirror.primary.is_some_and(|primary| primary.node == owner.node) {
@@ -490,7 +492,8 @@ impl State {
         }
     }
 
-    /// Whether the disks of an instance are as its template wants them. It had `old` ones, of which some may stay.
+    /// Checks that an instance's disks match its template and nodes. `old` lists its previous disks, some of which may
+    /// remain.
     pub(super) fn check_new_mirrors(&self, new: &Instance, old: &[Disk]) -> Result<(), Rejection> {
         for disk in &new.disks {
             let Some(mirror) = &disk.mirror else {
@@ -521,8 +524,7 @@ impl State {
         Ok(())
     }
 
-    /// The numbers of disks that are not among the `old` ones begin in this incarnation, and their mode is what their nodes allow.
-    /// Those of the kernel's DRBD get devices of their own.
+    /// Initializes the epoch, version and mode of each disk that is not in `old`, and allocates kernel DRBD minors.
     pub(super) fn number_mirrors(&self, new: &mut Instance, old: &[Disk]) -> Result<(), Rejection> {
         let n = self.incarnation.n;
         let mirrors =
@@ -550,7 +552,7 @@ impl State {
         self.instances.values().find(has).ok_or_else(|| unknown("Disk", disk))
     }
 
-    /// Which of an instance's disks it is.
+    /// Returns the id and name of a disk's instance, and the disk's index.
     fn place_of(&self, disk: DiskId) -> Result<(InstanceId, String, usize), Rejection> {
         let instance = self.instance_of(disk)?;
         let index = instance.disks.iter().position(|it| it.id == disk).unwrap_or_default();
@@ -579,7 +581,7 @@ fn check_version(mirror: &Mirror, then: Version) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// The kernel's DRBD knows two nodes, and these from the beginning.
+/// Refuses replica changes on kernel DRBD disks, whose two nodes are fixed at creation.
 fn check_changeable(mirror: &Mirror, disk: DiskId) -> Result<(), Rejection> {
     if mirror.kernel.is_some() {
         return Err(Rejection::State(format!(
@@ -589,7 +591,7 @@ fn check_changeable(mirror: &Mirror, disk: DiskId) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Why an instance's disks can't be served on `node`, if they can't.
+/// Returns why `node` cannot serve an instance's disks, if it cannot.
 fn lacks_member(instance: &Instance, node: NodeId) -> Option<String> {
     if instance.disk_template.is_anywhere() {
         return None;
@@ -605,7 +607,7 @@ fn lacks_member(instance: &Instance, node: NodeId) -> Option<String> {
     Some(format!("the replica of disk {} there is missing or not in sync", disk.id))
 }
 
-/// The instance and all its disks at once; its configured nodes follow.
+/// Assigns the instance and all its disks to `owner`, and updates its primary and secondary nodes.
 fn give(instance: &mut Instance, n: u64, owner: NodeLife, run: RunId) {
     instance.owner = Some(owner);
     instance.run = Some(run);

@@ -18,7 +18,8 @@ impl State {
             || mirror.primary.is_some_and(|primary| self.exemptions.contains(primary.node))
     }
 
-    /// Why only an operator can move instances off this node: one sentence without a full stop. `None`: it is not exempt.
+    /// Explains a node's exemption, under which only an operator can move its instances, as a sentence without a full
+    /// stop. Returns `None` if the node is not exempt.
     pub fn why_exempt(&self, node: NodeId) -> Option<String> {
         let name = self.node_name(node);
         Some(match self.exemptions.get(node)? {

@@ -11,7 +11,7 @@ use crate::params::{ParamValue, Params};
 use crate::state::State;
 use crate::tags;
 
-/// From VNC's first display up to the ports of the kernel's DRBD.
+/// VNC ports: from display 0 up to the first kernel DRBD port.
 const SCREEN_PORTS: std::ops::Range<u16> = 5900..11_000;
 
 impl State {
@@ -60,7 +60,7 @@ impl State {
             return Err(unknown("Instance", id));
         };
         let mut next = instance.clone();
-        // It was made from what was configured before.
+        // The standby VM was created from the old configuration.
         next.standby = None;
         if let Some(name) = change.name.as_ref().filter(|name| **name != next.name) {
             if next.owner.is_some_and(|owner| !self.is_void(owner)) {
@@ -107,7 +107,7 @@ impl State {
                 && storage.primary.is_none()
                 && storage.secondaries == next.secondaries
                 && next.migration.is_none();
-            // Once that run is over, another one may have what was unplugged; or it may come back, and lack what is new.
+            // Hotplug requires the same run: a later one may use an unplugged disk, or lack a new one.
             let is_allowed = match change.under {
                 Some(run) => owner.is_some() && next.run == Some(run) && in_place,
                 None => owner.is_none(),
@@ -139,7 +139,7 @@ impl State {
                 next.owner = None;
                 next.run = None;
             }
-            // What is agreed on about the replicas of a disk that stays goes on from there.
+            // Disks that remain keep their current replication record.
             for disk in &mut next.disks {
                 if let Some(old) = old(disk) {
                     disk.mirror.clone_from(&old.mirror);
@@ -284,7 +284,7 @@ impl State {
     }
 }
 
-/// Sets what is `Some`, gives back to the level above what is `None`.
+/// Sets the parameters that are `Some`, and removes those that are `None` so that they are inherited again.
 fn overlay(params: &mut Params, change: &BTreeMap<String, Option<ParamValue>>) {
     for (name, value) in change {
         match value {

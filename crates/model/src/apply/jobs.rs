@@ -10,9 +10,9 @@ use crate::state::State;
 impl State {
     pub(super) fn submit_job(&mut self, new: &NewJob, at: Timestamp) -> Result<Applied, Rejection> {
         let drained = self.cluster.as_ref().is_some_and(|cluster| cluster.drained);
-        // A machine that shuts down does not wait for the queue to be opened.
+        // A node that is shutting down cannot wait for the queue to be undrained.
         let evacuates = matches!(&new.ops[..], [(input, _)] if input["OP_ID"] == "OP_INSTANCE_EVACUATE");
-        // Nor do the cluster's own restarts, of which an instance has one at a time.
+        // Nor can automatic restarts, of which each instance has at most one pending.
         let restarts = self.level >= crate::Level::FOURTH && new.user == crate::WATCHER;
         if drained && !restarts && !evacuates && !is_about_queue(new.ops.iter().map(|(input, _)| input)) {
             return Err(Rejection::Queue("Job queue is drained, refusing job".into()));
@@ -155,9 +155,9 @@ impl State {
     }
 }
 
-/// Whether opcodes are all about the queue itself: their names begin with `OP_QUEUE_`. Such a job is taken although the queue
-/// is drained, and begun although others have all places: else nobody could open it again. So is the shutdown of the cluster,
-/// which can't wait.
+/// Returns whether all opcodes manage the queue itself (`OP_QUEUE_*`) or shut down the cluster. Such a job is accepted
+/// by a drained queue and starts even when all job slots are taken; otherwise the queue could never be reopened, and a
+/// shutdown cannot wait.
 pub fn is_about_queue<'a>(inputs: impl IntoIterator<Item = &'a serde_json::Value>) -> bool {
     let about = |input: &serde_json::Value| {
         input["OP_ID"].as_str().is_some_and(|id| id.starts_with("OP_QUEUE_") || id == "OP_CLUSTER_SHUTDOWN")
@@ -167,7 +167,7 @@ pub fn is_about_queue<'a>(inputs: impl IntoIterator<Item = &'a serde_json::Value
 }
 
 impl Job {
-    /// Whether it is about the queue itself, so that it waits for nothing there.
+    /// Returns whether the job manages the queue, and therefore bypasses its limits.
     pub fn is_about_queue(&self) -> bool {
         is_about_queue(self.ops.iter().map(|op| &op.input))
     }
@@ -190,7 +190,7 @@ impl Job {
             return Err(Rejection::State(format!("Opcode {index} of job {id} has ended already")));
         }
         match change {
-            // What has been begun can't be cancelled any more, so it is never shown as waiting again.
+            // A running opcode can no longer be cancelled, so it must never appear as waiting again.
             JobChange::Waiting { .. } if op.status == JobStatus::Running => {
                 return Err(Rejection::State(format!("Opcode {index} of job {id} is running already")));
             }
@@ -250,7 +250,7 @@ impl Job {
         Ok(())
     }
 
-    /// Ends what has not ended yet, from opcode `first` on.
+    /// Gives every unfinished opcode from index `first` on the final status `status`.
     fn end_from(&mut self, first: usize, status: JobStatus, at: Timestamp) {
         for op in self.ops.iter_mut().skip(first).filter(|op| !op.status.is_final()) {
             op.status = status;

@@ -1,4 +1,4 @@
-//! Commands on lives: a node is declared dead, what it had goes to others, it may be judged at all (protocol, 7.3 and 9).
+//! Commands on node generations: declaring a node dead, fencing, takeover and arming (protocol, 7.3 and 9).
 
 use super::unknown;
 use crate::command::{Applied, Rejection};
@@ -11,25 +11,25 @@ use crate::params::ParamValue;
 use crate::state::State;
 
 impl State {
-    /// Whether an owner is one in name only: its life has ended or was declared dead, or its node is gone.
+    /// Returns whether a generation has ended: it was superseded or declared dead, or its node was removed.
     pub fn is_void(&self, owner: NodeLife) -> bool {
         self.nodes.get(&owner.node).is_none_or(|node| node.dead || node.life != owner.life)
     }
 
-    /// The life in which a node may be given something: it has joined, and was not declared dead.
+    /// Returns a node's current generation, if it has joined and has not been declared dead.
     pub fn live(&self, node: NodeId) -> Option<NodeLife> {
         let it = self.nodes.get(&node).filter(|it| !it.dead && it.life != Life(0))?;
         Some(NodeLife { node, life: it.life })
     }
 
-    /// Whether an owner whose life has ended surely runs nothing any more, whatever became of its guard. Who joined again in
-    /// another life has ended everything before.
+    /// Returns whether an ended generation is certain to run no guests, whatever happened to its guard. A node kills
+    /// its old guests before it joins in a new generation.
     pub fn is_over(&self, owner: NodeLife) -> bool {
         self.nodes.get(&owner.node).is_none_or(|node| node.life != owner.life || node.dead && node.off)
     }
 
-    /// Why nobody takes an instance over by itself when its node dies, whatever other nodes have of it: its class (protocol,
-    /// 8.5) or the mode of its disks. For people: one sentence, without a full stop. `None`: nothing stands in the way.
+    /// Returns why an instance's class (protocol, 8.5) or disk mode rules out automatic takeover, regardless of the
+    /// state of its replicas. The text is one sentence without a full stop.
     pub fn unprotected(&self, instance: &Instance) -> Option<String> {
         match instance.disk_template {
             DiskTemplate::Drbd => {}
@@ -61,7 +61,8 @@ impl State {
         None
     }
 
-    /// The same of an instance that nothing but its node's lease and guard keeps from running twice (class C).
+    /// Like [`Self::why_unprotected`], for an instance that only its node's lease and guard prevent from running twice
+    /// (class C).
     fn unfenced(&self, instance: &Instance) -> Option<String> {
         let owner = instance.owner.filter(|owner| !self.is_over(*owner))?;
         if let Some(why) = self.why_exempt(owner.node) {
@@ -96,8 +97,8 @@ impl State {
         })
     }
 
-    /// The state as it will be once this life of a node was declared dead, whatever the evidence: for plans. If it can be
-    /// proved that it is off, that is done, too.
+    /// Returns the state as it would be after `node` was declared dead and, if it has a fence agent or watchdog,
+    /// fenced. Used for planning.
     pub fn after_death(&self, node: NodeId) -> State {
         let mut next = self.clone();
         next.bury(node);
@@ -116,12 +117,13 @@ impl State {
         mirror.replicas.values().map(|replica| replica.node).find(|node| !armed(*node))
     }
 
-    /// The mode that a disk has to have (protocol, 7.3).
+    /// Returns the mode that a disk should be in (protocol, 7.3).
     pub(super) fn mode_of(&self, mirror: &Mirror) -> MirrorMode {
         if self.wants_ha() && self.unarmed(mirror).is_none() { MirrorMode::Strict } else { MirrorMode::Manual }
     }
 
-    /// Puts every disk into the mode that it has to have. For its primary that is a change like any other.
+    /// Brings every disk into the mode it should be in. A mode change increments the disk's version like any other
+    /// change.
     pub(super) fn settle_modes(&mut self) {
         let mirrors = || self.instances.values().flat_map(|it| &it.disks).filter_map(|disk| disk.mirror.as_ref());
         if mirrors().all(|mirror| mirror.mode == self.mode_of(mirror)) {
@@ -179,7 +181,7 @@ impl State {
             }
             _ => {}
         }
-        // An empty node in maintenance, or of a cluster that was shut down, may be switched off at any time.
+        // An empty node that is in maintenance or halted may be powered off at any time, so this is not a failure.
         let owner = Some(NodeLife { node: id, life });
         if (node.maintenance.is_some() || node.halted) && self.instances.values().all(|it| it.owner != owner) {
             self.end_as_planned(id, at);
@@ -208,8 +210,8 @@ impl State {
         };
         let fits = match evidence {
             Evidence::LeaseEnded { .. } => false,
-            // It may have been changed since somebody counted. And a node that was cut off before it heard that the log counts
-            // on its watchdog may let an older run go on, and feed.
+            // The timeout may have changed since the wait began. Also, a node that was cut off before it learned that
+            // the cluster relies on its watchdog may keep an older run alive while feeding the watchdog.
             Evidence::Watchdog { seconds } => {
                 node.watchdog_s == Some(*seconds) && oldest.is_none_or(|run| run > node.watchdog_after)
             }
@@ -232,7 +234,7 @@ impl State {
             return Err(unknown("Node", id));
         };
         if node.dead {
-            // What it had when it died counts.
+            // The watchdog setting at the time of death must stay in effect.
             return Err(Rejection::State(format!("node '{}' was declared dead", node.name)));
         }
         if node.watchdog_s.is_none() {
@@ -250,7 +252,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Ends a node's life: its replicas leave the in-sync sets that have another member, its migrations end.
+    /// Ends a node's generation. Its replicas leave the in-sync sets that have another member, and its migrations are
+    /// cancelled.
     pub(super) fn bury(&mut self, id: NodeId) {
         let n = self.incarnation.n;
         let Some(node) = self.nodes.get_mut(&id) else { return };
@@ -265,7 +268,7 @@ impl State {
         let is_exempt = self.exemptions.contains(id);
         for mirror in self.mirrors_mut() {
             let Some((rid, _)) = mirror.replica_on(id) else { continue };
-            // It may be the only member that has everything.
+            // An exempt primary may be the only member that has every write.
             let may_be_ahead = is_exempt && mirror.primary.is_some_and(|primary| primary.node == id);
             if mirror.is_member(rid) && mirror.in_sync().len() > 1 && !may_be_ahead {
                 mirror.leave(&[rid]);
@@ -292,7 +295,7 @@ impl State {
         Applied::Run(run)
     }
 
-    /// A run that there never was.
+    /// Allocates a run id.
     pub(super) fn next_run(&mut self) -> RunId {
         self.last_run += 1;
         RunId(self.last_run)
@@ -318,7 +321,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// As whom `to` gets the instance, and it; or why it doesn't.
+    /// Returns the new owner and the instance, or the reason why the takeover is refused.
     fn check_takeover(&self, id: InstanceId, to: NodeId) -> Result<(NodeLife, &Instance), String> {
         let Some(instance) = self.instances.get(&id) else {
             return Err(unknown("Instance", id).to_string());

@@ -1,4 +1,4 @@
-//! Applying proposals: pure, deterministic, all or nothing.
+//! Applying proposals: pure, deterministic and atomic.
 
 mod cluster;
 mod disks;
@@ -28,7 +28,7 @@ impl State {
     /// # Errors
     /// [`Rejection`], the same on every node.
     pub fn apply(&mut self, proposal: &Proposal) -> Result<Vec<Applied>, Rejection> {
-        // Each command checks before it changes anything, so that a single one needs no copy to go back to.
+        // Every command validates before it mutates, so a single command needs no copy for rollback.
         if let [command] = proposal.commands.as_slice() {
             return self.apply_one(proposal, command, &[]).map(|applied| vec![applied]);
         }
@@ -41,7 +41,7 @@ impl State {
         Ok(applied)
     }
 
-    /// `before`: what the earlier commands of the batch did.
+    /// Applies one command. `before` holds the results of the earlier commands in the batch.
     fn apply_one(&mut self, proposal: &Proposal, command: &Command, before: &[Applied]) -> Result<Applied, Rejection> {
         self.admit(proposal, command)?;
         let at = proposal.at;
@@ -147,7 +147,7 @@ impl State {
         }
     }
 
-    /// Whether the proposer may ask for this at all: right incarnation, and in office where that is needed.
+    /// Checks the proposal's incarnation and, where the command requires it, its master term.
     fn admit(&self, proposal: &Proposal, command: &Command) -> Result<(), Rejection> {
         match command {
             Command::Init { .. } if self.cluster.is_none() => return Ok(()),
@@ -159,7 +159,7 @@ impl State {
         if proposal.incarnation != self.incarnation {
             return Err(Rejection::Incarnation { now: self.incarnation.n, then: proposal.incarnation.n });
         }
-        // A disk's primary proposes on its own, and with no master in office: its life, epoch and version speak for it.
+        // Nodes propose these themselves, even without a master. Their generation, epoch and version authorize them.
         let needs_office = !matches!(
             command,
             Command::TakeOffice { .. }
@@ -178,7 +178,7 @@ impl State {
     }
 }
 
-/// Notes a change of an object.
+/// Updates an object's serial number and modification time.
 fn touch(serial_no: &mut u64, mtime: &mut Timestamp, at: Timestamp) {
     *serial_no += 1;
     *mtime = at;

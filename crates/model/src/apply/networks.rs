@@ -1,4 +1,4 @@
-//! Commands on IP networks, and which interface may have which address.
+//! Commands on IP networks, and address allocation for NICs.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -122,13 +122,13 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Addresses that instances have in a network, without those of one of them.
+    /// Returns the addresses in use in a network, ignoring the instance `without`.
     pub fn used_addresses(&self, network: NetworkId, without: Option<&Instance>) -> BTreeSet<Ipv4Addr> {
         let others = self.instances.values().filter(|instance| without.is_none_or(|it| it.id != instance.id));
         others.flat_map(|instance| &instance.nics).filter_map(|nic| address_in(network, nic)).collect()
     }
 
-    /// Gives out the addresses that an instance's interfaces want from their networks' pools: the lowest that are free.
+    /// Allocates the lowest free address to each of an instance's NICs that asks for one from a pool.
     pub(super) fn give_addresses(&self, instance: &mut Instance) -> Result<(), Rejection> {
         for index in 0..instance.nics.len() {
             if instance.nics[index].ip.as_deref() != Some(POOL) {
@@ -149,7 +149,7 @@ impl State {
             }
             let mut used = self.used_addresses(id, Some(instance));
             used.extend(instance.nics.iter().filter_map(|nic| address_in(id, nic)));
-            // Nobody knows where interfaces without a network are, so theirs count everywhere.
+            // A NIC without a network could be on any network, so its address counts as used everywhere.
             let all = self.instances.values().flat_map(|instance| &instance.nics).chain(&instance.nics);
             used.extend(
                 all.filter(|nic| nic.network.is_none()).filter_map(|nic| nic.ip.as_deref()?.parse::<Ipv4Addr>().ok()),
@@ -164,8 +164,8 @@ impl State {
         Ok(())
     }
 
-    /// Refuses interfaces that have what others have, or are in networks where they can't be. `before`: the interfaces that it
-    /// had; what is as it was is not looked at again.
+    /// Rejects duplicate MAC and IP addresses, and NICs that their network does not allow. NICs that are unchanged from
+    /// `before` skip the network check.
     pub(super) fn check_nics(&self, instance: &Instance, before: &[Nic]) -> Result<(), Rejection> {
         for (index, nic) in instance.nics.iter().enumerate() {
             let own = instance.nics[..index].iter();
@@ -201,12 +201,12 @@ impl State {
     }
 }
 
-/// The address that an interface has in a network.
+/// Returns a NIC's IPv4 address, if the NIC is in `network`.
 fn address_in(network: NetworkId, nic: &Nic) -> Option<Ipv4Addr> {
     nic.ip.as_deref().filter(|_| nic.network == Some(network))?.parse().ok()
 }
 
-/// Refuses a gateway or reserved addresses that are not the network's.
+/// Rejects a gateway or reserved address outside the network.
 fn check_settings(network: &Network, settings: &NetworkSettings) -> Result<(), Rejection> {
     if network.subnet.is_none() && settings.network6.is_none() {
         return Err(Rejection::Invalid(
@@ -251,7 +251,7 @@ mod tests {
         }
     }
 
-    /// An instance's interfaces are these; which addresses they have then.
+    /// Sets the instance's NICs and returns the addresses they received.
     fn nics(state: &mut State, nics: Vec<Nic>) -> Result<Vec<String>, Rejection> {
         let change = Box::new(InstanceChange { nics: Some(nics), ..InstanceChange::default() });
         run(state, vec![Command::ModifyInstance { instance: INSTANCE, change }])?;
@@ -275,7 +275,7 @@ mod tests {
     #[test]
     fn a_pool_gives_out_the_lowest_free_addresses() {
         let mut state = connected();
-        // .0 and .7 are the ends, .1 the gateway's, .2 reserved
+        // .0 and .7 are the network and broadcast addresses, .1 is the gateway, .2 is reserved
         let given = nics(&mut state, vec![nic(1, POOL), nic(2, "10.1.1.4"), nic(3, POOL)]).unwrap();
         assert_eq!(given, ["10.1.1.3", "10.1.1.4", "10.1.1.5"]);
         let instance = &state.instances[&INSTANCE];

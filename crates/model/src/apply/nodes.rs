@@ -141,8 +141,8 @@ impl State {
         if next.offline || next.drained {
             next.master_candidate = false;
         } else if (node.offline || node.drained) && next.master_capable && change.master_candidate.is_none() {
-            // Back in service: a candidate again while the pool has room, as in Ganeti. Else a cluster that lost a vote by
-            // marking a node would not get it back by taking the mark away.
+            // As in Ganeti, a node that returns to service becomes a candidate again if the pool is not full. Otherwise
+            // clearing the mark would not restore the vote that setting it removed.
             let pool = self.cluster.as_ref().map_or(0, |cluster| cluster.candidate_pool_size as usize);
             let candidates = self.nodes.values().filter(|node| node.master_candidate).count();
             next.master_candidate = candidates < pool;
@@ -249,7 +249,7 @@ impl State {
         node.stopping = false;
         node.halted &= node.boot == boot;
         if node.boot == boot && node.life != Life(0) && !node.dead {
-            // A restart of the daemon: the same life goes on.
+            // A daemon restart keeps the generation.
             return Ok(Applied::Life(node.life));
         }
         self.last_life += 1;

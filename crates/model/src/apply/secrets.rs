@@ -19,7 +19,7 @@ impl State {
     pub(super) fn set_authority(&mut self, certificate: &str, key: &Secret) -> Result<Applied, Rejection> {
         let cluster = self.cluster.as_mut().ok_or(Rejection::NoCluster)?;
         (cluster.ca_certificate, cluster.ca_key) = (certificate.to_owned(), key.0.clone());
-        // A join token names the CA that was.
+        // Join tokens refer to the old CA.
         self.tokens.clear();
         Ok(Applied::Done)
     }

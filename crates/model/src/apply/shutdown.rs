@@ -1,4 +1,4 @@
-//! Commands on planned absences: a machine's shutdown, maintenance, the shutdown of the whole cluster (protocol, 9.1).
+//! Commands for planned outages: node shutdown, maintenance and cluster shutdown (protocol, 9.1).
 
 use super::{touch, unknown};
 use crate::command::{Applied, Rejection};
@@ -9,7 +9,7 @@ use crate::node::Node;
 use crate::state::State;
 
 impl State {
-    /// Refuses to give anything to a node that is shutting down.
+    /// Rejects assigning anything to a node that is shutting down.
     pub(super) fn check_not_shutting_down(&self, id: NodeId) -> Result<(), Rejection> {
         match self.nodes.get(&id) {
             Some(node) if node.is_shutting_down() => {
@@ -47,7 +47,7 @@ impl State {
     pub(super) fn node_left(&mut self, by: NodeLife, at: Timestamp) -> Result<Applied, Rejection> {
         let node = self.live_mut(by)?;
         if !node.stopping {
-            // It may have been given an instance since it stopped its guests.
+            // Without the announcement, it could have been assigned an instance after stopping its guests.
             return Err(Rejection::State(format!("node '{}' has not announced its shutdown", node.name)));
         }
         node.off = true;
@@ -55,7 +55,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Ends a node's life like a death, but for its replicas of idle disks.
+    /// Ends a node's generation as [`Self::mark_dead`] does, except that its replicas of idle disks stay in sync.
     pub(super) fn end_as_planned(&mut self, id: NodeId, at: Timestamp) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         (node.left, node.dead) = (true, true);

@@ -11,7 +11,7 @@ use crate::instance::{AdminState, Disk, DiskAccess, DiskTemplate, Instance, Prov
 use crate::node::{NewNode, NodeChange};
 use crate::state::State;
 
-/// The instance of [`mirrored`].
+/// The instance that [`mirrored`] creates.
 pub const INSTANCE: InstanceId = InstanceId(Uuid::from_u128(1));
 
 /// Its disk.
@@ -22,7 +22,7 @@ pub fn rid(number: u64) -> ReplicaId {
     ReplicaId(Uuid::from_u128(0x70 + u128::from(number)))
 }
 
-/// `node01` and so on.
+/// Returns the node `node01`, `node02` and so on.
 pub fn new_node(number: u8) -> NewNode {
     NewNode {
         name: format!("node{number:02}"),
@@ -35,7 +35,7 @@ pub fn new_node(number: u8) -> NewNode {
     }
 }
 
-/// A configuration.
+/// Returns a cluster configuration.
 pub fn new_cluster() -> Cluster {
     Cluster {
         name: "cluster01".into(),
@@ -83,7 +83,7 @@ pub fn add_node(node: NewNode) -> Vec<Command> {
     vec![add, Command::AddNode { token }, Command::DropToken { id: token }]
 }
 
-/// Proposes in the state's own incarnation and office.
+/// Applies commands in the state's current incarnation and master term.
 pub fn run(state: &mut State, commands: Vec<Command>) -> Result<Vec<Applied>, Rejection> {
     let proposal = Proposal {
         incarnation: state.incarnation,
@@ -113,7 +113,7 @@ pub fn cluster_of(nodes: &str) -> State {
     state
 }
 
-/// A node begins a life.
+/// Joins a node and returns its generation.
 pub fn join(state: &mut State, node: u64, boot: &str, runs: Vec<RunId>) -> Life {
     let previous = state.nodes[&NodeId(node)].life;
     match run(state, vec![Command::JoinNode { node: NodeId(node), boot: boot.into(), previous, runs }]).unwrap()[..] {
@@ -122,8 +122,8 @@ pub fn join(state: &mut State, node: u64, boot: &str, runs: Vec<RunId>) -> Life 
     }
 }
 
-/// A cluster as of [`cluster_of`], whose nodes have joined (`boot1`, …) and are armed; and an instance that nobody owns, with
-/// a disk that is mirrored on the first few.
+/// Like [`cluster_of`], with all nodes joined (`boot1`, …) and armed, and one unowned instance whose disk is mirrored
+/// on the first `replicas` nodes.
 pub fn mirrored(nodes: &str, replicas: u64) -> State {
     let mut state = cluster_of(nodes);
     for node in 1..=nodes.len() as u64 {

@@ -1,4 +1,4 @@
-//! Parameters of Ganeti's hypervisors that have no meaning here, or not under every hypervisor, and why.
+//! Ganeti hypervisor parameters that are unsupported, under some or all hypervisors, with the reasons.
 
 const ABSENT: &[(&str, &str)] = &[
     ("cdrom_disk_type", "CDs are always on the IDE bus"),
@@ -23,7 +23,7 @@ const ABSENT: &[(&str, &str)] = &[
     ("vhost_net", "network traffic always passes through QEMU"),
 ];
 
-/// Why there is no parameter of that name, if Ganeti has one. A word that ends in `_` stands for all that begin so.
+/// Returns why a Ganeti parameter is unsupported. A name that ends in `_` matches as a prefix.
 pub(super) fn why(name: &str) -> Option<&'static str> {
     let fits = |word: &str| word == name || (word.ends_with('_') && name.starts_with(word));
     ABSENT.iter().find(|(words, _)| words.split(' ').any(fits)).map(|(_, why)| *why)

@@ -1,10 +1,10 @@
-//! Parameters of the hypervisor `kvm`. Their names are Ganeti's, which has none for UEFI and no `cpu_max`.
+//! Parameters of the hypervisor `kvm`. The names are Ganeti's, except for UEFI and `cpu_max`, which it lacks.
 
 use super::ParamKind::{Bool, Choice, Cpus, Int, Text};
 use super::{CDROM, LOCALTIME, ParamDef, VNC_ADDRESS, def};
 use crate::level::Level;
 
-/// Parameters of the hypervisor `kvm`: QEMU, with KVM where it really runs guests, else its translator (TCG).
+/// Parameters of the hypervisor `kvm`: QEMU, with KVM where it works and emulation (TCG) otherwise.
 pub const KVM: &[ParamDef] = &[
     def("acpi", Bool, "true", "enable ACPI; without it the guest cannot be asked to shut down"),
     def("boot_order", Choice(&["disk", "cdrom", "network"]), "disk", "first boot device, if kernel_path is empty"),

@@ -1,5 +1,5 @@
-//! Which parameters a command names. `apply` looks names up in the tables of its own build, so a parameter that one
-//! member lacks makes that member reject what the others accept.
+//! Finds the parameters that a command names, for the feature level check. `apply` looks names up in its own build's
+//! tables, so a member that lacks a parameter would reject what the others accept.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,7 @@ impl Named {
 }
 
 impl Command {
-    /// The definitions of the parameters that it sets or resets.
+    /// Returns the definitions of the parameters that the command sets or resets.
     pub(crate) fn parameters(&self, state: &State) -> Vec<&'static ParamDef> {
         let mut named = Named::default();
         match self {

@@ -1,16 +1,16 @@
-//! The parameter `vlan` of a network interface, as Ganeti writes it.
+//! The NIC parameter `vlan`, in Ganeti's syntax.
 
 /// The VLANs that an interface is in: `7` or `.7` (access), `:7:8` (trunk), `.7:8` (hybrid).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Vlans {
-    /// That of the guest's frames without a tag.
+    /// The VLAN of the guest's untagged frames.
     pub untagged: Option<u16>,
-    /// Those whose tags the guest sees.
+    /// The VLANs whose tags the guest sees.
     pub tagged: Vec<u16>,
 }
 
 impl Vlans {
-    /// `None` if it is written in another way, or names a VLAN twice. The empty text names none.
+    /// Parses the parameter; an empty string means no VLAN. Returns `None` for bad syntax or a duplicate VLAN.
     pub fn parse(text: &str) -> Option<Self> {
         let id = |text: &str| text.parse().ok().filter(|id| (1..4095).contains(id));
         let mut parts = text.split(':');

@@ -1,5 +1,5 @@
-//! Parameters of the hypervisors for Xen. Their names are Ganeti's, but for those that Ganeti doesn't have: `domain_type`,
-//! `ft*`, `hap`, `serial_console` and `tsc_mode`.
+//! Parameters of the Xen hypervisors. The names are Ganeti's, except `domain_type`, `ft*`, `hap`, `serial_console` and
+//! `tsc_mode`, which it lacks.
 
 use super::ParamKind::{Bool, Choice, Int, Text};
 use super::{ParamDef, def};
@@ -28,9 +28,10 @@ const TSC_MODE: ParamDef = def(
     "how the guest reads the time stamp counter; use 'default' if the nodes have different CPUs",
 );
 
-/// Parameters of the hypervisor `xen-pvm`: guests that know that they run on Xen.
+/// Parameters of the hypervisor `xen-pvm`: paravirtualized guests.
 ///
-/// It must have no `serial_console`: debootstrap's definition would put the login on `ttyS0` instead of `hvc0`.
+/// There must be no `serial_console` here: the debootstrap OS definition would then put the login on `ttyS0` instead of
+/// `hvc0`.
 pub const XEN_PVM: &[ParamDef] = &[
     def("blockdev_prefix", Choice(&["xvd", "sd", "hd"]), "xvd", "prefix of the disk names in the guest"),
     def("bootloader_args", Text, "", "arguments for bootloader_path"),
@@ -59,7 +60,7 @@ pub const XEN_PVM: &[ParamDef] = &[
     VIF_SCRIPT,
 ];
 
-/// Parameters of the hypervisor `xen-hvm`: guests with a whole PC around them.
+/// Parameters of the hypervisor `xen-hvm`: fully virtualized guests.
 pub const XEN_HVM: &[ParamDef] = &[
     def("acpi", Bool, "true", "enable ACPI; without it or Xen drivers the guest cannot be asked to shut down"),
     def("blockdev_prefix", Choice(&["hd", "sd", "xvd"]), "hd", "prefix of the disk names in the guest"),

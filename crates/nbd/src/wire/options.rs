@@ -1,10 +1,10 @@
-//! The handshake: greeting, options and replies to them.
+//! Messages of the handshake: the greeting, options and their replies.
 
 use bytes::BufMut;
 
 use super::{MAX_NAME, Misbehaviour, be16, be32, be64};
 
-/// Bytes of the longest option that is read: room for the longest name and as much again for a few queries.
+/// Maximum option length in bytes: enough for the longest name and a few queries.
 pub const MAX_OPTION: u32 = 16 << 10;
 
 const NBD_MAGIC: u64 = 0x4e42_444d_4147_4943;
@@ -32,9 +32,9 @@ pub mod reply {
 pub const INFO_EXPORT: u16 = 0;
 pub const INFO_BLOCK_SIZE: u16 = 3;
 
-/// The one metadata context that there is: which parts of a disk hold data.
+/// The only supported metadata context: which parts of a disk are allocated.
 pub const ALLOCATION: &str = "base:allocation";
-/// Stands for [`ALLOCATION`] in replies to `BLOCK_STATUS`.
+/// The ID of [`ALLOCATION`] in replies to `BLOCK_STATUS`.
 pub const ALLOCATION_ID: u32 = 0;
 
 /// Properties of an export.
@@ -51,7 +51,7 @@ pub mod transmission_flag {
     pub const SEND_FAST_ZERO: u16 = 1 << 11;
 }
 
-/// The greeting that a server begins with.
+/// Returns the server's greeting.
 pub fn greeting() -> [u8; 18] {
     let mut out = [0; 18];
     out[..8].copy_from_slice(&NBD_MAGIC.to_be_bytes());
@@ -60,7 +60,7 @@ pub fn greeting() -> [u8; 18] {
     out
 }
 
-/// Reads the client's flags. The answer is whether it does without padding after `EXPORT_NAME`.
+/// Parses the client's flags. Returns whether it omits the padding after `EXPORT_NAME`.
 pub fn client_flags(raw: [u8; 4]) -> Result<bool, Misbehaviour> {
     let flags = u32::from_be_bytes(raw);
     if flags & CLIENT_FIXED_NEWSTYLE == 0 || flags & !(CLIENT_FIXED_NEWSTYLE | CLIENT_NO_ZEROES) != 0 {
@@ -69,7 +69,7 @@ pub fn client_flags(raw: [u8; 4]) -> Result<bool, Misbehaviour> {
     Ok(flags & CLIENT_NO_ZEROES != 0)
 }
 
-/// What comes before an option's data.
+/// The header of an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OptionHead {
     pub code: u32,
@@ -94,34 +94,34 @@ impl OptionHead {
 /// An option.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientOption {
-    /// Use the export of this name; the old form, which can't be refused but by closing.
+    /// Selects an export. This is the old form, which can be refused only by closing the connection.
     ExportName(String),
     Abort,
     List,
-    /// Tell about the export, and go over to transmission with `go`.
+    /// Requests information about an export and, with `go`, enters transmission.
     Info {
         name: String,
         block_size: bool,
         go: bool,
     },
     StructuredReply,
-    /// Tell which metadata contexts the export has, or use them in transmission with `set`.
+    /// Lists an export's metadata contexts or, with `set`, selects them.
     Contexts {
         name: String,
-        /// Whether [`ALLOCATION`] is among those that are meant.
+        /// Whether the queries match [`ALLOCATION`].
         allocation: bool,
         set: bool,
     },
-    /// An option that this server does not have, among them STARTTLS.
+    /// An unsupported option, such as STARTTLS.
     Unknown,
-    /// An option whose data is not what belongs to it.
+    /// An option with malformed data.
     Invalid,
 }
 
 impl ClientOption {
     pub fn parse(code: u32, data: &[u8]) -> Self {
         let parsed = match code {
-            // There is no reply that says what is wrong with a name; the empty one finds no export.
+            // This option has no error reply, so an invalid name becomes the empty one, which matches no export.
             1 => Some(ClientOption::ExportName(export_name(data).unwrap_or_default())),
             2 => Some(ClientOption::Abort),
             3 => data.is_empty().then_some(ClientOption::List),
@@ -141,7 +141,7 @@ fn export_name(raw: &[u8]) -> Option<String> {
     std::str::from_utf8(raw).ok().map(str::to_owned)
 }
 
-/// A string after its length, and what follows it.
+/// Splits off a length-prefixed string.
 fn string(data: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = data.split_at_checked(4)?;
     rest.split_at_checked(be32(len) as usize)
@@ -161,7 +161,7 @@ fn context_request(data: &[u8], set: bool) -> Option<ClientOption> {
     let (name, rest) = string(data)?;
     let (count, mut rest) = rest.split_at_checked(4)?;
     let count = be32(count);
-    // Where contexts are only listed, no query means all, and a namespace all of its own.
+    // When listing, no query matches all contexts, and a bare namespace matches all of its contexts.
     let mut allocation = !set && count == 0;
     for _ in 0..count {
         let (query, after) = string(rest)?;
@@ -172,7 +172,7 @@ fn context_request(data: &[u8], set: bool) -> Option<ClientOption> {
     rest.is_empty().then_some(ClientOption::Contexts { name, allocation, set })
 }
 
-/// A reply to an option.
+/// Appends a reply to an option.
 pub fn option_reply(out: &mut Vec<u8>, option: u32, kind: u32, data: &[u8]) {
     out.put_u64(OPTION_REPLY_MAGIC);
     out.put_u32(option);

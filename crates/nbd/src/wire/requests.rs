@@ -1,4 +1,4 @@
-//! Transmission: requests and the replies to them.
+//! Messages of the transmission phase: requests and replies.
 
 use bytes::BufMut;
 
@@ -6,7 +6,7 @@ use super::options::ALLOCATION_ID;
 use super::{MAX_PAYLOAD, Misbehaviour, be16, be32, be64};
 use crate::device::{Extent, IoRefusal};
 
-/// Most extents in one reply; a client asks again for what they leave out.
+/// Maximum number of extents in a reply. The client requests the rest separately.
 pub const MAX_EXTENTS: usize = 1024;
 
 pub(super) const REQUEST_MAGIC: u32 = 0x2560_9513;
@@ -29,7 +29,7 @@ const CHUNK_ERROR: u16 = (1 << 15) | 1;
 const STATE_HOLE: u32 = 1;
 const STATE_ZERO: u32 = 1 << 1;
 
-/// What a request wants.
+/// The command of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
     Read,
@@ -41,15 +41,15 @@ pub enum Command {
     Trim {
         fua: bool,
     },
-    /// Prepare for the range to be read soon.
+    /// Prefetch the range.
     Cache,
     WriteZeroes {
         fua: bool,
         may_unmap: bool,
-        /// Refuse it if it is no faster than a write.
+        /// Fail unless zeroing is faster than writing.
         fast: bool,
     },
-    /// Tell which parts hold data (`BLOCK_STATUS`): all of them, or only the first.
+    /// Report which parts are allocated (`BLOCK_STATUS`); with `one`, only the first extent.
     Map {
         one: bool,
     },
@@ -58,13 +58,13 @@ pub enum Command {
 /// A request without its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// `None` if the command, or a flag of it, is one that this server does not have: refused, but the client stays.
+    /// `None` for an unsupported command or flag, which is rejected without closing the connection.
     pub command: Option<Command>,
-    /// What the client knows the reply by.
+    /// The client's ID for the request, echoed in the reply.
     pub cookie: u64,
     pub offset: u64,
     pub len: u32,
-    /// Bytes that follow.
+    /// Number of payload bytes that follow.
     pub payload: u32,
 }
 
@@ -85,7 +85,7 @@ impl Request {
         let has = |flag: u16| flags & flag != 0;
         let fua = has(COMMAND_FUA);
         let (command, known) = match kind {
-            // A reply is never more than one chunk, so there is nothing to do for DF.
+            // Every reply is a single chunk, so DF needs no handling.
             0 => (Some(Command::Read), COMMAND_DF),
             WRITE => (Some(Command::Write { fua }), 0),
             2 => (Some(Command::Disconnect), u16::MAX),
@@ -100,7 +100,7 @@ impl Request {
             _ => (None, 0),
         };
         Ok(Self {
-            // FUA is allowed, and means nothing, on what changes nothing.
+            // FUA is allowed, and ignored, on commands that write nothing.
             command: command.filter(|_| flags & !(known | COMMAND_FUA) == 0),
             cookie: be64(&raw[8..16]),
             offset: be64(&raw[16..24]),
@@ -109,7 +109,8 @@ impl Request {
         })
     }
 
-    /// Whether a disk of `size` bytes in blocks of `block`, may be asked for this; else the number of the error.
+    /// Validates the request for a disk of `size` bytes with blocks of `block` bytes. Returns the NBD error code on
+    /// failure.
     pub fn check(&self, command: Command, size: u64, block: u32, read_only: bool) -> Result<(), u32> {
         let changes = matches!(command, Command::Write { .. } | Command::Trim { .. } | Command::WriteZeroes { .. });
         if changes && read_only {
@@ -126,7 +127,7 @@ impl Request {
             return Err(EINVAL);
         }
         if self.offset.checked_add(u64::from(self.len)).is_none_or(|end| end > size) {
-            // The protocol wants writes beyond the end to be told from other wrong ranges.
+            // The protocol requires a distinct error for writes past the end.
             let grows = matches!(command, Command::Write { .. } | Command::WriteZeroes { .. });
             return Err(if grows { ENOSPC } else { EINVAL });
         }
@@ -134,7 +135,7 @@ impl Request {
     }
 }
 
-/// Numbers of errors: those of Linux, but only these.
+/// The NBD error codes, a subset of Linux's `errno` values.
 const EPERM: u32 = 1;
 const EIO: u32 = 5;
 pub const EINVAL: u32 = 22;
@@ -142,7 +143,7 @@ const ENOSPC: u32 = 28;
 pub const ENOTSUP: u32 = 95;
 const ESHUTDOWN: u32 = 108;
 
-/// The protocol's number for a device's refusal, and a sentence for the user.
+/// Returns the NBD error code and message for a device error.
 pub fn refusal_of_device(refusal: IoRefusal) -> (u32, &'static str) {
     match refusal {
         IoRefusal::ReadOnly => (EPERM, "the disk is read-only"),
@@ -153,7 +154,7 @@ pub fn refusal_of_device(refusal: IoRefusal) -> (u32, &'static str) {
     }
 }
 
-/// The sentence for an error that the server found by itself.
+/// Returns the message for an error that the server itself detected.
 pub fn sentence(number: u32) -> &'static str {
     match number {
         EPERM => "the export is read-only",
@@ -163,8 +164,8 @@ pub fn sentence(number: u32) -> &'static str {
     }
 }
 
-/// What is told of a device's map to a client that asked for `len` bytes: neighbours of one kind as one extent, nothing
-/// beyond those bytes, at least one extent and at most `most`.
+/// Converts a device's map into the reply for a request of `len` bytes: merges adjacent extents of one kind, clips to
+/// `len`, and returns between 1 and `max_extents` extents.
 pub fn told(map: &[Extent], len: u32, most: usize) -> Vec<Extent> {
     let mut told: Vec<Extent> = Vec::new();
     let mut left = u64::from(len);
@@ -185,7 +186,7 @@ pub fn told(map: &[Extent], len: u32, most: usize) -> Vec<Extent> {
     told
 }
 
-/// How replies are written.
+/// The negotiated reply format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyForm {
     Simple,
@@ -193,7 +194,7 @@ pub enum ReplyForm {
 }
 
 impl ReplyForm {
-    /// The reply to a request that succeeded and has no data.
+    /// Appends a success reply without data.
     pub fn done(self, out: &mut Vec<u8>, cookie: u64) {
         match self {
             ReplyForm::Simple => simple(out, cookie, 0),
@@ -201,7 +202,7 @@ impl ReplyForm {
         }
     }
 
-    /// What precedes the `len` bytes read at `offset`.
+    /// Appends the header for `len` bytes read at `offset`.
     pub fn data(self, out: &mut Vec<u8>, cookie: u64, offset: u64, len: u32) {
         match self {
             ReplyForm::Simple => simple(out, cookie, 0),
@@ -212,7 +213,7 @@ impl ReplyForm {
         }
     }
 
-    /// The reply to a request that was refused, with a sentence where the form has room for one.
+    /// Appends an error reply, with the message if the format allows one.
     pub fn error(self, out: &mut Vec<u8>, cookie: u64, number: u32, sentence: &str) {
         match self {
             ReplyForm::Simple => simple(out, cookie, number),
@@ -226,14 +227,14 @@ impl ReplyForm {
     }
 }
 
-/// The reply to a read of `len` bytes at `offset` that are all zeroes. Only for [`ReplyForm::Structured`].
+/// Appends the reply to a read that returned only zeroes. Only for [`ReplyForm::Structured`].
 pub fn hole(out: &mut Vec<u8>, cookie: u64, offset: u64, len: u32) {
     chunk(out, CHUNK_OFFSET_HOLE, cookie, 12);
     out.put_u64(offset);
     out.put_u32(len);
 }
 
-/// The reply to [`Command::Map`]. Only for [`ReplyForm::Structured`].
+/// Appends the reply to [`Command::Map`]. Only for [`ReplyForm::Structured`].
 pub fn map(out: &mut Vec<u8>, cookie: u64, extents: &[Extent]) {
     chunk(out, CHUNK_BLOCK_STATUS, cookie, 4 + 8 * extents.len() as u32);
     out.put_u32(ALLOCATION_ID);
@@ -249,7 +250,7 @@ fn simple(out: &mut Vec<u8>, cookie: u64, error: u32) {
     out.put_u64(cookie);
 }
 
-/// Each reply is one chunk, so each is the last one.
+/// Appends a chunk header. Every reply is a single chunk, so the done flag is always set.
 fn chunk(out: &mut Vec<u8>, kind: u16, cookie: u64, len: u32) {
     out.put_u32(STRUCTURED_REPLY_MAGIC);
     out.put_u16(CHUNK_DONE);

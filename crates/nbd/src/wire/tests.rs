@@ -1,3 +1,5 @@
+//! Property tests of the NBD parsers.
+
 use bytes::BufMut;
 use proptest::prelude::*;
 
@@ -18,7 +20,7 @@ fn request(flags: u16, kind: u16, cookie: u64, offset: u64, len: u32) -> [u8; Re
 }
 
 proptest! {
-    /// No bytes of a client make a parser panic, or read more than it is allowed to.
+    /// No input makes a parser panic or exceed its length limits.
     #[test]
     fn any_bytes_are_parsed(
         head: [u8; OptionHead::LEN],
@@ -37,7 +39,7 @@ proptest! {
         }
     }
 
-    /// The length of an option is believed only up to the limit, its magic not at all.
+    /// An option header is accepted only with the right magic and a length within the limit.
     #[test]
     fn option_heads_are_bounded(magic: u64, code: u32, len: u32, right: bool) {
         let magic = if right { OPTION_MAGIC } else { magic };
@@ -55,7 +57,7 @@ proptest! {
         prop_assert_eq!(OptionHead::parse(&raw), expected);
     }
 
-    /// A request for information is understood if, and only if, its lengths are exact.
+    /// An info request parses if and only if its lengths are exact.
     #[test]
     fn information_requests_are_exact(
         name in "[a-z0-9/.-]{0,40}",
@@ -75,8 +77,8 @@ proptest! {
         prop_assert_eq!(ClientOption::parse(6, &data), ClientOption::Invalid);
     }
 
-    /// A list of contexts is understood if, and only if, its lengths are exact; it means the one context that there is
-    /// when that is named, or when a mere list asks for all.
+    /// A context request parses if and only if its lengths are exact. It matches `base:allocation` if that is named, or
+    /// if a listing asks for all contexts.
     #[test]
     fn context_requests_are_exact(
         name in "[a-z0-9/.-]{0,40}",
@@ -101,8 +103,7 @@ proptest! {
         prop_assert_eq!(ClientOption::parse(code, &data), ClientOption::Invalid);
     }
 
-    /// Whatever map a device gives, the client is told the same up to where the reply ends, which is not beyond its
-    /// request, and gets on by at least a block.
+    /// The reply agrees with the device's map, stays within the request, and covers at least one block.
     #[test]
     fn what_is_told_of_a_map_is_true_and_fits(
         map in proptest::collection::vec((0u64..5, any::<bool>()), 0..20),
@@ -124,7 +125,7 @@ proptest! {
         prop_assert!(told.len() == most || found.len() == known.len().min(blocks as usize), "{told:?} ends too early");
     }
 
-    /// What passes the check lies on the disk, is aligned, and changes only what may be changed.
+    /// A request that passes validation is within the disk, aligned, and respects read-only exports.
     #[test]
     fn what_passes_the_check_can_be_asked_for(
         flags in 0u16..64,

@@ -1,4 +1,4 @@
-//! What the tests of the exports share: a disk in memory, and programs that are waited for.
+//! Shared helpers for the tests of the exports: an in-memory disk, and running external programs.
 #![allow(dead_code, reason = "each test program uses its part")]
 
 use std::process::{Command, Output, Stdio};
@@ -10,31 +10,31 @@ use bytes::Bytes;
 use nbd::device::{Device, Extent, IoRefusal};
 use tokio::sync::watch;
 
-/// Bytes that [`MemoryDisk`] stores, or has a hole for, as one.
+/// The allocation unit of [`MemoryDisk`], in bytes.
 const GRAIN: u64 = 4096;
 
-/// A disk in memory that counts what it is asked, and can hold its answers. It is a hole where nothing was written.
+/// A sparse in-memory disk that counts requests and can hold their replies.
 pub struct MemoryDisk {
     pub content: Mutex<Vec<u8>>,
-    /// For each grain whether it is stored.
+    /// Whether each grain is allocated.
     stored: Mutex<Vec<bool>>,
     /// Bytes that were read.
     pub read: AtomicUsize,
-    /// Whether it says that it writes zeroes faster than data.
+    /// The value of `zeroes_fast`.
     pub fast: AtomicBool,
-    /// Whether it says that a flush covers the writes of all connections, as it does.
+    /// The value of `multi_conn`.
     pub multi_conn: AtomicBool,
     pub flushes: AtomicUsize,
     pub fua: AtomicUsize,
     pub trims: AtomicUsize,
     pub zeroes: AtomicUsize,
-    /// Requests that have come and are not answered.
+    /// The number of pending requests.
     pub waiting: watch::Sender<usize>,
     hold: watch::Sender<bool>,
     pub refusal: Mutex<Option<IoRefusal>>,
 }
 
-/// Counts a request while it waits, also when its future is dropped.
+/// Counts a request as pending until it completes or is dropped.
 struct Waiting<'a>(&'a MemoryDisk);
 
 impl Drop for Waiting<'_> {
@@ -61,7 +61,7 @@ impl MemoryDisk {
         })
     }
 
-    /// Holds the answers of writes and flushes, or gives them.
+    /// Holds or releases the replies to writes and flushes.
     pub fn hold(&self, hold: bool) {
         self.hold.send_replace(hold);
     }
@@ -70,7 +70,7 @@ impl MemoryDisk {
         self.waiting.subscribe().wait_for(|waiting| *waiting == count).await.unwrap();
     }
 
-    /// Stores data as if it had been written, without counting that.
+    /// Stores data without counting it as a request.
     pub fn store(&self, offset: usize, data: &[u8]) {
         self.put(offset as u64, data, false);
     }
@@ -97,7 +97,7 @@ impl MemoryDisk {
         self.stored.lock().unwrap()[(offset / GRAIN) as usize..end.div_ceil(GRAIN) as usize].fill(true);
     }
 
-    /// Makes a hole of a range, as far as whole grains go, and zeroes of its edges.
+    /// Deallocates the whole grains of a range and zeroes its edges.
     fn unmap(&self, offset: u64, len: u64, fua: bool) {
         self.put(offset, &vec![0; len as usize], fua);
         let (start, end) = (offset.div_ceil(GRAIN), (offset + len) / GRAIN);
@@ -173,7 +173,7 @@ impl Device for MemoryDisk {
     }
 }
 
-/// Runs a program without stopping the runtime, and wants it to succeed.
+/// Runs a program off the runtime and asserts that it succeeds.
 pub async fn run(program: &str, arguments: &[&str]) -> String {
     let output = outcome(program, arguments).await;
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -181,7 +181,7 @@ pub async fn run(program: &str, arguments: &[&str]) -> String {
     out.into_owned()
 }
 
-/// Runs a program to its end.
+/// Runs a program and returns its output.
 pub async fn outcome(program: &str, arguments: &[&str]) -> Output {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
@@ -192,7 +192,7 @@ pub async fn outcome(program: &str, arguments: &[&str]) -> Output {
         .unwrap_or_else(|error| panic!("cannot run {name}, which this test needs: {error}"))
 }
 
-/// Bytes that look random and are always the same.
+/// Returns deterministic pseudo-random bytes.
 pub fn noise(len: usize, seed: u64) -> Vec<u8> {
     seeded::Rng::new(seed).bytes(len)
 }

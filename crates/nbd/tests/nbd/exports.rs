@@ -1,4 +1,4 @@
-//! How exports and their socket come and go.
+//! Tests of adding and removing exports and the socket.
 
 use nbd::{BindError, ExportError, ExportOptions, ExportTable, Server, SocketOptions};
 
@@ -56,7 +56,7 @@ async fn a_repeated_request_never_meets_its_older_self() {
     lab.until_clients("disk0", clients(0, 1)).await;
     let mut again = Rough::greeted(&lab).await;
     again.go("disk0").await;
-    // The other export has nothing to do with it.
+    // The other export is not affected.
     Rough::transmitting(&lab, "looked-at").await;
     assert_eq!(lab.exports().clients("disk0"), Some(clients(0, 1)));
     lab.disk.hold(false);
@@ -81,7 +81,7 @@ async fn a_stale_socket_is_replaced_and_a_live_one_is_not() {
     let Lab { directory, server, .. } = lab;
     drop(server);
     assert!(!path.exists());
-    // What a killed daemon leaves: a socket that nobody listens on.
+    // A killed daemon leaves a socket without a listener.
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
     let owned = SocketOptions { owner: Some((12345, 54321)), ..options(&directory) };
     let server = Server::bind(&owned, ExportTable::new()).unwrap();

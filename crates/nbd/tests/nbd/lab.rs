@@ -1,4 +1,4 @@
-//! A server to talk to, and a client that breaks the rules when it is told to.
+//! A test server, and a raw client that can violate the protocol.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::common::MemoryDisk;
 
 pub const MIB: usize = 1 << 20;
 
-/// A server with one disk under two names: `disk0`, and `looked-at` that can only be read.
+/// A server that exports one disk twice: as `disk0`, and read-only as `looked-at`.
 pub struct Lab {
     pub directory: TempDir,
     pub server: Server,
@@ -54,10 +54,10 @@ pub const fn clients(connected: usize, settling: usize) -> Clients {
     Clients { connected, settling }
 }
 
-/// The reply that an option succeeded.
+/// The reply type for a successful option.
 pub const ACK: u32 = 1;
 
-/// The data of an option about metadata contexts.
+/// Encodes the data of a metadata context option.
 pub fn contexts(export: &str, queries: &[&str]) -> Vec<u8> {
     let string = |text: &str| [&(text.len() as u32).to_be_bytes(), text.as_bytes()].concat();
     let mut data = string(export);
@@ -66,7 +66,7 @@ pub fn contexts(export: &str, queries: &[&str]) -> Vec<u8> {
     data
 }
 
-/// A request without its payload.
+/// Encodes a request header.
 pub fn request_head(flags: u16, kind: u16, cookie: u64, offset: u64, len: u32) -> Vec<u8> {
     let mut out = 0x2560_9513_u32.to_be_bytes().to_vec();
     out.extend(flags.to_be_bytes());
@@ -77,13 +77,13 @@ pub fn request_head(flags: u16, kind: u16, cookie: u64, offset: u64, len: u32) -
     out
 }
 
-/// A client that says just what it is told to, right or wrong.
+/// A client that sends exactly the given bytes, valid or not.
 pub struct Rough {
     pub stream: UnixStream,
 }
 
 impl Rough {
-    /// Has read the greeting and said nothing.
+    /// Connects and reads the greeting.
     pub async fn connected(lab: &Lab) -> Self {
         let stream = UnixStream::connect(lab.server.path()).await.unwrap();
         let mut client = Self { stream };
@@ -104,7 +104,7 @@ impl Rough {
         client
     }
 
-    /// Has structured replies, and the right to ask for the map of `disk0`.
+    /// Connects to `disk0` with structured replies and `base:allocation`.
     pub async fn mapping(lab: &Lab) -> Self {
         let mut client = Self::greeted(lab).await;
         client.option(8, b"").await;
@@ -157,13 +157,13 @@ impl Rough {
         self.send(payload).await;
     }
 
-    /// Error and cookie.
+    /// Reads a simple reply and returns its error and cookie.
     pub async fn simple_reply(&mut self) -> (u32, u64) {
         assert_eq!(self.number().await, 0x6744_6698);
         (self.number().await, self.stream.read_u64().await.unwrap())
     }
 
-    /// Kind, cookie and data of a structured reply, which is always one chunk.
+    /// Reads a structured reply, which is always one chunk, and returns its kind, cookie and data.
     pub async fn chunk(&mut self) -> (u16, u64, Vec<u8>) {
         assert_eq!(self.number().await, 0x668e_33ef);
         assert_eq!(self.stream.read_u16().await.unwrap(), 1);
@@ -172,7 +172,7 @@ impl Rough {
         (kind, cookie, self.receive(len as usize).await)
     }
 
-    /// The extents of a reply to a request for the map: length and whether it is a hole.
+    /// Reads a block status reply and returns each extent's length and whether it is a hole.
     pub async fn map(&mut self) -> Vec<(u32, bool)> {
         let (kind, _, data) = self.chunk().await;
         assert_eq!((kind, &data[..4]), (5, &[0; 4][..]));
@@ -199,12 +199,12 @@ impl Rough {
         data
     }
 
-    /// Everything up to the end of the connection, which is waited for.
+    /// Reads until the server closes the connection.
     pub async fn rest(&mut self) -> Vec<u8> {
         let mut data = Vec::new();
         match self.stream.read_to_end(&mut data).await {
             Ok(_) => {}
-            // The server closed with something unread.
+            // The server closed with unread input.
             Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "{error}"),
         }
         data

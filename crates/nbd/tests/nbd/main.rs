@@ -1,4 +1,4 @@
-//! The NBD server, used by real programs and by a rough client of our own.
+//! Tests of the NBD server, with real programs and with a raw client.
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
 #[path = "../common/mod.rs"]

@@ -1,4 +1,4 @@
-//! Who gets which export. The clients are real programs of one unprivileged user, as QEMUs are.
+//! Tests of access control. The clients are real programs that share one unprivileged user, like QEMU processes.
 
 use std::fs::{Permissions, set_permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -15,7 +15,7 @@ const USER: u32 = 12345;
 async fn a_guest_gets_only_the_disks_of_its_run_and_only_root_lists() {
     let directory = tempfile::tempdir().unwrap();
     set_permissions(&directory, Permissions::from_mode(0o755)).unwrap();
-    // Each client says in its environment which run it stands for.
+    // Each client names its run in its environment.
     let exports = ExportTable::for_guests(RunOfProcess::new(|pid| {
         let environment = std::fs::read_to_string(format!("/proc/{pid}/environ")).ok()?;
         environment.split('\0').find_map(|variable| variable.strip_prefix("RUN=")?.parse().ok()).map(RunId)

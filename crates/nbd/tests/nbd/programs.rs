@@ -1,4 +1,4 @@
-//! What QEMU's and libnbd's programs make of the server.
+//! Tests with the tools of QEMU and libnbd.
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::Ordering;
@@ -88,7 +88,7 @@ async fn qemu_io_writes_reads_flushes_and_discards() {
     assert!(content[..65536].iter().all(|byte| *byte == 1) && content[131072..196608].iter().all(|byte| *byte == 3));
 }
 
-/// Whatever real programs write, however they mix it, is what other real programs read.
+/// A random mix of requests leaves the same content as on a plain file.
 #[tokio::test(flavor = "multi_thread")]
 async fn random_requests_leave_what_they_would_leave_on_a_plain_file() {
     let lab = Lab::new(4 * MIB);
@@ -153,7 +153,7 @@ async fn a_restarted_server_gets_again_what_was_not_answered() {
     for _ in 0..2 {
         lab.disk.hold(true);
         lab.disk.until_waiting(1).await;
-        // The daemon dies with a write in its hands, and so the disk never hears of it.
+        // The daemon dies with a write in flight, which never reaches the disk.
         let Lab { directory, server, .. } = lab;
         server.close().await;
         let disk = MemoryDisk::new(4 * MIB);
@@ -171,7 +171,7 @@ async fn a_restarted_server_gets_again_what_was_not_answered() {
     assert!(content[..MIB].iter().all(|b| *b == 7) && content[MIB..2 * MIB].iter().all(|b| *b == 8));
 }
 
-/// A disk with data at 1 MiB and 5 MiB, a MiB each, and holes around it.
+/// Returns a disk with 1 MiB of data each at offsets 1 MiB and 5 MiB, and holes elsewhere.
 fn sparse() -> Lab {
     let lab = Lab::new(16 * MIB);
     for offset in [MIB, 5 * MIB] {
@@ -203,14 +203,14 @@ async fn programs_find_the_holes_of_a_disk() {
     }
 }
 
-/// What is a hole is neither read nor written when a disk is copied, by either family of programs.
+/// Neither nbdcopy nor qemu-img reads or writes holes when copying a disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_keep_the_holes() {
     let stored = |path: &str| std::fs::metadata(path).unwrap().blocks() * 512;
     for program in ["nbdcopy", "qemu-img"] {
         let (from, to) = (sparse(), Lab::new(16 * MIB));
         to.disk.fast.store(true, Ordering::SeqCst);
-        // The target is full of something else, which has to go.
+        // The target starts with other data, which must be cleared.
         to.disk.store(0, &[9; 16 * MIB]);
         let file = from.file("copy");
         let (source, target) = (from.uri("disk0"), to.uri("disk0"));

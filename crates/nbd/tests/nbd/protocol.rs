@@ -1,4 +1,4 @@
-//! The protocol, message by message.
+//! Tests of the protocol, message by message.
 
 use std::sync::atomic::Ordering;
 
@@ -83,7 +83,7 @@ async fn wrong_requests_are_refused_and_the_client_stays() {
         (1 << 15, 0, 0, 512, EINVAL),
         (0, 3, 1, 0, EINVAL),
         (0, 5, end, 512, EINVAL),
-        // Nothing was said of maps in the handshake.
+        // No metadata context was negotiated.
         (0, 7, 0, 512, EINVAL),
         (0, 99, 0, 512, EINVAL),
     ]
@@ -121,7 +121,7 @@ async fn structured_replies_carry_data_offsets_and_reasons() {
     assert_eq!(data[8..], [6; 4096]);
     client.head(0, 3, 2, 0, 0).await;
     assert_eq!(client.chunk().await, (0, 2, vec![]));
-    // Zeroes are not sent: a chunk that says how many there are is enough.
+    // Zeroes are sent as a hole chunk.
     client.head(0, 0, 3, 8192, 4096).await;
     assert_eq!(client.chunk().await, (2, 3, [&8192u64.to_be_bytes()[..], &4096u32.to_be_bytes()].concat()));
     client.head(0, 0, 4, 7680, 1024).await;
@@ -159,7 +159,7 @@ async fn the_metadata_context_is_found_by_its_name_and_by_its_namespace() {
         }
         assert_eq!(client.option_reply().await, (option, ACK, vec![]), "{queries:?}");
     }
-    // The last one to select contexts has selected none.
+    // The last `SET` selected no context.
     client.go("disk0").await;
     client.go_replies().await;
     client.head(0, 7, 1, 0, 512).await;
@@ -195,7 +195,7 @@ async fn a_map_tells_holes_from_data_within_what_was_asked() {
     assert_eq!(client.map().await, [(8192, true)]);
     client.head(0, 7, 4, 8704, 1024).await;
     assert_eq!(client.map().await, [(1024, false)]);
-    // Zeroes make a hole unless the client wants none.
+    // Zeroes become a hole unless the client sets `NO_HOLE`.
     client.head(0, 6, 5, 8192, 4096).await;
     client.chunk().await;
     client.head(NO_HOLE, 6, 6, 0, 4096).await;
@@ -206,7 +206,7 @@ async fn a_map_tells_holes_from_data_within_what_was_asked() {
     assert_eq!(client.chunk().await.0, (1 << 15) | 1);
 }
 
-/// A disk can be in more pieces than a reply has room for; the client asks again from where that ends.
+/// If a map has more extents than fit in a reply, the client continues from where the reply ends.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_map_comes_in_parts() {
     let lab = Lab::new(16 * MIB);

@@ -1,4 +1,4 @@
-//! Clients that break the rules, or are simply too much.
+//! Tests with clients that violate the protocol or overload the server.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -51,7 +51,7 @@ async fn a_client_with_a_full_budget_of_held_requests_is_seen_to_go() {
     client.request(0, 1, 1, 0, &payload).await;
     client.request(0, 1, 2, 0, &payload).await;
     lab.disk.until_waiting(2).await;
-    // There is no room for this one: it is not taken, but its sender's end is noticed.
+    // This request exceeds the budget and is not read, but the disconnect is still noticed.
     client.head(0, 1, 3, 0, 4096).await;
     drop(client);
     lab.until_clients("disk0", clients(0, 1)).await;
@@ -72,7 +72,7 @@ async fn thousands_of_requests_are_taken_in_turn_and_all_are_answered() {
         requests.write_all(&all).await.unwrap();
         requests
     });
-    // What the device has to do at one time is bounded, and somebody else is served meanwhile.
+    // The number of requests at the device is bounded, and other clients are still served.
     lab.disk.until_waiting(4096).await;
     run("nbdcopy", &[&lab.uri("looked-at"), "null:"]).await;
     assert_eq!(*lab.disk.waiting.borrow(), 4096);
@@ -99,7 +99,7 @@ async fn a_process_that_takes_all_connections_leaves_some_to_others() {
     let stream = UnixStream::connect(lab.server.path()).await.unwrap();
     assert_eq!(Rough { stream }.rest().await, b"", "one more than a process may have");
     run("nbdinfo", &["--size", &lab.uri("disk0")]).await;
-    // They are no worse for it.
+    // The process's existing connections still work.
     for mut client in all {
         client.go("disk0").await;
         client.go_replies().await;

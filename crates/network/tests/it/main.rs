@@ -1,5 +1,4 @@
-//! The kernel does what we ask of it. Each test works in network namespaces of its own, which are gone when it
-//! ends, however it ends.
+//! Tests against the real kernel. Each test uses its own network namespaces, which disappear however it ends.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod steer;
@@ -11,7 +10,7 @@ use network::attachment::Attachment;
 use network::netns::NetNs;
 use network::{Error, Netlink, address, arp, bridge, link, tap, veth};
 
-/// A fresh namespace, or a failure in one line where we may not make one.
+/// Creates a namespace, or fails with a short message when not run as root.
 fn namespace() -> NetNs {
     assert!(nix::unistd::Uid::effective().is_root(), "the tests of `network` need root (they make network namespaces)");
     NetNs::create().expect("a namespace")
@@ -108,18 +107,18 @@ fn tap_is_ready_for_qemu_and_outlives_its_descriptor() {
         assert_eq!(bridge::ports(&net, "br0").await?, [name.as_str()]);
         assert!(link::is_up(&net, &name).await?);
 
-        // What QEMU sees through the descriptor: /proc names the device, and it says that it has a header.
+        // The descriptor that QEMU will get refers to this device, and is close-on-exec.
         let fdinfo = std::fs::read_to_string(format!("/proc/thread-self/fdinfo/{}", fd.as_raw_fd()));
         assert!(fdinfo.unwrap().contains(&format!("iff:\t{name}")));
         let flags = nix::fcntl::fcntl(fd.as_fd(), nix::fcntl::FcntlArg::F_GETFD).unwrap();
         assert!(nix::fcntl::FdFlag::from_bits_retain(flags).contains(nix::fcntl::FdFlag::FD_CLOEXEC));
 
-        // Held by somebody else: refused, and left alone.
+        // A tap that is already open is refused and left unchanged.
         assert!(tap::create(&net, &name, &Attachment::bridged("br0"), instance).await.is_err());
         let ours = tap::Tap { name: name.clone(), instance: Some(instance.to_owned()) };
         assert_eq!(tap::list(&net).await?, std::slice::from_ref(&ours));
 
-        // The daemon and QEMU are gone: the tap stays, can be taken up again, and is found for cleaning up.
+        // After the daemon and QEMU exit, the tap remains, is listed for cleanup and can be reopened.
         drop(fd);
         assert_eq!(tap::list(&net).await?, [ours]);
         let again = tap::create(&net, &name, &Attachment::bridged("br0"), instance).await?;
@@ -152,7 +151,7 @@ fn a_cable_connects_two_namespaces_and_a_failed_one_leaves_nothing() {
             veth::create(&net, "a0", "b0", b).await?;
             assert!(link::exists(&net, "a0").await?);
             assert!(!link::exists(&net, "b0").await?);
-            // The name is taken at the far end: the near end must not remain.
+            // The name is taken in the peer namespace. The local end must not remain.
             assert!(veth::create(&net, "a1", "b0", b).await.is_err());
             assert!(!link::exists(&net, "a1").await?);
             Ok(())
@@ -162,11 +161,11 @@ fn a_cable_connects_two_namespaces_and_a_failed_one_leaves_nothing() {
     assert_eq!(b.configure(|net| async move { link::names(&net).await }).unwrap(), ["b0", "lo"]);
 }
 
-/// Two namespaces joined by a cable, both ends up and with addresses 10.9.0.1 and 10.9.0.2.
+/// Returns two namespaces joined by a veth pair, with both ends up and the addresses 10.9.0.1 and 10.9.0.2.
 fn pair() -> (NetNs, NetNs) {
     let (a, b) = (namespace(), namespace());
     for ns in [&a, &b] {
-        // IPv6 would talk on the cable as soon as it is up.
+        // IPv6 would send frames as soon as the link is up.
         ns.run(|| std::fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1")).unwrap().unwrap();
     }
     a.configure(|net| {

@@ -1,4 +1,4 @@
-//! A guest's frames follow it to another node, and wait there for a reader that comes late.
+//! A guest's traffic follows it to another node, and is queued there until it is read.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -15,16 +15,16 @@ const GUEST: [u8; 6] = [0xaa, 0, 0, 0xfa, 0x3a, 0x3f];
 const CLIENT: [u8; 6] = [0xaa, 0, 0, 0, 0, 1];
 const NEIGHBOUR: [u8; 6] = [0xaa, 0, 0, 0, 0, 2];
 const ALL: [u8; 6] = [0xff; 6];
-/// IEEE's number for experiments: nobody else sends such frames.
+/// The IEEE experimental EtherType, which nothing else sends.
 const TYPE: [u8; 2] = [0x88, 0xb5];
-/// Ahead of each frame on a tap.
+/// The length of the virtio-net header before each frame on a tap.
 const HEADER: usize = 10;
-/// Frames that come while nobody reads.
+/// The number of frames sent while nobody reads.
 const MANY: u16 = 1000;
-/// Milliseconds after which a frame does not come any more.
+/// A timeout that only a lost frame can reach, in milliseconds.
 const NEVER: u16 = 10_000;
 
-/// One who sends and receives frames, by a tap.
+/// A tap through which the test sends and receives frames.
 struct Guest(File);
 
 impl Guest {
@@ -34,7 +34,7 @@ impl Guest {
         assert_eq!(self.0.write(&frame).unwrap(), frame.len());
     }
 
-    /// Whether a reverse ARP request of the guest is among the frames that wait.
+    /// Returns whether the guest's RARP request is among the queued frames.
     fn has_announcement(&mut self) -> bool {
         while poll(&mut [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)], PollTimeout::from(200u16)).unwrap() > 0 {
             let mut frame = [0; 2048];
@@ -46,7 +46,7 @@ impl Guest {
         false
     }
 
-    /// The number of the next of our frames; `None` if none is there within so many milliseconds.
+    /// Returns the number of the next test frame, or `None` if none arrives in `within` milliseconds.
     fn receive(&mut self, within: u16) -> Option<u16> {
         loop {
             let mut ready = [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)];
@@ -62,10 +62,10 @@ impl Guest {
     }
 }
 
-/// A namespace with a bridge, to which taps of these names are attached.
+/// Creates a namespace with a bridge and attaches taps of these names to it.
 fn bridged(bridge: &'static str, taps: &'static [&'static str]) -> (NetNs, Vec<Guest>) {
     let namespace = namespace();
-    // IPv6 would talk by itself.
+    // IPv6 would send frames of its own.
     namespace.run(|| std::fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1")).unwrap().unwrap();
     let taps = namespace.configure(|net| async move {
         bridge::create(&net, bridge, None).await?;
@@ -78,7 +78,7 @@ fn bridged(bridge: &'static str, taps: &'static [&'static str]) -> (NetNs, Vec<G
     (namespace, taps.unwrap().into_iter().map(|tap| Guest(tap.into())).collect())
 }
 
-/// Lays a cable from the switch to a node's bridge.
+/// Connects a node's bridge to the switch with a veth pair.
 fn plug(switch: &NetNs, port: &'static str, node: &NetNs) {
     switch
         .configure(|net| async move {
@@ -92,7 +92,7 @@ fn plug(switch: &NetNs, port: &'static str, node: &NetNs) {
         link::set_up(&net, "up0").await
     })
     .unwrap();
-    // The kernel tells bridges of a carrier when it has time.
+    // The kernel notifies bridges of a carrier asynchronously.
     for (namespace, port) in [(switch, port), (node, "up0")] {
         while !sh(namespace, "bridge", &["link", "show", "dev", port]).contains("state forwarding") {
             std::thread::yield_now();
@@ -111,7 +111,7 @@ fn a_guest_s_frames_follow_it_and_wait_for_a_late_reader() {
     let [guest, beside] = &mut at_source[..] else { unreachable!() };
     let [new, beside_new] = &mut at_target[..] else { unreachable!() };
 
-    // All know where the guest is: its frames come to the source, from near and far.
+    // Everyone learns the guest's location, so its traffic goes to the source.
     target.configure(|net| async move { steer::hold(&net, "gntguest-0").await }).unwrap();
     guest.send(ALL, GUEST, 1);
     for other in [&mut *client, &mut *beside, &mut *beside_new] {
@@ -120,7 +120,7 @@ fn a_guest_s_frames_follow_it_and_wait_for_a_late_reader() {
     client.send(GUEST, CLIENT, 2);
     assert_eq!(guest.receive(NEVER), Some(2));
 
-    // The tap at the destination keeps its room for what comes later.
+    // Floods do not fill the queue of the tap on the target.
     for number in [3, 4] {
         client.send(ALL, CLIENT, number);
         for other in [&mut *guest, &mut *beside, &mut *beside_new] {
@@ -129,7 +129,7 @@ fn a_guest_s_frames_follow_it_and_wait_for_a_late_reader() {
     }
     assert_eq!(new.receive(0), None, "it was flooded");
 
-    // Turned, twice as by a repeated order: nothing comes to the source any more.
+    // Redirect twice, as a retried call would. No unicast traffic reaches the source afterwards.
     for _ in 0..2 {
         target.configure(|net| async move { steer::take(&net, "gntguest-0", GUEST, None).await }).unwrap();
     }
@@ -143,7 +143,7 @@ fn a_guest_s_frames_follow_it_and_wait_for_a_late_reader() {
     }
     assert_eq!(guest.receive(NEVER), Some(MANY + 1), "the source's tap is still a port as any other");
 
-    // The guest that goes on at the source after all is found there as soon as it sends something.
+    // If the guest resumes on the source after all, its first frame moves the traffic back.
     guest.send(ALL, GUEST, 5);
     assert_eq!(client.receive(NEVER), Some(5));
     client.send(GUEST, CLIENT, 6);
@@ -173,7 +173,7 @@ fn under_stp_a_tap_is_waited_for_and_no_announcement_leaves_a_blocked_port() {
     for port in ["open0", "gntguest-0"] {
         node.configure(|net| async move { bridge::wait_until_forwarding(&net, port).await }).unwrap();
     }
-    // For as long as the test lasts.
+    // Block new ports for the rest of the test.
     sh(&node, "ip", &["link", "set", "br0", "type", "bridge", "forward_delay", "3000"]);
     let mut blocked = add("blocked0");
     node.configure(|net| async move { steer::take(&net, "gntguest-0", GUEST, None).await }).unwrap();

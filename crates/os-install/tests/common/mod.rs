@@ -1,12 +1,12 @@
-//! Definitions of operating systems that are shell scripts.
-#![allow(clippy::unwrap_used)] // Helpers of tests are tests.
+//! OS definitions made of shell scripts, for tests.
+#![allow(clippy::unwrap_used)] // Test helpers may unwrap, like tests.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// Writes a usable definition of the interface's version 20 with the variants `default` and `small`, the parameter
-/// `release`, and this script `create`.
+/// Writes a valid definition for API version 20, with the variants `default` and `small`, the parameters `release` and
+/// `quiet`, and this `create` script.
 pub fn define(search: &Path, name: &str, create: &str) -> PathBuf {
     let folder = search.join(name);
     fs::create_dir_all(&folder).unwrap();
@@ -20,7 +20,7 @@ pub fn define(search: &Path, name: &str, create: &str) -> PathBuf {
     folder
 }
 
-/// Writes a script.
+/// Writes an executable shell script.
 pub fn script(folder: &Path, name: &str, text: &str) {
     let path = folder.join(name);
     fs::write(&path, format!("#!/bin/sh\n{text}\n")).unwrap();

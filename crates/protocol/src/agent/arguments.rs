@@ -16,12 +16,12 @@ pub type Variables = BTreeMap<String, String>;
 pub enum HookPhase {
     /// Before an operation changes anything. One that fails stops the operation.
     Pre,
-    /// After it.
+    /// After the operation.
     Post,
 }
 
 impl HookPhase {
-    /// Ganeti's word.
+    /// Returns Ganeti's name for the phase.
     pub fn word(self) -> &'static str {
         match self {
             HookPhase::Pre => "pre",
@@ -39,16 +39,16 @@ pub struct FailedHook {
     pub output: String,
 }
 
-/// A script of an operating system.
+/// A script of an OS definition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SystemScript {
     /// `create`, for a new instance.
     #[default]
     Create,
-    /// `create`, for an instance that was there already.
+    /// `create`, for an existing instance.
     Reinstall,
-    /// `rename`, for an instance that has another name now.
+    /// `rename`, for a renamed instance.
     Rename {
         /// The name that it had.
         old: String,
@@ -58,7 +58,7 @@ pub enum SystemScript {
 /// A part of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FilePart {
-    /// Where it begins, bytes; what is between the end of the part before and this reads as zeroes.
+    /// Offset in bytes. Any gap after the previous part reads as zeroes.
     pub at: u64,
     /// Its bytes, in base64.
     pub data: String,
@@ -66,25 +66,25 @@ pub struct FilePart {
     pub size: u64,
     /// Permissions, as in `chmod`.
     pub mode: u32,
-    /// Number of its owner.
+    /// Owner's user ID.
     pub uid: u32,
-    /// Number of its group.
+    /// Group ID.
     pub gid: u32,
 }
 
-/// What a fence agent is asked for.
+/// A fence agent action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FenceAction {
-    /// Is the machine on? Changes nothing.
+    /// Query the power state. Changes nothing.
     Status,
-    /// Switch it off, and on again if it can be; or what its option `action` says.
+    /// Power the node off, then on again if possible, unless the agent's `action` option says otherwise.
     Off,
-    /// Switch it on.
+    /// Power the node on.
     PowerOn,
-    /// Switch it off, and leave it so.
+    /// Power the node off and leave it off.
     PowerOff,
-    /// Switch it off and on.
+    /// Power-cycle the node.
     PowerCycle,
 }
 
@@ -100,18 +100,18 @@ pub struct VerifyRequest {
     pub hypervisors: Vec<String>,
     /// Disks that have to exist.
     pub disks: Vec<DiskRef>,
-    /// Folder for files.
+    /// Directory for file disks.
     pub file_storage_dir: String,
     /// `/dev/<volume group>`; empty: there is none.
     #[serde(default)]
     pub volumes: String,
     /// Names and addresses of nodes that have to be reachable.
     pub peers: BTreeMap<String, Ipv4Addr>,
-    /// Folder that it has to share with the others.
+    /// Directory that must be shared with the other nodes.
     pub shared_file_storage_dir: Option<String>,
     /// Programs that it would run as the master.
     #[serde(default)]
     pub oob_programs: Vec<String>,
-    /// The numbers of its devices of the kernel's DRBD; `None`: it has no use for that.
+    /// Its kernel DRBD minor numbers; `None` if it does not use kernel DRBD.
     pub drbd_minors: Option<BTreeSet<u32>>,
 }

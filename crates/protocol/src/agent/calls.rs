@@ -13,13 +13,13 @@ use crate::disks::ReplicaReport;
 use crate::op::MigrationMode;
 
 node_rpcs! {
-    /// Nothing: does the node answer? Reply: [`Reply::Done`].
+    /// Checks that the node is reachable. Reply: [`Reply::Done`].
     ["ping", FIRST, ReadOnly -> Done]
     Ping,
-    /// Does this node reach another one's daemon? Reply: [`Reply::Done`], or a failure.
+    /// Checks that this node can reach another node's daemon. Reply: [`Reply::Done`], or a failure.
     ["probe", THIRD, ReadOnly -> Done]
     Probe {
-        /// The other one.
+        /// The node to probe.
         node: NodeId,
     },
     /// Follows the symbolic links in absolute paths, as far as they exist. Reply: [`Reply::Paths`], in the same order; empty
@@ -29,43 +29,44 @@ node_rpcs! {
         /// The paths.
         paths: Vec<String>,
     },
-    /// What the node has and runs. Reply: [`Reply::Facts`].
+    /// Returns the node's resources and running instances. Reply: [`Reply::Facts`].
     ["facts", FIRST, ReadOnly -> Facts(Box<super::Facts>)]
     Facts {
-        /// Folder for disks, whose space is asked for.
+        /// Directory for file disks, whose space is reported.
         file_storage_dir: String,
-        /// `/dev/<volume group>`, whose space is asked for; empty: there is none.
+        /// `/dev/<volume group>`, whose space is reported; empty if there is none.
         #[serde(default)]
         volumes: String,
-        /// An answer within half a second is worth more than the newest figures.
+        /// Prefer a reply within half a second to the latest figures.
         #[serde(default)]
         soon: bool,
-        /// What to look for besides. Sent at every level: an older node ignores it, and answers without [`Facts::inventory`].
+        /// Additional requirements to check. Sent at every feature level: an older node ignores it and replies without
+        /// [`Facts::inventory`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         survey: Option<Survey>,
     },
-    /// Looks for what is wrong. Reply: [`Reply::Problems`].
+    /// Runs the node's verification checks. Reply: [`Reply::Problems`].
     ["verify", FIRST, ReadOnly -> Problems(Vec<Problem>)]
     Verify(Box<VerifyRequest>),
-    /// Which operating systems the node has. Reply: [`Reply::Systems`].
+    /// Lists the node's OS definitions. Reply: [`Reply::Systems`].
     ["systems", FIRST, ReadOnly -> Systems(Vec<SystemInfo>)]
     Systems,
-    /// Could the node create an instance so? Reply: [`Reply::Done`].
+    /// Checks that the node could create this instance. Reply: [`Reply::Done`].
     ["check_instance", FIRST, ReadOnly -> Done]
     CheckInstance {
-        /// It.
+        /// The instance.
         spec: Box<InstanceSpec>,
-        /// Will the operating system's scripts be run?
+        /// Whether the OS scripts will be run.
         install: bool,
-        /// May it be a variant that the operating system does not list?
+        /// Whether to allow a variant that the OS definition does not list.
         #[serde(default)]
         force_variant: bool,
     },
-    /// Makes a disk; of a mirrored one, the replica that the disk's record gives to this node, which is in sync from birth
-    /// if it is a member there. Reply: [`Reply::Done`].
+    /// Creates a disk. For a mirrored disk, creates the replica that the disk record assigns to this node; it starts in
+    /// sync if the record lists it in the in-sync set. Reply: [`Reply::Done`].
     ["create_disk", FIRST, Mutating -> Done]
     CreateDisk(DiskRef),
-    /// Takes a disk away; of a mirrored one, this node's replica. Reply: [`Reply::Done`].
+    /// Removes a disk, or this node's replica of a mirrored disk. Reply: [`Reply::Done`].
     ["remove_disk", FIRST, Mutating -> Done]
     RemoveDisk(DiskRef),
     /// The replicas that take space on this node, known to the cluster or not. Reply: [`Reply::StoredReplicas`].
@@ -74,10 +75,10 @@ node_rpcs! {
         /// `/dev/<volume group>`; empty: there is none.
         volumes: String,
     },
-    /// Deletes one of them that belongs to no instance. Reply: [`Reply::Done`].
+    /// Deletes a stored replica that belongs to no instance. Reply: [`Reply::Done`].
     ["remove_orphan", THIRD, Mutating -> Done]
     RemoveOrphan(StoredReplica),
-    /// How large a volume is that is to become a disk. Reply: [`Reply::Mib`].
+    /// Returns the size of a volume that is to be adopted as a disk. Reply: [`Reply::Mib`].
     ["measure_volume", FIRST, ReadOnly -> Mib(u64)]
     MeasureVolume {
         /// `/dev/<volume group>`.
@@ -85,12 +86,12 @@ node_rpcs! {
         /// Its name.
         name: String,
     },
-    /// Makes a disk larger; of a mirrored one, this node's replica. Reply: [`Reply::Done`].
+    /// Grows a disk, or this node's replica of a mirrored disk. Reply: [`Reply::Done`].
     ["grow_disk", FIRST, Mutating -> Done]
     GrowDisk {
-        /// It, with the size that it has.
+        /// The disk, with its current size.
         disk: DiskRef,
-        /// The size that it shall have.
+        /// The new size.
         size_mib: u64,
     },
     /// Creates or extends the logical volume of this node's replica, and zeroes what is new for about half a second. It is
@@ -98,12 +99,12 @@ node_rpcs! {
     /// Reply: [`Reply::Mib`], what is left.
     ["zero_volume", THIRD, Mutating -> Mib(u64)]
     ZeroVolume {
-        /// The disk, with the size that it has.
+        /// The disk, with its current size.
         disk: DiskRef,
-        /// The size that it shall have.
+        /// The new size.
         size_mib: u64,
     },
-    /// Shows a running guest the new size of a disk that has grown on all its nodes. Reply: [`Reply::Done`].
+    /// Notifies a running guest of a disk's new size, once the disk has grown on all its nodes. Reply: [`Reply::Done`].
     ["show_size", FIRST, Mutating -> Done]
     ShowSize {
         /// Hypervisor that has it.
@@ -113,48 +114,48 @@ node_rpcs! {
         /// The disk, with its new size.
         disk: DiskRef,
     },
-    /// Shows disks as files on this node, for a host attachment: of mirrored ones in the run that was committed for it.
-    /// Reply: [`Reply::Paths`], in the order of the disks.
+    /// Exposes disks as files on this node for a host attachment; mirrored disks use the run committed for it. Reply:
+    /// [`Reply::Paths`], in the order of the disks.
     ["attach_disks", FIRST, Mutating -> Paths(Vec<String>)]
     AttachDisks {
-        /// They.
+        /// The disks.
         disks: Vec<DiskRef>,
         /// The run; `None` where they are not mirrored.
         run: Option<RunId>,
     },
-    /// Ends what [`Call::AttachDisks`] began; mirrored disks are brought to their orderly end, and can be disowned.
-    /// Reply: [`Reply::Done`].
+    /// Reverses [`Call::AttachDisks`]. Mirrored disks are closed cleanly and can then be disowned. Reply:
+    /// [`Reply::Done`].
     ["detach_disks", FIRST, Mutating -> Done]
     DetachDisks {
-        /// They.
+        /// The disks.
         disks: Vec<DiskRef>,
         /// The run.
         run: Option<RunId>,
-        /// Even if somebody has them open.
+        /// Detach them even if they are open.
         force: bool,
     },
-    /// Copies the content of one disk of this node into another one, of the same size, that reads zeroes: both are
-    /// attached already, if they are mirrored. Reply: [`Reply::Done`].
+    /// Copies a disk on this node to a zeroed disk of the same size. Mirrored disks must already be attached. Reply:
+    /// [`Reply::Done`].
     ["copy_disk", FIRST, Mutating -> Done]
     CopyDisk {
-        /// Where from.
+        /// The source.
         from: Box<DiskRef>,
-        /// Where to.
+        /// The destination.
         to: Box<DiskRef>,
         /// The run in which the mirrored one of them is attached.
         run: RunId,
     },
-    /// How this node's replicas are. Reply: [`Reply::Replicas`].
+    /// Returns the status of this node's replicas. Reply: [`Reply::Replicas`].
     ["replicas", FIRST, ReadOnly -> Replicas(Vec<ReplicaReport>)]
     Replicas {
-        /// Of which disks; none: all.
+        /// The disks to report; empty for all.
         disks: Vec<DiskId>,
     },
-    /// Begins to compare all replicas in sync of a disk that this node serves, while its guest goes on; one that is under way
-    /// goes on instead. [`Call::Replicas`] tells how far it is. Reply: [`Reply::Done`].
+    /// Starts an online verification of the in-sync replicas of a disk that this node serves, unless one is already
+    /// running. [`Call::Replicas`] reports its progress. Reply: [`Reply::Done`].
     ["verify_disk", FIRST, Mutating -> Done]
     VerifyDisk {
-        /// It.
+        /// The disk.
         disk: DiskId,
         /// Copy what differs from this node's replica to the others.
         repair: bool,
@@ -164,17 +165,17 @@ node_rpcs! {
     RepairDisk {
         /// The disk.
         disk: DiskId,
-        /// The node whose replica is right.
+        /// The node whose replica is authoritative.
         from: NodeId,
     },
-    /// Digests of this node's replica of a disk that nobody serves. Reply: [`Reply::Digests`].
+    /// Returns digests of this node's replica of an inactive disk. Reply: [`Reply::Digests`].
     // Not read-only: it reads a whole disk, which a dry run must not do.
     ["digest_disk", FIRST, Mutating -> Digests(Vec<String>)]
     DigestDisk(DiskRef),
-    /// Has a disk that is a file belong to an instance of another name from now on. Reply: [`Reply::Done`].
+    /// Moves a file disk to the path for its instance's new name. Reply: [`Reply::Done`].
     ["rename_disk", FIRST, Mutating -> Done]
     RenameDisk {
-        /// It, with the old name.
+        /// The disk, with the old instance name.
         disk: DiskRef,
         /// The new name.
         to: String,
@@ -182,7 +183,7 @@ node_rpcs! {
     /// Runs a script of the operating system. Reply: [`Reply::Done`].
     ["install_system", FIRST, Mutating -> Done]
     InstallSystem {
-        /// Which.
+        /// The script to run.
         #[serde(default)]
         script: SystemScript,
         /// The instance.
@@ -194,15 +195,15 @@ node_rpcs! {
     /// Starts an instance. Reply: [`Reply::Done`], when it runs.
     ["start", FIRST, Mutating -> Done]
     Start {
-        /// It.
+        /// The instance.
         spec: Box<InstanceSpec>,
         /// The run that was committed for it.
         run: RunId,
         /// Leave it paused.
         paused: bool,
     },
-    /// Makes what would be started if the instance's node died: paused, its disks on standby. [`Call::Start`] lets it go on when
-    /// its run was given the instance. Reply: [`Reply::Done`].
+    /// Prepares a paused VM, with its disks on standby, to take over if the instance's node dies. [`Call::Start`]
+    /// resumes it once its run owns the instance. Reply: [`Reply::Done`].
     ["stand_by", FIRST, Mutating -> Done]
     StandBy {
         /// The instance.
@@ -210,34 +211,35 @@ node_rpcs! {
         /// The run that [`model::Command::StandBy`] answered.
         run: RunId,
     },
-    /// Stops an instance, by its own means if it can. Reply: [`Reply::Stopped`], when the process is gone.
+    /// Stops an instance, by a clean guest shutdown if possible. Reply: [`Reply::Stopped`], once the process has
+    /// exited.
     ["stop", FIRST, Mutating -> Stopped(Stopped)]
     Stop {
         /// Hypervisor that has it.
         hypervisor: String,
         /// Name, for messages.
         instance: String,
-        /// Identity, to find what was made for it.
+        /// Instance ID, used to find the resources created for it.
         id: InstanceId,
         /// Its run.
         run: RunId,
-        /// Seconds that the guest has; 0: it is ended at once.
+        /// Seconds to wait for a clean shutdown; 0 stops the guest immediately.
         timeout: u32,
-        /// Its mirrored disks, which it is disconnected from for good.
+        /// Its mirrored disks, from which the run is permanently disconnected.
         disks: Vec<DiskId>,
-        /// Bring the disks to their orderly end, so that they can be disowned. Not for the paused destination of a
-        /// migration, and not for the source after a handover: they serve nothing.
+        /// Close the disks cleanly, so that they can be disowned. Not set for the paused destination of a migration or
+        /// the source after a handover, which serve no disks.
         release: bool,
     },
-    /// How a run is. Reply: [`Reply::Run`].
+    /// Returns the state of a run. Reply: [`Reply::Run`].
     ["look_at_run", FIRST, ReadOnly -> Run(Option<LiveRun>)]
     LookAtRun {
         /// Hypervisor that has it.
         hypervisor: String,
-        /// It.
+        /// The run.
         run: RunId,
     },
-    /// Makes the destination of a migration (protocol, H2): paused, waiting for memory; its disks are on standby.
+    /// Creates the destination VM of a migration (protocol, H2): paused, waiting for memory, with its disks on standby.
     /// Reply: [`Reply::Done`].
     ["receive", FIRST, Mutating -> Done]
     Receive {
@@ -265,10 +267,10 @@ node_rpcs! {
         to: NodeId,
         /// The run there.
         to_run: RunId,
-        /// How.
+        /// Live or non-live.
         mode: MigrationMode,
     },
-    /// How far the sending is; waits up to `wait_ms` for its end. Reply: [`Reply::Sending`].
+    /// Returns the transfer's progress, after waiting up to `wait_ms` for it to end. Reply: [`Reply::Sending`].
     ["look_at_sending", FIRST, ReadOnly -> Sending(Sending)]
     LookAtSending {
         /// Hypervisor that has it.
@@ -289,7 +291,7 @@ node_rpcs! {
         /// The disks.
         disks: Vec<DiskId>,
     },
-    /// Lets frames for the guest come to the destination from now on, where they wait until it runs (H4). Reply:
+    /// Redirects the guest's Ethernet frames to the destination, where they are queued until it runs (H4). Reply:
     /// [`Reply::Done`].
     ["take_frames", FIRST, Mutating -> Done]
     TakeFrames {
@@ -298,8 +300,8 @@ node_rpcs! {
         /// Its run there.
         run: RunId,
     },
-    /// After the handover was committed: serves the disks to the destination's run, lets the guest go on there and
-    /// announces it (H6, H7). Reply: [`Reply::Done`].
+    /// After the handover is committed: serves the disks to the destination's run, resumes the guest there and
+    /// announces it on the network (H6, H7). Reply: [`Reply::Done`].
     ["continue", FIRST, Mutating -> Done]
     Continue {
         /// Hypervisor.
@@ -313,8 +315,8 @@ node_rpcs! {
         /// Leave the guest paused, as it was at the source.
         paused: bool,
     },
-    /// After the cancellation was committed: the source's run has its disks again and goes on. Reply: [`Reply::Done`], also
-    /// if it has ended meanwhile.
+    /// After a cancellation is committed: reopens the disks for the source's run and resumes it. Reply:
+    /// [`Reply::Done`], even if the run has ended meanwhile.
     ["stay", FIRST, Mutating -> Done]
     Stay {
         /// Hypervisor that has it.
@@ -338,18 +340,17 @@ node_rpcs! {
         /// Its run.
         run: RunId,
     },
-    /// Makes some devices of a running guest as they are configured: there, gone, or connected elsewhere. Reply:
-    /// [`Reply::Done`].
+    /// Adds, removes or reconnects devices of a running guest to match its configuration. Reply: [`Reply::Done`].
     ["hotplug", FIRST, Mutating -> Done]
     Hotplug {
         /// The instance.
         spec: Box<InstanceSpec>,
         /// Its run.
         run: RunId,
-        /// They.
+        /// The devices to update.
         devices: Vec<Device>,
     },
-    /// Asks a running guest to have so much memory. Reply: [`Reply::Done`].
+    /// Sets the balloon target of a running guest. Reply: [`Reply::Done`].
     ["balloon", FIRST, Mutating -> Done]
     Balloon {
         /// Hypervisor that has it.
@@ -359,13 +360,13 @@ node_rpcs! {
         /// MiB.
         memory_mib: u64,
     },
-    /// Lets replicas of the kernel's DRBD that are not in sync be overwritten, whatever they hold. Reply: [`Reply::Done`].
+    /// Allows out-of-sync kernel DRBD replicas to be overwritten, discarding their data. Reply: [`Reply::Done`].
     ["give_up_history", FIRST, Mutating -> Done]
     GiveUpHistory {
         /// Their disks.
         disks: Vec<DiskId>,
     },
-    /// Drops the cluster's address. Reply: [`Reply::Done`].
+    /// Takes down the master IP. Reply: [`Reply::Done`].
     ["address_down", FIRST, Mutating -> Done]
     AddressDown {
         /// Address.
@@ -375,10 +376,10 @@ node_rpcs! {
         /// Interface.
         netdev: String,
     },
-    /// Has the node applied the log up to there? Waits for it. Reply: [`Reply::Done`].
+    /// Waits until the node has applied the Raft log up to an index. Reply: [`Reply::Done`].
     ["caught_up", FIRST, ReadOnly -> Done]
     CaughtUp {
-        /// Index in the log.
+        /// Raft log index.
         index: u64,
     },
     /// Waits. Reply: [`Reply::Done`].
@@ -388,17 +389,17 @@ node_rpcs! {
         /// Milliseconds.
         millis: u64,
     },
-    /// Runs the hooks of these names, those of one after those of the other. Reply: [`Reply::Hooks`].
+    /// Runs the named hook directories in order. Reply: [`Reply::Hooks`].
     ["run_hooks", FIRST, Mutating -> Hooks(Vec<FailedHook>)]
     RunHooks {
-        /// Names of their folders, without the phase: `instance-start`.
+        /// Directory names without the phase, such as `instance-start`.
         names: Vec<String>,
         /// The phase.
         phase: HookPhase,
-        /// What they are told.
+        /// The hooks' environment.
         variables: Variables,
     },
-    /// Runs a program that the node has for that. Reply: [`Reply::Output`].
+    /// Runs one of the node's restricted commands. Reply: [`Reply::Output`].
     ["run_restricted", FIRST, Mutating -> Output(Output)]
     RunRestricted {
         /// Its name.
@@ -407,7 +408,7 @@ node_rpcs! {
     /// Runs a line in a shell, as root. Reply: [`Reply::Output`].
     ["run_command", FIRST, Mutating -> Output(Output)]
     RunCommand {
-        /// It.
+        /// The shell command line.
         command: String,
     },
     /// Reads a part of a file. Reply: [`Reply::File`].
@@ -431,8 +432,8 @@ node_rpcs! {
         /// The part.
         part: FilePart,
     },
-    /// Makes an export of disks that are in its folder: writes its configuration, and removes disks of an older one. Reply:
-    /// [`Reply::Done`].
+    /// Completes an export whose disks are in its directory: writes its configuration and removes the disks of an older
+    /// export. Reply: [`Reply::Done`].
     ["finish_export", FIRST, Mutating -> Done]
     FinishExport {
         /// Name of the instance.
@@ -457,24 +458,24 @@ node_rpcs! {
     /// Names of the instances of which there are exports. Reply: [`Reply::Names`].
     ["exports", FIRST, ReadOnly -> Names(Vec<String>)]
     Exports,
-    /// Asks a fence agent to do something with the machine that it is for. Reply: [`Reply::Powered`].
+    /// Runs a fence agent against the node that it controls. Reply: [`Reply::Powered`].
     ["fence", FIRST, Mutating -> Powered(bool)]
     Fence {
-        /// How.
+        /// The fence agent and its options.
         fence: model::Fence,
-        /// What.
+        /// The action to perform.
         action: FenceAction,
     },
-    /// Runs the program that switches a node from outside. Reply: [`Reply::Output`], with its standard output alone.
+    /// Runs a node's out-of-band management program. Reply: [`Reply::Output`], with its standard output only.
     ["out_of_band", FIRST, Mutating -> Output(Output)]
     OutOfBand {
         /// Its path.
         program: String,
-        /// What it is to do, `power-on`.
+        /// The command, such as `power-on`.
         command: String,
-        /// Name of that node.
+        /// Name of the target node.
         node: String,
-        /// Seconds after which it is ended.
+        /// Seconds after which the program is killed.
         timeout: u16,
     },
     /// The devices of a volume group. Reply: [`Reply::Units`].
@@ -483,24 +484,24 @@ node_rpcs! {
         /// Its name.
         group: String,
     },
-    /// Opens or closes one of them for new volumes. Reply: [`Reply::Done`].
+    /// Allows or forbids allocation on a physical volume. Reply: [`Reply::Done`].
     ["set_allocatable", FIRST, Mutating -> Done]
     SetAllocatable {
         /// Its path.
         device: String,
-        /// Which of the two.
+        /// Whether allocation is allowed.
         allocatable: bool,
     },
-    /// Takes those out of it that are lost and hold no volume. Reply: [`Reply::Done`].
+    /// Removes missing physical volumes that hold no logical volume from a volume group. Reply: [`Reply::Done`].
     ["repair_group", FIRST, Mutating -> Done]
     RepairGroup {
         /// Its name.
         group: String,
     },
-    /// Makes a new key for the node, and a request for a certificate. Reply: [`Reply::Request`].
+    /// Generates a new node key and a certificate signing request. Reply: [`Reply::Request`].
     ["request_certificate", FIRST, Mutating -> Request(String)]
     RequestCertificate,
-    /// Takes the certificate that came of the last request, for all connections from now on. Reply: [`Reply::Done`].
+    /// Installs the certificate issued for the last request, for all new connections. Reply: [`Reply::Done`].
     ["take_certificate", FIRST, Mutating -> Done]
     TakeCertificate {
         /// PEM.
@@ -511,20 +512,20 @@ node_rpcs! {
     Trust {
         /// Its certificate, PEM.
         authority: String,
-        /// And of no other CA. It must have signed the node's own certificate then.
+        /// Stop trusting all other CAs. This CA must then have signed the node's own certificate.
         only: bool,
     },
-    /// Presents another certificate to users of the remote API. Reply: [`Reply::Done`].
+    /// Installs a certificate for the remote API. Reply: [`Reply::Done`].
     ["take_api_certificate", FIRST, Mutating -> Done]
     TakeApiCertificate {
         /// A whole file in PEM, with certificates and key; `None`: the node's own certificate.
         file: Option<FilePart>,
     },
-    /// Gets ready to be declared dead without an operator (protocol, 7.3): all replicas store that their disks are strict, the
-    /// guard holds a lease and stops guests when it runs out. Reply: [`Reply::Done`]; then it may be committed.
+    /// Prepares the node to be declared dead automatically (protocol, 7.3): all replicas persist strict mode, and the
+    /// guard takes a lease and stops guests when it expires. Reply: [`Reply::Done`]; arming may then be committed.
     ["arm", FIRST, Mutating -> Done]
     Arm,
-    /// After its disarming was committed: guests are not stopped for a lease any more. Reply: [`Reply::Done`].
+    /// After disarming is committed: the guard no longer stops guests when the lease expires. Reply: [`Reply::Done`].
     ["disarm", FIRST, Mutating -> Done]
     Disarm,
     /// The node is no longer a member: it forgets the cluster. Reply: [`Reply::Done`], before it does.

@@ -1,4 +1,4 @@
-//! Which feature level a call needs.
+//! The feature level that each RPC requires.
 
 use model::Level;
 

@@ -1,4 +1,4 @@
-//! What the master asks of a node. Every call can be repeated: a second one finds the work done.
+//! RPCs from the master to a node. Every RPC is idempotent.
 
 mod arguments;
 pub mod calls;
@@ -44,23 +44,24 @@ pub enum Effect {
 /// Why a call to a node has no answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallError {
-    /// The node did it, or tried, and reports this failure.
+    /// The node executed the RPC and reports this error.
     Failed(Failure),
-    /// The node can't be reached, or the answer was lost: it is not known whether the call was carried out.
+    /// The node is unreachable or the reply was lost, so the RPC may or may not have been executed.
     Unreachable(String),
     /// The node knows of a newer master: this one has been replaced.
     Deposed,
 }
 
-/// How long work may go on after `gnt-job cancel --kill` that is usually quick, and better finished than undone.
+/// Grace period after `gnt-job cancel --kill` for work that is usually quick and is better finished than rolled back.
 pub const KILL_DELAY: Duration = Duration::from_secs(1);
 
-/// The failure of a job that `gnt-job cancel --kill` has ended; also a node's answer to a call that it has aborted for that.
+/// Returns the error of a job aborted by `gnt-job cancel --kill`. A node returns the same error for an RPC that it
+/// aborted for that reason.
 pub fn killed(job: JobId) -> Failure {
     Failure::failed(format!("Job {job} was ended by request"))
 }
 
-/// A failure because of an answer that no node should give.
+/// Returns the error for a reply of the wrong type.
 pub fn unexpected(reply: &Reply) -> Failure {
     Failure::failed(format!("unexpected reply from a node: {reply:?}"))
 }
@@ -90,8 +91,8 @@ impl calls::Facts {
     }
 }
 
-/// Folder for exported instances, on each node.
+/// Directory for exported instances on each node.
 pub const EXPORTS: &str = "/srv/ganeti/export";
 
-/// How much of a disk one digest is of, in bytes; the last one may be of less.
+/// Bytes covered by one digest. The last chunk of a disk may be shorter.
 pub const DIGEST_CHUNK: u64 = 4 << 20;

@@ -1,4 +1,4 @@
-//! What nodes answer.
+//! Replies to node RPCs.
 
 use model::{DiskId, ReplicaId, RunId};
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,7 @@ pub struct LiveInstance {
     pub run: RunId,
     /// Memory that it was started with, MiB.
     pub memory_mib: u64,
-    /// What of that it has given back, MiB.
+    /// Memory returned to the host through the balloon, MiB.
     #[serde(default)]
     pub balloon_mib: u64,
     /// Virtual CPUs.
@@ -56,7 +56,7 @@ impl LiveInstance {
     }
 }
 
-/// What a node has and runs.
+/// A node's resources and running instances.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Facts {
     /// Memory of the machine, MiB.
@@ -80,13 +80,13 @@ pub struct Facts {
     pub volumes_free_mib: u64,
     /// CPUs.
     pub cpus: u32,
-    /// Identity of the boot.
+    /// Boot ID.
     pub boot: String,
     /// The time on the node, microseconds since 1970.
     pub time: u64,
     /// Version of the daemon.
     pub version: String,
-    /// What runs guests, and why: `tcg (…)`.
+    /// The QEMU accelerator and the reason for it, such as `tcg (…)`.
     pub accelerator: String,
     /// Instances.
     pub instances: Vec<LiveInstance>,
@@ -105,7 +105,7 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// What [`placement::check`] reads of them.
+    /// Returns the facts that [`placement::check`] needs.
     pub fn host(&self) -> placement::Host {
         let for_guests_mib = self.memory_total_mib.saturating_sub(self.memory_node_mib);
         let memory = placement::Memory {
@@ -117,22 +117,22 @@ impl Facts {
         placement::Host { memory, inventory: self.inventory.clone() }
     }
 
-    /// Why QEMU emulates on the node, if it does.
+    /// Returns why QEMU falls back to emulation on the node, if it does.
     pub fn why_emulated(&self) -> Option<&str> {
         self.accelerator.strip_prefix("tcg (")?.strip_suffix(')')
     }
 }
 
-/// An operating system on a node.
+/// An OS definition on a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SystemInfo {
     /// Its name, without a variant.
     pub name: String,
-    /// Where it is.
+    /// Its directory.
     pub path: String,
     /// Whether it can be used.
     pub valid: bool,
-    /// Why not.
+    /// Why it is invalid.
     pub diagnosis: String,
     /// Its variants.
     pub variants: Vec<String>,
@@ -149,7 +149,7 @@ pub struct LiveRun {
     pub state: RunState,
     /// Its versioned machine type.
     pub machine: String,
-    /// The rest of its machine, where its node has a note of that.
+    /// The rest of its virtual hardware, if the node has recorded it.
     pub hardware: Option<Hardware>,
 }
 
@@ -159,44 +159,44 @@ pub struct LiveRun {
 pub enum RunState {
     /// The guest runs.
     Running,
-    /// It is stopped and can be let go on.
+    /// The guest is paused and can be resumed.
     Paused,
     /// Its memory is being sent.
     Migrating,
-    /// All of it was sent; the guest is stopped.
+    /// All memory was sent; the guest is paused.
     PostMigrate,
-    /// A destination, whose memory is not all here.
+    /// A destination that has not yet received all memory.
     Incoming,
-    /// It is about to be gone.
+    /// The VM is shutting down.
     Ending,
 }
 
-/// How far a run was sent.
+/// Progress of a migration's memory transfer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Sending {
-    /// It is under way.
+    /// The transfer is running.
     Active {
         /// Bytes sent.
         transferred: u64,
         /// Bytes still to be sent.
         remaining: u64,
-        /// Bytes of memory that the guest has.
+        /// Total guest memory in bytes.
         total: u64,
     },
-    /// The source rests, the destination has it all.
+    /// The source is paused and the destination has all memory.
     Complete {
-        /// Milliseconds that all of it took; `None`: a restarted daemon does not know.
+        /// Total duration in milliseconds; `None` after a daemon restart.
         total_ms: Option<u64>,
-        /// Milliseconds of it in which the guest stood still.
+        /// Milliseconds for which the guest was paused.
         downtime_ms: Option<u64>,
         /// Bytes of memory sent.
         bytes: u64,
         /// Whether the guest was paused before, and is to stay so.
         paused: bool,
     },
-    /// It failed, or was cancelled; the guest goes on at the source, unless its run has ended.
+    /// The transfer failed or was cancelled. The guest keeps running at the source, unless its run has ended.
     Failed {
-        /// Why.
+        /// The error.
         why: String,
     },
 }
@@ -207,20 +207,20 @@ pub enum Sending {
 pub enum Stopped {
     /// The guest shut itself down.
     Clean,
-    /// It did not in time, and was ended.
+    /// The guest did not shut down in time and was killed.
     Forced,
     /// It was not running.
     NotRunning,
 }
 
-/// A place for disks.
+/// A unit of storage for disks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageUnit {
-    /// The folder, volume group or device.
+    /// The directory, volume group or device.
     pub name: String,
     /// Its size, MiB.
     pub size_mib: u64,
-    /// What of it is free, MiB.
+    /// Free space, MiB.
     pub free_mib: u64,
     /// Whether new disks may be put there.
     pub allocatable: bool,
@@ -242,9 +242,9 @@ pub struct StoredReplica {
 /// The result of a program that a node has run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Output {
-    /// Its exit code; `None`: a signal ended it.
+    /// Exit code; `None` if a signal terminated it.
     pub code: Option<i32>,
-    /// What it wrote, to both streams; the beginning of it if it was long.
+    /// Standard output and standard error, truncated if long.
     pub text: String,
 }
 

@@ -1,4 +1,4 @@
-//! An instance as a node has to know it.
+//! The description of an instance that is sent to a node.
 
 use model::{Disk, DiskAccess, DiskId, DiskTemplate, InstanceId, Params, hv_key};
 use placement::Need;
@@ -6,38 +6,38 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ErrorCode, Failure};
 
-/// A disk, as the node that holds it has to know it.
+/// The description of a disk that is sent to the node that holds it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DiskRef {
     /// Name of its instance; part of its path.
     pub instance: String,
-    /// Its place in the instance.
+    /// Index of the disk in the instance.
     pub index: usize,
     /// How it is stored.
     pub template: DiskTemplate,
-    /// Folder for files.
+    /// Directory for file disks.
     pub file_storage_dir: String,
-    /// It.
+    /// The disk's configuration.
     pub disk: Disk,
-    /// A new replica takes space as guests write; else all of it at once. Only of mirrored disks.
+    /// Whether a new replica is allocated on write rather than up front. Mirrored disks only.
     #[serde(default)]
     pub sparse: bool,
-    /// Over how many devices of the volume group a new one is spread. Only of volumes.
+    /// Number of stripes of a new logical volume.
     #[serde(default)]
     pub stripes: u32,
-    /// Name of a volume that is to become this disk, or is to be given back. Only of volumes.
+    /// Name of the logical volume to adopt, or to release on rollback.
     #[serde(default)]
     pub adopt: Option<String>,
-    /// Its place in the machine: see [`NicRef::slot`].
+    /// Its slot in the VM: see [`NicRef::slot`].
     pub slot: u8,
 }
 
-/// A network interface with the parameters that hold.
+/// A NIC with its effective parameters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NicRef {
-    /// Its place in the machine: at a start that in the list, but it stays while others are plugged in and out.
+    /// Its slot in the VM. Equal to its index at start, and stable while other NICs are hot-plugged.
     pub slot: u8,
-    /// Hardware address.
+    /// MAC address.
     pub mac: String,
     /// Address that the guest is told to use.
     pub ip: Option<String>,
@@ -47,12 +47,12 @@ pub struct NicRef {
     pub uuid: String,
     /// Name.
     pub name: Option<String>,
-    /// What scripts and hooks are told of its IP network, by Ganeti's names: `NETWORK_SUBNET`.
+    /// Its IP network as variables for scripts and hooks, under Ganeti's names such as `NETWORK_SUBNET`.
     #[serde(default)]
     pub network: super::Variables,
 }
 
-/// An instance with all parameters that hold: what is needed to start it or to run its operating system's scripts.
+/// An instance with its effective parameters: everything needed to start it or run its OS scripts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct InstanceSpec {
     /// Identity.
@@ -67,9 +67,9 @@ pub struct InstanceSpec {
     pub hypervisor: String,
     /// Operating system.
     pub os: String,
-    /// Hypervisor parameters that hold.
+    /// Effective hypervisor parameters.
     pub hvparams: Params,
-    /// Back-end parameters that hold.
+    /// Effective backend parameters.
     pub beparams: Params,
     /// Parameters of the operating system's scripts.
     pub osparams: Params,
@@ -77,9 +77,9 @@ pub struct InstanceSpec {
     pub disks: Vec<DiskRef>,
     /// Network interfaces.
     pub nics: Vec<NicRef>,
-    /// TCP port of its screen.
+    /// TCP port of its VNC console.
     pub network_port: Option<u16>,
-    /// Whom it may run as with `security_model=pool`.
+    /// User IDs that it may run as with `security_model=pool`.
     #[serde(default)]
     pub uid_pool: model::UidPool,
     /// Those of its `vcpus` that were plugged in after its start.
@@ -90,19 +90,19 @@ pub struct InstanceSpec {
     pub ejected: Vec<String>,
 }
 
-/// What a node is asked to look for.
+/// Requirements that a node is asked to check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survey {
     /// What instances need.
     pub needs: Vec<Need>,
-    /// Also tell what its guests need as they run.
+    /// Also report the requirements of the node's running guests.
     pub running: bool,
 }
 
-/// What a run's machine is made of, whatever was configured since it was started.
+/// The virtual hardware that a run actually has, regardless of later configuration changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hardware {
-    /// Hypervisor parameters, with those of that one start.
+    /// Hypervisor parameters, including one-time overrides given at start.
     pub hvparams: Params,
     /// Network interfaces.
     pub nics: Vec<NicRef>,
@@ -110,7 +110,7 @@ pub struct Hardware {
     pub disks: Vec<PluggedDisk>,
     /// Virtual CPUs that were plugged in.
     pub added_vcpus: u32,
-    /// A slot that may or may not have a device: one was being plugged in or out, and that has not ended.
+    /// A slot in an unknown state, because a hotplug operation on it did not complete.
     pub unsure: Option<Slot>,
     /// The CD drives that are there but empty, by the names of their parameters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -124,8 +124,8 @@ impl Hardware {
         image.is_some_and(|path| !path.is_empty()) || self.ejected.iter().any(|drive| drive == parameter)
     }
 
-    /// What the destination of a migration needs for a guest of QEMU with this machine type, but for the files that are taken
-    /// from the configuration.
+    /// Returns what a migration destination needs for a QEMU guest of this machine type, except the files taken from
+    /// the configuration.
     pub fn needs(&self, machine: &str) -> Vec<Need> {
         let mut hvparams = self.hvparams.clone();
         hvparams.retain(|name, _| !REPLACEABLE.contains(&name.as_str()));
@@ -134,16 +134,16 @@ impl Hardware {
     }
 }
 
-/// Parameters that name files of which the guest does not see which they are.
+/// Parameters that name host files whose paths are invisible to the guest.
 const REPLACEABLE: [&str; 4] =
     [hv_key!(kernel_path), hv_key!(initrd_path), hv_key!(vnc_password_file), hv_key!(vnc_x509_path)];
 
-/// A disk that a machine has.
+/// A disk that is plugged into a VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PluggedDisk {
-    /// Which.
+    /// Disk ID.
     pub id: DiskId,
-    /// Where.
+    /// Its slot.
     pub slot: u8,
     /// Whether the guest may write.
     pub access: DiskAccess,
@@ -155,7 +155,7 @@ impl From<&DiskRef> for PluggedDisk {
     }
 }
 
-/// A place in a machine.
+/// A device slot in a VM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Slot {
     /// For a network interface.
@@ -166,10 +166,10 @@ pub enum Slot {
     Cpu(u32),
 }
 
-/// What a hotplug is about.
+/// The target of a hotplug operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Device {
-    /// The network interface of that identity.
+    /// The NIC with this UUID.
     Nic(String),
     /// That disk.
     Disk(DiskId),
@@ -186,10 +186,10 @@ impl InstanceSpec {
         placement::needs(&self.hypervisor, &self.hvparams, nics, disks)
     }
 
-    /// The machine that is to take over the memory of one with that hardware, if that is known.
+    /// Returns the spec of a migration destination that matches the source's `hardware`, if that is known.
     pub fn with(self, hardware: Option<Hardware>) -> Self {
         let Some(Hardware { mut hvparams, nics, disks, added_vcpus, ejected, .. }) = hardware else { return self };
-        // Those of its start may be gone.
+        // The files that the run was started with may no longer exist.
         for name in REPLACEABLE {
             if let (Some(old), Some(new)) = (hvparams.get_mut(name), self.hvparams.get(name))
                 && old.as_text() != Some("")
@@ -207,7 +207,7 @@ impl InstanceSpec {
     }
 }
 
-/// A node's refusal of a need that it does not meet.
+/// Returns the error for a requirement that a node does not meet.
 pub fn unmet(node: &str, need: &Need, why: &str) -> Failure {
     let text = match need {
         Need::Bridge { .. } => format!("Error checking bridges on destination node '{node}': {why}"),

@@ -1,15 +1,15 @@
-//! Conditions as they are typed: `role == "M" and not (mfree < 512 or "web" in tags)`.
+//! Parser for filters in text form: `role == "M" and not (mfree < 512 or "web" in tags)`.
 
 use serde_json::Value;
 
 use super::{Comparison, Filter, expression};
 
-/// A word of the language.
+/// A lexical token.
 #[derive(Clone, Debug, PartialEq)]
 enum Token {
     /// A name, or one of `and`, `or`, `not`, `in`.
     Word(String),
-    /// A text in quotes, or a number.
+    /// A quoted string or a number.
     Value(Value),
     /// `m/…/is`: the expression with its flags.
     Expression(String),
@@ -53,7 +53,7 @@ fn tokens(text: &str) -> Result<Vec<Token>, String> {
     Ok(tokens)
 }
 
-/// A text in quotes, and its length with them.
+/// Lexes a quoted string. Returns its value and its length including the quotes.
 fn quoted(text: &str, quote: char) -> Result<(String, usize), String> {
     let mut value = String::new();
     let mut chars = text.char_indices().skip(1);
@@ -67,7 +67,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, usize), String> {
     Err(format!("unterminated string: {text}"))
 }
 
-/// `m/…/is`, with any character in place of the slash.
+/// Lexes `m/…/is`, with any delimiter in place of the slash.
 fn matcher(text: &str) -> Result<(String, usize), String> {
     let wrong = || format!("expected a regular expression such as m/^node/i, found {text}");
     let limit = text[1..].chars().next().ok_or_else(wrong)?;
@@ -85,17 +85,17 @@ fn matcher(text: &str) -> Result<(String, usize), String> {
 
 struct Reader {
     tokens: std::iter::Peekable<std::vec::IntoIter<Token>>,
-    /// How deep parentheses are; what somebody typed goes nowhere near this.
+    /// Current nesting depth.
     depth: usize,
 }
 
-/// Deepest nesting that is read.
+/// Maximum nesting depth. Bounds the recursion; handwritten filters stay far below it.
 const MAX_DEPTH: usize = 100;
 
-/// Reads a condition as it is typed.
+/// Parses a filter in text form.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A description of the syntax error.
 pub fn parse(text: &str) -> Result<Filter, String> {
     let mut reader = Reader { tokens: tokens(text)?.into_iter().peekable(), depth: 0 };
     let filter = reader.any()?;
@@ -171,7 +171,7 @@ impl Reader {
         }
     }
 
-    /// What follows a field.
+    /// Parses the operator and operand that follow a field name.
     fn about(&mut self, field: String) -> Result<Filter, String> {
         let is_operator = |token: &Token| matches!(token, Token::Sign(sign) if !["(", ")", "!"].contains(sign));
         let Some(Token::Sign(sign)) = self.tokens.next_if(is_operator) else { return Ok(Filter::Is(field)) };
@@ -204,7 +204,7 @@ fn not_if(negated: bool, filter: Filter) -> Filter {
     if negated { Filter::Not(Box::new(filter)) } else { filter }
 }
 
-/// A pattern with `*` and `?` as a regular expression.
+/// Converts a glob with `*` and `?` to a regular expression.
 fn glob(pattern: &str) -> String {
     let mut text = String::from("^");
     for char in pattern.chars() {
@@ -230,7 +230,7 @@ mod tests {
             }
         }
 
-        /// `not` binds more than `and`, and that more than `or`.
+        /// `not` binds tighter than `and`, and `and` tighter than `or`.
         #[test]
         fn a_filter_holds_as_logic_says(a: bool, b: bool, n in -3..3i64, limit in -3..3i64) {
             let object = json!({"a": a, "b": b, "n": n});

@@ -1,6 +1,6 @@
-//! Output for people, in Ganeti's formats: tables, nested information, sizes, times, names in natural order.
+//! Human-readable output in Ganeti's formats: tables, nested information, sizes, times and natural sort order.
 //!
-//! Scripts of administrators read these formats, so they are kept to the byte.
+//! Administrators' scripts parse these formats, so they match Ganeti byte for byte.
 
 mod natural;
 mod policy;

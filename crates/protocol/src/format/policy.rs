@@ -4,7 +4,8 @@ use model::policy::{Bounds, OwnPolicy, Policy, Specs};
 
 use crate::wire::Tree;
 
-/// A policy with Ganeti's keys. `own`: it is a group's, of which this is set there; the rest is shown as `default (…)`.
+/// Renders a policy with Ganeti's keys. For a group, `own` holds its overrides, and inherited values are shown as
+/// `default (…)`.
 pub fn policy(policy: &Policy, own: Option<&OwnPolicy>) -> Tree {
     let shown = |is_own: Option<bool>, text: String| match is_own {
         Some(false) => Tree::Text(format!("default ({text})")),

@@ -7,18 +7,18 @@ use serde_json::Value;
 use super::{Units, date_time, date_time_micros, size, text};
 use crate::wire::{Cell, CellState, Field, FieldKind, Table};
 
-/// How a table is written.
+/// Table formatting options.
 #[derive(Clone, Debug)]
 pub struct TableOptions {
     /// Begin with the titles of the columns.
     pub headers: bool,
     /// Put this between columns instead of aligning them.
     pub separator: Option<String>,
-    /// How sizes are written. `None`: as people read them, or in MiB where there is a separator.
+    /// Units for sizes. `None` means human-readable, or MiB if there is a separator.
     pub units: Option<Units>,
     /// Write `(nodata)` instead of `?` and so on.
     pub verbose: bool,
-    /// Zone of times.
+    /// Time zone for timestamps.
     pub zone: TimeZone,
 }
 
@@ -31,12 +31,12 @@ impl TableOptions {
     }
 }
 
-/// Names of the columns that the cluster does not know, in the order asked.
+/// Returns the requested columns that the cluster does not know, in request order.
 pub fn unknown_fields(table: &Table) -> Vec<&str> {
     table.fields.iter().filter(|field| field.kind == FieldKind::Unknown).map(|field| field.name.as_str()).collect()
 }
 
-/// A cell as text.
+/// Formats a cell.
 pub fn cell(cell: &Cell, field: &Field, options: &TableOptions) -> String {
     let (short, long) = match cell.state() {
         CellState::Normal => return normal(&cell.1, field, options),

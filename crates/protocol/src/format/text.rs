@@ -1,8 +1,8 @@
-//! Values and running text.
+//! Formatting of values, and line wrapping.
 
 use serde_json::Value;
 
-/// A value as one piece of text, in Ganeti's manner: `True`, `None`, `a,b` for a list, `a=1, b=2` for a dictionary.
+/// Formats a value as Ganeti does: `True`, `None`, `a,b` for a list, `a=1, b=2` for a dictionary.
 pub fn value(value: &Value) -> String {
     match value {
         Value::Null => "None".into(),

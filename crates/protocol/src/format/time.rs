@@ -1,4 +1,4 @@
-//! Times, in the zone of who reads them.
+//! Formatting of timestamps in the user's time zone.
 
 use jiff::Zoned;
 use jiff::tz::TimeZone;
@@ -9,7 +9,7 @@ fn zoned(at: Timestamp, zone: &TimeZone) -> Option<Zoned> {
     Some(at.to_zoned(zone.clone()))
 }
 
-/// A time that no calendar has is shown as its number.
+/// Formats a timestamp, or prints the raw number if it is out of range.
 fn written(at: Timestamp, zone: &TimeZone, format: &str) -> String {
     match zoned(at, zone) {
         Some(time) => time.strftime(format).to_string(),

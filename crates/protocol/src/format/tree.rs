@@ -44,7 +44,7 @@ fn write(out: &mut String, tree: &Tree, level: usize, after_key: bool) {
     }
 }
 
-/// Begins the entries of a container: the first one may stand behind the `- ` of the list that it is in.
+/// Indents the entries of a container. The first entry may follow the `- ` of the enclosing list on the same line.
 struct Entries {
     indent: bool,
 }
@@ -65,7 +65,7 @@ impl Entries {
     }
 }
 
-/// Nested information from a JSON value; dictionaries are in the order of their keys.
+/// Converts a JSON value to a tree. Dictionaries are sorted by key.
 pub fn tree_of(value: &Value) -> Tree {
     match value {
         Value::Array(items) => Tree::List(items.iter().map(tree_of).collect()),

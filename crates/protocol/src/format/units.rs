@@ -1,4 +1,4 @@
-//! Sizes.
+//! Formatting of sizes.
 
 /// How sizes are written (Ganeti's `--units`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub enum Units {
 }
 
 impl Units {
-    /// From the letter of the option; `None` for another one.
+    /// Parses the letter given to `--units`.
     pub fn from_letter(letter: &str) -> Option<Self> {
         match letter {
             "h" => Some(Units::Human),

@@ -6,21 +6,21 @@ use serde::{Deserialize, Serialize};
 
 use super::{shutdown_timeout, yes};
 
-/// Parameters of `OP_BACKUP_EXPORT`. The result is `[true, [true, …]]`: all, and each disk.
+/// Parameters of `OP_BACKUP_EXPORT`. The result is `[true, [true, …]]`: overall success, then success per disk.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct BackupExport {
     /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
-    /// The node that gets the export.
+    /// Node on which to store the export.
     #[arg(short = 'n', long = "node", value_name = "NODE")]
     pub target_node: String,
-    /// Stop the instance while its disks are copied. Has to be so while it runs.
+    /// Stop the instance while its disks are copied. Required if it is running.
     #[serde(default = "yes")]
     #[arg(long = "noshutdown", action = clap::ArgAction::SetFalse)]
     #[arg(help = "Fail if the instance is running, instead of stopping it")]
     pub shutdown: bool,
-    /// How long the guest has to shut down by itself, in seconds; 0 ends it at once.
+    /// Seconds to wait for a clean guest shutdown; 0 stops the guest immediately.
     #[serde(default = "shutdown_timeout")]
     #[arg(long, value_name = "SECONDS", default_value_t = shutdown_timeout())]
     pub shutdown_timeout: u32,
@@ -33,7 +33,7 @@ pub struct BackupExport {
 /// Parameters of `OP_BACKUP_REMOVE`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupRemove {
-    /// Name that the instance had.
+    /// Name of the exported instance.
     pub instance_name: String,
 }
 

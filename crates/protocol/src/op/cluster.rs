@@ -11,31 +11,31 @@ use serde::{Deserialize, Serialize};
 
 use super::ListAction;
 
-/// Parameters of the verifications.
+/// Parameters common to all verification opcodes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct Verify {
-    /// Say what is looked at.
+    /// Report each check.
     #[serde(default)]
     #[arg(short, long)]
     pub verbose: bool,
-    /// Write each finding with its code, for scripts.
+    /// Print each finding with its error code, for scripts.
     #[serde(default)]
     #[arg(long)]
     pub error_codes: bool,
-    /// Only warn of findings with this code; may be given several times, as in ENODEN1.
+    /// Report findings with this code as warnings; may be repeated, as in ENODEN1.
     #[serde(default)]
     #[arg(short = 'I', long, value_name = "CODE", value_delimiter = ',')]
     pub ignore_errors: Vec<String>,
-    /// What is not looked at.
+    /// Checks to skip.
     #[serde(default)]
     #[arg(skip)]
     pub skip_checks: BTreeSet<OptionalCheck>,
 }
 
-/// Something that a verification can leave out.
+/// A check that verification can skip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum OptionalCheck {
-    /// Whether the memory would do if a node were lost.
+    /// The N+1 memory check.
     #[serde(rename = "nplusone_mem")]
     SpareMemory,
 }
@@ -43,10 +43,10 @@ pub enum OptionalCheck {
 /// Parameters of `OP_CLUSTER_VERIFY`. The result is `{"jobs": [[true, 17], …]}`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct VerifyCluster {
-    /// Only this group.
+    /// Verify only this node group.
     #[arg(short = 'g', long = "node-group", value_name = "GROUP")]
     pub group_name: Option<String>,
-    /// What is common to all verifications.
+    /// Options common to all verification opcodes.
     #[serde(flatten)]
     #[command(flatten)]
     pub options: Verify,
@@ -55,35 +55,35 @@ pub struct VerifyCluster {
 /// Parameters of the verification of a group.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct VerifyGroup {
-    /// Its name.
+    /// Name of the node group.
     pub group_name: String,
-    /// What is common to all verifications.
+    /// Options common to all verification opcodes.
     #[serde(flatten)]
     pub options: Verify,
 }
 
-/// Parameters of `OP_CLUSTER_SET_PARAMS`; absent ones stay.
+/// Parameters of `OP_CLUSTER_SET_PARAMS`. Omitted settings are unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct ClusterSetParams {
-    /// Parameters of hypervisors; `null`: back to the built-in default.
+    /// Hypervisor parameters, by hypervisor; `null` restores the built-in default.
     #[serde(default)]
     #[arg(skip)]
     pub hvparams: BTreeMap<String, BTreeMap<String, Option<ParamValue>>>,
-    /// Back-end parameters likewise.
+    /// Backend parameters; `null` restores the built-in default.
     #[serde(default)]
     #[arg(skip)]
     pub beparams: BTreeMap<String, Option<ParamValue>>,
-    /// Parameters of network interfaces likewise.
+    /// NIC parameters; `null` restores the built-in default.
     #[serde(default)]
     #[arg(skip)]
     pub nicparams: BTreeMap<String, Option<ParamValue>>,
-    /// How many nodes are master candidates at the most.
+    /// Maximum number of master candidates.
     #[arg(short = 'C', long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     pub candidate_pool_size: Option<u32>,
-    /// How many jobs run at once.
+    /// Maximum number of jobs that run concurrently.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     pub max_running_jobs: Option<u32>,
-    /// How long a node's lease lasts, in milliseconds (500 to 60000); 'gnt-cluster verify' says what fits.
+    /// Node lease duration in milliseconds (500 to 60000); 'gnt-cluster verify' recommends a minimum.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[arg(long = "lease", value_name = "MS")]
     pub lease_ms: Option<u32>,
@@ -91,65 +91,65 @@ pub struct ClusterSetParams {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "YES/NO", value_parser = super::yes_no)]
     pub witness_commands: Option<bool>,
-    /// First three octets of the hardware addresses of new interfaces, as in aa:00:01.
+    /// MAC address prefix (three octets) for new NICs, as in aa:00:01.
     #[arg(short, long, value_name = "OCTETS")]
     pub mac_prefix: Option<String>,
-    /// User ids for guests with security_model=pool, as in 4000-4019,5000; in JSON, pairs of first and last.
+    /// User IDs for guests with security_model=pool, as in 4000-4019,5000; in JSON, pairs of first and last.
     #[arg(long, value_name = "RANGES")]
     pub uid_pool: Option<UidPool>,
-    /// More of them.
+    /// User IDs to add to the pool.
     #[arg(long, value_name = "RANGES")]
     pub add_uids: Option<UidPool>,
-    /// Fewer of them; a guest that runs keeps its own.
+    /// User IDs to remove from the pool; a running guest keeps its ID.
     #[arg(long, value_name = "RANGES")]
     pub remove_uids: Option<UidPool>,
-    /// Hypervisors that may be used, the usual one first, as in kvm,fake.
+    /// Enabled hypervisors, the default one first, as in kvm,fake.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub enabled_hypervisors: Option<Vec<String>>,
     /// Enabled disk templates, the default one first.
     #[arg(skip)]
     pub enabled_disk_templates: Option<Vec<DiskTemplate>>,
-    /// LVM volume group for new disks, which every node has to have; empty: none, as in xenvg.
+    /// LVM volume group for new disks (empty for none); must exist on every node, as in xenvg.
     #[serde(default)]
     #[arg(long, value_name = "NAME")]
     pub vg_name: Option<String>,
-    /// Operating systems that are left out of lists, or are in them again: `[["add", "noop"]]`.
+    /// OS definitions to hide from lists or to show again: `[["add", "noop"]]`.
     #[serde(default)]
     #[arg(skip)]
     pub hidden_os: Option<Vec<(ListAction, String)>>,
-    /// Operating systems that new instances may not have, or may again.
+    /// OS definitions to forbid for new instances or to allow again.
     #[serde(default)]
     #[arg(skip)]
     pub blacklisted_os: Option<Vec<(ListAction, String)>>,
-    /// Parameters for the scripts of operating systems, by their names; `null` takes one away.
+    /// OS parameters, by OS name; `null` removes a parameter.
     #[serde(default)]
     #[arg(skip)]
     pub osparams: BTreeMap<String, BTreeMap<String, Option<ParamValue>>>,
-    /// Their private parameters likewise, which are stored encrypted and shown to nobody.
+    /// Private OS parameters, by OS name. They are stored encrypted and never displayed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<String, BTreeMap<String, Option<String>>>")]
     #[arg(skip)]
     pub osparams_private_cluster: BTreeMap<String, PrivateChanges>,
-    /// Parameters of hypervisors for the instances of operating systems, by the names of both; `null` takes one away.
+    /// Hypervisor parameters, by OS name and hypervisor; `null` removes a parameter.
     #[serde(default)]
     #[arg(skip)]
     pub os_hvp: BTreeMap<String, BTreeMap<String, BTreeMap<String, Option<ParamValue>>>>,
-    /// Parameters of disk templates; `null`: back to the built-in default.
+    /// Disk parameters, by disk template; `null` restores the built-in default.
     #[serde(default)]
     #[arg(skip)]
     pub diskparams: BTreeMap<DiskTemplate, BTreeMap<String, Option<ParamValue>>>,
-    /// Parts of the instance policy likewise.
+    /// Instance policy settings; `null` restores the built-in default.
     #[serde(default)]
     #[arg(skip)]
     pub ipolicy: Box<PolicyChange>,
-    /// Node parameters; `null`: back to the built-in default.
+    /// Node parameters; `null` restores the built-in default.
     #[serde(default)]
     #[arg(skip)]
     pub ndparams: BTreeMap<String, Option<ParamValue>>,
-    /// Folder for disks of the template file; only while no instance has such.
+    /// Directory for disks of the file template; can be changed only while no instance uses it.
     #[arg(long, value_name = "DIRECTORY")]
     pub file_storage_dir: Option<String>,
-    /// Folder for disks of the template sharedfile; only while no instance has such.
+    /// Directory for disks of the sharedfile template; can be changed only while no instance uses it.
     #[arg(long, value_name = "DIRECTORY")]
     pub shared_file_storage_dir: Option<String>,
 }
@@ -157,35 +157,35 @@ pub struct ClusterSetParams {
 /// Parameters of `OP_CLUSTER_RENAME`. The result is the new name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterRename {
-    /// The new name; it is resolved to the cluster's new address.
+    /// The new name; it must resolve to the new master IP.
     pub name: String,
 }
 
-/// Parameters of `OP_CLUSTER_RUN_COMMAND` (not an opcode of Ganeti, which uses SSH). Only `root` may. The result is a list of
-/// `[node, exit code, output]`; in place of a code stands null where a node did not answer, and why in the output.
+/// Parameters of `OP_CLUSTER_RUN_COMMAND` (not in Ganeti, which uses SSH). Restricted to `root`. The result is a list
+/// of `[node, exit code, output]`; for an unreachable node the code is null and the output is the error.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterRunCommand {
-    /// A line for the shell.
+    /// Shell command line.
     pub command: String,
-    /// On these nodes, by name; none: on all that are not offline.
+    /// Names of the nodes to run it on; default: all online nodes.
     #[serde(default)]
     pub nodes: Vec<String>,
-    /// On the nodes of this group.
+    /// Run it on the nodes of this group.
     pub group_name: Option<String>,
 }
 
-/// Parameters of `OP_CLUSTER_COPY_FILE` (not an opcode of Ganeti, which uses SSH). Only `root` may. The result is a list of
-/// `[node, null]`, with a reason in place of null where it failed.
+/// Parameters of `OP_CLUSTER_COPY_FILE` (not in Ganeti, which uses SSH). Restricted to `root`. The result is a list of
+/// `[node, error]`, where the error is null on success.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterCopyFile {
-    /// Its absolute path, the same on all nodes.
+    /// Absolute path of the file, the same on all nodes.
     pub filename: String,
-    /// The node that has it.
+    /// Node to copy from.
     pub source: String,
-    /// To these nodes, by name; none: to all that are not offline.
+    /// Names of the nodes to copy to; default: all online nodes.
     #[serde(default)]
     pub nodes: Vec<String>,
-    /// To the nodes of this group.
+    /// Copy to the nodes of this group.
     pub group_name: Option<String>,
 }
 
@@ -195,7 +195,7 @@ pub struct ClusterRenewCrypto {
     /// Give each node a new key and certificate.
     #[serde(default)]
     pub node_certificates: bool,
-    /// What users of the remote API are presented from now on; absent: what they are (not a parameter of Ganeti).
+    /// New certificate for the remote API; default: unchanged (not in Ganeti).
     #[serde(default)]
     pub rapi_certificate: Option<ApiCertificate>,
     /// Replace the cluster CA, and with it the nodes' certificates, the cluster key and DRBD's secrets (not a parameter of Ganeti).
@@ -210,13 +210,13 @@ pub struct ClusterRenewCrypto {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ApiCertificate {
-    /// That of each node.
+    /// Each node uses its own node certificate.
     OfNode,
-    /// One of the site's own, the same on all nodes.
+    /// A site-provided certificate, the same on all nodes.
     File {
         /// Name of the node that has the file.
         source: String,
-        /// Its absolute path: PEM, with certificates and key.
+        /// Absolute path of a PEM file with the certificate chain and the key.
         filename: String,
     },
 }

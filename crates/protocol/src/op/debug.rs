@@ -1,4 +1,4 @@
-//! Operations for trying things out.
+//! Operations for testing and debugging.
 
 use clap::Args;
 use schemars::JsonSchema;
@@ -9,7 +9,7 @@ use super::yes;
 /// Parameters of `OP_TEST_DELAY`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct TestDelay {
-    /// Seconds.
+    /// Delay in seconds.
     #[arg(skip)]
     pub duration: f64,
     /// Wait on the master.
@@ -17,11 +17,11 @@ pub struct TestDelay {
     #[arg(long = "no-master", action = clap::ArgAction::SetFalse)]
     #[arg(help = "Don't wait on the master")]
     pub on_master: bool,
-    /// Wait on this node too; may be given several times.
+    /// Also wait on this node; may be repeated.
     #[serde(default)]
     #[arg(short = 'n', value_name = "NODE")]
     pub on_nodes: Vec<String>,
-    /// How often.
+    /// Number of repetitions.
     #[serde(default)]
     #[arg(short, long, value_name = "NUMBER", default_value_t = 0)]
     pub repeat: u32,

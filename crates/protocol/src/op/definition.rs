@@ -1,4 +1,4 @@
-//! What can be told of an opcode without having one.
+//! Static metadata about opcodes.
 
 use schemars::generate::SchemaSettings;
 use schemars::{Schema, SchemaGenerator};
@@ -6,25 +6,25 @@ use serde_json::Value;
 
 use super::DEFINITIONS;
 
-/// A kind of opcode.
+/// The definition of an opcode.
 #[derive(Debug)]
 pub struct Definition {
     /// Its name, `OP_INSTANCE_CREATE`.
     pub id: &'static str,
     /// What it does, in a sentence.
     pub does: &'static str,
-    /// The name of its hooks' folders.
+    /// Base name of its hook directories.
     pub hooks: Option<&'static str>,
     pub(super) parameters: fn(SchemaGenerator) -> Schema,
 }
 
 impl Definition {
-    /// The one of that name.
+    /// Looks up a definition by opcode name.
     pub fn of(id: &str) -> Option<&'static Self> {
         DEFINITIONS.iter().find(|definition| definition.id == id)
     }
 
-    /// Its parameters, as a schema of OpenAPI 3.0 that refers to no other.
+    /// Returns the parameters as a self-contained OpenAPI 3.0 schema.
     pub fn schema(&self) -> Value {
         let settings = SchemaSettings::openapi3().with(|settings| {
             settings.inline_subschemas = true;

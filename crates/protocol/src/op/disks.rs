@@ -4,20 +4,21 @@ use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What a replacement of disks replaces.
+/// Which replica a disk replacement replaces.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ReplaceMode {
-    /// The replica goes to another node.
+    /// Move the replica to a new secondary node.
     #[default]
     #[serde(rename = "replace_new_secondary")]
     NewSecondary,
-    /// The replica on the secondary node is made anew.
+    /// Recreate the replica on the secondary node.
     #[serde(rename = "replace_on_secondary")]
     OnSecondary,
-    /// The replica on the primary node is made anew: the job takes the instance to a secondary node before, and back afterwards.
+    /// Recreate the replica on the primary node. The job first moves the instance to a secondary node, and moves it
+    /// back afterwards.
     #[serde(rename = "replace_on_primary")]
     OnPrimary,
-    /// The replica on the secondary node is made anew if it is broken.
+    /// Recreate the replica on the secondary node if it is faulty.
     #[serde(rename = "replace_auto")]
     Auto,
 }
@@ -25,21 +26,21 @@ pub enum ReplaceMode {
 /// Parameters of `OP_INSTANCE_REPLACE_DISKS`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceReplaceDisks {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
-    /// What is replaced.
+    /// Which replica to replace.
     #[serde(default)]
     #[arg(skip)]
     pub mode: ReplaceMode,
-    /// Give it this node as secondary node: the disks are copied there, then the old secondary's replicas are removed.
+    /// New secondary node: the disks are copied to it, then the old secondary's replicas are removed.
     #[arg(short = 'n', long = "new-secondary", value_name = "NODE")]
     pub remote_node: Option<String>,
-    /// The secondary node whose replicas are replaced; needed only where there are two (not a parameter of Ganeti).
+    /// Secondary node whose replicas are replaced; required only if there are two (not in Ganeti).
     #[serde(default)]
     #[arg(skip)]
     pub old_secondary: Option<String>,
-    /// Do it whatever the instance policy says.
+    /// Ignore instance policy violations.
     #[serde(default)]
     #[arg(long)]
     pub ignore_ipolicy: bool,
@@ -50,27 +51,27 @@ pub struct InstanceReplaceDisks {
 pub struct InstanceReplica {
     /// Name of the instance.
     pub instance_name: String,
-    /// Name of the node whose replicas are made or taken away.
+    /// Node on which to add or remove the replicas.
     pub node_name: String,
 }
 
 /// Parameters of `OP_INSTANCE_GROW_DISK`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceGrowDisk {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
-    /// Which disk, from 0.
+    /// Disk index, starting at 0.
     #[arg(skip)]
     pub disk: usize,
-    /// By how many MiB, or to how many.
+    /// MiB to add, or the new size with `absolute`.
     #[arg(skip)]
     pub amount: u64,
-    /// AMOUNT is the size that the disk has afterwards.
+    /// Treat AMOUNT as the new size rather than an increment.
     #[serde(default)]
     #[arg(long)]
     pub absolute: bool,
-    /// Do it whatever the instance policy says.
+    /// Ignore instance policy violations.
     #[serde(default)]
     #[arg(long)]
     pub ignore_ipolicy: bool,
@@ -79,7 +80,7 @@ pub struct InstanceGrowDisk {
 /// Parameters of `OP_INSTANCE_ACTIVATE_DISKS`. The result is a list of `[node, name, path]`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceActivateDisks {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
     /// Wait until all replicas are in sync.
@@ -91,10 +92,10 @@ pub struct InstanceActivateDisks {
 /// Parameters of `OP_INSTANCE_DEACTIVATE_DISKS`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceDeactivateDisks {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
-    /// Even if somebody has them open.
+    /// Deactivate the disks even if they are open.
     #[serde(default)]
     #[arg(short, long)]
     pub force: bool,
@@ -104,12 +105,12 @@ pub struct InstanceDeactivateDisks {
 /// [`DiskComparison`](crate::disks::DiskComparison) for each.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceVerifyDisks {
-    /// Its name.
+    /// Name of the instance.
     pub instance_name: String,
-    /// Copy what differs from the primary node's replicas to the others. Only while the disks are in use.
+    /// Overwrite differing ranges from the primary node's replicas. Requires active disks.
     #[serde(default)]
     pub repair: bool,
-    /// Copy what differs from this node's replicas to the others. Instead of `repair`; needs feature level 3.
+    /// Overwrite differing ranges from this node's replicas. Alternative to `repair`; requires feature level 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repair_from: Option<String>,
 }
@@ -117,17 +118,17 @@ pub struct InstanceVerifyDisks {
 /// Parameters of `OP_INSTANCE_RECREATE_DISKS`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceRecreateDisks {
-    /// Its name.
+    /// Name of the instance.
     pub instance_name: String,
-    /// Which disks, from 0, each with what is to be different: `[[0, {"size": 2048}]]`. None: all.
+    /// Disk indices, each with its changed settings: `[[0, {"size": 2048}]]`. Default: all disks.
     #[serde(default)]
     pub disks: Vec<(usize, RecreatedDisk)>,
-    /// Other nodes for the instance, the primary one first. Only for all of its disks.
+    /// New nodes for the instance, the primary first. Requires that all disks are recreated.
     #[serde(default)]
     pub nodes: Vec<String>,
 }
 
-/// What is different of a disk that is made anew.
+/// Settings to change when a disk is recreated.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RecreatedDisk {
     /// Size in MiB.

@@ -11,35 +11,35 @@ use serde::{Deserialize, Serialize};
 /// Parameters of `OP_GROUP_ADD`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupAdd {
-    /// Its name.
+    /// Name of the node group.
     pub group_name: String,
-    /// Whether new instances go there; `preferred` if absent.
+    /// Allocation policy for new instances; default: `preferred`.
     pub alloc_policy: Option<AllocPolicy>,
     /// Node parameters that differ from the cluster's.
     #[serde(default)]
     pub ndparams: BTreeMap<String, Option<ParamValue>>,
-    /// Parameters of disk templates that differ from the cluster's.
+    /// Disk parameters that differ from the cluster's, by disk template.
     #[serde(default)]
     pub diskparams: BTreeMap<DiskTemplate, BTreeMap<String, Option<ParamValue>>>,
-    /// Parts of the instance policy that differ from the cluster's.
+    /// Instance policy settings that differ from the cluster's.
     #[serde(default)]
     pub ipolicy: PolicyChange,
 }
 
-/// Parameters of `OP_GROUP_SET_PARAMS`; absent ones stay, `null` gives one back to the cluster's.
+/// Parameters of `OP_GROUP_SET_PARAMS`. Omitted settings are unchanged; `null` restores the cluster's value.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupSetParams {
-    /// Its name.
+    /// Name of the node group.
     pub group_name: String,
-    /// Whether new instances go there.
+    /// Allocation policy for new instances.
     pub alloc_policy: Option<AllocPolicy>,
     /// Node parameters.
     #[serde(default)]
     pub ndparams: BTreeMap<String, Option<ParamValue>>,
-    /// Parameters of disk templates.
+    /// Disk parameters, by disk template.
     #[serde(default)]
     pub diskparams: BTreeMap<DiskTemplate, BTreeMap<String, Option<ParamValue>>>,
-    /// Parts of the instance policy.
+    /// Instance policy settings.
     #[serde(default)]
     pub ipolicy: PolicyChange,
 }
@@ -47,27 +47,27 @@ pub struct GroupSetParams {
 /// Parameters of `OP_GROUP_REMOVE`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupRemove {
-    /// Its name.
+    /// Name of the node group.
     pub group_name: String,
 }
 
 /// Parameters of `OP_GROUP_RENAME`. The result is the new name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupRename {
-    /// Its name.
+    /// Name of the node group.
     pub group_name: String,
-    /// The name that it gets.
+    /// The new name.
     pub new_name: String,
 }
 
 /// Parameters of `OP_GROUP_ASSIGN_NODES`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupAssignNodes {
-    /// The group that they come to.
+    /// Name of the target group.
     pub group_name: String,
     /// Names of the nodes.
     pub nodes: BTreeSet<String>,
-    /// Even if that divides the nodes of a mirrored instance between groups.
+    /// Proceed even if this splits the nodes of a mirrored instance across groups.
     #[serde(default)]
     pub force: bool,
 }
@@ -75,13 +75,13 @@ pub struct GroupAssignNodes {
 /// Parameters of `OP_GROUP_EVACUATE`. The result is `{"jobs": [[true, 17], …]}`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct GroupEvacuate {
-    /// Its name.
+    /// Name of the node group.
     #[arg(skip)]
     pub group_name: String,
-    /// Group to go to; may be given several times. All others are considered unless given.
+    /// Target group; may be repeated. Default: any other group.
     #[arg(long = "to", value_name = "GROUP")]
     pub target_groups: Option<Vec<String>>,
-    /// Move one instance after the other, and stop at the first that fails.
+    /// Move the instances one at a time, and stop at the first failure.
     #[serde(default)]
     #[arg(long)]
     pub sequential: bool,

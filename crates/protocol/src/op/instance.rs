@@ -1,4 +1,4 @@
-//! Making, starting, stopping and changing instances.
+//! Creating, starting, stopping and modifying instances.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,118 +10,118 @@ use serde::{Deserialize, Serialize};
 
 use super::{shutdown_timeout, yes};
 
-/// A disk to be made.
+/// A disk to create.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskRequest {
-    /// Size in MiB; one that is adopted needs none.
+    /// Size in MiB; not needed for an adopted volume.
     #[serde(default)]
     pub size: u64,
     /// Whether the guest may write.
     #[serde(default)]
     pub mode: DiskAccess,
-    /// A name.
+    /// Name of the disk.
     pub name: Option<String>,
-    /// Volume group for it, of the template `plain`; the cluster's unless given.
+    /// Volume group, for the `plain` template; default: the cluster's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vg: Option<String>,
-    /// A logical volume that is there and becomes this disk, with what is on it; its size counts.
+    /// Existing logical volume to adopt as this disk, with its data and size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopt: Option<String>,
 }
 
-/// A network interface to be made or changed.
+/// A NIC to create or modify.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NicRequest {
-    /// Hardware address; absent or `auto`: chosen.
+    /// MAC address; generated if omitted or `auto`.
     pub mac: Option<String>,
-    /// Address that the guest is told to use.
+    /// IP address assigned to the guest.
     pub ip: Option<String>,
-    /// How it is connected.
+    /// Connection mode.
     pub mode: Option<String>,
     /// Bridge.
     pub link: Option<String>,
     /// VLAN.
     pub vlan: Option<String>,
-    /// Name of the IP network that it is in; `none`: in none.
+    /// Name of the IP network to join, or `none`.
     pub network: Option<String>,
-    /// A name.
+    /// Name of the NIC.
     pub name: Option<String>,
 }
 
 /// Parameters of `OP_INSTANCE_CREATE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceCreate {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
-    /// Node to put it on.
+    /// Primary node.
     #[arg(skip)]
     pub pnode: Option<String>,
-    /// Node for the second replica.
+    /// Secondary node, which holds the second replica.
     #[arg(skip)]
     pub snode: Option<String>,
-    /// Where the cluster chooses: only nodes of this group.
+    /// Restrict automatic placement to this node group.
     #[serde(default)]
     #[arg(short = 'g', long = "node-group", value_name = "GROUP", conflicts_with = "node")]
     pub group_name: Option<String>,
-    /// How its disks are stored; the cluster's default if absent.
+    /// Disk template; default: the cluster's.
     #[arg(skip)]
     pub disk_template: Option<DiskTemplate>,
-    /// Its disks.
+    /// Disks to create.
     #[serde(default)]
     #[arg(skip)]
     pub disks: Vec<DiskRequest>,
-    /// Its network interfaces.
+    /// NICs to create.
     #[serde(default)]
     #[arg(skip)]
     pub nics: Vec<NicRequest>,
     /// Operating system and variant; 'gnt-os list' shows them, as in busybox+default.
     #[arg(short, long, value_name = "OS")]
     pub os_type: Option<String>,
-    /// Also a variant that the operating system does not list.
+    /// Allow a variant that the OS definition does not list.
     #[serde(default)]
     #[arg(long)]
     pub force_variant: bool,
-    /// Parameters for the operating system's scripts.
+    /// Parameters for the OS scripts.
     #[serde(default)]
     #[arg(skip)]
     pub osparams: Params,
-    /// More of them, which are stored encrypted and shown to nobody.
+    /// Private OS parameters; stored encrypted and never displayed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<String, String>")]
     #[arg(skip)]
     pub osparams_private: PrivateParams,
-    /// More of them, for this job alone: they are erased when it ends.
+    /// Secret OS parameters; used by this job only and erased when it ends.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<String, String>")]
     #[arg(skip)]
     pub osparams_secret: PrivateParams,
-    /// Hypervisor; the cluster's default if absent.
+    /// Hypervisor; default: the cluster's.
     #[arg(skip)]
     pub hypervisor: Option<String>,
     /// Hypervisor parameters that differ from the cluster's.
     #[serde(default)]
     #[arg(skip)]
     pub hvparams: Params,
-    /// Back-end parameters that differ from the cluster's.
+    /// Backend parameters that differ from the cluster's.
     #[serde(default)]
     #[arg(skip)]
     pub beparams: Params,
-    /// Start it.
+    /// Start the instance after creating it.
     #[serde(default = "yes")]
     #[arg(long = "no-start", action = clap::ArgAction::SetFalse)]
     #[arg(help = "Don't start the instance after creating it")]
     pub start: bool,
-    /// Leave its disks empty, and don't start it.
+    /// Skip the OS installation, and don't start the instance.
     #[serde(default)]
     #[arg(long)]
     pub no_install: bool,
-    /// Refuse it if its address answers.
+    /// Fail if the instance's IP address is already in use.
     #[serde(default = "yes")]
     #[arg(long = "no-ip-check", action = clap::ArgAction::SetFalse)]
     #[arg(help = "Don't check whether the instance's IP address is already in use")]
     pub ip_check: bool,
-    /// Refuse it if its name can't be resolved.
+    /// Fail if the instance's name does not resolve.
     #[serde(default = "yes")]
     #[arg(long = "no-name-check", action = clap::ArgAction::SetFalse)]
     #[arg(help = "Don't check that the instance's name resolves")]
@@ -130,62 +130,62 @@ pub struct InstanceCreate {
     #[serde(default)]
     #[arg(skip)]
     pub tags: BTreeSet<String>,
-    /// Whether it is new, or made from an export; what is left out is as it was then.
+    /// Whether to create a new instance or import an export. An import takes omitted parameters from the export.
     #[serde(default)]
     #[arg(skip)]
     pub mode: CreateMode,
-    /// The node that has the export; any unless given.
+    /// Node that holds the export; default: any.
     #[serde(default)]
     #[arg(skip)]
     pub src_node: Option<String>,
-    /// Name of the exported instance, or the path of the export; the name of the new one unless given.
+    /// Name of the exported instance, or path of the export; default: the name of the new instance.
     #[serde(default)]
     #[arg(skip)]
     pub src_path: Option<String>,
-    /// Make it whatever the instance policy says.
+    /// Ignore instance policy violations.
     #[serde(default)]
     #[arg(long)]
     pub ignore_ipolicy: bool,
 }
 
-/// What an instance is made from.
+/// The source of a new instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum CreateMode {
-    /// Nothing: its operating system is installed.
+    /// Install an operating system.
     #[default]
     Create,
-    /// An export.
+    /// Import an export.
     Import,
 }
 
 /// Parameters of `OP_INSTANCE_STARTUP`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceStartup {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
     /// Hypervisor parameters for this start only.
     #[serde(default)]
     #[arg(skip)]
     pub hvparams: Params,
-    /// Back-end parameters for this start only.
+    /// Backend parameters for this start only.
     #[serde(default)]
     #[arg(skip)]
     pub beparams: Params,
-    /// Leave it paused.
+    /// Start the instance paused.
     #[serde(default)]
     #[arg(long = "paused")]
     pub startup_paused: bool,
-    /// Don't note that it shall run from now on.
+    /// Don't change the instance's configured state to up.
     #[serde(default)]
     #[arg(long)]
     pub no_remember: bool,
-    /// Changes nothing: no check of a start can be waived.
+    /// Accepted for compatibility; has no effect.
     #[serde(default)]
     #[arg(short, long)]
     pub force: bool,
-    /// If its node is marked offline, only note what is wanted of it.
+    /// If the primary node is offline, only record the requested state.
     #[serde(default)]
     #[arg(long = "ignore-offline")]
     pub ignore_offline_nodes: bool,
@@ -194,22 +194,22 @@ pub struct InstanceStartup {
 /// Parameters of `OP_INSTANCE_SHUTDOWN`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceShutdown {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
-    /// How long the guest has to shut down by itself, in seconds; 0 ends it at once.
+    /// Seconds to wait for a clean guest shutdown; 0 stops the guest immediately.
     #[serde(default = "shutdown_timeout")]
     #[arg(long, value_name = "SECONDS", default_value_t = shutdown_timeout())]
     pub timeout: u32,
-    /// Don't note that it shall not run from now on.
+    /// Don't change the instance's configured state to down.
     #[serde(default)]
     #[arg(long)]
     pub no_remember: bool,
-    /// If it is marked offline, mark it down instead.
+    /// If the instance is marked offline, mark it down instead.
     #[serde(default)]
     #[arg(short, long)]
     pub force: bool,
-    /// If its node is marked offline, only note what is wanted of it.
+    /// If the primary node is offline, only record the requested state.
     #[serde(default)]
     #[arg(long = "ignore-offline")]
     pub ignore_offline_nodes: bool,
@@ -221,24 +221,24 @@ pub struct InstanceShutdown {
 pub enum RebootType {
     /// The guest restarts in the same hypervisor process.
     Soft,
-    /// The hypervisor process is ended and started again.
+    /// The hypervisor process is stopped and started again.
     #[default]
     Hard,
-    /// As a shutdown and a startup.
+    /// A full shutdown followed by a startup.
     Full,
 }
 
 /// Parameters of `OP_INSTANCE_REBOOT`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceReboot {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
-    /// How much of it is made anew.
+    /// Reboot type.
     #[serde(default)]
     #[arg(short = 't', long = "type", value_name = "TYPE", value_enum, default_value_t)]
     pub reboot_type: RebootType,
-    /// How long the guest has to shut down by itself, in seconds.
+    /// Seconds to wait for a clean guest shutdown.
     #[serde(default = "shutdown_timeout")]
     #[arg(long, value_name = "SECONDS", default_value_t = shutdown_timeout())]
     pub shutdown_timeout: u32,
@@ -247,53 +247,53 @@ pub struct InstanceReboot {
 /// Parameters of `OP_INSTANCE_REMOVE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceRemove {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
-    /// How long the guest has to shut down by itself, in seconds.
+    /// Seconds to wait for a clean guest shutdown.
     #[serde(default = "shutdown_timeout")]
     #[arg(long, value_name = "SECONDS", default_value_t = shutdown_timeout())]
     pub shutdown_timeout: u32,
-    /// Go on although its node does not answer or its disks can't be removed.
+    /// Continue even if the instance's node is unreachable or its disks cannot be removed.
     #[serde(default)]
     #[arg(long)]
     pub ignore_failures: bool,
 }
 
-/// A change in a list of network interfaces.
+/// A change to an instance's list of NICs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NicChange {
     /// What to do: `add`, `remove` or `modify`.
     pub action: ListAction,
-    /// Which one; −1: the end of the list.
+    /// NIC index; −1 means the end of the list.
     pub index: i32,
-    /// What it shall be.
+    /// The NIC's settings.
     #[serde(default)]
     pub nic: NicRequest,
 }
 
-/// A change in a list of disks.
+/// A change to an instance's list of disks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskChange {
     /// What to do: `add`, `remove` or `modify`.
     pub action: ListAction,
-    /// Which one; −1: the end of the list.
+    /// Disk index; −1 means the end of the list.
     pub index: i32,
-    /// What it shall be.
+    /// The disk's settings.
     #[serde(default)]
     pub disk: DiskUpdate,
 }
 
-/// What a disk shall be; what is absent stays, or is as usual.
+/// Disk settings. Omitted ones are unchanged, or take their defaults for a new disk.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskUpdate {
-    /// Size in MiB. Only of a new one.
+    /// Size in MiB; new disks only.
     pub size: Option<u64>,
     /// Whether the guest may write.
     pub mode: Option<DiskAccess>,
-    /// A name; `none`: it has none any more.
+    /// Name of the disk; `none` removes the name.
     pub name: Option<String>,
-    /// Volume group for a new one, of the template `plain`.
+    /// Volume group for a new disk of the `plain` template.
     pub vg: Option<String>,
 }
 
@@ -301,80 +301,80 @@ pub struct DiskUpdate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ListAction {
-    /// Put one in.
+    /// Add an element.
     Add,
-    /// Take it away.
+    /// Remove the element.
     Remove,
-    /// Change it.
+    /// Modify the element.
     Modify,
 }
 
-/// Parameters of `OP_INSTANCE_SET_PARAMS`; absent ones stay.
+/// Parameters of `OP_INSTANCE_SET_PARAMS`. Omitted settings are unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceSetParams {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
-    /// Hypervisor parameters; `null`: back to the cluster's.
+    /// Hypervisor parameters; `null` restores the cluster's value.
     #[serde(default)]
     #[arg(skip)]
     pub hvparams: BTreeMap<String, Option<ParamValue>>,
-    /// Back-end parameters likewise.
+    /// Backend parameters; `null` restores the cluster's value.
     #[serde(default)]
     #[arg(skip)]
     pub beparams: BTreeMap<String, Option<ParamValue>>,
-    /// Parameters of the operating system likewise.
+    /// OS parameters; `null` restores the cluster's value.
     #[serde(default)]
     #[arg(skip)]
     pub osparams: BTreeMap<String, Option<ParamValue>>,
-    /// Its private parameters likewise, which are stored encrypted and shown to nobody.
+    /// Private OS parameters; stored encrypted and never displayed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<String, Option<String>>")]
     #[arg(skip)]
     pub osparams_private: PrivateChanges,
-    /// Changes of network interfaces.
+    /// Changes to NICs.
     #[serde(default)]
     #[arg(skip)]
     pub nics: Vec<NicChange>,
-    /// Whether a running guest gets other interfaces, disks and more CPUs at once; unless this is `false`.
+    /// Whether to hot-plug NIC, disk and vCPU changes into a running guest; default: `true`.
     #[arg(skip)]
     pub hotplug: Option<bool>,
-    /// Changes of disks.
+    /// Changes to disks.
     #[serde(default)]
     #[arg(skip)]
     pub disks: Vec<DiskChange>,
-    /// Operating system and variant that it is said to have; its disks stay as they are.
+    /// Operating system and variant to record for the instance; its disks are not changed.
     #[arg(short = 'o', long = "os-type", value_name = "OS")]
     pub os_name: Option<String>,
-    /// Also a variant that the operating system does not list.
+    /// Allow a variant that the OS definition does not list.
     #[serde(default)]
     #[arg(long, requires = "os_name")]
     pub force_variant: bool,
-    /// Memory that the running guest is to have from now on, MiB: between `minmem` and `maxmem`.
+    /// New memory size of the running guest in MiB, between `minmem` and `maxmem`.
     #[arg(skip)]
     pub runtime_mem: Option<u64>,
-    /// Mark it as offline (`true`) or as stopped again (`false`).
+    /// Mark the instance offline (`true`) or stopped again (`false`).
     #[arg(skip)]
     pub offline: Option<bool>,
-    /// Store its disks in another way. Only while it is stopped.
+    /// Convert the disks to this template. The instance must be stopped.
     #[arg(skip)]
     pub disk_template: Option<DiskTemplate>,
-    /// The secondary node that the template drbd needs.
+    /// Secondary node, for conversion to the drbd template.
     #[arg(short = 'n', long = "node", value_name = "NODE", requires = "disk_template")]
     pub remote_node: Option<String>,
-    /// Do it whatever the instance policy says.
+    /// Ignore instance policy violations.
     #[serde(default)]
     #[arg(long)]
     pub ignore_ipolicy: bool,
 }
 
-/// Parameters of `OP_INSTANCE_QUERY_DATA`. The result has a description of each, by its name.
+/// Parameters of `OP_INSTANCE_QUERY_DATA`. The result maps each instance name to its description.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceQueryData {
-    /// Their names; none: all.
+    /// Instance names; default: all.
     #[serde(default)]
     pub instances: Vec<String>,
-    /// Their nodes are not asked whether they run.
+    /// Return the configuration only, without querying the nodes for runtime state.
     #[serde(default, rename = "static")]
     pub is_static: bool,
 }
@@ -382,18 +382,18 @@ pub struct InstanceQueryData {
 /// Parameters of `OP_INSTANCE_RENAME`. The result is the new name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceRename {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
-    /// The name that it gets.
+    /// The new name.
     #[arg(skip)]
     pub new_name: String,
-    /// Refuse a name that can't be resolved.
+    /// Fail if the new name does not resolve.
     #[serde(default = "yes")]
     #[arg(long = "no-name-check", action = clap::ArgAction::SetFalse)]
     #[arg(help = "Don't check that the new name resolves")]
     pub name_check: bool,
-    /// Refuse a name whose address answers.
+    /// Fail if the new name's IP address is already in use.
     #[serde(default)]
     #[arg(long = "no-ip-check", action = clap::ArgAction::SetFalse)]
     #[arg(help = "Don't check whether the new name's IP address is already in use")]
@@ -403,31 +403,31 @@ pub struct InstanceRename {
 /// Parameters of `OP_INSTANCE_REINSTALL`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceReinstall {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
-    /// Another operating system and variant, as in busybox+default.
+    /// Install this operating system and variant instead, as in busybox+default.
     #[arg(short, long, value_name = "OS")]
     pub os_type: Option<String>,
-    /// Parameters for the operating system's scripts, for this time and later.
+    /// Parameters for the OS scripts; they are saved for later installations.
     #[serde(default)]
     #[arg(skip)]
     pub osparams: Params,
-    /// More of them, which are stored encrypted and shown to nobody.
+    /// Private OS parameters; stored encrypted and never displayed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<String, String>")]
     #[arg(skip)]
     pub osparams_private: PrivateParams,
-    /// More of them, for this job alone: they are erased when it ends.
+    /// Secret OS parameters; used by this job only and erased when it ends.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<String, String>")]
     #[arg(skip)]
     pub osparams_secret: PrivateParams,
-    /// Also a variant that the operating system does not list.
+    /// Allow a variant that the OS definition does not list.
     #[serde(default)]
     #[arg(long)]
     pub force_variant: bool,
-    /// Stop it first if it runs, after everything was checked. Else one that runs is refused.
+    /// Stop a running instance once all checks have passed. Without this, the instance must already be stopped.
     #[serde(default)]
     #[arg(skip)]
     pub shutdown: bool,
@@ -436,6 +436,6 @@ pub struct InstanceReinstall {
 /// Parameters of `OP_INSTANCE_MULTI_ALLOC`. The result is `{"jobs": [[true, 17], …]}`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceMultiAlloc {
-    /// What is to be made.
+    /// Instances to create.
     pub instances: Vec<InstanceCreate>,
 }

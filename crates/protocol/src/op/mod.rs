@@ -1,8 +1,8 @@
-//! Opcodes: the operations that a job is made of, with Ganeti's names and parameters.
+//! Opcodes: the operations that make up a job, with Ganeti's names and parameters.
 //!
-//! A line of `table` and one struct define an opcode. Of these come its JSON and what refuses a wrong one (`read`), its schema
-//! for OpenAPI and its page in the documentation (`definition`), and the options of its command. Parameters with
-//! `#[arg(skip)]` are the command's arguments, or are typed in a syntax of their own, which the crate `cli` reads.
+//! An opcode is defined by one line in `table` and one struct. Its JSON form and validation (`read`), its OpenAPI
+//! schema and reference page (`definition`) and its command-line options are derived from these. Parameters marked
+//! `#[arg(skip)]` are positional arguments or have their own syntax, which the `cli` crate parses.
 
 mod backup;
 mod cluster;
@@ -37,10 +37,10 @@ pub use shutdown::*;
 pub use table::{ABSENT, DEFINITIONS, Opcode};
 pub use tags::*;
 
-/// Reads yes or no.
+/// Parses yes or no.
 ///
 /// # Errors
-/// It is neither.
+/// The text is neither.
 pub fn yes_no(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "yes" | "true" => Ok(true),
@@ -57,11 +57,12 @@ fn shutdown_timeout() -> u32 {
     DEFAULT_SHUTDOWN_TIMEOUT
 }
 
-/// Seconds that a guest has to shut down by itself, unless the user says otherwise (Ganeti's value).
+/// Default number of seconds that a guest has to shut down cleanly (Ganeti's value).
 pub const DEFAULT_SHUTDOWN_TIMEOUT: u32 = 120;
 
 impl Opcode {
-    /// What kind of object it works on, and the name of its hooks' folders, as in Ganeti. `None`: it has no hooks of its own.
+    /// Returns the object type and the name of the hook directories, as in Ganeti, or `None` if the opcode has no
+    /// hooks.
     pub fn hooks(&self) -> Option<(&'static str, &'static str)> {
         let name = Definition::of(self.id())?.hooks?;
         let object = match name.split('-').next() {
@@ -74,7 +75,7 @@ impl Opcode {
         Some((object, name))
     }
 
-    /// One line for lists of jobs, `INSTANCE_CREATE(vm1)`.
+    /// Returns the one-line summary for job lists, such as `INSTANCE_CREATE(vm1)`.
     pub fn summary(&self) -> String {
         let name = self.id().trim_start_matches("OP_");
         match self.object() {

@@ -10,11 +10,11 @@ use super::shutdown_timeout;
 /// How an instance is migrated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::ValueEnum)]
 pub enum MigrationMode {
-    /// It runs on meanwhile.
+    /// The guest keeps running during the transfer.
     #[default]
     #[serde(rename = "live")]
     Live,
-    /// It is paused first, so that nothing has to be sent twice.
+    /// The guest is paused first, so that no memory is sent twice.
     #[serde(rename = "non-live")]
     NonLive,
 }
@@ -22,26 +22,26 @@ pub enum MigrationMode {
 /// Parameters of `OP_INSTANCE_MIGRATE`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceMigrate {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
-    /// Whether guests run on while their memory is sent.
+    /// Whether the guest keeps running while its memory is transferred.
     #[serde(default)]
     #[arg(long = "migration-mode", value_enum, default_value_t)]
     pub mode: MigrationMode,
-    /// Only clear up after a migration that was interrupted: finds out where the guest runs, and ends what is left over.
+    /// Only clean up after an interrupted migration: find where the guest runs and stop any leftover process.
     #[serde(default)]
     #[arg(long)]
     pub cleanup: bool,
-    /// Where it can't be migrated (it does not run, say), fail it over instead.
+    /// Fail the instance over if it cannot be migrated (for example, because it is stopped).
     #[serde(default)]
     #[arg(long, conflicts_with = "cleanup")]
     pub allow_failover: bool,
-    /// The secondary node to go to, where it has two.
+    /// Target secondary node, if the instance has two.
     #[serde(default)]
     #[arg(short = 'n', long, value_name = "NODE", conflicts_with = "cleanup")]
     pub target_node: Option<String>,
-    /// Do it whatever the instance policy says.
+    /// Ignore instance policy violations.
     #[serde(default)]
     #[arg(long)]
     pub ignore_ipolicy: bool,
@@ -50,23 +50,23 @@ pub struct InstanceMigrate {
 /// Parameters of `OP_INSTANCE_FAILOVER`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceFailover {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
-    /// How long the guest has to shut down by itself, in seconds; 0 ends it at once.
+    /// Seconds to wait for a clean guest shutdown; 0 stops the guest immediately.
     #[serde(default = "shutdown_timeout")]
     #[arg(long, value_name = "SECONDS", default_value_t = shutdown_timeout())]
     pub shutdown_timeout: u32,
-    /// The instance's node is off, and does not come back soon: start the instance from the other node's replicas, whatever
-    /// they may lack. What its node wrote alone is lost.
+    /// Start the instance from the secondary's replicas even if they are out of sync. Use only if the primary node is
+    /// powered off and will not return soon: writes that reached only the primary are lost.
     #[serde(default)]
     #[arg(long)]
     pub ignore_consistency: bool,
-    /// The secondary node to go to, where it has two.
+    /// Target secondary node, if the instance has two.
     #[serde(default)]
     #[arg(short = 'n', long, value_name = "NODE")]
     pub target_node: Option<String>,
-    /// Do it whatever the instance policy says.
+    /// Ignore instance policy violations.
     #[serde(default)]
     #[arg(long)]
     pub ignore_ipolicy: bool,
@@ -75,9 +75,9 @@ pub struct InstanceFailover {
 /// Parameters of `OP_INSTANCE_RESTART`. Nothing is done if the instance has been started, stopped or moved meanwhile.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceRestart {
-    /// Its name.
+    /// Name of the instance.
     pub instance_name: String,
-    /// The run that has ended; absent: it was in none.
+    /// The run that ended, if there was one.
     pub run: Option<RunId>,
     /// Name of the node to start it on: its primary node, or one with replicas of all of its disks.
     pub target_node: String,
@@ -86,17 +86,17 @@ pub struct InstanceRestart {
 /// Parameters of `OP_INSTANCE_MOVE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceMove {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
-    /// Where it goes.
+    /// Target node.
     #[arg(short = 'n', long = "node", value_name = "NODE")]
     pub target_node: String,
-    /// How long the guest has to shut down by itself, in seconds; 0 ends it at once.
+    /// Seconds to wait for a clean guest shutdown; 0 stops the guest immediately.
     #[serde(default = "shutdown_timeout")]
     #[arg(long, value_name = "SECONDS", default_value_t = shutdown_timeout())]
     pub shutdown_timeout: u32,
-    /// Do it whatever the instance policy says.
+    /// Ignore instance policy violations.
     #[serde(default)]
     #[arg(long)]
     pub ignore_ipolicy: bool,
@@ -105,10 +105,10 @@ pub struct InstanceMove {
 /// Parameters of `OP_INSTANCE_CHANGE_GROUP`. The result is `{"jobs": [[true, 17]]}`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct InstanceChangeGroup {
-    /// Its name.
+    /// Name of the instance.
     #[arg(skip)]
     pub instance_name: String,
-    /// Group to go to; may be given several times. All others are considered unless given.
+    /// Target group; may be repeated. Default: any other group.
     #[arg(long = "to", value_name = "GROUP")]
     pub target_groups: Option<Vec<String>>,
 }

@@ -13,29 +13,29 @@ use super::yes;
 /// Parameters of `OP_NETWORK_ADD`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct NetworkAdd {
-    /// Its name.
+    /// Name of the network.
     #[arg(skip)]
     pub network_name: String,
-    /// Its addresses, /16 to /30, as in 10.1.0.0/24.
+    /// IPv4 subnet, /16 to /30, as in 10.1.0.0/24.
     #[arg(long, value_name = "ADDRESS/LENGTH")]
     pub network: Option<Subnet>,
-    /// Address of its router.
+    /// IPv4 gateway.
     #[arg(long, value_name = "ADDRESS")]
     pub gateway: Option<Ipv4Addr>,
-    /// Its IPv6 addresses, beside those or alone, as in 2001:db8::/64.
+    /// IPv6 subnet, alone or in addition to the IPv4 one, as in 2001:db8::/64.
     #[arg(long, value_name = "ADDRESS/LENGTH")]
     pub network6: Option<String>,
-    /// IPv6 address of its router.
+    /// IPv6 gateway.
     #[arg(long, value_name = "ADDRESS")]
     pub gateway6: Option<Ipv6Addr>,
-    /// First three octets of the hardware addresses in it, as in aa:00:01.
+    /// MAC address prefix (three octets) for NICs in this network, as in aa:00:01.
     #[arg(short, long, value_name = "OCTETS")]
     pub mac_prefix: Option<String>,
-    /// Addresses that others use.
+    /// IP addresses to reserve for external use.
     #[serde(default)]
     #[arg(skip)]
     pub add_reserved_ips: Option<BTreeSet<Ipv4Addr>>,
-    /// Reserve the addresses of the nodes and of the cluster that are in it.
+    /// Reserve the node addresses and the master IP if they are in the subnet.
     #[serde(default = "yes")]
     #[arg(long = "no-conflicts-check", action = clap::ArgAction::SetFalse)]
     #[arg(help = "Don't reserve the node addresses and the master IP in the subnet")]
@@ -46,29 +46,29 @@ pub struct NetworkAdd {
     pub tags: BTreeSet<String>,
 }
 
-/// Parameters of `OP_NETWORK_SET_PARAMS`; absent ones stay. `none` takes a text away.
+/// Parameters of `OP_NETWORK_SET_PARAMS`. Omitted settings are unchanged; `none` clears a setting.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct NetworkSetParams {
-    /// Its name.
+    /// Name of the network.
     #[arg(skip)]
     pub network_name: String,
-    /// Address of its router; none takes it away.
+    /// IPv4 gateway; 'none' removes it.
     #[arg(long, value_name = "ADDRESS")]
     pub gateway: Option<String>,
-    /// The IPv6 network beside it; none takes it away.
+    /// IPv6 subnet; 'none' removes it.
     #[arg(long, value_name = "ADDRESS/LENGTH")]
     pub network6: Option<String>,
-    /// IPv6 address of its router; none takes it away.
+    /// IPv6 gateway; 'none' removes it.
     #[arg(long, value_name = "ADDRESS")]
     pub gateway6: Option<String>,
-    /// First three octets of new hardware addresses in it; none: the cluster's.
+    /// MAC address prefix (three octets) for new NICs; 'none' restores the cluster's.
     #[arg(short, long, value_name = "OCTETS")]
     pub mac_prefix: Option<String>,
-    /// Addresses that others use from now on.
+    /// IP addresses to reserve for external use.
     #[serde(default)]
     #[arg(skip)]
     pub add_reserved_ips: Option<BTreeSet<Ipv4Addr>>,
-    /// Addresses that instances may have from now on.
+    /// Reserved IP addresses to release.
     #[serde(default)]
     #[arg(skip)]
     pub remove_reserved_ips: Option<BTreeSet<Ipv4Addr>>,
@@ -77,33 +77,33 @@ pub struct NetworkSetParams {
 /// Parameters of `OP_NETWORK_REMOVE`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkRemove {
-    /// Its name.
+    /// Name of the network.
     pub network_name: String,
 }
 
 /// Parameters of `OP_NETWORK_RENAME`. The result is the new name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkRename {
-    /// Its name.
+    /// Name of the network.
     pub network_name: String,
-    /// The name that it gets.
+    /// The new name.
     pub new_name: String,
 }
 
 /// Parameters of `OP_NETWORK_CONNECT`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkConnect {
-    /// The group whose nodes can reach it.
+    /// Node group to connect the network to.
     pub group_name: String,
-    /// Its name.
+    /// Name of the network.
     pub network_name: String,
-    /// How interfaces are connected there; the cluster's if absent.
+    /// NIC mode in this group; default: the cluster's.
     pub network_mode: Option<String>,
-    /// Their bridge.
+    /// Bridge for NICs in this group.
     pub network_link: Option<String>,
-    /// Their VLAN.
+    /// VLAN for NICs in this group.
     pub network_vlan: Option<String>,
-    /// Refuse it if an instance of the group has an address of the network already, without being in it.
+    /// Fail if an instance in the group already has an address in the subnet without being in the network.
     #[serde(default = "yes")]
     pub conflicts_check: bool,
 }
@@ -111,8 +111,8 @@ pub struct NetworkConnect {
 /// Parameters of `OP_NETWORK_DISCONNECT`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkDisconnect {
-    /// The group.
+    /// Name of the node group.
     pub group_name: String,
-    /// Its name.
+    /// Name of the network.
     pub network_name: String,
 }

@@ -13,76 +13,77 @@ use super::{MigrationMode, yes, yes_no};
 /// Parameters of `OP_NODE_ADD`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct NodeAdd {
-    /// Name of the machine; resolved on the master.
+    /// Host name of the node; resolved on the master.
     #[arg(skip)]
     pub node_name: String,
-    /// Its address; resolved from the name unless given.
+    /// Primary IP address; default: resolved from the name.
     #[arg(long, value_name = "ADDRESS")]
     pub primary_ip: Option<Ipv4Addr>,
-    /// Its address on the network for replication.
+    /// IP address on the replication network.
     #[arg(short, long, value_name = "ADDRESS")]
     pub secondary_ip: Option<Ipv4Addr>,
-    /// Group to put it in.
+    /// Node group to add the node to.
     #[arg(short = 'g', long = "node-group", value_name = "GROUP")]
     pub group: Option<String>,
-    /// Whether it may become master.
+    /// Whether the node may become master.
     #[serde(default = "yes")]
     #[arg(long, value_name = "YES/NO", value_parser = yes_no, action = clap::ArgAction::Set, default_value = "yes")]
     pub master_capable: bool,
-    /// Whether it may run instances.
+    /// Whether the node may run instances.
     #[serde(default = "yes")]
     #[arg(long, value_name = "YES/NO", value_parser = yes_no, action = clap::ArgAction::Set, default_value = "yes")]
     pub vm_capable: bool,
-    /// It is a node already: take it back into service, at its new address if it has one.
+    /// Return an existing node to service, at its new address if that has changed.
     #[serde(default)]
     #[arg(long, conflicts_with_all = ["group", "master_capable", "vm_capable"])]
     pub readd: bool,
-    /// With that: it has lost its state, so it is removed and joins again, with its settings and new replicas (not in Ganeti).
+    /// When re-adding a node that has lost its state: remove it and let it join again, with its old settings and new
+    /// replicas (not in Ganeti).
     #[serde(default)]
     #[arg(long, requires = "readd")]
     pub reinstalled: bool,
-    /// Node parameters; `null`: back to its group's.
+    /// Node parameters; `null` restores the group's value.
     #[serde(default)]
     #[arg(skip)]
     pub ndparams: BTreeMap<String, Option<ParamValue>>,
 }
 
-/// Parameters of `OP_NODE_SET_PARAMS`; absent ones stay.
+/// Parameters of `OP_NODE_SET_PARAMS`. Omitted settings are unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct NodeSetParams {
-    /// Its name.
+    /// Name of the node.
     #[arg(skip)]
     pub node_name: String,
-    /// Whether it may become master now.
+    /// Whether the node is a master candidate.
     #[arg(short = 'C', long, value_name = "YES/NO", value_parser = yes_no)]
     pub master_candidate: Option<bool>,
-    /// Whether it is marked as away.
+    /// Whether the node is marked offline.
     #[arg(short = 'O', long, value_name = "YES/NO", value_parser = yes_no)]
     pub offline: Option<bool>,
-    /// Whether it takes no new instances.
+    /// Whether the node is drained (takes no new instances).
     #[arg(short = 'D', long, value_name = "YES/NO", value_parser = yes_no)]
     pub drained: Option<bool>,
-    /// Whether it may be a master candidate.
+    /// Whether the node may be a master candidate.
     #[arg(long, value_name = "YES/NO", value_parser = yes_no)]
     pub master_capable: Option<bool>,
-    /// Whether it may run instances.
+    /// Whether the node may run instances.
     #[arg(long, value_name = "YES/NO", value_parser = yes_no)]
     pub vm_capable: Option<bool>,
-    /// Its address on the network for replication.
+    /// IP address on the replication network.
     #[arg(short, long, value_name = "ADDRESS")]
     pub secondary_ip: Option<Ipv4Addr>,
-    /// Changes nothing: no check of a change can be waived.
+    /// Accepted for compatibility; has no effect.
     #[serde(default)]
     #[arg(short, long)]
     pub force: bool,
-    /// Make another node a master candidate if this one is none any more.
+    /// Promote another node to master candidate if this one is demoted.
     #[serde(default)]
     #[arg(long)]
     pub auto_promote: bool,
-    /// Whether it is known to be switched on.
+    /// Record whether the node is powered on.
     #[arg(long = "node-powered", value_name = "YES/NO", value_parser = yes_no)]
     pub powered: Option<bool>,
-    /// Node parameters; `null`: back to its group's.
+    /// Node parameters; `null` restores the group's value.
     #[serde(default)]
     #[arg(skip)]
     pub ndparams: BTreeMap<String, Option<ParamValue>>,
@@ -91,36 +92,36 @@ pub struct NodeSetParams {
 /// Parameters of `OP_NODE_REMOVE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeRemove {
-    /// Its name.
+    /// Name of the node.
     pub node_name: String,
 }
 
 /// Parameters of `OP_NODE_REMOVE_ORPHANS`. The result is the list of the replicas that were deleted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeRemoveOrphans {
-    /// Its name.
+    /// Name of the node.
     pub node_name: String,
 }
 
 /// Parameters of `OP_NODE_MIGRATE`. The result is `{"jobs": [[true, 17], …]}`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct NodeMigrate {
-    /// Its name.
+    /// Name of the node.
     #[arg(skip)]
     pub node_name: String,
-    /// Whether guests run on while their memory is sent.
+    /// Whether guests keep running while their memory is transferred.
     #[serde(default)]
     #[arg(long = "migration-mode", value_enum, default_value_t)]
     pub mode: MigrationMode,
-    /// Fail over what can't be migrated, because it does not run.
+    /// Fail over stopped instances, which cannot be migrated.
     #[serde(default)]
     #[arg(long)]
     pub allow_failover: bool,
-    /// Do it whatever the instance policy says.
+    /// Ignore instance policy violations.
     #[serde(default)]
     #[arg(long)]
     pub ignore_ipolicy: bool,
-    /// The node that they go to; each to one that can take it unless given.
+    /// Target node; default: chosen for each instance.
     #[arg(short = 'n', long, value_name = "NODE")]
     pub target_node: Option<String>,
 }
@@ -128,10 +129,10 @@ pub struct NodeMigrate {
 /// What is moved off a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum EvacuationMode {
-    /// The instances that run there.
+    /// The instances whose primary it is.
     #[serde(rename = "primary-only")]
     PrimaryOnly,
-    /// The second replicas that it holds.
+    /// The secondary replicas that it holds.
     #[serde(rename = "secondary-only")]
     SecondaryOnly,
     /// Both.
@@ -143,14 +144,14 @@ pub enum EvacuationMode {
 /// Parameters of `OP_NODE_EVACUATE`. The result is `{"jobs": [[true, 17], …]}`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct NodeEvacuate {
-    /// Its name.
+    /// Name of the node.
     #[arg(skip)]
     pub node_name: String,
-    /// What is moved.
+    /// What to move off the node.
     #[serde(default)]
     #[arg(skip)]
     pub mode: EvacuationMode,
-    /// Node for the second replicas; chosen by free space unless given.
+    /// New secondary node; default: chosen by free space.
     #[arg(short = 'n', long = "new-secondary", value_name = "NODE")]
     pub remote_node: Option<String>,
 }
@@ -160,9 +161,9 @@ pub struct NodeEvacuate {
 pub struct NodeQueryStorage {
     /// Columns: `node`, `type`, `name`, `size`, `used`, `free`, `allocatable`.
     pub output_fields: Vec<String>,
-    /// `file`, `lvm-vg` or `lvm-pv`; absent: the first.
+    /// `file` (default), `lvm-vg` or `lvm-pv`.
     pub storage_type: Option<String>,
-    /// Of these nodes, by name; none: of all.
+    /// Node names; default: all.
     #[serde(default)]
     pub nodes: Vec<String>,
     /// Only the storage of this name.
@@ -176,9 +177,9 @@ pub struct NodeModifyStorage {
     pub node_name: String,
     /// `lvm-pv`.
     pub storage_type: String,
-    /// Its device, `/dev/sdb1`.
+    /// Device path, such as `/dev/sdb1`.
     pub name: String,
-    /// What is changed: `{"allocatable": false}`.
+    /// Settings to change: `{"allocatable": false}`.
     #[serde(default)]
     pub changes: BTreeMap<String, bool>,
 }
@@ -199,19 +200,20 @@ pub struct RepairNodeStorage {
 pub struct NodeQueryVols {
     /// Columns: `node`, `phys`, `vg`, `name`, `size`, `instance`.
     pub output_fields: Vec<String>,
-    /// Of these nodes, by name; none: of all.
+    /// Node names; default: all.
     #[serde(default)]
     pub nodes: Vec<String>,
 }
 
-/// Parameters of `OP_RESTRICTED_COMMAND`. The result is `[[true, output], [false, why], …]`, in the order of the nodes.
+/// Parameters of `OP_RESTRICTED_COMMAND`. The result is `[[true, output], [false, error], …]`, in the order of the
+/// nodes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RestrictedCommand {
     /// Name of the program.
     pub command: String,
     /// Names of the nodes.
     pub nodes: Vec<String>,
-    /// Let no other job change the nodes meanwhile.
+    /// Lock the nodes against other jobs while the command runs.
     #[serde(default)]
     pub use_locking: bool,
 }
@@ -219,45 +221,45 @@ pub struct RestrictedCommand {
 /// Parameters of `OP_NODE_POWERCYCLE`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct NodePowercycle {
-    /// Its name.
+    /// Name of the node.
     #[arg(skip)]
     pub node_name: String,
-    /// Also the master.
+    /// Allow power-cycling the master.
     #[serde(default)]
     #[arg(short, long)]
     pub force: bool,
 }
 
-/// What is asked for of a machine from outside.
+/// An out-of-band management command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum OobAction {
-    /// Switch it on.
+    /// Power the node on.
     PowerOn,
-    /// Switch it off.
+    /// Power the node off.
     PowerOff,
-    /// Switch it off and on.
+    /// Power-cycle the node.
     PowerCycle,
-    /// Is it on?
+    /// Query the power state.
     PowerStatus,
-    /// How is it?
+    /// Query the hardware health.
     Health,
 }
 
-/// Parameters of `OP_OOB_COMMAND`. The result is a list of `[[0, node], [state, value]]`, as cells of tables are.
+/// Parameters of `OP_OOB_COMMAND`. The result is a list of `[[0, node], [state, value]]`, in the format of query cells.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct OobCommand {
-    /// Names of the nodes; none: all.
+    /// Node names; default: all.
     #[serde(default)]
     pub node_names: Vec<String>,
-    /// What is asked for.
+    /// The command to run.
     pub command: OobAction,
-    /// Switch a node off although it is not marked offline.
+    /// Power a node off even if it is not marked offline.
     #[serde(default)]
     pub ignore_status: bool,
-    /// Seconds between two nodes that are switched on.
+    /// Seconds to wait between powering on two nodes.
     #[serde(default)]
     pub power_delay: f64,
-    /// Seconds that an `oob_program` may take; 60 unless given.
+    /// Timeout for the `oob_program` in seconds; default: 60.
     pub timeout: Option<u16>,
 }

@@ -3,13 +3,13 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Parameters of `OP_CLUSTER_SET_ALLOWED_PATHS`. Only `root` may.
+/// Parameters of `OP_CLUSTER_SET_ALLOWED_PATHS`. Restricted to `root`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterSetAllowedPaths {
-    /// Absolute paths of directories to list.
+    /// Absolute paths of directories to allow.
     #[serde(default)]
     pub add: Vec<String>,
-    /// Those to take off the list.
+    /// Directories to remove from the list.
     #[serde(default)]
     pub remove: Vec<String>,
 }

@@ -1,6 +1,5 @@
-//! Operations on the job queue itself, and on what watches over instances. None of them is an opcode of Ganeti, where the
-//! command line has other ways to its daemon. Those whose names begin with `OP_QUEUE_` are taken and begun also where the
-//! queue is drained or full.
+//! Operations on the job queue and the watcher. Ganeti has no opcodes for these; its CLI calls the daemon directly. The
+//! `OP_QUEUE_*` opcodes are accepted and started even when the queue is drained or full.
 
 use model::{FilterAction, JobId, Uuid};
 use schemars::JsonSchema;
@@ -10,33 +9,33 @@ use serde_json::Value;
 /// Parameters of `OP_QUEUE_SET_DRAIN_FLAG`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct QueueSetDrainFlag {
-    /// Take no new jobs.
+    /// Whether to reject new jobs.
     pub drain_flag: bool,
 }
 
 /// Parameters of `OP_QUEUE_CHANGE_PRIORITY`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct QueueChangePriority {
-    /// The job.
+    /// Job ID.
     pub job_id: JobId,
-    /// −20 (first) to 19 (last).
+    /// −20 (highest) to 19 (lowest).
     pub priority: i8,
 }
 
 /// Parameters of `OP_QUEUE_REPLACE_FILTER`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct QueueReplaceFilter {
-    /// Its identity; absent: a new one. The result is it.
+    /// UUID of the filter to replace; omit it to create one. The result is the UUID.
     pub uuid: Option<Uuid>,
-    /// Lower ones are asked first.
+    /// Filters with lower numbers are evaluated first.
     #[serde(default)]
     pub priority: u32,
-    /// What has to hold of a job: `[["opcode", ["=", "OP_ID", "OP_INSTANCE_CREATE"]]]`.
+    /// Conditions that a job must meet: `[["opcode", ["=", "OP_ID", "OP_INSTANCE_CREATE"]]]`.
     #[serde(default)]
     pub predicates: Vec<Value>,
-    /// What becomes of it.
+    /// Action to take on a matching job.
     pub action: FilterAction,
-    /// Why: `[source, reason, time]` each.
+    /// Reason trail: a list of `[source, reason, time]`.
     #[serde(default)]
     pub reason_trail: Vec<Value>,
 }
@@ -44,13 +43,13 @@ pub struct QueueReplaceFilter {
 /// Parameters of `OP_QUEUE_DELETE_FILTER`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct QueueDeleteFilter {
-    /// Its identity.
+    /// UUID of the filter.
     pub uuid: Uuid,
 }
 
 /// Parameters of `OP_WATCHER_SET_PAUSE`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WatcherSetPause {
-    /// For how many seconds instances that ended although they should run are left alone; absent: they are seen to again.
+    /// Seconds for which crashed instances are not restarted; omit it to resume restarts.
     pub duration: Option<u64>,
 }

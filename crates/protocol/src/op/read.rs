@@ -1,4 +1,4 @@
-//! Opcodes from JSON that a user wrote: every parameter has to be known, and nothing is ignored that would change something.
+//! Strict parsing of user-supplied opcodes: an unknown parameter is an error unless it is known to have no effect.
 
 use model::limits::OPCODE_PARAMETERS;
 use serde_json::{Map, Value};
@@ -7,8 +7,8 @@ use super::{ABSENT, Definition, Opcode};
 
 type Parameters = Map<String, Value>;
 
-/// Parameters of Ganeti that change nothing here, whatever they are: hints for its locks and its allocator, and permission to
-/// go on in spite of what is not checked here.
+/// Ganeti parameters that have no effect here at any value: hints for its locking and allocator, and overrides of
+/// checks that Cardume does not make.
 const WITHOUT_EFFECT: &[&str] = &[
     "allow_runtime_changes",
     "conflicts_check",
@@ -27,7 +27,7 @@ const WITHOUT_EFFECT: &[&str] = &[
     "wait_for_sync",
 ];
 
-/// Parameters of Ganeti that may be there as long as they ask for nothing.
+/// Ganeti parameters that are accepted only if they are empty or false.
 const ONLY_EMPTY: &[&str] = &[
     "cleanup",
     "commit",
@@ -46,7 +46,7 @@ const ONLY_EMPTY: &[&str] = &[
     "tags",
 ];
 
-/// The words between backquotes in what serde says.
+/// Returns the backquoted words in a serde error message.
 fn quoted(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
@@ -58,10 +58,10 @@ fn read(opcode: &str, parameters: &Parameters) -> Result<Opcode, String> {
 }
 
 impl Opcode {
-    /// The opcode named `id` with these parameters; `null` stands for one that is not there.
+    /// Parses the opcode `id` from its parameters. A `null` parameter counts as omitted.
     ///
     /// # Errors
-    /// A sentence: there is no such opcode, or a parameter is unknown, missing, or of another type.
+    /// The opcode does not exist, or a parameter is unknown, missing or of the wrong type.
     pub fn read(id: &str, mut parameters: Map<String, Value>) -> Result<Self, String> {
         if Definition::of(id).is_none() {
             return Err(match ABSENT.iter().find(|(absent, _)| *absent == id) {
@@ -78,11 +78,11 @@ impl Opcode {
             return Err(format!("{id} takes no 'iallocator' here; name the new nodes in 'nodes'"));
         }
         if id == "OP_INSTANCE_STARTUP" {
-            // For the end of a guest that has shut itself down, of which nothing is left here.
+            // Ganeti uses this to clean up a guest that has shut itself down. Here such a guest leaves nothing behind.
             parameters.remove("shutdown_timeout");
         }
         if id == "OP_INSTANCE_MIGRATE" || id == "OP_NODE_MIGRATE" {
-            // The older way to say it.
+            // `live` is the deprecated form of `mode`.
             if let Some(live) = parameters.remove("live") {
                 let mode = live.as_bool().map_or(live, |live| if live { "live" } else { "non-live" }.into());
                 parameters.entry("mode").or_insert(mode);
@@ -105,7 +105,7 @@ impl Opcode {
     }
 }
 
-/// Whether a parameter that is not known asks for nothing.
+/// Returns whether an unknown parameter can safely be ignored.
 fn is_harmless(name: &str, value: &Value) -> bool {
     let is_empty = matches!(value, Value::Bool(false))
         || value.as_str() == Some("")
@@ -115,14 +115,14 @@ fn is_harmless(name: &str, value: &Value) -> bool {
     value.is_null() || is_plain || WITHOUT_EFFECT.contains(&name) || (is_empty && ONLY_EMPTY.contains(&name))
 }
 
-/// Which parameters an opcode takes, as a sentence goes on.
+/// Lists the parameters of an opcode, as the last clause of an error message.
 fn takes(known: &Value) -> String {
     let names = known.as_object().into_iter().flat_map(|known| known.keys()).filter(|name| *name != "OP_ID");
     let names: Vec<&str> = names.map(String::as_str).collect();
     if names.is_empty() { "it takes none".into() } else { format!("it takes {}", names.join(", ")) }
 }
 
-/// The first name in what was given that is not in what was understood.
+/// Returns the first key that is in `given` but not in `understood`.
 fn surplus(given: &Value, understood: &Value) -> Option<String> {
     match (given, understood) {
         (Value::Object(given), Value::Object(understood)) => {
@@ -139,12 +139,12 @@ fn surplus(given: &Value, understood: &Value) -> Option<String> {
     }
 }
 
-/// Says which parameter is wrong, which serde does not. Each is read alone, so the time is linear in their size: the wrong one
-/// gives the same error then.
+/// Names the invalid parameter, which serde does not. Each parameter is parsed alone, in linear total time; the invalid
+/// one reproduces the error.
 fn blame(opcode: &str, parameters: &Parameters, error: &str) -> String {
     let missing = error.strip_prefix("missing field ").and_then(|_| quoted(error).next());
     let is_needed = |name: &&str| {
-        // Not a field that is missing inside a parameter: then a value for it would leave the error as it is.
+        // Rules out a field missing inside a parameter: supplying it at the top level would not change the error.
         let mut filled = parameters.clone();
         filled.insert((*name).to_owned(), Value::Null).is_none()
             && read(opcode, &filled).err().as_deref() != Some(error)

@@ -1,4 +1,4 @@
-//! Planned absences of nodes.
+//! Node maintenance and cluster shutdown.
 
 use clap::Args;
 use schemars::JsonSchema;
@@ -9,17 +9,17 @@ use super::shutdown_timeout;
 /// Parameters of `OP_NODE_MAINTENANCE`. The result is `{"jobs": [[true, 17], …]}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Args)]
 pub struct NodeMaintenance {
-    /// Its name.
+    /// Name of the node.
     #[arg(skip)]
     pub node_name: String,
-    /// Whether the maintenance begins or ends.
+    /// `true` to enter maintenance, `false` to leave it.
     #[arg(skip)]
     pub on: bool,
-    /// Begin although the other voters would be no majority without this node.
+    /// Enter maintenance even if the remaining voters have no quorum without this node.
     #[serde(default)]
     #[arg(long)]
     pub ignore_quorum: bool,
-    /// How long a guest that can't be migrated has to shut down by itself, in seconds.
+    /// Seconds to wait for a clean shutdown of a guest that cannot be migrated.
     #[serde(default = "shutdown_timeout")]
     #[arg(long, value_name = "SECONDS", default_value_t = shutdown_timeout())]
     pub shutdown_timeout: u32,
@@ -28,11 +28,11 @@ pub struct NodeMaintenance {
 /// Parameters of `OP_INSTANCE_EVACUATE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceEvacuate {
-    /// Its name.
+    /// Name of the instance.
     pub instance_name: String,
-    /// The node that it has to leave. Nothing is done if it does not run there.
+    /// Node to move the instance off. Nothing is done if the instance does not run there.
     pub node_name: String,
-    /// How long a guest that can't be migrated has to shut down by itself, in seconds.
+    /// Seconds to wait for a clean shutdown of a guest that cannot be migrated.
     #[serde(default = "shutdown_timeout")]
     pub shutdown_timeout: u32,
 }
@@ -40,9 +40,9 @@ pub struct InstanceEvacuate {
 /// Parameters of `OP_INSTANCE_RETURN`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceReturn {
-    /// Its name.
+    /// Name of the instance.
     pub instance_name: String,
-    /// The node that it goes back to.
+    /// Node to return the instance to.
     pub node_name: String,
 }
 
@@ -53,7 +53,7 @@ pub struct ClusterShutdown {
     #[serde(default)]
     #[arg(long)]
     pub cancel: bool,
-    /// How long each guest has to shut down by itself, in seconds.
+    /// Seconds to wait for a clean shutdown of each guest.
     #[serde(default = "shutdown_timeout")]
     #[arg(long, value_name = "SECONDS", default_value_t = shutdown_timeout())]
     pub shutdown_timeout: u32,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What can have tags (Ganeti's words).
+/// The kinds of object that can have tags (Ganeti's names).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TagKind {
@@ -24,9 +24,9 @@ pub enum TagKind {
 /// Parameters of `OP_TAGS_GET`. The result is a list of tags.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TagsGet {
-    /// What has them.
+    /// Kind of object.
     pub kind: TagKind,
-    /// Its name; none of the cluster.
+    /// Name of the object; omitted for the cluster.
     pub name: Option<String>,
 }
 
@@ -40,10 +40,10 @@ pub struct TagsSearch {
 /// Parameters of `OP_TAGS_SET` and `OP_TAGS_DEL`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Tags {
-    /// What gets or loses them.
+    /// Kind of object.
     pub kind: TagKind,
-    /// Its name; none of the cluster.
+    /// Name of the object; omitted for the cluster.
     pub name: Option<String>,
-    /// They.
+    /// The tags.
     pub tags: BTreeSet<String>,
 }

@@ -10,11 +10,11 @@ pub struct Recovery {
     pub master: Option<String>,
     /// Nodes that have to be asserted off: all the others.
     pub others: Vec<String>,
-    /// Those of them that answer, on which network; nothing is done then.
+    /// Those that are still reachable, and on which network. If there are any, the recovery is refused.
     pub answering: Vec<String>,
-    /// Per mirrored disk, in sentences, what may be lost.
+    /// What may be lost, one sentence per mirrored disk.
     pub risks: Vec<String>,
-    /// The new incarnation, once it was done.
+    /// The new incarnation, if the recovery was performed.
     pub incarnation: Option<u64>,
 }
 
@@ -25,36 +25,36 @@ pub struct Why {
     pub kind: String,
     /// Its name.
     pub name: String,
-    /// How it is now, one sentence each.
+    /// The current state, one sentence per entry.
     pub now: Vec<String>,
     /// What happened, oldest first.
     pub events: Vec<WhyEvent>,
 }
 
-/// One thing that happened.
+/// An event in the history of an instance or node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WhyEvent {
-    /// When.
+    /// Time of the event.
     pub at: Timestamp,
-    /// What, for people, with its evidence.
+    /// Human-readable description, with the evidence.
     pub text: String,
-    /// What, for programs.
+    /// Machine-readable record.
     pub record: model::Record,
 }
 
-/// How long a takeover of one instance takes at the most.
+/// The maximum takeover time of an instance.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct InstanceBound {
     /// Its name.
     pub instance: String,
     /// Its node.
     pub node: String,
-    /// Milliseconds by name, in the order of the sum: `election`, `wait`, then `commit`, `promote`, `start`, or `measured` for
-    /// these three together, as they were in its slowest takeover.
+    /// The terms of the sum, in milliseconds and in order: `election`, `wait`, then `commit`, `promote` and `start`, or
+    /// instead of these three `measured`, their total in the instance's slowest takeover.
     pub terms: Vec<(String, u64)>,
-    /// `max(election, wait)` and the other terms, milliseconds; `None`: nobody takes it over by itself.
+    /// `max(election, wait)` plus the other terms, in milliseconds; `None` if there is no automatic takeover.
     pub total_ms: Option<u64>,
-    /// Why nobody does; or, how the last takeover went.
+    /// Why there is no automatic takeover, or how the last one went.
     pub note: Option<String>,
 }
 
@@ -63,9 +63,9 @@ pub struct InstanceBound {
 pub struct NodePlan {
     /// Its name.
     pub node: String,
-    /// Whether that happens by itself.
+    /// Whether the takeover is automatic.
     pub automatic: bool,
-    /// Why not.
+    /// Why it is not automatic.
     pub note: Option<String>,
     /// Its instances, in the order in which they are taken over.
     pub instances: Vec<PlannedMove>,
@@ -76,33 +76,33 @@ pub struct NodePlan {
 pub struct PlannedMove {
     /// Its name.
     pub instance: String,
-    /// Where it goes; `None`: nowhere.
+    /// Target node, if there is one.
     pub to: Option<String>,
     /// Memory that it needs there, MiB.
     pub memory_mib: u64,
-    /// Why there, or why nowhere.
+    /// Why that node was chosen, or why none was.
     pub reason: String,
 }
 
-/// How a node's lease is.
+/// The lease status of a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeLease {
     /// Its name.
     pub node: String,
-    /// Its life.
+    /// The node's generation.
     pub life: u64,
-    /// Whether that was declared dead.
+    /// Whether this generation was declared dead.
     pub dead: bool,
-    /// Whether it ended as planned instead.
+    /// Whether this generation ended with a planned shutdown.
     #[serde(default)]
     pub left: bool,
     /// Whether it may be declared dead without an operator.
     pub armed: bool,
-    /// How long ago the newest confirmed round began that granted it a lease, milliseconds.
+    /// Milliseconds since the start of the latest confirmed round that granted the node a lease.
     pub age_ms: Option<u64>,
     /// Why it is not armed, one sentence.
     pub note: Option<String>,
-    /// What proves that it is off when it was declared dead: its fence agent, or its watchdog.
+    /// How the node is fenced once it is declared dead: by its fence agent or its watchdog.
     #[serde(default)]
     pub proof: Option<String>,
     /// Whether it runs its guests without a lease. It is not declared dead automatically then; `note` says why.
@@ -114,21 +114,21 @@ pub struct NodeLease {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ExemptAfter {
-    /// When a voter has been absent for so long.
+    /// After a voter has been absent for this many seconds.
     Seconds(u32),
-    /// Not at all.
+    /// Never.
     Never,
 }
 
-/// What came of asking a fence agent from one node.
+/// The result of testing a fence agent from one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceTest {
-    /// The node that it is for.
+    /// The node that the agent controls.
     pub node: String,
     /// The agent.
     pub agent: String,
     /// The node that ran it.
     pub from: String,
-    /// Whether the machine is on, or why that is not known.
+    /// Whether the node is powered on, or the agent's error.
     pub on: Result<bool, String>,
 }

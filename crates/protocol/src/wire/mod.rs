@@ -1,7 +1,8 @@
-//! The daemon's own API: what its clients ask, and what they get.
+//! The daemon's native API: requests and replies.
 //!
-//! A client posts a [`Request`] as JSON to [`CALL_PATH`] on the daemon's socket. It gets status 200 with the reply named at
-//! the request, or 4xx/5xx with a [`Failure`](crate::Failure). Any node takes any request; what needs the master goes on to it.
+//! A client posts a [`Request`] as JSON to [`CALL_PATH`] on the daemon's socket. It receives status 200 with the reply
+//! documented at the request, or 4xx/5xx with a [`Failure`](crate::Failure). Every node accepts every request, and
+//! forwards those that need the master.
 
 mod ha;
 mod table;
@@ -17,9 +18,9 @@ pub use self::ha::*;
 pub use self::table::*;
 use crate::op::Opcode;
 
-/// Socket of the daemon, unless it is told otherwise.
+/// Default path of the daemon's socket.
 pub const SOCKET: &str = "/run/cardume/api.sock";
-/// A file beside the socket, in which a daemon that could not go on says why.
+/// Name of the file, next to the socket, in which the daemon records a fatal error.
 pub const LAST_WORDS: &str = "ended";
 /// Where requests are posted.
 pub const CALL_PATH: &str = "/cardume/1/call";
@@ -38,15 +39,15 @@ pub const MIRROR_PORT: u16 = 5082;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "call", rename_all = "snake_case")]
 pub enum Request {
-    /// What this node is. Answered by the node itself, cluster or not. Reply: [`NodeStatus`].
+    /// Returns this node's status. Answered locally, even outside a cluster. Reply: [`NodeStatus`].
     Status,
-    /// Makes a cluster with this node as its first. Only on an uninitialised daemon. Reply: null.
+    /// Initializes a cluster with this node as its first member. Only on an uninitialised daemon. Reply: null.
     Init(Box<Init>),
     /// Joins a cluster with a token. Only on an uninitialised daemon. Reply: null, when the node is a member.
     Join(Join),
-    /// Ends the cluster. On the master. Reply: null.
+    /// Destroys the cluster. Only on the master. Reply: null.
     Destroy,
-    /// Makes this node the master. Reply: null, when it is in office.
+    /// Makes this node the master. Reply: null, once it is master.
     MasterFailover,
     /// This node's machine is shutting down: empties the node, hands the master role over and records a planned leave.
     /// Answered by the node itself. Reply: a list of warnings, when no guest runs here any more.
@@ -56,12 +57,12 @@ pub enum Request {
         /// Seconds that a guest has to shut down by itself.
         shutdown_timeout: u32,
     },
-    /// Forced recovery (protocol, section 11): this node goes on alone, in a new incarnation of the cluster. Answered by the
-    /// node itself, and only on its local socket. Reply: [`Recovery`].
+    /// Forced recovery (protocol, section 11): this node continues alone, in a new incarnation of the cluster. Answered
+    /// locally, and only on the local socket. Reply: [`Recovery`].
     Recover {
         /// Names of the nodes that the operator asserts to be off: all the others.
         off: Vec<String>,
-        /// Do it; otherwise only say what would be done and lost.
+        /// Perform the recovery. Otherwise only report what would be done and lost.
         commit: bool,
     },
     /// What happened to an instance or a node, and why. Reply: [`Why`].
@@ -69,33 +70,35 @@ pub enum Request {
         /// Its name.
         name: String,
     },
-    /// For each instance, how long a takeover takes at the most. Reply: a list of [`InstanceBound`].
+    /// Returns each instance's maximum takeover time. Reply: a list of [`InstanceBound`].
     HaBound,
     /// For each node, what happens if it dies now. Reply: a list of [`NodePlan`].
     HaPlan {
-        /// Which ones; none: all.
+        /// Node names; empty for all.
         names: Vec<String>,
     },
-    /// How leases are. Reply: a list of [`NodeLease`].
+    /// Returns the lease status of the nodes. Reply: a list of [`NodeLease`].
     HaStatus,
-    /// Says how a node is switched off from outside. Reply: null.
+    /// Sets a node's fence agent. Reply: null.
     HaFence {
-        /// Its name.
+        /// Name of the node.
         node: String,
-        /// `None`: it can't be.
+        /// The fence agent; `None` removes it.
         fence: Option<Fence>,
     },
-    /// Asks fence agents whether their machines are on, from each node that may be master. Reply: a list of [`FenceTest`].
+    /// Queries the power state through the fence agents, from each node that may become master. Reply: a list of
+    /// [`FenceTest`].
     HaFenceTest {
-        /// Of which nodes; none: all that have one.
+        /// Node names; empty for all nodes that have a fence agent.
         names: Vec<String>,
     },
-    /// Switches automatic failover on or off for the whole cluster. Reply: null, when all nodes that answer have followed.
+    /// Enables or disables automatic failover for the cluster. Reply: null, once all reachable nodes have applied the
+    /// change.
     HaSwitch {
-        /// On.
+        /// Whether to enable it.
         on: bool,
     },
-    /// Changes the settings of automatic failover that are given. Reply: [`model::HaSettings`], as they are then.
+    /// Changes the given automatic failover settings. Reply: the resulting [`model::HaSettings`].
     HaSet {
         /// See [`model::HaSettings::grace_s`].
         grace_s: Option<u32>,
@@ -108,67 +111,68 @@ pub enum Request {
     ChangeUser {
         /// The user's name.
         user: String,
-        /// What is done.
+        /// The change to make.
         change: model::user::UserChange,
     },
-    /// For a login to the remote API. Reply: [`Credential`](crate::users::Credential), or null.
+    /// Looks up a credential for a remote API login. Reply: [`Credential`](crate::users::Credential), or null.
     Credential {
-        /// Whom the client claims to be.
+        /// The identity that the client claims.
         claim: crate::users::Claim,
     },
     /// Queues a job. Reply: its [`JobId`].
     Submit(Submit),
-    /// Queues a job that only checks whether it could be done, and changes nothing. Reply: its [`JobId`].
+    /// Queues a dry run, which runs the job's checks and changes nothing. Reply: its [`JobId`].
     Try(Submit),
-    /// A job; waits up to `wait` seconds for a line after `after`, for another state than `status`, or for its end.
-    /// Reply: [`Job`], in its `ops[].log` only lines after `after`.
+    /// Long-polls a job: waits up to `wait` seconds for a log line after `after`, a status other than `status`, or the
+    /// job's end. Reply: [`Job`], whose `ops[].log` has only the lines after `after`.
     Job {
-        /// Its number.
+        /// Job ID.
         id: JobId,
         /// Serial of the last line that the client has.
         after: u64,
-        /// State that the client knows.
+        /// Last status that the client has seen.
         status: Option<JobStatus>,
-        /// Seconds to wait at the most; 0: answer at once.
+        /// Maximum wait in seconds; 0 returns immediately.
         wait: u32,
     },
     /// Cancels a job that has not begun. Reply: null.
     CancelJob {
-        /// Its number.
+        /// Job ID.
         id: JobId,
     },
-    /// Ends a job that runs, as soon as it waits for something long; it fails then. One that has not begun is cancelled. Reply:
+    /// Aborts a running job at its next long wait; the job then fails. A job that has not started is cancelled. Reply:
     /// null.
     KillJob {
-        /// Its number.
+        /// Job ID.
         id: JobId,
     },
-    /// Takes finished jobs out of the queue. Reply: null.
+    /// Archives a finished job. Reply: null.
     ArchiveJob {
-        /// Its number.
+        /// Job ID.
         id: JobId,
     },
-    /// A table. Reply: [`Table`].
+    /// Runs a query. Reply: [`Table`].
     Query(Query),
     /// What `gnt-cluster info` shows. Reply: [`Tree`].
     ClusterInfo,
-    /// What is set for the cluster, with Ganeti's names. Has no secrets. Reply: an object.
+    /// Returns the cluster's settings under Ganeti's names, without secrets. Reply: an object.
     ClusterSettings,
     /// What `gnt-node info` shows. Reply: [`Tree`].
     NodeInfo {
-        /// Which ones; none: all.
+        /// Node names; empty for all.
         names: Vec<String>,
     },
     /// What `gnt-instance info` shows. Reply: [`Tree`].
     InstanceInfo {
-        /// Which ones; none: all.
+        /// Instance names; empty for all.
         names: Vec<String>,
-        /// Don't ask the nodes.
+        /// Don't query the nodes for runtime state.
         is_static: bool,
     },
-    /// How mirrored disks are. Reply: a list of [`DiskReport`](crate::disks::DiskReport), by instance and index.
+    /// Returns the status of mirrored disks. Reply: a list of [`DiskReport`](crate::disks::DiskReport), sorted by
+    /// instance and index.
     Disks {
-        /// Of which instances; none: all.
+        /// Instance names; empty for all.
         names: Vec<String>,
     },
     /// Each node's version, and what keeps an upgrade from being finished. Answered by the node that gets it. Reply:
@@ -179,7 +183,7 @@ pub enum Request {
 }
 
 impl Request {
-    /// Whether it changes anything. What is not known to be harmless counts as a change.
+    /// Returns whether the request needs write access. Anything not known to be harmless counts as a change.
     pub fn changes(&self) -> bool {
         match self {
             Request::Status
@@ -224,15 +228,15 @@ impl Request {
 pub struct Init {
     /// Name of the cluster; resolved on the node to get its address.
     pub cluster_name: String,
-    /// Interface that carries the cluster's address.
+    /// Network interface for the master IP.
     pub master_netdev: Option<String>,
-    /// Its prefix length.
+    /// Prefix length of the master IP.
     pub master_netmask: Option<u8>,
     /// Address of this node for replication.
     pub secondary_ip: Option<Ipv4Addr>,
-    /// First three octets of the instances' hardware addresses.
+    /// MAC address prefix (three octets) for instances.
     pub mac_prefix: Option<String>,
-    /// Whom guests with `security_model=pool` run as.
+    /// User IDs for guests with `security_model=pool`.
     #[serde(default)]
     pub uid_pool: model::UidPool,
     /// Enabled hypervisors, the default one first.
@@ -251,15 +255,15 @@ pub struct Init {
     /// Parameters of disk templates.
     #[serde(default)]
     pub diskparams: BTreeMap<DiskTemplate, Params>,
-    /// Folder for disks of the template `file`.
+    /// Directory for disks of the `file` template.
     pub file_storage_dir: Option<String>,
-    /// Folder for disks of the template `sharedfile`, the same on all nodes.
+    /// Directory for disks of the `sharedfile` template, the same on all nodes.
     #[serde(default)]
     pub shared_file_storage_dir: Option<String>,
     /// Volume group for disks of the template `plain`, and for replicas of mirrored ones.
     #[serde(default)]
     pub vg_name: Option<String>,
-    /// How many nodes are master candidates at the most.
+    /// Maximum number of master candidates.
     pub candidate_pool_size: Option<u32>,
     /// Length of a node's lease, milliseconds.
     #[serde(default)]
@@ -284,15 +288,15 @@ pub struct Join {
 /// Parameters of [`Request::Submit`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Submit {
-    /// Done one after the other.
+    /// The opcodes, executed in order.
     pub ops: Vec<Opcode>,
-    /// −20 (first) to 19 (last).
+    /// −20 (highest) to 19 (lowest).
     #[serde(default)]
     pub priority: i8,
-    /// Jobs that must have ended before, and in which state.
+    /// Jobs that must finish first, each with its acceptable final statuses.
     #[serde(default)]
     pub depends: Vec<(JobId, Vec<JobStatus>)>,
-    /// Why.
+    /// The reason trail.
     #[serde(default)]
     pub reason: Vec<crate::reason::Reason>,
 }
@@ -311,11 +315,11 @@ pub struct NodeStatus {
     pub cluster: Option<String>,
     /// Name of the last master that this node knows of, dead or alive.
     pub master: Option<String>,
-    /// Whether a master is reachable that a majority follows.
+    /// Whether a master with a quorum is reachable.
     pub has_master: bool,
     /// Incarnation of the cluster.
     pub incarnation: u64,
-    /// Term of the master's office.
+    /// The master's Raft term.
     pub term: u64,
     /// Names of the nodes that vote.
     #[serde(default)]

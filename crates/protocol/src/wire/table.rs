@@ -20,9 +20,9 @@ pub enum Resource {
     Group,
     /// IP networks.
     Network,
-    /// What jobs have locked, and what they wait for.
+    /// Locks that jobs hold or wait for.
     Lock,
-    /// Rules for the job queue.
+    /// Job filters.
     Filter,
     /// Exported instances.
     Export,
@@ -93,13 +93,13 @@ pub struct Field {
 /// Whether a cell has a value (Ganeti's numbers).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CellState {
-    /// It has.
+    /// The cell has a value.
     Normal,
     /// No such field.
     Unknown,
     /// The node did not answer.
     NoData,
-    /// It makes no sense for this object.
+    /// The field does not apply to this object.
     Unavailable,
     /// The node is marked offline.
     Offline,
@@ -139,12 +139,12 @@ impl Cell {
         Cell(CellState::Normal.number(), value.into())
     }
 
-    /// A cell without one.
+    /// A cell without a value.
     pub fn empty(state: CellState) -> Self {
         Cell(state.number(), Value::Null)
     }
 
-    /// Whether it has a value.
+    /// Returns the cell's state.
     pub fn state(&self) -> CellState {
         CellState::from_number(self.0)
     }
@@ -183,7 +183,7 @@ impl Tree {
     }
 }
 
-/// A time as `info` and `list` show it needs the zone of who reads it, so it travels as a number.
+/// Encodes a time as a number, so that the client can format it in its own time zone.
 pub fn timestamp(at: Timestamp) -> Value {
     serde_json::json!(at.0 as f64 / 1e6)
 }

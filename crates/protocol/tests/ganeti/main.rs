@@ -13,7 +13,7 @@ fn each_opcode_has_one_answer() {
     }
 }
 
-/// The words that it can be, or its type.
+/// Returns the allowed values of a parameter, or its type.
 fn kind(schema: &Value) -> Vec<String> {
     let each = |key: &str| schema[key].as_array().into_iter().flatten();
     let words = each("enum").filter_map(Value::as_str).map(|word| format!("`{word}`"));

@@ -1,4 +1,4 @@
-//! What would happen if a node died, how long it would take, and how leases are.
+//! Reports for `cardume ha`: takeover plans, takeover time bounds, and lease status.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use protocol::wire::{InstanceBound, NodeLease, NodePlan, PlannedMove};
 
 use super::{Known, named};
 
-/// What the protocol allows for the parts of a takeover after the wait, where none was measured (its section 9).
+/// The protocol's budgets for the phases after the wait (section 9), used until a takeover has been measured.
 const COMMIT: Duration = Duration::from_millis(50);
 const PROMOTE: Duration = Duration::from_millis(50);
 const START: Duration = Duration::from_millis(500);
 
-/// How long the takeover of each instance takes at the most.
+/// Returns the upper bound on each instance's takeover time.
 pub fn bounds(state: &State, known: &Known) -> Vec<InstanceBound> {
     let mut instances: Vec<&Instance> = state.instances.values().collect();
     instances.sort_by(|one, other| natural_cmp(&one.name, &other.name));
@@ -67,7 +67,7 @@ fn bound(state: &State, known: &Known, choices: &[Choice], instance: &Instance) 
     report(terms, Some(bound.election_ms.max(bound.wait_ms) + rest), Some(note))
 }
 
-/// How long each takeover took that the history has of an instance: from the decision to the start.
+/// Returns the duration of each recorded takeover of an instance, from the decision to the start.
 fn measured(state: &State, instance: &Instance) -> Vec<Duration> {
     let mut begun = None;
     let mut all = Vec::new();
@@ -85,10 +85,10 @@ fn measured(state: &State, instance: &Instance) -> Vec<Duration> {
     all
 }
 
-/// What happens if one of these nodes dies now; without names, any that may run instances.
+/// Returns what would happen if each of the named nodes died now; without names, each `vm_capable` node.
 ///
 /// # Errors
-/// A name that no node has.
+/// If a name is unknown.
 pub fn plans(state: &State, known: &Known, names: &[String]) -> Result<Vec<NodePlan>, Failure> {
     let mut nodes: Vec<NodeId> = if names.is_empty() {
         state.nodes.iter().filter(|(_, node)| node.vm_capable).map(|(id, _)| *id).collect()
@@ -116,7 +116,7 @@ fn plan_of(state: &State, known: &Known, id: NodeId) -> NodePlan {
     NodePlan { node: state.node_name(id), automatic: note.is_none(), note, instances }
 }
 
-/// Why nothing happens by itself when a node dies: one sentence, without a full stop.
+/// Returns why a node's death would trigger no automatic takeover, as a sentence without a full stop.
 fn why_not(state: &State, known: &Known, id: NodeId) -> Option<String> {
     let node = state.nodes.get(&id)?;
     if node.left {
@@ -152,7 +152,7 @@ fn why_not(state: &State, known: &Known, id: NodeId) -> Option<String> {
     })
 }
 
-/// How the nodes' leases are.
+/// Returns the lease status of every node.
 pub fn status(state: &State, known: &Known) -> Vec<NodeLease> {
     let lease = |(id, node): (&NodeId, &model::Node)| NodeLease {
         node: node.name.clone(),

@@ -1,6 +1,8 @@
-//! Explanations: what happened to an instance or a node and why, what would happen if a node died, and how long it would take.
+//! Explanations for `cardume why` and `cardume ha`: what happened to an instance or node and why, what would happen if
+//! a node died, and how long that would take.
 //!
-//! The texts are made of the state and its history, and of what the master has [at hand](Known); nothing is decided here.
+//! The texts are built from the state, its history and the master's [observations](Observations). Nothing is decided
+//! here.
 
 mod ha;
 mod now;
@@ -21,22 +23,22 @@ use protocol::agent::Facts;
 pub use ha::{bounds, plans, status};
 pub use why::why;
 
-/// What the master knows besides the state.
+/// What the master knows beyond the replicated state.
 #[derive(Default)]
 pub struct Known {
-    /// What nodes have and run. One that is not in it did not answer.
+    /// The nodes' resources and guests. A node without an entry did not answer.
     pub facts: BTreeMap<NodeId, Facts>,
-    /// What nodes have room for, as they told last.
+    /// The nodes' last reported capacity.
     pub rooms: BTreeMap<NodeId, Host>,
-    /// How long ago the newest round began that could have granted a node its lease.
+    /// Age of the latest round that could have granted each node a lease.
     pub ages: BTreeMap<NodeId, Duration>,
-    /// How much of its grace period a node has left.
+    /// Each node's remaining grace period.
     pub grace: BTreeMap<NodeId, Duration>,
     /// Why nodes are not armed.
     pub unarmed: BTreeMap<NodeId, String>,
-    /// Who votes.
+    /// The voters.
     pub voters: BTreeSet<NodeId>,
-    /// The times of leases.
+    /// The lease timing parameters.
     pub times: Times,
 }
 
@@ -58,7 +60,7 @@ impl Known {
         state.nodes.keys().copied().filter(|node| !self.is_served(*node)).collect()
     }
 
-    /// Whether a node's guard gets leases: it is there, and heard.
+    /// Returns whether a node's guard is currently being granted leases.
     fn is_served(&self, node: NodeId) -> bool {
         self.ages.get(&node).is_some_and(|age| *age < self.times.lease)
     }
@@ -73,12 +75,12 @@ fn listed(names: &[String]) -> String {
     }
 }
 
-/// Names of nodes, as in [`listed`].
+/// Formats node names with [`join_names`].
 fn named(state: &State, nodes: impl IntoIterator<Item = NodeId>) -> String {
     listed(&nodes.into_iter().map(|node| state.node_name(node)).collect::<Vec<_>>())
 }
 
-/// Seconds, with two decimals.
+/// Formats a duration in seconds, with two decimals.
 fn seconds(duration: Duration) -> String {
     format!("{:.2} s", duration.as_secs_f64())
 }

@@ -1,4 +1,4 @@
-//! How an instance or a node is now, in sentences.
+//! Describes the current status of an instance or a node.
 
 use ha_rules::takeover::plan_without;
 use model::{AdminState, Disk, Happening, Instance, NodeId, NodeLife, Provision, State};
@@ -8,7 +8,7 @@ use protocol::agent::Facts;
 use super::sentences::full;
 use super::{Known, listed, named, seconds};
 
-/// Where an instance runs, or why it does not; how its disks are; what happens if its node dies.
+/// Describes where an instance runs or why it does not, the status of its disks, and what happens if its node dies.
 pub fn instance(state: &State, known: &Known, instance: &Instance) -> Vec<String> {
     let name = &instance.name;
     let owner = instance.owner;
@@ -37,7 +37,7 @@ pub fn instance(state: &State, known: &Known, instance: &Instance) -> Vec<String
     now
 }
 
-/// It should run, and its node is out of service as planned.
+/// Describes an instance that should run, but whose node is in a planned outage.
 fn awaiting(state: &State, instance: &Instance) -> Option<String> {
     let node = state.nodes.get(&instance.primary).filter(|_| instance.want == AdminState::Up)?;
     Some(format!(
@@ -48,7 +48,7 @@ fn awaiting(state: &State, instance: &Instance) -> Option<String> {
     ))
 }
 
-/// Nobody has it.
+/// Describes an instance without an owner.
 fn idle(state: &State, known: &Known, instance: &Instance) -> Vec<String> {
     let name = &instance.name;
     let down = format!("{name} does not run, although it should");
@@ -67,7 +67,7 @@ fn idle(state: &State, known: &Known, instance: &Instance) -> Vec<String> {
     }
 }
 
-/// What keeps it from being started on its node.
+/// Returns what prevents an instance from starting on its primary node.
 fn obstacle(state: &State, known: &Known, instance: &Instance) -> Option<String> {
     let node = instance.primary;
     let target = Target::new(state, node, known.rooms.get(&node), Some(&instance.name));
@@ -90,7 +90,7 @@ fn last_failure(state: &State, instance: &Instance) -> Option<String> {
     })?
 }
 
-/// A node has it in its current life.
+/// Describes an instance whose owner is alive.
 fn owned(state: &State, known: &Known, instance: &Instance, owner: NodeLife) -> String {
     let (name, node) = (&instance.name, state.node_name(owner.node));
     let run = instance.run.map(|run| format!(" (run {run})")).unwrap_or_default();
@@ -113,7 +113,7 @@ fn owned(state: &State, known: &Known, instance: &Instance, owner: NodeLife) -> 
     }
 }
 
-/// The life of the node that had it has ended.
+/// Describes an instance whose owner's generation has ended.
 fn orphaned(state: &State, known: &Known, instance: &Instance, owner: NodeLife) -> Vec<String> {
     let (name, had) = (&instance.name, state.node_name(owner.node));
     let past = match state.nodes.get(&owner.node) {
@@ -143,7 +143,7 @@ fn orphaned(state: &State, known: &Known, instance: &Instance, owner: NodeLife) 
     now
 }
 
-/// What an operator can do about an instance that nobody may take over.
+/// Advises the operator about an instance that cannot be taken over.
 fn way_out(state: &State, instance: &Instance, owner: NodeLife) -> Option<String> {
     let has_all = |node: &NodeId| {
         let has = |disk: &Disk| disk.mirror.as_ref().is_some_and(|mirror| mirror.replica_on(*node).is_some());
@@ -171,7 +171,7 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk) -> String
         let how = if state.nodes.get(&node).is_some_and(|node| node.left) { "shut down" } else { "dead" };
         if dead(node) { format!("{name} ({how})") } else { name }
     };
-    // The one where it lives first.
+    // List the primary node first.
     let mut replicas: Vec<_> = mirror.replicas.values().collect();
     replicas.sort_by_key(|replica| (replica.node != instance.primary, replica.node));
     let members = replicas.iter().filter(|replica| replica.member.is_some());
@@ -192,7 +192,7 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk) -> String
     text + "."
 }
 
-/// What happens to a running instance if its node dies.
+/// Describes what happens to a running instance if its node dies.
 fn prospect(state: &State, known: &Known, instance: &Instance, owner: NodeLife) -> Option<String> {
     let choices = known.rehearse(state, owner.node);
     let choice = choices.into_iter().find(|choice| choice.instance == instance.id)?;
@@ -203,7 +203,7 @@ fn prospect(state: &State, known: &Known, instance: &Instance, owner: NodeLife) 
     })
 }
 
-/// How a node is, and what happens if it dies.
+/// Describes a node's status, and what happens if it dies.
 pub fn node(state: &State, known: &Known, id: NodeId) -> Vec<String> {
     let Some(node) = state.nodes.get(&id) else { return Vec::new() };
     let name = &node.name;

@@ -1,4 +1,4 @@
-//! What happened, in sentences with their evidence.
+//! Describes history events and their evidence.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use model::{Evidence, Happening, Record, State};
 
 use super::{named, seconds};
 
-/// A record in one or two sentences. `before`: the records before it, oldest first.
+/// Describes a record in one or two sentences. `before` holds the preceding records, oldest first.
 pub fn sentence(state: &State, record: &Record, before: &[&Record]) -> String {
     let node = |id: &model::NodeId| state.node_name(*id);
     match &record.what {
@@ -132,7 +132,7 @@ fn reason(state: &State, evidence: &Evidence) -> String {
     }
 }
 
-/// How long after its takeover, or its end, an instance was started.
+/// Describes how long after its takeover or crash an instance was started.
 fn since(record: &Record, before: &[&Record]) -> String {
     let Happening::Started { instance: id, .. } = record.what else { return String::new() };
     let cause = before.iter().rev().find_map(|earlier| match earlier.what {
@@ -152,7 +152,7 @@ fn since(record: &Record, before: &[&Record]) -> String {
     format!(", {} after {what}", seconds(took))
 }
 
-/// With a full stop, if it has none.
+/// Appends a full stop if there is none.
 pub fn full(text: &str) -> String {
     let text = text.trim_end();
     if text.ends_with('.') { text.to_owned() } else { format!("{text}.") }

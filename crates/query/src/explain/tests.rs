@@ -1,4 +1,4 @@
-//! Texts, by what they are about.
+//! Tests of the explanations.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use protocol::wire::Why;
 use super::*;
 use crate::tables::{self, testing};
 
-/// node01 is the master, node02 has vm5, which is mirrored on both; node03 is a witness. All are armed; the clock
-/// stands where vm5 was made.
+/// A cluster in which node01 is the master, node02 owns vm5 (mirrored on both), and node03 is a witness. All are armed,
+/// and the clock starts at vm5's creation.
 struct Stage {
     state: State,
     at: u64,
@@ -57,7 +57,7 @@ impl Stage {
         self.state.instance_by_name("vm5").unwrap().disks[0].id
     }
 
-    /// Applies a command, and moves the clock on.
+    /// Applies a command and advances the clock.
     fn run(&mut self, command: Command) -> Applied {
         let office = Some(self.state.office.map_or(0, |office| office.term));
         let incarnation = self.state.incarnation;
@@ -85,7 +85,7 @@ impl Stage {
         }
     }
 
-    /// By vm5's primary: it goes on without the copy on a node.
+    /// Outdates vm5's replica on `node`.
     fn outdate(&mut self, node: u64) {
         let mirror = self.state.instance_by_name("vm5").unwrap().disks[0].mirror.as_ref().unwrap();
         let (by, epoch, ver) = (mirror.primary.unwrap(), mirror.epoch, mirror.ver);
@@ -131,7 +131,7 @@ fn a_takeover_is_told_with_its_evidence() {
     assert_eq!(stage.why("node02").kind, "node");
 }
 
-/// Each row: what happened, and how it is told.
+/// Each row: an event and its description.
 #[test]
 fn everything_that_happens_has_its_sentence() {
     let stage = Stage::new();
@@ -247,7 +247,7 @@ fn a_restart_is_told_with_the_time_that_it_took() {
 
 const BOTH: &str = "disk/0 is in sync on node02 and node01.";
 
-/// Each row: what is done to the stage, how vm5 is then.
+/// Each row: a change to the fixture, and the resulting status of vm5.
 #[test]
 fn how_an_instance_is_now() {
     type Row = (&'static str, fn(&mut Stage), &'static [&'static str]);
@@ -483,7 +483,7 @@ fn the_plan_says_what_goes_where_and_whether_it_happens_by_itself() {
     assert!(plans(&stage.state, &stage.known, &["vm1".into()]).is_err());
 }
 
-/// Each row: what is done to the stage, why nothing would happen by itself.
+/// Each row: a change to the fixture, and the reason why there would be no automatic takeover.
 #[test]
 fn the_plan_says_why_nothing_happens_by_itself() {
     type Row = (&'static str, fn(&mut Stage), Option<&'static str>);

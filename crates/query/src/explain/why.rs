@@ -1,4 +1,4 @@
-//! What happened to an instance or a node.
+//! `cardume why`: the history and current status of an instance or a node.
 
 use std::collections::BTreeSet;
 
@@ -9,11 +9,11 @@ use protocol::wire::{Why, WhyEvent};
 use super::sentences::sentence;
 use super::{Known, now};
 
-/// What happened to the instance or node of that name, and how it is now. Of an instance that is not in the cluster any more,
-/// what the history still has.
+/// Reports the history and current status of the named instance or node. For a removed instance, reports what the
+/// history still holds.
 ///
 /// # Errors
-/// Nothing has, or had, that name.
+/// If no object has or had that name.
 pub fn why(state: &State, known: &Known, name: &str) -> Result<Why, Failure> {
     if let Some((id, _)) = state.node_by_name(name) {
         let events = events(state, |record| concerns_node(state, &record.what, id));
@@ -32,7 +32,7 @@ pub fn why(state: &State, known: &Known, name: &str) -> Result<Why, Failure> {
         }
         None => vec![format!("{name} is not in the cluster any more.")],
     };
-    // What its nodes did before there was the instance does not explain anything about it.
+    // Node events from before the instance existed are irrelevant to it.
     let since = instance.map_or(Timestamp(0), |instance| instance.ctime);
     let events = events(state, |record| match about(&record.what) {
         Some((instance, _)) => instance == id,
@@ -53,7 +53,7 @@ fn events(state: &State, concerned: impl Fn(&Record) -> bool) -> Vec<WhyEvent> {
     chosen.map(event).collect()
 }
 
-/// The instance that something happened to, and its name.
+/// Returns the instance that an event concerns, with its name.
 fn about(what: &Happening) -> Option<(InstanceId, &str)> {
     match what {
         Happening::TakenOver { instance, name, .. }
@@ -83,7 +83,7 @@ fn about(what: &Happening) -> Option<(InstanceId, &str)> {
     }
 }
 
-/// The node that something happened to which is about no instance; `None`: to all.
+/// Returns the node that a node event concerns; `None` for a cluster-wide event.
 fn of_nodes(what: &Happening) -> Option<NodeId> {
     match what {
         Happening::Office { node }
@@ -100,7 +100,7 @@ fn of_nodes(what: &Happening) -> Option<NodeId> {
     }
 }
 
-/// The nodes that had to do with something that happened to an instance.
+/// Returns the nodes involved in an instance event.
 fn involved(what: &Happening) -> Vec<NodeId> {
     match what {
         Happening::TakenOver { from, to, .. } | Happening::Moved { from, to, .. } => vec![*from, *to],

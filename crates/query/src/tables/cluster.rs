@@ -1,4 +1,4 @@
-//! The cluster itself, as a table of one row.
+//! The cluster table, which has one row.
 
 use model::{Cluster, State};
 use protocol::wire::FieldKind::{Bool, Number, Other, Text, Timestamp};
@@ -7,7 +7,7 @@ use protocol::wire::{Cell, timestamp};
 use super::{list, optional};
 use crate::fields::{self, FieldDef, def, no_value};
 
-/// The cluster, by name.
+/// Returns the cluster with its name.
 pub fn all(state: &State) -> Vec<(String, &Cluster)> {
     state.cluster.iter().map(|cluster| (cluster.name.clone(), cluster)).collect()
 }
@@ -57,7 +57,7 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
     }),
 ];
 
-/// One cell.
+/// Returns one field of the cluster.
 pub fn cell(state: &State, cluster: &Cluster, field: &str) -> Cell {
     fields::cell(FIELDS, field, |get| get(state, cluster))
 }

@@ -1,4 +1,4 @@
-//! Node groups.
+//! The table of node groups.
 
 use model::{DiskTemplate, Group, GroupId, State};
 use protocol::format::natural_cmp;
@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::{dictionary, list, parameter};
 use crate::fields::{self, FieldDef, def, no_value};
 
-/// All groups, by name.
+/// Returns all groups with their names.
 pub fn all(state: &State) -> Vec<(String, (GroupId, &Group))> {
     state.groups.iter().map(|(id, group)| (group.name.clone(), (*id, group))).collect()
 }
@@ -119,12 +119,12 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
     def("uuid", "UUID", Text, "Its identity, never given again", |_, id, _| Cell::value(id.to_string())),
 ];
 
-/// One cell.
+/// Returns one field of a group.
 pub fn cell(state: &State, id: GroupId, group: &Group, field: &str) -> Cell {
     fields::cell(FIELDS, field, |get| get(state, id, group))
 }
 
-/// Names in natural order.
+/// Sorts names in natural order.
 pub fn sorted<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let mut names: Vec<&str> = names.collect();
     names.sort_by(|one, other| natural_cmp(one, other));

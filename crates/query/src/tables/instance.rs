@@ -1,4 +1,4 @@
-//! Instances: what is wanted of them, and what is so.
+//! The table of instances, with their desired and observed state.
 
 use std::collections::BTreeMap;
 
@@ -11,27 +11,27 @@ use serde_json::{Value, json};
 use super::{Asked, Live, dictionary, list, optional, parameter};
 use crate::fields::{self, FieldDef, Source, def, live, no_value};
 
-/// All instances, by name.
+/// Returns all instances with their names.
 pub fn all(state: &State) -> Vec<(String, &Instance)> {
     state.instances.values().map(|instance| (instance.name.clone(), instance)).collect()
 }
 
-/// The nodes that may have its guest.
+/// Returns the nodes on which an instance may be running.
 pub fn homes(instance: &Instance) -> impl Iterator<Item = NodeId> + '_ {
     std::iter::once(instance.primary).chain(instance.secondaries.iter().copied())
 }
 
-/// What the hypervisors have, by the name of the instance.
+/// The runs that the hypervisors report, by instance name.
 pub struct Runs<'a>(BTreeMap<&'a str, Vec<(NodeId, &'a LiveInstance)>>);
 
-/// What is seen of an instance.
+/// The observed state of an instance.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Sighting<'a> {
-    /// It runs on its primary node, in the run that was committed for it.
+    /// The committed run is running on the primary node.
     Running(&'a LiveInstance),
-    /// This other node has it.
+    /// It is running on this other node.
     Elsewhere(NodeId, &'a LiveInstance),
-    /// It does not run.
+    /// It is not running.
     Gone,
     /// Its primary node does not answer.
     NoAnswer,
@@ -40,7 +40,7 @@ pub enum Sighting<'a> {
 }
 
 impl<'a> Runs<'a> {
-    /// From what the nodes said.
+    /// Indexes the runs in the nodes' answers.
     pub fn new(live: &'a Live) -> Self {
         let mut runs: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for (node, asked) in &live.facts {
@@ -53,18 +53,18 @@ impl<'a> Runs<'a> {
         Self(runs)
     }
 
-    /// What is seen of an instance.
+    /// Returns the observed state of an instance.
     pub fn sight(&self, state: &State, live: &Live, instance: &Instance) -> Sighting<'a> {
         match live.facts(state, instance.primary) {
             Asked::Offline => return Sighting::Offline,
             Asked::NoAnswer => return Sighting::NoAnswer,
             Asked::Answer(_) => {}
         }
-        // What still has a process but has shut down or crashed serves nobody.
+        // A guest that has shut down or crashed does not count, even if its process still exists.
         let known = self.0.get(instance.name.as_str()).map_or(&[][..], Vec::as_slice);
         let serving = || known.iter().filter(|(_, run)| !matches!(run.state.as_str(), "shutdown" | "crashed"));
         let own = serving().find(|(node, run)| *node == instance.primary && instance.run == Some(run.run));
-        // What waits for a migration's end on the other node does not run yet.
+        // The target of a migration in progress does not count as running.
         let awaited = instance.migration.map(|migration| migration.run);
         let other = || serving().find(|(node, run)| *node != instance.primary && Some(run.run) != awaited);
         match (own, other()) {
@@ -76,7 +76,7 @@ impl<'a> Runs<'a> {
 }
 
 impl<'a> Sighting<'a> {
-    /// Ganeti's word for what is wanted and what is so.
+    /// Returns Ganeti's status for this combination of desired and observed state.
     pub fn status(self, want: AdminState) -> &'static str {
         match (self, want) {
             (Sighting::Offline, _) => "ERROR_nodeoffline",
@@ -91,7 +91,7 @@ impl<'a> Sighting<'a> {
         }
     }
 
-    /// Its run, wherever it is.
+    /// Returns the instance's run, on whichever node it is.
     fn run(self) -> Result<Option<&'a LiveInstance>, CellState> {
         match self {
             Sighting::Running(run) | Sighting::Elsewhere(_, run) => Ok(Some(run)),
@@ -101,7 +101,7 @@ impl<'a> Sighting<'a> {
         }
     }
 
-    /// A cell with something that only a running instance has.
+    /// Returns a cell with a value that only a running instance has.
     fn cell(self, value: impl Fn(&LiveInstance) -> Value) -> Cell {
         match self.run() {
             Ok(Some(run)) => Cell::value(value(run)),
@@ -327,7 +327,7 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     }),
 ];
 
-/// One cell.
+/// Returns one field of an instance.
 pub fn cell(state: &State, live: &Live, runs: &Runs<'_>, instance: &Instance, field: &str) -> Cell {
     let row = Row { state, instance };
     match fields::source(FIELDS, field) {
@@ -341,7 +341,7 @@ pub fn cell(state: &State, live: &Live, runs: &Runs<'_>, instance: &Instance, fi
     }
 }
 
-/// The way to a console: by SSH to the node, and the command there.
+/// Returns Ganeti's console description: SSH to the node, and the command to run there.
 fn console(name: &str, node: &str) -> Value {
     json!({
         "instance": name,
@@ -355,7 +355,7 @@ fn console(name: &str, node: &str) -> Value {
     })
 }
 
-/// Something about an instance's interface.
+/// Extracts one value of an instance's NIC.
 type NicValue = fn(&State, &Instance, &Nic) -> Value;
 
 fn mac(_: &State, _: &Instance, nic: &Nic) -> Value {
@@ -384,7 +384,7 @@ mod tests {
     use super::*;
     use model::{InstanceId, RunId};
 
-    /// What the status of `vm1` and its memory are after a change of the state and of what node 1 and node 2 run.
+    /// Returns the status and memory of `vm1` after `change` is applied to the state and the live data.
     fn status_of(change: impl FnOnce(&mut State, &mut Live)) -> (String, Cell) {
         let mut state = testing::cluster();
         let mut live = testing::live(&state);
@@ -422,7 +422,7 @@ mod tests {
         };
         assert_eq!(off(AdminState::Down), ("ADMIN_down".into(), none.clone()));
         assert_eq!(off(AdminState::Offline), ("ADMIN_offline".into(), none.clone()));
-        // another run of the same name on its node is not it
+        // A different run with the same name does not count.
         assert_eq!(status_of(|_, live| runs_of(live, 1)[0].run = RunId(77)).0, "ERROR_down");
         assert_eq!(status_of(|_, live| runs_of(live, 1)[0].state = "paused".into()).0, "running");
         assert_eq!(status_of(|_, live| runs_of(live, 1)[0].state = "io-error".into()).0, "ERROR_ioerror");
@@ -432,7 +432,7 @@ mod tests {
             runs_of(live, 2).push(run);
         });
         assert_eq!(moved, ("ERROR_wrongnode".into(), memory.clone()));
-        // what another node has as well does not matter while it runs where it should
+        // A second run elsewhere is ignored while the committed run is on the primary.
         assert_eq!(
             status_of(|_, live| {
                 let run = runs_of(live, 1)[0].clone();
@@ -473,10 +473,10 @@ mod tests {
         };
         assert_eq!(at("running", false, false), "running");
         assert_eq!(at("postmigrate", false, false), "running");
-        // handed over, the old process not yet ended
+        // After the handover, before the source process has exited.
         assert_eq!(at("postmigrate", true, false), "running");
         assert_eq!(at("running", true, true), "running");
-        // what the destination holds can't run before it is handed over
+        // The target cannot run before the handover.
         assert_eq!(at("running", false, true), "ERROR_down");
     }
 
@@ -530,7 +530,7 @@ mod tests {
             offline
         );
         assert_eq!(status_of(|state, _| state.nodes.get_mut(&NodeId(1)).unwrap().offline = true), offline);
-        // What the state says counts, whatever it answered before.
+        // The state overrides an earlier answer.
         assert_eq!(status_of(|state, _| state.nodes.get_mut(&NodeId(1)).unwrap().dead = true), down);
         let both = status_of(|state, _| {
             let node = state.nodes.get_mut(&NodeId(1)).unwrap();

@@ -1,4 +1,4 @@
-//! Jobs.
+//! The table of jobs.
 
 use model::{Job, Op, State, Timestamp};
 use protocol::wire::FieldKind::{self, Bool, Number, Other, Text};
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{list, optional};
 use crate::fields::{self, FieldDef, def};
 
-/// All jobs, by number.
+/// Returns all jobs with their IDs.
 pub fn all(state: &State) -> Vec<(String, &Job)> {
     state.jobs.values().map(|job| (job.id.to_string(), job)).collect()
 }
@@ -59,7 +59,7 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
     def("user", "User", Text, "Who asked for it", |job| Cell::value(job.user.as_str())),
 ];
 
-/// One cell.
+/// Returns one field of a job.
 pub fn cell(job: &Job, field: &str) -> Cell {
     fields::cell(FIELDS, field, |get| get(job))
 }

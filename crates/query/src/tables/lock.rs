@@ -1,4 +1,4 @@
-//! Locks of jobs, rules for the queue, and exported instances.
+//! The tables of job locks, job filters and exports.
 
 use model::{JobFilter, State, Uuid};
 use protocol::locks::{LockRow, Mode};
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{Live, list, optional};
 use crate::fields::{self, FieldDef, def};
 
-/// All locks that somebody holds or waits for, by name.
+/// Returns all locks that a job holds or waits for, with their names.
 pub fn all(live: &Live) -> Vec<(String, &(String, LockRow))> {
     live.locks.iter().map(|lock| (lock.0.clone(), lock)).collect()
 }
@@ -33,12 +33,12 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
     }),
 ];
 
-/// One cell of a lock.
+/// Returns one field of a lock.
 pub fn cell((name, row): &&(String, LockRow), field: &str) -> Cell {
     fields::cell(FIELDS, field, |get| get(name, row))
 }
 
-/// All rules, by identity.
+/// Returns all job filters with their UUIDs.
 pub fn filters(state: &State) -> Vec<(String, (Uuid, &JobFilter))> {
     state.filters.iter().map(|(id, filter)| (id.to_string(), (*id, filter))).collect()
 }
@@ -63,12 +63,12 @@ pub const FILTER_FIELDS: &[FieldDef<FilterGetter>] = &[
     }),
 ];
 
-/// One cell of a rule.
+/// Returns one field of a job filter.
 pub fn filter_cell((id, filter): &(Uuid, &JobFilter), field: &str) -> Cell {
     fields::cell(FILTER_FIELDS, field, |get| get(*id, filter))
 }
 
-/// All exports, by name.
+/// Returns all exports with their names.
 pub fn exports(state: &State, live: &Live) -> Vec<(String, (String, String))> {
     let of_node = |(node, names): (&model::NodeId, &Vec<String>)| {
         let node = state.node_name(*node);
@@ -85,7 +85,7 @@ pub const EXPORT_FIELDS: &[FieldDef<ExportGetter>] = &[
     def("node", "Node", Text, "Node that has the export", |node, _| Cell::value(node)),
 ];
 
-/// One cell of an export.
+/// Returns one field of an export.
 pub fn export_cell((node, name): &(String, String), field: &str) -> Cell {
     fields::cell(EXPORT_FIELDS, field, |get| get(node, name))
 }

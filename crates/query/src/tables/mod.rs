@@ -1,8 +1,8 @@
-//! Tables: what `list` commands show, made of the replicated state and of what nodes answered.
+//! The tables that `list` commands show, built from the replicated state and from live data of the nodes.
 //!
-//! Nothing here asks a node. [`nodes_to_ask`] says whose answers a query is worth, the caller gets them, and [`table`] puts
-//! them together; so a list of names disturbs nobody, and one node that does not answer costs a list no more than its own
-//! cells.
+//! This module performs no RPCs. [`nodes_to_ask`] names the nodes that a query needs, the caller queries them, and
+//! [`table`] combines the results. A query for configuration alone therefore contacts no node, and a node that does not
+//! answer affects only its own cells.
 
 pub(crate) mod cluster;
 pub(crate) mod group;
@@ -31,32 +31,32 @@ pub(crate) use instance::{Runs, Sighting, all as instances};
 pub(crate) use node::{Instances, all as nodes};
 pub(crate) use select::select;
 
-/// What a node said.
+/// The result of querying a node.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Asked<T> {
-    /// This.
+    /// The node's answer.
     Answer(T),
-    /// Nothing, or an error.
+    /// The node did not answer, or returned an error.
     NoAnswer,
-    /// It is marked offline, so it was not asked.
+    /// The node is marked offline and was not queried.
     Offline,
 }
 
-/// What the nodes said. A node that is in neither map was not asked.
+/// Live data from the nodes. A node that is missing from a map was not queried.
 #[derive(Clone, Debug, Default)]
 pub struct Live {
-    /// What they have and run.
+    /// Each node's resources and running instances.
     pub facts: BTreeMap<NodeId, Asked<Facts>>,
-    /// Their operating systems.
+    /// Each node's OS definitions.
     pub systems: BTreeMap<NodeId, Asked<Vec<SystemInfo>>>,
-    /// Instances of which they have exports.
+    /// The names of the instances exported on each node.
     pub exports: BTreeMap<NodeId, Vec<String>>,
-    /// What jobs have locked and wait for, by the locks' names; known by the master alone.
+    /// The locks that jobs hold or wait for, by name. Only the master knows them.
     pub locks: Vec<(String, LockRow)>,
 }
 
 impl Live {
-    /// What a node has and runs. A mark in the state counts, also where the node was asked before it was made.
+    /// Returns a node's facts. An offline or dead mark in the state overrides an earlier answer.
     fn facts(&self, state: &State, node: NodeId) -> Asked<&Facts> {
         match state.nodes.get(&node) {
             Some(node) if node.offline => return Asked::Offline,
@@ -71,18 +71,18 @@ impl Live {
     }
 }
 
-/// What has to be asked of nodes.
+/// The kinds of live data that a query needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Needs {
-    /// What they have and run.
+    /// Resources and running instances.
     pub facts: bool,
-    /// Their operating systems.
+    /// OS definitions.
     pub systems: bool,
-    /// Their exports.
+    /// Exports.
     pub exports: bool,
 }
 
-/// What a query needs to know from nodes; nothing, if the state has it all.
+/// Returns the live data that a query needs; none if the state suffices.
 pub fn needs(query: &Query) -> Needs {
     let names = &query.fields;
     match query.what {
@@ -91,21 +91,20 @@ pub fn needs(query: &Query) -> Needs {
         Resource::Job | Resource::Group | Resource::Network | Resource::Lock | Resource::Filter | Resource::Cluster => {
             Needs::default()
         }
-        // Which operating systems there are is itself known by the nodes alone.
+        // Only the nodes know which OS definitions exist.
         Resource::Os => Needs { systems: true, ..Needs::default() },
         Resource::Export => Needs { exports: true, ..Needs::default() },
     }
 }
 
-/// The nodes whose answers a query needs. Nodes that are marked offline, were declared dead or run no instances are not among
-/// them.
+/// Returns the nodes to query. Omits nodes that are offline, declared dead or not VM-capable.
 pub fn nodes_to_ask(state: &State, query: &Query) -> BTreeSet<NodeId> {
     if needs(query) == Needs::default() {
         return BTreeSet::new();
     }
     let names = query.names.as_deref();
     let wanted: BTreeSet<NodeId> = match query.what {
-        // A name that is not known is refused when the table is made.
+        // An unknown name is rejected later, when the table is built.
         Resource::Instance => select("Instance", names, instance::all(state))
             .map(|chosen| chosen.into_iter().flat_map(instance::homes).collect())
             .unwrap_or_default(),
@@ -113,17 +112,17 @@ pub fn nodes_to_ask(state: &State, query: &Query) -> BTreeSet<NodeId> {
             .map(|chosen| chosen.into_iter().map(|(id, _)| id).collect())
             .unwrap_or_default(),
         Resource::Os | Resource::Export => state.nodes.keys().copied().collect(),
-        // What needs nothing has its answer above.
+        // These need no live data and have returned above.
         _ => BTreeSet::new(),
     };
     let answers = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.vm_capable && !node.offline && !node.dead);
     wanted.into_iter().filter(answers).collect()
 }
 
-/// Makes a table. Names keep the order in which they are asked for; without names, rows are in natural order.
+/// Builds a table. Rows are in the order of the requested names, or in natural order without names.
 ///
 /// # Errors
-/// A name that nothing has, or a table that is too large.
+/// A name is unknown, or the table is too large.
 pub fn table(state: &State, live: &Live, query: &Query) -> Result<Table, Failure> {
     let names = query.names.as_deref();
     let data = match query.what {
@@ -175,24 +174,24 @@ fn rows<T>(query: &Query, chosen: Vec<T>, cell: impl Fn(&T, &str) -> Cell) -> Re
     chosen.iter().map(row).collect()
 }
 
-/// A cell whose value may be missing because it makes no sense for the object.
+/// Returns a cell that is marked unavailable if the value does not apply to the object.
 fn optional(value: Option<impl Into<serde_json::Value>>) -> Cell {
     value.map_or_else(|| Cell::empty(CellState::Unavailable), Cell::value)
 }
 
-/// A cell with parameters by name.
+/// Returns a cell with a map of parameters.
 fn dictionary(params: &model::Params) -> Cell {
     Cell::value(
         params.iter().map(|(name, value)| (name.clone(), serde_json::json!(value))).collect::<serde_json::Map<_, _>>(),
     )
 }
 
-/// A cell with one of them: `ndp/spindle_count`.
+/// Returns a cell with one parameter, for a field such as `ndp/spindle_count`.
 fn parameter(params: &model::Params, name: &str) -> Cell {
     optional(params.get(name).map(|value| serde_json::json!(value)))
 }
 
-/// A cell with names.
+/// Returns a cell with a list.
 fn list<T: Into<serde_json::Value>>(items: impl IntoIterator<Item = T>) -> Cell {
     Cell::value(items.into_iter().map(Into::into).collect::<Vec<serde_json::Value>>())
 }
@@ -241,24 +240,24 @@ mod tests {
     fn only_nodes_whose_answer_is_worth_something_are_asked() {
         let state = testing::cluster();
         let ask = |asked: &Query| nodes_to_ask(&state, asked).into_iter().map(|id| id.0).collect::<Vec<_>>();
-        // what is configured is in the state
+        // Configuration comes from the state.
         assert!(ask(&query(Resource::Instance, &["name", "os", "pnode"], None)).is_empty());
         assert!(ask(&query(Resource::Node, &["name", "role", "pinst_cnt"], None)).is_empty());
         assert!(ask(&query(Resource::Job, &["id", "status"], None)).is_empty());
-        // the nodes of the chosen instances: a guest may be on the secondary one, where it should not be
+        // All nodes of the selected instances: a guest may wrongly be running on the secondary.
         assert_eq!(ask(&query(Resource::Instance, &["status"], Some(&["vm1"]))), [1]);
         assert_eq!(ask(&query(Resource::Instance, &["status"], Some(&["vm5"]))), [1, 2]);
         assert_eq!(ask(&query(Resource::Instance, &["status"], Some(&["vm*"]))), [1, 2]);
-        // node 3 is a witness, node 4 is marked offline
+        // Node 3 is a witness, and node 4 is marked offline.
         assert_eq!(ask(&query(Resource::Node, &["mfree"], None)), [1, 2]);
-        // what was declared dead costs nothing
+        // A dead node is not queried.
         let mut buried = state.clone();
         buried.nodes.get_mut(&model::NodeId(2)).unwrap().dead = true;
         let asked = nodes_to_ask(&buried, &query(Resource::Node, &["mfree"], None));
         assert_eq!(asked.into_iter().collect::<Vec<_>>(), [model::NodeId(1)]);
         assert_eq!(ask(&query(Resource::Node, &["mfree"], Some(&["node02"]))), [2]);
         assert_eq!(ask(&query(Resource::Os, &["name"], None)), [1, 2]);
-        // an unknown name is for the table to refuse
+        // An unknown name is left for `table` to reject.
         assert!(ask(&query(Resource::Instance, &["status"], Some(&["nosuch"]))).is_empty());
         assert_eq!(needs(&query(Resource::Os, &["name"], None)), Needs { systems: true, ..Needs::default() });
     }

@@ -1,4 +1,4 @@
-//! IP networks.
+//! The table of IP networks.
 
 use model::network::Network;
 use model::{Instance, NetworkId, State};
@@ -10,12 +10,12 @@ use super::group::sorted;
 use super::{list, optional};
 use crate::fields::{self, FieldDef, def};
 
-/// All IP networks, by name.
+/// Returns all networks with their names.
 pub fn all(state: &State) -> Vec<(String, (NetworkId, &Network))> {
     state.networks.iter().map(|(id, network)| (network.name.clone(), (*id, network))).collect()
 }
 
-/// Its addresses in order: `X` is taken, a dot is free.
+/// Returns the address map: `X` for a used or reserved address, a dot for a free one.
 fn map(state: &State, id: NetworkId, network: &Network) -> String {
     let used = state.used_addresses(id, None);
     let addresses = network.addresses();
@@ -87,7 +87,7 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
     def("uuid", "UUID", Text, "Its identity, never given again", |_, id, _| Cell::value(id.to_string())),
 ];
 
-/// One cell.
+/// Returns one field of a network.
 pub fn cell(state: &State, id: NetworkId, network: &Network, field: &str) -> Cell {
     fields::cell(FIELDS, field, |get| get(state, id, network))
 }
@@ -102,7 +102,7 @@ mod tests {
         let state = testing::cluster();
         let (id, network) = state.network_by_name("lan").unwrap();
         let cell = |field| cell(&state, id, network, field).1;
-        // both ends, the gateway, a reservation and vm2
+        // The network and broadcast addresses, the gateway, a reservation and vm2.
         assert_eq!(cell("map"), "XXXX...X");
         assert_eq!((cell("free_count"), cell("reserved_count")), (json!(3), json!(5)));
         assert_eq!(cell("group_list"), json!([["default", "bridged", "br0", ""]]));

@@ -1,4 +1,4 @@
-//! Nodes: their roles, and what they have.
+//! The table of nodes, with their roles and resources.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ use serde_json::Value;
 use super::{Asked, Live, dictionary, list, optional, parameter};
 use crate::fields::{self, FieldDef, Source, def, live, no_value};
 
-/// All nodes, by name.
+/// Returns all nodes with their names.
 pub fn all(state: &State) -> Vec<(String, (NodeId, &Node))> {
     state.nodes.iter().map(|(id, node)| (node.name.clone(), (*id, node))).collect()
 }
 
-/// Which instances each node has: by primary node, and by further replicas. Names are in natural order.
+/// The names of each node's primary and secondary instances, in natural order.
 #[derive(Default)]
 pub struct Instances<'a> {
     primary: BTreeMap<NodeId, Vec<&'a str>>,
@@ -25,7 +25,7 @@ pub struct Instances<'a> {
 }
 
 impl<'a> Instances<'a> {
-    /// From the state.
+    /// Indexes the instances of the state.
     pub fn new(state: &'a State) -> Self {
         let mut instances = Self::default();
         for instance in state.instances.values() {
@@ -40,18 +40,18 @@ impl<'a> Instances<'a> {
         instances
     }
 
-    /// Names of those that have it as primary node.
+    /// Returns the instances whose primary is `node`.
     pub fn primary(&self, node: NodeId) -> &[&'a str] {
         self.primary.get(&node).map_or(&[], Vec::as_slice)
     }
 
-    /// Names of those that have a further replica there.
+    /// Returns the instances that have `node` as a secondary.
     pub fn secondary(&self, node: NodeId) -> &[&'a str] {
         self.secondary.get(&node).map_or(&[], Vec::as_slice)
     }
 }
 
-/// All space and what is free: of the volume group, where there is one.
+/// Returns total and free storage in MiB: of the volume group if there is one, otherwise of file storage.
 fn space(facts: &Facts) -> (u64, u64) {
     match facts.volumes_total_mib {
         0 => (facts.disk_total_mib, facts.disk_free_mib),
@@ -170,14 +170,14 @@ pub const FIELDS: &[FieldDef<Getter, LiveGetter>] = &[
     def("vm_capable", "VMCapable", Bool, "Whether it may run instances", |row| Cell::value(row.node.vm_capable)),
 ];
 
-/// One cell.
+/// Returns one field of a node.
 pub fn cell(state: &State, live: &Live, instances: &Instances<'_>, id: NodeId, node: &Node, field: &str) -> Cell {
     let row = Row { state, instances, id, node };
     match fields::source(FIELDS, field) {
         Some(Source::State(get)) => get(&row),
         Some(Source::Live(get)) => match live.facts(state, id) {
             Asked::Offline => Cell::empty(CellState::Offline),
-            // What a node without instances has is of no interest to them.
+            // Resources are not shown for a node that cannot run instances.
             _ if !node.vm_capable => Cell::empty(CellState::Unavailable),
             Asked::NoAnswer => Cell::empty(CellState::NoData),
             Asked::Answer(facts) => Cell::value(get(&row, facts)),

@@ -1,4 +1,4 @@
-//! Operating systems: what all nodes that run instances have in common.
+//! The table of OS definitions, reduced to what all VM-capable nodes have in common.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,23 +11,23 @@ use serde_json::json;
 use super::{Asked, Live, dictionary, list};
 use crate::fields::{self, FieldDef, def};
 
-/// An operating system, as the cluster has it.
+/// An OS definition, merged across the nodes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct System {
     name: String,
-    /// Every node that answers has it, complete.
+    /// Whether every node that answered has a valid definition.
     valid: bool,
-    /// What all of them offer.
+    /// The variants that all of them offer.
     variants: Vec<String>,
     api_versions: Vec<u32>,
     parameters: Vec<(String, String)>,
     settings: OsSettings,
-    /// Of each node that answers: its name, whether it has it, complete, and where, or why not.
+    /// For each node that answered: its name, whether its definition is valid, and the path or the reason why not.
     nodes: Vec<(String, bool, String)>,
 }
 
-/// All operating systems, by name. Those that new instances can't have (hidden, blacklisted, or not complete on every node)
-/// are left out, unless the query names them or asks for the column that tells them apart, as in Ganeti.
+/// Returns all OS definitions with their names. As in Ganeti, hidden, blacklisted and invalid ones are omitted unless
+/// the query names them or asks for the corresponding field.
 pub fn all(state: &State, live: &Live, query: &Query) -> Vec<(String, System)> {
     let nodes = answers(state, live);
     let names: BTreeSet<&str> = nodes.values().flat_map(|systems| systems.keys().copied()).collect();
@@ -43,7 +43,7 @@ pub fn all(state: &State, live: &Live, query: &Query) -> Vec<(String, System)> {
 
 type Answers<'a> = BTreeMap<NodeId, BTreeMap<&'a str, &'a SystemInfo>>;
 
-/// The answers of the nodes that count. Of two definitions with the same name the node uses the first.
+/// Indexes the answers of online, VM-capable nodes. Of two definitions with the same name, a node uses the first.
 fn answers<'a>(state: &State, live: &'a Live) -> Answers<'a> {
     let counts = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.vm_capable && !node.offline);
     let mut nodes = Answers::new();
@@ -81,7 +81,7 @@ fn system(state: &State, nodes: &Answers<'_>, name: &str) -> System {
     }
 }
 
-/// What all of them have, in the order of the first.
+/// Returns the items that all definitions have, in the order of the first.
 fn common<T: Clone + PartialEq>(systems: &[&SystemInfo], part: fn(&SystemInfo) -> &Vec<T>) -> Vec<T> {
     let Some((first, rest)) = systems.split_first() else {
         return Vec::new();
@@ -125,7 +125,7 @@ pub const FIELDS: &[FieldDef<Getter>] = &[
     def("variants", "Variants", Other, "Its variants", |system| list(system.variants.iter().map(String::as_str))),
 ];
 
-/// One cell.
+/// Returns one field of an OS definition.
 pub fn cell(system: &System, field: &str) -> Cell {
     fields::cell(FIELDS, field, |get| get(system))
 }
@@ -151,7 +151,7 @@ mod tests {
             rows(&live, &state, &["name", "variants", "api_versions"], None),
             [[json!("busybox"), json!(["default", "minimal"]), json!([20])]]
         );
-        // the other node has one variant less, and another system of its own
+        // The second node lacks one variant and has an additional OS.
         let Some(Asked::Answer(systems)) = live.systems.get_mut(&NodeId(2)) else { panic!() };
         systems[0].variants.remove(0);
         systems.push(SystemInfo { name: "debian".into(), ..systems[0].clone() });
@@ -161,7 +161,7 @@ mod tests {
             [[json!("busybox"), json!(true)], [json!("debian"), json!(false)]]
         );
         assert_eq!(rows(&live, &state, &["name"], Some(&["debian"])), [[json!("debian")]]);
-        // a node that does not answer has no say
+        // A node that does not answer is ignored.
         live.systems.insert(NodeId(1), Asked::NoAnswer);
         assert_eq!(rows(&live, &state, &["name"], None), [[json!("busybox")], [json!("debian")]]);
     }

@@ -1,15 +1,15 @@
-//! Which objects a command is about.
+//! Selection of objects by name or pattern.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::Failure;
 use protocol::format::natural_cmp;
 
-/// The objects that are named, in the order of the names; all in natural order without names. A name may contain `*` for
-/// any text and `?` for one character: such a pattern stands for all that match, which may be none. No object comes twice.
+/// Returns the named objects in the order of the names, without duplicates; without names, all objects in natural
+/// order. A name with `*` (any text) or `?` (one character) is a pattern, which may match nothing.
 ///
 /// # Errors
-/// A name that none of them has; `kind` is what it should have been, `Instance`.
+/// A name is unknown. `kind`, such as `Instance`, is used in the message.
 pub fn select<T>(kind: &str, names: Option<&[String]>, objects: Vec<(String, T)>) -> Result<Vec<T>, Failure> {
     let mut objects = objects;
     objects.sort_by(|(left, _), (right, _)| natural_cmp(left, right));
@@ -33,11 +33,11 @@ pub fn select<T>(kind: &str, names: Option<&[String]>, objects: Vec<(String, T)>
     Ok(order.into_iter().filter_map(|index| objects[index].take()).collect())
 }
 
-/// Whether a name matches a pattern. Time is bounded by the product of their lengths.
+/// Returns whether a name matches a pattern, in time bounded by the product of their lengths.
 fn matches(pattern: &str, name: &str) -> bool {
     let (pattern, name): (Vec<char>, Vec<char>) = (pattern.chars().collect(), name.chars().collect());
     let (mut p, mut n) = (0, 0);
-    // The last star, and how much of the name it stands for so far: only the last one has to be tried again.
+    // The positions of the last star in the pattern and in the name: only the last star needs backtracking.
     let mut star: Option<(usize, usize)> = None;
     while n < name.len() {
         match pattern.get(p) {

@@ -1,6 +1,8 @@
-//! A small cluster for tests: node01 is the master, node02 a candidate, node03 a witness, node04 marked offline; vm1 runs on
-//! node01, vm3 on node02; vm2 (stopped) and vm10 (being made) are node01's;
-//! vm5 (stopped) is mirrored, from node01 to node02. vm2 is in the IP network "lan".
+//! A small cluster for tests.
+//!
+//! node01 is the master, node02 a candidate, node03 a witness, and node04 is marked offline. vm1 runs on node01 and vm3
+//! on node02. vm2 (stopped, in the network "lan") and vm10 (being created) are on node01. vm5 (stopped) is mirrored
+//! from node01 to node02.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // Only tests use it.
 
 use std::net::Ipv4Addr;
@@ -17,7 +19,7 @@ use protocol::op::TestDelay;
 
 use super::{Asked, Live};
 
-/// When everything in it was made: 2023-11-14 22:13:20 UTC.
+/// The creation time of every object: 2023-11-14 22:13:20 UTC.
 pub const MADE: Timestamp = Timestamp(1_700_000_000_000_000);
 
 fn run(state: &mut State, command: Command) -> Applied {
@@ -81,12 +83,12 @@ fn instance(number: u64, primary: u64, mib: i64, disk_mib: u64) -> Instance {
     }
 }
 
-/// The replica of vm5's disk on a node.
+/// Returns the ID of vm5's replica on a node.
 pub fn replica(node: u8) -> ReplicaId {
     ReplicaId(Uuid::from_u128(0x5000 + u128::from(node)))
 }
 
-/// The cluster.
+/// Builds the cluster's state.
 pub fn cluster() -> State {
     let mut state = State::default();
     let cluster = Cluster {
@@ -175,7 +177,7 @@ pub fn cluster() -> State {
     state
 }
 
-/// What its nodes say when all is well.
+/// Returns the live data of a healthy cluster.
 pub fn live(state: &State) -> Live {
     let facts = |node: u64| {
         let runs = state.instances.values().filter(|instance| instance.primary == NodeId(node));

@@ -9,8 +9,8 @@ use protocol::wire::Tree;
 
 use super::{entry, line, line_or_none, time, under, values};
 
-/// What `gnt-cluster info` shows. `voters` are the nodes that vote now, `os_search_path` the folders in which this node looks
-/// for operating systems. Without a cluster there is nothing to show.
+/// Builds the output of `gnt-cluster info`; empty without a cluster. `voters` are the current Raft voters, and
+/// `os_search_path` the directories in which this node looks for OS definitions.
 pub fn cluster_info(state: &State, voters: &BTreeSet<NodeId>, os_search_path: &[PathBuf]) -> Tree {
     let Some(cluster) = &state.cluster else {
         return Tree::Map(Vec::new());
@@ -63,7 +63,7 @@ fn hypervisors(state: &State, cluster: &Cluster) -> Tree {
     Tree::map(names.into_iter().map(|name| (name, values(&state.filled_hvparams(name, &Params::new())))))
 }
 
-/// Of the templates that have any.
+/// Returns the disk parameters of the enabled templates that have any.
 fn disks(state: &State, cluster: &Cluster) -> Tree {
     let filled =
         cluster.disk_templates.iter().map(|template| (template.name(), state.filled_diskparams(*template, None)));
@@ -89,7 +89,7 @@ fn parameters(cluster: &Cluster, os_search_path: &[PathBuf]) -> Tree {
     ])
 }
 
-/// Ganeti keeps sets of parameters by name, of which there is only this one.
+/// Wraps parameters in Ganeti's named parameter set, of which only `default` exists.
 fn by_default(filled: &Params) -> Tree {
     Tree::Map(vec![under("default", values(filled))])
 }

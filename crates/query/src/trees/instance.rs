@@ -8,11 +8,11 @@ use protocol::wire::Tree;
 use super::{entry, inherited, line_or_none, time, under};
 use crate::tables::{self, Live, Runs, Sighting};
 
-/// What `gnt-instance info` shows of the instances that are named, in that order; of all without names. `is_static`: only
-/// what is configured.
+/// Builds the output of `gnt-instance info` for the named instances, in that order; for all without names. With
+/// `is_static`, only the configuration is shown.
 ///
 /// # Errors
-/// A name that no instance has.
+/// A name is unknown.
 pub fn instance_info(state: &State, live: &Live, names: &[String], is_static: bool) -> Result<Tree, Failure> {
     let names = (!names.is_empty()).then_some(names);
     let runs = Runs::new(live);
@@ -51,7 +51,7 @@ fn one(state: &State, instance: &Instance, sighting: Option<Sighting<'_>>) -> Tr
 fn run_state(state: &State, instance: &Instance, sighting: Option<Sighting<'_>>) -> String {
     let configured = format!("configured to be {}", instance.want.word());
     let actual = match sighting {
-        // As with an offline node in Ganeti: there is nothing but what is configured.
+        // As Ganeti does for an offline node, show only the configured state.
         None | Some(Sighting::Offline) => return configured,
         Some(Sighting::Running(run)) if run.state == "running" => "up".to_owned(),
         Some(Sighting::Running(run)) if run.has_io_error() => "up (io-error: paused until its disk works)".to_owned(),
@@ -103,7 +103,7 @@ fn osparams(state: &State, instance: &Instance) -> Tree {
     inherited(&own, &filled)
 }
 
-/// Ganeti shows `memory`, the older name of `maxmem`, among them.
+/// Returns the backend parameters. Like Ganeti, includes `memory`, the older name of `maxmem`.
 fn backend(state: &State, instance: &Instance) -> Tree {
     let mut filled = state.filled_beparams(&instance.beparams);
     if let Some(memory) = filled.get("maxmem").cloned() {
@@ -167,7 +167,7 @@ fn disk(state: &State, instance: &Instance, index: usize, disk: &Disk, live: boo
     Tree::Map(entries)
 }
 
-/// What the cluster has agreed on about a mirrored disk. Progress of a resync is not here: `cardume disk status` asks the
+/// Returns the committed state of a mirrored disk. Resync progress is not included: `cardume disk status` queries the
 /// nodes for it.
 fn mirrored(state: &State, instance: &Instance, mirror: &Mirror, live: bool) -> Vec<(String, Tree)> {
     let mut replicas: Vec<&MirrorReplica> = mirror.replicas.values().collect();
@@ -202,7 +202,7 @@ fn mirrored(state: &State, instance: &Instance, mirror: &Mirror, live: bool) -> 
     entries
 }
 
-/// When the replicas were last compared, and what came of it.
+/// Describes when the replicas were last compared, and the result.
 fn compared(mirror: &Mirror) -> String {
     match mirror.compared {
         None => "never".to_owned(),

@@ -1,7 +1,7 @@
-//! Nested information: what `info` commands show, with Ganeti's keys in Ganeti's order.
+//! The trees that `info` commands show, with Ganeti's keys in Ganeti's order.
 //!
-//! Tools read this output as YAML by its keys. A key that this version has no meaning for is left out of the cluster's
-//! information rather than shown with a value that nothing stands behind.
+//! Tools parse this output as YAML. A Ganeti key that has no meaning here is omitted from the cluster's information
+//! rather than shown with a made-up value.
 
 mod cluster;
 mod instance;
@@ -18,42 +18,42 @@ pub use cluster::cluster_info;
 pub use instance::instance_info;
 pub use node::node_info;
 
-/// A key with its value.
+/// Returns a key with a text value.
 fn entry(key: &str, value: impl std::fmt::Display) -> (String, Tree) {
     (key.to_owned(), Tree::text(value))
 }
 
-/// A key with what belongs to it.
+/// Returns a key with a nested tree.
 fn under(key: &str, tree: Tree) -> (String, Tree) {
     (key.to_owned(), tree)
 }
 
-/// Yes or no, as Ganeti writes it.
+/// Formats a boolean as Ganeti does.
 fn truth(value: bool) -> &'static str {
     if value { "True" } else { "False" }
 }
 
-/// A time, in the zone of this machine.
+/// Formats a time in this machine's time zone.
 fn time(at: Timestamp) -> String {
     date_time(at, &TimeZone::system())
 }
 
-/// Names on one line.
+/// Joins names with commas.
 fn line<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     names.into_iter().collect::<Vec<_>>().join(", ")
 }
 
-/// Names on one line; `(none)` if there are none.
+/// Joins names with commas; `(none)` if there are none.
 fn line_or_none<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     Some(line(names)).filter(|line| !line.is_empty()).unwrap_or_else(|| "(none)".to_owned())
 }
 
-/// Values by name.
+/// Returns parameters as a tree.
 fn values(params: &Params) -> Tree {
     Tree::map(params.iter().map(|(name, value)| (name.as_str(), Tree::text(value))))
 }
 
-/// Values that hold, by name; `default (…)` where they were not set for the object itself.
+/// Returns the effective parameters as a tree, with inherited ones shown as `default (…)`.
 fn inherited(own: &Params, filled: &Params) -> Tree {
     Tree::map(filled.iter().map(|(name, value)| {
         let text = if own.contains_key(name) { value.to_string() } else { format!("default ({value})") };
@@ -61,7 +61,7 @@ fn inherited(own: &Params, filled: &Params) -> Tree {
     }))
 }
 
-/// Private OS parameters as they are shown: by name only.
+/// Returns private OS parameters with their values redacted.
 fn redacted(private: &model::private_params::PrivateParams) -> Params {
     let hidden = model::ParamValue::Text(model::private_params::REDACTED.into());
     private.keys().map(|name| (name.clone(), hidden.clone())).collect()

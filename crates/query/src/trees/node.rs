@@ -7,10 +7,10 @@ use protocol::wire::Tree;
 use super::{entry, inherited, truth, under};
 use crate::tables::{self, Asked, Instances, Live};
 
-/// What `gnt-node info` shows of the nodes that are named, in that order; of all without names.
+/// Builds the output of `gnt-node info` for the named nodes, in that order; for all without names.
 ///
 /// # Errors
-/// A name that no node has.
+/// A name is unknown.
 pub fn node_info(state: &State, live: &Live, names: &[String]) -> Result<Tree, Failure> {
     let names = (!names.is_empty()).then_some(names);
     let instances = Instances::new(state);

@@ -1,4 +1,4 @@
-//! The cluster CA: made at `gnt-cluster init`, it signs the certificates of the nodes, and the entries of the Raft log.
+//! The cluster CA. It is created by `gnt-cluster init`, and signs node certificates and Raft log entries.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -14,14 +14,13 @@ use uuid::Uuid;
 
 use super::{Fingerprint, IdentityError, PeerIdentity, check_key, encoding, read_key};
 
-/// How long the CA and the certificates that it signs hold: ten years.
+/// Validity of the CA and of the certificates that it signs: ten years.
 ///
-/// Long, because a certificate that runs out unnoticed takes the whole cluster down, and because a node is shut out by
-/// removing it (each request is checked against the member list), not by waiting for its certificate to end. Renewal
-/// belongs to a command of its own.
+/// It is long because an unnoticed expiry takes the whole cluster down, and because access is revoked by removing the
+/// node (each request is checked against the member list), not by expiry. Renewal is a separate command.
 pub const VALIDITY: Duration = Duration::from_secs(10 * 366 * 24 * 60 * 60);
 
-/// The cluster's certificate authority: its key and its certificate. Who holds it can make nodes.
+/// The cluster CA's key and certificate. Its holder can issue any node identity.
 pub struct ClusterCa {
     key: KeyPair,
     cert: CertificateDer<'static>,
@@ -34,7 +33,7 @@ impl fmt::Debug for ClusterCa {
 }
 
 impl ClusterCa {
-    /// Makes a new CA (ECDSA P-256) for the cluster of that name.
+    /// Generates a CA (ECDSA P-256) for the named cluster.
     pub fn generate(cluster_name: &str) -> Result<Self, IdentityError> {
         let make = |source| IdentityError::Make { what: "the cluster CA", source };
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(make)?;
@@ -86,8 +85,8 @@ impl ClusterCa {
         self.sign_csr_for(csr_pem, cluster_id, node_id, &[])
     }
 
-    /// As [`Self::sign_csr`], for a node that browsers and `curl` find under these names and addresses. Nodes among
-    /// themselves go by its number alone.
+    /// Like [`Self::sign_csr`], and adds `hosts` as alternative names for browsers and `curl`. Nodes identify each
+    /// other by number only.
     pub fn sign_csr_for(
         &self,
         csr_pem: &str,
@@ -108,7 +107,7 @@ impl ClusterCa {
                 Err(_) => SanType::DnsName(host.as_str().try_into().map_err(make)?),
             });
         }
-        // An ECDSA key can't encipher another; QEMU refuses a certificate that doesn't allow it all the same.
+        // An ECDSA key cannot do key encipherment, but QEMU rejects certificates without that usage.
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
@@ -119,7 +118,7 @@ impl ClusterCa {
     }
 }
 
-/// What all our certificates have in common.
+/// Returns the parameters common to all certificates.
 fn template(common_name: &str) -> Result<CertificateParams, IdentityError> {
     // 20 bytes are the most that X.509 allows. Clearing the top bit keeps the number positive in that length.
     let mut serial = [0; 20];
@@ -130,8 +129,8 @@ fn template(common_name: &str) -> Result<CertificateParams, IdentityError> {
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.serial_number = Some(SerialNumber::from_slice(&serial));
-    // Not "now": a node whose clock battery is dead boots with the date of its software, and only learns the time over
-    // the network. It must be able to take part before that.
+    // Backdated, because a node with a dead clock battery boots with its software's build date, and must be able to
+    // join before it has synchronized its clock.
     params.not_before = date_time_ymd(2020, 1, 1);
     params.not_after = (SystemTime::now() + VALIDITY).into();
     Ok(params)

@@ -17,7 +17,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     HEXLOWER.encode(bytes)
 }
 
-/// Exactly `N` bytes out of hexadecimal, of either case.
+/// Decodes exactly `N` bytes of hexadecimal, in either case.
 pub(crate) fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
     HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?.try_into().ok()
 }

@@ -11,12 +11,12 @@ use super::{Identity, IdentityError, encoding, read_key};
 
 const KEY: &str = "node.key";
 const CA: &str = "ca.crt";
-/// Written last and removed first: its presence says that the other two are there and belong to it.
+/// Written last and removed first, so its presence implies that the other two files exist and match it.
 const CERT: &str = "node.crt";
 
 impl Identity {
-    /// Keeps the identity in a directory, which is made (mode 0700) if it is not there. Durable when this returns. An
-    /// identity that was there before is replaced; after a crash half-way there is none.
+    /// Durably saves the identity in `dir`, which is created with mode 0700 if needed. An existing identity is
+    /// replaced; a crash midway leaves none.
     pub fn save(&self, dir: &Path) -> Result<(), IdentityError> {
         let context = |action: &'static str, path: &Path| {
             let path = path.to_owned();
@@ -45,7 +45,7 @@ impl Identity {
         Ok(())
     }
 
-    /// Reads the identity kept in a directory; `None` when there is none, that is before `init` or `join`.
+    /// Loads the identity from `dir`. Returns `None` if there is none, as before `init` or `join`.
     pub fn load(dir: &Path) -> Result<Option<Self>, IdentityError> {
         let cert_path = dir.join(CERT);
         let cert = match fs::read_to_string(&cert_path) {
@@ -67,7 +67,7 @@ impl Identity {
         let leaf = encoding::certificate("the node certificate", &cert).map_err(damaged(cert_path.clone()))?;
         match Self::assemble(&key, leaf, &ca) {
             Ok(identity) => Ok(Some(identity)),
-            // An expired certificate or a wrong clock is no damage, and says so itself.
+            // An expired certificate or a wrong clock is not file damage, and has its own message.
             Err(e @ IdentityError::Chain { .. }) => Err(e),
             Err(e) => Err(damaged(cert_path)(e)),
         }

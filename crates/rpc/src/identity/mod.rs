@@ -1,8 +1,8 @@
-//! Who a node is: its key, its certificate, and the cluster CA that vouches for it.
+//! A node's identity: its key, its certificate, and the cluster CA that signed it.
 //!
-//! A key never leaves the node that made it: the node sends a signing request, and the CA answers with a certificate. What
-//! the certificate says about the node is one URI among its alternative names, `cardume://<cluster uuid>/<node number>`.
-//! Addresses are not in it, so that a node can be given another address without a new certificate.
+//! A private key never leaves its node, which sends a signing request and receives a certificate. The certificate
+//! identifies the node by one URI among its subject alternative names, `cardume://<cluster uuid>/<node number>`.
+//! Addresses are not part of the identity, so a node can change its address without a new certificate.
 
 mod ca;
 pub(crate) mod encoding;
@@ -26,29 +26,29 @@ pub use papers::Papers;
 pub use peer::PeerIdentity;
 pub(crate) use trust::Trust;
 
-/// Why an identity can't be made, read or kept.
+/// Why an identity can't be created, loaded or saved.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum IdentityError {
-    /// A key, request or certificate could not be made.
+    /// A key, request or certificate could not be generated.
     #[error("cannot create {what}")]
     Make {
-        /// What was to be made.
+        /// The item being generated.
         what: &'static str,
         /// Cause.
         #[source]
         source: rcgen::Error,
     },
-    /// The system gave no randomness.
+    /// The system's random number generator failed.
     #[error("cannot create {what}: the system's random source failed")]
     Random {
-        /// What was to be made.
+        /// The item being generated.
         what: &'static str,
     },
-    /// Something is not the PEM that it should be.
+    /// The input is not valid PEM.
     #[error("cannot read {what}: not valid PEM")]
     Pem {
-        /// What was to be read.
+        /// The item being read.
         what: &'static str,
         /// Cause.
         #[source]
@@ -69,10 +69,10 @@ pub enum IdentityError {
         /// What is wrong with it.
         reason: String,
     },
-    /// Key and certificate don't belong together.
+    /// The key does not match the certificate.
     #[error("cannot use {what}: its certificate was made for another key")]
     KeyMismatch {
-        /// Whose key.
+        /// The key in question.
         what: &'static str,
     },
     /// The TLS library can't use key and certificate.
@@ -82,7 +82,7 @@ pub enum IdentityError {
         #[source]
         source: rustls::Error,
     },
-    /// The certificate is not good under the CA that came with it.
+    /// The certificate does not verify against the CA.
     #[error(
         "cannot use the node certificate: it does not verify against the cluster CA (is this machine's clock correct?)"
     )]
@@ -102,7 +102,7 @@ pub enum IdentityError {
         #[source]
         source: std::io::Error,
     },
-    /// A file that was there before, or that is there in part, holds something unusable.
+    /// A stored file is unusable.
     #[error("{} is damaged; restore it, or remove the node from the cluster and let it join again", path.display())]
     Damaged {
         /// The file.
@@ -153,15 +153,15 @@ impl FromStr for Fingerprint {
 pub struct NodeKey(KeyPair);
 
 impl NodeKey {
-    /// Makes a new ECDSA P-256 key.
+    /// Generates an ECDSA P-256 key.
     pub fn generate() -> Result<Self, IdentityError> {
         KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
             .map(Self)
             .map_err(|source| IdentityError::Make { what: "the node key", source })
     }
 
-    /// The request for a certificate, in PEM. The node's name in it is for the reader of logs only: the CA alone decides
-    /// which node the certificate is for.
+    /// Returns a certificate signing request in PEM. The node name in it is informational: the CA alone decides the
+    /// certificate's identity.
     pub fn csr_pem(&self, node_name: &str) -> Result<String, IdentityError> {
         let make = |source| IdentityError::Make { what: "the certificate request", source };
         let mut params = CertificateParams::default();
@@ -170,19 +170,19 @@ impl NodeKey {
         params.serialize_request(&self.0).and_then(|csr| csr.pem()).map_err(make)
     }
 
-    /// Puts key, certificate and CA together, and checks that they belong together.
+    /// Combines the key with its certificate and the CA, and checks that they match.
     pub fn into_identity(self, cert_pem: &str, ca_pem: &str) -> Result<Identity, IdentityError> {
         self.identity(cert_pem, ca_pem)
     }
 
-    /// As [`Self::into_identity`], for who may have to do it again.
+    /// Like [`Self::into_identity`], but keeps the key for a retry.
     pub fn identity(&self, cert_pem: &str, ca_pem: &str) -> Result<Identity, IdentityError> {
         Identity::assemble(&self.0, encoding::certificate("the node certificate", cert_pem)?, ca_pem)
     }
 }
 
-/// All that a node needs to prove who it is and to check others: its key, its certificate, and the trusted CAs'. Key and
-/// certificate are those that it was made with, also after they were [renewed](Self::renew).
+/// A node's key, certificate and trusted CAs. The key and certificate accessors return the original values even after a
+/// [renewal](Self::renew).
 #[derive(Debug)]
 pub struct Identity {
     key: PrivatePkcs8KeyDer<'static>,
@@ -203,7 +203,8 @@ impl Identity {
         Ok(Self { key, leaf, trust, me, papers })
     }
 
-    /// The same key and certificate with other trusted CAs, in PEM. One of them must have signed the certificate.
+    /// Returns the same key and certificate with other trusted CAs, given in PEM. One of them must have signed the
+    /// certificate.
     pub fn trusting(&self, ca_pem: &str) -> Result<Self, IdentityError> {
         let key =
             KeyPair::try_from(&self.key).map_err(|source| IdentityError::Make { what: "the node key", source })?;
@@ -214,12 +215,13 @@ impl Identity {
         &self.trust
     }
 
-    /// What is presented to peers: the certificate with the CA's, and its key.
+    /// Returns the resolver that presents the certificate chain and key to peers.
     pub fn papers(&self) -> &Papers {
         &self.papers
     }
 
-    /// Has what uses this identity present another one's certificate and trust its CAs from now on. It has to be of the same node.
+    /// Switches all users of this identity to the certificate and trusted CAs of `fresh`, which must belong to the same
+    /// node.
     pub fn renew(&self, fresh: &Self) {
         self.trust.replace(&fresh.trust);
         self.papers.exchange(&fresh.papers);
@@ -255,7 +257,7 @@ impl Identity {
         self.trust.current().issuer.clone()
     }
 
-    /// The certificates of all trusted CAs in PEM, that one first.
+    /// Returns the certificates of all trusted CAs in PEM, the issuer first.
     pub fn ca_pem(&self) -> String {
         self.trust.current().all().map(|ca| encoding::pem("CERTIFICATE", ca)).collect()
     }
@@ -274,7 +276,7 @@ impl Identity {
     }
 }
 
-/// Whether a certificate was made for a key.
+/// Checks that a certificate matches a key.
 fn check_key(what: &'static str, key: &KeyPair, cert: &CertificateDer<'_>) -> Result<(), IdentityError> {
     let (_, parsed) = X509Certificate::from_der(cert)
         .map_err(|e| IdentityError::Certificate { what: "the certificate", reason: e.to_string() })?;

@@ -1,4 +1,4 @@
-//! What is presented in TLS handshakes. It can be exchanged while connections are open and ports are listened on.
+//! The certificate presented in TLS handshakes, replaceable while ports and connections are open.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use super::IdentityError;
 use crate::tls::provider;
 
-/// A certificate, with those that vouch for it and its key; or nothing. All clones are one.
+/// An optional certificate chain with its key. Clones share their contents.
 #[derive(Clone, Debug, Default)]
 pub struct Papers(Arc<RwLock<Option<Arc<CertifiedKey>>>>);
 
@@ -24,10 +24,10 @@ impl Papers {
         Ok(Self(Arc::new(RwLock::new(Some(Arc::new(certified))))))
     }
 
-    /// Reads the certificates and the key in a PEM file.
+    /// Parses a certificate chain and its key from PEM.
     ///
     /// # Errors
-    /// It has not both, or they don't belong together.
+    /// If either is missing, or they do not match.
     pub fn from_pem(pem: &str) -> Result<Self, IdentityError> {
         let unreadable = |what| move |source| IdentityError::Pem { what, source };
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
@@ -40,13 +40,13 @@ impl Papers {
         Self::new(chain, key)
     }
 
-    /// From now on these are presented, by all clones.
+    /// Makes this resolver and all its clones present the certificate of `replacement`.
     pub fn exchange(&self, for_these: &Self) {
         let new = for_these.current();
         *self.0.write() = new;
     }
 
-    /// When the first of the certificates ends, in seconds since 1970; `None` if there is none.
+    /// Returns the earliest expiry time in the chain, in seconds since 1970; `None` if there is no certificate.
     pub fn expiry(&self) -> Option<i64> {
         let current = self.current()?;
         let parsed = current.cert.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok());

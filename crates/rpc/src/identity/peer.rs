@@ -1,4 +1,4 @@
-//! The identity that a certificate vouches for.
+//! The node identity in a certificate.
 
 use std::fmt;
 
@@ -8,21 +8,21 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::IdentityError;
 
-/// What the alternative names of our certificates begin with.
+/// The URI scheme of a node's subject alternative name.
 const SCHEME: &str = "cardume://";
 
-/// A node as its certificate names it. Only ever believed after the certificate has been verified.
+/// A node as named by its certificate. Trustworthy only after the certificate has been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct PeerIdentity {
     /// The cluster's UUID.
     pub cluster: Uuid,
-    /// The node's number in it; never given twice.
+    /// The node's id in the cluster; never reused.
     pub node: u64,
 }
 
 impl PeerIdentity {
-    /// Reads the identity out of a certificate. There must be exactly one, written exactly as we write it: with two
-    /// spellings for one node, two checks could disagree about who it is.
+    /// Extracts the identity from a certificate. There must be exactly one, in canonical form: with two spellings of
+    /// one node, two checks could disagree.
     pub fn of(cert: &CertificateDer<'_>) -> Result<Self, IdentityError> {
         let unusable = |reason: String| IdentityError::Certificate { what: "the peer's certificate", reason };
         let (_, cert) = X509Certificate::from_der(cert).map_err(|e| unusable(e.to_string()))?;

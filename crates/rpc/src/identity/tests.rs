@@ -1,4 +1,4 @@
-//! What an identity must and must not be.
+//! Tests of keys, certificates and their storage.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,5 +1,5 @@
-//! The CAs whose certificates a node accepts: one, and two or more while the cluster CA is replaced. They can be changed while
-//! ports are listened on; connections that are open stay.
+//! The CAs that a node trusts: one, or several while the cluster CA is being replaced. The set can change while ports
+//! are open, without affecting existing connections.
 
 use std::sync::Arc;
 
@@ -14,13 +14,13 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use super::IdentityError;
 use crate::tls::{check_chain, provider};
 
-/// A node's trusted CAs. All clones are one.
+/// A node's trusted CAs. Clones share their contents.
 #[derive(Clone, Debug)]
 pub(crate) struct Trust(Arc<RwLock<Arc<Authorities>>>);
 
 #[derive(Debug)]
 pub(crate) struct Authorities {
-    /// The one that has signed this node's certificate.
+    /// The CA that signed this node's certificate.
     pub issuer: CertificateDer<'static>,
     pub others: Vec<CertificateDer<'static>>,
     pub roots: Arc<RootCertStore>,
@@ -75,7 +75,7 @@ impl Trust {
 }
 
 impl ClientCertVerifier for Trust {
-    /// None: a node has one certificate to choose from.
+    /// Sends no hints, since a node has only one certificate.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

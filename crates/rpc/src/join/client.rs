@@ -24,12 +24,12 @@ use crate::identity::{Fingerprint, PeerIdentity, encoding};
 use crate::listen::{HANDSHAKE_TIME, tune};
 use crate::tls::{TlsError, bad_certificate, check_chain, provider};
 
-/// How long the cluster may take to answer: it commits the new member before it does.
+/// Timeout for the cluster's response, which includes committing the new member.
 const ANSWER_TIME: Duration = Duration::from_secs(60);
-/// The longest answer, in bytes.
+/// Maximum response size in bytes.
 const MAX_ANSWER: usize = 1 << 20;
 
-/// Why a machine did not become a node. After [`Lost`](Self::Lost) it may be a member all the same: the cluster knows.
+/// Why joining failed. After [`Lost`](Self::Lost), the machine may have become a member nevertheless.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
@@ -45,7 +45,7 @@ pub enum JoinError {
         #[source]
         source: std::io::Error,
     },
-    /// Somebody else answers there. The secret was not sent.
+    /// The server is not part of the token's cluster. The secret was not sent.
     #[error("the server at {addr} is not the cluster that the token is for; the token's secret was not sent")]
     OtherCluster {
         /// The address that was tried.
@@ -54,10 +54,10 @@ pub enum JoinError {
         #[source]
         source: std::io::Error,
     },
-    /// The cluster says no.
+    /// The cluster refused the request.
     #[error("the cluster refused: {0}")]
     Refused(Fault),
-    /// The connection broke, or the answer makes no sense, after the secret was sent.
+    /// The connection failed, or the response was invalid, after the secret was sent.
     #[error(
         "lost the connection to {addr} while joining; run \"gnt-node list\" on the master to see whether this node was \
          added"
@@ -71,12 +71,12 @@ pub enum JoinError {
     },
 }
 
-/// A CA without the fingerprint, or none at all.
+/// The server presented no CA with the token's fingerprint.
 #[derive(Debug, thiserror::Error)]
 #[error("no certificate with the token's fingerprint {0} is presented")]
 struct NoSuchCa(Fingerprint);
 
-/// Asks the cluster at `addr` (a node's API port) to let this machine in.
+/// Sends a join request to the cluster at `addr`, a node's API port.
 pub async fn join(addr: SocketAddr, token: &JoinToken, request: &JoinRequest) -> Result<JoinReply, JoinError> {
     let lost = |source: Box<dyn std::error::Error + Send + Sync>| JoinError::Lost { addr, source };
     let body = serde_json::to_vec(request).map_err(|e| lost(e.into()))?;
@@ -101,7 +101,7 @@ pub async fn join(addr: SocketAddr, token: &JoinToken, request: &JoinRequest) ->
             answer = &mut exchange => return answer,
             _ = &mut driver => {}
         }
-        // The connection is over; the answer may already have been read from it.
+        // The connection has closed, but the response may already be buffered.
         exchange.await
     };
     let (status, body) = match tokio::time::timeout(ANSWER_TIME, both).await {
@@ -145,7 +145,7 @@ async fn connect(
     }
 }
 
-/// For a machine that joins: TLS 1.3 to a node of the cluster whose CA has the token's fingerprint.
+/// Returns a joining machine's TLS configuration: TLS 1.3 to any node whose CA has the token's fingerprint.
 pub fn join_client_config(token: &JoinToken) -> Result<Arc<ClientConfig>, TlsError> {
     let verifier = TokenVerifier { ca: token.ca, provider: provider() };
     let mut config = ClientConfig::builder_with_provider(provider())

@@ -1,9 +1,9 @@
-//! How a machine without a certificate becomes a node.
+//! Joining: how a machine without a certificate becomes a node.
 //!
-//! `gnt-node add` on the master prints a [`JoinToken`]. The new machine makes a key, connects to port 5080 and believes
-//! whoever presents a certificate signed by the CA whose fingerprint is in the token; only then it sends the token's secret
-//! and its certificate request. The cluster compares the secret with the digest that it kept, and answers with the node's
-//! certificate.
+//! `gnt-node add` on the master prints a [`JoinToken`]. The new machine generates a key, connects to port 5080, and
+//! verifies that the server's certificate was signed by the CA whose fingerprint is in the token. Only then does it
+//! send the token's secret and its signing request. The cluster compares the secret with the stored digest, and
+//! responds with the node's certificate.
 
 mod client;
 mod token;
@@ -26,37 +26,38 @@ use crate::tls::{TlsError, provider};
 /// [`Fault`](crate::Fault) and its status.
 pub const JOIN_PATH: &str = "/cardume/join";
 
-/// What a machine that wants to join sends.
+/// The request of a joining machine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct JoinRequest {
     /// The token's secret.
     pub secret: JoinSecret,
     /// The machine's name.
     pub node_name: String,
-    /// Its request for a certificate, in PEM.
+    /// Its certificate signing request, in PEM.
     pub csr_pem: String,
-    /// What else the cluster wants to know of it: addresses, resources.
+    /// Further details about the machine, opaque to this crate.
     #[serde(default)]
     pub extra: serde_json::Value,
 }
 
-/// What it gets.
+/// The response to a [`JoinRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct JoinReply {
-    /// The node's certificate, in PEM. Its number is in there.
+    /// The node's certificate in PEM, which contains its id.
     pub cert_pem: String,
     /// The cluster CA's certificate, in PEM.
     pub ca_pem: String,
-    /// What else it needs to know: the members and their addresses.
+    /// Further details about the cluster, opaque to this crate.
     #[serde(default)]
     pub extra: serde_json::Value,
 }
 
-/// What a machine that joins says in its first TLS message, as the protocol that it wants to speak.
+/// The ALPN protocol that a joining machine offers.
 pub(crate) const JOIN_PROTOCOL: &[u8] = b"cardume-join";
 
-/// For port 5080: TLS 1.2 or 1.3, no client certificate. A machine that joins is presented the node's certificate with the CA's,
-/// because it knows nothing of the CA but its fingerprint; everybody else what is in `api`, if there is anything.
+/// Returns the TLS configuration of port 5080: TLS 1.2 or 1.3, without client certificates. A joining machine gets the
+/// node's certificate and the CA's, since it knows only the CA's fingerprint. Other clients get the certificate in
+/// `api`, if any.
 pub fn join_server_config(identity: &Identity, api: &Papers) -> Result<Arc<ServerConfig>, TlsError> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13, &TLS12])?
@@ -66,7 +67,7 @@ pub fn join_server_config(identity: &Identity, api: &Papers) -> Result<Arc<Serve
     Ok(Arc::new(config))
 }
 
-/// What is presented on port 5080.
+/// Selects the certificate for port 5080 by ALPN.
 #[derive(Debug)]
 struct Door {
     node: Papers,

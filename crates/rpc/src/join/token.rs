@@ -1,8 +1,8 @@
-//! The word that an administrator carries from the cluster to a new machine.
+//! The join token that an administrator copies from the cluster to a new machine.
 //!
-//! `cardume1_` and then, in base64url without padding, 16 bytes secret, 32 bytes fingerprint of the cluster CA, 4 bytes
-//! CRC-32 over everything before it. The CRC finds every error of a single character, so a typing error is told as such
-//! instead of as a wrong secret or a false CA.
+//! The format is `cardume1_` followed by unpadded base64url of a 16-byte secret, the 32-byte fingerprint of the cluster
+//! CA, and a 4-byte CRC-32 of everything before it. The CRC detects every single-character error, so a typo is reported
+//! as such, not as a wrong secret or CA.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,7 +15,7 @@ use subtle::ConstantTimeEq;
 
 use crate::identity::{Fingerprint, IdentityError, NotHex, encoding};
 
-/// Format of the token. A later one has another number, and an older program says that it does not know it.
+/// The format version. A later format gets another number, which older programs report as unknown.
 const PREFIX: &str = "cardume1_";
 const FAMILY: &str = "cardume";
 
@@ -35,7 +35,7 @@ impl JoinSecret {
         Ok(Self(secret))
     }
 
-    /// What the cluster keeps of it. No salt and no slow hash: there are 128 random bits, nothing to guess.
+    /// Returns the digest that the cluster stores. With 128 random bits, it needs neither a salt nor a slow hash.
     pub fn digest(&self) -> SecretDigest {
         SecretDigest(Fingerprint(encoding::sha256(&self.0)))
     }
@@ -66,7 +66,7 @@ impl<'de> Deserialize<'de> for JoinSecret {
 pub struct SecretDigest(Fingerprint);
 
 impl SecretDigest {
-    /// Whether this is the digest of that secret; takes the same time whatever the answer.
+    /// Returns whether this is the digest of `secret`, in constant time.
     pub fn matches(&self, secret: &JoinSecret) -> bool {
         self.0.0.ct_eq(&secret.digest().0.0).into()
     }
@@ -86,34 +86,34 @@ impl FromStr for SecretDigest {
     }
 }
 
-/// What a new machine needs to join: the right to do so, once, and the means to recognise the cluster.
+/// A single-use permission to join, with the means to authenticate the cluster.
 #[derive(Clone, Debug)]
 pub struct JoinToken {
-    /// The right to join.
+    /// Authorizes the machine.
     pub secret: JoinSecret,
-    /// How the cluster is recognised.
+    /// Authenticates the cluster.
     pub ca: Fingerprint,
 }
 
-/// Why a word is no token. Nothing in it repeats the word, which may be all but one character of a secret.
+/// Why a token could not be parsed. No message repeats the input, which may be almost a valid secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TokenError {
-    /// It is something else.
+    /// The input does not look like a token.
     #[error("not a join token: it should begin with \"{PREFIX}\"; \"gnt-node add\" prints it")]
     NotAToken,
     /// It comes from a newer Cardume, or its prefix is mistyped.
     #[error("the join token has a format that this version does not support, or its beginning is mistyped")]
     Version,
-    /// It has lost or won characters.
+    /// The length is wrong.
     #[error("the join token is mistyped: it has {found} characters instead of {expected}")]
     Length {
-        /// Characters that a token has.
+        /// The length of a valid token.
         expected: usize,
-        /// Characters that this one has.
+        /// The length of the input.
         found: usize,
     },
-    /// At least one character is another.
+    /// The checksum does not match.
     #[error("the join token is mistyped: its checksum does not match")]
     Mistyped,
 }
@@ -148,7 +148,7 @@ impl JoinToken {
     }
 }
 
-/// The word itself, secret included.
+/// Formats the token, including its secret.
 impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bytes = [&self.secret.0[..], &self.ca.0[..]].concat();
@@ -165,7 +165,7 @@ impl FromStr for JoinToken {
     }
 }
 
-/// CRC-32 (IEEE 802.3) of the prefix and the content. Bit by bit: it runs once in the life of a token.
+/// Computes the CRC-32 (IEEE 802.3) of the prefix and the content. Bitwise, since speed is irrelevant here.
 fn checksum(content: &[u8]) -> u32 {
     let step = |mut crc: u32, byte: &u8| {
         crc ^= u32::from(*byte);
@@ -216,7 +216,7 @@ mod tests {
         }
     }
 
-    /// Every character of the alphabet in every place of one word.
+    /// Tries every printable character at every position of one token.
     #[test]
     fn every_typing_error_in_one_word_is_refused() {
         let word = token([0x5a; SECRET], [0xc3; FINGERPRINT]).to_string();
@@ -253,7 +253,7 @@ mod tests {
         assert!(!format!("{token:?}").contains("07"), "{token:?}");
     }
 
-    /// Value from another implementation of it (zlib's).
+    /// The expected value comes from zlib.
     #[test]
     fn the_checksum_is_crc32() {
         assert_eq!(checksum(b"123456789"), 0x1575_e849);

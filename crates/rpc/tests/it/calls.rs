@@ -1,4 +1,4 @@
-//! Calls, and what the caller knows when there is no answer.
+//! Calls, and the errors of calls that get no response.
 
 use std::time::Duration;
 
@@ -112,7 +112,7 @@ async fn a_connection_lost_during_a_call_means_unknown() {
     assert!(matches!(error, CallError::Lost { .. }), "{error:?}");
     assert!(!error.never_sent() && error.fault().is_none());
 
-    // Rightly unknown: the call goes on to its end.
+    // The outcome really is unknown: the call still runs to completion.
     probe.release.notify_one();
     happens(&probe.finished).await;
 }
@@ -160,7 +160,7 @@ async fn no_answer_in_time_means_unknown_and_the_call_runs_to_its_end() {
 #[tokio::test]
 async fn no_connection_in_time_means_never_sent() {
     let cluster = Cluster::new();
-    // The kernel takes the connection, but nobody ever answers the TLS handshake.
+    // The kernel accepts the connection, but the TLS handshake is never answered.
     let deaf = tokio::net::TcpListener::bind(anywhere()).await.unwrap();
     let (addr, short) = (deaf.local_addr().unwrap(), Duration::from_millis(50));
     let error = cluster.client(2).call(1, addr, Lane::Raft, "/echo", Bytes::new(), short).await.unwrap_err();
@@ -168,7 +168,7 @@ async fn no_connection_in_time_means_never_sent() {
     assert!(error.never_sent());
 }
 
-/// As heartbeats do, of which none can wait for a handshake to a node far away.
+/// This matters for heartbeats, whose deadline is shorter than a handshake with a distant node.
 #[tokio::test]
 async fn a_connection_that_is_late_serves_the_next_call() {
     let cluster = Cluster::new();

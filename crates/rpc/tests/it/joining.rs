@@ -43,7 +43,7 @@ async fn let_in(
     Ok(Json(JoinReply { cert_pem, ca_pem: door.ca.cert_pem(), extra: request.extra }))
 }
 
-/// A node with an open door, and the token for it.
+/// Starts a node's join service, and returns it with a valid token.
 async fn open_door(cluster: &Cluster) -> (TlsServer, Arc<Door>, JoinToken) {
     open_door_with(cluster, join_server_config(&cluster.node(1), &Papers::default()).unwrap()).await
 }
@@ -102,7 +102,7 @@ async fn a_cluster_with_another_fingerprint_does_not_get_the_secret() {
     assert_eq!(door.knocks.load(Ordering::SeqCst), 0);
 }
 
-/// The CA's certificate is public: whoever shows it must also have a certificate that it signed.
+/// The CA certificate is public, so a server must also have a certificate signed by it.
 #[tokio::test]
 async fn an_impostor_that_shows_the_right_ca_does_not_get_the_secret() {
     let (cluster, evil) = (Cluster::new(), Cluster::new());
@@ -119,7 +119,7 @@ async fn an_impostor_that_shows_the_right_ca_does_not_get_the_secret() {
     assert_eq!(door.knocks.load(Ordering::SeqCst), 0);
 }
 
-/// Users of the remote API may be shown a certificate of the site's own, which a machine that joins has no reason to believe.
+/// The remote API may present a site-specific certificate, which a joining machine would not trust.
 #[tokio::test]
 async fn a_machine_joins_also_where_the_api_has_a_certificate_of_its_own() {
     let (cluster, site) = (Cluster::new(), Cluster::new());
@@ -128,7 +128,7 @@ async fn a_machine_joins_also_where_the_api_has_a_certificate_of_its_own() {
     let (server, _door, token) = open_door_with(&cluster, tls).await;
     api.exchange(site.node(1).papers());
     join(server.local_addr(), &token, &request(&token, &NodeKey::generate().unwrap())).await.unwrap();
-    // Who does not say that it joins is shown the other one.
+    // A client that does not offer the join protocol gets the API's certificate.
     let mut config = ClientConfig::clone(&join_client_config(&token).unwrap());
     config.alpn_protocols.clear();
     let stream = TcpStream::connect(server.local_addr()).await.unwrap();

@@ -1,6 +1,6 @@
-//! Nodes that talk to one another, over real sockets on the loopback interface.
+//! Integration tests of the transport, over loopback sockets.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)] // Clippy knows test functions, but not the helpers of an integration test.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // Clippy exempts test functions, but not the helpers of an integration test.
 
 mod calls;
 mod frozen;

@@ -1,4 +1,4 @@
-//! Who is not let in.
+//! Peers and requests that the server rejects.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ fn trust(identity: &Identity) -> RootCertStore {
     roots
 }
 
-/// TLS to node 1 of our cluster, presenting what another identity has to present, or nothing. (A [`Client`](rpc::Client)
-/// wouldn't do: it refuses a server of another CA before it comes to its own certificate.)
+/// Connects to node 1, presenting another identity's certificate or none. A [`Client`](rpc::Client) cannot do this: it
+/// rejects a server of another CA before presenting its own certificate.
 async fn connect(addr: SocketAddr, trusted: &Identity, present: Option<&Identity>) -> TlsStream<TcpStream> {
     let ours = tls::client_config(trusted, 1).unwrap();
     let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
@@ -35,14 +35,14 @@ async fn connect(addr: SocketAddr, trusted: &Identity, present: Option<&Identity
     if let Some(identity) = present {
         config.client_auth_cert_resolver = tls::client_config(identity, 1).unwrap().client_auth_cert_resolver.clone();
     }
-    // The check of the server is not what is tested: take the one that knows no host names.
+    // Server verification is not under test, so reuse the verifier that ignores host names.
     let mut checked = (*ours).clone();
     checked.client_auth_cert_resolver = config.client_auth_cert_resolver;
     let name = ServerName::IpAddress(addr.ip().into());
     TlsConnector::from(Arc::new(checked)).connect(name, TcpStream::connect(addr).await.unwrap()).await.unwrap()
 }
 
-/// Sends a call by hand and returns what comes back until the server hangs up.
+/// Sends a raw request and reads until the server closes the connection.
 async fn raw_call(mut stream: TlsStream<TcpStream>, head: &str) -> std::io::Result<String> {
     stream.write_all(head.as_bytes()).await?;
     stream.flush().await?;
@@ -55,7 +55,7 @@ const ECHO: &str = "POST /echo HTTP/1.1\r\nhost: x\r\nconnection: close\r\nconte
 
 #[tokio::test]
 async fn a_member_by_hand_is_served() {
-    // So that the refusals below are not for another reason.
+    // Control case: shows that the rejections below have no other cause.
     let cluster = Cluster::new();
     let (server, probe) = serve(&cluster.node(1)).await;
     let me = cluster.node(2);
@@ -69,7 +69,7 @@ async fn a_certificate_of_another_ca_is_refused() {
     let (cluster, other) = (Cluster::new(), Cluster::new());
     let (server, probe) = serve(&cluster.node(1)).await;
     let stream = connect(server.local_addr(), &cluster.node(2), Some(&other.node(2))).await;
-    // Both CAs have the same name, so that only the signature gives the stranger away.
+    // Both CAs have the same name, so only the signature differs.
     let error = raw_call(stream, ECHO).await.unwrap_err().to_string();
     assert!(error.contains("fatal alert"), "{error}");
     assert_eq!(probe.calls(), 0);
@@ -155,7 +155,7 @@ async fn a_removed_node_is_refused_on_its_open_connection_and_on_a_new_one() {
         let error = client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE).await.unwrap_err();
         assert_eq!(error.fault().map(|f| f.kind), Some(FaultKind::Forbidden), "{error:?}");
         assert_eq!(relay.accepted(), connections);
-        // Refused, and hung up on.
+        // The server also closes the connection.
         relay.closed_by_caller().await;
     }
     assert_eq!(probe.calls(), 1);
@@ -169,7 +169,7 @@ async fn a_removed_node_loses_its_idle_connections() {
     let client = cluster.client(2);
     client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE).await.unwrap();
 
-    // One that is still a member keeps its own.
+    // A member keeps its connection.
     server.recheck();
     client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE).await.unwrap();
     assert_eq!(relay.accepted(), 1);
@@ -178,7 +178,7 @@ async fn a_removed_node_loses_its_idle_connections() {
     server.recheck();
     relay.closed_by_caller().await;
 
-    // When it comes again it is still told why not.
+    // A new connection still gets an explicit error.
     let again = client.call(1, relay.addr, Lane::Control, "/echo", Bytes::new(), AMPLE).await.unwrap_err();
     assert_eq!(again.fault().map(|f| f.kind), Some(FaultKind::Forbidden), "{again:?}");
 }

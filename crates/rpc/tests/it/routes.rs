@@ -1,4 +1,4 @@
-//! A node with two addresses, of which one loses everything.
+//! A node with two addresses, one of which drops all traffic.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::support::*;
 
-/// Passes connections on to a server until it is cut; from then on it holds them open and passes nothing.
+/// Proxies connections to a server. Once cut, it keeps them open but forwards nothing.
 async fn network(server: SocketAddr) -> (SocketAddr, watch::Sender<bool>) {
     let listener = TcpListener::bind(anywhere()).await.unwrap();
     let addr = listener.local_addr().unwrap();

@@ -1,4 +1,4 @@
-//! A cluster to test with: a CA, its nodes, a service that tells what happens in it, and a relay that can be cut.
+//! Test fixtures: a CA with its nodes, an observable service, and a relay that can be cut.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 use uuid::Uuid;
 
-/// A deadline that is not what a test is about.
+/// A timeout that no test should reach.
 pub const AMPLE: Duration = Duration::from_secs(60);
 
 pub fn anywhere() -> SocketAddr {
@@ -42,12 +42,12 @@ impl Cluster {
     }
 }
 
-/// Waits for something that must happen, and fails rather than hang when it doesn't.
+/// Waits for an event, and panics instead of hanging if it does not occur.
 pub async fn happens(event: &Notify) {
     tokio::time::timeout(AMPLE, event.notified()).await.expect("this should have happened by now");
 }
 
-/// What a test sees and steers of a service.
+/// The hooks through which a test observes and controls the service.
 #[derive(Default)]
 pub struct Probe {
     pub calls: AtomicUsize,
@@ -118,7 +118,7 @@ pub async fn serve_with(identity: &Identity, probe: Arc<Probe>, addr: SocketAddr
     Server::bind(addr, identity, probe.admit(), Arc::new(Probed(probe.clone()))).await.unwrap()
 }
 
-/// Passes connections on to a server, counts them, and can hang up on the caller.
+/// A proxy that counts connections, and can close them towards the caller.
 pub struct Relay {
     pub addr: SocketAddr,
     pub accepted: Arc<AtomicUsize>,
@@ -152,7 +152,7 @@ impl Relay {
         Self { addr, accepted, cut, closed_by_caller, task }
     }
 
-    /// Hangs up on one caller, and returns when it has noticed.
+    /// Closes one caller's connection, and returns once the caller has noticed.
     pub async fn cut(&self) {
         self.cut.send_replace(());
         self.closed_by_caller().await;
@@ -181,7 +181,7 @@ async fn pass_on(mut caller: TcpStream, server: SocketAddr, mut cuts: watch::Rec
     closed.notify_one();
 }
 
-/// Somebody through whom everything comes later, in both directions.
+/// Starts a proxy that delays traffic by `late` in both directions, and returns its address.
 pub async fn long_way(to: SocketAddr, late: Duration) -> SocketAddr {
     async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, late: Duration) {
         let mut buffer = vec![0; 64 << 10];

@@ -1,4 +1,4 @@
-//! The work on the files, blocking.
+//! The blocking file operations of the file templates.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -11,9 +11,9 @@ use nix::libc::{O_DIRECT, O_NOFOLLOW};
 use crate::error::{Error, Result, io};
 use crate::{Attachment, DiskSpec, Health, MIB, space};
 
-/// Between the disk's id and its place in a file's name.
+/// Separates the disk's id from its index in a file name.
 const INFIX: &str = ".file.disk";
-/// Ends the name of a file that is not yet a disk.
+/// The suffix of a disk file that is still being created.
 const UNFINISHED: &str = ".new";
 
 pub(super) fn create(disk: &DiskSpec) -> Result<()> {
@@ -21,12 +21,12 @@ pub(super) fn create(disk: &DiskSpec) -> Result<()> {
     let folder = instance_folder(disk)?;
     if let Some(bytes) = length(&path)? {
         exactly(&path, bytes, disk.size_mib)?;
-        // An earlier attempt may have been cut off before this.
+        // An earlier attempt may have been interrupted before this sync.
         return sync_folder(&folder);
     }
     room(&path, disk.size_mib)?;
     make_folder(&folder)?;
-    // A crash leaves the unfinished name or the whole disk; the next attempt begins the former anew.
+    // A crash leaves either the temporary file, which the next attempt overwrites, or the complete disk.
     let unfinished = unfinished(&path);
     let made = (|| {
         let file = OpenOptions::new()
@@ -41,7 +41,7 @@ pub(super) fn create(disk: &DiskSpec) -> Result<()> {
         fs::rename(&unfinished, &path)
     })();
     if let Err(source) = made {
-        // The reason is what counts; what can't be removed now is begun anew or found by `orphans`.
+        // Report the original error. A leftover file is overwritten by the next attempt or found by `orphans`.
         let _ = fs::remove_file(&unfinished);
         return Err(io("create", &path)(source));
     }
@@ -59,19 +59,19 @@ pub(super) fn remove(disk: &DiskSpec) -> Result<()> {
         }
     }
     let remaining = match fs::remove_dir(&folder) {
-        // Other disks of the instance, or files that are not ours.
+        // The directory holds other disks of the instance, or foreign files.
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => &folder,
         Err(error) if !absent(&error) => return Err(io("remove the directory", &folder)(error)),
         _ => &disk.folder,
     };
-    // Also when nothing was left to remove: an earlier attempt may have been cut off before this.
+    // Sync even if nothing was removed: an earlier attempt may have been interrupted before this.
     match sync_folder(remaining) {
         Err(Error::Io { source, .. }) if absent(&source) => Ok(()),
         result => result,
     }
 }
 
-/// Moves a disk's file into the folder of its instance's new name.
+/// Moves a disk's file into the directory for its instance's new name.
 pub(super) fn rename(disk: &DiskSpec, renamed: &DiskSpec) -> Result<()> {
     let (from, to) = (locate(disk)?, locate(renamed)?);
     let (old, new) = (instance_folder(disk)?, instance_folder(renamed)?);
@@ -84,7 +84,7 @@ pub(super) fn rename(disk: &DiskSpec, renamed: &DiskSpec) -> Result<()> {
     }
     sync_folder(&new)?;
     match fs::remove_dir(&old) {
-        // The instance's other disks are still to come.
+        // The instance's other disks have not been moved yet.
         Err(error) if absent(&error) || error.kind() == ErrorKind::DirectoryNotEmpty => Ok(()),
         Err(error) => Err(io("remove the directory", &old)(error)),
         Ok(()) => sync_folder(&disk.folder),
@@ -101,7 +101,7 @@ pub(super) fn grow(disk: &DiskSpec, size_mib: u64) -> Result<()> {
     if bytes < wanted {
         room(&path, (wanted - bytes).div_ceil(MIB))?;
     }
-    // Synced also when it has the size: an earlier attempt may have been cut off in between.
+    // Sync even if the size is right: an earlier attempt may have been interrupted before its sync.
     let file = OpenOptions::new().write(true).custom_flags(O_NOFOLLOW).open(&path).map_err(io("open", &path))?;
     file.set_len(wanted).and_then(|()| file.sync_all()).map_err(io("grow", &path))
 }
@@ -109,8 +109,8 @@ pub(super) fn grow(disk: &DiskSpec, size_mib: u64) -> Result<()> {
 pub(super) fn activate(disk: &DiskSpec) -> Result<Attachment> {
     let path = locate(disk)?;
     let bytes = length(&path)?.ok_or_else(|| Error::Missing { path: path.clone() })?;
-    // A larger one has been grown by a job that hasn't told the cluster yet. In a smaller one a guest would write into
-    // the void.
+    // A larger file was grown by a job that has not committed the new size yet. With a smaller one, the guest's writes
+    // past the end would be lost.
     if bytes < disk.size_mib.saturating_mul(MIB) {
         return Err(Error::OtherSize { path, bytes, wanted_mib: disk.size_mib });
     }
@@ -121,7 +121,7 @@ pub(super) fn activate(disk: &DiskSpec) -> Result<Attachment> {
     Ok(Attachment { path, direct })
 }
 
-/// Can the file be opened past the page cache? An error if it can't be opened at all.
+/// Returns whether the file can be opened with `O_DIRECT`, or an error if it cannot be opened at all.
 fn opens_direct(path: &Path) -> io::Result<bool> {
     let open = |flags| OpenOptions::new().read(true).write(true).custom_flags(O_NOFOLLOW | flags).open(path);
     match open(O_DIRECT) {
@@ -157,12 +157,12 @@ pub(super) fn orphans(folder: &Path, known: &[DiskSpec]) -> Result<Vec<PathBuf>>
     Ok(found)
 }
 
-/// Is there nothing of that name?
+/// Returns whether the error means that the path does not exist.
 fn absent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
-/// What is in a folder; nothing if there is no such folder.
+/// Returns the entries of a directory, or none if it does not exist.
 fn entries(folder: &Path) -> Result<Vec<PathBuf>> {
     match fs::read_dir(folder) {
         Ok(entries) => entries
@@ -174,14 +174,14 @@ fn entries(folder: &Path) -> Result<Vec<PathBuf>> {
     }
 }
 
-/// Whose disk a file is by its name, finished or not.
+/// Parses the disk id from the name of a finished or unfinished disk file.
 fn disk_of(name: &str) -> Option<Uuid> {
     let (id, place) = name.strip_suffix(UNFINISHED).unwrap_or(name).split_once(INFIX)?;
     place.parse::<usize>().ok()?;
     Uuid::parse_str(id).ok()
 }
 
-/// The folder of the disk's instance. Its name must not lead elsewhere.
+/// Returns the directory of the disk's instance. Rejects a name that would escape the storage directory.
 fn instance_folder(disk: &DiskSpec) -> Result<PathBuf> {
     if !disk.folder.is_absolute() {
         return Err(Error::RelativeFolder { folder: disk.folder.clone() });
@@ -196,8 +196,8 @@ fn instance_folder(disk: &DiskSpec) -> Result<PathBuf> {
     }
 }
 
-/// Where the disk is, or is to be made. Its id says which it is; the place in its name is the one that it had when it
-/// was made, and may have changed since.
+/// Returns the path of the disk, or the path at which to create it. The file is matched by id, because the index in its
+/// name is the one that the disk had when it was created.
 fn locate(disk: &DiskSpec) -> Result<PathBuf> {
     let folder = instance_folder(disk)?;
     let usual = folder.join(format!("{}{INFIX}{}", disk.id, disk.index));
@@ -217,7 +217,7 @@ fn unfinished(path: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// The file's length in bytes; none if there is no file.
+/// Returns the file's length in bytes, or `None` if it does not exist.
 fn length(path: &Path) -> Result<Option<u64>> {
     match fs::symlink_metadata(path) {
         Ok(meta) if meta.is_file() => Ok(Some(meta.len())),
@@ -235,7 +235,7 @@ fn exactly(path: &Path, bytes: u64, wanted_mib: u64) -> Result<()> {
     }
 }
 
-/// Is there space for so much more? A sparse file takes none at first, but its guest will.
+/// Checks that `needed_mib` are free. A sparse file takes no space at first, but its guest will fill it.
 fn room(path: &Path, needed_mib: u64) -> Result<()> {
     let available_mib = space(path)?.free_mib;
     if needed_mib > available_mib {
@@ -244,7 +244,7 @@ fn room(path: &Path, needed_mib: u64) -> Result<()> {
     Ok(())
 }
 
-/// Makes a folder and those above it, each durably.
+/// Creates a directory and its missing ancestors, and syncs each.
 fn make_folder(path: &Path) -> Result<()> {
     match fs::DirBuilder::new().mode(0o750).create(path) {
         Ok(()) => {}
@@ -253,7 +253,7 @@ fn make_folder(path: &Path) -> Result<()> {
             make_folder(parent)?;
             return make_folder(path);
         }
-        // It may have been made just before a crash: synced all the same.
+        // Sync it anyway: it may have been created just before a crash.
         Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
         Err(error) => return Err(io("create the directory", path)(error)),
     }
@@ -272,7 +272,7 @@ mod tests {
     fn a_file_system_without_direct_access_is_told_from_one_with_it() {
         let disk = tempfile::NamedTempFile::new().unwrap();
         assert!(opens_direct(disk.path()).unwrap());
-        // proc has none on any kernel.
+        // procfs does not support `O_DIRECT` on any kernel.
         assert!(!opens_direct(Path::new("/proc/self/comm")).unwrap());
         assert!(opens_direct(Path::new("/proc/self/nosuch")).is_err());
     }

@@ -1,7 +1,7 @@
-//! Disks that are logical volumes: `/dev/<volume group>/<disk's id>.disk`, by Debian's `lvm2`.
+//! Disks stored as logical volumes, at `/dev/<volume group>/<disk id>.disk`, managed with the `lvm2` tools.
 //!
-//! A volume of ours has the tag `cardume`, and as a second one the name of its instance: `lvs -o +tags` shows whose it is.
-//! Volumes without that tag are somebody else's; they are neither reported nor touched.
+//! Cardume's volumes are tagged with `cardume` and with the name of their instance, as `lvs -o +tags` shows. Volumes
+//! without the first tag are foreign, and are neither reported nor changed.
 
 mod volumes;
 
@@ -15,66 +15,66 @@ use crate::error::{Error, Result};
 use crate::{Attachment, DiskSpec, Health, MIB, Space, Template};
 use volumes::{Contents, Group, Volume};
 
-/// Disks that are logical volumes of one node.
+/// The `plain` template, which stores disks as logical volumes on one node.
 #[derive(Clone, Copy, Debug)]
 pub struct Lvm;
 
-/// The folder in which the devices of a volume group are.
+/// Returns the directory that holds the device nodes of a volume group.
 pub fn folder(group: &str) -> PathBuf {
     Path::new("/dev").join(group)
 }
 
-/// The space of the volume group with this [folder].
+/// Returns the space of the volume group with this [directory](group_dir).
 ///
 /// # Errors
-/// [`Error::NoGroup`]; what LVM says.
+/// [`Error::NoGroup`], or LVM's error.
 pub async fn group_space(folder: &Path) -> Result<Space> {
     let group = Group::of(folder)?;
     blocking(folder, move || group.space()).await
 }
 
-/// A device of a volume group.
+/// A physical volume of a volume group.
 #[derive(Clone, Debug)]
 pub struct PhysicalVolume {
-    /// Its path; `[unknown]` if it is lost.
+    /// Its path, or `[unknown]` if the device is missing.
     pub name: String,
-    /// Its size, and what is free.
+    /// Its total and free space.
     pub space: Space,
-    /// Whether new volumes may be put on it.
+    /// Whether new logical volumes may be allocated on it.
     pub allocatable: bool,
 }
 
-/// The devices of a volume group.
+/// Returns the physical volumes of a volume group.
 ///
 /// # Errors
-/// [`Error::NoGroup`]; what LVM says.
+/// [`Error::NoGroup`], or LVM's error.
 pub async fn physical_volumes(group: &str) -> Result<Vec<PhysicalVolume>> {
     let found = Group::of(&folder(group))?;
     blocking(&folder(group), move || found.devices()).await
 }
 
-/// Opens or closes one of them for new volumes.
+/// Allows or forbids allocation on a physical volume.
 ///
 /// # Errors
-/// What LVM says, also if it is so already.
+/// LVM's error, also if the setting is unchanged.
 pub async fn set_allocatable(device: &str, allocatable: bool) -> Result<()> {
     let (name, how) = (device.to_owned(), if allocatable { "y" } else { "n" });
     change(device.as_ref(), move || volumes::run("pvchange", &["--allocatable", how, "--", &name]).map(drop)).await
 }
 
-/// Takes lost devices out of a volume group. No volume is removed for that.
+/// Removes missing physical volumes from a volume group. It never removes a logical volume.
 ///
 /// # Errors
-/// What LVM says: which volumes are on a lost device.
+/// LVM's error, which names the logical volumes on a missing device.
 pub async fn repair(group: &str) -> Result<()> {
     let found = Group::of(&folder(group))?;
     change(&folder(group), move || volumes::run("vgreduce", &["--removemissing", found.name()]).map(drop)).await
 }
 
-/// The size of a volume that is there, MiB, for it to become a disk; a part of a MiB at its end isn't used.
+/// Checks that an existing volume can be adopted as a disk, and returns its size, rounded down to MiB.
 ///
 /// # Errors
-/// [`Error::Missing`]; [`Error::NotAdoptable`] for a volume that is a disk already, or not an ordinary one.
+/// [`Error::Missing`]; [`Error::NotAdoptable`] if it is a disk already, or not an ordinary volume.
 pub async fn adoptable(folder: &Path, name: &str) -> Result<u64> {
     let volume = Group::of(folder)?.volume(name)?;
     blocking(folder, move || {
@@ -87,7 +87,7 @@ pub async fn adoptable(folder: &Path, name: &str) -> Result<u64> {
     .await
 }
 
-/// Makes a volume for a replica of a mirrored disk. It holds what was there before. One that exists is left as it is.
+/// Creates the volume for a replica of a mirrored disk, without wiping it. An existing one is left unchanged.
 ///
 /// # Errors
 /// As [`Template::create`].
@@ -97,19 +97,19 @@ pub async fn create_replica(folder: &Path, name: &str, instance: &str, size_mib:
     change(folder, move || volume.create(size_mib, 1, &instance, Contents::AsItIs)).await
 }
 
-/// Removes the volume of a replica. One that isn't there is as good as removed.
+/// Removes the volume of a replica. Succeeds if it does not exist.
 ///
 /// # Errors
-/// [`Error::Program`] with what LVM says, for one that is in use for instance.
+/// [`Error::Program`] with LVM's message, for example if the volume is in use.
 pub async fn remove_replica(folder: &Path, name: &str) -> Result<()> {
     let volume = Group::of(folder)?.volume(name)?;
     change(folder, move || volume.remove()).await
 }
 
-/// The names and sizes in bytes of the volumes that hold replicas.
+/// Returns the name and the size in bytes of each replica volume.
 ///
 /// # Errors
-/// [`Error::NoGroup`]; what LVM says.
+/// [`Error::NoGroup`], or LVM's error.
 pub async fn replicas(folder: &Path) -> Result<Vec<(String, u64)>> {
     let group = Group::of(folder)?;
     blocking(folder, move || {
@@ -119,8 +119,8 @@ pub async fn replicas(folder: &Path) -> Result<Vec<(String, u64)>> {
     .await
 }
 
-/// Extends the volume of a replica to at least that size; a growth that was cancelled may have left it larger. The new part
-/// holds what was there before.
+/// Extends the volume of a replica to at least `size_mib`; a cancelled resize may have left it larger. The added range
+/// is not wiped.
 ///
 /// # Errors
 /// As [`Template::grow`].
@@ -147,8 +147,8 @@ impl Template for Lvm {
         false
     }
 
-    /// What an earlier volume had in the same place is gone only at the beginning and the end, where file systems and
-    /// partition tables are found. Writing all of a disk would take as long as that takes.
+    /// Wipes only the start and the end of a new volume, where file system and partition table signatures are. Wiping
+    /// all of it would take too long.
     async fn create(&self, disk: &DiskSpec) -> Result<()> {
         let (volume, disk) = (locate(disk)?, disk.clone());
         change(&disk.folder.clone(), move || match &disk.adopt {
@@ -158,7 +158,7 @@ impl Template for Lvm {
         .await
     }
 
-    /// A disk that was adopted and is to be given back has its old name again.
+    /// An adopted volume is not removed, but released under its old name.
     async fn remove(&self, disk: &DiskSpec) -> Result<()> {
         let (volume, disk) = (locate(disk)?, disk.clone());
         change(&disk.folder.clone(), move || match &disk.adopt {
@@ -202,7 +202,7 @@ impl Template for Lvm {
             let path = volume.path();
             Ok(match volume.look()? {
                 None => Health::Missing { path },
-                // Volumes end with whole extents.
+                // LVM rounds sizes up to whole extents.
                 Some(found)
                     if (wanted_mib * MIB..found.extent.saturating_add(wanted_mib * MIB)).contains(&found.bytes) =>
                 {

@@ -1,4 +1,4 @@
-//! What LVM's programs are asked, and what they answer. Blocking.
+//! Blocking calls of the LVM tools, and parsers for their output.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -10,52 +10,52 @@ use super::PhysicalVolume;
 use crate::error::{Error, Result, io};
 use crate::{MIB, Space};
 
-/// The tag of our volumes.
+/// The tag of Cardume's volumes.
 const TAG: &str = "cardume";
-/// So much of a volume is cleared at its beginning and its end, bytes: labels are found there.
+/// The number of bytes wiped at each end of a new volume, where signatures are stored.
 const LABELS: u64 = MIB;
 
 /// A volume group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Group(String);
 
-/// A logical volume, whether it is there or not.
+/// The name of a logical volume, which may or may not exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Volume {
     group: String,
     name: String,
 }
 
-/// A logical volume that is there.
+/// The attributes of an existing logical volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Found {
     pub name: String,
     pub bytes: u64,
-    /// Whether it has our tag.
+    /// Whether it has Cardume's tag.
     pub ours: bool,
-    /// It is no snapshot, pool or part of another volume.
+    /// Whether it is neither a snapshot, a pool nor a part of another volume.
     pub ordinary: bool,
-    /// By how much a volume can be larger than it was to be, bytes.
+    /// The unit to which its size is rounded up, in bytes: the extent size times the number of stripes.
     pub extent: u64,
 }
 
-/// What a new volume holds.
+/// The initial content of a new volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contents {
-    /// What was there, but no file system or partition table is found.
+    /// Old data, with file system and partition table signatures wiped.
     WithoutLabels,
-    /// What was there.
+    /// Old data, unchanged.
     AsItIs,
 }
 
-/// Whether LVM takes it as a name, and no option nor path.
+/// Returns whether LVM accepts `name` and cannot mistake it for an option or a path.
 fn is_name(name: &str) -> bool {
     let known = |c: char| c.is_ascii_alphanumeric() || "+_.-".contains(c);
     !name.is_empty() && name.len() <= 127 && !name.starts_with(['-', '.']) && name.chars().all(known)
 }
 
 impl Group {
-    /// The group whose devices are in this folder, `/dev/<group>`.
+    /// Returns the group for a directory of the form `/dev/<group>`.
     pub fn of(folder: &Path) -> Result<Self> {
         let name = folder.strip_prefix("/dev").ok().and_then(Path::to_str).filter(|name| is_name(name));
         name.map(|name| Self(name.to_owned()))
@@ -105,20 +105,20 @@ fn mib(bytes: &str) -> Option<u64> {
     Some(bytes.trim().parse::<u64>().ok()? / MIB)
 }
 
-/// The line of `vgs` about a volume group.
+/// Parses the `vgs` line of a volume group.
 fn space(line: &str) -> Option<Space> {
     let (size, free) = line.trim().split_once('|')?;
     Some(Space { total_mib: mib(size)?, free_mib: mib(free)? })
 }
 
-/// A line of `vgs` about a physical volume.
+/// Parses the `vgs` line of a physical volume.
 fn device(line: &str) -> Option<PhysicalVolume> {
     let [name, size, free, attributes] = line.trim().split('|').collect::<Vec<_>>()[..] else { return None };
     let space = Space { total_mib: mib(size)?, free_mib: mib(free)? };
     Some(PhysicalVolume { name: name.to_owned(), space, allocatable: attributes.starts_with('a') })
 }
 
-/// A line of `lvs`.
+/// Parses a line of `lvs`.
 fn found(line: &str) -> Option<Found> {
     let mut columns = line.trim().split('|');
     let (name, bytes, attributes) = (columns.next()?, columns.next()?, columns.next()?);
@@ -134,7 +134,7 @@ fn found(line: &str) -> Option<Found> {
 }
 
 impl Volume {
-    /// Its device.
+    /// Returns the path of its device node.
     pub fn path(&self) -> PathBuf {
         Path::new("/dev").join(&self.group).join(&self.name)
     }
@@ -143,12 +143,13 @@ impl Volume {
         format!("{}/{}", self.group, self.name)
     }
 
-    /// It, if it is there.
+    /// Returns the volume's attributes, or `None` if it does not exist.
     pub fn look(&self) -> Result<Option<Found>> {
         Ok(Group(self.group.clone()).volumes()?.into_iter().find(|found| found.name == self.name))
     }
 
-    /// Makes it, unless it is there with its size. A crash leaves it without our tag, and then it is made anew.
+    /// Creates the volume, unless it exists and is large enough. The tag is set last, so a volume left by a crash is
+    /// untagged and is recreated.
     pub fn create(&self, size_mib: u64, stripes: u32, instance: &str, contents: Contents) -> Result<()> {
         match self.look()? {
             Some(found) if found.ours => {
@@ -165,7 +166,7 @@ impl Volume {
             return Err(Error::NoSpace { path: self.path(), needed_mib: size_mib, available_mib });
         }
         let (size, stripes) = (format!("{size_mib}m"), stripes.max(1).to_string());
-        // Labels are dealt with below: LVM would look for a device that may not be there yet.
+        // Signatures are wiped below. LVM's own wiping would look for a device node that may not exist yet.
         let options =
             ["--yes", "--wipesignatures", "n", "--zero", "n", "--size", &size, "--stripes", &stripes, "--name"];
         run("lvcreate", &[&options[..], &[&self.name, &self.group]].concat())?;
@@ -175,7 +176,7 @@ impl Volume {
         self.tag(&["--addtag", TAG, "--addtag", instance])
     }
 
-    /// Zeroes both of its ends, durably.
+    /// Zeroes both ends of the volume and syncs it.
     fn clear_labels(&self) -> Result<()> {
         let path = self.path();
         let file = File::options().write(true).open(&path).map_err(io("open", &path))?;
@@ -184,7 +185,7 @@ impl Volume {
         for (from, to) in ranges.into_iter().filter(|(from, to)| from < to) {
             let (offset, length) = (i64::try_from(from), i64::try_from(to - from));
             let (Ok(offset), Ok(length)) = (offset, length) else { continue };
-            // The device does it by itself where it can; else the kernel writes zeroes.
+            // The kernel offloads this to the device if it can, and otherwise writes zeroes.
             let flags = FallocateFlags::FALLOC_FL_ZERO_RANGE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
             fallocate(&file, flags, offset, length).map_err(io("overwrite", &path))?;
         }
@@ -206,7 +207,7 @@ impl Volume {
         }
     }
 
-    /// Makes it larger, unless it has the size.
+    /// Extends the volume, unless it has the size already.
     pub fn grow(&self, size_mib: u64) -> Result<()> {
         let path = self.path();
         let found = self.look()?.ok_or_else(|| Error::Missing { path: path.clone() })?;
@@ -225,13 +226,13 @@ impl Volume {
         Ok(())
     }
 
-    /// Has it belong to another instance.
+    /// Replaces the tag that names the volume's instance.
     pub fn change_owner(&self, from: &str, to: &str) -> Result<()> {
         self.look()?.ok_or_else(|| Error::Missing { path: self.path() })?;
         self.tag(&["--deltag", from, "--addtag", to])
     }
 
-    /// This one becomes a disk: `volume` is its name from now on.
+    /// Adopts this volume as a disk: renames it to `volume` and tags it.
     pub fn adopt(&self, volume: &Volume, instance: &str) -> Result<()> {
         match (self.look()?, volume.look()?) {
             (_, Some(_)) => {}
@@ -245,7 +246,7 @@ impl Volume {
         volume.activate()
     }
 
-    /// This one is no disk any more, and has its old name again.
+    /// Undoes an adoption: removes the tags and restores the old name.
     pub fn give_back(&self, name: &Volume, instance: &str) -> Result<()> {
         if self.look()?.is_none() {
             return Ok(());
@@ -255,11 +256,11 @@ impl Volume {
     }
 }
 
-/// Runs one of LVM's programs.
+/// Runs an LVM tool and returns its output.
 pub(super) fn run(program: &'static str, options: &[&str]) -> Result<String> {
     let what = || options.last().map_or_else(String::new, |what| (*what).to_owned());
     let failed = |message: String| Error::Program { program, what: what(), message };
-    // Its messages are read; and it complains of every descriptor that it was born with.
+    // We match its messages, so fix the locale. It would also warn about every inherited descriptor.
     let output =
         Command::new(program).args(options).env("LC_ALL", "C").env("LVM_SUPPRESS_FD_WARNINGS", "1").output().map_err(
             |error| match error.kind() {

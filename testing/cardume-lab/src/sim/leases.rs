@@ -1,4 +1,4 @@
-//! Tables of what leases cost, and of what suspicion saves.
+//! The tables of `cardume sim leases` and `cardume sim suspicion`.
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,16 +11,16 @@ use sim::leases::{Cpu, LEASE_MS, LEVEL, LEVELS, Plan, Ready, Tally};
 
 use super::print;
 
-/// What of leases is simulated.
+/// The options of a lease simulation.
 #[derive(Args)]
 pub struct Leases {
-    /// How many simulated hours each line of the table stands for.
+    /// Simulated hours for each row of the table.
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u64).range(1..))]
     hours: u64,
-    /// How long a lease lasts, milliseconds.
+    /// Lease duration, in milliseconds.
     #[arg(long, default_value_t = LEASE_MS, value_parser = clap::value_parser!(u32).range(1000..=60_000))]
     lease: u32,
-    /// Where the random numbers begin.
+    /// The first seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
     /// Print JSON.
@@ -28,17 +28,17 @@ pub struct Leases {
     json: bool,
 }
 
-/// A line of a table.
+/// One row of a table.
 struct Case {
     cpu: Cpu,
-    /// Of the processor.
+    /// The name of the CPU contention.
     name: &'static str,
-    /// Percent of packets.
+    /// The packet loss, in percent.
     loss: u64,
     tally: Tally,
 }
 
-/// Runs every case for as many hours as were asked for, each a run of its own. Returns also how many hours that was a minute.
+/// Runs every case for the requested hours, one run per hour. Also returns the speed, in simulated hours per minute.
 fn run(what: &Leases, losses: &[u64], deaths: bool) -> (Vec<Case>, f64) {
     const HOUR: u64 = 3_600_000_000;
     let cpus = [(Cpu::Free, "free"), (Cpu::OneBusy, "one busy"), (Cpu::Busy, "busy"), (Cpu::Stolen, "stolen")];
@@ -68,12 +68,12 @@ fn run(what: &Leases, losses: &[u64], deaths: bool) -> (Vec<Case>, f64) {
     (cases.into_inner(), speed)
 }
 
-/// What all tables have as JSON.
+/// Wraps the rows in the JSON that all tables share.
 fn as_json(what: &Leases, speed: f64, cases: Vec<Value>) -> String {
     json!({ "hours": what.hours, "lease_ms": what.lease, "hours_a_minute": speed, "cases": cases }).to_string()
 }
 
-/// How often guests pause and nodes are falsely declared dead where nothing is broken.
+/// Prints how often guests are paused and live nodes are declared dead.
 pub fn costs(what: &Leases) -> anyhow::Result<ExitCode> {
     let (cases, speed) = run(what, &[0, 1, 5, 10], false);
     if what.json {
@@ -107,7 +107,7 @@ pub fn costs(what: &Leases) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// How much earlier than a death is declared the master is ready for it, and how often it gets ready for nothing.
+/// Prints how long before a node is declared dead a standby is prepared, and how often one is prepared needlessly.
 pub fn suspicion(what: &Leases) -> anyhow::Result<ExitCode> {
     let (cases, speed) = run(what, &[0, 1, 5], true);
     let saved = |ready: &Ready| ready.saved / (ready.ready + ready.late).max(1) / 1000;

@@ -1,4 +1,4 @@
-//! The fuzzer itself finds what it is meant to find.
+//! Checks that the fuzzer detects the failures that it is meant to.
 
 use fuzzer::{Corpus, Fuzzer, MEMORY_CAP, Mutator};
 use serde_json::{Value, json};

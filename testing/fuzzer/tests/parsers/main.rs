@@ -1,4 +1,4 @@
-//! Fuzz tests of the parsers that their crates export. Those of private ones are in a module `fuzz` beside them.
+//! Fuzz tests of the parsers that crates export. Private parsers are tested in a `fuzz` module next to them.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod harness;

@@ -1,4 +1,4 @@
-//! What nodes send each other, and what the daemon answers its clients.
+//! Fuzzes the messages between nodes, and the daemon's replies to clients.
 
 use fuzzer::Fuzzer;
 use ha_rules::message;

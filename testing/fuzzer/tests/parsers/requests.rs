@@ -1,4 +1,4 @@
-//! What users send: opcodes, requests, and the filters of queries.
+//! Fuzzes user input: opcodes, requests and query filters.
 
 use fuzzer::{Corpus, Fuzzer};
 use protocol::Opcode;
@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 fuzzer::tests!(opcode_parameters, job_options, local_requests, filters_as_json, filters_as_text);
 
-/// What is accepted is stored in a job, and has to be read from there.
+/// An accepted opcode is stored in a job, so it must round-trip.
 fn opcode_parameters(fuzzer: Fuzzer) {
     fuzzer.times(3).json(&Corpus::frozen("opcode"), |text| {
         let Ok(mut parameters) = serde_json::from_str::<Map<String, Value>>(text) else { return false };
@@ -35,7 +35,7 @@ fn local_requests(fuzzer: Fuzzer) {
     fuzzer.messages::<Request>("api-request");
 }
 
-/// A filter decides on a row of any kind of value.
+/// Evaluates a filter on values of every kind. Returns whether it was parsed.
 fn decides(filter: Result<Filter, String>) -> bool {
     let Ok(filter) = filter else { return false };
     filter.fields();

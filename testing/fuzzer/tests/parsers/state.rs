@@ -1,4 +1,4 @@
-//! The commands of the log, applied to the states in which the frozen logs have them.
+//! Fuzzes Raft log commands, applied to the states in which they occur in the frozen logs.
 
 use std::cell::Cell;
 
@@ -8,7 +8,8 @@ use serde_json::Value;
 
 fuzzer::tests!(proposals);
 
-/// `apply` runs on every member, again after each restart: it must not panic, and a rejection must change nothing.
+/// `apply` runs on every member and again after each restart, so it must not panic, and a rejection must change
+/// nothing.
 fn proposals(fuzzer: Fuzzer) {
     let (mut states, mut samples) = (Vec::new(), Vec::new());
     for log in frozen::paths("store/log.jsonl") {

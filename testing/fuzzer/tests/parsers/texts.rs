@@ -1,4 +1,4 @@
-//! Values that users type, and files that they write.
+//! Fuzzes the values that users type and the files that they write.
 
 use std::fmt::{Debug, Display};
 use std::fs;
@@ -13,7 +13,7 @@ use rpc::{Fingerprint, JoinToken, SecretDigest};
 
 fuzzer::tests!(parameter_values, ranges, join_tokens, users_file, os_definitions);
 
-/// What is read is shown in a form that is read as the same.
+/// Checks that a parsed value is displayed in a form that parses to the same value.
 fn shown_and_read<T: FromStr<Err: Debug> + Display>(text: &str) -> bool {
     let Ok(read) = text.parse::<T>() else { return false };
     assert_eq!(read.to_string().parse::<T>().unwrap().to_string(), read.to_string());

@@ -1,5 +1,4 @@
-//! The named peer of live migration: QEMU alone, told what to do over its monitor, with the guest's disk in one file that
-//! both nodes see.
+//! The baseline for live migration: plain QEMU, driven over QMP, with the guest's disk in a file that both nodes share.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -14,46 +13,46 @@ use serde_json::{Value, json};
 use crate::exec::Running;
 use crate::{Lab, Node};
 
-/// How long QEMU may take for anything.
+/// The timeout for each QEMU operation.
 const PATIENCE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(5);
 
 /// The guest's tap on either node.
 const TAP: &str = "bare0";
 const MAC: &str = "aa:00:00:ba:4e:01";
-/// Milliseconds; as for ours. With QEMU's own 300 and no limit to the bandwidth, all memory of a small guest would be sent
-/// while it stands still.
+/// In milliseconds, the same as Cardume's. With QEMU's default of 300 and unlimited bandwidth, a small guest's entire
+/// memory would be sent while it is paused.
 const DOWNTIME_LIMIT: u32 = 100;
-/// Where the destination listens for the guest's memory.
+/// The port on which the destination listens for the migration.
 const PORT: u16 = 4444;
 
-/// What of a command line makes the machine; the rest is how it is driven and what is behind its devices.
+/// The QEMU options that define the machine, as opposed to its monitor and device backends.
 const MACHINE: [&str; 10] =
     ["-machine", "-accel", "-cpu", "-smp", "-m", "-rtc", "-boot", "-kernel", "-initrd", "-append"];
 
-/// A guest that QEMU runs without anything of ours.
+/// A guest run by QEMU without Cardume.
 pub(super) struct Bare<'a> {
     lab: &'a Lab,
     machine: Vec<String>,
-    /// With the disk and the monitors' sockets: outside the lab, where all its nodes look into the same folder.
+    /// Holds the disk and the QMP sockets. It is outside the lab's directory, so that all nodes can see it.
     folder: PathBuf,
     at: String,
-    // The sockets of one QEMU are not to be taken for those of the next.
+    // Counts the QEMU processes, to give each its own socket.
     started: u32,
     qemu: Running,
     monitor: Monitor,
 }
 
-/// How a migration went.
+/// The timing of one migration.
 pub(super) struct Moved {
-    /// From starting QEMU at the destination to the end of the migration, the guest running there.
+    /// From the start of the destination QEMU until the guest runs there.
     pub wall: Duration,
-    /// For how long the guest stood still, as the source says.
+    /// The guest's downtime, as reported by the source.
     pub downtime_ms: f64,
 }
 
 impl<'a> Bare<'a> {
-    /// Boots a guest on a node: the machine of the guest that process `like` runs, with a copy of `disk`.
+    /// Boots a guest on a node, with the machine options of process `like` and a copy of `disk`.
     pub fn boot(lab: &'a Lab, at: &str, like: i32, disk: &Path, folder: PathBuf) -> anyhow::Result<Bare<'a>> {
         let machine = machine_of(like)?;
         for node in ["node01", "node02"] {
@@ -72,7 +71,7 @@ impl<'a> Bare<'a> {
         Ok(Bare { lab, machine, folder, at: at.to_owned(), started: 0, qemu, monitor })
     }
 
-    /// Migrates it to the other node, as QEMU does it by itself.
+    /// Migrates the guest to the other node with plain QMP commands.
     pub fn migrate(&mut self) -> anyhow::Result<Moved> {
         let to = if self.at == "node01" { "node02" } else { "node01" };
         let node = self.lab.node(to)?;
@@ -90,7 +89,7 @@ impl<'a> Bare<'a> {
         })?;
         there.until("query-status", |info| Ok(info["status"] == "running"))?;
         let wall = begun.elapsed();
-        // Ends the source's process, too.
+        // This also kills the source QEMU.
         self.qemu = qemu;
         self.monitor = there;
         self.at = to.to_owned();
@@ -105,7 +104,7 @@ impl Drop for Bare<'_> {
     }
 }
 
-/// The options that make the machine of a QEMU that runs.
+/// Returns the machine options of a running QEMU.
 fn machine_of(pid: i32) -> anyhow::Result<Vec<String>> {
     let line = fs::read(format!("/proc/{pid}/cmdline")).context("can't read QEMU's command line")?;
     let line: Vec<String> =
@@ -142,7 +141,7 @@ fn start(
     line.extend(["-device".to_owned(), "virtio-blk-pci,drive=disk0,addr=0x0c".to_owned()]);
     line.extend(["-netdev".to_owned(), format!("tap,id=nic0,ifname={TAP},script=no,downscript=no")]);
     line.extend(["-device".to_owned(), format!("virtio-net-pci,netdev=nic0,mac={MAC},addr=0x03,romfile=")]);
-    // Its init wants the console that its kernel is told of.
+    // The guest's init needs the console named on the kernel command line.
     line.extend(["-serial", "null"].map(str::to_owned));
     if incoming {
         line.extend(["-incoming", "defer"].map(str::to_owned));
@@ -161,7 +160,7 @@ fn start(
     }
 }
 
-/// QEMU's monitor.
+/// A minimal QMP client.
 struct Monitor {
     from: BufReader<UnixStream>,
     to: UnixStream,
@@ -189,14 +188,14 @@ impl Monitor {
             if let Some(error) = answer.get("error") {
                 bail!("QEMU refuses '{name}': {error}");
             }
-            // What is no answer is an event.
+            // Anything else is an event.
             if let Some(answer) = answer.get_mut("return") {
                 return Ok(answer.take());
             }
         }
     }
 
-    /// Asks until the answer is as it is to be.
+    /// Repeats a query until `holds` accepts the reply.
     fn until(&mut self, name: &str, holds: impl Fn(&Value) -> anyhow::Result<bool>) -> anyhow::Result<Value> {
         let deadline = Instant::now() + PATIENCE;
         loop {

@@ -1,4 +1,4 @@
-//! `cardume bench control`: what an administrator waits for, and what the daemons cost.
+//! `cardume bench control`: the latency of administrative commands and the resource usage of the daemons.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -17,11 +17,11 @@ use super::{ControlArgs, Hypervisor};
 use crate::probe::Continuity;
 use crate::{Api, Config, Guests, Lab, Node, Part};
 
-/// How often each thing is done.
+/// The number of samples of each measurement.
 const LISTS: usize = 40;
 const JOBS: usize = 40;
 const FAILOVERS: usize = 10;
-/// How long the daemons are watched while nothing happens.
+/// How long the idle daemons are measured.
 const IDLE: Duration = Duration::from_secs(20);
 /// How long guests may take to boot and be idle.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -47,7 +47,7 @@ pub(super) fn run(args: &ControlArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The first part: the cluster of the thesis.
+/// Measures the thesis' cluster: two nodes, a witness and three instances.
 fn small(args: &ControlArgs, real: bool) -> anyhow::Result<Vec<Measure>> {
     let mut config = Config { dir: args.dir.clone(), ..Config::default() };
     let mut parameters = String::new();
@@ -68,7 +68,7 @@ fn small(args: &ControlArgs, real: bool) -> anyhow::Result<Vec<Measure>> {
     instances(&lab, real)?;
 
     let mut measures = Vec::new();
-    // First, while nothing has happened yet but what had to.
+    // Measure the idle usage first, before any other load.
     measures.extend(idle(&lab)?);
     measures.push(lists(&lab)?);
     measures.extend(jobs(&lab)?);
@@ -84,8 +84,8 @@ pub(super) fn say(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
-/// Runs a command that has to succeed, and returns how long it took, in milliseconds, by the clock of a shell on the node: the
-/// lab's way into the node is nothing that an administrator waits for.
+/// Runs a command that must succeed and returns its duration in milliseconds. A shell on the node takes the time, which
+/// excludes the lab's overhead of entering the node.
 pub(super) fn timed(node: &Node, line: &str) -> anyhow::Result<f64> {
     const SCRIPT: &str =
         r#"a=$EPOCHREALTIME; "$@" >/dev/null && b=$EPOCHREALTIME && echo $((${b/[.,]/} - ${a/[.,]/}))"#;
@@ -107,7 +107,7 @@ fn instances(lab: &Lab, real: bool) -> anyhow::Result<()> {
         timed(&node, &format!("gnt-instance add {kind} -B memory=128 -n node01 {name}"))?;
     }
     for host in [10, 11, 12].into_iter().filter(|_| real) {
-        // Booted, and no longer in the way of what is measured.
+        // Wait for the boot to finish, so that it does not disturb the measurement.
         Continuity::start(&lab.client()?, [10, 0, 0, host].into())?.wait(1, PATIENCE)?;
     }
     Ok(())
@@ -157,7 +157,7 @@ fn jobs(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
     ])
 }
 
-/// A job that does nothing, from its submission to the news of its success, in milliseconds.
+/// Returns the milliseconds from the submission of a no-op job until its success is reported.
 pub(super) fn no_op(api: &Api) -> anyhow::Result<f64> {
     let begun = Instant::now();
     succeeds(api, submit(api, nothing())?)?;
@@ -172,7 +172,7 @@ pub(super) fn submit(api: &Api, op: Opcode) -> anyhow::Result<JobId> {
     Ok(api.call(&Request::Submit(Submit { ops: vec![op], ..Submit::default() }))?)
 }
 
-/// Waits for a job's end.
+/// Waits for a job to finish, and fails unless it succeeded.
 pub(super) fn succeeds(api: &Api, id: JobId) -> anyhow::Result<()> {
     let mut status = Some(JobStatus::Queued);
     loop {
@@ -191,7 +191,7 @@ fn failovers(lab: &Lab) -> anyhow::Result<Measure> {
     let mut samples = Vec::new();
     for name in ["node02", "node01"].into_iter().cycle().take(FAILOVERS) {
         samples.push(timed(&lab.node(name)?, "gnt-cluster master-failover")?);
-        // All have to know before the next one.
+        // All nodes must know the new master before the next failover.
         for node in ["node01", "node02", "witness"] {
             lab.wait_for_status(node, "the new master", PATIENCE, |status| status.master.as_deref() == Some(name))?;
         }
@@ -219,19 +219,19 @@ fn memory(lab: &Lab) -> anyhow::Result<Vec<Measure>> {
     ])
 }
 
-/// Bytes that a node has received and sent on its cables.
+/// Returns the bytes that a node has received and sent on its links.
 fn traffic(node: &Node) -> anyhow::Result<f64> {
     let counters = node.exec(["cat", "/proc/net/dev"])?.stdout;
     let cables = counters
         .lines()
         .filter_map(|line| line.trim().split_once(':'))
         .filter(|(name, _)| ["eth0", "up0", "rep"].contains(name));
-    // Eight counters a direction, the bytes first.
+    // There are eight counters per direction, and the first is bytes.
     let bytes = cables.flat_map(|(_, counters)| counters.split_whitespace().step_by(8));
     bytes.map(|bytes| bytes.parse::<f64>().context("can't read /proc/net/dev")).sum()
 }
 
-/// Bytes that a node's state takes on its disk.
+/// Returns the disk usage of a node's state directory, in bytes.
 fn on_disk(node: &Node) -> anyhow::Result<u64> {
     let said = node.exec(["du", "-sB1", "/var/lib/cardume"])?.stdout;
     said.split_whitespace().next().and_then(|bytes| bytes.parse().ok()).with_context(|| format!("du says: {said}"))

@@ -1,4 +1,4 @@
-//! The part of `cardume bench control` with many instances, of the hypervisor `fake` as Ganeti's were.
+//! The scale test of `cardume bench control`: many instances on the `fake` hypervisor, as in the Ganeti measurement.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,29 +12,30 @@ use super::control::{no_op, nothing, say, submit, succeeds, timed};
 use super::table::{Measure, Peer};
 use crate::{Api, Cable, Config, Cut, Lab, Node, Part};
 
-/// Jobs that are queued at once, and the instances with which Ganeti was measured.
+/// The number of jobs queued at once, and of instances in the Ganeti measurement.
 const BATCH: usize = 100;
-/// The nodes with which it was measured.
+/// The number of nodes in the Ganeti measurement.
 pub(super) const NODES: u8 = 4;
-/// More nodes on one machine need long leases, and overflow its one table of neighbours when `verify` has each call each.
+/// Above this size, nodes that share one host need long leases, and the all-to-all checks of `verify` overflow the
+/// host's neighbour table.
 const FEW: u8 = 16;
-/// Nodes that vote in a large cluster.
+/// The number of voters in a large cluster.
 const VOTERS: u8 = 5;
-/// Nodes of a large cluster that get their instances at the same time.
+/// The number of nodes of a large cluster that are populated with instances at a time.
 const PLUGGED: usize = 2;
-/// How long a node may take to get what it has missed, and where it shows that.
+/// How long a reconnected node may take to catch up with the Raft log.
 const CATCH_UP: Duration = Duration::from_secs(300);
 const INSTANCE_LIST: &str = "/run/cardume/ssconf/ssconf_instance_list";
-/// Clients that ask at the same time.
+/// The number of concurrent clients.
 const CLIENTS: usize = 8;
-/// How often each command is typed.
+/// The number of samples per command.
 const TIMES: usize = 10;
 
-/// The key exchange is the one that Debian's curl offers first. A machine that is set to offer P-384 would spend a third of a
-/// request on that.
+/// Pins the key exchange that Debian's curl offers first. On a host configured for P-384, the exchange would take a
+/// third of each request.
 const CURL: &str = "curl -fsSk --curves X25519:prime256v1";
 
-/// Commands, with Ganeti's milliseconds.
+/// The measured commands, with Ganeti's time in milliseconds.
 const COMMANDS: [(&str, Option<f64>); 6] = [
     ("gnt-instance list", Some(502.0)),
     ("gnt-instance list -o name", Some(190.0)),
@@ -125,8 +126,8 @@ fn name(node: impl Into<u32>) -> String {
     format!("node{:02}", node.into())
 }
 
-/// Makes a large cluster with its instances. On one machine each entry of the log costs as many daemons as follow it, so nodes
-/// are unplugged while others get theirs.
+/// Builds a large cluster with its instances. On a single host each Raft entry costs CPU time in every follower, so
+/// most nodes are unplugged while others are populated.
 fn grow(lab: &Lab, init: &[&str], nodes: u8, creations: &[Opcode]) -> anyhow::Result<()> {
     let master = lab.node("node01")?;
     lab.form_of(&[name(1u8)], init)?;
@@ -177,7 +178,7 @@ pub(super) fn creation(number: u32, nodes: u8) -> serde_json::Result<Opcode> {
     }))
 }
 
-/// Queues a job for each and waits for all; milliseconds a job.
+/// Submits one job per opcode, waits for all, and returns the milliseconds per job.
 pub(super) fn each_of(node: &Node, ops: &[Opcode]) -> anyhow::Result<f64> {
     let client = |ops: &[Opcode]| {
         let api = Api::of(node)?;
@@ -195,8 +196,8 @@ pub(super) fn each_of(node: &Node, ops: &[Opcode]) -> anyhow::Result<f64> {
     Ok(begun.elapsed().as_secs_f64() * 1000.0 / ops.len() as f64)
 }
 
-/// Milliseconds from the death of a node's daemon until the next one knows the cluster, and until a job that is typed there has
-/// ended. An election lies between the two, which takes as much longer as leases do.
+/// Kills a node's daemon. Returns the milliseconds until its successor has loaded the state, and until a job submitted
+/// there has finished. The second figure includes an election, whose duration scales with the lease.
 pub(super) fn restart(node: &Node) -> anyhow::Result<(f64, f64)> {
     let begun = Instant::now();
     let until = |works: &dyn Fn() -> anyhow::Result<()>| {

@@ -1,4 +1,4 @@
-//! `cardume bench disk`: our mirrored disks beside those of the kernel's DRBD, on the same volumes of the same emulated nodes.
+//! `cardume bench disk`: compares Cardume's mirror with kernel DRBD, on the same volumes of the same emulated nodes.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -13,16 +13,16 @@ use super::table::columns;
 use crate::takeover::{Fault, recorded};
 use crate::{Cable, Config, Cut, Emulated, Lab};
 
-/// How long disks may take to be in sync.
+/// How long the disks may take to synchronise.
 const PATIENCE: Duration = Duration::from_secs(300);
-/// MiB of each disk, and of it what a resync has to copy.
+/// The size of each disk, and the amount that a resync copies.
 const SIZE: u32 = 256;
 const MISSED: u32 = 64;
 
-/// What replicates, with the name of the instance whose disk it is.
+/// The replication drivers, each with the instance that uses it.
 const DRIVERS: [(&str, &str); 2] = [("mirror", "vm1"), ("kernel", "vm2")];
 
-/// What fio does: its name here, its options, and whether it is told as requests or as MiB a second.
+/// The fio workloads: label, options, and whether the result is in IOPS rather than MiB/s.
 const WORK: [(&str, &str, bool); 4] = [
     ("random writes of 4 KiB, one at a time, a second", "--rw=randwrite --bs=4k --iodepth=1", true),
     ("random writes of 4 KiB, 16 at a time, a second", "--rw=randwrite --bs=4k --iodepth=16", true),
@@ -30,7 +30,7 @@ const WORK: [(&str, &str, bool); 4] = [
     ("writes in a row of 256 KiB, 4 at a time, MiB/s", "--rw=write --bs=256k --iodepth=4", false),
 ];
 
-/// Where the time of a write goes, in the order of [`cost`].
+/// The labels of the per-write costs, in the order of [`cost`].
 const COSTS: [&str; 6] = [
     "primary: in user space, fio included, us",
     "primary: in the kernel, us",
@@ -39,16 +39,16 @@ const COSTS: [&str; 6] = [
     "secondary: in the kernel, us",
     "secondary: context switches",
 ];
-/// Writes over which that is averaged.
+/// The number of writes over which the costs are averaged.
 const WRITES: u32 = 5000;
 
-/// One thing that was measured, in the order of the runs.
+/// One measurement, with its samples in run order.
 #[derive(Debug, Default, Serialize)]
 struct Row {
     name: &'static str,
     mirror: Vec<f64>,
     kernel: Vec<f64>,
-    /// A server in user space that does nothing but write to its volume.
+    /// The baseline: a user-space NBD server without replication.
     bare: Vec<f64>,
 }
 
@@ -108,15 +108,15 @@ fn say(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
-/// Types a line that has to succeed, and returns what it says.
+/// Runs a shell command that must succeed and returns its output.
 fn typed(lab: &Lab, node: &str, line: &str) -> anyhow::Result<String> {
     let output = lab.node(node)?.exec(["sh", "-c", line])?;
     ensure!(output.status.success(), "'{line}' on {node} failed: {}{}", output.stdout, output.stderr);
     Ok(output.stdout)
 }
 
-/// fio's options for a disk as a guest has it, by what `activate-disks` says of it: a device of the kernel, or the export to
-/// which QEMU connects.
+/// Returns the fio options that access a disk as its guest would, given the output of `activate-disks`: a block device,
+/// or the NBD export that QEMU uses.
 fn device(lab: &Lab, said: &str) -> anyhow::Result<String> {
     let path = said.trim().rsplit(':').next().unwrap_or_default();
     if path.starts_with("/dev/") {
@@ -130,7 +130,7 @@ fn device(lab: &Lab, said: &str) -> anyhow::Result<String> {
     Ok(format!("--ioengine=nbd --uri='nbd+unix:///{export}?socket={socket}'"))
 }
 
-/// fio's options for a plain volume behind QEMU's own NBD server.
+/// Starts `qemu-nbd` on a plain volume and returns the fio options for it.
 fn bare_server(lab: &Lab) -> anyhow::Result<String> {
     typed(lab, "node01", &format!("lvcreate --yes -Wn -Zn -L {SIZE}m -n bare xenvg"))?;
     typed(
@@ -141,9 +141,9 @@ fn bare_server(lab: &Lab) -> anyhow::Result<String> {
     Ok("--ioengine=nbd --uri='nbd+unix:///?socket=/run/bare.nbd'".to_owned())
 }
 
-/// What both machines do for one write, as their kernels count it.
+/// Returns the CPU time and context switches per write on both machines, from `/proc/stat`.
 fn cost(lab: &Lab, device: &str) -> anyhow::Result<Vec<f64>> {
-    // Times are in ticks of 10 ms: user and nice; system and both kinds of interrupts.
+    // Times are in 10 ms ticks: user + nice, and system + irq + softirq.
     const COUNT: &str = r#"awk '/^cpu /{ print $2+$3 "e4", $4+$7+$8 "e4" } /^ctxt /{ print $2 }' /proc/stat"#;
     let count = || {
         let said = typed(lab, "node01", COUNT)? + &typed(lab, "node02", COUNT)?;
@@ -154,7 +154,8 @@ fn cost(lab: &Lab, device: &str) -> anyhow::Result<Vec<f64>> {
     Ok(count()?.into_iter().zip(before).map(|(after, before)| (after - before) / f64::from(WRITES)).collect())
 }
 
-/// The primary of both disks loses its power, once. Their instances run nothing, so they have started when their disks serve.
+/// Kills the primary of both disks once and measures the promotion. The instances are fake, so they count as started as
+/// soon as their disks are served.
 fn promotions(lab: &Lab) -> anyhow::Result<[Row; 2]> {
     for (_, name) in DRIVERS {
         typed(lab, "node01", &format!("gnt-instance deactivate-disks {name} && gnt-instance startup {name}"))?;
@@ -174,7 +175,7 @@ fn promotions(lab: &Lab) -> anyhow::Result<[Row; 2]> {
     ])
 }
 
-/// Requests a second, or MiB.
+/// Runs fio and returns IOPS or MiB/s.
 fn fio(lab: &Lab, device: &str, options: &str, in_requests: bool) -> anyhow::Result<f64> {
     let line =
         format!("fio --name=bench {device} {options} --size={SIZE}m --runtime=8 --time_based --output-format=json");
@@ -188,7 +189,7 @@ fn fio(lab: &Lab, device: &str, options: &str, in_requests: bool) -> anyhow::Res
     figure.context("fio's report has no figure")
 }
 
-/// The other replica misses some writes; how many MiB a second it gets of them when it is back.
+/// Makes the secondary miss some writes and returns the resync rate in MiB/s.
 fn resynced(lab: &Lab, device: &str, name: &str) -> anyhow::Result<f64> {
     wait_for_sync(lab, name, true)?;
     lab.cut("node02", Cable::Replication, Cut::Both)?;
@@ -197,14 +198,14 @@ fn resynced(lab: &Lab, device: &str, name: &str) -> anyhow::Result<f64> {
     typed(lab, "node01", &write)?;
     wait_for_sync(lab, name, false)?;
     lab.heal("node02")?;
-    // From when something is copied: who looks for a lost peer how often is not what is measured.
+    // Start timing when the copy begins, to exclude the reconnect interval.
     let copies = "cardume disk status | grep -q 'cs:SyncSource'";
     let begun = until(|| Ok(lab.node("node01")?.exec(["sh", "-c", copies])?.status.success()))?;
     wait_for_sync(lab, name, true)?;
     Ok(f64::from(MISSED) / begun.elapsed().as_secs_f64())
 }
 
-/// Waits until both replicas of an instance's disk are in sync, or only one.
+/// Waits until both replicas of an instance's disk are in sync or, if `both` is false, until they are not.
 fn wait_for_sync(lab: &Lab, name: &str, both: bool) -> anyhow::Result<()> {
     let in_sync = || {
         let said = typed(lab, "node01", &format!("cardume disk status {name}"))?;
@@ -213,7 +214,7 @@ fn wait_for_sync(lab: &Lab, name: &str, both: bool) -> anyhow::Result<()> {
     until(in_sync).map(drop)
 }
 
-/// Waits until something holds, and returns when that was.
+/// Polls until the condition holds, and returns the time at which it did.
 fn until(mut holds: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<Instant> {
     let deadline = Instant::now() + PATIENCE;
     while Instant::now() < deadline {

@@ -1,5 +1,5 @@
-//! `cardume bench failover`: what nobody plans. A node dies, the master's node dies, a node is cut off, a guest crashes, a
-//! daemon dies: how long until all is as it was, for those who use the guest.
+//! `cardume bench failover`: the recovery time that a guest's clients see after a node failure, a partition, a guest
+//! crash or a daemon crash.
 
 mod course;
 mod results;
@@ -18,20 +18,20 @@ use crate::{Config, Guests, Lab};
 use course::Course;
 use results::{PEERS, Results, Target};
 
-/// What happens.
+/// The fault that a row of the table measures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Row {
-    /// The node with the guest dies; the master is another one
+    /// The guest's node, which is not the master, is killed
     Node,
-    /// The node with the guest dies, and is the master
+    /// The guest's node, which is also the master, is killed
     Master,
-    /// The node with the guest loses both its cables, but lives; the master is another one
+    /// The guest's node, which is not the master, loses both links
     Cut,
     /// The guest's QEMU is killed
     Qemu,
     /// The daemon of the guest's node is killed
     Daemon,
-    /// A node with ten guests dies
+    /// A node with ten guests is killed
     Ten,
 }
 
@@ -47,7 +47,7 @@ impl Row {
         }
     }
 
-    /// What was promised, of which figure.
+    /// Returns the specified bound and the figure that it applies to.
     fn target(self) -> Target {
         let (figure, median, max) = match self {
             Row::Node | Row::Master | Row::Cut => ("qemu_started_ms", 3000.0, 5000.0),
@@ -74,7 +74,7 @@ pub(super) fn run(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
 
     let mut course = Course::begin(&lab)?;
     let mut all: Vec<(Row, Results)> = Vec::new();
-    // What was measured before something went wrong is worth being shown.
+    // Show the partial results even after a failure.
     let outcome = rows.iter().try_for_each(|row| {
         all.push((*row, Results::default()));
         let Some((_, results)) = all.last_mut() else { return Ok(()) };
@@ -114,7 +114,7 @@ fn measure(course: &mut Course<'_>, row: Row, runs: u32, results: &mut Results) 
     Ok(())
 }
 
-/// What `--rows` calls it.
+/// Returns the row's name in `--rows`.
 fn name(row: Row) -> String {
     row.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
 }

@@ -20,7 +20,7 @@ use super::crowd::{creation, each_of, restart};
 use super::table::columns;
 use crate::{Api, Config, Lab, Node, Part};
 
-/// A request is repeated until the daemon has used this much: the kernel counts in hundredths of a second.
+/// A request is repeated until the daemon has used this much CPU time, because the kernel counts in 10 ms ticks.
 const MEASURED_CPU: Duration = Duration::from_millis(500);
 
 /// Peak memory is the median of this many runs, each in a new daemon.
@@ -35,7 +35,7 @@ struct Kind {
     sizes: [usize; 3],
     /// Instances in the cluster; `None` if that is the size. Does not decrease within [`KINDS`].
     instances: Option<u32>,
-    /// Sends a request of some size so many times, and waits for what it causes.
+    /// Sends a request of the given size the given number of times, and waits for completion.
     send: fn(&Node, usize, usize) -> anyhow::Result<()>,
 }
 
@@ -113,13 +113,13 @@ fn measure(node: &Node, kind: &Kind, size: usize) -> anyhow::Result<Row> {
 
 /// How much one request raises the peak RSS of a new daemon, without the pages of its program.
 fn peak_growth_kib(node: &Node, kind: &Kind, size: usize) -> anyhow::Result<u64> {
-    // A new daemon has no freed memory of larger requests to use again.
+    // Restart the daemon, so that it can't reuse memory freed after larger requests.
     node.exec(["gnt-job", "autoarchive", "all"])?;
     restart(node)?;
     // Starts the threads that such a request needs.
     (kind.send)(node, 1, 1)?;
     let pid = node.daemon_pid()?.context("there is no daemon")?;
-    // Sets the peak to what the process has now.
+    // Reset the peak RSS to the current RSS.
     fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
     let base = peak_kib(pid)?;
     (kind.send)(node, size, 1)?;
@@ -134,7 +134,7 @@ fn peak_kib(pid: i32) -> anyhow::Result<u64> {
     value.context("the kernel does not report VmHWM")
 }
 
-/// Each row beside the one before it, if that is of the same kind.
+/// Formats the rows, each with its ratio to the previous row of the same kind.
 fn table(rows: &[Row]) -> String {
     let header = ["Input", "Size", "CPU time", "Per added unit", "Peak memory", "Range", "Per added unit"];
     let mut lines = vec![header.map(str::to_owned)];
@@ -158,7 +158,7 @@ fn table(rows: &[Row]) -> String {
     columns(&lines, 1..=6)
 }
 
-/// Asks the remote API so many times on one connection. Each answer has to have this status.
+/// Sends a RAPI request `times` times on one connection. Every response must have the given status.
 fn remote(node: &Node, method: &str, path: &str, body: &Value, times: usize, status: &str) -> anyhow::Result<()> {
     let line = format!(
         "curl -sSk -u bench:pw -X {method} -H Content-Type:application/json -d @- -o /dev/null -w %{{http_code}} \

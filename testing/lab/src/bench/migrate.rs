@@ -1,5 +1,5 @@
-//! `cardume bench migrate`: moving a guest on purpose. Live, beside QEMU alone between the same nodes; and by stopping and
-//! starting, one guest and a node full of them.
+//! `cardume bench migrate`: planned moves. Measures live migration against plain QEMU between the same nodes, and
+//! failover of one instance and of a whole node.
 
 use std::fs;
 use std::io::Write as _;
@@ -19,13 +19,13 @@ use crate::probe::{Continuity, PingLoss};
 use crate::travel::{Travel, Travelled, qemu_downtime};
 use crate::{Config, Guests, Lab};
 
-/// How long guests may take to boot, and pings to come back.
+/// How long a guest may take to boot.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 const OURS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 10);
 const BARE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 11);
 
-/// All migrations, of ours or of the peer's.
+/// The samples of all migrations, by Cardume or by plain QEMU.
 #[derive(Debug, Default, Serialize)]
 struct Samples {
     total_ms: Vec<f64>,
@@ -87,14 +87,14 @@ fn ms(time: Duration) -> f64 {
     time.as_secs_f64() * 1000.0
 }
 
-/// Types a line on node01 that has to succeed, and returns how long it took.
+/// Runs a command on node01 that must succeed and returns its duration.
 fn typed(lab: &Lab, line: &str) -> anyhow::Result<Duration> {
     let output = lab.node("node01")?.exec(line.split(' '))?;
     ensure!(output.status.success(), "'{line}' failed: {}{}", output.stdout, output.stderr);
     Ok(output.elapsed)
 }
 
-/// Waits until a guest has booted and is no longer in the way of what is measured.
+/// Waits until a guest has booted, so that the boot does not disturb the measurement.
 fn booted(lab: &Lab, guest: Ipv4Addr) -> anyhow::Result<()> {
     Ok(Continuity::start(&lab.client()?, guest)?.wait(5, PATIENCE)?)
 }
@@ -105,7 +105,7 @@ fn migrations(lab: &Lab, args: &MigrateArgs) -> anyhow::Result<(Samples, Samples
             "gnt-instance add -t {template} -s 1g -o busybox+default -B memory=128 --net 0:ip=10.0.0.{host} -n {nodes} {name}"
         )
     };
-    // The disk for QEMU alone is that of an instance with its address.
+    // Plain QEMU uses a copy of this instance's disk, which has the right address configured.
     typed(lab, &add("file --no-start", "node01", 11, "vm2"))?;
     typed(lab, &add("drbd", "node01:node02", 10, "vm1"))?;
     booted(lab, OURS)?;
@@ -139,21 +139,21 @@ fn migrations(lab: &Lab, args: &MigrateArgs) -> anyhow::Result<(Samples, Samples
     Ok((ours, theirs))
 }
 
-/// A folder for QEMU alone, beside the lab's: inside the nodes that of the lab is not seen.
+/// Returns a directory for plain QEMU. It is next to the lab's directory, which is hidden inside the nodes.
 fn folder(args: &MigrateArgs) -> PathBuf {
     let mut name = args.dir.clone().into_os_string();
     name.push("-bare");
     name.into()
 }
 
-/// The process that runs a guest on a node.
+/// Returns the host PID of a guest's QEMU on a node.
 fn guest_of(lab: &Lab, node: &str, name: &str) -> anyhow::Result<i32> {
     // The brackets keep grep from finding itself.
     let script = format!("grep -l -a 'guest={name}[,]' /proc/[0-9]*/cmdline | grep -o '[0-9]*'");
     let said = lab.node(node)?.exec(["sh", "-c", &script])?.stdout;
     let inside: i32 =
         said.lines().next().unwrap_or_default().parse().with_context(|| format!("{name} does not run on {node}"))?;
-    // Its number inside the node is not its number here, where all of them are seen.
+    // Translate the PID from the node's namespace to the host's.
     for entry in fs::read_dir("/proc")?.filter_map(Result::ok) {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
         let status = fs::read_to_string(entry.path().join("status")).unwrap_or_default();
@@ -167,7 +167,7 @@ fn guest_of(lab: &Lab, node: &str, name: &str) -> anyhow::Result<i32> {
     bail!("the process of {name} on {node} is not found")
 }
 
-/// The file with the disk of an instance on node01, as that node sees it.
+/// Returns the path, inside node01, of an instance's disk file.
 fn file_of(lab: &Lab, name: &str) -> anyhow::Result<PathBuf> {
     let found = lab.node("node01")?.exec([
         "find",
@@ -181,18 +181,18 @@ fn file_of(lab: &Lab, name: &str) -> anyhow::Result<PathBuf> {
     Ok(file.into())
 }
 
-/// Planned failovers.
+/// The samples of planned failovers.
 #[derive(Debug, Default, Serialize)]
 struct Failovers {
-    /// `gnt-instance failover --shutdown-timeout=0`: nothing of it is the guest's own shutdown or boot.
+    /// `gnt-instance failover --shutdown-timeout=0`, which excludes the guest's shutdown and boot.
     besides_guest_ms: Vec<f64>,
-    /// `gnt-instance failover`, the guest's own shutdown included.
+    /// `gnt-instance failover`, including the guest's shutdown.
     orderly_ms: Vec<f64>,
-    /// From typing that to the guest's first answer on the other node.
+    /// From that command until the guest's first response on the other node.
     answers_ms: Vec<f64>,
     /// `gnt-node failover` of a node with one instance.
     node_of_one_ms: Vec<f64>,
-    /// `gnt-node failover` of a node with three.
+    /// `gnt-node failover` of a node with three instances.
     node_of_three_ms: Vec<f64>,
 }
 
@@ -234,13 +234,13 @@ fn failovers(lab: &Lab, runs: u32) -> anyhow::Result<Failovers> {
     Ok(figures)
 }
 
-/// The node on which vm1 runs.
+/// Returns the primary node of vm1.
 fn home(lab: &Lab) -> anyhow::Result<String> {
     let list = lab.node("node01")?.exec(["gnt-instance", "list", "--no-headers", "-o", "pnode", "vm1"])?;
     Ok(list.stdout.trim().to_owned())
 }
 
-/// Least, middle and greatest.
+/// Returns the minimum, median and maximum.
 fn spread(samples: &[f64]) -> (f64, f64, f64) {
     let mut sorted = samples.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -258,7 +258,7 @@ fn shown(samples: &[f64]) -> String {
     format!("{middle:.0} ({least:.0} to {most:.0})")
 }
 
-/// Ours beside the peer's.
+/// Formats the migration results next to those of plain QEMU.
 fn beside(ours: &Samples, bare: &Samples) -> String {
     let mut rows = vec![["Live migration", "Cardume", "Bare QEMU", "Ratio", "Target"].map(str::to_owned)];
     let mut row = |name: &str, ours: &[f64], bare: &[f64], ratio: bool, target: &str| {
@@ -275,7 +275,7 @@ fn beside(ours: &Samples, bare: &Samples) -> String {
     columns(&rows, 1..=3)
 }
 
-/// What has no peer beside it.
+/// Formats the failover results, which have no baseline.
 fn alone(failovers: &Failovers) -> String {
     let three_to_one = spread(&failovers.node_of_three_ms).1 / spread(&failovers.node_of_one_ms).1;
     let mut rows = vec![["Planned failover", "Cardume", "Target"].map(str::to_owned)];

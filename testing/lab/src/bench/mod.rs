@@ -1,5 +1,4 @@
-//! `cardume bench`: how fast Cardume is, measured on a lab, beside what was recorded of Ganeti or
-//! is measured of QEMU alone.
+//! `cardume bench`: measures Cardume on a lab, and compares it with recorded Ganeti figures or with plain QEMU.
 
 mod bare;
 mod control;
@@ -16,7 +15,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-/// Measure speed and footprint on a lab of its own.
+/// Measure speed and resource usage on a temporary lab.
 #[derive(Debug, Args)]
 pub struct BenchArgs {
     #[command(subcommand)]
@@ -25,15 +24,15 @@ pub struct BenchArgs {
 
 #[derive(Debug, Subcommand)]
 enum BenchCommand {
-    /// Commands, jobs, change of master; memory and CPU of the daemons
+    /// Latency of commands, jobs and master failover; memory and CPU usage of the daemons
     Control(ControlArgs),
-    /// Live migration, beside QEMU alone between the same nodes; planned failover of one instance and of a node
+    /// Live migration, compared with plain QEMU; planned failover of an instance and of a node
     Migrate(MigrateArgs),
-    /// Mirrored disks, beside those of the kernel's DRBD, on emulated nodes
+    /// Mirrored disks, compared with kernel DRBD, on emulated nodes
     Disk(DiskArgs),
-    /// What nobody plans: nodes that die or are cut off, a guest that crashes, a daemon that is killed
+    /// Recovery from node failures, partitions, guest crashes and daemon crashes
     Failover(FailoverArgs),
-    /// CPU time and peak memory of the daemon for requests of the usual size, and of ten times that
+    /// CPU time and peak memory of the daemon as the size of a request grows
     Input(InputArgs),
 }
 
@@ -42,16 +41,16 @@ struct ControlArgs {
     /// Also write the results to a file, as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Only the second part, with so many nodes instead of four
+    /// Run only the scale test, with this many nodes instead of four
     #[arg(long, value_parser = clap::value_parser!(u8).range(3..))]
     nodes: Option<u8>,
-    /// Instances in the second part
+    /// Number of instances in the scale test
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     instances: u32,
-    /// The length of leases [default: the usual one; 30000 with more than 16 nodes]
+    /// Lease duration [default: the cluster default; 30000 with more than 16 nodes]
     #[arg(long, value_name = "MS")]
     lease: Option<u32>,
-    /// What runs the three instances: real guests, or none
+    /// Hypervisor for the three instances of the small cluster
     #[arg(long, value_enum, default_value_t = Hypervisor::Kvm)]
     hypervisor: Hypervisor,
     /// The lab's directory
@@ -64,7 +63,7 @@ struct MigrateArgs {
     /// Also write the results to a file, as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// How often each thing is done
+    /// Number of runs of each measurement
     #[arg(long, value_name = "N", default_value_t = 10)]
     runs: u32,
     /// The lab's directory
@@ -77,13 +76,13 @@ struct DiskArgs {
     /// Also write the results to a file, as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// On emulated nodes: others have no DRBD to compare with, so this is always so
+    /// Use emulated nodes (always on: only they have DRBD to compare with)
     #[arg(long)]
     emulated: bool,
-    /// How often each thing is measured, for both in turn
+    /// Number of runs of each measurement, alternating between the drivers
     #[arg(long, value_name = "N", default_value_t = 3)]
     runs: u32,
-    /// A Debian package with Cardume to be installed on the nodes; without one they run this very program
+    /// Install this Debian package on the nodes instead of using the local binary
     #[arg(long, value_name = "FILE")]
     package: Option<PathBuf>,
     /// The lab's directory
@@ -96,13 +95,13 @@ struct FailoverArgs {
     /// Also write the results to a file, as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// How often each thing happens
+    /// Number of runs of each fault
     #[arg(long, value_name = "N", default_value_t = 20)]
     runs: u32,
-    /// Only these, separated by commas
+    /// Run only these faults (comma-separated)
     #[arg(long, value_enum, value_name = "ROWS", value_delimiter = ',')]
     rows: Vec<failover::Row>,
-    /// Keep the daemons' logs in this folder
+    /// Save the daemon logs in this directory
     #[arg(long, value_name = "DIR")]
     logs: Option<PathBuf>,
     /// The lab's directory
@@ -124,11 +123,11 @@ struct InputArgs {
 enum Hypervisor {
     /// Real guests in QEMU
     Kvm,
-    /// Instances that only exist in the books
+    /// Simulated instances, without a VM
     Fake,
 }
 
-/// Carries out a `bench` command.
+/// Executes a `bench` command.
 pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         BenchCommand::Control(args) => control::run(&args),

@@ -1,20 +1,20 @@
-//! How figures of many runs lie: the middle, what nearly all keep to, and the worst.
+//! Summary statistics of repeated runs: median, 95th percentile and maximum.
 
 use serde::Serialize;
 
-/// What many runs have measured of one thing.
+/// The distribution of one measurement.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Spread {
     pub median: f64,
-    /// 95th percentile by nearest rank: at least 95 of 100 samples are not above it.
+    /// The 95th percentile, by nearest rank.
     pub p95: f64,
     pub max: f64,
-    /// In the order of the runs.
+    /// The samples, in run order.
     pub samples: Vec<f64>,
 }
 
 impl Spread {
-    /// Of samples; `None` where there is none.
+    /// Summarises the samples, or returns `None` if there are none.
     pub fn of(samples: Vec<f64>) -> Option<Spread> {
         let mut sorted = samples.clone();
         sorted.sort_by(f64::total_cmp);
@@ -36,7 +36,7 @@ mod tests {
         assert_eq!(of(vec![]), None);
         assert_eq!(of(vec![7.0]), Some((7.0, 7.0, 7.0)));
         assert_eq!(of(vec![3.0, 1.0, 2.0]), Some((2.0, 3.0, 3.0)));
-        // Of twenty the nineteenth, of twenty-one the twentieth.
+        // The rank is 19 of 20 samples, and 20 of 21.
         let down_from = |count: u32| (1..=count).rev().map(f64::from).collect::<Vec<_>>();
         assert_eq!(of(down_from(20)), Some((10.5, 19.0, 20.0)));
         assert_eq!(of(down_from(21)), Some((11.0, 20.0, 21.0)));

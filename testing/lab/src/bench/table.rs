@@ -1,22 +1,22 @@
-//! Results, and the peer that they are shown beside.
+//! Benchmark results and their comparison with Ganeti.
 
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
 use serde::Serialize;
 
-/// Who is compared with, where and when that was measured: Ganeti can't run beside Cardume in this lab.
+/// The baseline, with where and when it was measured. Ganeti can't run next to Cardume in this lab.
 pub(super) const PEER: &str = "Ganeti 3.0.2 (Debian 12), recorded on 2026-11-23 on another machine of 2 cores, 4 nodes in \
                                namespaces, guests on TCG; not run here";
 
-/// A figure of the peer, and in what its measurement differs from ours.
+/// A baseline figure, with a remark on how its measurement differs from ours.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(super) struct Peer {
     pub value: f64,
     pub remark: &'static str,
 }
 
-/// One thing that was measured.
+/// One measurement.
 #[derive(Debug, Serialize)]
 pub(super) struct Measure {
     pub name: &'static str,
@@ -26,12 +26,12 @@ pub(super) struct Measure {
     pub most: f64,
     pub samples: usize,
     pub peer: Option<Peer>,
-    /// How many times as much the peer takes.
+    /// The baseline figure divided by our median.
     pub ratio: Option<f64>,
 }
 
 impl Measure {
-    /// Of samples, of which there is at least one.
+    /// Summarises the samples, of which there must be at least one.
     pub fn of(name: &'static str, unit: &'static str, mut samples: Vec<f64>, peer: Option<Peer>) -> Measure {
         samples.sort_by(f64::total_cmp);
         let at = |place: usize| samples.get(place).copied().unwrap_or(f64::NAN);
@@ -44,7 +44,7 @@ impl Measure {
     }
 }
 
-/// All results as a table.
+/// Formats the results as a table.
 pub(super) fn table(measures: &[Measure]) -> String {
     let heading = ["Measured", "Median", "Least", "Most", "Samples", "Ganeti", "Ratio", "Ganeti's figure is"];
     let row = |m: &Measure| {
@@ -64,7 +64,7 @@ pub(super) fn table(measures: &[Measure]) -> String {
     columns(&rows, 1..=6)
 }
 
-/// Rows of text as a table. Columns with `numbers` go to the right.
+/// Aligns rows of text in columns. The columns in `numbers` are right-aligned.
 pub(super) fn columns<const N: usize>(rows: &[[String; N]], numbers: RangeInclusive<usize>) -> String {
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let mut text = String::new();
@@ -83,7 +83,7 @@ pub(super) fn columns<const N: usize>(rows: &[[String; N]], numbers: RangeInclus
     text
 }
 
-/// Three digits, or as many as it takes.
+/// Formats a number with at least three digits.
 fn number(value: f64) -> String {
     match value.abs() {
         large if large >= 100.0 => format!("{value:.0}"),

@@ -1,4 +1,4 @@
-//! The end of the story: what the thesis measured, did by hand or had to leave out, beside what was measured here.
+//! The demo's closing comparison: what the thesis measured, did by hand or omitted, next to the results of this run.
 
 use std::fmt::Write as _;
 
@@ -6,19 +6,19 @@ use serde::Serialize;
 
 use super::report::{Figures, Report, figure};
 
-/// Something that the thesis did, or wished for.
+/// One operation that the thesis performed or proposed.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Row<'a> {
     pub what: &'static str,
-    /// How it was there, and where that is said.
+    /// The thesis' result, with a reference.
     pub thesis: &'static str,
-    /// The step that shows it here.
+    /// The demo step that performs the operation.
     pub step: &'static str,
-    /// What was measured in that step; `None`: it failed.
+    /// The figures of that step, or `None` if it failed.
     pub here: Option<&'a Figures>,
 }
 
-/// What, how in the thesis, the step that shows it here.
+/// The operation, the thesis' result and the demo step.
 const STORY: [(&str, &str, &str); 10] = [
     ("Live migration of one instance", "about 38 s, about 4 pings lost (figure 17, section 6)", "migrate"),
     (
@@ -48,7 +48,7 @@ const STORY: [(&str, &str, &str); 10] = [
     ),
 ];
 
-/// In which order figures are told; the others follow in that of their names.
+/// The display order of figures. Any others follow alphabetically.
 const ORDER: [&str; 15] = [
     "ms",
     "total_ms",
@@ -67,7 +67,7 @@ const ORDER: [&str; 15] = [
     "lost",
 ];
 
-/// The rows, as far as the demo has come to such a step.
+/// Returns the rows for the steps that the demo has reached.
 pub(super) fn rows(report: &Report) -> Vec<Row<'_>> {
     let row = |(what, thesis, step)| Row { what, thesis, step, here: report.figures_of(step) };
     STORY.into_iter().filter(|(_, _, step)| report.has(step)).map(row).collect()
@@ -82,7 +82,7 @@ fn here(row: &Row<'_>) -> String {
     if figures.is_empty() { "done".to_owned() } else { figures.join(", ") }
 }
 
-/// For a terminal, however narrow it is.
+/// Formats the comparison for a terminal of any width.
 pub(super) fn text(report: &Report) -> String {
     let mut text = "The thesis compared with this run\n".to_owned();
     for row in rows(report) {
@@ -91,7 +91,7 @@ pub(super) fn text(report: &Report) -> String {
     text
 }
 
-/// For the report.
+/// Formats the comparison for the Markdown report.
 pub(super) fn markdown(report: &Report) -> String {
     let mut text = "## Comparison with the thesis\n\n| | in the thesis | here | step |\n|---|---|---|---|\n".to_owned();
     for row in rows(report) {

@@ -1,5 +1,5 @@
-//! `cardume lab demo`: the scenario of the thesis that Cardume comes from, step by step, on a lab. Each step runs the
-//! commands as an administrator would type them, and then checks what must be true.
+//! `cardume lab demo`: runs the scenario of the thesis that Cardume is based on. Each step runs the commands that an
+//! administrator would type, and then checks the result.
 
 mod closing;
 mod report;
@@ -27,18 +27,18 @@ pub(crate) use screen::Screen;
 /// Options of `cardume lab demo`.
 #[derive(Debug, Args)]
 pub struct DemoArgs {
-    /// Leave the lab with its guests running, to look around in it: the steps that take things down are left out
+    /// Leave the lab and its guests running afterwards, and skip the teardown steps
     #[arg(long)]
     keep: bool,
-    /// Leave out the restart of a node, the partitions and the second cluster without a witness
+    /// Skip the node restart, the partitions and the second cluster without a witness
     #[arg(long)]
     short: bool,
-    /// Folder for report.json, report.md and the daemons' logs
+    /// Directory for report.json, report.md and the daemon logs
     #[arg(long, value_name = "DIR", default_value = "target/demo")]
     report_dir: PathBuf,
 }
 
-/// Runs the demo on a lab as `config` says. The exit code tells whether everything was as it must be.
+/// Runs the demo on a lab with the given configuration. The exit code is 0 if all checks passed.
 pub(crate) fn run(mut config: Config, args: &DemoArgs) -> anyhow::Result<ExitCode> {
     if !Uid::effective().is_root() {
         return Err(Error::NotRoot.into());
@@ -83,17 +83,17 @@ pub(crate) fn run(mut config: Config, args: &DemoArgs) -> anyhow::Result<ExitCod
     Ok(if outcome.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The directory of the second lab.
+/// Returns the directory of the second lab.
 fn beside(dir: &Path) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push("-no-voting");
     dir.with_file_name(name)
 }
 
-/// Ctrl-C in the middle takes the labs down: their guests would go on using the machine.
+/// Tears the labs down on SIGINT, SIGTERM or SIGHUP, so that no guest is left running.
 pub(crate) fn take_down_on_interrupt(dirs: Vec<PathBuf>) -> anyhow::Result<()> {
     let signals: SigSet = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].into_iter().collect();
-    // Before any other thread is started, so that none of them gets the signal.
+    // Block the signals before any other thread starts, so that all threads inherit the mask.
     signals.thread_block().context("can't block signals")?;
     thread::spawn(move || {
         let Ok(signal) = signals.wait() else { return };
@@ -109,7 +109,7 @@ pub(crate) fn take_down_on_interrupt(dirs: Vec<PathBuf>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Copies what the daemons have written, as far as that is possible: they are what one asks for after a failure.
+/// Copies the daemon logs, on a best-effort basis, for diagnosis after a failure.
 pub(crate) fn keep_logs(lab: &Lab, to: &Path, prefix: &str) {
     for status in lab.status().unwrap_or_default() {
         if let Ok(node) = lab.node(&status.name)

@@ -1,4 +1,4 @@
-//! What a run of the demo leaves behind: `report.json` for programs, `report.md` and a table for people.
+//! The demo's results: `report.json` for programs, `report.md` and a table for people.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -14,10 +14,10 @@ use super::stage::Stage;
 use super::topology;
 use crate::Lab;
 
-/// Measured figures by name; those that end in `_ms` are milliseconds.
+/// Measured figures by name. Names that end in `_ms` are milliseconds.
 pub(super) type Figures = BTreeMap<&'static str, f64>;
 
-/// Where the thesis shows a step, and how long it took there, as far as its figure tells.
+/// Where the thesis shows each step and, if it says so, how long the step took.
 const THESIS: [(&str, &str); 20] = [
     ("init", "figure 9"),
     ("info", "figure 9"),
@@ -41,7 +41,7 @@ const THESIS: [(&str, &str); 20] = [
     ("shutdown", "section 5.4"),
 ];
 
-/// The most characters on a line of what was measured in a step.
+/// The maximum width of the column of figures, in characters.
 const MEASURED: usize = 76;
 
 #[derive(Debug, Serialize)]
@@ -52,19 +52,19 @@ struct Step {
     figures: Figures,
 }
 
-/// How the cluster was at one moment, and the file with its drawing.
+/// A snapshot of the cluster and the file with its drawing.
 #[derive(Debug, Serialize)]
 struct Shown {
     file: String,
     title: String,
-    /// Seconds since the demo began.
+    /// Seconds since the start of the demo.
     at_s: f64,
     stage: Stage,
     #[serde(skip)]
     drawing: String,
 }
 
-/// The whole run.
+/// The results of a run.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     accelerator: String,
@@ -95,17 +95,17 @@ impl Report {
         }
     }
 
-    /// What runs the guests, as the nodes found out.
+    /// Records the QEMU accelerator that the nodes chose.
     pub fn set_accelerator(&mut self, accelerator: &str) {
         self.accelerator = accelerator.to_owned();
     }
 
-    /// Something that a reader has to know.
+    /// Adds a note to the report.
     pub fn note(&mut self, text: String) {
         self.notes.push(text);
     }
 
-    /// The outcome of a step. A step that is repeated replaces what was there.
+    /// Records the outcome of a step. A repeated step replaces the earlier outcome.
     pub fn step(&mut self, name: &'static str, ok: bool, took: Duration, figures: Figures) {
         let step = Step { name, ok, seconds: round(took.as_secs_f64(), 1000.0), figures };
         match self.steps.iter_mut().find(|step| step.name == name) {
@@ -114,8 +114,8 @@ impl Report {
         }
     }
 
-    /// Draws how the cluster of `lab` is now, as the node `seen_by` says, and as the machine sees it. Where that node can't
-    /// say anything, what was said at the stage before is shown, if that was one of the same nodes.
+    /// Draws the cluster's current state, as reported by `seen_by` and observed on the host. If that node can't report,
+    /// the previous stage's report is reused, provided that it has the same nodes.
     pub fn stage(&mut self, screen: &mut Screen, lab: &Lab, seen_by: &str, title: &str) -> anyhow::Result<()> {
         let stage = Stage::gather(lab, seen_by, self.stages.last().map(|shown| &shown.stage))
             .with_context(|| format!("can't draw the cluster: {title}"))?;
@@ -124,8 +124,8 @@ impl Report {
         Ok(())
     }
 
-    /// Draws what has just happened to the stage before, which has to be one of right before that: the nodes are not asked,
-    /// as they can't know yet.
+    /// Redraws the previous stage immediately after a fault. The nodes are not queried, because they can't have noticed
+    /// the fault yet.
     pub fn right_after(&mut self, screen: &mut Screen, lab: &Lab, title: &str) -> anyhow::Result<()> {
         let before = self.stages.last().with_context(|| format!("there is no previous stage: {title}"))?;
         let stage = before.stage.right_after(lab).with_context(|| format!("can't draw the cluster: {title}"))?;
@@ -134,7 +134,7 @@ impl Report {
         Ok(())
     }
 
-    /// Keeps a stage with its drawing; returns the name of the file.
+    /// Stores a stage with its drawing and returns the file name.
     fn show(&mut self, stage: Stage, title: &str) -> String {
         let file = format!("stage-{:02}.svg", self.stages.len() + 1);
         let at_s = round(self.begun.elapsed().as_secs_f64(), 10.0);
@@ -148,28 +148,28 @@ impl Report {
         file
     }
 
-    /// What was measured in a step; `None`: it was not done, or failed.
+    /// Returns the figures of a step, or `None` if it failed or did not run.
     pub fn figures_of(&self, step: &str) -> Option<&Figures> {
         self.steps.iter().find(|other| other.name == step && other.ok).map(|step| &step.figures)
     }
 
-    /// Whether there was such a step.
+    /// Returns whether the step was run.
     pub fn has(&self, step: &str) -> bool {
         self.steps.iter().any(|other| other.name == step)
     }
 
-    /// The closing comparison, for people.
+    /// Returns the comparison with the thesis, as text.
     pub fn closing(&self) -> String {
         closing::text(self)
     }
 
-    /// How long it took altogether, and what ended it before its end.
+    /// Records the total run time and the failure that ended the run, if any.
     pub fn finish(&mut self, whole: Duration, failure: Option<&anyhow::Error>) {
         self.whole = whole;
         self.failure = failure.map(|error| format!("{error:#}"));
     }
 
-    /// Writes `report.json`, `report.md` and the drawings that it shows into a folder.
+    /// Writes `report.json`, `report.md` and the drawings into a directory.
     pub fn write(&self, folder: &Path, transcript: &str) -> anyhow::Result<()> {
         remove_drawings(folder)?;
         let mut json = serde_json::to_value(self).context("can't write the report as JSON")?;
@@ -184,7 +184,7 @@ impl Report {
         Ok(())
     }
 
-    /// The closing table. `paint` colours a line of which it is told whether it is good.
+    /// Formats the table of steps. `paint` colours each line, given whether its step succeeded.
     pub fn table(&self, paint: impl Fn(bool, String) -> String) -> String {
         let rows: Vec<_> =
             self.rows().into_iter().map(|(ok, [a, b, c, d])| (ok, a, b, wrapped(&c, MEASURED), d)).collect();
@@ -211,7 +211,7 @@ impl Report {
         table
     }
 
-    /// Heading and rows of the table.
+    /// Returns the heading and rows of the table.
     fn rows(&self) -> Vec<(bool, [String; 4])> {
         let heading = ["Step", "Time", "Measured", "In the thesis"].map(str::to_owned);
         let row = |step: &Step| {
@@ -259,7 +259,7 @@ impl Report {
     }
 }
 
-/// Takes away what an earlier run drew.
+/// Removes the drawings of an earlier run.
 fn remove_drawings(folder: &Path) -> anyhow::Result<()> {
     let entries = std::fs::read_dir(folder).with_context(|| format!("can't list {}", folder.display()))?;
     for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
@@ -271,7 +271,7 @@ fn remove_drawings(folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Figures on lines that are not longer than that, if it can be helped.
+/// Wraps a list of figures at `width`, without splitting a figure.
 fn wrapped(figures: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for figure in figures.split_inclusive(", ") {
@@ -284,13 +284,13 @@ fn wrapped(figures: &str, width: usize) -> Vec<String> {
     lines.iter().map(|line| line.trim_end().to_owned()).collect()
 }
 
-/// `13:52:10`, of this day in UTC.
+/// Formats the UTC time of day, such as `13:52:10`.
 fn time_of_day(now: SystemTime) -> String {
     let seconds = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() % 86_400;
     format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }
 
-/// `create_ms` and 1234.5 as `create 1.23 s`.
+/// Formats a figure: `create_ms` with 1234.5 becomes `create 1.23 s`.
 pub(super) fn figure(name: &str, value: f64) -> String {
     if let Some(interval) = name.strip_prefix("lost_pings_").and_then(|name| name.strip_suffix("ms")) {
         return format!("{value} pings lost ({interval} ms interval)");
@@ -305,7 +305,7 @@ pub(super) fn figure(name: &str, value: f64) -> String {
     }
 }
 
-/// A time as a figure: milliseconds, with as many digits as it deserves.
+/// Converts a duration to milliseconds, rounded to one decimal.
 pub(super) fn ms(time: Duration) -> f64 {
     round(time.as_secs_f64() * 1000.0, 10.0)
 }

@@ -1,4 +1,4 @@
-//! The steps. Each is what an administrator does, and what must be true afterwards.
+//! The demo's steps. Each performs an administrator's task and checks the result.
 
 mod death;
 mod moves;
@@ -15,19 +15,18 @@ use super::screen::{Outcome, Screen};
 use crate::probe::{Continuity, FirstPing};
 use crate::{Api, Guests, Lab, Node};
 
-/// How long a guest may take to boot, and whatever else is waited for.
+/// The timeout for a guest's boot and every other wait.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// How many answers of a guest are waited for before and after something that it must not notice.
+/// The number of guest responses to wait for around an event that the guest must not notice.
 const ANSWERS: usize = 20;
 
-/// The node on which guests are made, and that of their second replicas.
+/// The primary and secondary node of new guests.
 const NODES: &str = "node01:node02";
 
-/// The steps that `--short` leaves out.
 const NOT_IN_SHORT: [&str; 4] = ["node-restart", "partition", "partition-master", "replication-cut"];
 
-/// A guest of the scenario: the thesis' table 1.
+/// A guest of the scenario, from table 1 of the thesis.
 struct Guest {
     name: &'static str,
     address: Ipv4Addr,
@@ -37,7 +36,7 @@ struct Guest {
 
 const VM1: Guest = Guest { name: "vm1", address: Ipv4Addr::new(10, 0, 0, 10), memory: 256, disk: "10g" };
 const VM2: Guest = Guest { name: "vm2", address: Ipv4Addr::new(10, 0, 0, 11), memory: 128, disk: "4g" };
-/// Not the thesis' 64 MB: Debian's kernel of today finds no room there to unpack itself.
+/// The thesis uses 64 MB, in which a current Debian kernel can't decompress itself.
 const VM3: Guest = Guest { name: "vm3", address: Ipv4Addr::new(10, 0, 0, 12), memory: 80, disk: "2g" };
 const VM3_MEMORY: &str =
     "vm3 has 80 MB instead of the thesis' 64 MB: Debian's cloud kernel needs about that much to boot";
@@ -56,7 +55,7 @@ impl<'a> Scenario<'a> {
         Scenario { lab, guests, screen, report }
     }
 
-    /// Plays it to its end, or to the first step after which something is not as it must be.
+    /// Runs the steps until the end or the first failure.
     pub fn play(&mut self, keep: bool, short: bool) -> anyhow::Result<()> {
         let steps: [(&'static str, &str, Step<'a>); 17] = [
             ("init", "initialize a cluster (figure 9)", Self::init),
@@ -113,7 +112,7 @@ impl<'a> Scenario<'a> {
         self.steps(&end)
     }
 
-    /// Plays what is done where two nodes have no witness, on a lab of its own.
+    /// Runs the recovery of two nodes without a witness, on a separate lab.
     pub fn play_without_witness(&mut self) -> anyhow::Result<()> {
         let about =
             "two nodes without a witness: the master fails and an operator recovers the cluster (figures 23 to 28)";
@@ -132,12 +131,12 @@ impl<'a> Scenario<'a> {
         Ok(())
     }
 
-    /// Draws how the cluster is now.
+    /// Draws the cluster's current state.
     fn stage(&mut self, seen_by: &str, title: &str) -> anyhow::Result<()> {
         self.report.stage(self.screen, self.lab, seen_by, title)
     }
 
-    /// Draws what has just happened to the stage before, and the nodes do not know yet.
+    /// Redraws the previous stage with a fault that the nodes have not noticed yet.
     fn right_after(&mut self, title: &str) -> anyhow::Result<()> {
         self.report.right_after(self.screen, self.lab, title)
     }
@@ -189,7 +188,7 @@ impl<'a> Scenario<'a> {
         Ok(Figures::from([("node02_ms", ms(node02)), ("witness_ms", ms(witness))]))
     }
 
-    /// Types `gnt-node add` on node01 and, when it asks for that, the line that it prints on the new node.
+    /// Runs `gnt-node add` on node01, and the join command that it prints on the new node.
     fn add_node(&mut self, command: &str, name: &str) -> anyhow::Result<Duration> {
         let (master, new) = (self.node("node01")?, self.node(name)?);
         let line = format!("{command} -s {} {name}", new.replication_address());
@@ -202,7 +201,7 @@ impl<'a> Scenario<'a> {
     }
 
     fn instance_add(&mut self) -> anyhow::Result<Figures> {
-        // Not a real one: nodes see the definitions that this machine has.
+        // The name must not exist, and the nodes see all of the host's OS definitions.
         let refused = "gnt-instance add -t drbd --disk 0:size=10g -B memory=256 -o no-such-os -n node01:node02 vm3";
         let refused = self.on("node01", refused)?.ended_with(1)?;
         refused.says("error type: wrong_input")?.says("Directory for OS no-such-os not found in search path")?;
@@ -222,8 +221,8 @@ impl<'a> Scenario<'a> {
         Ok(figures)
     }
 
-    /// Makes an instance that is started at once, and waits until it answers. Returns, in milliseconds from the typing of
-    /// the command: its end, the first answer to a ping, the first answer of the guest's service.
+    /// Creates and starts an instance, and waits until it responds. Returns the milliseconds until the command
+    /// finished, until the first ping reply and until the first response of the guest's service.
     fn create(&mut self, guest: &Guest, nodes: &str) -> anyhow::Result<(f64, f64, f64)> {
         let client = self.lab.client()?;
         let ping = FirstPing::start(&client, guest.address)?;
@@ -254,7 +253,7 @@ impl<'a> Scenario<'a> {
         Ok(figures)
     }
 
-    /// All three run, on these nodes, as one of them lists them.
+    /// Checks that `seen_by` lists all three instances as running on the given nodes.
     fn list_running(&mut self, seen_by: &str, [vm1, vm2, vm3]: [&str; 3]) -> anyhow::Result<Figures> {
         let running = |guest, node, memory| (guest, node, "running", memory);
         self.list(seen_by, &[running(&VM1, vm1, "256M"), running(&VM2, vm2, "128M"), running(&VM3, vm3, "80M")])
@@ -286,8 +285,7 @@ impl<'a> Scenario<'a> {
         Ok(Figures::from([("ms", ms(took))]))
     }
 
-    /// Types a command into a guest's console, and leaves that again. Returns what it says from `begin` on, and how long
-    /// all that took.
+    /// Runs a command on a guest's console and detaches. Returns the output after `begin`, and the total time.
     fn in_console(
         &mut self,
         node: &str,
@@ -315,7 +313,7 @@ impl<'a> Scenario<'a> {
         let before = node.daemon_pid()?.context("node01 has no daemon")?;
         let guest = Continuity::start(&self.lab.client()?, VM1.address)?;
         guest.wait(ANSWERS, PATIENCE)?;
-        // Only the daemon: QEMU and the lab's init, which starts another one, live on.
+        // Kill only the daemon. QEMU keeps running, and a new daemon is started.
         let inside = daemon_pid_inside(&node)?;
         self.on("node01", &format!("kill -9 {inside}"))?.succeeded()?;
         let killed = Instant::now();
@@ -340,7 +338,7 @@ impl<'a> Scenario<'a> {
     }
 
     fn master_failover(&mut self) -> anyhow::Result<Figures> {
-        // While node01 was without a daemon the others may have chosen node02 already.
+        // node02 may have been elected while node01 had no daemon.
         if self.master("node01")? != "node01" {
             self.screen.note("node02 became master while node01 had no daemon; moving the role back to node01 first");
             self.on("node01", "gnt-cluster master-failover")?.succeeded()?;
@@ -363,7 +361,7 @@ impl<'a> Scenario<'a> {
         Api::of(&self.node(seen_by)?)?.status()?.master.context("no master is known")
     }
 
-    /// The cluster's address comes a moment after the office; never is it on two nodes.
+    /// Waits until the master IP is on `wanted`, which is shortly after the election. Fails if it is ever on two nodes.
     fn cluster_address_is_on(&self, wanted: &str) -> anyhow::Result<()> {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -426,7 +424,7 @@ impl<'a> Scenario<'a> {
     }
 }
 
-/// The command that makes a guest on a node, with its disk on another one too; only the name is to follow.
+/// Returns the command that creates a guest with a mirrored disk, up to but excluding the name.
 fn add_line(guest: &Guest, nodes: &str) -> String {
     format!(
         "gnt-instance add -t drbd --disk 0:size={} -B memory={} -o busybox+default -n {nodes} --net 0:ip={}",
@@ -434,7 +432,7 @@ fn add_line(guest: &Guest, nodes: &str) -> String {
     )
 }
 
-/// The number of a node's daemon as the node sees it, which is what is typed there.
+/// Returns the PID of a node's daemon in the node's PID namespace.
 fn daemon_pid_inside(node: &Node) -> anyhow::Result<i32> {
     let pid = node.daemon_pid()?.context("the node has no daemon")?;
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
@@ -442,7 +440,7 @@ fn daemon_pid_inside(node: &Node) -> anyhow::Result<i32> {
     Ok(numbers.split_whitespace().last().context("no NSpid")?.parse()?)
 }
 
-/// What QEMU was started with.
+/// Returns the accelerator that QEMU was started with.
 fn accelerator(node: &Node) -> anyhow::Result<String> {
     // The brackets keep grep from finding itself.
     let script = "cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\\0' '\\n' | grep -x -A1 -e '-acce[l]' | tail -n 1";

@@ -1,4 +1,4 @@
-//! What the demo shows: headings, commands as they are typed, their output as it comes, and the closing table.
+//! The demo's terminal output: headings, commands with their live output, and the closing tables.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -8,35 +8,35 @@ use anyhow::bail;
 use super::report::Report;
 use crate::{Node, Pty};
 
-/// How long a command of the scenario may take.
+/// The default timeout of a command.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// The terminal, or whatever standard output is; and a transcript of what was shown on it.
+/// Writes to standard output and keeps a transcript.
 pub(crate) struct Screen {
     colour: bool,
     transcript: String,
-    /// How long a command may take.
+    /// The timeout of a command.
     patience: Duration,
 }
 
-/// A command that has ended.
+/// A finished command.
 pub(crate) struct Outcome {
     /// The command line.
     line: String,
     code: i32,
-    /// What it wrote, without control sequences.
+    /// The output, without control sequences.
     pub text: String,
-    /// From typing it to its end.
+    /// The command's run time.
     pub elapsed: Duration,
 }
 
 impl Outcome {
-    /// It must have succeeded.
+    /// Fails unless the command succeeded.
     pub fn succeeded(self) -> anyhow::Result<Outcome> {
         self.ended_with(0)
     }
 
-    /// It must have failed, in whichever way.
+    /// Fails if the command succeeded.
     pub fn failed(self) -> anyhow::Result<Outcome> {
         if self.code == 0 {
             bail!("'{}' succeeded but should have failed", self.line);
@@ -44,7 +44,7 @@ impl Outcome {
         Ok(self)
     }
 
-    /// It must have ended with this exit code.
+    /// Fails unless the command exited with this code.
     pub fn ended_with(self, code: i32) -> anyhow::Result<Outcome> {
         if self.code != code {
             bail!("'{}' exited with code {}, not {code}", self.line, self.code);
@@ -52,7 +52,7 @@ impl Outcome {
         Ok(self)
     }
 
-    /// It must have said this.
+    /// Fails unless the output contains this text.
     pub fn says(self, wanted: &str) -> anyhow::Result<Outcome> {
         if !self.text.contains(wanted) {
             bail!("'{}' did not print '{wanted}'", self.line);
@@ -60,7 +60,7 @@ impl Outcome {
         Ok(self)
     }
 
-    /// It must not have said this.
+    /// Fails if the output contains this text.
     pub fn does_not_say(self, unwanted: &str) -> anyhow::Result<Outcome> {
         if self.text.contains(unwanted) {
             bail!("'{}' printed '{unwanted}'", self.line);
@@ -75,50 +75,50 @@ impl Screen {
         Screen { colour, transcript: String::new(), patience: PATIENCE }
     }
 
-    /// The same for commands that may take so long.
+    /// Sets the timeout of commands.
     pub fn patient(self, patience: Duration) -> Screen {
         Screen { patience, ..self }
     }
 
-    /// Everything that was shown of commands.
+    /// Returns the transcript.
     pub fn transcript(&self) -> &str {
         &self.transcript
     }
 
-    /// A remark.
+    /// Prints a line that is not part of the transcript.
     pub fn say(&self, text: &str) {
         self.put(&format!("{text}\n"));
     }
 
-    /// What went wrong.
+    /// Prints a failure.
     pub fn alarm(&self, text: &str) {
         self.put(&format!("{}\n", self.paint("1;31", &format!("FAILED: {text}"))));
     }
 
-    /// The heading of a step.
+    /// Prints the heading of a step.
     pub fn heading(&mut self, name: &str, about: &str) {
         self.put(&format!("\n{}\n", self.paint("1;36", &format!("== {name}: {about}"))));
         self.transcript.push_str(&format!("\n## {name}: {about}\n\n"));
     }
 
-    /// A remark in the middle of a step.
+    /// Prints a note within a step.
     pub fn note(&mut self, text: &str) {
         self.put(&format!("{}\n", self.paint("2", &format!("   {text}"))));
         self.transcript.push_str(&format!("    ({text})\n"));
     }
 
-    /// A drawing of how the cluster is now, in a file beside the report.
+    /// Announces a drawing and links it in the transcript.
     pub fn figure(&mut self, title: &str, file: &str) {
         self.put(&format!("{}\n", self.paint("2", &format!("   drawn in {file}: {title}"))));
         self.transcript.push_str(&format!("\n![{title}]({file})\n\n"));
     }
 
-    /// Types a command on a node and shows it to its end.
+    /// Runs a command on a node and shows its output.
     pub fn run(&mut self, node: &Node, line: &str) -> anyhow::Result<Outcome> {
         self.type_in(node, line)?.finish()
     }
 
-    /// Types a command on a node and returns while it runs.
+    /// Starts a command on a node without waiting for it.
     pub fn type_in(&mut self, node: &Node, line: &str) -> anyhow::Result<Typed<'_>> {
         let prompt = format!("root@{}:~#", node.name);
         self.put(&format!("{} {}\n", self.paint("1", &prompt), self.paint("1;32", line)));
@@ -129,7 +129,7 @@ impl Screen {
         Ok(Typed { screen: self, pty, line, started, plain: Plain::default(), text: String::new(), read: 0, noted: 0 })
     }
 
-    /// The closing tables.
+    /// Prints the closing tables.
     pub(super) fn table(&self, report: &Report) {
         self.put(&format!("\n{}", report.table(|ok, text| if ok { text } else { self.paint("1;31", &text) })));
         self.put(&format!("\n{}\n", report.closing()));
@@ -139,14 +139,14 @@ impl Screen {
         if self.colour { format!("\x1b[{colour}m{text}\x1b[0m") } else { text.to_owned() }
     }
 
-    /// Nobody may be looking any more; the demo goes on all the same.
+    /// Writes to standard output. Errors are ignored, so that the demo continues if the reader has gone.
     fn put(&self, text: &str) {
         let mut out = io::stdout().lock();
         let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
     }
 }
 
-/// A command that was typed and runs on a terminal of its own.
+/// A command running on a pseudo-terminal.
 pub(crate) struct Typed<'a> {
     screen: &'a mut Screen,
     pty: Pty,
@@ -154,14 +154,14 @@ pub(crate) struct Typed<'a> {
     started: Instant,
     plain: Plain,
     text: String,
-    /// How much of the text was waited for already.
+    /// The bytes of `text` that `read_until` has consumed.
     read: usize,
-    /// How much of it is in the transcript.
+    /// The bytes of `text` that are in the transcript.
     noted: usize,
 }
 
 impl Typed<'_> {
-    /// Shows what it writes until `wanted` appears, and returns what came before that.
+    /// Shows the output until `wanted` appears, and returns the text before it.
     pub fn until(&mut self, wanted: &str) -> anyhow::Result<String> {
         let deadline = Instant::now() + self.screen.patience;
         loop {
@@ -176,18 +176,18 @@ impl Typed<'_> {
         }
     }
 
-    /// Types keys.
+    /// Sends keystrokes.
     pub fn keys(&mut self, keys: &[u8]) -> anyhow::Result<()> {
         Ok(self.pty.write(keys)?)
     }
 
-    /// For what is shown of another terminal meanwhile.
+    /// Returns the screen, for showing another command in the meantime.
     pub fn screen(&mut self) -> &mut Screen {
         self.write_down();
         self.screen
     }
 
-    /// Shows it to its end.
+    /// Shows the remaining output and waits for the command to exit.
     pub fn finish(mut self) -> anyhow::Result<Outcome> {
         let deadline = Instant::now() + self.screen.patience;
         while self.show_more(deadline)? {}
@@ -225,11 +225,11 @@ impl Typed<'_> {
     }
 }
 
-/// Takes carriage returns and control sequences out of what a terminal is sent: a guest's shell asks the terminal where
-/// its cursor is, and the answer of a real one would end up in the shell that the demo was started from.
+/// Strips carriage returns and escape sequences. A guest's shell queries the cursor position, and a real terminal's
+/// reply would end up in the shell that started the demo.
 #[derive(Default)]
 struct Plain {
-    /// The beginning of a character or of a sequence, the rest of which is still to come.
+    /// An incomplete character or escape sequence.
     rest: Vec<u8>,
 }
 

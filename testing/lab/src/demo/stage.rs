@@ -1,5 +1,5 @@
-//! A cluster at one moment, as a figure of the thesis shows it: from its own answers, and from what the machine on which
-//! the lab runs sees of cables and processes.
+//! A snapshot of a cluster for a drawing, combining the cluster's own reports with the links and processes observed on
+//! the host.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -18,21 +18,21 @@ use crate::parts::{command_lines, guest, namespace};
 use crate::process::is_stopped;
 use crate::{Api, Cut, Lab, Node, layout};
 
-/// How long a node may take to say how the cluster is. It waits some seconds itself for nodes that don't answer.
+/// How long a node may take to report. It waits several seconds itself for unreachable nodes.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// A cluster at one moment.
+/// A snapshot of a cluster.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Stage {
-    /// Name of the cluster.
+    /// The cluster's name.
     pub cluster: String,
-    /// Its address.
+    /// The master IP.
     pub address: Option<Ipv4Addr>,
-    /// The nodes that have the cluster's address; more than one would be a fault.
+    /// The nodes that have the master IP configured. More than one is a defect.
     pub holders: Vec<String>,
     pub nodes: Vec<Machine>,
     pub instances: Vec<Instance>,
-    /// Who said so; `None` when no node did, and what was said before is shown.
+    /// The node that reported this state, or `None` if an earlier report is reused.
     pub said_by: Option<String>,
 }
 
@@ -43,38 +43,38 @@ pub(crate) struct Machine {
     pub address: Ipv4Addr,
     pub role: Role,
     pub condition: Condition,
-    /// Whether it may run instances; the witness may not.
+    /// Whether the node may run instances. The witness may not.
     pub vm_capable: bool,
-    /// What is wrong with its cable to the public network.
+    /// The fault on the public link.
     pub public: Option<Cut>,
-    /// What is wrong with its cable to the replication network.
+    /// The fault on the replication link.
     pub replication: Option<Cut>,
 }
 
-/// What a node is in the cluster.
+/// A node's role in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Role {
     Master,
     Candidate,
     Regular,
-    /// Votes, and does nothing else.
+    /// Only votes.
     Witness,
     Drained,
-    /// Marked so by an administrator.
+    /// Marked offline by an administrator.
     Offline,
-    /// In no cluster, or nobody says.
+    /// Not in a cluster, or unknown.
     None,
 }
 
-/// How a machine is, whatever the cluster knows of it.
+/// A node's actual condition, regardless of what the cluster believes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Condition {
     Alive,
-    /// Switched off, or without power.
+    /// Powered off.
     Dead,
-    /// It lives, but both its cables are cut.
+    /// Running, but with both links unplugged.
     Isolated,
 }
 
@@ -82,49 +82,49 @@ pub(crate) enum Condition {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Instance {
     pub name: String,
-    /// Its node, as the cluster knows it.
+    /// The primary node, according to the cluster.
     pub primary: String,
-    /// Its status, in Ganeti's words.
+    /// The status, as in `gnt-instance list`.
     pub status: String,
-    /// Its processes, as the machine sees them.
+    /// The VM processes observed on the host.
     pub guests: Vec<Guest>,
-    /// Its disks' replicas, one for each node that has one; none if its disks are not mirrored.
+    /// The replicas, one per node. Empty if the disks are not mirrored.
     pub replicas: Vec<Replica>,
 }
 
-/// A QEMU of an instance.
+/// A QEMU process of an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Guest {
     pub node: String,
-    /// Stopped where it is (SIGSTOP): its node's lease has run out.
+    /// Whether it is paused (SIGSTOP) because its node's lease has expired.
     pub stopped: bool,
 }
 
-/// A node's copy of an instance's disks.
+/// A node's replica of an instance's disks.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Replica {
     pub node: String,
-    /// `UpToDate` and so on; the worst of several disks. `None`: its node does not say.
+    /// The worst state among the disks, such as `UpToDate`. `None` if the node does not report.
     pub state: Option<String>,
     pub primary: bool,
     pub standing: Standing,
 }
 
-/// What a replica is to the others.
+/// The synchronisation state of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Standing {
-    /// It holds every acknowledged write.
+    /// Holds every acknowledged write.
     InSync,
-    /// It is being brought up to date; per cent that are done.
+    /// Being resynchronised, with the percentage done.
     Syncing(f64),
-    /// It may lack writes.
+    /// May lack acknowledged writes.
     Outdated,
 }
 
 impl Stage {
-    /// How a lab's cluster is now, as the node `seen_by` says; where it can't say that (it has no master), what an earlier
-    /// stage of the same nodes showed, with what the machine sees now.
+    /// Takes a snapshot from the report of `seen_by` and from the host. If the node can't report, for lack of a master,
+    /// reuses the report of an earlier stage with the same nodes.
     pub fn gather(lab: &Lab, seen_by: &str, before: Option<&Stage>) -> anyhow::Result<Stage> {
         let members = members(lab)?;
         let mut stage = match (said_in_time(lab.node(seen_by)?), before.filter(|stage| stage.is_of(&members))) {
@@ -136,8 +136,8 @@ impl Stage {
         Ok(stage)
     }
 
-    /// The same, with what the machine sees now: for what has just happened, which the nodes can't know yet. Asked now they
-    /// would say how it is in some seconds.
+    /// Returns this stage with fresh host observations, for a fault that the nodes can't have noticed yet. A query
+    /// would block and describe a moment several seconds later.
     pub fn right_after(&self, lab: &Lab) -> anyhow::Result<Stage> {
         let members = members(lab)?;
         ensure!(self.is_of(&members), "the previous stage belongs to another lab");
@@ -162,7 +162,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Only what the machine sees.
+    /// Returns a stage with only the members' names and addresses.
     fn of_machines(members: &[Status]) -> Stage {
         let node = |member: &Status| Machine {
             name: member.name.clone(),
@@ -196,12 +196,12 @@ impl Machine {
     }
 }
 
-/// Nodes and witness.
+/// Returns the nodes and the witness.
 fn members(lab: &Lab) -> anyhow::Result<Vec<Status>> {
     Ok(lab.status()?.into_iter().filter(|member| member.name != layout::CLIENT).collect())
 }
 
-/// What a cluster says of itself.
+/// The cluster's report about itself.
 struct Said {
     cluster: String,
     nodes: Vec<Vec<Cell>>,
@@ -209,10 +209,10 @@ struct Said {
     disks: Vec<DiskReport>,
 }
 
-/// What a node says; `None`: it can't, or not in time.
+/// Queries a node. Returns `None` on an error or timeout.
 fn said_in_time(node: Node) -> Option<Said> {
     let (to, said) = mpsc::channel();
-    // One that waits for a node that is gone ends long after there is anybody to hear it.
+    // A query that waits for a dead node can outlast the receiver.
     thread::spawn(move || {
         if let Ok(said) = Said::ask(&node) {
             let _ = to.send(said);
@@ -282,7 +282,7 @@ fn role_of(cell: &Cell, vm_capable: bool) -> Role {
     }
 }
 
-/// The replicas of an instance by node. Of several disks the worst counts.
+/// Returns an instance's replicas by node, each with the worst state among its disks.
 fn replicas(disks: &[&DiskReport]) -> Vec<Replica> {
     let mut replicas: Vec<Replica> = Vec::new();
     for disk in disks {
@@ -320,7 +320,7 @@ fn replica_of(disk: &DiskReport, replica: &NodeReplica) -> Replica {
     Replica { node: replica.node.clone(), state, primary: disk.primary.as_ref() == Some(&replica.node), standing }
 }
 
-/// The nodes that have this address.
+/// Returns the nodes that have this address configured.
 fn holders(lab: &Lab, members: &[Status], address: Option<Ipv4Addr>) -> anyhow::Result<Vec<String>> {
     let Some(address) = address else { return Ok(Vec::new()) };
     let mut holders = Vec::new();
@@ -333,7 +333,7 @@ fn holders(lab: &Lab, members: &[Status], address: Option<Ipv4Addr>) -> anyhow::
     Ok(holders)
 }
 
-/// Every guest's processes, by the name of its instance.
+/// Returns the VM processes by instance name.
 fn guests(members: &[Status]) -> anyhow::Result<BTreeMap<String, Vec<Guest>>> {
     let mut homes = BTreeMap::new();
     for member in members {
@@ -346,7 +346,7 @@ fn guests(members: &[Status]) -> anyhow::Result<BTreeMap<String, Vec<Guest>>> {
         let Some(instance) = guest(&line) else { continue };
         let Some(node) = namespace(pid).ok().and_then(|inside| homes.get(&inside)) else { continue };
         let of_instance = guests.entry(instance.to_owned()).or_default();
-        // What QEMU has just forked has its command line until it becomes what it is to be.
+        // A child of QEMU has QEMU's command line between fork and exec.
         if of_instance.iter().all(|guest| guest.node != **node) {
             of_instance.push(Guest { node: (*node).clone(), stopped: is_stopped(pid) });
         }

@@ -1,8 +1,8 @@
-//! A small writer of SVG: what the demo's drawings need, and no more.
+//! A minimal SVG writer for the demo's drawings.
 
 use std::fmt::Write as _;
 
-/// A drawing of a given size, in pixels. Shapes cover those that were drawn before them.
+/// A drawing of a fixed size in pixels. Later shapes cover earlier ones.
 #[derive(Debug)]
 pub(super) struct Svg {
     width: f64,
@@ -10,7 +10,7 @@ pub(super) struct Svg {
     body: String,
 }
 
-/// How a line or an outline is drawn.
+/// The style of a line or outline.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Stroke {
     pub colour: &'static str,
@@ -18,16 +18,16 @@ pub(super) struct Stroke {
     pub dashed: bool,
 }
 
-/// How a text is set.
+/// The style of a text.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Font {
-    /// Height, pixels.
+    /// The height in pixels.
     pub size: f64,
     pub bold: bool,
     pub colour: &'static str,
 }
 
-/// Which end of a text its place means.
+/// The point of a text that its coordinates refer to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Anchor {
     Start,
@@ -35,7 +35,7 @@ pub(super) enum Anchor {
     End,
 }
 
-/// A rectangle, pixels from the upper left corner.
+/// A rectangle, in pixels from the upper left corner.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Area {
     pub x: f64,
@@ -56,16 +56,16 @@ impl Area {
     }
 }
 
-/// Width of a character against its height, at the most on the average of a word: the reader's fonts are not known.
+/// An upper bound on the average character width relative to the font size, since the viewer's fonts are unknown.
 const BREADTH: f64 = 0.6;
 const BREADTH_BOLD: f64 = 0.66;
 
-/// How wide a text is at the most, pixels.
+/// Returns an upper bound on the width of a text, in pixels.
 pub(super) fn width_of(text: &str, font: Font) -> f64 {
     text.chars().count() as f64 * font.size * if font.bold { BREADTH_BOLD } else { BREADTH }
 }
 
-/// The text, or as much of its beginning as there is room for.
+/// Truncates a text with an ellipsis to fit `max_width`.
 pub(super) fn fitted(text: &str, font: Font, room: f64) -> String {
     if width_of(text, font) <= room {
         return text.to_owned();
@@ -80,7 +80,7 @@ pub(super) fn fitted(text: &str, font: Font, room: f64) -> String {
     String::new()
 }
 
-/// The words of a text on lines for which there is room, as far as that can be.
+/// Wraps a text at `max_width`, without splitting words.
 pub(super) fn lines(text: &str, font: Font, room: f64) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
@@ -96,12 +96,12 @@ pub(super) fn lines(text: &str, font: Font, room: f64) -> Vec<String> {
 }
 
 impl Svg {
-    /// An empty one.
+    /// Creates an empty drawing.
     pub fn new(width: f64, height: f64) -> Svg {
         Svg { width, height, body: String::new() }
     }
 
-    /// A box with round corners. `class` says what it stands for.
+    /// Draws a rounded box. `class` names what it represents.
     pub fn area(&mut self, class: &str, area: Area, radius: f64, fill: &str, stroke: Stroke) {
         let Area { x, y, width, height } = area;
         let _ = writeln!(
@@ -112,7 +112,7 @@ impl Svg {
         );
     }
 
-    /// A line.
+    /// Draws a line.
     pub fn line(&mut self, class: &str, from: (f64, f64), to: (f64, f64), stroke: Stroke) {
         let ((x1, y1), (x2, y2)) = (from, to);
         let _ = writeln!(
@@ -123,7 +123,7 @@ impl Svg {
         );
     }
 
-    /// A cross: what is here is broken.
+    /// Draws a cross, which marks a fault.
     pub fn cross(&mut self, x: f64, y: f64, colour: &'static str) {
         const ARM: f64 = 6.0;
         let stroke = Stroke { colour, width: 3.0, dashed: false };
@@ -131,7 +131,7 @@ impl Svg {
         self.line("cross", (x - ARM, y + ARM), (x + ARM, y - ARM), stroke);
     }
 
-    /// A text on a base line, cut where it would be wider than `room`.
+    /// Draws a text on a baseline, truncated to `max_width`.
     pub fn text(&mut self, at: (f64, f64), anchor: Anchor, font: Font, room: f64, text: &str) {
         let (x, y) = at;
         let anchor = match anchor {
@@ -149,7 +149,7 @@ impl Svg {
         );
     }
 
-    /// The file. `title` is what it shows, for who can't see it.
+    /// Returns the SVG document. `title` is its accessible name.
     pub fn finish(self, title: &str) -> String {
         let Svg { width, height, body } = self;
         format!(
@@ -168,7 +168,7 @@ fn attributes(stroke: Stroke) -> String {
     format!(r#"stroke="{}" stroke-width="{}"{dashes}"#, stroke.colour, stroke.width)
 }
 
-/// A text as XML has it. Characters that XML can't have at all are replaced.
+/// Escapes a text for XML, replacing characters that XML does not allow.
 fn escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {

@@ -1,20 +1,20 @@
-//! Draws a [`Stage`] as the thesis' figures 16, 19, 22, 24 and 28 show theirs: each node a box, in it its guests with
-//! their disks below them; mirrored disks joined by a line; above them the public network, below the one for replication.
+//! Draws a [`Stage`] in the style of the thesis' figures 16, 19, 22, 24 and 28. Each node is a box with its guests and
+//! their disks, and lines join mirrored disks. The public network is above, the replication network below.
 
 use super::stage::{Condition, Guest, Instance, Machine, Replica, Role, Stage, Standing};
 use super::svg::{Anchor, Area, Font, Stroke, Svg, lines, width_of};
 use crate::Cut;
 
-// All lengths are pixels.
+// All lengths are in pixels.
 const MARGIN: f64 = 24.0;
 const NODE: f64 = 246.0;
 const WITNESS: f64 = 176.0;
-/// Between two nodes: room for what stands on the line between their disks.
+/// The gap between two nodes, which holds the label of the line between their disks.
 const GAP: f64 = 92.0;
 const TITLE: f64 = 34.0;
-/// Between two lines of the title.
+/// The line spacing of the title.
 const LINE: f64 = 24.0;
-/// Below the last line of the title: the line about the time, the public network, the nodes.
+/// Offsets below the title's last line: of the subtitle, the public network and the nodes.
 const SUBTITLE: f64 = 22.0;
 const PUBLIC: f64 = 70.0;
 const TOP: f64 = 142.0;
@@ -23,7 +23,7 @@ const ROW: f64 = 76.0;
 const GUEST: f64 = 32.0;
 const DISK: f64 = 24.0;
 const INSET: f64 = 14.0;
-/// Between the nodes and the network below them.
+/// The distance from the nodes to the replication network.
 const CABLE: f64 = 58.0;
 const LEGEND: f64 = 40.0;
 
@@ -53,7 +53,7 @@ const fn colour(font: Font, colour: &'static str) -> Font {
     Font { colour, ..font }
 }
 
-/// Draws it, with this title, and a line below that: when it was, and whatever else is to be known.
+/// Draws a stage with a title and a subtitle.
 pub(super) fn draw(stage: &Stage, title: &str, subtitle: &str) -> String {
     let plan = Plan::of(stage, title);
     let mut svg = Svg::new(plan.width, plan.height);
@@ -78,11 +78,11 @@ pub(super) fn draw(stage: &Stage, title: &str, subtitle: &str) -> String {
     svg.finish(title)
 }
 
-/// Where everything is.
+/// The positions of the drawing's elements.
 struct Plan {
     width: f64,
     height: f64,
-    /// The title's lines, and where the last of them is.
+    /// The wrapped title.
     title: Vec<String>,
     below_title: f64,
     public: f64,
@@ -93,7 +93,7 @@ struct Plan {
 impl Plan {
     fn of(stage: &Stage, title: &str) -> Plan {
         let widths = stage.nodes.iter().map(|node| if node.vm_capable { NODE } else { WITNESS });
-        // The legend and the titles need some width, however few nodes there are.
+        // The legend and the titles need a minimum width.
         let width = (widths.map(|width| width + GAP).sum::<f64>() - GAP + 2.0 * MARGIN).max(780.0);
         let title = lines(title, HEADING, width - 2.0 * MARGIN);
         let below_title = TITLE + title.len().saturating_sub(1) as f64 * LINE;
@@ -112,7 +112,7 @@ impl Plan {
     }
 }
 
-/// The part of a node that belongs to an instance.
+/// Returns the area of an instance within a node.
 fn cell(node: Area, row: usize) -> Area {
     let y = node.y + HEADER + row as f64 * ROW;
     Area { x: node.x + INSET, y, width: node.width - 2.0 * INSET, height: ROW }
@@ -191,7 +191,7 @@ fn machine(svg: &mut Svg, node: &Machine, area: Area, is_empty: bool) {
     }
 }
 
-/// A word in a box that ends at `right`. Returns where it begins.
+/// Draws a label in a box that ends at `right`, and returns its left edge.
 fn badge(svg: &mut Svg, word: &str, shade: &'static str, right: f64, y: f64) -> f64 {
     if word.is_empty() {
         return right;
@@ -204,7 +204,7 @@ fn badge(svg: &mut Svg, word: &str, shade: &'static str, right: f64, y: f64) -> 
     area.x
 }
 
-/// The cluster's address stands on the node that has it.
+/// Draws the master IP on the node that holds it.
 fn address(svg: &mut Svg, stage: &Stage, plan: &Plan) {
     let Some(address) = stage.address else { return };
     let text = format!("{} {address}", stage.cluster);
@@ -224,7 +224,7 @@ fn address(svg: &mut Svg, stage: &Stage, plan: &Plan) {
     }
 }
 
-/// What an instance has on a node: its guest, its copy of the disks.
+/// Draws an instance's guest and replica on a node.
 fn guests(svg: &mut Svg, node: &Machine, instance: &Instance, cell: Area) {
     let guest = instance.guests.iter().find(|guest| guest.node == node.name);
     if guest.is_some() || instance.primary == node.name {
@@ -244,7 +244,7 @@ fn guests(svg: &mut Svg, node: &Machine, instance: &Instance, cell: Area) {
     }
 }
 
-/// How a guest is on this node: a word, and its colours.
+/// Returns the label and colours for a guest on a node.
 fn state(guest: Option<&Guest>, instance: &Instance, node: &Machine) -> (String, &'static str, &'static str) {
     match guest {
         Some(guest) if guest.stopped => ("stopped (SIGSTOP)".to_owned(), AMBER, "#fffbea"),
@@ -252,7 +252,7 @@ fn state(guest: Option<&Guest>, instance: &Instance, node: &Machine) -> (String,
             let good = instance.status == "running" || node.condition != Condition::Alive;
             if good { ("running".to_owned(), GREEN, "#e3f9e5") } else { (instance.status.clone(), RED, "#fff5f5") }
         }
-        // It is not, or not yet, the one that the cluster means.
+        // The cluster does not (yet) regard this node as the primary.
         Some(_) => ("a second process".to_owned(), AMBER, "#fffbea"),
         None if instance.status.starts_with("ERROR") => (instance.status.clone(), RED, "#ffffff"),
         None if instance.status == "running" => {
@@ -286,7 +286,7 @@ fn disk(svg: &mut Svg, node: &Machine, instance: &str, replica: &Replica, area: 
     svg.text((area.x + 12.0, y), Anchor::Start, font, left, &format!("{instance}:"));
 }
 
-/// The lines between the replicas of an instance, from each node to the next one that has one.
+/// Draws the lines between an instance's replicas on neighbouring nodes.
 fn mirrors(svg: &mut Svg, stage: &Stage, plan: &Plan, row: usize, instance: &Instance) {
     let of = |node: &Machine| instance.replicas.iter().find(|replica| replica.node == node.name);
     let there: Vec<_> =
@@ -307,7 +307,7 @@ fn mirrors(svg: &mut Svg, stage: &Stage, plan: &Plan, row: usize, instance: &Ins
         };
         let broken = stroke.colour == GREY;
         svg.line("mirror", (ends.0, y), (ends.1, y), stroke);
-        // In the gap beside the left node, whatever lies between the two.
+        // Place the label in the gap next to the left node, even if other nodes lie in between.
         let middle = ends.0 + INSET + GAP / 2.0;
         if broken {
             svg.cross(middle, y, GREY);
@@ -317,7 +317,7 @@ fn mirrors(svg: &mut Svg, stage: &Stage, plan: &Plan, row: usize, instance: &Ins
     }
 }
 
-/// What the lines and colours mean.
+/// Draws the legend.
 fn legend(svg: &mut Svg, plan: &Plan) {
     let y = plan.replication + LEGEND + 22.0;
     let mut x = MARGIN;

@@ -1,4 +1,4 @@
-//! What emulated nodes boot from. It is built once, and again when its recipe changes.
+//! The boot image of emulated nodes. It is cached, and rebuilt when its recipe changes.
 
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::layout::Files;
 use crate::programs;
 
-/// The recipe: what builds the image, and what is put into it.
+/// The recipe: the build script and the files that it installs.
 const RECIPE: [(&str, &str); 5] = [
     ("build.sh", include_str!("recipe/build.sh")),
     ("lab-node", include_str!("recipe/lab-node")),
@@ -22,40 +22,40 @@ const RECIPE: [(&str, &str); 5] = [
     ("initramfs-init", include_str!("../../../../scripts/initramfs-init")),
 ];
 
-/// What makes the cache of Debian's OS definition `debootstrap`.
+/// The scripts that fill the cache of the `debootstrap` OS definition.
 const DEBOOTSTRAP: [(&str, &str); 2] = [
     ("debootstrap.sh", include_str!("../../../../scripts/debootstrap.sh")),
     ("lib.sh", include_str!("../../../../scripts/lib.sh")),
 ];
 
-/// What `make guest` puts into the cache. Nodes have it in the same place.
+/// The files that `make guest` puts into the cache. Nodes have them at the same paths.
 const GUEST_FILES: [&str; 3] = ["guest/vmlinuz", "guest/initrd.img", "os/busybox"];
 
-/// The disk with the lab's own program, beside it.
+/// The disk image with the lab's programs, stored next to them.
 pub(super) const TOOLS: &str = "tools.ext4";
 
-/// What the lab's guests are made of; see `make guest`.
+/// The cache directory; see `make guest`.
 const CACHE: &str = "/var/cache/cardume";
 
-/// Where the image is, seen from the machine and from its nodes.
+/// Returns the image's directory, which is the same on the host and in the nodes' namespaces.
 pub(super) fn folder() -> PathBuf {
     Path::new(CACHE).join("node")
 }
 
-/// Fails if `make guest` was not run. To be asked before anything that takes minutes.
+/// Fails if `make guest` has not been run. Call it before any step that takes minutes.
 pub(crate) fn need_guest_files() -> Result<(), Error> {
     let missing = GUEST_FILES.map(|file| Path::new(CACHE).join(file)).into_iter().find(|file| !file.exists());
     missing.map_or(Ok(()), |file| Err(Error::NoGuests(file)))
 }
 
-/// Makes what nodes need to install `debootstrap+default` without a network, if it is not there. That takes a minute or two and
-/// needs Debian's packages.
+/// Prepares the cache for installing `debootstrap+default` offline, unless it exists. This takes a minute or two and
+/// downloads Debian packages.
 pub(crate) fn ensure_debootstrap() -> Result<(), Error> {
     let directory = Path::new(CACHE).join("debootstrap/scripts");
     scripts::run(&directory, &DEBOOTSTRAP, "--cache-only".as_ref(), "the Debian system for the guests")
 }
 
-/// Builds the image if it is not there. That takes two minutes and needs Debian's packages.
+/// Builds the image unless it is up to date. This takes two minutes and downloads Debian packages.
 pub(crate) fn ensure() -> Result<(), Error> {
     let folder = folder();
     fs::create_dir_all(&folder).map_err(Error::file("create", &folder))?;
@@ -73,7 +73,7 @@ pub(crate) fn ensure() -> Result<(), Error> {
     fs::write(&stamp, recipe).map_err(Error::file("write", stamp))
 }
 
-/// Makes the disk that nodes get besides their own: `hosts`, the program or the package, and what guests are made of.
+/// Builds the nodes' shared tools disk, with `hosts`, the programs or the package, and the guest files.
 pub(crate) fn tools(files: &Files, emulated: &Emulated, hosts: &str) -> Result<(), Error> {
     let tree = files.dir().join("tools");
     let bin = tree.join("bin");
@@ -89,14 +89,14 @@ pub(crate) fn tools(files: &Files, emulated: &Emulated, hosts: &str) -> Result<(
         }
         None => {
             for name in [programs::PRODUCT, programs::LAB] {
-                // Its symbols are most of it, and an emulated machine reads slowly.
+                // Symbols make up most of the file, and an emulated machine reads slowly.
                 run(Command::new("strip").arg("-o").arg(bin.join(name)).arg(files.bin().join(name)))?;
             }
             programs::link(&bin)?;
         }
     }
     let cache = tree.join("cache");
-    // Guests under QEMU boot the one kernel, guests under Xen the other.
+    // QEMU guests and Xen guests boot different kernels.
     let xen = [("node/guest/vmlinux", "guest/xen/vmlinux"), ("node/guest/initrd.img", "guest/xen/initrd.img")];
     for (from, to) in GUEST_FILES.map(|file| (file, file)).into_iter().chain(xen) {
         let (from, to) = (Path::new(CACHE).join(from), cache.join(to));
@@ -104,7 +104,7 @@ pub(crate) fn tools(files: &Files, emulated: &Emulated, hosts: &str) -> Result<(
         fs::create_dir_all(folder).map_err(Error::file("create", folder))?;
         run(Command::new("cp").arg("-r").arg(from).arg(to))?;
     }
-    // Who has prepared Debian guests (scripts/debootstrap.sh) has them here, too.
+    // Include the Debian guests of scripts/debootstrap.sh, if they have been prepared.
     let prepared = Path::new(CACHE).join("debootstrap");
     if prepared.join("recipe").exists() {
         run(Command::new("cp").arg("-r").arg(prepared).arg(&cache))?;

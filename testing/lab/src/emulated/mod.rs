@@ -1,7 +1,7 @@
-//! Nodes that are whole machines: QEMU emulates a processor, and Debian with its own kernel runs on it. What the machine
-//! below lacks is there: Xen, LVM, the kernel's DRBD, KVM. And a node that is killed loses its page cache.
+//! Emulated nodes: QEMU emulates a whole machine, which runs Debian with its own kernel. This provides what the host
+//! may lack (Xen, LVM, kernel DRBD, KVM), and a killed node loses its page cache.
 //!
-//! Such a node is a set of namespaces as any other one, with QEMU in it where the others have the daemon:
+//! An emulated node is a set of namespaces like any other node, with QEMU in place of the daemon:
 //!
 //! ```text
 //!  node01's namespaces                       ┌────────── QEMU ──────────┐
@@ -11,7 +11,8 @@
 //!                                            └──────────────────────────┘
 //! ```
 //!
-//! So cables are cut, and plugs pulled, in the same way. The lab's commands go in by ssh through `ctl`, which nothing cuts.
+//! Link faults and power failures therefore work the same way. The lab's commands enter by SSH through `ctl`, which no
+//! fault affects.
 
 mod image;
 mod scripts;
@@ -34,61 +35,62 @@ use crate::{Node, exec};
 
 pub(crate) use image::{ensure, ensure_debootstrap, need_guest_files, tools};
 
-/// Memory of such a node, in MiB.
+/// The memory of an emulated node.
 const MEMORY: u32 = 1400;
-/// What of it Xen leaves to the node's own system.
+/// The part of that memory that Xen gives to dom0.
 const DOM0_MEMORY: u32 = 700;
-/// The processor, without what is slow when it is emulated. With "fast strings" (`erms`, `fsrm`) memory is copied byte by
-/// byte, which halves the speed of a pipe.
+/// The CPU model, without features that are slow to emulate. With "fast strings" (`erms`, `fsrm`), memory is copied
+/// byte by byte, which halves pipe throughput.
 const CPU: &str = "max,-la57,-erms,-fsrm,-smap,-smep,-pku,-pks,-mpx,-umip";
-/// Size of the disk on which a node has its volume group, in bytes. It takes what is written.
+/// The size of the sparse disk that holds a node's volume group.
 const VOLUMES: u64 = 8 << 30;
-/// How long such a machine may take to boot. It takes 6 to 25 s on two good cores, and minutes on busy ones.
+/// How long a machine may take to boot. It takes 6 to 25 s on two idle cores, and minutes on busy ones.
 const BOOT: Duration = Duration::from_secs(300);
-/// How long it may take to be switched off.
+/// How long a machine may take to power off.
 const OFF: Duration = Duration::from_secs(600);
-/// The daemon's socket, in the machine and in the namespaces around it.
+/// The daemon's socket, both inside the machine and in the surrounding namespaces.
 const API_SOCKET: &str = "/run/cardume/api.sock";
-/// The node, for the lab's own commands.
+/// The machine's address on the control link.
 const INSIDE: &str = "169.254.77.2";
-/// The connection that these commands share: an emulated processor needs a moment for each new one.
+/// The control socket of the shared SSH connection. New connections are slow on an emulated CPU.
 const SHARED: &str = "/run/ssh-to-node";
 
-/// What the nodes of a lab are, if they are whole machines.
+/// The configuration of emulated nodes.
 #[derive(Debug, Clone, Default)]
 pub struct Emulated {
-    /// They run Xen, and their system is its first domain.
+    /// Whether the nodes run Xen, with their system as dom0.
     pub xen: bool,
-    /// A Debian package with Cardume to be installed on them. Without one they run the lab's own program.
+    /// A Debian package of Cardume to install on the nodes. By default they run the lab's binary.
     pub package: Option<PathBuf>,
 }
 
-/// One node that is a whole machine.
+/// One emulated machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Machine {
-    /// It runs Xen.
+    /// Whether it runs Xen.
     pub xen: bool,
-    /// Its first process is systemd; else a small script.
+    /// Whether its init is systemd rather than a small script.
     pub systemd: bool,
-    /// How many processors it has.
+    /// The number of CPUs.
     pub processors: u8,
 }
 
-/// The machine's disks, as QEMU sees them in the node's namespaces. They are in its state directory.
+/// The machine's disk images, in the node's state directory, by their paths inside the node's namespaces.
 const ROOT: &str = "/var/lib/cardume/root.qcow2";
 const DATA: &str = "/var/lib/cardume/volumes.raw";
 
 impl Machine {
-    /// The one with that index, of so many.
+    /// Returns the configuration of machine `index` out of `count`.
     pub fn new(xen: bool, index: usize, count: u8) -> Self {
-        // In a cluster under Xen one is for guests: beside two that boot, its scripts for a disk took longer than xl waits. But
-        // with two, the BIOS of a fully virtualised guest takes minutes, where it takes seconds with one.
+        // In a Xen cluster, guests need a CPU of their own: while two guests boot on a single CPU, the disk hotplug
+        // scripts exceed xl's timeout. With two CPUs, however, the BIOS of an HVM guest takes minutes instead of
+        // seconds.
         let processors = if xen && count > 1 { 2 } else { 1 };
-        // Of two nodes one has systemd and the other has not: Cardume has to live with both.
+        // Alternate between systemd and a plain init, because Cardume must work with both.
         Self { xen, systemd: index.is_multiple_of(2), processors }
     }
 
-    /// Makes its disks, if it has none yet.
+    /// Creates the machine's disks, unless they exist.
     pub fn make_disks(self, files: &Files, name: &str) -> Result<(), Error> {
         let place = |path: &str| files.state(name).join(Path::new(path).file_name().unwrap_or_default());
         let (root, data) = (place(ROOT), place(DATA));
@@ -102,7 +104,7 @@ impl Machine {
         file.set_len(VOLUMES).map_err(Error::file("enlarge", &data))
     }
 
-    /// The command that is the machine. It ends when the machine is switched off.
+    /// Returns the QEMU command line. QEMU exits when the machine powers off.
     pub fn command(self, name: &str, address: Ipv4Addr) -> Vec<String> {
         let image = image::folder();
         let file = |name: &str| image.join(name).display().to_string();
@@ -127,20 +129,20 @@ impl Machine {
         ]);
         add(&["-display", "none", "-nodefaults", "-no-user-config", "-serial", "file:/var/log/cardume/console.log"]);
         if self.xen {
-            // Each interrupt empties the emulator's caches: timers are gathered into a hundred a second.
+            // Each interrupt flushes the emulator's caches, so coalesce timers to 100 per second.
             let xen = format!(
                 "com1=115200 console=com1 dom0_mem={DOM0_MEMORY}M,max:{DOM0_MEMORY}M dom0_max_vcpus=1 dom0_vcpus_pin \
                  loglvl=warning guest_loglvl=none no-real-mode spec-ctrl=no xpti=no pv-l1tf=no bootscrub=0 \
                  timer_slop=10000000"
             );
-            // Without what Xen's interpreter of instructions does not know: the timer's RDTSCP, AVX.
+            // Disable what Xen's instruction emulator does not support: RDTSCP and AVX.
             add(&["-cpu", &format!("{CPU},-rdtscp,-avx,-avx2,-xsave"), "-kernel", &file("xen"), "-append", &xen]);
             add(&["-initrd", &format!("{} {arguments},{}", file("vmlinux"), file("initrd.img"))]);
         } else {
             add(&["-cpu", CPU, "-kernel", &file("vmlinux"), "-append", &arguments]);
             add(&["-initrd", &file("initrd.img")]);
         }
-        // The machine's own page cache is what a pulled plug loses; what QEMU has written the host keeps.
+        // A power failure loses the machine's page cache, while the host keeps whatever QEMU has written.
         for (disk, format, options) in
             [(ROOT, "qcow2", ""), (DATA, "raw", ""), (&*format!("{BIN}/{}", image::TOOLS), "raw", ",readonly=on")]
         {
@@ -157,7 +159,7 @@ impl Machine {
     }
 }
 
-/// The machine's cards, with the hardware addresses by which it knows them.
+/// Returns the taps of the machine's NICs, with the MAC addresses by which it identifies them.
 fn taps(address: Ipv4Addr) -> [(&'static str, [u8; 6]); 3] {
     let [_, _, _, host] = address.octets();
     let control = Ipv4Addr::new(10, 2, 0, host);
@@ -172,7 +174,7 @@ fn text(mac: [u8; 6]) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
-/// Joins the ends of the node's cables, `up0` and `rep`, to the machine's cards.
+/// Bridges the node's links, `up0` and `rep`, to the machine's NICs.
 pub(crate) fn connect(inside: &NetNs, name: &str) -> Result<(), Error> {
     let lines = "\
         tuntap add dev tap-lan mode tap\n\
@@ -197,7 +199,7 @@ pub(crate) fn connect(inside: &NetNs, name: &str) -> Result<(), Error> {
     result.map_err(Error::network("enter", name))?
 }
 
-/// A command inside the machine, as one in the node's namespaces.
+/// Wraps a command in the SSH invocation that runs it inside the machine.
 pub(crate) fn inside(args: &[OsString], env: &[(OsString, OsString)], terminal: Terminal) -> Vec<OsString> {
     let quote = |word: &OsStr| format!("'{}'", word.to_string_lossy().replace('\'', r"'\''"));
     let mut line = "exec env".to_owned();
@@ -210,7 +212,7 @@ pub(crate) fn inside(args: &[OsString], env: &[(OsString, OsString)], terminal: 
         line.push(' ');
         line.push_str(&quote(word));
     }
-    // Once: a terminal there if there is one here.
+    // A single `-t` allocates a terminal only if the caller has one.
     let mut command = ssh(&[if terminal == Terminal::OnStdin { "-tt" } else { "-t" }]);
     command.extend([format!("root@{INSIDE}").into(), line.into()]);
     command
@@ -226,10 +228,10 @@ fn ssh(options: &[&str]) -> Vec<OsString> {
     command
 }
 
-/// Waits until the machine has booted and takes commands.
+/// Waits until the machine has booted and accepts commands.
 pub(crate) fn wait_until_up(node: &Node, console: &Path) -> Result<(), Error> {
     let started = Instant::now();
-    // The daemon's socket is where that of any other node is.
+    // Forward the daemon's socket to the path that it has on any other node.
     let socket = format!("{API_SOCKET}:127.0.0.1:5079");
     let mut connect: Vec<OsString> =
         ["sh", "-c", "mkdir -p /run/cardume && rm -f /run/cardume/api.sock && exec \"$@\"", "sh"]
@@ -238,7 +240,6 @@ pub(crate) fn wait_until_up(node: &Node, console: &Path) -> Result<(), Error> {
     connect.extend(ssh(&["-f", "-N", "-M", "-L", &socket, "-o", "ServerAliveInterval=15"]));
     connect.push(format!("root@{INSIDE}").into());
     loop {
-        // Outside the machine, in its namespaces.
         let output = node.around(connect.clone()).timeout(BOOT).output()?;
         if output.status.success() {
             return install(node);
@@ -251,12 +252,12 @@ pub(crate) fn wait_until_up(node: &Node, console: &Path) -> Result<(), Error> {
                 seen: format!("{}{}", output.stderr, crate::cluster::tail(console)),
             });
         }
-        // Nothing tells when a machine listens but trying.
+        // There is no notification when sshd starts listening, so poll.
         std::thread::sleep(Duration::from_millis(200));
     }
 }
 
-/// Installs Cardume's package, if there is one and it is not there yet.
+/// Installs the Cardume package, if one was given and it is not installed yet.
 fn install(node: &Node) -> Result<(), Error> {
     let script = "[ ! -e /lab/cardume.deb ] || [ -x /usr/bin/cardume ] || dpkg --install /lab/cardume.deb";
     let output = node.exec(["sh", "-c", script])?;
@@ -267,9 +268,10 @@ fn install(node: &Node) -> Result<(), Error> {
     Err(Error::Program { command, message: format!("{}{}", output.stdout, output.stderr) })
 }
 
-/// Switches the machine off in good order. Its process, and with it the node, may end at once or be left to be ended.
+/// Shuts the machine down cleanly and waits until the node has exited.
 pub(crate) fn switch_off(node: &Node) -> Result<(), Error> {
-    // Only the package's unit empties the node by itself. systemd knows the word; the small script takes the signal.
+    // Only the package's unit evacuates the node automatically. systemd takes `poweroff`; the script init takes
+    // SIGTERM.
     let script = "systemctl --quiet is-active cardume-guests.service 2>/dev/null || cardume prepare-shutdown
         if [ -d /run/systemd/system ]; then systemctl poweroff; else kill -TERM 1; fi";
     node.command(["sh", "-c", script]).timeout(OFF).output()?;
@@ -284,9 +286,9 @@ pub(crate) fn switch_off(node: &Node) -> Result<(), Error> {
     Ok(())
 }
 
-/// Waits until Cardume's daemon takes local commands.
+/// Waits until the daemon accepts local commands.
 pub(crate) fn wait_for_daemon(node: &Node) -> Result<(), Error> {
-    // Only trying tells whether somebody listens on a socket.
+    // There is no notification when a socket starts listening, so poll.
     let wait = "until socat -u OPEN:/dev/null UNIX-CONNECT:/run/cardume/api.sock 2>/dev/null; do sleep 0.2; done";
     node.command(["sh", "-c", wait]).timeout(BOOT).output().map(drop)
 }
@@ -295,7 +297,7 @@ fn run(command: &mut Command) -> Result<(), Error> {
     run_with(command, "")
 }
 
-/// Runs a program of the machine below.
+/// Runs a program on the host with the given input.
 fn run_with(command: &mut Command, input: &str) -> Result<(), Error> {
     use std::io::Write as _;
     use std::process::Stdio;

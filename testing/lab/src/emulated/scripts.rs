@@ -1,4 +1,4 @@
-//! Shell scripts that this program carries, and runs to fill `/var/cache/cardume`.
+//! Runs the embedded shell scripts that fill `/var/cache/cardume`.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 
 use crate::error::Error;
 
-/// Writes `files`, each a name and a text, into `directory`, and runs the first with one argument. `what` it makes is for the
-/// error.
+/// Writes `files` (name and content) into `directory` and runs the first with one argument. `what` names the product in
+/// the error message.
 pub(super) fn run(directory: &Path, files: &[(&str, &str)], argument: &OsStr, what: &str) -> Result<(), Error> {
     fs::create_dir_all(directory).map_err(Error::file("create", directory))?;
     for (name, text) in files {
@@ -19,7 +19,7 @@ pub(super) fn run(directory: &Path, files: &[(&str, &str)], argument: &OsStr, wh
         written.map_err(Error::file("write", path))?;
     }
     let script = directory.join(files.first().map_or("", |(name, _)| name));
-    // Its progress is for people: on standard error, as standard output may be somebody's data.
+    // Send progress to standard error, because standard output may carry data.
     let status = Command::new(&script)
         .arg(argument)
         .stdin(Stdio::null())

@@ -1,5 +1,5 @@
-//! The files below a directory of the machine, as the disk of a node: each operation is carried out on the file itself at
-//! once, and what the file was like when it was last synced is kept for the moment when the power goes.
+//! A node's disk, backed by a host directory. Each operation is applied to the real file immediately, and the content
+//! at the last sync is kept for a simulated power failure.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -24,24 +24,24 @@ use rand::{RngExt, SeedableRng};
 use super::faults::{Condition, DiskFaults, Kind, Running};
 use super::unsynced::{PAGE, Unsynced, next, read_up_to_end};
 
-/// Zeroes are written in pieces of this many bytes.
+/// The chunk size for writing zeroes.
 const ZEROES: u64 = 1 << 20;
 
-/// What a file is for, as its name says.
+/// The purpose of a file, derived from its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// The content of a mirrored disk.
+    /// The data of a replica.
     Data,
-    /// What the mirror keeps beside it.
+    /// The metadata of a replica.
     Meta,
-    /// Anything else, such as the store of the log.
+    /// Anything else, such as the Raft log store.
     Other,
 }
 
 impl Purpose {
     fn of(name: &OsStr) -> Purpose {
         let name = name.to_string_lossy();
-        // One that is being made has a longer name.
+        // A file that is being created has an extra suffix.
         match (name.contains(".data"), name.contains(".meta")) {
             (true, _) => Purpose::Data,
             (_, true) => Purpose::Meta,
@@ -49,32 +49,32 @@ impl Purpose {
         }
     }
 
-    /// Bytes of what a loss of power leaves whole. A disk promises 512, and the mirror's own files and the log's store have to
-    /// get along with that. A guest need not: ext4 writes its superblock, 1024 bytes with one checksum, in place, and relies
-    /// on a device that writes it as a whole, as every disk does whose physical sectors have 4096 bytes.
+    /// Returns the size of a write that is atomic on power loss. Disks guarantee 512 bytes, which the mirror's metadata
+    /// and the Raft log store must tolerate. Guests need more: ext4 overwrites its 1024-byte checksummed superblock in
+    /// place and relies on that being atomic, as it is on any disk with 4096-byte physical sectors.
     fn sector(self) -> usize {
         if self == Purpose::Data { PAGE } else { 512 }
     }
 }
 
-/// A disk, from when it is mounted until the power goes.
+/// A disk, from its mount until the next power failure.
 #[derive(Debug)]
 pub(super) struct Disk {
     inodes: Mutex<BTreeMap<INodeNo, Known>>,
     pub condition: Condition,
 }
 
-/// A file or directory, and how often the kernel was told of it.
+/// An inode with its FUSE lookup count.
 #[derive(Debug)]
 struct Known {
     inode: Arc<Inode>,
     lookups: u64,
 }
 
-/// As long as it is open its number can't be given to another file.
+/// An open file or directory. Keeping it open prevents reuse of its inode number.
 #[derive(Debug)]
 struct Inode {
-    /// Of a regular file it can be read and written, of anything else it is only a handle.
+    /// Open for reading and writing if it is a regular file, otherwise only a handle.
     file: File,
     purpose: Purpose,
     unsynced: Mutex<Unsynced>,
@@ -91,7 +91,7 @@ impl Inode {
         Ok(Inode { file, ..inode })
     }
 
-    /// A path to it that stays right when it is renamed.
+    /// Returns a path that remains valid after a rename.
     fn path(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.file.as_raw_fd()).into()
     }
@@ -123,7 +123,7 @@ impl Inode {
     }
 
     fn lose(&self, dice: &mut Option<(StdRng, f64)>) -> io::Result<()> {
-        // Nobody can find it any more.
+        // An unlinked file needs no rollback.
         if self.file.metadata()?.nlink() == 0 {
             return Ok(());
         }
@@ -142,20 +142,20 @@ fn kind(found: fs::FileType) -> FileType {
     }
 }
 
-/// An entry of a directory.
+/// A directory entry.
 pub(super) type Listed = (INodeNo, FileType, OsString);
 
 impl Disk {
-    /// The disk whose root is this directory.
+    /// Creates a disk rooted at this directory.
     pub fn new(root: &Path, faults: DiskFaults) -> io::Result<Disk> {
         let root = Known { inode: Arc::new(Inode::new(File::open(root)?, OsStr::new(""))?), lookups: 1 };
         Ok(Disk { inodes: Mutex::new(BTreeMap::from([(INodeNo::ROOT, root)])), condition: Condition::new(faults) })
     }
 
-    /// Takes the power away: what was not synced is lost. With a seed, a part of it that is chosen from that survives.
+    /// Simulates a power failure, discarding unsynced writes. With a seed, a pseudo-random subset survives.
     pub fn lose_power(&self, seed: Option<u64>) -> io::Result<()> {
         self.condition.power_off(|| {
-            // Once nearly everything survives, once nearly nothing.
+            // The survival probability is itself random, to cover both extremes.
             let mut dice = seed.map(StdRng::seed_from_u64).map(|mut dice| {
                 let odds = dice.random();
                 (dice, odds)
@@ -172,12 +172,12 @@ impl Disk {
         self.inodes().get(&number).map(|known| known.inode.clone()).ok_or(Errno::ESTALE.into())
     }
 
-    /// The path of an entry of a directory.
+    /// Returns the path of a directory entry.
     fn entry(&self, parent: INodeNo, name: &OsStr) -> io::Result<PathBuf> {
         Ok(self.inode(parent)?.path().join(name))
     }
 
-    /// Tells the kernel of a file.
+    /// Increments a file's lookup count and returns its attributes.
     fn tell(&self, path: &Path) -> io::Result<FileAttr> {
         let handle = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path)?;
         let number = INodeNo(handle.metadata()?.ino());
@@ -193,7 +193,7 @@ impl Disk {
         known.inode.attributes(number)
     }
 
-    /// The kernel has forgotten a file.
+    /// Handles a FUSE forget request.
     pub fn forget(&self, number: INodeNo, lookups: u64) {
         let mut inodes = self.inodes();
         if let Some(known) = inodes.get_mut(&number) {
@@ -267,13 +267,13 @@ impl Disk {
         self.tell(&to)
     }
 
-    /// Begins an operation on the content of a file.
+    /// Starts an operation on a file's content.
     fn begin(&self, number: INodeNo, kind: Kind) -> io::Result<(Running<'_>, Arc<Inode>)> {
         let inode = self.inode(number)?;
         Ok((self.condition.begin(kind, inode.purpose)?, inode))
     }
 
-    /// Reads what there is of a range.
+    /// Reads a range, up to the end of the file.
     pub fn read(&self, number: INodeNo, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let (_running, inode) = self.begin(number, |faults| faults.read)?;
         let mut data = vec![0; len];
@@ -282,7 +282,7 @@ impl Disk {
         Ok(data)
     }
 
-    /// Writes. With `durable` it is as if the file were synced afterwards, all of it.
+    /// Writes a range. With `durable`, the whole file counts as synced afterwards.
     pub fn write(&self, number: INodeNo, offset: u64, data: &[u8], durable: bool) -> io::Result<()> {
         let (_running, inode) = self.begin(number, |faults| faults.write)?;
         let mut unsynced = inode.unsynced();
@@ -295,7 +295,7 @@ impl Disk {
 
     fn put(&self, inode: &Inode, unsynced: &mut Unsynced, offset: u64, data: &[u8]) -> io::Result<()> {
         let (file, range) = (&inode.file, offset..offset + data.len() as u64);
-        // Holes are just what has no space yet: see `allocate`.
+        // A hole is exactly what has no space allocated; see `allocate`.
         if self.condition.is_full(inode.purpose)
             && next(file, range.start, Whence::SeekHole)?.is_none_or(|hole| hole < range.end)
         {
@@ -305,7 +305,7 @@ impl Disk {
         file.write_all_at(data, offset)
     }
 
-    /// `fallocate`. Space is taken by writing zeroes, so that what has space can be told from what has none.
+    /// Implements `fallocate`. Space is allocated by writing zeroes, so that allocated ranges can be told from holes.
     pub fn allocate(&self, number: INodeNo, mode: FallocateFlags, range: Range<u64>) -> io::Result<()> {
         let (_running, inode) = self.begin(number, |faults| faults.write)?;
         let (file, mut unsynced) = (&inode.file, inode.unsynced());
@@ -347,7 +347,7 @@ impl Disk {
         Ok(())
     }
 
-    /// `lseek`, for what only the file system knows: where data and holes are.
+    /// Implements `lseek` for `SEEK_DATA` and `SEEK_HOLE`.
     pub fn seek(&self, number: INodeNo, offset: i64, whence: Whence) -> io::Result<i64> {
         let _running = self.condition.begin(|_| None, Purpose::Other)?;
         Ok(lseek(&self.inode(number)?.file, offset, whence)?)

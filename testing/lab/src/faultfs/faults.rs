@@ -1,4 +1,4 @@
-//! What can be wrong with a disk, besides that it has no power.
+//! Disk faults other than power loss.
 
 use std::fmt;
 use std::io;
@@ -10,34 +10,34 @@ use serde::{Deserialize, Serialize};
 
 use super::disk::Purpose;
 
-/// What is wrong with one kind of a disk's operations.
+/// A fault of one kind of disk operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DiskFault {
-    /// Each takes that much longer. Up to eight are under way at a time.
+    /// Each operation takes this much longer. Up to eight run concurrently.
     Slow(Duration),
-    /// Each fails: an I/O error (EIO).
+    /// Each operation fails with EIO.
     Fails,
 }
 
-/// What is wrong with a disk. By default nothing is.
+/// The faults of a disk. The default is none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskFaults {
-    /// Reads.
+    /// The fault of reads.
     pub read: Option<DiskFault>,
-    /// Writes, and whatever else changes the content of a file.
+    /// The fault of writes and other changes to a file's content.
     pub write: Option<DiskFault>,
-    /// Syncs, of files and of directories.
+    /// The fault of file and directory syncs.
     pub sync: Option<DiskFault>,
-    /// There is no space left (ENOSPC), also when something is removed. What has its space can still be written.
+    /// Whether allocations fail with ENOSPC, even after files are removed. Allocated ranges can still be overwritten.
     pub full: bool,
-    /// Only the replicas of mirrored disks are hit, as if they had a disk of their own. Else the log and everything else are
-    /// too, and a node can't do without those.
+    /// Whether only the replicas of mirrored disks are affected, as if they were on a separate device. Otherwise the
+    /// Raft log is affected too, without which a node can't operate.
     pub only_replicas: bool,
 }
 
 impl DiskFaults {
-    /// What of them hits a file.
+    /// Returns the faults that apply to a file.
     fn hit(self, purpose: Purpose) -> DiskFaults {
         if self.only_replicas && purpose == Purpose::Other { DiskFaults::default() } else { self }
     }
@@ -64,18 +64,18 @@ impl fmt::Display for DiskFaults {
     }
 }
 
-/// Picks the kind of an operation.
+/// Selects the fault for a kind of operation.
 pub(super) type Kind = fn(&DiskFaults) -> Option<DiskFault>;
 
-/// Held while an operation is carried out.
+/// Held for the duration of an operation.
 pub(super) type Running<'a> = RwLockReadGuard<'a, ()>;
 
-/// How a disk is at the moment.
+/// The current power state and faults of a disk.
 #[derive(Debug)]
 pub(super) struct Condition {
     now: Mutex<Now>,
     changed: Condvar,
-    /// Held by each operation while it is carried out.
+    /// Read-locked by each operation in progress.
     running: RwLock<()>,
 }
 
@@ -90,13 +90,13 @@ impl Condition {
         Condition { now: Mutex::new(Now { power: true, faults }), changed: Condvar::new(), running: RwLock::default() }
     }
 
-    /// Lets an operation on a file begin after as long as it has to wait, unless it is to fail.
+    /// Admits an operation after any injected delay, or fails it.
     pub fn begin(&self, kind: Kind, purpose: Purpose) -> io::Result<Running<'_>> {
         let fault = |now: &Now| kind(&now.faults.hit(purpose));
         let mut now = self.now();
         let first = fault(&now);
         if let Some(DiskFault::Slow(by)) = first {
-            // A loss of power, or another fault, is not to wait for the end of this one.
+            // A power failure or a change of the fault ends the delay early.
             let lasts = |now: &mut Now| now.power && fault(now) == first;
             self.changed.wait_while_for(&mut now, lasts, by);
         }
@@ -106,7 +106,7 @@ impl Condition {
         if now.power && fault(&now) != Some(DiskFault::Fails) { Ok(running) } else { Err(Errno::EIO.into()) }
     }
 
-    /// Whether there is no space left for what a file needs more.
+    /// Returns whether allocations for such a file fail.
     pub fn is_full(&self, purpose: Purpose) -> bool {
         self.now().faults.hit(purpose).full
     }
@@ -116,7 +116,7 @@ impl Condition {
         self.changed.notify_all();
     }
 
-    /// From now on every operation fails at once, and none is under way while `then` runs.
+    /// Fails all further operations, and runs `then` once none is in progress.
     pub fn power_off<T>(&self, then: impl FnOnce() -> T) -> T {
         self.now().power = false;
         self.changed.notify_all();

@@ -1,4 +1,4 @@
-//! What the kernel asks of the disk, by FUSE.
+//! The FUSE request handlers.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -18,21 +18,20 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::disk::{Disk, Listed, Purpose};
 
-/// Bytes of the largest request; more than the kernel asks for by default.
+/// The maximum request size in bytes, which is above the kernel's default.
 const MAX_WRITE: u32 = 1 << 20;
-/// The kernel asks each time: tests change files behind its back.
+/// Attributes are not cached, because tests modify the backing files directly.
 const TTL: Duration = Duration::ZERO;
 const GENERATION: Generation = Generation(0);
-/// Nothing is cached: a write has come to the disk when it returns, and what was lost is not read any more. Writes to one
-/// file run side by side, and closing it means nothing to a disk.
+/// No page cache: a write has reached the disk when it returns, and lost data can't be read back. Writes to one file
+/// run in parallel, and close does not flush.
 const OPENED: FopenFlags =
     FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES).union(FopenFlags::FOPEN_NOFLUSH);
 
-/// A mounted disk. What is not here the kernel does by itself (locks), does without, or refuses: symbolic links, devices,
-/// extended attributes.
+/// A mounted disk. The kernel handles locks itself; symbolic links, devices and extended attributes are not supported.
 pub(super) struct Mounted {
     disk: Arc<Disk>,
-    /// The directories that are being listed, as they were when that began.
+    /// Snapshots of the open directories, taken at `opendir`.
     listings: Mutex<BTreeMap<FileHandle, Vec<Listed>>>,
     opened: AtomicU64,
 }
@@ -70,7 +69,7 @@ fn done(reply: ReplyEmpty, result: io::Result<()>) {
 
 impl Filesystem for Mounted {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // The nearest allowed is taken where this is not.
+        // Fall back to the nearest allowed value.
         if let Err(nearest) = config.set_max_write(MAX_WRITE) {
             let _ = config.set_max_write(nearest);
         }
@@ -89,7 +88,7 @@ impl Filesystem for Mounted {
         attributes(reply, self.disk.attributes(inode));
     }
 
-    /// Owners and times can't be set: everything is root's, and nobody looks at the times.
+    /// Ignores owners and times: everything belongs to root, and nothing reads the times.
     fn setattr(
         &self,
         _request: &Request,

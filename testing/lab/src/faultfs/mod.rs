@@ -1,27 +1,26 @@
-//! Disks with faults: a file system between a node and its state directory, where the replicas of its mirrored disks and
-//! the store of its log are.
+//! Disk fault injection: a FUSE file system between a node and its state directory, which holds its replicas and its
+//! Raft log.
 //!
-//! All nodes of a lab have one kernel. What a node wrote is in that kernel's page cache, which a killed node does not lose,
-//! but a machine without power does. This file system passes everything through to the real files at once, and
-//! remembers for each file what it was like when it was last synced. A node that is killed has its files put back to that;
-//! or, where a seed is given, each sector to that or to what was written last, as a disk does that had begun to write. (The
-//! other way round, to keep what is not synced apart from the files, would need every read, size and hole to be put
-//! together from both.)
+//! All nodes of a lab share one kernel, so a killed node's unsynced writes survive in the page cache, unlike in a real
+//! power failure. This file system writes through to the real files and keeps an undo log of each file's content at its
+//! last sync. When a node is killed, its files are rolled back. With a seed, each sector is either rolled back or kept,
+//! as on a disk that was in the middle of writing. (Buffering the unsynced data instead would mean merging two sources
+//! for every read, size and hole.)
 //!
 //! ```text
 //!   node01: daemon ── /var/lib/cardume ── kernel (FUSE) ── lab-disk node01 ── DIR/node01/var
 //! ```
 //!
-//! It is stricter than a real disk, and more lenient:
+//! It differs from a real disk in both directions:
 //!
-//! - Only a sync makes anything durable, or an orderly stop of the node; time does not. `syncfs` and `sync` do nothing: the
-//!   kernel does not pass them on.
-//! - Names are durable at once: to create, rename or remove a file needs no sync of its directory.
-//! - Of several writes to a sector between two syncs only the last one can survive.
+//! - Only an fsync or a clean shutdown of the node makes data durable; there is no background writeback. `syncfs` and
+//!   `sync` have no effect, because the kernel does not forward them.
+//! - Directory changes are durable immediately: creating, renaming or removing a file needs no directory sync.
+//! - Of several writes to a sector between two syncs, only the last can survive.
 //!
-//! The disk of each node is a process of its own, `lab-disk`. It is mounted in the node's namespace alone, so nothing of it is
-//! seen on the machine, and a node without power leaves no mount behind. When the process ends, by whatever cause, the
-//! kernel fails what waits for it; nothing hangs.
+//! Each node's disk is served by its own `lab-disk` process. It is mounted only in the node's namespace, so it is
+//! invisible on the host and a killed node leaves no mount behind. If the process exits for any reason, the kernel
+//! fails the pending requests, so nothing hangs.
 
 mod disk;
 mod faults;
@@ -42,10 +41,10 @@ use crate::layout::Files;
 use crate::process::Process;
 use crate::record::Record;
 
-/// The hidden sub-command.
+/// The hidden subcommand.
 pub(crate) const COMMAND: &str = "lab-disk";
 
-/// Starts the process that is a node's disk, unless it runs already. False: the node's disk can't have faults.
+/// Starts a node's disk server, unless it is running. Returns false if the node has no disk fault injection.
 pub(crate) fn start(files: &Files, record: &mut Record, node: &str) -> Result<bool, Error> {
     let Some(disk) = &mut record.member_mut(node)?.disk else { return Ok(false) };
     if !disk.process.is_some_and(Process::is_alive) {
@@ -58,7 +57,7 @@ pub(crate) fn start(files: &Files, record: &mut Record, node: &str) -> Result<bo
     Ok(true)
 }
 
-/// Asks a node's disk for something, and waits until it is done.
+/// Sends a request to a node's disk server and waits for its completion.
 pub(crate) fn ask(files: &Files, node: &str, request: &DiskRequest) -> Result<(), Error> {
     let exchange = || {
         let mut stream = UnixStream::connect(files.disk_socket(node))?;

@@ -1,4 +1,4 @@
-//! The process that is a node's disk: it outlives the node, and ends with the lab.
+//! The server process of a node's disk. It outlives the node and exits with the lab.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
@@ -19,44 +19,44 @@ use super::faults::DiskFaults;
 use super::kernel::Mounted;
 use crate::launch;
 
-/// Operations that are carried out at a time.
+/// The number of concurrent operations.
 const THREADS: usize = 8;
 
-/// What the process is told when it is started.
+/// The configuration that the server receives at start.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Orders {
-    /// The directory with the files of the disk.
+    /// The directory of the backing files.
     pub root: PathBuf,
-    /// Where to listen for requests.
+    /// The control socket.
     pub socket: PathBuf,
-    /// What is wrong with it from the beginning.
+    /// The initial faults.
     pub faults: DiskFaults,
 }
 
-/// What it is asked for while it runs: a line of JSON. The answer is a line too, empty if all is well.
+/// A control request, sent as a line of JSON. The reply is an error message, or an empty line on success.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum DiskRequest {
-    /// Puts the disk in the place of its directory, in the mount namespace of this process.
+    /// Mounts the disk over its backing directory in the mount namespace of this PID.
     Mount(i32),
-    /// From now on this is wrong with the disk.
+    /// Replaces the active faults.
     Faults(DiskFaults),
-    /// Takes the power away. With a seed, a part of what was not synced survives.
+    /// Simulates a power failure. With a seed, some of the unsynced data survives.
     LosePower(Option<u64>),
 }
 
-/// Runs until it is killed.
+/// Runs the server until it is killed.
 pub(crate) fn serve() -> io::Result<()> {
     let orders: Orders = launch::orders()?;
-    // What is asked for by a node has gone through the mask of whoever asks.
+    // The caller's umask has already been applied to the modes in requests.
     umask(Mode::empty());
-    // One that was killed leaves its socket.
+    // A killed server leaves its socket behind.
     let _ = std::fs::remove_file(&orders.socket);
     let listener = UnixListener::bind(&orders.socket)?;
     launch::ready()?;
     let mut server = Server { root: orders.root, faults: orders.faults, disk: None };
     for stream in listener.incoming() {
-        // Whoever asks may end before it has its answer.
+        // The client may exit before it reads the reply.
         if let Err(error) = stream.and_then(|stream| server.answer(stream)) {
             eprintln!("{}: {error}", super::COMMAND);
         }
@@ -67,7 +67,7 @@ pub(crate) fn serve() -> io::Result<()> {
 struct Server {
     root: PathBuf,
     faults: DiskFaults,
-    /// The one that was mounted last.
+    /// The most recently mounted disk.
     disk: Option<Arc<Disk>>,
 }
 
@@ -100,15 +100,15 @@ impl Server {
     }
 }
 
-/// Mounts the disk, and serves it until nobody has it mounted any more: when the namespace is gone.
+/// Mounts the disk and serves it in the background until the namespace is destroyed.
 fn mount_in(pid: i32, place: &Path, disk: Mounted) -> io::Result<()> {
     let fuse = File::options().read(true).write(true).open("/dev/fuse")?;
     let attach = || {
         let namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
-        // Only a thread that shares its directories with no other can go there.
+        // setns into a mount namespace requires unshared file system attributes.
         unshare(CloneFlags::CLONE_FS)?;
         setns(namespace, CloneFlags::CLONE_NEWNS)?;
-        // Nothing of what follows may reach the machine.
+        // Keep the following mount from propagating to the host.
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", fuse.as_raw_fd());
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
@@ -117,7 +117,7 @@ fn mount_in(pid: i32, place: &Path, disk: Mounted) -> io::Result<()> {
     thread::scope(|scope| scope.spawn(attach).join()).map_err(|_| io::Error::other("the mount thread panicked"))??;
     let mut config = Config::default();
     config.n_threads = Some(THREADS);
-    // It runs on by itself, and never unmounts anything.
+    // The session runs detached and never unmounts.
     Session::from_fd(disk, fuse.into(), SessionACL::Owner, config)?.spawn()?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What a file loses with the power: everything that was written to it since it was last synced, or a part of that.
+//! The undo log of a file's unsynced writes, all or some of which a power failure discards.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -10,20 +10,20 @@ use std::os::unix::fs::FileExt;
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
 
-/// Bytes of what is kept at a time, and of the largest sector.
+/// The granularity of the undo log, and the largest sector size.
 pub(super) const PAGE: usize = 4096;
 
-/// What a file was like when it was last synced, as far as it is not like that any more.
+/// The last synced state of the parts of a file that have changed since.
 #[derive(Debug, Default)]
 pub(super) struct Unsynced {
-    /// How long it was; `None` if nothing has changed since.
+    /// The length at the last sync, or `None` if nothing has changed.
     len: Option<u64>,
-    /// What its pages held, by number. `None`: zeroes.
+    /// The old content of each changed page, by page number. `None` means zeroes.
     pages: BTreeMap<u64, Option<Box<[u8]>>>,
 }
 
 impl Unsynced {
-    /// To be called before a range is written.
+    /// Saves a range that is about to be written.
     pub fn before_write(&mut self, file: &File, range: Range<u64>) -> io::Result<()> {
         self.before_resize(file)?;
         let page = PAGE as u64;
@@ -38,8 +38,8 @@ impl Unsynced {
         Ok(())
     }
 
-    /// To be called before a range is made to read as zeroes, or is cut off. What has been zeroes is not looked at: that may
-    /// be most of a large disk.
+    /// Saves a range that is about to be zeroed or truncated. Holes are skipped, because they may be most of a large
+    /// disk.
     pub fn before_zeroes(&mut self, file: &File, range: Range<u64>) -> io::Result<()> {
         self.before_resize(file)?;
         let mut at = range.start;
@@ -50,7 +50,7 @@ impl Unsynced {
         Ok(())
     }
 
-    /// To be called before the file gets longer.
+    /// Saves the length before it changes.
     pub fn before_resize(&mut self, file: &File) -> io::Result<()> {
         if self.len.is_none() {
             self.len = Some(file.metadata()?.len());
@@ -58,18 +58,18 @@ impl Unsynced {
         Ok(())
     }
 
-    /// The file can't lose anything any more.
+    /// Discards the undo log after a sync.
     pub fn synced(&mut self) {
         *self = Unsynced::default();
     }
 
-    /// Whether there is anything to lose.
+    /// Returns whether the file has no unsynced changes.
     pub fn is_empty(&self) -> bool {
         self.len.is_none()
     }
 
-    /// Makes the file what it is after a loss of power. `survives` decides about each sector of so many bytes, and about the
-    /// length. Of several writes to a sector the last one survives, or none.
+    /// Applies a power failure to the file. `survives` decides on the length and on each sector of `sector` bytes. A
+    /// sector keeps either its last write or its synced content.
     pub fn lose(&mut self, file: &File, sector: usize, mut survives: impl FnMut() -> bool) -> io::Result<()> {
         let Some(len) = self.len.take() else { return Ok(()) };
         let len = if survives() { file.metadata()?.len() } else { len };
@@ -85,7 +85,7 @@ impl Unsynced {
     }
 }
 
-/// Where data or a hole begins at `at` or after it; `None` if that is nowhere before the end of the file.
+/// Returns the offset of the next data or hole at or after `at`, or `None` if there is none before the end of the file.
 pub(super) fn next(file: &File, at: u64, what: Whence) -> io::Result<Option<u64>> {
     match lseek(file, at as i64, what) {
         Ok(found) => Ok(Some(found as u64)),
@@ -94,7 +94,7 @@ pub(super) fn next(file: &File, at: u64, what: Whence) -> io::Result<Option<u64>
     }
 }
 
-/// Reads until the buffer is full or the file ends. Returns how much that was.
+/// Reads until the buffer is full or the file ends, and returns the number of bytes read.
 pub(super) fn read_up_to_end(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
     let mut done = 0;
     while done < buffer.len() {
@@ -112,7 +112,7 @@ pub(super) fn read_up_to_end(file: &File, buffer: &mut [u8], offset: u64) -> io:
 mod tests {
     use super::*;
 
-    /// A file of five pages and a half that was synced, and was then written to, cut and made longer.
+    /// Returns a file of five and a half pages that was synced and then written, truncated and extended.
     fn changed() -> (File, Vec<u8>, Unsynced) {
         let file = tempfile::tempfile().unwrap();
         let before: Vec<u8> = (0..5 * PAGE + PAGE / 2).map(|at| (at / 512) as u8 + 1).collect();

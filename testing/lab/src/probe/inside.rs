@@ -1,4 +1,4 @@
-//! Looking at a guest from inside: through its console, and what it says of the work for its disk.
+//! Probes inside a guest: its console and the status of its disk workload.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -9,18 +9,18 @@ use crate::{Error, Node};
 
 /// Where `cardume-guest work` listens.
 const WORK_PORT: u16 = 7001;
-/// How long it may take to answer.
+/// How long the workload may take to respond.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// Types a line into the console of a guest that runs on `node`, and returns what it says from `begin` to the next prompt.
+/// Runs a command on the console of a guest on `node`, and returns the output from `begin` to the next prompt.
 pub fn in_console(node: &Node, guest: &str, line: &str, begin: &str, patience: Duration) -> Result<String, Error> {
     let mut console = node.command(["gnt-instance", "console", guest]).pty()?;
     console.read_until("Connected to the console", patience)?;
     console.write(b"\n")?;
     let prompt = format!("root@{guest}:");
     console.read_until(&prompt, patience)?;
-    // That may have been an old prompt, shown again, and the new one could come after the echo of the line as if it had ended.
-    // What the shell has to work out is neither old nor an echo.
+    // That may have been a replayed prompt, and the real one could follow the command's echo and be mistaken for its
+    // end. Synchronise on output that the shell must compute, which is neither replayed nor an echo.
     let number = rand::random::<u32>();
     console.write(format!("echo ready $(({number}))\n").as_bytes())?;
     console.read_until(&format!("ready {number}"), patience)?;
@@ -36,16 +36,17 @@ pub fn in_console(node: &Node, guest: &str, line: &str, begin: &str, patience: D
     Err(Error::Program { command: format!("gnt-instance console {guest}"), message: rest })
 }
 
-/// How many numbers that a guest has acknowledged are not on its disk; the error is what `cardume-guest check` said where
-/// that can't be understood.
+/// Counts the acknowledged writes that are missing from a guest's disk. Fails with the output of `cardume-guest check`
+/// if it can't be parsed.
 pub fn missing(node: &Node, guest: &str, seen: &History, patience: Duration) -> Result<usize, Error> {
-    // A console shows again what was on it last: that is not to be taken for the answer.
+    // Make the command unique, because the console replays earlier output.
     let question = format!("cardume-guest check # after {}", seen.0.last().map_or(0, |answer| answer.counter));
     let said = in_console(node, guest, &question, &format!("{question}\r\n"), patience)?;
     seen.missing(&said).ok_or_else(|| Error::Program { command: format!("{question} in {guest}"), message: said })
 }
 
-/// What a guest says of the work for its disk: how many writes, and `ok` or what is wrong. `None`: it does not answer.
+/// Returns the number of writes of a guest's disk workload, with `ok` or an error. `None` if the guest does not
+/// respond.
 pub fn work(observer: &Node, guest: Ipv4Addr) -> Result<Option<(u64, String)>, Error> {
     let ask = || {
         let mut stream = TcpStream::connect_timeout(&SocketAddr::from((guest, WORK_PORT)), ANSWER)?;

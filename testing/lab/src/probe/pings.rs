@@ -1,4 +1,4 @@
-//! A row of pings at a fixed interval: how many are lost, and for how long there is no answer.
+//! Pings at a fixed interval, measuring loss and the longest gap.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -15,7 +15,7 @@ use crate::{Error, Node};
 pub struct Pings {
     replies: mpsc::Receiver<Reply>,
     seen: Vec<Reply>,
-    /// Killed when this is dropped.
+    /// Killed on drop.
     _ping: Running,
     guest: Ipv4Addr,
 }
@@ -23,23 +23,23 @@ pub struct Pings {
 #[derive(Debug, Clone, Copy)]
 struct Reply {
     number: u64,
-    /// When it came, in seconds of the observer's clock.
+    /// The time of arrival, in seconds on the observer's clock.
     at: f64,
 }
 
-/// What came of a row of pings, from the first that was answered to the last one.
+/// The result of a series of pings, from the first reply to the last.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct PingLoss {
     /// Pings sent.
     pub sent: u64,
-    /// Pings that were never answered. One that is answered late is none.
+    /// Pings that got no reply. A late reply is not a loss.
     pub lost: u64,
-    /// The longest time between two answers.
+    /// The longest time between two replies.
     pub longest_gap: Duration,
 }
 
 impl Pings {
-    /// Begins to ping `guest`, from `observer`, a ping every `interval`.
+    /// Starts pinging `guest` from `observer` every `interval`.
     pub fn start(observer: &Node, guest: Ipv4Addr, interval: Duration) -> Result<Pings, Error> {
         let interval = interval.as_secs_f64().to_string();
         let mut ping = observer.command(["ping", "-n", "-D", "-i", &interval, &guest.to_string()]).spawn()?;
@@ -56,7 +56,7 @@ impl Pings {
         Ok(Pings { replies, seen: Vec::new(), _ping: ping, guest })
     }
 
-    /// Waits for `count` more answers.
+    /// Waits for `count` more replies.
     pub fn wait(&mut self, count: usize, timeout: Duration) -> Result<(), Error> {
         self.seen.extend(self.replies.try_iter());
         let deadline = Instant::now() + timeout;
@@ -76,14 +76,14 @@ impl Pings {
         Ok(())
     }
 
-    /// Stops, and tells what came of it.
+    /// Stops pinging and returns the result.
     pub fn finish(mut self) -> PingLoss {
         self.seen.extend(self.replies.try_iter());
         loss(&self.seen)
     }
 }
 
-/// `[1700000000.123456] 64 bytes from 10.0.0.10: icmp_seq=7 ttl=64 time=0.5 ms`
+/// Parses a line such as `[1700000000.123456] 64 bytes from 10.0.0.10: icmp_seq=7 ttl=64 time=0.5 ms`.
 fn parse(line: &str) -> Option<Reply> {
     let (at, rest) = line.strip_prefix('[')?.split_once(']')?;
     if !rest.contains("bytes from") {
@@ -95,7 +95,8 @@ fn parse(line: &str) -> Option<Reply> {
 }
 
 fn loss(replies: &[Reply]) -> PingLoss {
-    // The first answer to each: a bridge that learns may let a frame through twice. The number is one of 16 bits.
+    // Count only the first reply to each ping, because a learning bridge may duplicate frames. Sequence numbers wrap at
+    // 16 bits.
     let mut turns = 0;
     let mut before = 0;
     let mut answered = BTreeMap::new();

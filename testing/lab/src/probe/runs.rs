@@ -1,4 +1,4 @@
-//! Watches the processes that run guests: whether a guest ever runs twice, and when it was stopped, ended and started.
+//! Monitors the guests' VM processes: when they start, pause and exit, and whether a guest ever runs twice.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,42 +14,42 @@ use crate::parts::{guest, has_begun, namespace};
 use crate::process::Process;
 use crate::{Error, Lab};
 
-/// Between two looks at the guests that are known, and at all of the machine's processes.
+/// The interval between polls of the known guests. `SCAN_INTERVAL` applies to the scan of all host processes.
 const LOOK: Duration = Duration::from_millis(4);
 const SEARCH: Duration = Duration::from_millis(20);
-/// A process that is no guest after this long will not become one.
+/// A process that is not a guest after this long will not become one.
 const SETTLED: Duration = Duration::from_secs(2);
 
-/// Of the flags in `/proc/PID/stat`: it is on its way out and runs none of its program any more.
+/// The flag in `/proc/PID/stat` of a process that is exiting and no longer runs user code.
 const EXITING: u64 = 0x4;
-/// SIGKILL, among the pending signals in `/proc/PID/status`.
+/// The bit for SIGKILL in the pending signals of `/proc/PID/status`.
 const KILLED: u64 = 1 << 8;
 
-/// The process of a guest began to run, or does not run any more.
+/// A guest process started or stopped running.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// When that was seen.
+    /// The time of the observation.
     pub at: Instant,
     /// The node.
     pub node: String,
     /// The guest's name.
     pub guest: String,
-    /// The process' number on the machine.
+    /// The host PID.
     pub pid: i32,
-    /// Whether it runs: one that was not let go on yet, was stopped by a signal, or has ended, does not.
+    /// Whether the guest is running. It is not before its first start, while stopped by a signal, or after its exit.
     pub running: bool,
 }
 
-/// What was seen.
+/// The observations of a [`RunWatch`].
 #[derive(Debug, Clone, Default)]
 pub struct Runs {
-    /// In the order of time.
+    /// The changes, in chronological order.
     pub changes: Vec<Change>,
-    /// Guests that ran twice at a time, where, one sentence each.
+    /// One message for each case of a guest running twice at once.
     pub twice: Vec<String>,
 }
 
-/// Looks at all guests of a lab, many times a second, until it is finished or dropped.
+/// Polls all guest processes of a lab until it is finished or dropped.
 #[derive(Debug)]
 pub struct RunWatch {
     shared: Arc<Shared>,
@@ -70,7 +70,7 @@ impl Shared {
 }
 
 impl RunWatch {
-    /// Begins to look. What runs then is reported as beginning to run.
+    /// Starts monitoring. Guests that are already running are reported as starting.
     pub fn start(lab: &Lab) -> Result<RunWatch, Error> {
         let (shared, stop) = (Arc::new(Shared::default()), Arc::new(AtomicBool::new(false)));
         let mut watcher =
@@ -91,7 +91,7 @@ impl RunWatch {
         Ok(RunWatch { shared, stop, thread: Some(thread) })
     }
 
-    /// Waits until what was seen so far has what is wanted, and returns that.
+    /// Waits until `wanted` finds something in the observations, and returns it.
     pub fn wait<T>(
         &self,
         what: &str,
@@ -113,12 +113,12 @@ impl RunWatch {
         }
     }
 
-    /// What was seen so far.
+    /// Returns the observations so far.
     pub fn so_far(&self) -> Runs {
         self.shared.lock().clone()
     }
 
-    /// Stops looking, and returns what was seen.
+    /// Stops monitoring and returns the observations.
     pub fn finish(mut self) -> Runs {
         self.end();
         std::mem::take(&mut self.shared.lock())
@@ -139,7 +139,7 @@ impl Drop for RunWatch {
 }
 
 impl Runs {
-    /// When a guest began to run on a node, or ceased to, at or after `since`: the first time.
+    /// Returns the first time at or after `since` at which a guest started (`running`) or stopped running on a node.
     pub fn first(&self, guest: &str, node: &str, running: bool, since: Instant) -> Option<Instant> {
         let is_it = |change: &&Change| {
             change.guest == guest && change.node == node && change.running == running && change.at >= since
@@ -147,7 +147,7 @@ impl Runs {
         self.changes.iter().find(is_it).map(|change| change.at)
     }
 
-    /// The node on which a guest runs, by what was seen last.
+    /// Returns the node on which a guest currently runs.
     pub fn home(&self, guest: &str) -> Option<String> {
         let mut last: Vec<&Change> = Vec::new();
         for change in self.changes.iter().filter(|change| change.guest == guest) {
@@ -158,13 +158,13 @@ impl Runs {
     }
 }
 
-/// A guest's process.
+/// A tracked VM process.
 #[derive(Debug)]
 struct Known {
     process: Process,
     guest: String,
     node: String,
-    /// It was let go on at least once.
+    /// Whether the guest has ever run in this process.
     begun: bool,
     running: bool,
 }
@@ -173,12 +173,12 @@ struct Watcher {
     lab: Lab,
     shared: Arc<Shared>,
     known: Vec<Known>,
-    /// Processes that are no guests, and since when they are known.
+    /// Other processes, with the time at which each was first seen.
     dull: BTreeMap<i32, Instant>,
 }
 
 impl Watcher {
-    /// Looks for processes that were not there before.
+    /// Scans for new guest processes.
     fn search(&mut self) {
         let Ok(entries) = fs::read_dir("/proc") else { return };
         let pids: Vec<i32> =
@@ -215,7 +215,7 @@ impl Watcher {
         self.look();
     }
 
-    /// The PID namespaces of the nodes.
+    /// Returns the PID namespace of each node.
     fn homes(&self) -> Vec<(PathBuf, String)> {
         let status = self.lab.status().unwrap_or_default();
         status.into_iter().filter_map(|node| Some((namespace(node.pid?).ok()?, node.name))).collect()
@@ -241,7 +241,8 @@ impl Watcher {
         self.known.retain(|known| known.running || known.process.is_alive());
         for (index, one) in self.known.iter().enumerate().filter(|(_, known)| known.running) {
             for other in self.known[index + 1..].iter().filter(|other| other.running && other.guest == one.guest) {
-                // Looked at one after the other: they ran at the same time if the first still does after the second did.
+                // The checks are sequential: the runs overlap if one process is running both before and after the other
+                // is.
                 if runs(other.process) && runs(one.process) && runs(other.process) {
                     let said = format!(
                         "{} runs twice: as process {} on {} and as {} on {}",
@@ -258,7 +259,7 @@ impl Watcher {
     }
 }
 
-/// Whether a process carries out its program: it was not stopped, has not ended, and is not just being ended.
+/// Returns whether a process is executing: it is not stopped, dead, exiting or about to be killed.
 fn runs(process: Process) -> bool {
     let Ok(stat) = fs::read_to_string(format!("/proc/{}/stat", process.pid)) else { return false };
     let Ok(status) = fs::read_to_string(format!("/proc/{}/status", process.pid)) else { return false };
@@ -270,7 +271,7 @@ fn runs(process: Process) -> bool {
         && status.lines().filter_map(pending).all(|pending| pending & KILLED == 0)
 }
 
-/// `pid (name) state ppid pgrp session tty tpgid flags …`; the start time is the 22nd field.
+/// Parses `pid (name) state ppid pgrp session tty tpgid flags …`. The start time is field 22.
 fn is_running(stat: &str, start: u64) -> Option<bool> {
     let (_, rest) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = rest.split_ascii_whitespace().collect();

@@ -1,6 +1,6 @@
-//! `cardume lab thesis`: the validation chapter of the thesis that Cardume comes from, with Xen guests that debootstrap
-//! installs, on mirrored logical volumes of emulated nodes. Its commands are typed as they are printed there, but for what
-//! is wrong in them, and that is named.
+//! `cardume lab thesis`: runs the validation chapter of the thesis that Cardume is based on, with Xen guests installed
+//! by debootstrap on mirrored logical volumes of emulated nodes. The commands are run as printed, except for
+//! corrections, which are shown.
 
 mod steps;
 
@@ -13,32 +13,32 @@ use crate::demo::{Screen, take_down_on_interrupt};
 use crate::{Config, Emulated, Lab, emulated};
 use steps::{CHAPTER, Step, Typing};
 
-/// How long a command of the chapter may take: the machines are emulated.
+/// The timeout of a command, which is long because the machines are emulated.
 const PATIENCE: Duration = Duration::from_secs(900);
 
-/// Ctrl-], which leaves a console.
+/// Ctrl-], which detaches from a console.
 const ESCAPE: u8 = 0x1d;
 
 /// Options of `cardume lab thesis`.
 #[derive(Debug, Args)]
 pub struct ThesisArgs {
-    /// Leave the lab running, to look around in it
+    /// Leave the lab running afterwards
     #[arg(long)]
     keep: bool,
-    /// A Debian package with Cardume to be installed on the nodes; without one they run this very program
+    /// Install this Debian package on the nodes instead of using the local binary
     #[arg(long, value_name = "FILE")]
     package: Option<std::path::PathBuf>,
 }
 
-/// A step that was done.
+/// A completed step.
 struct Done {
     step: &'static Step,
     took: Duration,
 }
 
-/// Plays the chapter. The exit code tells whether everything went as printed.
+/// Runs the chapter. The exit code is 0 if all steps succeeded.
 pub(crate) fn run(mut config: Config, args: ThesisArgs) -> anyhow::Result<ExitCode> {
-    // The thesis has two machines and no third vote.
+    // The thesis has two machines and no third voter.
     config.witness = false;
     config.emulated = Some(Emulated { xen: true, package: args.package });
     crate::cluster::need_root()?;
@@ -105,7 +105,7 @@ fn carry_out(lab: &Lab, screen: &mut Screen, step: &Step) -> anyhow::Result<()> 
             let node = lab.node(step.node)?;
             let mut console = screen.type_in(&node, step.typed)?;
             for (prompt, keys) in [("login: ", "root\n"), ("# ", line), ("# ", "")] {
-                // A guest that has booted long ago says again who it is.
+                // A guest that booted a while ago needs a keystroke to repeat its login prompt.
                 if prompt == "login: " {
                     console.keys(b"\n")?;
                 }
@@ -131,7 +131,7 @@ fn carry_out(lab: &Lab, screen: &mut Screen, step: &Step) -> anyhow::Result<()> 
     }
 }
 
-/// What took how long, here and there.
+/// Formats the time of each step next to the thesis' time.
 fn table(done: &[Done], all: Duration) -> String {
     let mut text = format!("\n{:<22} {:<48} {:>8}  {}\n", "Thesis", "What", "Here", "There");
     for Done { step, took } in done {

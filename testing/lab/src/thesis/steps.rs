@@ -1,34 +1,34 @@
-//! The chapter as data: what is printed, what is typed, and what differs.
+//! The chapter as data: each command as printed, as run, and the reason for any difference.
 
 /// A step of the chapter.
 pub(super) struct Step {
-    /// Section or figure.
+    /// The section or figure.
     pub place: &'static str,
     pub about: &'static str,
-    /// Where it happens.
+    /// The node on which the step runs.
     pub node: &'static str,
-    /// The command as it is printed; empty: the text only tells of it.
+    /// The command as printed, or empty if the thesis only describes it.
     pub printed: &'static str,
-    /// The command that is typed.
+    /// The command that is run.
     pub typed: &'static str,
-    /// What is wrong in the printed one, or another today.
+    /// Why the command differs from the printed one.
     pub mended: &'static str,
-    /// How long it took there, as far as it is told.
+    /// How long the step took in the thesis, if it says so.
     pub there: &'static str,
     pub how: Typing,
 }
 
-/// What is done with the command.
+/// How a step is executed.
 pub(super) enum Typing {
-    /// It has to succeed and to say these words.
+    /// Runs the command, which must succeed and print these words.
     Command { says: &'static [&'static str] },
-    /// A node is added: on it the line is typed that the command prints.
+    /// Adds a node, and runs the printed join command on it.
     Join { node: &'static str },
-    /// Somebody logs in there and types a line, which has to be answered by this.
+    /// Logs in on a console and runs a line, which must print this text.
     Console { line: &'static str, says: &'static str },
-    /// The node loses its power.
+    /// Cuts the node's power.
     PullPlug,
-    /// It gets it back.
+    /// Powers the node on.
     SwitchOn,
 }
 
@@ -36,7 +36,7 @@ const fn command(place: &'static str, about: &'static str, typed: &'static str, 
     Step { place, about, node: "node01", printed: typed, typed, mended: "", there: "", how: Typing::Command { says } }
 }
 
-/// A command that is not typed as it is printed.
+/// Marks a step whose command differs from the printed one.
 const fn mended(step: Step, printed: &'static str, mended: &'static str) -> Step {
     Step { printed, mended, ..step }
 }

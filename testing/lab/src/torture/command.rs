@@ -1,4 +1,4 @@
-//! What is typed, and what is shown.
+//! The command line and output of `cardume lab torture`.
 
 use std::fs;
 use std::io::Write as _;
@@ -16,27 +16,27 @@ use crate::{Config, machine};
 /// Options of `cardume lab torture`.
 #[derive(Debug, Args)]
 pub struct TortureArgs {
-    /// How many faults
+    /// Number of faults
     #[arg(long, value_name = "N", default_value_t = 20)]
     faults: u32,
-    /// Which faults, in which order: the same number gives the same ones [default: a random number]
+    /// Seed that determines the faults and their order [default: random]
     #[arg(long, value_name = "S")]
     seed: Option<u64>,
-    /// Leave out the first ones, to come sooner to one that was not survived
+    /// Skip the first N faults, to reproduce a later failure sooner
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     skip: u32,
-    /// Also write what happened to a file, as JSON
+    /// Also write the report to a file, as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Where logs are kept after a failure
+    /// Directory in which logs are saved after a failure
     #[arg(long, value_name = "DIR", default_value = "target/torture")]
     logs: PathBuf,
-    /// After a failure leave the lab as it is, to look around in it
+    /// Leave the lab running after a failure
     #[arg(long)]
     keep: bool,
 }
 
-/// Carries it out on a lab as `config` says. The exit code tells whether all faults were survived.
+/// Runs the command on a lab with the given configuration. The exit code is 0 if all faults were survived.
 pub(crate) fn run(config: Config, args: &TortureArgs) -> anyhow::Result<ExitCode> {
     ensure!(args.faults > args.skip, "--faults must be greater than --skip");
     let dir = config.dir.clone();
@@ -84,7 +84,7 @@ fn summary(report: &Report) -> String {
     )
 }
 
-/// Writes at once, also what is no whole line yet.
+/// Prints and flushes, so that a partial line appears immediately.
 fn say(text: &str) {
     let mut out = std::io::stdout().lock();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());

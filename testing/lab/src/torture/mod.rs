@@ -1,10 +1,10 @@
-//! `cardume lab torture`: random faults in a row, on a lab of its own, under guests that write and count. After each of them
-//! everything has to be whole again, nothing that a guest acknowledged may be missing, and no guest may have been booted
-//! again without a reason.
+//! `cardume lab torture`: injects a series of random faults into a temporary lab while guests write. After each fault
+//! the cluster must return to health, no acknowledged write may be missing, and no guest may have rebooted without
+//! cause.
 //!
 //! ```text
-//!   plan (seed) ─► strike: a fault comes, lasts, goes ─► whole: in service, in sync ─► the next one
-//!                       vigil: guests answer, work, and never run twice
+//!   plan (seed) ─► inject: start, hold, clear a fault ─► health: in service, in sync ─► next round
+//!                       monitor: guests respond, write, and never run twice
 //! ```
 
 mod command;
@@ -34,72 +34,71 @@ use plan::{Blow, Plan, Round, Scene, Strike};
 use strike::{Roles, carry_out, other};
 use vigil::Vigil;
 
-/// How long anything may take that has to happen.
+/// The timeout for each expected event.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// Between two looks at what nothing announces.
 const POLL: Duration = Duration::from_millis(50);
-/// A wait for replicas or leases after which the guests are checked a second time.
+/// If the wait for replicas or leases takes longer than this, the guests are checked again.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
-/// The guest that is struck, and migrates.
+/// The guest that faults target and that is migrated.
 const FIRST: &str = "vm1";
-/// Longer than usual: a small machine with all nodes on it is busy at times, and that is not to be taken for a death.
+/// Longer than the default, so that load on a small host that runs all nodes is not mistaken for a node failure.
 const LEASE: Duration = Duration::from_secs(3);
 
-/// What is to be done.
+/// The configuration of a torture run.
 #[derive(Debug, Clone)]
 pub struct Torture {
-    /// The lab; that it has two nodes, a witness and faulty disks is seen to.
+    /// The lab's configuration. Two nodes, a witness and disk fault injection are forced.
     pub config: Config,
-    /// How many faults.
+    /// The number of faults.
     pub faults: u32,
-    /// Which.
+    /// The seed that determines the faults.
     pub seed: u64,
-    /// How many of them are left out, from the first one on.
+    /// The number of initial faults to skip.
     pub skip: u32,
-    /// Where logs are kept after a failure.
+    /// Where logs are saved after a failure.
     pub logs: PathBuf,
-    /// Whether the lab is left as it is after a failure.
+    /// Whether to leave the lab running after a failure.
     pub keep: bool,
 }
 
-/// A fault that was survived, or was not.
+/// The outcome of one fault.
 #[derive(Debug, Clone, Serialize)]
 pub struct Survived {
-    /// Its place in the order, from 1.
+    /// The fault's position in the sequence, from 1.
     pub number: u32,
-    /// When it came, seconds after the first guests ran.
+    /// The time of injection, in seconds since the guests first ran.
     pub at_s: f64,
-    /// What happened, where, for how long.
+    /// A description of the fault, its node and its duration.
     pub what: String,
-    /// What came of it, in words.
+    /// A description of the outcome.
     pub outcome: String,
-    /// From its end until all guests answered and had everything, seconds; `None`: never.
+    /// Seconds from the end of the fault until all guests responded with no write lost. `None` if they never did.
     pub in_service_s: Option<f64>,
-    /// From its end until all replicas were in sync and all nodes armed, seconds; `None`: never.
+    /// Seconds from the end of the fault until all replicas were in sync and all nodes armed. `None` if they never
+    /// were.
     pub whole_s: Option<f64>,
-    /// The guests that were booted again, each with the reason.
+    /// The guests that rebooted, each with the reason.
     pub booted: Vec<String>,
 }
 
-/// What came of it all.
+/// The results of a torture run.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
     /// The seed.
     pub seed: u64,
-    /// All faults, in their order.
+    /// All faults, in order.
     pub faults: Vec<Survived>,
-    /// How many numbers the guests have acknowledged, none of which is missing.
+    /// The number of writes that the guests acknowledged, all of which were verified.
     pub answers: usize,
-    /// How long it took, seconds.
+    /// The duration of the run, in seconds.
     pub lasted_s: f64,
-    /// What was wrong, if anything: the last fault in the list was not survived, or the cluster was not as it must be in the
-    /// end.
+    /// The failure, if any: the last fault was not survived, or the final check failed.
     pub failure: Option<String>,
 }
 
 impl Torture {
-    /// Brings up the lab, goes through the faults, and takes the lab down. `say` is told a piece of text at a time, with the
-    /// ends of its lines. An error is one of the lab; what a fault has shown is in the report.
+    /// Starts the lab, injects the faults and tears the lab down. `print` receives progress text, including its
+    /// newlines. An error means that the lab failed; a fault that was not survived is in the report.
     pub fn run(&self, say: &mut dyn FnMut(&str)) -> anyhow::Result<Report> {
         let guests = Guests::find().map_err(anyhow::Error::msg)?;
         let mut config = Config { nodes: 2, witness: true, faulty_disks: true, ..self.config.clone() };
@@ -124,7 +123,7 @@ impl Torture {
     fn on(&self, lab: &Lab, guests: &Guests, report: &mut Report, say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
         let lease = format!("--lease={}", LEASE.as_millis());
         lab.form(&["--enabled-hypervisors=kvm", "--master-netdev=br0", &lease, "-H", &guests.parameters()])?;
-        // Commands are typed there, since either server may be down.
+        // Commands run on the witness, since either server may be down.
         typed(lab, "node01", "gnt-cluster modify --witness-commands=yes")?;
         let has_fault_points = lab.has_fault_points("node01")?;
         if !has_fault_points {
@@ -169,13 +168,13 @@ impl Torture {
     }
 }
 
-/// A round, from a whole cluster to a whole cluster.
+/// Runs one round, from a healthy cluster back to a healthy cluster.
 fn one(lab: &Lab, vigil: &mut Vigil<'_>, round: &Round, roles: &Roles, it: &mut Survived) -> anyhow::Result<()> {
     let begun = SystemTime::now();
     let homes = vigil.names().map(|guest| Ok((guest, vigil.home(guest)?))).collect::<anyhow::Result<Vec<_>>>()?;
     let job = strike(lab, round, roles)?;
     let ended = Instant::now();
-    // How the command ends is its own affair; that it ends is not.
+    // The migration may fail, but it must finish.
     let migrated = job.map(|job| job.finish(2 * PATIENCE)).transpose()?;
     if migrated.is_some()
         || round.strikes.iter().any(|strike| strike.blow.leaves_guests_alone() || strike.blow == Blow::Reboot)
@@ -220,14 +219,14 @@ fn one(lab: &Lab, vigil: &mut Vigil<'_>, round: &Round, roles: &Roles, it: &mut 
     Ok(())
 }
 
-/// What the cluster has recorded about a guest since then.
+/// Returns the events that the cluster has recorded for a guest since the given time.
 fn history(lab: &Lab, guest: &str, since: SystemTime) -> anyhow::Result<Vec<Happening>> {
     let why: Why = Api::of(&lab.node("witness")?)?.call(&Request::Why { name: guest.to_owned() })?;
     let recent = why.events.into_iter().filter(|event| UNIX_EPOCH + Duration::from_micros(event.at.0) >= since);
     Ok(recent.map(|event| event.record.what).collect())
 }
 
-/// Lets everything of a round happen; returns the migration that was under way, if any.
+/// Injects and clears the faults of a round. Returns the migration command, if the round started one.
 fn strike(lab: &Lab, round: &Round, roles: &Roles) -> anyhow::Result<Option<Running>> {
     let begin = |strikes: &[Strike]| {
         strikes
@@ -269,7 +268,7 @@ fn strike(lab: &Lab, round: &Round, roles: &Roles) -> anyhow::Result<Option<Runn
             return Ok(None);
         }
     }
-    // Nobody is held any more. For that long it is to last; nothing is waited for.
+    // The holds are released. This sleep is the fault's duration, not a wait for an event.
     thread::sleep(round.strikes.iter().map(|it| it.lasts).max().unwrap_or_default());
     for it in &round.strikes {
         strike::end(lab, roles.node(it.place), it.blow)?;
@@ -293,14 +292,14 @@ fn master(lab: &Lab) -> anyhow::Result<String> {
     Ok(typed(lab, "witness", "gnt-cluster getmaster")?.trim().to_owned())
 }
 
-/// Types a line on a node that has to succeed, and returns what it writes.
+/// Runs a command that must succeed on a node and returns its output.
 fn typed(lab: &Lab, node: &str, line: &str) -> anyhow::Result<String> {
     let output = lab.node(node)?.exec(line.split(' '))?;
     ensure!(output.status.success(), "'{line}' on {node} failed: {}{}", output.stdout, output.stderr);
     Ok(output.stdout)
 }
 
-/// Keeps what one asks for after a failure: the daemons' logs, and what the cluster says of itself.
+/// Saves the daemon logs and the cluster's status reports after a failure.
 fn keep_evidence(lab: &Lab, folder: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(folder)?;
     keep_logs(lab, folder, "");
@@ -315,7 +314,7 @@ fn keep_evidence(lab: &Lab, folder: &Path) -> anyhow::Result<()> {
         ("instances", "gnt-instance list"),
         ("verify", "gnt-cluster verify"),
     ] {
-        // Where the cluster can't answer, that is what is to be known.
+        // If the cluster can't respond, save the error instead.
         let said = lab.node("witness")?.command(line.split(' ')).timeout(Duration::from_secs(30)).output();
         let text = said.map_or_else(|error| error.to_string(), |said| said.stdout + &said.stderr);
         fs::write(folder.join(format!("{name}.txt")), text)?;

@@ -1,4 +1,4 @@
-//! Which faults come, in which order, where, and for how long: all of it follows from the seed. Nothing here knows a lab.
+//! Derives the sequence, targets and durations of the faults from the seed. This module does no I/O.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,30 +7,31 @@ use seeded::Rng;
 
 use crate::{Cable, Cut, DiskFault, DiskFaults};
 
-/// How long a fault lasts, at least and at the most: from what nobody should notice to well beyond a takeover.
+/// The range of a fault's duration: from too short to notice to well beyond a takeover.
 const LASTS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
-/// The most that the second of two faults comes after the first.
+/// The maximum delay between two faults of a round.
 const APART: Duration = Duration::from_secs(4);
-/// How long all nodes are cut off from each other: for more than a minute in the first such round and in every fourth after it.
+/// The duration ranges of a total partition. The first such round, and every fourth after it, lasts more than a minute.
 const TOTAL_CUT: [(Duration, Duration); 2] =
     [(Duration::from_secs(65), Duration::from_secs(75)), (Duration::from_secs(8), Duration::from_secs(12))];
-/// When the second of two losses in turn comes: after the exemption, which follows a voter's absence of 10 s.
+/// The delay of the second of two consecutive losses. It falls after the exemption, which follows a voter's absence of
+/// 10 s.
 const SECOND_LOSS_DELAY: Duration = Duration::from_secs(16);
 
-/// A node, by what it is when the fault comes.
+/// A node, by its role at the time of the fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// The first guest runs there.
+    /// The node that runs the first guest.
     Home,
-    /// The other one of the two that can run guests.
+    /// The other node that can run guests.
     Peer,
-    /// It is in office.
+    /// The master.
     Master,
-    /// It only votes.
+    /// The witness.
     Witness,
 }
 
-/// Processes of a node.
+/// The processes that a fault targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
     /// The daemon.
@@ -43,25 +44,25 @@ pub enum Target {
     Guest,
 }
 
-/// What happens to a node.
+/// A fault on a node.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Blow {
-    /// It loses its power, and with it what it had not synced; where there is a number, a random part of that survives.
+    /// A power failure, which loses unsynced writes. With a seed, a random subset of them survives.
     Power(Option<u64>),
-    /// It is shut down in order, and started again.
+    /// A clean shutdown and restart.
     Reboot,
-    /// Something is wrong with its cables.
+    /// A link fault.
     Cable(Cable, Cut),
-    /// Processes stand still.
+    /// Processes are paused (SIGSTOP).
     Hang(Target),
     /// Processes are killed.
     Crash(Target),
-    /// Something is wrong with its disk.
+    /// A disk fault.
     Disk(DiskFaults),
 }
 
-/// A fault: where, when it comes after the round began, and how long it lasts. In the middle of a migration or a takeover it
-/// comes at its point, and the time begins there.
+/// A scheduled fault: its node, its delay from the start of the round, and its duration. During a migration or takeover
+/// it is injected at the fault point, and its duration counts from there.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Strike {
     pub place: Place,
@@ -70,19 +71,19 @@ pub struct Strike {
     pub lasts: Duration,
 }
 
-/// Whose step it is.
+/// The node that executes a step of a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// The master's.
+    /// The master.
     Master,
-    /// The node's that the guest leaves.
+    /// The node that the guest leaves.
     Source,
-    /// The node's to which it goes.
+    /// The node that the guest moves to.
     Destination,
 }
 
-/// The steps of a migration, as points at which whoever does them can be [held](crate::Lab::hold_at); with the side that
-/// does it.
+/// The fault points of a migration, at which a daemon can be [held](crate::Lab::hold_at), each with the node that
+/// reaches it.
 pub const STEPS: [(&str, Side); 9] = [
     ("master.prepare.after", Side::Master),
     ("node.receive.after", Side::Destination),
@@ -95,38 +96,39 @@ pub const STEPS: [(&str, Side); 9] = [
     ("node.continue.before", Side::Destination),
 ];
 
-/// The points of a takeover, all at the master.
+/// The fault points of a takeover, all on the master.
 const TAKEOVER: [&str; 2] = ["master.takeover.before", "master.takeover.after"];
 
-/// What is going on when the faults come.
+/// What the cluster is doing when the faults are injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scene {
-    /// The guests write.
+    /// The guests are writing.
     Work,
-    /// They write, and every node is cut off from every other.
+    /// The guests are writing, and all nodes are partitioned from each other.
     TotalCut,
-    /// The first guest migrates, and has come to this step when the faults come.
+    /// The first guest is migrating and has reached this fault point.
     Migration(&'static str, Side),
-    /// The first of the faults makes the other node take over; the others come when that has come to this point.
+    /// The first fault causes a takeover, and the others are injected when it reaches this fault point.
     Takeover(&'static str),
-    /// The faults come this long after the command that migrates the first guest was started.
+    /// The faults are injected this long after the start of the first guest's migration.
     TimedMigration(Duration),
 }
 
-/// What happens before everything is to be whole again.
+/// The faults that are injected between two healthy states.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Round {
     pub scene: Scene,
     pub strikes: Vec<Strike>,
 }
 
-/// About how long a step of a migration takes.
+/// The approximate duration of a migration step.
 const STEP_DELAY: Duration = Duration::from_millis(50);
-/// From the expiry of a lease until its node is declared dead, about.
+/// The approximate time from the expiry of a lease until its node is declared dead.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(150);
 
 impl Round {
-    /// The same for daemons without fault points: the faults come at about the time at which their point would be reached.
+    /// Converts the round for daemons without fault points: each fault is injected at about the time its point would be
+    /// reached.
     pub fn timed(mut self, lease: Duration) -> Round {
         match self.scene {
             Scene::Migration(point, _) => {
@@ -149,7 +151,7 @@ impl Round {
     }
 }
 
-/// The kinds of rounds: each comes once before any comes again.
+/// The kinds of rounds. Each occurs once before any is repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Power,
@@ -179,7 +181,7 @@ enum Kind {
     TwoLosses,
 }
 
-/// Those of a single fault.
+/// The kinds with a single fault.
 const SINGLE: [Kind; 18] = [
     Kind::Power,
     Kind::Unplugged,
@@ -201,16 +203,16 @@ const SINGLE: [Kind; 18] = [
     Kind::FullDisk,
 ];
 
-/// The others.
+/// The remaining kinds.
 const COMPOSED: [Kind; 7] =
     [Kind::InMigration, Kind::InTakeover, Kind::Two, Kind::TotalCut, Kind::SlowWitness, Kind::Reboot, Kind::TwoLosses];
 
-/// Rounds without an end, the same for the same seed.
+/// An endless sequence of rounds, determined by the seed.
 #[derive(Debug)]
 pub struct Plan {
     dice: Rng,
     left: Vec<Kind>,
-    /// How often all kinds have come, or are coming.
+    /// The number of started cycles through all kinds.
     cycles: u32,
 }
 
@@ -219,7 +221,7 @@ impl Plan {
         Plan { dice: Rng::new(seed), left: Vec::new(), cycles: 0 }
     }
 
-    /// The next one.
+    /// Returns the next round.
     pub fn round(&mut self) -> Round {
         if self.left.is_empty() {
             self.left = SINGLE.to_vec();
@@ -258,7 +260,7 @@ impl Plan {
     }
 }
 
-/// The master is gone, or its daemon.
+/// Picks a fault that kills a node or its daemon.
 fn death(dice: &mut Rng) -> Blow {
     let power = Blow::Power(torn(dice));
     dice.one_of([power, power, Blow::Crash(Target::Daemon), Blow::Crash(Target::Both)])
@@ -273,9 +275,9 @@ fn strike(dice: &mut Rng, place: Place, blow: Blow) -> Strike {
     // Half of them are short.
     let most = dice.one_of([LASTS.1 / 5, LASTS.1]);
     let lasts = dice.between(LASTS.0, most);
-    // Who is killed is started again at once; nobody has to do anything.
+    // A killed process is restarted automatically, so the fault has no duration.
     let lasts = if matches!(blow, Blow::Crash(_)) { Duration::ZERO } else { lasts };
-    // After 10 s without an uplink guests migrate by themselves, which the watch for guests that run twice would mistake.
+    // After 10 s without an uplink, guests migrate automatically, which the monitor would mistake for a double run.
     let lasts = if matches!(blow, Blow::Cable(Cable::Public, _)) { lasts.min(LASTS.1 * 3 / 4) } else { lasts };
     Strike { place, blow, after: Duration::ZERO, lasts }
 }
@@ -307,13 +309,13 @@ fn of_kind(dice: &mut Rng, kind: Kind, place: Place) -> Strike {
         Kind::FullDisk => Blow::Disk(DiskFaults { full: true, only_replicas: replicas, ..DiskFaults::default() }),
         _ => Blow::Power(torn(dice)),
     };
-    // The guest is where it is.
+    // A fault of the guest can only target the guest's node.
     let place =
         if matches!(blow, Blow::Hang(Target::Guest) | Blow::Crash(Target::Guest)) { Place::Home } else { place };
     strike(dice, place, blow)
 }
 
-/// Reads, writes, syncs, or all of them.
+/// Applies a fault to reads, writes, syncs, or all three.
 fn operations(dice: &mut Rng, fault: Option<DiskFault>, only_replicas: bool) -> DiskFaults {
     let good = DiskFaults { only_replicas, ..DiskFaults::default() };
     dice.one_of([
@@ -324,7 +326,7 @@ fn operations(dice: &mut Rng, fault: Option<DiskFault>, only_replicas: bool) -> 
     ])
 }
 
-/// Two faults that overlap, or come soon after each other, on two nodes.
+/// Returns two faults on two nodes that overlap or follow each other closely.
 fn two(dice: &mut Rng) -> Vec<Strike> {
     let kinds = [dice.one_of(SINGLE), dice.one_of(SINGLE)];
     let places = dice.one_of([
@@ -337,8 +339,8 @@ fn two(dice: &mut Rng) -> Vec<Strike> {
     let mut strikes: Vec<Strike> =
         kinds.into_iter().zip(places).map(|(kind, place)| of_kind(dice, kind, place)).collect();
     if strikes.iter().any(|it| it.blow.may_cost_a_medium()) || strikes[0].place == strikes[1].place {
-        // The other replica must not be out of sync when the medium of one goes: that would be the last one with all data
-        // (protocol, G1). Nor can a node without power be struck.
+        // When one replica's device fails, the other must stay in sync, or the last complete replica would be lost
+        // (protocol, G1). Nor can a fault be injected into a node that is off.
         let keep = usize::from(strikes[1].blow.may_cost_a_medium());
         strikes[1 - keep].place = Place::Witness;
         if strikes[keep].place == Place::Witness {
@@ -352,7 +354,7 @@ fn two(dice: &mut Rng) -> Vec<Strike> {
     strikes
 }
 
-/// The switches are gone. Their ports come back within a second or two of each other.
+/// Simulates the loss of the switches. After a long outage, the ports return within two seconds of each other.
 fn total_cut(dice: &mut Rng, long: bool) -> Vec<Strike> {
     let (least, most) = TOTAL_CUT[usize::from(!long)];
     let (lasts, spread) = (dice.between(least, most), Duration::from_secs(if long { 2 } else { 0 }));
@@ -365,7 +367,7 @@ fn total_cut(dice: &mut Rng, long: bool) -> Vec<Strike> {
     [Place::Home, Place::Peer, Place::Witness].map(cut).into()
 }
 
-/// The witness needs up to a second for an fsync, and the master dies: an election needs the slow vote.
+/// Slows the witness' fsync by up to a second and kills the master, so that the election needs the slow vote.
 fn slow_witness(dice: &mut Rng) -> Vec<Strike> {
     let delay = dice.between(Duration::from_millis(200), Duration::from_secs(1));
     let sync = Some(DiskFault::Slow(Duration::from_millis(delay.as_millis() as u64)));
@@ -376,7 +378,7 @@ fn slow_witness(dice: &mut Rng) -> Vec<Strike> {
     ]
 }
 
-/// The witness and a server are lost, one well after the other. The server that is left has no majority for a while.
+/// Loses the witness and a server, one well after the other. The remaining server has no quorum for a while.
 fn two_losses(dice: &mut Rng, witness_first: bool) -> Vec<Strike> {
     let power = Blow::Power(torn(dice));
     let server = (dice.one_of([Place::Home, Place::Peer]), dice.one_of([power, Blow::Reboot]));
@@ -391,13 +393,13 @@ fn two_losses(dice: &mut Rng, witness_first: bool) -> Vec<Strike> {
 }
 
 impl Blow {
-    /// Whether a replica may be given up for it.
+    /// Returns whether the fault may cause a replica to be detached.
     pub fn may_cost_a_medium(self) -> bool {
         let Blow::Disk(faults) = self else { return false };
         faults.full || [faults.read, faults.write, faults.sync].contains(&Some(DiskFault::Fails))
     }
 
-    /// Whether it leaves guests without anybody who would stop them when their node's lease ends.
+    /// Returns whether the fault leaves no process to pause the guests when the node's lease expires.
     pub fn leaves_guests_alone(self) -> bool {
         matches!(self, Blow::Hang(Target::Both))
     }
@@ -452,7 +454,7 @@ mod tests {
     fn a_seed_is_one_order_of_faults() {
         assert_eq!(rounds(7, 100), rounds(7, 100));
         assert_ne!(rounds(7, 20), rounds(8, 20));
-        // A longer run begins as a shorter one.
+        // A shorter run is a prefix of a longer one.
         assert_eq!(rounds(7, 100)[..30], rounds(7, 30));
     }
 

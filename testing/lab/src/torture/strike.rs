@@ -1,4 +1,4 @@
-//! Faults on a lab: how they begin and how they end.
+//! Injects faults into a lab and clears them.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,7 +9,7 @@ use super::FIRST;
 use super::plan::{Blow, Place, Strike, Target};
 use crate::{DiskFaults, Error, Lab, Part};
 
-/// Who is what when a round begins.
+/// The roles of the nodes at the start of a round.
 #[derive(Debug, Clone)]
 pub(super) struct Roles {
     pub home: String,
@@ -26,7 +26,7 @@ impl Roles {
         }
     }
 
-    /// A strike in words: `node02 (master, vm1): no power, for 2.1 s`.
+    /// Describes an injection: `node02 (master, vm1): power failure for 2.1 s`.
     pub fn describe(&self, strike: &Strike) -> String {
         let node = self.node(strike.place);
         let mut is: Vec<&str> = Vec::new();
@@ -45,12 +45,12 @@ impl Roles {
     }
 }
 
-/// The other one of the two nodes that can run guests.
+/// Returns the other of the two nodes that can run guests.
 pub(super) fn other(node: &str) -> &'static str {
     if node == "node01" { "node02" } else { "node01" }
 }
 
-/// Lets the strikes come and go, each in its time from now.
+/// Injects and clears each fault at its scheduled time.
 pub(super) fn carry_out(lab: &Lab, roles: &Roles, strikes: &[Strike]) -> Result<(), Error> {
     let mut moments: Vec<(Duration, bool, &Strike)> = strikes
         .iter()
@@ -59,7 +59,7 @@ pub(super) fn carry_out(lab: &Lab, roles: &Roles, strikes: &[Strike]) -> Result<
     moments.sort_by_key(|(at, ..)| *at);
     let mut begun = Instant::now();
     for (at, begins, strike) in moments {
-        // For that long it is to last; nothing is waited for.
+        // This sleep is the schedule, not a wait for an event.
         thread::sleep(at.saturating_sub(begun.elapsed()));
         let node = roles.node(strike.place);
         if begins {
@@ -68,14 +68,14 @@ pub(super) fn carry_out(lab: &Lab, roles: &Roles, strikes: &[Strike]) -> Result<
             end(lab, node, strike.blow)?
         }
         if begins && strike.blow == Blow::Reboot {
-            // Its time counts from when the node is off.
+            // The duration of a reboot counts from when the node is off.
             begun += begun.elapsed().saturating_sub(at);
         }
     }
     Ok(())
 }
 
-/// A fault begins.
+/// Injects a fault.
 pub(super) fn begin(lab: &Lab, node: &str, blow: Blow) -> Result<(), Error> {
     match blow {
         Blow::Power(None) => lab.kill(node),
@@ -88,13 +88,13 @@ pub(super) fn begin(lab: &Lab, node: &str, blow: Blow) -> Result<(), Error> {
     }
 }
 
-/// A fault ends.
+/// Clears a fault.
 pub(super) fn end(lab: &Lab, node: &str, blow: Blow) -> Result<(), Error> {
     match blow {
         Blow::Power(_) | Blow::Reboot => lab.start(node),
         Blow::Cable(..) => lab.heal(node),
         Blow::Disk(_) => lab.set_disk(node, DiskFaults::default()),
-        // It may have been ended because it hung.
+        // The process may have been killed because it hung.
         Blow::Hang(target) => {
             parts(target).iter().try_for_each(|part| unless_gone(lab.node(node)?.continue_part(part)))
         }
@@ -111,7 +111,7 @@ fn parts(target: Target) -> Vec<Part> {
     }
 }
 
-/// A process that has ended by itself, because of another fault say, can't be struck.
+/// Ignores the error for a process that has already exited, for example because of another fault.
 fn unless_gone(outcome: Result<(), Error>) -> Result<(), Error> {
     match outcome {
         Err(Error::Process { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -119,7 +119,7 @@ fn unless_gone(outcome: Result<(), Error>) -> Result<(), Error> {
     }
 }
 
-/// Nodes and witness.
+/// Returns the names of the nodes and the witness.
 pub(super) fn members(lab: &Lab) -> Result<BTreeSet<String>, Error> {
     Ok(lab.status()?.into_iter().map(|status| status.name).filter(|name| name != crate::layout::CLIENT).collect())
 }

@@ -1,5 +1,5 @@
-//! The verdict on a guest that was booted again. That is right only if it was killed, or its node died, or its node was cut off
-//! from a majority that took it over. Nothing here knows a lab.
+//! Decides whether a guest's reboot was expected: only if the guest was killed, its node failed, or its node was
+//! partitioned from a majority that took it over. This module does no I/O.
 
 use model::{Happening, NodeId};
 
@@ -8,8 +8,8 @@ use super::plan::{Blow, Round, Scene, Target};
 use super::strike::Roles;
 use crate::Cable;
 
-/// Why a guest had to boot again in a round; `None` if it did not have to. It ran on `home` when the round began, and `history`
-/// is what the cluster has recorded about it since.
+/// Returns why a guest had to reboot in a round, or `None` if it should not have. It ran on `primary` at the start of
+/// the round, and `history` holds its events since then.
 pub(super) fn reason_for_boot(
     guest: &str,
     home: &str,
@@ -30,7 +30,7 @@ pub(super) fn reason_for_boot(
     if arrivals.chain([home.to_owned()]).any(|node| struck(&node, &is_fatal)) {
         return Some("its node failed");
     }
-    // In a total cut there is no majority.
+    // In a total partition there is no majority.
     let isolates = |blow| round.scene != Scene::TotalCut && may_isolate(blow, round.strikes.len() > 1);
     let taken_over = history.iter().any(|what| match what {
         Happening::TakenOver { from, to, .. } => from != to && struck(&name(*from), &isolates),
@@ -39,12 +39,12 @@ pub(super) fn reason_for_boot(
     taken_over.then_some("its node was partitioned and taken over")
 }
 
-/// A lab's servers join in the order of their names.
+/// Returns a node's name. A lab's servers join in the order of their names.
 fn name(node: NodeId) -> String {
     format!("node{:02}", node.0)
 }
 
-/// Whether a node loses its power, or the disk that holds its copy of the cluster's state.
+/// Returns whether the fault takes a node's power or the disk that holds its Raft log.
 fn is_fatal(blow: Blow) -> bool {
     match blow {
         Blow::Power(_) => true,
@@ -53,7 +53,8 @@ fn is_fatal(blow: Blow) -> bool {
     }
 }
 
-/// Whether the others may stop hearing from a node. Both networks carry leases, so one cable is not enough by itself.
+/// Returns whether the fault may isolate a node. Leases are renewed over both networks, so one link fault alone is not
+/// enough.
 fn may_isolate(blow: Blow, with_another_fault: bool) -> bool {
     match blow {
         Blow::Cable(cable, _) => cable == Cable::Both || with_another_fault,
@@ -86,7 +87,7 @@ mod tests {
         Happening::Moved { instance: ID, name: String::new(), from: NodeId(1), to: NodeId(2), live }
     }
 
-    /// For a guest on node01, where the first guest is, while node02 is the master.
+    /// Judges the reboot of a guest on node01, which runs the first guest, while node02 is the master.
     fn is_right(guest: &str, scene: Scene, strikes: &[(Place, Blow)], history: &[Happening]) -> bool {
         let strike = |&(place, blow)| Strike { place, blow, after: Duration::ZERO, lasts: Duration::ZERO };
         let round = Round { scene, strikes: strikes.iter().map(strike).collect() };
@@ -106,10 +107,10 @@ mod tests {
             (vec![(Home, UNPLUGGED)], vec![taken_over(1, 2)], true),
             (vec![(Home, Blow::Hang(Target::Both))], vec![taken_over(1, 2)], true),
             (vec![(Home, public), (Peer, Blow::Cable(Cable::Replication, Cut::Both))], vec![taken_over(1, 2)], true),
-            // Cut off, but nobody took it over.
+            // Partitioned, but not taken over.
             (vec![(Home, UNPLUGGED)], vec![], false),
             (vec![(Home, UNPLUGGED)], vec![taken_over(1, 1)], false),
-            // Taken over, but not cut off.
+            // Taken over, but not partitioned.
             (vec![(Home, public)], vec![taken_over(1, 2)], false),
             (vec![(Peer, UNPLUGGED)], vec![taken_over(1, 2)], false),
             (vec![(Home, Blow::Crash(Target::Daemon))], vec![taken_over(1, 2)], false),

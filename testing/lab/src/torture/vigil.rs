@@ -1,5 +1,4 @@
-//! Guests with mirrored disks under load, and all that is seen of them from outside: what they acknowledge, and where their
-//! processes are.
+//! Runs guests with mirrored disks under load, and monitors their acknowledged writes and their processes.
 
 use std::net::Ipv4Addr;
 use std::thread;
@@ -12,17 +11,17 @@ use super::{FIRST, PATIENCE, POLL, typed};
 use crate::probe::{Continuity, RunWatch, in_console, missing, work};
 use crate::{Lab, Node};
 
-/// Each guest with its address, and the node where it is made.
+/// Each guest, with its address and initial node.
 const GUESTS: [(&str, Ipv4Addr, &str); 2] =
     [(FIRST, Ipv4Addr::new(10, 0, 0, 10), "node01"), ("vm2", Ipv4Addr::new(10, 0, 0, 11), "node02")];
 
-/// Answers that are waited for before something is said of a guest.
+/// The number of responses to wait for before a guest is judged.
 const ANSWERS: usize = 10;
 
-/// How long a guest may take to say something that is only of use if it comes soon.
+/// How long a guest may take to produce diagnostics.
 const SOON: Duration = Duration::from_secs(15);
 
-/// What keeps a guest's file system busy: blocks that are written past its cache and read again, and files that come and go.
+/// The workload for a guest's file system: direct writes that are read back, and files that are created and removed.
 const LOAD: [&str; 5] = [
     "echo 'cardume-guest work &' >/root/load",
     "echo 'while usleep 100000; do n=$((n+1))' >>/root/load",
@@ -30,16 +29,16 @@ const LOAD: [&str; 5] = [
     "echo 'rm -rf /root/$(((n+4)%9)); done' >>/root/load",
     "sync",
 ];
-/// Begins it, once a boot, however often it is typed. Not as a child of the console's shell: one that ends while that writes
-/// its prompt can interrupt the write, and the prompt never comes.
+/// Starts the workload at most once per boot. It must not be a child of the console's shell: a child's exit can
+/// interrupt the shell's write of its prompt, which then never appears.
 const BEGIN: &str = "(mkdir /run/load&&sh /root/load >/run/load/said 2>&1 &)";
 
-/// All guests.
+/// Monitors all guests.
 pub(super) struct Vigil<'a> {
     lab: &'a Lab,
     guests: Vec<Guest>,
     runs: RunWatch,
-    /// Findings of guests that ran twice which are known, and allowed.
+    /// The number of double runs that have been excused.
     allowed: usize,
 }
 
@@ -47,18 +46,18 @@ struct Guest {
     name: &'static str,
     address: Ipv4Addr,
     service: Continuity,
-    /// The last number that it had acknowledged when it was looked at.
+    /// The last acknowledged counter value at the previous check.
     last: u64,
-    /// How many it has acknowledged until then.
+    /// The number of acknowledged writes up to that check.
     answers: usize,
-    /// The boot id in its last answer.
+    /// The boot id in the last response.
     boot: Option<String>,
-    /// Whether that has changed since [`Vigil::take_booted`].
+    /// Whether the boot id has changed since [`GuestMonitor::take_rebooted`].
     booted: bool,
 }
 
 impl<'a> Vigil<'a> {
-    /// Makes the guests, and waits until all of them answer and work.
+    /// Creates the guests and waits until all respond and run the workload.
     pub fn over_new_guests(lab: &'a Lab) -> anyhow::Result<Vigil<'a>> {
         for (name, address, home) in GUESTS {
             let add = "gnt-instance add -t drbd -s 128m -o busybox+default -B memory=128";
@@ -77,33 +76,33 @@ impl<'a> Vigil<'a> {
         Ok(vigil)
     }
 
-    /// Their names.
+    /// Returns the guests' names.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         self.guests.iter().map(|guest| guest.name)
     }
 
-    /// How many numbers all of them have acknowledged, as far as they were looked at.
+    /// Returns the total number of acknowledged writes that have been checked.
     pub fn answers(&self) -> usize {
         self.guests.iter().map(|guest| guest.answers).sum()
     }
 
-    /// The guests that [`Self::check`] has found booted again since this was last asked.
+    /// Returns the guests whose reboot [`Self::check`] has detected since the last call.
     pub fn take_booted(&mut self) -> Vec<&'static str> {
         self.guests.iter_mut().filter_map(|guest| std::mem::take(&mut guest.booted).then_some(guest.name)).collect()
     }
 
-    /// Where a guest runs now; an error where that is nowhere.
+    /// Returns the node on which a guest runs, or an error if there is none.
     pub fn home(&self, guest: &str) -> anyhow::Result<String> {
         self.runs.so_far().home(guest).with_context(|| format!("{guest} is not running on any node"))
     }
 
-    /// What was seen until now of guests that ran twice is no fault. Either nobody was there to stop one of them when its lease
-    /// ended, and its disks refused it; or it migrated, and one of its processes only waited for the other's memory.
+    /// Excuses the double runs seen so far. Either no process was left to pause the guest when its lease expired, and
+    /// its disks refused its writes; or it was migrating, and one process only waited for the other's memory.
     pub fn allow_what_ran_twice(&mut self) {
         self.allowed = self.runs.so_far().twice.len();
     }
 
-    /// No guest has run twice.
+    /// Fails if a guest has run twice without an excuse.
     pub fn never_twice(&self) -> anyhow::Result<()> {
         let twice = self.runs.so_far().twice;
         let twice = twice.get(self.allowed..).unwrap_or_default();
@@ -111,7 +110,8 @@ impl<'a> Vigil<'a> {
         Ok(())
     }
 
-    /// Each guest answers; all that it has acknowledged is on its disk; it was never told a lie by that, and works on.
+    /// Checks that each guest responds, has all its acknowledged writes on disk, has never read wrong data, and keeps
+    /// writing.
     pub fn check(&mut self) -> anyhow::Result<()> {
         for index in 0..self.guests.len() {
             self.never_twice()?;
@@ -137,7 +137,7 @@ impl<'a> Vigil<'a> {
         self.never_twice()
     }
 
-    /// Lets a guest work, unless it does, and waits until it has written more than now.
+    /// Starts a guest's workload if necessary, and waits until it makes progress.
     fn works(&self, index: usize, home: &Node) -> anyhow::Result<()> {
         let (name, address) = (self.guests[index].name, self.guests[index].address);
         let client = self.lab.client()?;
@@ -159,14 +159,14 @@ impl<'a> Vigil<'a> {
         bail!("{name} has stopped writing")
     }
 
-    /// What each guest says of itself, as far as it can: its processes, its kernel's last messages, its files.
+    /// Collects each guest's processes, latest kernel messages and files, as far as it responds.
     pub fn testimony(&self) -> Vec<(&'static str, String)> {
         let line = "ps; dmesg | tail -n 40; ls -l /var/lib/cardume /run/load; cat /run/load/said; df";
         let ask = |name| in_console(&self.lab.node(&self.home(name)?)?, name, line, "df", SOON).map_err(Into::into);
         self.names().map(|name| (name, ask(name).unwrap_or_else(|error: anyhow::Error| format!("{error:#}")))).collect()
     }
 
-    /// The guest's last word before it is shut down.
+    /// Runs the final check before the guests are shut down, and returns the number of acknowledged writes.
     pub fn end(mut self) -> anyhow::Result<usize> {
         self.check()?;
         let booted = self.take_booted();
@@ -175,7 +175,7 @@ impl<'a> Vigil<'a> {
     }
 }
 
-/// Waits until that holds; the error says what was wanted and what was seen last.
+/// Polls until `holds` succeeds. On timeout, the error names the condition and the last failure.
 pub(super) fn eventually(
     what: &str,
     patience: Duration,

@@ -1,4 +1,4 @@
-//! When a cluster is whole again, what an administrator has to do for it, and how it is looked at in the end.
+//! Waits for the cluster to return to health, makes the repairs that an administrator would, and runs the final check.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -12,14 +12,14 @@ use super::vigil::{Vigil, eventually};
 use super::{PATIENCE, typed};
 use crate::{Api, Lab, Node};
 
-/// How long replicas may take to be in sync: one that has come back often within ten minutes has to wait for its turn.
+/// How long replicas may take to resynchronise. One that has reconnected often within ten minutes is backed off.
 const SYNC: Duration = Duration::from_secs(420);
-/// How long a guest is waited for before an administrator looks after a migration that was interrupted.
+/// How long a guest may take to recover from an interrupted migration before it is cleaned up manually.
 const BY_ITSELF: Duration = Duration::from_secs(20);
 const VOTERS: usize = 3;
 
-/// Waits until all nodes vote and follow a master, no job is under way, and each guest runs once and answers. What was done
-/// by hand for that is returned. Only an interrupted migration may need it.
+/// Waits until all nodes vote and follow a master, no job is running, and each guest runs once and responds. Returns
+/// the manual commands that this took, which only an interrupted migration may need.
 pub(super) fn in_service(lab: &Lab, vigil: &mut Vigil<'_>, migrated: Option<&str>) -> anyhow::Result<Vec<String>> {
     for name in members(lab)? {
         lab.wait_for_daemon(&name)?;
@@ -50,8 +50,8 @@ pub(super) fn in_service(lab: &Lab, vigil: &mut Vigil<'_>, migrated: Option<&str
     Ok(by_hand)
 }
 
-/// Waits until every node is armed and all replicas are in sync. Those whose medium has failed are made anew, as an
-/// administrator would after changing the disk; what he types is returned.
+/// Waits until all nodes are armed and all replicas are in sync. Replicas whose device has failed are recreated, as an
+/// administrator would after replacing the disk. Returns those commands.
 pub(super) fn in_sync(lab: &Lab, vigil: &mut Vigil<'_>) -> anyhow::Result<Vec<String>> {
     let witness = lab.node("witness")?;
     let mut by_hand = Vec::new();
@@ -100,7 +100,7 @@ fn is_in_sync(disk: &DiskReport) -> bool {
         && disk.replicas.iter().all(|replica| replica.report.as_ref().is_some_and(|report| is_good(&report.state)))
 }
 
-/// The node whose replica has lost its medium.
+/// Returns the node whose replica has lost its backing device.
 fn failed_on(disk: &DiskReport) -> Option<&str> {
     let has_failed = |state: &str| ["Failed", "Diskless"].contains(&state);
     let failed = disk.replicas.iter().find(|it| it.report.as_ref().is_some_and(|report| has_failed(&report.state)))?;
@@ -117,7 +117,7 @@ fn no_jobs(on: &Node) -> anyhow::Result<()> {
     })
 }
 
-/// A guest has one process, on the node that the cluster names.
+/// Checks that a guest has exactly one process, on the node that the cluster reports.
 fn runs_once(lab: &Lab, on: &Node, guest: &str) -> anyhow::Result<()> {
     let said = on.exec(["gnt-instance", "list", "--no-headers", "--separator=|", "-o", "status,pnode", guest])?;
     let homes = lab.homes(guest)?;
@@ -127,8 +127,8 @@ fn runs_once(lab: &Lab, on: &Node, guest: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Shuts the guests down: their replicas have to be the same, byte for byte, their file systems without a fault, and the
-/// cluster must find nothing that is wrong. Returns how many numbers were acknowledged in all.
+/// Shuts the guests down and checks that their replicas are identical, their file systems are clean and
+/// `gnt-cluster verify` finds nothing. Returns the total number of acknowledged writes.
 pub(super) fn close(lab: &Lab, vigil: Vigil<'_>) -> anyhow::Result<usize> {
     let guests: Vec<&str> = vigil.names().collect();
     let answers = vigil.end()?;

@@ -1,17 +1,18 @@
-//! What the roles of the remote API may see and name, on a new cluster.
+//! What each RAPI role may see, and which paths it may name, on a new cluster.
 
 use serde_json::{Value, json};
 
 use crate::support::*;
 
-/// A definition with the parameters `password` and `key`, which its installation writes to a file of the node.
+/// Creates an OS definition with the parameters `password` and `key`, which its installation writes to a file on the
+/// node.
 const SYSTEM: &str = r#"mkdir probe; cd probe
 echo 20 >ganeti_api_version
 printf 'password a password\nkey a key\n' >parameters.list
 for script in create export import rename verify; do echo '#!/bin/sh' >$script; chmod +x $script; done
 echo 'echo "$OSP_PASSWORD $OSP_KEY" >/run/given' >>create"#;
 
-/// Asks node02, which is not the master.
+/// Sends a RAPI request to node02, which is not the master.
 fn ask(cluster: &Cluster, user: &str, method: &str, path: &str, body: Value) -> String {
     let body = if body.is_null() { String::new() } else { format!("-H 'Content-Type: application/json' -d '{body}'") };
     cluster.ok(
@@ -20,7 +21,7 @@ fn ask(cluster: &Cluster, user: &str, method: &str, path: &str, body: Value) -> 
     )
 }
 
-/// Submits a job as `alice`, and returns what she sees of it when it has ended.
+/// Submits a job as `alice` and returns her view of it after it has finished.
 fn job(cluster: &Cluster, method: &str, path: &str, body: Value) -> Value {
     let id = ask(cluster, "alice", method, path, body);
     assert!(id.parse::<u64>().is_ok(), "{id}");
@@ -33,7 +34,7 @@ fn readers_see_no_secret_and_admins_name_only_allowed_paths() {
     let cluster = formed(2, false);
     cluster.ok("node02", "echo pw | cardume rapi-user --role read bob; echo pw | cardume rapi-user --role admin alice");
     let [_, systems] = lab::Guests::find().unwrap().daemon_options();
-    // In the node's own mount namespace.
+    // The mount is private to the node's namespace.
     cluster.ok("node01", &format!("set -e; mount -t tmpfs none '{systems}'; cd '{systems}'; {SYSTEM}"));
 
     assert!(cluster.ok("node01", "gnt-cluster command echo hush-command").contains("hush-command"));

@@ -1,18 +1,19 @@
-//! Ganeti's commands, typed on clusters of real daemons: what they say, and what is different then. docs/reference/ganeti-compatibility.md
-//! names this file where it says that a command works. Instances have the hypervisor `fake`: what runs them is tried elsewhere.
+//! Runs Ganeti's commands on clusters of real daemons and checks their output and effects.
+//! docs/reference/ganeti-compatibility.md cites this file for the commands that work. Instances use the `fake`
+//! hypervisor; real ones are tested elsewhere.
 
 use crate::support::*;
 
-/// An instance that nothing runs, without a system on its disks; options and name are to follow.
+/// Adds a fake instance without an OS. The caller appends further options and the name.
 const ADD_FAKE: &str = "gnt-instance add -H fake -o noop --no-name-check --no-ip-check";
 
-/// Types a line that has to write exactly this.
+/// Runs a command that must print exactly this text.
 #[track_caller]
 fn says(cluster: &Cluster, line: &str, text: &str) {
     assert_eq!(cluster.ok("node01", line), text, "{line}");
 }
 
-/// Types a line that has to write this among other things.
+/// Runs a command whose output must contain these words.
 #[track_caller]
 fn mentions(cluster: &Cluster, line: &str, words: &[&str]) {
     let said = cluster.ok("node01", line);
@@ -26,7 +27,7 @@ fn cell(cluster: &Cluster, what: &str, column: &str, name: &str) -> String {
     cluster.ok("node02", &format!("gnt-{what} list --no-headers -o {column} {name}")).trim().to_owned()
 }
 
-/// Three nodes with two instances that run.
+/// Returns a cluster of three nodes with two running instances.
 fn with_instances() -> Cluster {
     let cluster = formed(3, false);
     cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node01 web1"));
@@ -71,7 +72,7 @@ fn tags_are_added_searched_and_removed() {
     shut_down_and_verify(cluster);
 }
 
-/// One disk more, then one less: what was written to the one that stays is there.
+/// Adds a disk and removes another. The remaining disk keeps its data.
 #[test]
 fn disks_are_added_and_removed_and_the_others_keep_their_data() {
     let cluster = &with_instances();
@@ -113,7 +114,7 @@ fn instance_policies_are_set_and_enforced() {
         &["WARNING:EINSTANCEPOLICY:instance:big:memory-size"],
     );
 
-    // A group has bounds of its own, or the cluster's.
+    // A group has its own bounds or inherits the cluster's.
     says(cluster, "gnt-group show-ispecs-cmd default", "gnt-group add default\n");
     cluster.ok("node01", &format!("gnt-group modify --ipolicy-bounds-specs={bounds} --ipolicy-vcpu-ratio=2.5 default"));
     mentions(
@@ -130,7 +131,7 @@ fn instance_policies_are_set_and_enforced() {
     shut_down_and_verify(cluster);
 }
 
-/// Each node has memory for one of two instances, which have touched none of it.
+/// Each node has enough memory for only one of the two instances, which have not touched theirs.
 #[test]
 fn verify_finds_too_little_memory_for_a_failover() {
     let cluster = &with_instances();
@@ -156,14 +157,14 @@ fn verify_finds_too_little_memory_for_a_failover() {
 #[test]
 fn the_queue_is_drained_filtered_and_archived() {
     let cluster = &with_instances();
-    // What is drained takes no jobs, but can be opened again.
+    // A drained queue rejects jobs until it is undrained.
     cluster.ok("node01", "gnt-cluster queue drain");
     says(cluster, "gnt-cluster queue info", "The drain flag is set\n");
     cluster.refused("node02", "gnt-debug delay 0", 1, &["drained"]);
     cluster.ok("node02", "gnt-cluster queue undrain");
     cluster.ok("node01", "gnt-debug delay 0");
 
-    // A rule holds a job up until it goes.
+    // A filter rule holds a job until the rule is changed.
     let rule = "gnt-filter add --action=PAUSE --predicates='[[\"opcode\", [\"=\", \"OP_ID\", \"OP_TEST_DELAY\"]]]'";
     let id = cluster.ok("node01", rule).trim().to_owned();
     mentions(cluster, "gnt-filter list", &[&id, "PAUSE"]);
@@ -305,7 +306,7 @@ fn groups_get_nodes_and_instances() {
     assert!(!cluster.ok("node01", "gnt-cluster verify -g rack2").contains("'default'"));
     cluster.ok("node01", "gnt-group rename rack2 rack3");
 
-    // Its disk is copied; it runs before and after.
+    // The disk is copied, and the instance runs before and after.
     cluster.ok("node01", "gnt-instance change-group --to=rack3 web1");
     assert_eq!(cell(cluster, "instance", "pnode,disk_template,status", "web1"), "node03 file running");
     cluster.ok("node01", "gnt-group evacuate -I hail --early-release --sequential --to=default rack3");
@@ -317,7 +318,7 @@ fn groups_get_nodes_and_instances() {
     shut_down_and_verify(cluster);
 }
 
-/// What the system on an instance's disk takes for its name.
+/// Returns the host name that is configured on an instance's disk.
 fn host_name(cluster: &Cluster, node: &str, instance: &str) -> String {
     let line =
         format!("debugfs -R 'cat /etc/hostname' /srv/ganeti/file-storage/{instance}/*.disk0 2>/dev/null || true");
@@ -383,7 +384,7 @@ fn an_export_is_imported_on_another_node() {
     shut_down_and_verify(cluster);
 }
 
-/// What only shows something, and what other tests do by other ways.
+/// Covers read-only commands, and aliases of commands that other tests use.
 #[test]
 fn listings_aliases_and_job_commands_work() {
     let cluster = &with_instances();
@@ -428,7 +429,7 @@ fn listings_aliases_and_job_commands_work() {
 
     cluster.ok("node02", "gnt-cluster masterfailover");
     assert_eq!(cluster.master("node03"), "node02");
-    // The new master has the archived job. Without its files it asks the other nodes.
+    // The new master has the archived job. If its archive is missing, it asks the other nodes.
     let archive = "/var/lib/cardume/job-archive/current.jsonl";
     cluster.ok("node02", &format!("grep -q '^{{\"id\":{running},.*\"user\":\"root\"' {archive} && rm {archive}"));
     mentions(cluster, &format!("gnt-job info {running}"), &["Status: success"]);
@@ -450,7 +451,7 @@ fn commands_and_files_reach_every_node() {
     let sums: Vec<&str> = sums.lines().filter(|line| line.ends_with("/run/note")).collect();
     assert!(sums.len() == 3 && sums.iter().all(|sum| *sum == sums[0]), "{sums:?}");
 
-    // The new name stands for another address, which the master takes.
+    // The new name resolves to another address, which becomes the master IP.
     cluster.ok("node01", "gnt-cluster rename -f vm3");
     mentions(cluster, "gnt-cluster info", &["Cluster name: vm3"]);
     eventually("the master has the new address and no longer the old one", || {

@@ -1,4 +1,5 @@
-//! `cardume lab demo`, which checks each of its steps itself. Its cluster has the default lease, so it runs alone.
+//! Tests `cardume lab demo`, which checks each of its own steps. Its cluster has the default lease, so it needs the
+//! host to itself.
 
 use std::process::Command;
 
@@ -7,7 +8,7 @@ use serde_json::Value;
 
 use crate::support::binary;
 
-/// Plays the demo, which must pass through these steps among others.
+/// Runs the demo and checks that these steps, among others, succeeded.
 fn play(options: &[&str], steps: &[&str]) {
     let lock = LabLock::exclusive().unwrap();
     let reports = tempfile::tempdir().unwrap();

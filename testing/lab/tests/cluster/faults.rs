@@ -1,4 +1,4 @@
-//! The machine is not as it should be: what is wrong is said, with its name.
+//! Faults of the host are reported with their cause.
 
 use std::fs;
 use std::time::Duration;
@@ -14,7 +14,7 @@ fn a_taken_port_a_damaged_store_and_a_full_disk_are_named() {
     let cluster = up(1, false);
     let log = || fs::read_to_string(cluster.at("node01").daemon_log()).unwrap();
 
-    // A taken port: nothing of the cluster is left, and it can be made afterwards.
+    // The port is in use: init leaves nothing behind and can be repeated.
     let mut thief = cluster.at("node01").command(["socat", "-d", "-d", "TCP-LISTEN:5081", "STDOUT"]).pty().unwrap();
     thief.read_until("listening on", PATIENCE).unwrap();
     cluster.refused("node01", INIT, 1, &["cannot listen on 0.0.0.0:5081", "port 5081 is taken by another process"]);
@@ -23,9 +23,10 @@ fn a_taken_port_a_damaged_store_and_a_full_disk_are_named() {
     cluster.ok("node01", INIT);
     cluster.ok("node01", "gnt-debug delay 0");
 
-    // A damaged store: the daemon does not start, and says which file it is and what to do.
+    // The Raft log store is corrupt: the daemon refuses to start, and names the file and the remedy.
     let store = cluster.at("node01").state_dir().join("raft/raft.redb");
-    // Renamed, not copied: the daemon is still writing to it, and the next one may start at any moment of its return.
+    // Rename instead of copying: the daemon is still writing to the file, and its successor may start at any moment
+    // while it is restored.
     let good = store.with_extension("good");
     fs::rename(&store, &good).unwrap();
     fs::write(&store, vec![0x5a; 100_000]).unwrap();
@@ -39,14 +40,14 @@ fn a_taken_port_a_damaged_store_and_a_full_disk_are_named() {
     cluster.ok("node01", "gnt-debug delay 0");
     cluster.ok("node01", "gnt-cluster destroy --yes-do-it");
 
-    // A full disk: nothing is acknowledged that is not kept, and it goes on when there is room.
+    // The disk is full: nothing is acknowledged that is not stored, and the cluster recovers once there is space.
     cluster.ok("node01", "mount -t tmpfs -o size=2m none /var/lib/cardume");
     cluster.at("node01").kill_daemon().unwrap();
     eventually("the daemon is back", || cluster.run("node01", "gnt-cluster getmaster").code() == 5);
     cluster.ok("node01", INIT);
     cluster.ok("node01", "dd if=/dev/zero of=/var/lib/cardume/ballast bs=4k 2>/dev/null; true");
     let full = cluster.run("node01", "for n in $(seq 100); do gnt-debug delay 0 || exit; done");
-    // What was under way is in doubt; after that there is no master.
+    // The outcome of the job in progress is unknown; after that there is no master.
     assert!([1, 11].contains(&full.code()) && full.stderr.contains("No space left on device"), "{}", full.stderr);
     assert!(log().contains("can't write /var/lib/cardume/raft/raft.redb"));
     cluster.ok("node01", "rm /var/lib/cardume/ballast");
@@ -61,7 +62,7 @@ fn a_taken_port_a_damaged_store_and_a_full_disk_are_named() {
 fn an_installation_that_runs_out_of_space_leaves_no_instance() {
     let cluster = formed(1, false);
     let before = cluster.configuration("node01");
-    // Where the system is put together before it goes on its disk.
+    // The OS is assembled in /tmp before it is written to the disk.
     cluster.ok("node01", "mount -o remount,size=64k /tmp");
     cluster.refused("node01", &format!("{ADD} -n node01 vm1"), 1, &["Failure", "No space left on device"]);
     assert_eq!(cluster.configuration("node01"), before);
@@ -71,7 +72,7 @@ fn an_installation_that_runs_out_of_space_leaves_no_instance() {
     cluster.assert_whole("node01");
 }
 
-/// A master that has to wait for its disk makes everybody wait. It gives up its office, if the others don't elect another before.
+/// A master with a slow disk delays everything. It steps down, unless the others elect a new master first.
 #[test]
 fn a_master_whose_log_is_slow_leaves_its_office() {
     let cluster = formed_with_faulty_disks(2, true);
@@ -79,7 +80,7 @@ fn a_master_whose_log_is_slow_leaves_its_office() {
     let slow = DiskFaults { sync: Some(DiskFault::Slow(Duration::from_millis(1500))), ..DiskFaults::default() };
     cluster.set_disk("node01", slow).unwrap();
     eventually("node02 is master", || {
-        // Something to write; while the master changes it may fail.
+        // Generate Raft log writes. The job may fail while the master changes.
         cluster.run("witness", "gnt-debug delay 0");
         cluster.master("witness") == "node02"
     });

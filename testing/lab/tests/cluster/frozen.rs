@@ -1,4 +1,4 @@
-//! What the commands and APIs of released builds printed (`frozen/README.md`).
+//! Compares the output of commands and APIs with that of released builds (`frozen/README.md`).
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ use crate::support::*;
 /// Shell lines, run in this order on the master.
 const LINES: &str = "interface/output.txt";
 
-/// For each line the exit code and what it prints: the keys and types of JSON, or else the set of lines.
+/// Checks each line's exit code and output: the keys and types of JSON, or else the set of lines.
 #[test]
 fn scripts_get_the_exit_codes_and_json_keys_that_they_got() {
     let cluster = formed_with_defaults();
@@ -31,14 +31,14 @@ fn scripts_get_the_exit_codes_and_json_keys_that_they_got() {
     frozen::assert_listing_is_kept("interface/output.json", &outputs.into());
 }
 
-/// Adds a command's options, and those of the commands below it.
+/// Collects the options of a command and its subcommands from the help text.
 fn list_from_help(line: &str, commands: &mut Map<String, Value>) {
     let output = Command::new(binary()).args(line.split(' ')).arg("-h").output().unwrap();
     assert!(output.status.success(), "cardume {line} -h: {}", String::from_utf8_lossy(&output.stderr));
     let help = String::from_utf8(output.stdout).unwrap();
     let section = |title: &'static str| {
         let lines = help.lines().skip_while(move |it| *it != title).skip(1).take_while(|it| !it.is_empty());
-        // What is indented further continues a description.
+        // Lines with deeper indentation continue a description.
         lines.filter(|it| !it.starts_with("       "))
     };
     let names = |it| str::split_whitespace(it).take_while(|word| word.starts_with('-'));

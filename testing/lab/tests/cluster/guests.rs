@@ -1,4 +1,4 @@
-//! What is not to be disturbed: guests, and the cluster's address.
+//! Guests and the master IP survive daemon and master failures.
 
 use std::fs;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use lab::probe::Continuity;
 
 use crate::support::*;
 
-/// Answers of a guest that are waited for between two disturbances.
+/// The number of guest responses to wait for between two faults.
 const ANSWERS: usize = 10;
 
 #[test]
@@ -22,7 +22,7 @@ fn a_guest_outlives_its_daemon_and_the_address_is_never_on_two_nodes() {
     let guest = Continuity::start(&cluster.client().unwrap(), [10, 0, 0, 10].into()).unwrap();
     guest.wait(ANSWERS, PATIENCE).unwrap();
 
-    // Its daemon dies: as the master's, and as another node's.
+    // Kill the guest's daemon, first while it is the master and then while it is not.
     for master in ["node01", "node02"] {
         if cluster.master("node01") != master {
             cluster.ok(master, "gnt-cluster master-failover");
@@ -36,7 +36,7 @@ fn a_guest_outlives_its_daemon_and_the_address_is_never_on_two_nodes() {
         guest.wait(ANSWERS, PATIENCE).unwrap();
     }
 
-    // Its console, through another node's daemon and after its own was replaced.
+    // The console works through another node's daemon, after the guest's own daemon was replaced.
     let mut console = cluster.at("node02").command(["gnt-instance", "console", "vm1"]).pty().unwrap();
     console.read_until("Connected to the console", PATIENCE).unwrap();
     console.write(b"echo $((6 * 7))-\n").unwrap();
@@ -48,7 +48,7 @@ fn a_guest_outlives_its_daemon_and_the_address_is_never_on_two_nodes() {
     assert_eq!(history.broken(), None);
     println!("{} answers, longest gap {:?}", history.0.len(), history.longest_gap());
 
-    // The master is gone at once, with no chance to give up its address by itself.
+    // The master is killed, with no chance to release the master IP.
     cluster.ok("node02", "gnt-instance shutdown --timeout=0 vm1");
     let master = cluster.master("witness");
     let other = if master == "node01" { "node02" } else { "node01" };
@@ -65,7 +65,7 @@ fn a_sole_voter_keeps_the_address_while_nothing_happens() {
     let cluster = formed(1, false);
     let watch = AddressWatch::start(&cluster);
     eventually("the address is on the master", || watch.holders() == ["node01"]);
-    // Longer than a master keeps it that nobody follows.
+    // Longer than a master without followers would keep the master IP.
     let end = Instant::now() + Duration::from_secs(4);
     while Instant::now() < end {
         assert_eq!(watch.holders(), ["node01"]);
@@ -73,7 +73,7 @@ fn a_sole_voter_keeps_the_address_while_nothing_happens() {
     }
 }
 
-/// Looks all the time on which nodes the cluster's address is.
+/// Continuously checks which nodes have the master IP.
 struct AddressWatch<'a> {
     cluster: &'a Cluster,
     twice: Arc<AtomicBool>,
@@ -81,7 +81,7 @@ struct AddressWatch<'a> {
     thread: Option<JoinHandle<()>>,
 }
 
-/// Has this node the address? As the kernel lists the addresses of the network that the process is in.
+/// Returns whether the network namespace of this process has the master IP.
 fn has_address(pid: i32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/net/fib_trie")).is_ok_and(|trie| trie.contains("10.0.0.20\n"))
 }
@@ -89,14 +89,15 @@ fn has_address(pid: i32) -> bool {
 impl<'a> AddressWatch<'a> {
     fn start(cluster: &'a Cluster) -> Self {
         let (twice, stop) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-        // The witness can't be master; on a cluster of one there is nothing to see twice.
+        // The witness can't be master, and a one-node cluster has no node02.
         let nodes = ["node01", "node02"].map(|name| cluster.node(name).ok());
         let (seen, end) = (Arc::clone(&twice), Arc::clone(&stop));
         let thread = thread::spawn(move || {
             while !end.load(Ordering::Relaxed) {
                 let [one, two] =
                     nodes.each_ref().map(|node| node.as_ref().and_then(|node| node.pid().ok()).unwrap_or(-1));
-                // Looked at one after the other: it was on both at once if the first still has it after the second had.
+                // The checks are sequential: both nodes had the address at once if the first has it before and after
+                // the second.
                 if has_address(one) && has_address(two) && has_address(one) {
                     seen.store(true, Ordering::Relaxed);
                 }
@@ -111,7 +112,7 @@ impl<'a> AddressWatch<'a> {
         ["node01", "node02", "witness"].into_iter().filter(has).collect()
     }
 
-    /// Was it ever on two nodes?
+    /// Returns whether the master IP was ever on two nodes.
     fn finish(mut self) -> bool {
         self.end();
         self.twice.load(Ordering::Relaxed)

@@ -1,20 +1,20 @@
-//! What guests' machines are made of, as the guests and their viewers see it.
+//! Virtual hardware, as seen by guests and VNC clients.
 
 use crate::support::*;
 
-/// What a line says in vm1.
+/// Runs a command in vm1 and returns its output.
 fn inside(cluster: &Cluster, line: &str) -> String {
     cluster.in_console("node01", "vm1", &format!("echo said-$((40+2)); {line}"), "said-42")
 }
 
-/// Gives the guest's interface with that hardware address an address, as soon as it is there.
+/// Waits for the guest's NIC with this MAC address and assigns it an IP address.
 pub fn configure(cluster: &Cluster, mac: &str, address: &str) {
     let find =
         format!("until f=$(grep -l {mac} /sys/class/net/*/address); do sleep 0.1; done; d=$(basename ${{f%/*}})");
     inside(cluster, &format!("{find}; ip link set $d up; ip address add {address}/24 dev $d"));
 }
 
-/// Waits in the guest for a disk of that size, and names it `$d`.
+/// Returns a script that waits in the guest for a disk of this size and stores its path in `$d`.
 fn disk_of(mib: u64) -> String {
     format!("until f=$(grep -lx {} /sys/block/vd*/size); do sleep 0.1; done; d=/dev/$(basename ${{f%/*}})", mib << 11)
 }
@@ -76,7 +76,7 @@ mod long {
         plug("1:link=br7");
         plug("add:mac=aa:00:00:00:00:08,mode=routed,link=main,ip=10.8.0.2");
         configure(&cluster, "aa:00:00:00:00:08", "10.8.0.2");
-        // The others stay in their slots, which are not those of a new start.
+        // The other NICs keep their PCI slots, which differ from those after a restart.
         plug("0:remove");
         assert!(!inside(&cluster, "ls /sys/class/net").contains("eth0"));
         let is_on = |node| {
@@ -92,7 +92,8 @@ mod long {
         inside(&cluster, &format!("{}; echo precious | dd of=$d conv=fsync", disk_of(16)));
         cluster.refused("node01", "gnt-instance modify --no-hotplug --disk 1:remove vm1", 1, &["is running"]);
         cluster.refused("node01", "gnt-instance modify --disk 0:add,size=4m vm1", 1, &["is running"]);
-        // The one that has grown goes with its second connection, and the other is not in the slot of its index then.
+        // Removing the grown disk also closes its second connection, and leaves the other disk in a slot that does not
+        // match its index.
         ok("gnt-instance grow-disk vm1 1 4m");
         hotplug(&cluster, "--disk 1:remove");
         ok("gnt-instance grow-disk vm1 1 8m");
@@ -104,7 +105,7 @@ mod long {
         );
         for (from, to) in [("node01", "node02"), ("node02", "node01")] {
             let said = ok("gnt-instance migrate -f vm1");
-            // However busy the machine is, it is not faster than it may be.
+            // Load on the host can only slow the transfer, so the bandwidth limit must hold.
             let (before, after) = said.split_once(" MiB of memory sent in ").unwrap();
             let [mib, seconds] =
                 [before.rsplit(' ').next(), after.split(' ').next()].map(|it| it.unwrap().parse::<f64>().unwrap());
@@ -144,7 +145,7 @@ mod long {
             let verifies = disk == "ide";
             let once = format!("{once},vnc_x509_verify={verifies}");
             ok(&format!("gnt-instance startup -H {once},uefi_firmware_path=/usr/share/ovmf/OVMF.fd vm1"));
-            // The firmware says what it tries, in this order.
+            // The firmware prints the boot devices in the order in which it tries them.
             let mut console = cluster.at("node01").command(["gnt-instance", "console", "vm1"]).pty().unwrap();
             console.read_until("QEMU DVD-ROM", PATIENCE).unwrap();
             console.read_until(seen_as, PATIENCE).unwrap();

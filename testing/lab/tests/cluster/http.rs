@@ -1,4 +1,4 @@
-//! An HTTP client that sends requests as they are given, valid or not, to the two APIs of a lab's node.
+//! An HTTP client that sends raw requests, valid or not, to a node's local API and RAPI.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -30,12 +30,12 @@ impl Request {
         self.url.len() + self.body.len()
     }
 
-    /// Its beginning, for a message.
+    /// Returns the start of the request, for messages.
     pub fn summary(&self) -> String {
         format!("{} {:.200} {:.600} ({} bytes)", self.method, self.url, self.body, self.size())
     }
 
-    /// Sends it to a node's local socket. Returns the status, and the beginning of the answer.
+    /// Sends the request to a node's local socket. Returns the status and the start of the body.
     pub fn send_locally(&self, node: &Node) -> io::Result<(u16, String)> {
         let socket = UnixStream::connect(node.api_socket().unwrap())?;
         socket.set_read_timeout(Some(PATIENCE))?;
@@ -49,7 +49,7 @@ impl Request {
              Content-Length: {}\r\n{headers}\r\n{body}",
             body.len()
         );
-        // The server may refuse and hang up before it has read everything.
+        // The server may reject the request and close the connection before it has read everything.
         let sent = stream.write_all(request.as_bytes()).and_then(|()| stream.flush());
         let mut answer = Vec::new();
         let received = stream.read_to_end(&mut answer);
@@ -61,7 +61,7 @@ impl Request {
     }
 }
 
-/// A user of the remote API on the lab's client machine.
+/// A RAPI user on the lab's client.
 pub struct User {
     machine: Node,
     tls: Arc<ClientConfig>,
@@ -69,7 +69,7 @@ pub struct User {
 }
 
 impl User {
-    /// Makes it the only one in both servers' files. Its password is not hashed, so that logins don't slow it down.
+    /// Makes this the only user in both servers' files. The password is not hashed, to keep logins fast.
     pub fn with_role(cluster: &Cluster, role: &str) -> Self {
         for node in ["node01", "node02"] {
             let line = format!(
@@ -85,7 +85,7 @@ impl User {
         Self { machine: cluster.client().unwrap(), tls: tls.into(), login }
     }
 
-    /// Returns the status, and the beginning of the answer.
+    /// Sends a request. Returns the status and the start of the body.
     pub fn send(&self, node: &Node, request: &Request) -> io::Result<(u16, String)> {
         let socket = self.machine.network().unwrap().run(|| TcpStream::connect((node.address, API_PORT))).unwrap()?;
         socket.set_nodelay(true)?;

@@ -1,5 +1,5 @@
-//! The master's daemon dies in the middle of a job, at a fault point. The next master resumes the job, which succeeds, and
-//! nothing is left half done.
+//! The master's daemon is killed at a fault point in the middle of a job. The next master resumes the job, which
+//! succeeds and leaves nothing half done.
 
 use lab::Part;
 
@@ -24,7 +24,7 @@ fn an_interrupted_add_is_resumed() {
     interrupt_add(&ADD_POINTS[2..3]);
 }
 
-/// Types a line on the witness and kills the master's daemon when it has come to the point.
+/// Runs a command on the witness and kills the master's daemon when it reaches the fault point.
 fn interrupt(cluster: &Cluster, line: &str, point: &str) {
     cluster.wait_for_stable_daemons();
     let master = cluster.master("witness");
@@ -42,7 +42,7 @@ fn interrupt(cluster: &Cluster, line: &str, point: &str) {
     cluster.assert_whole("witness");
 }
 
-/// The node that is the master, or the other one.
+/// Returns the master, or the other server.
 fn node_for(cluster: &Cluster, on_master: bool) -> String {
     let master = cluster.master("witness");
     if on_master { master } else { crate::vigil::other(&master).to_owned() }
@@ -50,7 +50,7 @@ fn node_for(cluster: &Cluster, on_master: bool) -> String {
 
 fn interrupt_add(points: &[&str]) {
     let cluster = formed(2, true);
-    // A bystander, which each new daemon of its node has to adopt. Paused, it costs no CPU.
+    // An unrelated guest, which each new daemon on its node must adopt. It is paused to save CPU time.
     cluster.ok("witness", &format!("{ADD} --no-start -n node01 vm2 && gnt-instance startup --paused vm2"));
     let bystander = || cluster.at("node01").pid_of(&Part::named("vm2")).unwrap().expect("it is there");
     let before = bystander();

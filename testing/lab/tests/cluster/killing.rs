@@ -1,4 +1,4 @@
-//! `gnt-job cancel --kill` ends work that would go on for an hour, and a migration of a busy guest ends by itself.
+//! `gnt-job cancel --kill` stops long-running work, and the migration of a busy guest terminates.
 
 use std::time::Instant;
 
@@ -7,7 +7,7 @@ use lab::probe::Continuity;
 
 use crate::support::*;
 
-/// Submits a command as a job, waits until `begun` holds for its log, and kills it.
+/// Submits a command as a job, waits until `has_started` accepts its log, and kills it.
 #[track_caller]
 fn kill(cluster: &Cluster, command: &str, rest: &str, begun: impl Fn(&str) -> bool) {
     let said = cluster.ok("node01", &format!("{command} --submit {rest}"));
@@ -19,7 +19,7 @@ fn kill(cluster: &Cluster, command: &str, rest: &str, begun: impl Fn(&str) -> bo
     println!("'{command}' ended {:?} after it was killed", killed.elapsed());
 }
 
-/// A guest on node02 that rewrites 20 MiB of its memory without a pause.
+/// Starts a guest on node02 that continuously rewrites 20 MiB of its memory.
 fn busy_guest(cluster: &Cluster, hvparams: &str) -> Continuity {
     cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip=10.0.0.10 -n node02:node01 vm1"));
     let guest = Continuity::start(&cluster.client().unwrap(), [10, 0, 0, 10].into()).unwrap();
@@ -59,7 +59,7 @@ fn a_killed_job_stops_its_script_its_migration_or_its_wait_for_a_guest() {
     kill(&cluster, "gnt-instance migrate -f", "vm1", |log| log.contains("MiB remaining") && log.contains("MiB/s"));
     assert_goes_on(&cluster, guest, "node02");
 
-    // A paused guest does not notice the power button. It must not lose its disks for that.
+    // A paused guest ignores the power button. Killing the wait for it must not remove its disks.
     cluster.ok("node01", "gnt-instance shutdown --timeout=0 vm1 && gnt-instance startup --paused vm1");
     for (command, rest) in [
         ("gnt-instance shutdown", "--timeout=3600 vm1"),
@@ -69,12 +69,12 @@ fn a_killed_job_stops_its_script_its_migration_or_its_wait_for_a_guest() {
         kill(&cluster, command, rest, |log| log.contains("Status: running"));
         assert_eq!(cluster.table("node01", "instance", "name,pnode,status"), [["vm1", "node02", "running"]]);
     }
-    // Nor does it release a device.
+    // A paused guest does not release a device either.
     let has_no_nic = |_: &str| cluster.table("node01", "instance", "nic.count") == [["0"]];
     kill(&cluster, "gnt-instance modify", "--net 0:remove vm1", has_no_nic);
     assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("running"));
 
-    // QEMU waits for a writer of the pipe before it answers.
+    // QEMU blocks on opening the FIFO before it answers.
     cluster.ok("node01", "gnt-instance shutdown --timeout=0 vm1");
     cluster.ok("node02", "mkfifo -m 666 /run/pipe");
     let hanging = "--no-remember -H 'kvm_extra=-readconfig /run/pipe' vm1";
@@ -116,12 +116,12 @@ fn a_killed_export_stops_copying_and_leaves_nothing() {
     cluster.ok("node02", "head -c 8M /dev/urandom | dd of=$(find /srv/ganeti/file-storage -type f) conv=notrunc bs=1M");
     let files = |node| cluster.run(node, "find /srv/ganeti/export -type f").stdout;
 
-    // The node never finishes this copy by itself.
+    // The node is held, so this copy never finishes by itself.
     let hold = cluster.hold_at("node02", "node.copy_disk.before").unwrap();
     kill(&cluster, "gnt-backup export", "-n node01 web1", |_| hold.reached(PATIENCE, None));
     drop(hold);
 
-    // On its way to the other node. The job is held until it has been killed.
+    // Now during the transfer to the other node. The job is held until it has been killed.
     let hold = cluster.hold_at("node01", "master.write_file.after").unwrap();
     let mut export = cluster.at("node01").command(["gnt-backup", "export", "-n", "node01", "web1"]).spawn().unwrap();
     assert!(hold.reached(PATIENCE, Some(&mut export)));

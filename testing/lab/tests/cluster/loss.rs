@@ -1,4 +1,4 @@
-//! Nodes die: with a majority left, and without.
+//! Node failures, with and without a remaining quorum.
 
 use crate::support::*;
 
@@ -7,7 +7,7 @@ fn when_the_master_dies_another_goes_on_with_its_jobs() {
     let cluster = formed(2, true);
     cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node01 vm1"));
     cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 16m -n node02 vm2"));
-    // One that runs when the master dies, one that waits for a lock that the first holds.
+    // One job is running when the master dies, and the other is waiting for its lock.
     for _ in 0..2 {
         cluster.ok("node01", "gnt-debug delay --submit -n node02 3");
     }
@@ -28,7 +28,7 @@ fn when_the_master_dies_another_goes_on_with_its_jobs() {
     assert_eq!(cluster.status_of("witness", "vm3").as_deref(), Some("running"));
     assert!(!cluster.run("node02", "gnt-cluster verify").status.success(), "verify does not notice a dead node");
 
-    // The old master comes back as a member, and starts the guest whose only disk it has.
+    // The old master rejoins as a follower and starts the guest whose only disk it has.
     cluster.start("node01").unwrap();
     cluster.wait_for_master("node01");
     assert_eq!(cluster.master("node01"), "node02");
@@ -59,7 +59,7 @@ fn without_a_majority_everything_is_refused_and_nothing_changes() {
         "gnt-cluster master-failover",
         "gnt-debug delay 0",
     ];
-    // Each waits for an election.
+    // Run them in parallel, because each waits for an election.
     std::thread::scope(|scope| {
         for line in lines {
             let cluster = &cluster;
@@ -71,13 +71,13 @@ fn without_a_majority_everything_is_refused_and_nothing_changes() {
     cluster.start("node02").unwrap();
     cluster.wait_for_master("node02");
     cluster.wait_for_master("node01");
-    // Terms pass with each election; the rest is as it was.
+    // Each election changes the term; everything else must be unchanged.
     let lasting = |text: String| -> Vec<String> {
         let passing = ["term of office", "address owner", "Master node"];
         text.lines().filter(|line| !passing.iter().any(|key| line.trim().starts_with(key))).map(str::to_owned).collect()
     };
     let nodes_with_roles = |lines: Vec<String>| -> Vec<String> {
-        // Which of the two candidates is the master is for the election to say.
+        // Either candidate may win the election.
         lines.into_iter().map(|line| line.replace(" M ", " C ")).collect()
     };
     let after = nodes_with_roles(lasting(cluster.configuration("node02")));

@@ -1,4 +1,5 @@
-//! Nodes that are whole machines, with what the machine below lacks: logical volumes and KVM. One has systemd, the other has not.
+//! Tests on emulated nodes, which have what the host may lack: LVM, KVM, Xen and DRBD. One node has systemd and the
+//! other does not.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -12,12 +13,14 @@ use crate::support::*;
 use crate::vigil::Moment;
 use crate::volumes::{SECOND_DEVICE, devices_of_node02, part_the_disks, volumes};
 
-/// Answers that are waited for before and after something.
+/// The number of guest responses to wait for around an event.
 const ANSWERS: usize = 10;
-/// Longer than a lease and the time for which a guard keeps stopped guests together: it has ordered their end by then.
+/// Longer than a lease plus the time for which the guard keeps paused guests, so that it has tried to destroy them by
+/// then.
 const LONG_PARTITION: Duration = Duration::from_secs(120);
 
-/// The guest of a node that loses its power is booted on the other one; the dead node comes back with all that it missed.
+/// Kills the guest's node and waits until the guest boots on the other. Then restarts the node and waits for the
+/// resync.
 fn outlives(cluster: &Cluster, guest: &Continuity, home: &str) {
     cluster.wait_for_sync("witness");
     let died = Moment::now();
@@ -28,7 +31,8 @@ fn outlives(cluster: &Cluster, guest: &Continuity, home: &str) {
     cluster.wait_for_sync("witness");
 }
 
-/// Ganeti's client closes a device of the group, which is then lost, has the group repaired, and adopts a volume.
+/// Uses Ganeti's RAPI client to make a physical volume unallocatable, repair the volume group after its loss, and adopt
+/// a logical volume.
 fn devices_by_rapi(cluster: &Cluster) {
     let ask = |call: &str| {
         let client =
@@ -53,7 +57,7 @@ fn devices_by_rapi(cluster: &Cluster) {
     ask("DeleteInstance('vm2')");
 }
 
-/// vm1, on node02, is reached from the VLAN that its interface is in, and from no other.
+/// Checks that vm1, on node02, is reachable only from the VLAN of its NIC.
 fn vlans(cluster: &Cluster) {
     const MAC: &str = "aa:00:00:00:00:07";
     let bridge = "ip link add br7 up type bridge vlan_filtering 1";
@@ -76,7 +80,7 @@ fn vlans(cluster: &Cluster) {
     is_only_in(8, 7);
 }
 
-/// The page cache of a machine is lost with its power; in other labs it survives.
+/// An emulated machine loses its page cache with its power, unlike a namespace node.
 #[test]
 fn emulated_nodes_have_volumes_and_kvm_and_lose_their_page_cache_and_nothing_else() {
     let cluster = emulated(false);
@@ -103,7 +107,7 @@ fn emulated_nodes_have_volumes_and_kvm_and_lose_their_page_cache_and_nothing_els
     assert_eq!([volumes(&cluster, "node01"), volumes(&cluster, "node02")], [Vec::<String>::new(), Vec::new()]);
 }
 
-/// vm1 runs on node01.
+/// Boots vm1 on node01.
 fn booted(cluster: &Cluster, address: Ipv4Addr) -> Continuity {
     cluster.ok("node01", &format!("{ADD_MIRRORED} -n node01:node02 --net 0:ip={address} vm1"));
     assert!(cluster.ok("node01", "xl list").contains("vm1"));
@@ -113,7 +117,7 @@ fn booted(cluster: &Cluster, address: Ipv4Addr) -> Continuity {
     guest
 }
 
-/// It goes to node02 without noticing.
+/// Migrates vm1 to node02 and checks that it does not reboot.
 fn moves(cluster: &Cluster, guest: &Continuity) {
     let moved = Moment::now();
     let said = cluster.ok("node01", "gnt-instance migrate -f vm1");
@@ -125,9 +129,9 @@ fn moves(cluster: &Cluster, guest: &Continuity) {
     assert!(!left.contains("vm1"), "{said}{left}");
 }
 
-/// Waits until `backup` has a checkpoint of vm1 that was made after now.
+/// Waits until `backup` has a checkpoint of vm1 that was taken after this call.
 fn checkpointed(cluster: &Cluster, backup: &str) {
-    // One may be on its way already, and the next one be begun.
+    // One checkpoint may be in transit, and the next may already have been started.
     for _ in 0..3 {
         let since = Instant::now();
         eventually(&format!("{backup} has a new checkpoint"), || {
@@ -140,7 +144,7 @@ fn checkpointed(cluster: &Cluster, backup: &str) {
     }
 }
 
-/// A guest of Xen on our own mirror. What its shell remembers is nowhere but in its memory.
+/// Runs a Xen guest on Cardume's mirror. A shell variable proves that its memory survived.
 #[test]
 fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than_its_checkpoint() {
     let cluster = emulated(true);
@@ -154,12 +158,13 @@ fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than
         eventually("the balloon has its size", || cluster.table("witness", "instance", "oper_ram") == [[mib]]);
     }
 
-    // Its kernel would talk into the shell's answers at each checkpoint.
+    // The guest's kernel would otherwise log to the console at each checkpoint.
     typed("dmesg -n1");
     cluster.ok("witness", "gnt-instance modify -H ft=on,ft_interval=3000 vm1");
     checkpointed(&cluster, "node02");
 
-    // Checkpoints begin again by themselves: the other way after a migration, and after the death of who sends them.
+    // Checkpointing resumes automatically: in the other direction after a migration, and after the sending daemon is
+    // killed.
     moves(&cluster, &guest);
     assert_eq!(guest.finish().forgotten(), None);
     checkpointed(&cluster, "node01");
@@ -175,7 +180,7 @@ fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than
     assert!(typed("sync").contains("remembered"));
     assert!(cluster.run("witness", "gnt-cluster verify --error-codes").stdout.contains("EINSTANCENOCHECKPOINT"));
 
-    // Protected again by itself; but with so rare checkpoints its disk is ahead of them.
+    // Protection resumes automatically, but with such rare checkpoints the disk is ahead of them.
     cluster.ok("witness", "gnt-instance modify -H ft_interval=10000 vm1");
     cluster.start("node02").unwrap();
     eventually("node02 has a checkpoint", || {
@@ -190,7 +195,7 @@ fn a_guest_of_xen_outlives_its_node_without_a_boot_unless_its_disk_is_newer_than
     cluster.stop_and_compare("witness", "vm1");
 }
 
-/// Each node installs one, side by side. An interface is connected by a script of the administrator's.
+/// Each node installs one guest, in parallel. One NIC is connected by a custom vif script.
 #[test]
 fn debootstrap_installs_guests_of_xen_on_a_volume_and_on_the_kernels_drbd() {
     let cluster = emulated(true);
@@ -213,7 +218,8 @@ fn debootstrap_installs_guests_of_xen_on_a_volume_and_on_the_kernels_drbd() {
     assert!(cluster.ok("node01", "cat /run/asked").contains("online"));
 }
 
-/// The driver's own tests, which need a control domain: all types of domains, the ends of a guest, adoption, failed migrations.
+/// Runs the Xen driver's own tests, which need a dom0: all domain types, guest termination, adoption and failed
+/// migrations.
 #[test]
 fn the_driver_for_xen_passes_its_tests() {
     let tests =
@@ -227,7 +233,7 @@ fn the_driver_for_xen_passes_its_tests() {
     assert!(run.status.success(), "{}{}", run.stdout, run.stderr);
 }
 
-/// As in the thesis: Xen on DRBD over LVM. DRBD alone would have two primaries after a partition, and two histories.
+/// The thesis' setup: Xen on DRBD over LVM. After a partition, DRBD alone would have two primaries and a split brain.
 #[test]
 fn the_kernels_drbd_has_two_primaries_during_a_migration_and_at_no_other_time() {
     let cluster = emulated(true);
@@ -241,8 +247,8 @@ fn the_kernels_drbd_has_two_primaries_during_a_migration_and_at_no_other_time() 
     let cut = Moment::now();
     cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
     eventually("it was booted on the other node", || guest.boots_since(cut.at) > 0);
-    // Who is cut off stands still, with all that it was writing, however long that lasts: a domain that is destroyed with
-    // requests under way keeps its disk open for ever.
+    // The isolated guest stays suspended with its writes in flight, however long the partition lasts. A domain that is
+    // destroyed with requests in flight would keep its disk open forever.
     std::thread::sleep(LONG_PARTITION.saturating_sub(cut.at.elapsed()));
     let still = cluster.ok("node02", "cat /proc/drbd; xl list");
     assert!(still.contains(" s---") && still.contains("vm1"), "{still}");
@@ -251,7 +257,7 @@ fn the_kernels_drbd_has_two_primaries_during_a_migration_and_at_no_other_time() 
     guest.wait(ANSWERS, PATIENCE).unwrap();
     assert_eq!([roles("node01"), roles("node02")], ["ro:Primary", "ro:Secondary"]);
 
-    // The cable for replication, then the public one, too: the guest goes on, and only where it is.
+    // Cut the peer's replication link, then its public link too. The guest keeps running, and only on its node.
     let parted = Moment::now();
     part_the_disks(&cluster);
     guest.wait(ANSWERS, PATIENCE).unwrap();

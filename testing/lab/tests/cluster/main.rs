@@ -1,6 +1,6 @@
-//! What a cluster promises, tried with the real daemon, real guests and real deaths. Needs root, the built binary
-//! (`cargo build -p cardume`) and what guests are made of (`make guest`); without them the tests fail and say so.
-//! docs/internals/testing.md says which of them run in which tier.
+//! End-to-end tests with the real daemon, real guests and injected failures. They need root, the built binary
+//! (`cargo build -p cardume`) and the guest files (`make guest`), and fail with a message if one is missing.
+//! docs/internals/testing.md lists the tier of each.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod access;

@@ -1,8 +1,8 @@
-//! Commands that are each wrong in one place: all are refused, and nothing is changed or left behind.
+//! Commands with one malformed argument each: all are rejected, and nothing is changed or left behind.
 
 use crate::support::*;
 
-/// They would work with a number, a name or a known word in the place of `@`. `ADD` makes an instance.
+/// Command templates that would be valid with a suitable value in place of `@`. `ADD` creates an instance.
 const LINES: &[&str] = &[
     "ADD -t file -s @ -n node01 vm2",
     "ADD -t @ -s 16m -n node01 vm2",
@@ -52,7 +52,7 @@ const LINES: &[&str] = &[
     "gnt-debug delay @",
 ];
 
-/// Each makes nonsense of whatever stands around it.
+/// Fragments that make any value that contains them invalid.
 const POISON: [&str; 8] = ["%n", "$(reboot)", "\"", "\u{202e}", "\u{1b}[2J", "x;x", "{}", "x\nx"];
 const FILLING: [&str; 12] = ["", "", "1", "-1", "18446744073709551616", "16m", "vm1", "../", "/", ".", "=", "é"];
 

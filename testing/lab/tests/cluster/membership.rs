@@ -1,4 +1,4 @@
-//! Who is in the cluster, and what is not let into it.
+//! Cluster membership, and the rejection of outsiders and invalid input.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -30,20 +30,20 @@ fn a_cluster_grows_and_what_was_removed_stays_outside() {
     cluster.wait_for_voters("node01", 1).unwrap();
     cluster.assert_whole("node01");
 
-    // It founds a cluster of its own; the name is one that resolves and is nobody's.
+    // The node initializes its own cluster, under a name that resolves and is otherwise unused.
     cluster.ok("node03", "gnt-cluster init --master-netdev=br0 --enabled-hypervisors=fake vm3");
     copy_identity(&cluster, "node03", keys.path());
     assert_eq!(knock(&cluster, keys.path()), Knock::Refused);
     cluster.refused("node01", "gnt-node add node02", 1, &["already_exists"]);
 
-    // Back again, under a new number.
+    // The node rejoins under a new node id.
     cluster.ok("node03", "gnt-cluster destroy --yes-do-it");
     cluster.add_node("node01", "node03", &[]).unwrap();
     cluster.wait_for_voters("node01", 3).unwrap();
     cluster.assert_whole("node03");
 }
 
-/// It has a daemon and an address for each.
+/// The witness machine has a separate daemon and address for each cluster.
 #[test]
 fn one_machine_is_the_witness_of_two_clusters() {
     let cluster = up(4, false);
@@ -74,7 +74,7 @@ fn one_machine_is_the_witness_of_two_clusters() {
         assert!(adding.finish(PATIENCE).unwrap().0.success());
         cluster.wait_for_voters(first, 3).unwrap();
     }
-    // Each has a majority without one of its nodes.
+    // Each cluster keeps its quorum after losing a node.
     for (_, _, [first, second]) in clusters {
         cluster.kill(first).unwrap();
         eventually("the other node is master", || cluster.run(second, "gnt-cluster getmaster").stdout.trim() == second);
@@ -113,7 +113,7 @@ enum Knock {
     Refused,
 }
 
-/// Calls node01's port between nodes with an identity from a folder, from where no node is.
+/// Calls node01's RPC port from the client, with the identity stored in a directory.
 fn knock(cluster: &Cluster, identity: &Path) -> Knock {
     let identity = Arc::new(Identity::load(identity).unwrap().expect("an identity"));
     let address = SocketAddr::from((cluster.at("node01").address, 5081));
@@ -127,7 +127,7 @@ fn knock(cluster: &Cluster, identity: &Path) -> Knock {
         .run(|| tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(call()))
         .unwrap();
     match outcome {
-        // Who is let in is told that there is no such call.
+        // An authenticated caller gets "not found" for this path.
         Err(CallError::Refused { fault, .. }) if fault.kind == FaultKind::NotFound => Knock::Served,
         Err(CallError::Refused { fault, .. }) if fault.kind == FaultKind::Forbidden => Knock::Refused,
         Err(CallError::NotSent { source: rpc::ConnectError::Identity(_), .. }) => Knock::Refused,

@@ -1,5 +1,5 @@
-//! Live migration: a guest goes to another node while it runs, and whatever dies on the way there is one of it afterwards,
-//! with everything that it had acknowledged.
+//! Live migration. Whichever process or node is killed along the way, exactly one guest remains, with all its
+//! acknowledged writes.
 
 use std::time::Instant;
 
@@ -13,7 +13,7 @@ use crate::vigil::other;
 const VM1: [u8; 4] = [10, 0, 0, 10];
 const ANSWERS: usize = 10;
 
-/// What is ended.
+/// What is killed.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Victim {
     SourceDaemon,
@@ -24,7 +24,7 @@ enum Victim {
     Destination,
 }
 
-/// A cluster with one guest that works.
+/// Returns a cluster with one responding guest.
 fn with_guest() -> (Cluster, Continuity) {
     let cluster = formed(2, true);
     cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip=10.0.0.10 -n node01:node02 vm1"));
@@ -58,7 +58,7 @@ fn a_guest_that_writes_goes_on_elsewhere_with_all_that_it_wrote() {
     cluster.assert_whole("node01");
 }
 
-/// One daemon and one QEMU die; `long` has every victim at every step.
+/// Kills one daemon and one QEMU. `long` tries every victim at every step.
 #[test]
 fn an_interrupted_migration_ends_with_one_guest_and_needs_no_administrator() {
     let (cluster, guest) = with_guest();
@@ -70,7 +70,7 @@ fn an_interrupted_migration_ends_with_one_guest_and_needs_no_administrator() {
     finish(&cluster, guest);
 }
 
-/// Nothing that was acknowledged is missing, neither from what it said nor from its disks.
+/// Checks that no acknowledged write is missing from the guest's responses or its disks.
 fn finish(cluster: &Cluster, guest: Continuity) {
     guest.wait(ANSWERS, PATIENCE).unwrap();
     let history = guest.finish();
@@ -80,7 +80,7 @@ fn finish(cluster: &Cluster, guest: Continuity) {
     cluster.assert_whole("witness");
 }
 
-/// Migrates the guest, ends something when the migration has come to a step, and looks what became of it.
+/// Migrates the guest, kills the victim at a fault point, and checks the outcome.
 fn interrupt(cluster: &Cluster, guest: &Continuity, (step, side): (&str, Side), victim: Victim) {
     println!("--- {victim:?} at {step}");
     cluster.wait_for_stable_daemons();
@@ -99,7 +99,7 @@ fn interrupt(cluster: &Cluster, guest: &Continuity, (step, side): (&str, Side), 
     });
     if matches!(victim, Victim::Source | Victim::Destination) {
         let (gone, left) = if victim == Victim::Source { (source, destination) } else { (destination, source) };
-        // Nobody has to do anything: it runs on, or is taken over by the node that is left.
+        // Without operator action, the guest keeps running on the survivor or is taken over by it.
         eventually("the guest runs on the node that is left", || runs_on(cluster, left));
         cluster.start(gone).unwrap();
         for node in ["node01", "node02", "witness"] {
@@ -117,8 +117,8 @@ fn interrupt(cluster: &Cluster, guest: &Continuity, (step, side): (&str, Side), 
     }
 }
 
-/// Migrates the guest away from `source`, does something when the migration has come to that step, and waits for its end.
-/// Returns what the command has written.
+/// Migrates the guest away from `source`, calls `inject` at the fault point, and waits for the command to finish.
+/// Returns its output.
 pub fn at_step(cluster: &Cluster, source: &str, (step, side): (&str, Side), strike: impl FnOnce()) -> String {
     let holder = match side {
         Side::Master => cluster.master("witness"),
@@ -139,7 +139,8 @@ fn runs_on(cluster: &Cluster, node: &str) -> bool {
     cluster.homes("vm1") == [node] && cluster.status_of("witness", "vm1").as_deref() == Some("running")
 }
 
-/// Waits until the cluster, by itself, runs the guest on its primary node and nowhere else, with its replicas in sync.
+/// Waits until the cluster has recovered by itself: the guest runs only on its primary node, and its replicas are in
+/// sync.
 pub fn wait_for_recovery(cluster: &Cluster) {
     for node in ["node01", "node02", "witness"] {
         cluster.wait_for_master(node);
@@ -151,7 +152,7 @@ pub fn wait_for_recovery(cluster: &Cluster) {
     cluster.wait_for_sync("witness");
 }
 
-/// Kills the QEMU of a node, if there is one.
+/// Kills the guest's QEMU on a node, if there is one.
 fn kill_guest(cluster: &Cluster, node: &str) {
     let node = cluster.at(node);
     if node.pid_of(&Part::named("vm1")).unwrap().is_some() {
@@ -170,7 +171,7 @@ mod long {
         at_steps(&STEPS, [Victim::SourceDaemon, Victim::DestinationDaemon]);
     }
 
-    // Three steps to a cluster: after six crashes in ten minutes a guest is rightly left to an administrator.
+    // Three steps per cluster, because after six crashes in ten minutes a guest is no longer restarted automatically.
     #[test]
     fn a_guest_that_dies_while_memory_is_sent_runs_once_afterwards() {
         at_steps(&STEPS[..3], GUESTS);
@@ -201,7 +202,7 @@ mod long {
         at_steps(&STEPS[6..], NODES);
     }
 
-    /// Nobody declares it dead, and it has the guest, but not the guest's memory any more.
+    /// The destination is never declared dead. It owns the guest, but has lost its memory.
     #[test]
     fn a_destination_that_restarts_after_the_decision_boots_the_guest_at_once() {
         let (cluster, guest) = with_guest();
@@ -209,13 +210,14 @@ mod long {
             cluster.kill("node02").unwrap();
             cluster.start("node02").unwrap();
         });
-        // And not that its disks are not served: they are not, for a run that is over, but that takes a while to say.
+        // The error must name the lost memory. The disks of the ended run are not served either, but reporting that
+        // would take longer.
         assert!(said.contains("its guest's memory is lost"), "{said}");
         guest.wait(1, PATIENCE).unwrap();
         finish(&cluster, guest);
     }
 
-    /// At each of these steps each of the victims is ended.
+    /// Kills each victim at each of these steps.
     fn at_steps(steps: &[(&str, Side)], victims: [Victim; 2]) {
         let (cluster, guest) = with_guest();
         for step in steps {

@@ -1,4 +1,4 @@
-//! Mirrored disks under guests that write: nothing is lost, and no guest is told that anything happened.
+//! Mirrored disks under writing guests: no write is lost, and the guests see no errors.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -19,7 +19,7 @@ fn a_peer_that_goes_away_is_never_noticed_and_gets_what_it_missed() {
     cluster.ok("node01", &format!("{ADD_MIRRORED} --net 0:ip=10.0.0.10 -n node01:node02 vm1"));
     let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
     guest.wait(ANSWERS, PATIENCE).unwrap();
-    // Born in sync, on both nodes.
+    // A new disk starts in sync on both nodes.
     cluster.wait_for_sync("witness");
     for node in ["node01", "node02"] {
         assert_eq!(cluster.at(node).replicas().unwrap().len(), 1, "replicas on {node}");
@@ -31,8 +31,8 @@ fn a_peer_that_goes_away_is_never_noticed_and_gets_what_it_missed() {
 
     only_its_own_qemu_gets_the_disk(&cluster);
 
-    // The peer ends in good order, loses its cable: each time it gets what it missed, and not more. Not oftener: a third
-    // absence within ten minutes makes it wait.
+    // The peer is shut down, then unplugged. Each time it resyncs only what it missed. A third absence within ten
+    // minutes would trigger the backoff.
     let all = cluster
         .at("node01")
         .replicas()
@@ -70,7 +70,7 @@ fn a_peer_that_goes_away_is_never_noticed_and_gets_what_it_missed() {
     cluster.assert_on_disk("node01", "vm1", &history);
     cluster.stop_and_compare("node01", "vm1");
 
-    // A disk that nobody writes to meanwhile is not copied when its peer comes back.
+    // A disk that was not written while the peer was away is not copied on its return.
     cluster.ok("node01", &format!("{ADD_MIRRORED} --no-start --no-name-check -n node01:node02 vm9"));
     cluster.stop("node02").unwrap();
     cluster.start("node02").unwrap();
@@ -123,16 +123,16 @@ fn what_can_not_be_moved_is_refused_with_the_reason() {
         cluster.refused("node01", line, *code, words);
     }
     assert_eq!(cluster.configuration("node01"), before);
-    // That is no move: a running guest's replicas are compared under it.
+    // Verification is not a move, so it works while the guest runs.
     cluster.ok("node01", "cardume disk verify vm3");
 
-    // A peer that is away is not moved to.
+    // Migration to a peer that is down is refused.
     cluster.stop("node02").unwrap();
     cluster.refused("node01", "gnt-instance migrate -f vm3", 1, &["node02"]);
     assert_eq!(cluster.status_of("node01", "vm3").as_deref(), Some("running"));
     cluster.start("node02").unwrap();
     cluster.wait_for_master("node02");
-    // vm1 is not served: what its peer may have missed is looked into when it is started.
+    // vm1's disk is inactive, so its replicas are reconciled only when it is started.
     let in_sync = |disk: &DiskReport| disk.instance == "vm3" && disk.in_sync.len() == 2;
     eventually("vm3 is in sync again", || cluster.disk_reports("node01").is_some_and(|it| it.iter().any(in_sync)));
     cluster.ok("node01", "gnt-instance migrate -f vm3");
@@ -143,7 +143,7 @@ fn what_can_not_be_moved_is_refused_with_the_reason() {
     cluster.assert_whole("node01");
 }
 
-/// Root lists the disk of vm1. Another guest's QEMU, which has the same user, is refused.
+/// Checks that root can list vm1's export, but another guest's QEMU with the same user can't open it.
 fn only_its_own_qemu_gets_the_disk(cluster: &Cluster) {
     const SOCKET: &str = "/run/cardume/mirror/disks.nbd";
     let listed = cluster.ok("node01", &format!("qemu-nbd -L -k {SOCKET}"));

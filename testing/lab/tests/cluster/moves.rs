@@ -1,4 +1,4 @@
-//! Planned moves by stopping and starting: of a guest, of a disk, of all that a node has.
+//! Planned moves of a guest, a disk or everything on a node.
 
 use crate::support::*;
 
@@ -7,12 +7,12 @@ fn failovers_under_load_leave_no_difference() {
     fail_over(6);
 }
 
-/// A disk goes from node to node.
+/// Fails an instance over between the nodes repeatedly.
 fn fail_over(times: usize) {
     let cluster = formed(2, true);
     cluster.ok("node01", &format!("{ADD_MIRRORED} --no-start --no-nics -n node01:node02 vm1"));
-    // No guest: its boots would take most of the time. The node itself has the disk, writes to it, and looks whether it
-    // finds on the other node what was written here.
+    // No guest is booted, to save time. The node writes to the disk itself and checks that the other node reads it
+    // back.
     let mut home = "node01";
     for round in 1..=times {
         let said = cluster.ok("node01", "gnt-instance activate-disks vm1");
@@ -63,19 +63,19 @@ mod long {
         let homes = || names.map(|(name, _)| cluster.homes(name).join(" "));
         all_answer();
 
-        // One that can't be moved makes the whole fail, in its exit code too, and the others are moved all the same.
+        // An instance that can't be moved makes the command fail, but the others are still moved.
         cluster.ok("node01", "gnt-instance add -t file -s 64m -o busybox+default -B memory=128 --no-start --no-nics --no-name-check -n node01 vm4");
         cluster.refused("node01", "gnt-node failover -f node01", 1, &["vm4"]);
         assert_eq!(homes(), ["node02", "node02", "node02"]);
         all_answer();
         cluster.ok("node01", "gnt-instance remove -f vm4");
 
-        // Live, and back.
+        // Migrate them back.
         cluster.ok("node01", "gnt-node migrate -f node02");
         assert_eq!(homes(), ["node01", "node01", "node01"]);
         all_answer();
 
-        // The second replicas go elsewhere.
+        // Move the secondary replicas.
         cluster.ok("node01", "gnt-instance replace-disks -n node03 vm1");
         cluster.wait_for_sync("node01");
         cluster.ok("node01", "gnt-node evacuate -f -s node02");
@@ -90,7 +90,7 @@ mod long {
             cluster.stop_and_compare("node01", name);
         }
 
-        // A disk of another kind and back, and a bigger one.
+        // Convert the disk template and back, and grow the disk.
         cluster.ok("node01", "gnt-instance modify -t file vm1");
         cluster.ok("node01", "gnt-instance startup vm1");
         cluster.ok("node01", "gnt-instance shutdown vm1");

@@ -1,12 +1,12 @@
-//! Whether an instance can run on a node: what start, migration, takeover, `ha plan`, `why` and `verify` make of it.
+//! Whether an instance can run on a node, as seen by start, migration, takeover, `ha plan`, `why` and `verify`.
 
 use crate::support::*;
 
-/// A guest of QEMU that finds nothing to boot, and idles in its firmware. Further hypervisor parameters are to follow.
+/// Adds a QEMU guest that finds nothing to boot and idles in its firmware. The caller may append hypervisor parameters.
 const ADD_IDLE: &str =
     "gnt-instance add -t drbd -s 16m -o none --no-install --no-name-check -B memory=64 -H kvm:kernel_path=";
 
-/// Waits until a line, typed on node01, says all of this. A busy node may not answer in time for one attempt.
+/// Repeats a command on node01 until it prints all these words. A busy node may miss a single query.
 #[track_caller]
 fn says(cluster: &Cluster, line: &str, words: &[&str]) {
     eventually(&format!("'{line}' says {words:?}"), || {
@@ -15,7 +15,7 @@ fn says(cluster: &Cluster, line: &str, words: &[&str]) {
     });
 }
 
-/// The arguments and the open files of an instance's QEMU.
+/// Returns the arguments and open files of an instance's QEMU.
 fn qemu_of(cluster: &Cluster, node: &str, instance: &str) -> String {
     let show = r"tr '\0' ' ' <$p/cmdline; echo; readlink $p/fd/* | sed 's/^/open /'";
     let is_it = format!("grep -qs '^qemu' $p/comm && grep -qs guest={instance}, $p/cmdline");
@@ -50,7 +50,7 @@ fn a_takeover_does_what_the_plan_has_said() {
     ok("ip link add br7 type bridge");
     says(&cluster, "cardume why net", &["net runs on node01"]);
 
-    // An administrator's start is refused, and a reboot before the guest is stopped.
+    // A manual start is refused, and a reboot is refused before the guest is stopped.
     let missing = ["can't run on node 'node01'", "'/run/seed.iso' is not a file"];
     cluster.refused("node01", "gnt-instance reboot --shutdown-timeout=0 cd", 1, &missing);
     assert_eq!(cluster.status_of("node01", "cd").unwrap(), "running");
@@ -107,7 +107,7 @@ fn new_instances_get_what_unequal_nodes_have_in_common() {
     let install = cluster.at("node02").command(["sh", "-c", "rm /run/qemu && cat >/run/qemu && chmod 755 /run/qemu"]);
     assert!(install.input(include_str!("older_qemu.sh")).output().unwrap().status.success());
 
-    // Its machine type is the newest of both nodes as they were.
+    // The instance's machine type is the newest that both nodes had when it was created.
     let lacking = "its QEMU has no machine type 'pc-i440fx-";
     says(&cluster, "cardume ha plan node01", &["no node that has its data can run it", lacking]);
     let verify = cluster.run("node01", "gnt-cluster verify");
@@ -122,14 +122,14 @@ fn new_instances_get_what_unequal_nodes_have_in_common() {
     let arguments = qemu_of(&cluster, "node02", "pinned");
     assert!(arguments.contains(&format!("-cpu {} ", pinned[0])) && arguments.contains("-machine pc-i440fx-7.1,"));
 
-    // As an instance of an earlier version: it has all that its node has.
+    // Like an instance from an earlier release, it gets all CPU features of its node.
     add(",cpu_type=", "open");
     cluster.refused("node01", "gnt-instance migrate -f open", 1, &["its CPU lacks aes", "gnt-instance failover open"]);
     let warning = "WARNING: node node02: instance open could not be migrated here as it runs: its CPU lacks aes";
     assert!(ok("gnt-cluster verify").contains(warning));
     ok("gnt-instance failover -f --shutdown-timeout=0 open && gnt-instance migrate -f open");
 
-    // Whatever this machine has, node02 has no KVM from now on.
+    // Hide KVM from node02, in case the host has it.
     let hide = "[ ! -e /dev/kvm ] || { install -m 600 /dev/null /run/kvm && mount --bind /run/kvm /dev/kvm; }";
     cluster.ok("node02", &format!("rm -f /run/cardume/kvm/accelerator*; {hide}"));
     cluster.at("node02").kill_daemon().unwrap();

@@ -1,4 +1,4 @@
-//! Machines that are switched from outside, and those that come back with an empty disk.
+//! Out-of-band power control, and nodes that return with an empty disk.
 
 use crate::support::*;
 
@@ -23,7 +23,7 @@ fn a_cluster_is_switched_off_and_on_and_takes_back_a_node_that_has_forgotten_it(
     ok(&format!("{ADD_FAKE} -t drbd -s 16m -n node02:node01 vm1 && {ADD_FAKE} -t diskless --no-start -n node02 vm2"));
     let said = ok("gnt-cluster epo -f --all");
     assert!(said.contains("node01: to be switched off by hand\nnode02: switched off\nnode03: switched off"), "{said}");
-    // Two of three are off, and there still is a master.
+    // Two of three nodes are off, yet there is still a master.
     assert_eq!(column("instance", "admin_state"), ["down", "down"]);
     ok("gnt-instance startup --ignore-offline vm2");
     assert_eq!(column("instance", "admin_state"), ["down", "up"]);
@@ -56,14 +56,14 @@ fn a_cluster_is_switched_off_and_on_and_takes_back_a_node_that_has_forgotten_it(
     assert!(is_off(&cluster, "node02"));
 }
 
-/// Gives a node a fence agent for power cycles, which node01 can run.
+/// Configures a fence agent on node01 that can power-cycle a node.
 pub fn can_be_cycled(cluster: &Cluster, node: &str) {
     let agent = include_str!("fence_cycle.sh");
     cluster.ok("node01", &format!("cat >/run/fence_cycle <<'END'\n{agent}END\nchmod 755 /run/fence_cycle"));
     cluster.ok("node01", &format!("cardume ha fence {node} /run/fence_cycle port={node}"));
 }
 
-/// Whether a node's outlet is off.
+/// Returns whether a node's PDU outlet is off.
 pub fn is_off(cluster: &Cluster, node: &str) -> bool {
     cluster.run("node01", &format!("printf 'port={node}\\naction=status' | fence_lab")).code() == 2
 }

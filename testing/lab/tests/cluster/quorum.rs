@@ -1,11 +1,12 @@
-//! Losing the majority takes no guest down: exemptions, restarts without the log, long cuts, the grace period.
+//! Loss of quorum does not stop guests: exemptions, restarts without the Raft log, long partitions and the grace
+//! period.
 
 use lab::{Cable, Cut};
 
 use crate::support::*;
 use crate::vigil::{Moment, Vigil};
 
-/// Waits until the node's guard has logged the end of its lease once more than `before`.
+/// Waits until the node's guard has logged more than `before` lease expiries.
 fn wait_for_lapse(cluster: &Cluster, node: &str, before: usize) {
     eventually("the lease has ended", || lapses(cluster, node) > before);
 }
@@ -54,7 +55,7 @@ fn a_guest_runs_on_when_the_master_follows_the_witness_and_its_own_daemon_restar
     cluster.stop_and_compare("witness", "vm1");
 }
 
-/// The price of an exemption, and then the grace period after a cold start.
+/// Shows the cost of an exemption, then the grace period after a cold start.
 #[test]
 fn an_exempt_server_that_died_needs_an_operator_and_a_late_one_is_waited_for() {
     let cluster = formed_for_failover(2, true);
@@ -79,7 +80,7 @@ fn an_exempt_server_that_died_needs_an_operator_and_a_late_one_is_waited_for() {
     for node in ["node02", "witness"] {
         cluster.start(node).unwrap();
     }
-    // That takes longer than a lease.
+    // This takes longer than a lease.
     cluster.wait_for_exempt("node02", &["node02"]);
     let said = cluster.ok("node02", "cardume why node01");
     assert!(said.contains("It is waited for") && !said.contains("was declared dead"), "{said}");
@@ -92,7 +93,7 @@ mod long {
 
     use super::*;
 
-    /// The guest's node gets its network back last.
+    /// The guest's node is the last to be reconnected.
     #[test]
     fn a_guest_keeps_its_memory_through_80_seconds_without_a_network() {
         let cluster = formed_for_failover(2, true);
@@ -101,7 +102,7 @@ mod long {
         for node in ["node01", "node02", "witness"] {
             cluster.cut(node, Cable::Both, Cut::Both).unwrap();
         }
-        // The length of the outage is what is tested.
+        // The length of the outage is the point of the test.
         std::thread::sleep(Duration::from_secs(80));
         assert!(vigil.runs.so_far().first("vm1", "node02", false, cut.at).is_some(), "it was not paused");
         for node in ["node01", "witness"] {

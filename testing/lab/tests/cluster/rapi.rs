@@ -1,11 +1,11 @@
-//! The remote API, with Ganeti's own client.
+//! Tests RAPI with Ganeti's own client.
 
 use std::time::Duration;
 
 use crate::power::{can_be_cycled, is_off};
 use crate::support::*;
 
-/// What the client does, and what has to come of it.
+/// The client's requests and expected results.
 const SCRIPT: &str = include_str!("../rapi_client.py");
 
 #[test]
@@ -19,7 +19,7 @@ fn ganetis_client_works_unchanged() {
     cluster.ok("node01", &format!("{ADD_FAKE} -t file -s 8m --no-install -n node01 lost"));
     cluster.ok("node01", "rm /srv/ganeti/file-storage/lost/*.disk0");
     can_be_cycled(&cluster, "node02");
-    // It waits on no node and takes no locks: nothing but its own followers notices it.
+    // This job uses no node and takes no locks, so it affects nothing else.
     let said = cluster.ok("node01", "gnt-debug delay --submit --no-locks 3600");
     let delay: String = said.chars().filter(char::is_ascii_digit).collect();
     let ca = std::fs::read_to_string(cluster.at("node01").state_dir().join("identity/ca.crt")).unwrap();

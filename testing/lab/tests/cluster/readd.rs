@@ -1,10 +1,10 @@
-//! One of two servers comes back: with replicas that nobody needs, at another address, or reinstalled.
+//! One of two servers returns with orphaned replicas, at a new address, or reinstalled.
 
 use std::fs;
 
 use crate::support::*;
 
-/// Changes the address on the machine and in the hosts file of every node.
+/// Changes node02's address on its bridge and in every node's hosts file.
 fn renumber(cluster: &Cluster, from: &str, to: &str) {
     cluster.ok("node02", &format!("ip address del {from}/24 dev br0 && ip address add {to}/24 dev br0"));
     for node in ["node01", "node02", "witness"] {
@@ -44,7 +44,7 @@ fn a_server_loses_its_orphans_changes_its_address_and_is_reinstalled() {
     renumber(cluster, "10.0.0.6", "10.0.0.66");
     let said = cluster.ok("node01", &format!("{readd} node02"));
     assert!(said.contains("has the address 10.0.0.66") && !said.contains("WARNING"), "{said}");
-    // The witness has no second network: its vote shows that Raft follows the address.
+    // The witness has no second network, so its vote proves that Raft uses the new address.
     cluster.ok("node02", "gnt-cluster master-failover");
     cluster.ok("witness", "gnt-cluster redist-conf");
     cluster.ok("node01", "gnt-cluster master-failover");
@@ -62,7 +62,7 @@ fn a_server_loses_its_orphans_changes_its_address_and_is_reinstalled() {
     let remove = "gnt-instance remove --ignore-failures local";
     cluster.refused("node01", &format!("{readd} --reinstalled node02"), 1, &["nothing was changed", remove]);
     cluster.ok("node01", &format!("{remove} -f"));
-    // The lab has given it its first address again.
+    // The restart has restored the node's original address.
     cluster.add_node("node01", "node02", &["--readd", "--reinstalled", "--primary-ip=10.0.0.6"]).unwrap();
     let rows = cluster.table("node01", "instance", "name,pnode,snodes,status");
     assert_eq!(rows, [["db", "node01", "node02", "running"], ["idle", "node01", "node02", "ADMIN_down"]]);

@@ -1,4 +1,4 @@
-//! What guests meet on real servers: a file system that fills up, a bridge with STP, switches that have to learn.
+//! Conditions of real servers: a full file system, a bridge with STP, and switches that must learn MAC addresses.
 
 use lab::probe::Continuity;
 
@@ -23,7 +23,7 @@ fn a_guest_that_is_paused_for_a_full_disk_is_shown_so_and_resumes() {
     assert!((1..1 << 20).contains(&size), "QEMU continues at the start of the log, not at {size}");
 
     on_node("cat /dev/zero >/srv/ganeti/file-storage/ballast; ip address add 10.0.0.99/32 dev br0");
-    // Each attempt to resume lets it run for a moment.
+    // Each attempt to resume lets the guest run briefly, so poll.
     for (line, words) in [
         ("gnt-instance list", "ERROR_ioerror"),
         ("gnt-instance info vm1", "up (io-error"),
@@ -60,7 +60,7 @@ mod long {
         cluster.ok("node01", "gnt-instance migrate -f vm1");
         assert_eq!(cluster.homes("vm1"), ["node02"]);
 
-        // A guest without an operating system sends no reverse ARP itself.
+        // A guest without an OS sends no RARP itself.
         cluster.wait_for_sync("node01");
         cluster.kill("node02").unwrap();
         let listen = "import socket; \

@@ -1,4 +1,4 @@
-//! Options that every job has: `--dry-run` and `--reason`, and what the queue makes of reasons.
+//! The options `--dry-run` and `--reason` of every job, and how the queue uses reasons.
 
 use crate::support::*;
 
@@ -42,7 +42,7 @@ fn jobs_are_tried_and_have_reasons_by_which_they_wait_or_are_refused() {
     ok(&format!("gnt-job cancel -f --kill {first}"));
     eventually("it is the second one's turn", || status(&second) == "running");
 
-    // The node's job passes; the one that it submits has its reason.
+    // The node's job passes the filter, but the child job that it submits inherits its reason.
     let rule = r#"[["reason", ["=", "reason", "a whim"]], ["opcode", ["=", "OP_ID", "OP_INSTANCE_MIGRATE"]]]"#;
     ok(&format!("gnt-filter add --action=REJECT --reason=exams --predicates='{rule}'"));
     assert!(ok("gnt-filter list").contains("exams"));

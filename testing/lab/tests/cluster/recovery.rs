@@ -1,4 +1,5 @@
-//! Two nodes without a witness: what an operator's word does, and what becomes of one who was wrong (protocol, 11).
+//! Forced recovery of two nodes without a witness, including an operator's wrong claim that a node is off (protocol,
+//! 11).
 
 use lab::probe::Continuity;
 use lab::{Cable, Cut};
@@ -9,7 +10,7 @@ const VM1: [u8; 4] = [10, 0, 0, 10];
 const ANSWERS: usize = 20;
 const GO_ON_ALONE: &str = "gnt-cluster master-failover --no-voting --off=node02 --yes-do-it";
 
-/// node02 is the master and has vm1, which writes.
+/// Returns a cluster in which node02 is the master and runs vm1, which is writing.
 fn about_to_lose_its_master() -> (Cluster, u64) {
     let cluster = formed(2, false);
     assert!(
@@ -28,7 +29,7 @@ fn about_to_lose_its_master() -> (Cluster, u64) {
     (cluster, writes)
 }
 
-/// vm1 runs on node01 by an operator's word, with what it had written.
+/// Forces recovery on node01 and fails vm1 over to it.
 fn go_on(cluster: &Cluster) {
     cluster.ok("node01", GO_ON_ALONE);
     assert_eq!(cluster.master("node01"), "node01");
@@ -65,7 +66,7 @@ mod long {
     #[test]
     fn the_node_that_is_left_goes_on_by_an_operators_word_and_the_dead_one_follows_when_it_is_back() {
         let (cluster, _) = about_to_lose_its_master();
-        // Nobody is overruled who is there.
+        // Forced recovery is refused while the other node responds.
         cluster.refused(
             "node01",
             GO_ON_ALONE,
@@ -99,7 +100,7 @@ mod long {
     fn a_node_that_was_not_off_after_all_stops_and_what_it_wrote_alone_is_kept() {
         let (cluster, writes) = about_to_lose_its_master();
         cluster.cut("node02", Cable::Both, Cut::Both).unwrap();
-        // Seen from there node01 is gone; the guest goes on, on one replica.
+        // From node02's side, node01 has failed, and the guest keeps running on one replica.
         eventually("node02 continues with one replica", || {
             let disks = cluster.disk_reports("node02").unwrap_or_default();
             disks.first().is_some_and(|disk| disk.in_sync == ["node02"])
@@ -112,7 +113,7 @@ mod long {
             let said = cluster.run("node02", "gnt-instance list");
             said.code() == 11 && said.stderr.contains("this node has not been off since")
         });
-        // Its guest stands still, its part in the cluster is over, the other side does not notice.
+        // node02 pauses its guest and leaves the cluster, without disturbing node01.
         let stopped = "for p in /proc/[0-9]*; do grep -q qemu $p/comm && grep -q 'State:.T' $p/status && echo stopped; done; true";
         assert_eq!(cluster.ok("node02", stopped).trim(), "stopped");
         let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
@@ -120,7 +121,7 @@ mod long {
         drop(guest);
         assert_eq!(cluster.status_of("node01", "vm1").as_deref(), Some("running"));
 
-        // An operator restarts it: it joins, and what it has alone is not touched.
+        // After a restart node02 rejoins, and its diverged data is preserved.
         cluster.kill("node02").unwrap();
         cluster.start("node02").unwrap();
         cluster.wait_for_master("node02");
@@ -135,7 +136,7 @@ mod long {
         let beyond = cluster.ok("node02", "cat /var/lib/cardume/log.1.beyond");
         assert!(beyond.contains("\"outdate\"") && beyond.contains("OP_TEST_DELAY"), "{beyond}");
 
-        // He gives it up.
+        // The operator discards the diverged data.
         cluster.ok("node02", "rm /var/lib/cardume/log.1.*");
         cluster.ok("node01", "gnt-instance replace-disks -s vm1");
         cluster.wait_for_sync("node01");

@@ -1,4 +1,4 @@
-//! What a witness can and can't do, and the replacement of keys.
+//! The limits of a witness' privileges, and key rotation.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ fn identity_of(cluster: &Cluster, node: &str) -> Arc<Identity> {
     Arc::new(Identity::load(&cluster.at(node).state_dir().join("identity")).unwrap().unwrap())
 }
 
-/// Calls a node's port for other nodes with that identity.
+/// Calls a node's RPC port with the given identity.
 fn call(cluster: &Cluster, identity: &Arc<Identity>, to: &str, path: &str, body: &Value) -> Result<Value, CallError> {
     let (number, address) = (identity_of(cluster, to).node_id(), SocketAddr::from((cluster.at(to).address, 5081)));
     let client = rpc::Client::new(Arc::clone(identity));
@@ -26,7 +26,7 @@ fn call(cluster: &Cluster, identity: &Arc<Identity>, to: &str, path: &str, body:
     cluster.client().unwrap().network().unwrap().run(|| runtime().block_on(call)).unwrap()
 }
 
-/// Whether any file in the node's state directory, but for its own identity, has this text.
+/// Returns whether any file in the node's state directory, except its own identity, contains this text.
 fn stores(cluster: &Cluster, node: &str, text: &str) -> bool {
     let search = format!("grep -r -l -a -F --exclude-dir=identity -e '{text}' /var/lib/cardume");
     cluster.run(node, &search).status.success()
@@ -90,7 +90,7 @@ fn a_witness_is_not_root_on_the_servers_and_new_keys_leave_it_nothing() {
     }
     witness_gives_no_orders(&cluster);
 
-    // As if it had made itself a certificate of the master with the old CA.
+    // Stands for a master certificate that the witness forged with the old CA.
     let old = identity_of(&cluster, "node01");
     let ca = || fs::read_to_string(cluster.at("node02").state_dir().join("identity/ca.crt")).unwrap();
     let ca_before = ca();
@@ -103,7 +103,7 @@ fn a_witness_is_not_root_on_the_servers_and_new_keys_leave_it_nothing() {
         call(&cluster, &old, node, rpc::PING_PATH, &json!(null)).unwrap_err();
     }
 
-    // The other candidate signs and decrypts. Guards and mirrors connect again, with the new certificates.
+    // The other master candidate can sign and decrypt. Guards and mirrors reconnect with the new certificates.
     cluster.ok("node02", "gnt-cluster master-failover");
     agent_gets_the_password();
     cluster.stop("witness").unwrap();

@@ -1,8 +1,8 @@
-//! Planned absences: a machine's shutdown, maintenance, the shutdown of the cluster.
+//! Planned outages: node shutdown, maintenance and cluster shutdown.
 
 use crate::support::*;
 
-/// db is mirrored, files is not; both run on node01. db has the higher priority.
+/// Adds `db` (mirrored, higher priority) and `files` (not mirrored), both running on node01.
 fn add_guests(cluster: &Cluster) {
     // Emulated nodes lack the OS definition noop.
     let add = "gnt-instance add -H fake -o none --no-install --no-name-check --no-ip-check --no-nics -s 16m";
@@ -17,17 +17,17 @@ fn wait_until_running(cluster: &Cluster, db: &str, files: &str) {
     eventually(&wanted, || cluster.run("witness", list).stdout == wanted);
 }
 
-/// How often `cardume why` says that.
+/// Counts the occurrences of a text in `cardume why`.
 fn told(cluster: &Cluster, name: &str, words: &str) -> usize {
     cluster.ok("witness", &format!("cardume why {name}")).matches(words).count()
 }
 
-/// Being armed is explained with the same word.
+/// Returns whether the text reports a node's death. Lines about arming and exemption use the same word.
 fn tells_of_a_death(text: &str) -> bool {
     text.lines().any(|line| line.contains("dead") && !line.contains("armed") && !line.contains("exempt"))
 }
 
-/// The master node01 is powered off and on, with the guests of [`add_guests`].
+/// Shuts down and restarts node01, the master, with the guests of [`add_guests`].
 fn reboot_node01(cluster: &Cluster) {
     cluster.stop("node01").unwrap();
     assert_eq!(cluster.master("witness"), "node02");
@@ -50,7 +50,7 @@ fn a_node_that_shuts_down_or_goes_into_maintenance_is_emptied_first() {
     cluster.ok("node01", "gnt-cluster queue drain");
     reboot_node01(cluster);
 
-    // Without waiting for the resync: the command does.
+    // Do not wait for the resync, because the command must do so itself.
     let said = cluster.ok("witness", "cardume node maintenance on node02");
     assert!(said.contains("it may be switched off"), "{said}");
     assert_eq!(cluster.master("witness"), "node01");
@@ -107,7 +107,7 @@ mod long {
     use super::*;
     use crate::vigil::Vigil;
 
-    /// The command is typed, because the end of a lab's node would kill what it has left.
+    /// Runs `prepare-shutdown` directly, because stopping a lab node would kill whatever it left running.
     #[test]
     fn without_a_majority_or_a_daemon_paused_guests_are_killed_and_others_shut_down() {
         let cluster = &formed_for_failover(2, true);
@@ -126,12 +126,12 @@ mod long {
         assert_eq!(cluster.guests("node02"), [""; 0]);
         assert_eq!([powered_down("node02", "vm1"), powered_down("node02", "vm2")], [false, true]);
 
-        // Then the guard does not protect vm1.
+        // Once node01 is exempt, its guard no longer protects vm1.
         cluster.wait_for_exempt("node01", &["node01"]);
-        // As if its service had been stopped: the lab would start guard and daemon again.
+        // Simulate a stopped service. If the guard were killed, the lab would restart it and the daemon.
         cluster.at("node01").stop_part(&lab::Part::named("guard")).unwrap();
         cluster.at("node01").kill_daemon().unwrap();
-        // Much less than the time that vm1 would be given to shut down.
+        // The limit is far below the shutdown timeout that vm1 would get.
         cluster.ok("node01", "timeout 120 cardume prepare-shutdown --shutdown-timeout=300");
         assert_eq!(cluster.guests("node01"), [""; 0]);
         assert_eq!([powered_down("node01", "vm1"), powered_down("node01", "vm3")], [false, true]);
@@ -145,7 +145,7 @@ mod machines {
     fn systemd_empties_a_node_at_poweroff_and_at_no_other_time() {
         let cluster = &emulated(false);
         add_guests(cluster);
-        // node01 has systemd. Without the package's unit the lab would run its command in its place.
+        // node01 has systemd. Without the package's unit, the lab would run the command itself.
         cluster.ok("node01", "systemctl is-active cardume-guests.service");
         cluster.ok("node01", "systemctl restart cardume-guests.service");
         cluster.ok("node01", "dpkg --install /lab/cardume.deb");
@@ -154,7 +154,7 @@ mod machines {
         assert!(!cluster.ok("witness", "gnt-job list").contains("EVACUATE"));
         assert_eq!(told(cluster, "node01", "left as planned"), 0);
 
-        // The restart of the daemon may have moved the role.
+        // The daemon's restart may have moved the master role.
         if cluster.master("node01") != "node01" {
             cluster.ok("node01", "gnt-cluster master-failover");
         }

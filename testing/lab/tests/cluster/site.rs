@@ -1,10 +1,10 @@
-//! What a site adds to its nodes, and renews of them: hooks, restricted commands, certificates. And jobs that are ended.
+//! Site customisation and upkeep: hooks, restricted commands, certificates, disk replacement and killing jobs.
 
 use rpc::{ClusterCa, Identity};
 
 use crate::support::*;
 
-/// Puts a program for a shell on a node.
+/// Installs a shell script on a node.
 fn program(cluster: &Cluster, node: &str, path: &str, text: &str) {
     let (folder, _) = path.rsplit_once('/').unwrap();
     cluster.ok(node, &format!("mkdir -p {folder} && cat >{path} <<'END' && chmod 755 {path}\n#!/bin/sh\n{text}\nEND"));
@@ -61,7 +61,7 @@ fn nodes_run_what_they_have_for_that() {
     cluster.ok("node02", "chmod 775 /run/restricted/raid");
     failed("failed on node node02: '/run/restricted/raid' may be written by others than root");
 
-    // A job that runs is ended where it waits.
+    // A running job is killed while it waits.
     let job = cluster.ok("node01", "gnt-debug delay --submit --no-master -n node02 3600").trim().replace("JobID: ", "");
     eventually("the job runs", || {
         cluster.ok("node01", &format!("gnt-job list --no-headers -o status {job}")).trim() == "running"
@@ -94,7 +94,7 @@ fn certificates_are_renewed_while_everything_goes_on() {
         assert!(file(node, "node.crt") != certificate && file(node, "node.key") != key, "{node} has its old one");
         assert_eq!(presented(node), body(&file(node, "node.crt")));
     }
-    // Nodes find each other with them, also after they were restarted.
+    // The nodes authenticate with the new certificates, also after a restart.
     cluster.stop("node02").unwrap();
     cluster.start("node02").unwrap();
     cluster.wait_for_master("node02");
@@ -137,7 +137,7 @@ fn broken_replicas_are_made_anew() {
     let after = replicas();
     assert!(after["node01"] != before["node01"] && after["node03"] == before["node03"], "{before:?} {after:?}");
 
-    // One that runs is not booted for it.
+    // A running instance is migrated, not rebooted.
     cluster.ok("node01", "gnt-instance startup web1");
     let said = cluster.ok("node01", "gnt-instance replace-disks -p web1");
     assert_eq!(said.matches("MiB of memory sent").count(), 2, "{said}");

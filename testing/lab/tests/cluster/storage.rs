@@ -1,4 +1,4 @@
-//! Exports in a directory that nodes share; replicas that rot or can't be opened.
+//! Exports to a shared directory, and replicas that are corrupt or can't be opened.
 
 use crate::support::*;
 
@@ -6,7 +6,7 @@ use crate::support::*;
 fn an_export_to_a_shared_directory_survives_and_so_does_an_older_one() {
     let cluster = formed(3, false);
     let ok = |line: &str| cluster.ok("node01", line);
-    // node03 keeps a directory of its own.
+    // node03 keeps a private directory.
     for node in ["node01", "node02"] {
         let share = "d=/srv/ganeti/shared-file-storage/ex; mkdir -p $d && mount --bind $d /srv/ganeti/export";
         cluster.ok(node, share);
@@ -25,7 +25,7 @@ fn an_export_to_a_shared_directory_survives_and_so_does_an_older_one() {
         assert_eq!(cluster.ok(if node == "node03" { "node01" } else { "node03" }, "ls -A /srv/ganeti/export"), "");
     }
 
-    // It fails while the disk is copied, and while it is sent.
+    // The export fails once while the disk is copied and once while it is sent.
     ok("mv /srv/ganeti/file-storage/a /run/a");
     cluster.refused("node01", "gnt-backup export -n node02 a", 1, &["is missing"]);
     ok("mv /run/a /srv/ganeti/file-storage/a");
@@ -33,12 +33,12 @@ fn an_export_to_a_shared_directory_survives_and_so_does_an_older_one() {
     cluster.refused("node01", "gnt-backup export -n node03 a", 1, &["MiB"]);
     assert_eq!(exported("node02"), "a\n2\nthird\n");
 
-    // An import on another node does not take the export for its own temporary copy.
+    // An import on another node must not mistake the export for its own temporary copy.
     ok("gnt-backup import --src-node node01 --src-dir a --no-name-check --no-ip-check -t file -n node02 b");
     assert_eq!(cluster.ok("node02", "head -n 1 /srv/ganeti/file-storage/b/*"), "third\n");
     assert_eq!(exported("node01"), "a\n2\nthird\n");
 
-    // Nor do other commands that copy between nodes lose what is shared.
+    // Other commands that copy between nodes must not destroy shared files either.
     for node in ["node01", "node02", "node03"] {
         cluster.ok(
             node,
@@ -68,7 +68,7 @@ fn a_rotten_replica_is_repaired_and_a_guest_leaves_one_that_cannot_be_opened() {
         cluster.ok(node, &format!("cmp -n 16M /dev/zero {REPLICA}.data"));
     }
 
-    // As if its file system were not mounted when the daemon starts.
+    // Simulate a file system that is not mounted when the daemon starts.
     cluster.wait_for_arming("witness").unwrap();
     cluster.ok("node02", "mv /var/lib/cardume/disks /var/lib/cardume/away");
     cluster.at("node02").kill_daemon().unwrap();

@@ -1,4 +1,4 @@
-//! What the tests share.
+//! Helpers shared by the cluster tests.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,37 +14,38 @@ use protocol::disks::DiskReport;
 use protocol::wire::Request;
 use seeded::Rng;
 
-/// How long anything may take that has to happen.
+/// The timeout for each expected event.
 pub const PATIENCE: Duration = Duration::from_secs(180);
 
-/// A guard counts a daemon as started when it has lived for 3 s.
+/// A guard counts a daemon as started once it has run for 3 s.
 const STABLE_DAEMON_AGE: Duration = Duration::from_secs(4);
 
-/// Milliseconds between two looks at the lab that is up. To answer one, an emulated machine leaves what is waited for.
+/// The polling interval for the current lab. It is long for emulated nodes, where polling takes CPU time from the
+/// awaited work.
 static BETWEEN_LOOKS: AtomicU64 = AtomicU64::new(20);
 
 fn pause() {
     std::thread::sleep(Duration::from_millis(BETWEEN_LOOKS.load(Ordering::Relaxed)));
 }
 
-/// An instance with a disk and a system of its own; node, options and name are to follow.
+/// Adds an instance with a file disk and an OS. The caller appends node, options and name.
 pub const ADD: &str = "gnt-instance add -t file -s 1g -o busybox+default -B memory=128";
 
-/// One with a mirrored disk; nodes, options and name are to follow.
+/// Adds an instance with a mirrored disk. The caller appends nodes, options and name.
 pub const ADD_MIRRORED: &str = "gnt-instance add -t drbd -s 128m -o busybox+default -B memory=128";
 
-/// One that runs nothing; its template is to follow, too.
+/// Adds a fake instance. The caller appends disk template, nodes and name.
 pub const ADD_FAKE: &str = "gnt-instance add -H fake -o noop --no-name-check --no-ip-check --no-nics";
 
 /// A lab for one test.
 pub struct Cluster {
-    // Dropped in this order: the lab is down before another test gets its directory.
+    // Drop order matters: the lab must be down before another test gets its directory.
     lab: Lab,
     _lock: LabLock,
 }
 
 impl Drop for Cluster {
-    /// With `CARDUME_TEST_HOLD=FILE` the lab of a test that fails stays for a look, as long as that file is there.
+    /// With `CARDUME_TEST_HOLD=FILE`, keeps a failed test's lab for inspection as long as that file exists.
     fn drop(&mut self) {
         let hold = std::env::var_os("CARDUME_TEST_HOLD").filter(|_| std::thread::panicking());
         while hold.as_ref().is_some_and(|file| fs::exists(file).unwrap_or(false)) {
@@ -67,7 +68,7 @@ pub fn binary() -> PathBuf {
     path
 }
 
-/// Nodes with daemons that are in no cluster yet.
+/// Starts nodes whose daemons are not in a cluster yet.
 pub fn up(nodes: u8, witness: bool) -> Cluster {
     up_with(nodes, witness, false)
 }
@@ -76,7 +77,7 @@ fn up_with(nodes: u8, witness: bool, faulty_disks: bool) -> Cluster {
     up_configured(nodes, witness, |config| config.faulty_disks = faulty_disks)
 }
 
-/// As [`up`], with a change to the lab's configuration.
+/// Like [`up`], with a modified configuration.
 pub fn up_configured(nodes: u8, witness: bool, change: impl FnOnce(&mut Config)) -> Cluster {
     let lock = LabLock::shared().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
     BETWEEN_LOOKS.store(20, Ordering::Relaxed);
@@ -84,7 +85,7 @@ pub fn up_configured(nodes: u8, witness: bool, change: impl FnOnce(&mut Config))
     let mut config = Config { dir: lock.dir().into(), nodes, witness, binary: binary(), ..Config::default() };
     change(&mut config);
     config.daemon.extend(guests.daemon_options());
-    // Where each node has a folder of its own.
+    // `/run` is private to each node.
     config.daemon.extend(["--hooks-dir=/run/hooks", "--restricted-commands=/run/restricted"].map(str::to_owned));
     let lab = Lab::up(config.with_fault_points()).expect("a lab");
     for status in lab.status().unwrap().iter().filter(|status| status.name != "client") {
@@ -93,40 +94,40 @@ pub fn up_configured(nodes: u8, witness: bool, change: impl FnOnce(&mut Config))
     Cluster { lab, _lock: lock }
 }
 
-/// A cluster of that many nodes, with node01 as its master. Its leases are long: a machine that is busy with something
-/// else is not to be taken for a node that dies.
+/// Returns a cluster with node01 as master. Its lease is long, so that load on the host is not mistaken for a node
+/// failure.
 pub fn formed(nodes: u8, witness: bool) -> Cluster {
     form(up(nodes, witness), &["--lease=5000"])
 }
 
-/// Two nodes and a witness that may not change the cluster.
+/// Returns two nodes and a witness that may not change the cluster.
 pub fn formed_with_defaults() -> Cluster {
     form_with_defaults(up(2, true), &["--lease=5000"])
 }
 
-/// The same with disks that can have faults, and lose what was not synced when a node is killed.
+/// Like [`formed`], with disk fault injection: a killed node loses its unsynced writes.
 pub fn formed_with_faulty_disks(nodes: u8, witness: bool) -> Cluster {
     form(up_with(nodes, witness, true), &["--lease=5000"])
 }
 
-/// One whose leases are short, for tests of failover.
+/// Like [`formed`], with a short lease for failover tests.
 pub fn formed_for_failover(nodes: u8, witness: bool) -> Cluster {
     form(up(nodes, witness), &["--lease=3000"])
 }
 
-/// The same, with a folder for disks that all nodes share.
+/// Like [`formed_for_failover`], with shared file storage.
 pub fn formed_with_shared_folder(nodes: u8, witness: bool) -> Cluster {
     let folder = "--shared-file-storage-dir=/srv/ganeti/shared-file-storage";
     form(up(nodes, witness), &["--lease=3000", folder])
 }
 
-/// Two nodes and a witness with leases of that length.
+/// Returns two nodes and a witness with the given lease.
 pub fn formed_with_lease(ms: u32) -> Cluster {
     form(up(2, true), &[&format!("--lease={ms}")])
 }
 
-/// Nodes that are whole machines, and a witness that is not. On them is the package that `CARDUME_PACKAGE` names, or the tests'
-/// own program.
+/// Starts emulated nodes and a namespace witness. The nodes run the package in `CARDUME_PACKAGE`, or else the test
+/// binary.
 pub fn machines(nodes: u8, xen: bool) -> Cluster {
     let lock = LabLock::exclusive().unwrap_or_else(|error| panic!("the tests of a cluster can't run: {error}"));
     BETWEEN_LOOKS.store(1500, Ordering::Relaxed);
@@ -137,13 +138,13 @@ pub fn machines(nodes: u8, xen: bool) -> Cluster {
     Cluster { lab: Lab::up(config).expect("a lab"), _lock: lock }
 }
 
-/// A cluster of two of them, with a volume group each.
+/// Returns a cluster of two emulated nodes, each with a volume group.
 pub fn emulated(xen: bool) -> Cluster {
     let cluster = machines(2, xen);
     for node in ["node01", "node02"] {
         cluster.ok(node, "vgcreate xenvg /dev/vdb");
     }
-    // There a debug build may need seconds to answer, which is not to cost a master its office.
+    // A debug build may take seconds to respond on an emulated node, which must not depose the master.
     let lease = if std::env::var_os("CARDUME_PACKAGE").is_some() { "--lease=15000" } else { "--lease=30000" };
     let usual = [lease, "--vg-name=xenvg", "--master-netdev=br0"];
     if !xen {
@@ -156,7 +157,7 @@ pub fn emulated(xen: bool) -> Cluster {
     cluster
 }
 
-/// Most tests type on the witness, since either server may be down.
+/// Forms a cluster and allows commands on the witness, where most tests run them because either server may be down.
 pub fn form(cluster: Cluster, options: &[&str]) -> Cluster {
     let cluster = form_with_defaults(cluster, options);
     if cluster.node("witness").is_ok() {
@@ -177,12 +178,12 @@ impl Cluster {
         self.node(node).unwrap()
     }
 
-    /// Types a line on a node.
+    /// Runs a shell command on a node.
     pub fn run(&self, node: &str, line: &str) -> Output {
         self.at(node).exec(["sh", "-c", line]).unwrap()
     }
 
-    /// Types a line that has to succeed, and returns what it writes.
+    /// Runs a shell command that must succeed and returns its output.
     #[track_caller]
     pub fn ok(&self, node: &str, line: &str) -> String {
         let output = self.run(node, line);
@@ -190,7 +191,7 @@ impl Cluster {
         output.stdout
     }
 
-    /// Types a line that has to fail with this exit code and these words.
+    /// Runs a shell command that must fail with this exit code and these words.
     #[track_caller]
     pub fn refused(&self, node: &str, line: &str, code: i32, words: &[&str]) {
         let output = self.run(node, line);
@@ -200,21 +201,21 @@ impl Cluster {
         }
     }
 
-    /// Columns of a table, a row each.
+    /// Returns the rows of `gnt-WHAT list` with the given columns.
     #[track_caller]
     pub fn table(&self, on: &str, what: &str, columns: &str) -> Vec<Vec<String>> {
         let line = format!("gnt-{what} list --no-headers --separator='|' -o {columns}");
         self.ok(on, &line).lines().map(|line| line.split('|').map(str::to_owned).collect()).collect()
     }
 
-    /// `status` of an instance; `None` when there is none of that name, or while no master can be asked.
+    /// Returns an instance's status, or `None` if it does not exist or there is no master.
     pub fn status_of(&self, on: &str, instance: &str) -> Option<String> {
         let said = self.run(on, "gnt-instance list --no-headers --separator='|' -o name,status");
         let row = |line: &str| line.strip_prefix(instance)?.strip_prefix('|').map(str::to_owned);
         if said.code() == 0 { said.stdout.lines().find_map(row) } else { None }
     }
 
-    /// Everything that an administrator has decided.
+    /// Returns the configuration that an administrator controls, for comparison.
     #[track_caller]
     pub fn configuration(&self, on: &str) -> String {
         let instances = "gnt-instance list -o name,uuid,pnode,os,disk_template,admin_state,be/maxmem,serial_no";
@@ -222,7 +223,7 @@ impl Cluster {
         ["gnt-cluster info", nodes, instances].map(|line| self.ok(on, line)).join("\n")
     }
 
-    /// Waits until a node's daemon answers and knows a master.
+    /// Waits until a node's daemon responds and knows a master.
     pub fn wait_for_master(&self, on: &str) {
         self.wait_for_status(on, "a master", PATIENCE, |status| status.has_master).unwrap();
     }
@@ -232,12 +233,12 @@ impl Cluster {
         self.ok(seen_by, "gnt-cluster getmaster").trim().to_owned()
     }
 
-    /// What nodes say of mirrored disks; `None` while that can't be asked.
+    /// Returns the status of all mirrored disks, or `None` if the query fails.
     pub fn disk_reports(&self, on: &str) -> Option<Vec<DiskReport>> {
         Api::of(&self.node(on).ok()?).ok()?.call(&Request::Disks { names: Vec::new() }).ok()
     }
 
-    /// Waits until both replicas of each mirrored disk hold everything.
+    /// Waits until both replicas of every mirrored disk are in sync.
     #[track_caller]
     pub fn wait_for_sync(&self, on: &str) {
         let mut seen = None;
@@ -254,7 +255,7 @@ impl Cluster {
         }
     }
 
-    /// Stops an instance, whose replicas must be the same then, byte for byte.
+    /// Shuts an instance down and checks that its replicas are identical.
     #[track_caller]
     pub fn stop_and_compare(&self, on: &str, instance: &str) {
         self.ok(on, &format!("gnt-instance shutdown {instance}"));
@@ -263,25 +264,25 @@ impl Cluster {
         assert!(said.contains("identical"), "{said}");
     }
 
-    /// Types a line into a guest's console, and returns what it says from `begin` to the next prompt.
+    /// Runs a command on a guest's console and returns the output from `begin` to the next prompt.
     pub fn in_console(&self, node: &str, instance: &str, line: &str, begin: &str) -> String {
         in_console(&self.at(node), instance, line, begin, PATIENCE).unwrap()
     }
 
-    /// Everything that a guest has acknowledged must be on its disk.
+    /// Asserts that every write that a guest acknowledged is on its disk.
     #[track_caller]
     pub fn assert_on_disk(&self, node: &str, instance: &str, seen: &History) {
         let missing = missing(&self.at(node), instance, seen, PATIENCE).unwrap();
         assert_eq!(missing, 0, "of {} acknowledged numbers", seen.0.len());
     }
 
-    /// The nodes on which QEMU has a guest of this name.
+    /// Returns the nodes on which QEMU runs this guest.
     pub fn homes(&self, instance: &str) -> Vec<String> {
         self.lab.homes(instance).unwrap()
     }
 
-    /// Waits until the daemons of both nodes are old enough for their guards to count them as started. A node whose daemons
-    /// keep dying before that loses its lease after 15 s, which a test that kills one after another does not mean to cause.
+    /// Waits until both nodes' daemons have run long enough for their guards to count them as started. Otherwise a test
+    /// that kills daemons in quick succession would cost the node its lease after 15 s.
     pub fn wait_for_stable_daemons(&self) {
         for node in ["node01", "node02"].map(|name| self.at(name)) {
             let age = || process_age(node.daemon_pid().unwrap()?);
@@ -291,19 +292,19 @@ impl Cluster {
 
     pub fn wait_for_jobs(&self, on: &str) {
         eventually("all jobs have ended", || {
-            // While the master changes the answer may be that it does.
+            // The query may fail while the master changes.
             let jobs = self.run(on, "gnt-job list --no-headers --separator='|' -o status");
             jobs.status.success() && jobs.stdout.lines().all(|job| ["success", "error", "canceled"].contains(&job))
         });
     }
 
-    /// Waits until these nodes are exempt from their leases, and no others.
+    /// Waits until exactly these nodes are exempt from their leases.
     #[track_caller]
     pub fn wait_for_exempt(&self, on: &str, nodes: &[&str]) {
         eventually(&format!("{nodes:?} are exempt"), || self.exempt(on).is_some_and(|exempt| exempt == nodes));
     }
 
-    /// The nodes that are exempt; `None` without a master.
+    /// Returns the exempt nodes, or `None` if there is no master.
     pub fn exempt(&self, on: &str) -> Option<Vec<String>> {
         let leases: Vec<serde_json::Value> =
             serde_json::from_str(&self.run(on, "cardume ha status --json").stdout).ok()?;
@@ -311,8 +312,8 @@ impl Cluster {
         Some(exempt.map(|lease| lease["node"].as_str().unwrap().to_owned()).collect())
     }
 
-    /// Nothing is half done: no job is unfinished; each instance has its disk, and no disk is without its instance; each
-    /// that is said to run has its one guest, and no guest is without its instance; `verify` finds nothing.
+    /// Asserts that nothing is half done: all jobs have finished, disks and VM processes match the instances exactly,
+    /// and `verify` finds nothing.
     #[track_caller]
     pub fn assert_whole(&self, on: &str) {
         self.wait_for_jobs(on);
@@ -325,28 +326,29 @@ impl Cluster {
                 instances.iter().filter(here).filter(|row| row[3] == "file").map(name).collect();
             assert_eq!(self.disks(node), with_disks, "disks on {node}, with {instances:?}");
             let running: Vec<_> = instances.iter().filter(here).filter(|row| row[2] == "running").map(name).collect();
-            // On a busy machine a node may have been silent for a moment, and others got ready for its death.
+            // On a busy host a node may have been briefly suspected, and another may still have a standby for its
+            // guests.
             eventually(&format!("{node} runs {running:?} and nothing else"), || self.guests(node) == running);
         }
         self.wait_for_exempt(on, &[]);
         let verify = self.run(on, "gnt-cluster verify");
-        // That stands as long as too few nodes vote.
+        // This warning is expected as long as there are too few voters.
         let is_standing = |line: &str| line.contains("there is no automatic failover");
         let warns = lab::warnings(&verify.stdout).any(|line| !is_standing(line));
         assert!(verify.status.success() && !warns, "{}{}", verify.stdout, verify.stderr);
     }
 
-    /// Names of the instances that have a file on a node.
+    /// Returns the names of the instances that have a disk file on a node.
     fn disks(&self, node: &str) -> BTreeSet<String> {
         let folders = fs::read_dir(self.at(node).disks_dir()).unwrap().map(|entry| entry.unwrap());
         folders.map(|folder| folder.file_name().into_string().unwrap()).collect()
     }
 
-    /// Names of the guests on a node, one for each QEMU process and each run of the hypervisor `fake`.
+    /// Returns the names of the guests on a node, one per QEMU process or fake run.
     pub fn guests(&self, node: &str) -> Vec<String> {
         let script = "for p in /proc/[0-9]*; do tr '\\0' '\\n' <$p/cmdline; done 2>/dev/null";
         let said = self.ok(node, script);
-        // A QEMU's argument; the shell's own command line has no line that begins so.
+        // Matches a QEMU argument. No line of the shell's own command line starts this way.
         let mut names: Vec<String> = said
             .lines()
             .filter_map(|argument| argument.strip_prefix("guest=")?.split(',').next().map(str::to_owned))
@@ -359,10 +361,10 @@ impl Cluster {
     }
 }
 
-/// `None` if the process has ended.
+/// Returns how long a process has been running, or `None` if it has exited.
 fn process_age(pid: i32) -> Option<Duration> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // Field 22, in hundredths of a second since the boot.
+    // Field 22 is the start time, in hundredths of a second since boot.
     let started: f64 = stat.rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()?;
     let uptime: f64 = fs::read_to_string("/proc/uptime").ok()?.split(' ').next()?.parse().ok()?;
     Duration::try_from_secs_f64(uptime - started / 100.0).ok()
@@ -373,7 +375,8 @@ fn is_in_sync(disk: &DiskReport) -> bool {
     disk.in_sync.len() == 2 && disk.replicas.iter().all(|it| state(it).as_deref() == Some("UpToDate"))
 }
 
-/// Waits until the guest has written more than `before`, and was never told a lie. Returns how much it has.
+/// Waits until the guest's workload has made more than `before` writes, and returns their number. Fails if it ever read
+/// wrong data.
 #[track_caller]
 pub fn still_works(cluster: &Cluster, guest: Ipv4Addr, before: u64) -> u64 {
     let mut writes = 0;
@@ -388,7 +391,7 @@ pub fn still_works(cluster: &Cluster, guest: Ipv4Addr, before: u64) -> u64 {
     writes
 }
 
-/// Waits for something that nothing announces.
+/// Polls until the condition holds, and panics on timeout.
 #[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
@@ -398,12 +401,12 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Chance from the seed in `CARDUME_TEST_SEED`, or a fixed one.
+/// Returns a generator seeded by [`seed`].
 pub fn dice() -> Rng {
     Rng::new(seed())
 }
 
-/// The seed in `CARDUME_TEST_SEED`, or a fixed one.
+/// Returns the seed in `CARDUME_TEST_SEED`, or a fixed one.
 pub fn seed() -> u64 {
     let seed = std::env::var("CARDUME_TEST_SEED").map_or(1, |seed| seed.parse().expect("a number as the seed"));
     println!("CARDUME_TEST_SEED={seed}");

@@ -1,5 +1,5 @@
-//! Automatic failover: a node dies or is cut off, and its guests run elsewhere, once, with everything that they had
-//! acknowledged; a guest crashes and is restarted. `cardume why` tells each time what was decided and on which evidence.
+//! Automatic failover. When a node dies or is partitioned, its guests run elsewhere, once, with all acknowledged
+//! writes; a crashed guest is restarted. `cardume why` must report each decision and its evidence.
 
 use lab::{Cable, Cut, Part};
 use model::Happening;
@@ -7,7 +7,7 @@ use model::Happening;
 use crate::support::*;
 use crate::vigil::{Moment, Vigil, other};
 
-/// Waits until a node is back in the cluster with all of its replicas, and without guests that are not its any more.
+/// Waits until a node has rejoined, its replicas are in sync, and it has dropped the guests that were taken over.
 #[track_caller]
 fn is_back(cluster: &Cluster, node: &str) {
     cluster.wait_for_master(node);
@@ -20,7 +20,7 @@ fn the_guest_of_a_node_that_dies_runs_elsewhere_and_the_node_comes_back_as_a_fol
     nodes_die(&["node02"]);
 }
 
-/// These nodes die in turn, each while it has the guest.
+/// Kills these nodes in turn, each while it runs the guest.
 fn nodes_die(homes: &[&str]) {
     let cluster = formed_for_failover(2, true);
     let mut vigil = Vigil::over_new_guest(&cluster, "node02");
@@ -58,8 +58,8 @@ fn a_guest_that_is_cut_off_is_stopped_before_it_runs_elsewhere() {
     nodes_are_cut_off(&[false]);
 }
 
-/// The guest's node is cut off once for each entry, which says whether its daemon hangs besides. The first one is not the
-/// master, the later ones are.
+/// Partitions the guest's node once per entry, which says whether its daemon also hangs. The first node is not the
+/// master; the later ones are.
 fn nodes_are_cut_off(daemon_hangs: &[bool]) {
     let cluster = formed_for_failover(2, true);
     let mut vigil = Vigil::over_new_guest(&cluster, "node02");
@@ -78,7 +78,7 @@ fn nodes_are_cut_off(daemon_hangs: &[bool]) {
         assert!(stopped < ran, "it ran on {survivor} after {ran:?}, and was stopped on {home} after {stopped:?}");
         assert_eq!(cluster.master("witness"), survivor);
         vigil.takeover_is_explained(&home, survivor, cut);
-        // It has no master; or it has sent the question to one, and got no answer.
+        // The isolated node either has no master or gets no reply from it.
         assert!([1, 11].contains(&cluster.run(&home, "gnt-instance list").code()));
 
         cluster.heal(&home).unwrap();
@@ -92,7 +92,7 @@ fn nodes_are_cut_off(daemon_hangs: &[bool]) {
     cluster.assert_whole("witness");
 }
 
-/// Where only the replication network is cut nothing moves: the peer is outdated, and gets what it missed.
+/// Cuts only the replication link. Nothing moves; the peer is outdated and later resynchronised.
 fn replication_alone(cluster: &Cluster, vigil: &mut Vigil<'_>) {
     let home = vigil.home().expect("it runs");
     let cut = Moment::now();
@@ -118,7 +118,7 @@ mod long {
 
     use super::*;
 
-    /// While its node is silent the guest's successor is made; when the node is heard again before its lease ends, it is ended.
+    /// A standby is created while the node is suspected, and destroyed when the node responds before its lease expires.
     #[test]
     fn a_short_silence_moves_nothing_and_leaves_nothing_behind() {
         let cluster = formed(2, true);
@@ -135,7 +135,7 @@ mod long {
         cluster.assert_whole("witness");
     }
 
-    /// First a node that is not the master; then the one with the guest is the master too.
+    /// The first node is a follower; the second is also the master.
     #[test]
     fn the_guest_outlives_the_death_of_a_follower_and_then_of_the_master() {
         nodes_die(&["node02", "node01"]);
@@ -146,7 +146,7 @@ mod long {
         nodes_are_cut_off(&[false, false, true]);
     }
 
-    /// Whichever of the three is lost, and comes back, the other two go on; also if one of them is the witness in another town.
+    /// Any two of the three voters keep the cluster running, even if one of them is a distant witness.
     #[test]
     fn each_of_three_may_be_lost_in_turn_and_the_witness_may_be_far_away() {
         let cluster = formed_for_failover(2, true);
@@ -186,7 +186,7 @@ mod long {
             cluster.wait_for_jobs("witness");
             vigil.is_sound();
         }
-        // A guest that is told to end is none that crashes.
+        // A requested shutdown does not count as a crash.
         let ended = Moment::now();
         cluster.ok("witness", "gnt-instance shutdown --timeout=0 vm1");
         cluster.wait_for_jobs("witness");
@@ -197,7 +197,7 @@ mod long {
         cluster.assert_whole("witness");
     }
 
-    /// The guest was given to a process that stands ready, and nobody is left who would let it go on; nor has its node a lease.
+    /// The guest is assigned to a standby, but no process is left to resume it, and its node has no lease.
     #[test]
     fn a_guest_that_stands_ready_goes_on_though_guard_and_master_die_before_they_say_so() {
         let cluster = formed_for_failover(2, true);
@@ -221,7 +221,7 @@ mod long {
     fn a_takeover_that_the_other_node_does_not_survive_is_made_again_soon() {
         let cluster = formed_for_failover(2, true);
         let mut vigil = Vigil::over_new_guest(&cluster, "node02");
-        // The guest was given to node01, which dies before it has begun to run there.
+        // The guest is assigned to node01, which dies before starting it.
         let hold = cluster.hold_at("node01", "master.takeover.after").unwrap();
         cluster.kill("node02").unwrap();
         assert!(hold.reached(PATIENCE, None), "node02 was not declared dead");
@@ -236,7 +236,7 @@ mod long {
         let home = vigil.home().expect("it runs");
         let ran = vigil.runs.so_far().first("vm1", &home, true, back.at).map(|at| at - back.at);
         println!("a master after both were dead; vm1 runs on {home} {ran:?} later");
-        // None: it was so quick that it ran before.
+        // `None` means that it was already running by then.
         assert!(ran.is_none_or(|ran| ran < Duration::from_secs(20)), "{ran:?}");
         vigil.is_sound();
     }
@@ -263,7 +263,7 @@ mod long {
         assert!(cluster.ok("node01", "cardume ha fence-test node02").contains("node02: on"));
     }
 
-    /// The guest's own node has no data, and the other one comes back without what was not flushed.
+    /// The guest's node has lost its replica, and the other node returns without its unflushed writes.
     #[test]
     fn a_guest_whose_last_replica_lost_its_power_is_booted_there() {
         let cluster = formed_with_faulty_disks(2, true);

@@ -1,5 +1,5 @@
-//! Feature levels and the comparison of states, with this build alone: the stores of stopped nodes are edited. The tests with
-//! the released program are in `long::upgrade`.
+//! Feature levels and state comparison with this build only, by editing the stores of stopped nodes. The tests with the
+//! released binary are in `long::upgrade`.
 
 use std::cell::Cell;
 use std::fs;
@@ -13,7 +13,7 @@ const NODES: [&str; 3] = ["node01", "node02", "witness"];
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 
-/// Edits the Raft log and the table `meta` of a stopped node.
+/// Edits the Raft log and the `meta` table of a stopped node.
 fn edit_store(
     cluster: &Cluster,
     node: &str,
@@ -34,8 +34,8 @@ fn edit_store(
     txn.commit().unwrap();
 }
 
-/// Replaces a text in the Raft log of a stopped node, and stamps its store with a level. Signatures would show that, so the log
-/// becomes one that has none.
+/// Replaces a text in a stopped node's Raft log and stamps its store with a feature level. Signatures would reveal the
+/// edit, so they are removed.
 fn replace_in_log(cluster: &Cluster, node: &str, (from, to): (&str, &str), stamp: u32) {
     let is_found = Cell::new(false);
     let unsigned = |json: &str| {
@@ -65,7 +65,7 @@ fn status(cluster: &Cluster, node: &str) -> Value {
     serde_json::from_str(&cluster.ok(node, "cardume cluster upgrade status --json")).unwrap()
 }
 
-/// One key of each node in the status.
+/// Returns one field of each node in the upgrade status.
 fn column(cluster: &Cluster, key: &str) -> Value {
     status(cluster, "node01")["nodes"].as_array().unwrap().iter().map(|node| node[key].clone()).collect()
 }
@@ -76,7 +76,7 @@ fn an_upgrade_is_finished_when_all_nodes_answer_and_no_job_is_in_progress() {
     let finish = "cardume cluster upgrade finish";
     assert!(cluster.ok("node02", finish).contains("no upgrade to finish: the cluster is at feature level 4"));
 
-    // As if the released program had founded it.
+    // Make the cluster look as if the released binary had initialized it.
     for node in NODES {
         cluster.stop(node).unwrap();
         replace_in_log(&cluster, node, (r#"{"set_level":{"level":4,"stamped":[1]}}"#, r#"{"pause_watcher":null}"#), 1);
@@ -103,7 +103,7 @@ fn an_upgrade_is_finished_when_all_nodes_answer_and_no_job_is_in_progress() {
     assert_eq!(column(&cluster, "stamped"), json!([4, 4, 4]));
     assert!(!cluster.ok("node01", "gnt-cluster verify --error-codes").contains("ECLUSTERUPGRADE"));
 
-    // The witness has seen that password, so it is named until it is another.
+    // The witness has seen this password, so `verify` warns until it is changed.
     cluster.refused("witness", fence, 1, &["A witness may query the cluster, but not change it"]);
     let is_named =
         || cluster.ok("node01", "gnt-cluster verify --error-codes").contains("WARNING:ENODESECRET:node:node02");
@@ -126,11 +126,11 @@ fn a_master_whose_state_differs_steps_down_and_gets_the_majoritys() {
         meta.insert("snapshot", snapshot.to_string().as_bytes()).unwrap();
     });
     start(&cluster, &["node02"]);
-    // No checkpoint has shown it yet; the first comes a minute after a master's election.
+    // No checkpoint has detected the difference yet. The first comes a minute after an election.
     cluster.ok("node02", "gnt-cluster master-failover");
     assert_eq!(cluster.ok("node01", "gnt-cluster list-tags"), "right\nwrong\n");
 
-    // Whatever it says of the moment in which the master changes, its checkpoint does the rest.
+    // The result may vary while the master changes. Only the checkpoint that it appends matters.
     cluster.run("node01", "gnt-cluster verify");
     eventually("the master has stepped down", || cluster.master("witness") == "node01");
     eventually("all states are the same", || column(&cluster, "state") == json!(["same", "same", "same"]));
@@ -139,7 +139,7 @@ fn a_master_whose_state_differs_steps_down_and_gets_the_majoritys() {
         cluster.ok("node01", "cardume why node02").contains("differed from the majority's")
     });
 
-    // The repair is on its disk, and it may be master again.
+    // The repair is persistent, and the node may become master again.
     cluster.stop("node02").unwrap();
     start(&cluster, &["node02"]);
     cluster.ok("node02", "gnt-cluster master-failover");

@@ -1,4 +1,4 @@
-//! Users and API tokens of the cluster, through the remote API of both servers.
+//! Cluster users and API tokens, tested through RAPI on both servers.
 
 use std::fs;
 
@@ -8,10 +8,10 @@ use crate::support::*;
 
 const SERVERS: [&str; 2] = ["node01", "node02"];
 const QUERY: &str = "GET /2/nodes";
-/// Needs the role admin.
+/// A request that needs the `admin` role.
 const CHANGE: &str = "PUT /2/tags?tag=blue";
 
-/// The status of a request to a node's remote API. `login` is `NAME:PASSWORD` or a token.
+/// Returns the HTTP status of a RAPI request to a node. `login` is `NAME:PASSWORD` or a token.
 fn status(cluster: &Cluster, node: &str, login: &str, request: &str) -> u16 {
     let (method, path) = request.split_once(' ').unwrap();
     let option = match login.contains(':') {
@@ -22,7 +22,8 @@ fn status(cluster: &Cluster, node: &str, login: &str, request: &str) -> u16 {
     cluster.ok(node, &format!("{curl} 'https://127.0.0.1:5080{path}'")).parse().unwrap()
 }
 
-/// No waiting: a change has to apply to the very next request. At most ten of these may be 401, or the address is blocked.
+/// Asserts the status on both servers without retrying: a change must apply to the very next request. More than ten 401
+/// responses would block the address.
 #[track_caller]
 fn assert_on_both(cluster: &Cluster, login: &str, request: &str, wanted: u16) {
     assert_eq!(SERVERS.map(|node| status(cluster, node, login, request)), [wanted; 2], "{login}: {request}");
@@ -65,7 +66,7 @@ fn logins_follow_the_cluster_through_a_change_of_master() {
     assert_on_both(&cluster, "alice:first-password", QUERY, 401);
     assert_on_both(&cluster, "alice:second-password", QUERY, 200);
     assert_on_both(&cluster, &full, QUERY, 200);
-    // A token in the place of the name must not be logged either.
+    // A token given as the user name must not be logged either.
     assert_on_both(&cluster, &format!("{full}:"), QUERY, 401);
     cluster.ok("node02", "cardume user remove alice");
     assert_on_both(&cluster, "alice:second-password", QUERY, 401);

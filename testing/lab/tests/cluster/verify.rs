@@ -1,8 +1,8 @@
-//! `gnt-cluster verify --error-codes`: a fault is caused, and its code is seen.
+//! Causes one fault after another and checks that `gnt-cluster verify --error-codes` reports its code.
 
 use crate::support::*;
 
-/// On which node, how it is caused, how the finding begins, how it is mended.
+/// The node, the command that causes the fault, the start of the finding, and the command that repairs it.
 const FAULTS: &[[&str; 4]] = &[
     ["node02", "ip link del br7", "ERROR:ENODENET:node:node02:missing bridges: br7", "ip link add br7 type bridge"],
     ["node02", "rm /run/cd.iso", "ERROR:ENODEHV:node:node02:instance vm3", "touch /run/cd.iso"],
@@ -92,7 +92,8 @@ fn each_fault_has_its_code() {
         cluster.ok(node, &format!("{places}; {mend}"));
     }
 
-    // Guests that a daemon finds when it starts, and another version of it: a debug build has its number as a text.
+    // Plant stray guests for the daemons to find at start, and fake another version by patching the version string of
+    // the debug build.
     let run = cluster.ok("node02", "cat /run/cardume/fake/*.json");
     let other = "v=$(cardume --version | cut -d' ' -f2 | sed 's/[.]/[.]/g'); b=$(realpath $(command -v cardume)); sed \"s/$v/0.0.0/g\" $b >/run/old; chmod +x /run/old; mount --bind /run/old $b";
     let stray = |name: &str, run: &str| format!("echo '{}' >/run/cardume/fake/{name}.json", run.replace("vm2", name));

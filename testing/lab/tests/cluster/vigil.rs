@@ -1,5 +1,4 @@
-//! One guest with a mirrored disk, and all that is seen of it: what it acknowledges, where its processes are, and what the
-//! cluster says about why.
+//! Monitors one guest with a mirrored disk: its acknowledged writes, its processes and its events in `cardume why`.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -11,14 +10,14 @@ use protocol::wire::{Request, Why, WhyEvent};
 
 use crate::support::*;
 
-/// Answers that are waited for before and after something.
+/// The number of guest responses to wait for around an event.
 const ANSWERS: usize = 10;
 
-/// A moment, by both of the machine's clocks.
+/// A point in time, on the monotonic and the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     pub at: Instant,
-    /// Microseconds since 1970, as the cluster's records have it.
+    /// Microseconds since the Unix epoch, as in the cluster's events.
     wall: u64,
 }
 
@@ -38,12 +37,12 @@ pub struct Vigil<'a> {
 }
 
 impl<'a> Vigil<'a> {
-    /// Makes `vm1`, with its disk on both nodes, on `home`.
+    /// Creates `vm1` on `primary`, with its disk on both nodes.
     pub fn over_new_guest(cluster: &'a Cluster, home: &str) -> Vigil<'a> {
         Self::over(cluster, home, &format!("{ADD_MIRRORED} -n {home}:{}", other(home)))
     }
 
-    /// Makes `vm1` with this command, to which address and name are added; on `home`.
+    /// Creates `vm1` on `primary` with this command, to which address and name are appended.
     pub fn over(cluster: &'a Cluster, home: &str, add: &str) -> Vigil<'a> {
         let address = Ipv4Addr::new(10, 0, 0, 10);
         cluster.ok(home, &format!("{add} --net 0:ip={address} vm1"));
@@ -54,14 +53,14 @@ impl<'a> Vigil<'a> {
         vigil
     }
 
-    /// The guest answers now.
+    /// Waits until the guest responds.
     #[track_caller]
     pub fn answers(&self) {
         self.guest.wait(ANSWERS, PATIENCE).unwrap();
     }
 
-    /// Has `migrate` move it to `node`. Processes are not watched meanwhile: from outside, the source of a live migration
-    /// seems to run until it is ended.
+    /// Calls `migrate` to move the guest to `node`. Processes are not monitored meanwhile, because the source of a live
+    /// migration appears to run until it exits.
     #[track_caller]
     pub fn migrated(&mut self, node: &str, migrate: impl FnOnce()) {
         assert_eq!(self.runs.so_far().twice, Vec::<String>::new());
@@ -72,18 +71,17 @@ impl<'a> Vigil<'a> {
         self.answers();
     }
 
-    /// How often it has booted since that moment, which is after the last [`Self::is_sound`].
+    /// Returns the number of boots since a moment after the last [`Self::assert_sound`].
     pub fn boots_since(&self, since: Moment) -> usize {
         self.guest.boots_since(since.at)
     }
 
-    /// The node on which its process runs now.
+    /// Returns the node on which the guest currently runs.
     pub fn home(&self) -> Option<String> {
         self.runs.so_far().home(self.name)
     }
 
-    /// Waits until it has begun to run on `node` after that moment, and answers from there. Returns how long it took until
-    /// it ran.
+    /// Waits until the guest has started on `node` after `since` and responds. Returns the time until it started.
     #[track_caller]
     pub fn moved(&self, node: &str, since: Moment) -> Duration {
         let what = format!("{} running on {node}", self.name);
@@ -98,7 +96,7 @@ impl<'a> Vigil<'a> {
         ran - since.at
     }
 
-    /// What the cluster says of a node or an instance since then, once that has what is wanted.
+    /// Waits for a matching event of a node or instance after `since`, and returns it.
     #[track_caller]
     pub fn told(&self, on: &str, of: &str, since: Moment, wanted: impl Fn(&Happening) -> bool) -> WhyEvent {
         let mut seen = Vec::new();
@@ -118,8 +116,8 @@ impl<'a> Vigil<'a> {
         }
     }
 
-    /// `cardume why` has to tell that the node died, on which evidence, or that it was booted before anybody had to say so;
-    /// and that the guest was taken over and started.
+    /// Asserts that `cardume why` reports the node's death with its evidence, or its reboot before a declaration was
+    /// needed, and the takeover and start of the guest.
     #[track_caller]
     pub fn takeover_is_explained(&self, from: &str, to: &str, since: Moment) {
         let has_ended = |what: &Happening| matches!(what, Happening::NodeDead { .. } | Happening::NodeJoined { .. });
@@ -134,7 +132,7 @@ impl<'a> Vigil<'a> {
         println!("{}\n{}\n{}", dead.text, taken.text, started.text);
     }
 
-    /// It never ran twice, and everything that it acknowledged until now is on its disk.
+    /// Asserts that the guest never ran twice and that all its acknowledged writes are on its disk.
     #[track_caller]
     pub fn is_sound(&mut self) {
         self.answers();
@@ -148,7 +146,7 @@ impl<'a> Vigil<'a> {
     }
 }
 
-/// The other one of the two nodes that can run guests.
+/// Returns the other of the two nodes that can run guests.
 pub fn other(node: &str) -> &'static str {
     if node == "node01" { "node02" } else { "node01" }
 }

@@ -1,21 +1,21 @@
-//! LVM and the kernel's DRBD on emulated nodes. No guest runs; `machines.rs` has guests.
+//! LVM and kernel DRBD on emulated nodes, without guests. `machines.rs` has the tests with guests.
 
 use lab::{Cable, Cut};
 
 use crate::support::*;
 
-/// Names of the logical volumes of a node.
+/// Returns the names of a node's logical volumes.
 pub fn volumes(cluster: &Cluster, node: &str) -> Vec<String> {
     cluster.ok(node, "lvs --noheadings -o lv_name xenvg").lines().map(|line| line.trim().to_owned()).collect()
 }
 
-/// Disks that are volumes of one node.
+/// Tests the disk template `plain`.
 fn plain(cluster: &Cluster) {
     let add = "gnt-instance add -t plain -B memory=128 -n node01 --no-start";
     cluster.ok("node01", &format!("{add} -s 64m -o busybox+default vm2"));
     let disk = volumes(cluster, "node01");
     assert!(disk.len() == 1 && disk[0].ends_with(".disk"), "{disk:?}");
-    // On node01 udev makes the links, which are relative then. node02 has no udev.
+    // On node01 udev creates the links, which are then relative. node02 has no udev.
     let udev = |node| cluster.ok(node, "lvmconfig activation/udev_sync activation/udev_rules").replace('\n', " ");
     assert_eq!([udev("node01"), udev("node02")], ["udev_sync=1 udev_rules=1 ", "udev_sync=0 udev_rules=0 "]);
     assert!(cluster.ok("node01", "readlink /dev/xenvg/*").starts_with("../dm-"));
@@ -25,20 +25,20 @@ fn plain(cluster: &Cluster) {
     let used = "gnt-node list-storage -t lvm-vg --no-headers --separator=: -o name,used node01";
     eventually("the group's space is listed", || cluster.ok("node01", used) == "xenvg:100\n");
 
-    // Somebody's own volume becomes a disk, and keeps what is on it.
+    // An existing volume is adopted as a disk and keeps its data.
     cluster.ok("node01", "lvcreate --yes -Wn -Zn -L 32m -n old xenvg && echo precious >/dev/xenvg/old");
     cluster.refused("node01", &format!("{add} --disk 0:adopt=older vm3"), 1, &["/dev/xenvg/older is missing"]);
     cluster.ok("node01", &format!("{add} --disk 0:adopt=old vm3"));
     let path = cluster.ok("node01", "gnt-instance info vm3 | sed -n 's/.*on primary: \\([^ ]*\\) .*/\\1/p'");
     assert_eq!(cluster.ok("node01", &format!("head -c 8 {}", path.trim())), "precious");
 
-    // One that is lost, and one that nobody knows.
+    // One volume is missing and one is orphaned.
     cluster.ok("node01", &format!("lvremove --yes {}", path.trim()));
     cluster.ok("node01", "lvcreate --yes -Wn -Zn -L 4m --addtag cardume -n nobodys.disk xenvg");
     cluster.ok("node02", "vgrename xenvg other && date -s '10 minutes'");
     let verify = cluster.run("node01", "gnt-cluster verify --error-codes");
     cluster.ok("node02", "vgrename other xenvg && date -s '10 minutes ago'");
-    // A clock is compared with that of the master, which may be either.
+    // Clocks are compared with the master's, which may be either node.
     for code in ["ENODELVM:node:node02", "ENODETIME:node:node0"] {
         assert!(verify.stdout.contains(code), "{}", verify.stdout);
     }
@@ -52,7 +52,7 @@ fn plain(cluster: &Cluster) {
     assert_eq!(volumes(cluster, "node01"), Vec::<String>::new());
 }
 
-/// Replicas of the built-in mirror, on volumes that held something else before.
+/// Tests replicas of the built-in mirror on volumes that contain old data.
 fn mirrored(cluster: &Cluster) {
     let dirty =
         "lvcreate --yes -Wn -Zn -L 64m -n old xenvg && yes | head -c 64M >/dev/xenvg/old && lvremove --yes xenvg/old";
@@ -64,15 +64,15 @@ fn mirrored(cluster: &Cluster) {
     assert_eq!([volumes(cluster, "node01").len(), volumes(cluster, "node02").len()], [0, 0]);
 }
 
-/// Gives a node's group `/dev/loop5`.
+/// Adds `/dev/loop5` to a node's volume group.
 pub const SECOND_DEVICE: &str = "truncate -s 16M /run/pv && losetup /dev/loop5 /run/pv && vgextend xenvg /dev/loop5";
 
-/// Each with whether it takes new volumes.
+/// Lists node02's physical volumes and whether each is allocatable.
 pub fn devices_of_node02(cluster: &Cluster) -> String {
     cluster.ok("witness", "gnt-node list-storage -t lvm-pv --no-headers --separator=: -o name,allocatable node02")
 }
 
-/// A second device of the group is closed, and then lost.
+/// Makes a second physical volume unallocatable, then removes it and repairs the group.
 fn devices(cluster: &Cluster) {
     let listed = || devices_of_node02(cluster);
     cluster.ok("node02", SECOND_DEVICE);
@@ -88,7 +88,7 @@ fn devices(cluster: &Cluster) {
     assert_eq!(listed(), "/dev/vdb:Y\n");
 }
 
-/// These nodes' kernels know VLANs, which that of the machine below may not.
+/// The emulated kernels support VLAN filtering, which the host's may not.
 fn vlans(cluster: &Cluster) {
     let ok = |line: &str| cluster.ok("node01", line);
     let of_tap = || {
@@ -107,11 +107,11 @@ fn vlans(cluster: &Cluster) {
     ok("gnt-instance remove -f --shutdown-timeout=0 vm2");
 }
 
-/// One node has a device that is not the cluster's, and the other one seems to have DRBD 9.
+/// Gives one node a foreign DRBD device, and makes the other appear to have DRBD 9.
 fn other_drbds(cluster: &Cluster) {
     let connect = "drbdsetup connect theirs ipv4:127.0.0.1:7700 ipv4:127.0.0.1:7701 --protocol=C";
     cluster.ok("node01", &format!("drbdsetup new-resource theirs && drbdsetup new-minor theirs 7 0 && {connect}"));
-    // What it has just forked has its name, too.
+    // A freshly forked child has the daemon's name too, hence `--oldest`.
     let in_daemons_view = "nsenter -m -t $(pgrep --oldest -f '^[^ ]*cardume daemon')";
     cluster.ok(
         "node02",
@@ -124,17 +124,17 @@ fn other_drbds(cluster: &Cluster) {
     cluster.ok("node02", &format!("{in_daemons_view} umount /proc/drbd"));
 }
 
-/// The cable for replication is pulled and stays so; node01 goes on with vm1's disk.
+/// Unplugs node02's replication link and waits until node01 continues alone with vm1's disk.
 pub fn part_the_disks(cluster: &Cluster) {
     cluster.cut("node02", Cable::Replication, Cut::Both).unwrap();
     eventually("node02 is outdated", || cluster.disk_reports("witness").is_some_and(|it| it[0].in_sync == ["node01"]));
 }
 
-/// Somebody writes to the outdated replica on node02, behind the cluster's back.
+/// Writes to the outdated replica on node02, bypassing the cluster.
 fn somebody_splits_the_brain(cluster: &Cluster) {
     let by_force = "drbdsetup disk-options 0 --fencing=dont-care && drbdsetup primary 0 --force";
     let write = "echo theirs | dd of=/dev/drbd0 bs=4k seek=3000 conv=sync,fsync";
-    // The daemon would undo it at once.
+    // Pause the daemon, which would otherwise demote the replica at once.
     let daemon = "pkill -f '^[^ ]*cardume daemon'";
     let undo = "drbdsetup secondary 0 && drbdsetup disk-options 0 --fencing=resource-and-stonith";
     cluster
@@ -150,7 +150,7 @@ fn somebody_splits_the_brain(cluster: &Cluster) {
     assert_ne!(cluster.ok("node02", theirs), "theirs");
 }
 
-/// Both kernels get the new secret while they stay connected.
+/// Checks that both kernels get the new secret without disconnecting.
 fn the_shared_secret_is_replaced(cluster: &Cluster) {
     let secret = |node| cluster.ok(node, "drbdsetup show all | grep shared-secret");
     let old = secret("node01");

@@ -1,4 +1,5 @@
-//! A majority is kept when one of two networks is lost, and found with slow disks; the lease is changed on a running cluster.
+//! Quorum survives the loss of one of two networks, elections succeed with slow disks, and the lease can be changed at
+//! run time.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use crate::support::*;
 const SERVERS: [&str; 2] = ["node01", "node02"];
 const LEASE: Duration = Duration::from_secs(3);
 
-/// Two servers with a direct cable and a guest each, and a witness that is only on the switch.
+/// Returns two servers with a direct link and one guest each, and a witness that is only on the public network.
 fn with_direct_cable() -> Cluster {
     let cluster = formed_for_failover(2, true);
     cluster.cut("witness", Cable::Replication, Cut::Both).unwrap();
@@ -24,7 +25,7 @@ fn add_guests(cluster: &Cluster) {
     cluster.wait_for_sync("node01");
 }
 
-/// How often each server's guard has been without a lease.
+/// Returns how often each server's lease has expired.
 fn pauses(cluster: &Cluster) -> [usize; 2] {
     SERVERS.map(|node| log(cluster, node).matches("no lease any more").count())
 }
@@ -41,7 +42,7 @@ fn has_master_ip(cluster: &Cluster, node: &str) -> bool {
     cluster.ok(node, "ip -o address").contains("10.0.0.20/")
 }
 
-/// For that long jobs are carried out from both servers, and no guest moves.
+/// Asserts for this long that jobs succeed from both servers and no guest moves.
 fn stays_in_place(cluster: &Cluster, time: Duration) {
     let (since, before) = (Instant::now(), places(cluster));
     while since.elapsed() < time {
@@ -52,7 +53,8 @@ fn stays_in_place(cluster: &Cluster, time: Duration) {
     }
 }
 
-/// The server's uplink is cut: its guests and the master role end up on the other one, and no guest is paused or booted.
+/// Cuts a server's uplink. Its guests and the master role must move to the other server, without any guest being paused
+/// or rebooted.
 fn loses_uplink(cluster: &Cluster, node: &str, cut: Cut) {
     let (before, other) = (pauses(cluster), crate::vigil::other(node));
     cluster.cut(node, Cable::Public, cut).unwrap();
@@ -73,7 +75,7 @@ fn loses_uplink(cluster: &Cluster, node: &str, cut: Cut) {
 fn the_switch_goes_away_and_then_only_the_uplink_of_the_master() {
     let cluster = with_direct_cable();
     let before = pauses(&cluster);
-    // Nobody sees a loss of carrier.
+    // Drop frames without loss of carrier.
     for node in SERVERS {
         cluster.cut(node, Cable::Public, Cut::Out).unwrap();
     }
@@ -88,7 +90,7 @@ fn slow_down(cluster: &Cluster, node: &str, fsync_ms: u64) {
     cluster.set_disk(node, DiskFaults { sync, ..DiskFaults::default() }).unwrap();
 }
 
-/// The master dies, and its guest is started on the other server.
+/// Kills the master and waits until its guest is started on the other server.
 fn master_dies(cluster: &Cluster) {
     assert_eq!(cluster.master("witness"), "node01");
     let died = Instant::now();
@@ -128,7 +130,7 @@ mod long {
             for node in SERVERS {
                 cluster.cut(node, cable, cut).unwrap();
             }
-            // Longer than a server waits before it gives its guests away.
+            // Longer than a server without an uplink waits before it migrates its guests away.
             stays_in_place(&cluster, Duration::from_secs(20));
             for node in SERVERS {
                 cluster.heal(node).unwrap();
@@ -142,7 +144,7 @@ mod long {
         loses_uplink(&cluster, "node01", Cut::In);
     }
 
-    /// With the default lease a busy machine changes the master by itself.
+    /// These tests need the host to themselves: with the default lease, load alone can change the master.
     mod alone {
         use super::*;
 

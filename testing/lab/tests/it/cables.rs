@@ -1,4 +1,4 @@
-//! Cables are cut and mended, and others see it.
+//! Link faults are injected and cleared, and peers observe them.
 
 use std::io::{BufRead, BufReader};
 use std::time::Duration;
@@ -11,7 +11,7 @@ fn reaches(from: &Node, to: &str) -> bool {
     from.exec(["ping", "-c1", "-W1", to]).unwrap().status.success()
 }
 
-/// A peer that asked while the cable was cut asks again only after a second: an answer may take that long.
+/// Polls until a ping succeeds. A peer whose ARP request failed during the cut retries only after a second.
 fn assert_reaches(from: &Node, to: &str) {
     eventually(&format!("{} reaches {to}", from.name), || reaches(from, to));
 }
@@ -40,7 +40,7 @@ fn a_cut_is_seen_from_the_client_and_healed() {
     lab.cut("node01", Cable::Replication, Cut::Both).unwrap();
     assert_reaches(&client, "node01");
     assert!(!reaches(&other, "10.1.0.5"));
-    // A cut is not mended by a restart of the node.
+    // A link fault persists across a restart of the node.
     lab.kill("node01").unwrap();
     lab.start("node01").unwrap();
     assert_reaches(&client, "node01");
@@ -49,7 +49,7 @@ fn a_cut_is_seen_from_the_client_and_healed() {
     assert_reaches(&other, "10.1.0.5");
 }
 
-/// Milliseconds that a ping needs, the quickest of three.
+/// Returns the shortest round-trip time of three pings, in milliseconds.
 fn round_trip(from: &Node, to: &str) -> f64 {
     let pings = from.exec(["ping", "-c3", "-i0.2", "-W2", to]).unwrap().stdout;
     let least = pings.split("= ").nth(1).and_then(|figures| figures.split('/').next());
@@ -63,13 +63,13 @@ fn a_long_cable_delays_every_frame_and_loses_none() {
     lab.cut("node01", Cable::Public, Cut::Long(40)).unwrap();
     assert_reaches(&client, "node01");
     assert!(round_trip(&client, "node01") >= 80.0);
-    // A stream of many segments that the kernel puts together.
+    // A bulk stream, whose segments the kernel coalesces.
     let hears = lab.node("node01").unwrap().command(["socat", "-u", "TCP-LISTEN:7000", "EXEC:md5sum"]).spawn().unwrap();
     let send = "head -c 3000000 /dev/zero | tr '\\0' x | socat -u STDIN TCP:node01:7000,retry=50,interval=0.1";
     assert!(client.exec(["sh", "-c", send]).unwrap().status.success());
     assert!(hears.finish(Duration::from_secs(60)).unwrap().stdout.starts_with("8e32e22642bddc89698e25a4e9bf528b"));
 
-    // It is as long after a restart of the node, and as short as before when it is mended.
+    // The delay persists across a restart, and is gone once the link is healed.
     lab.kill("node01").unwrap();
     lab.start("node01").unwrap();
     assert_reaches(&client, "node01");
@@ -83,7 +83,7 @@ fn a_long_cable_delays_every_frame_and_loses_none() {
 fn one_direction_is_cut_alone() {
     let lab = up(config());
     let (client, node) = (lab.client().unwrap(), lab.node("node01").unwrap());
-    // Without ARP, which needs both directions.
+    // Use static neighbour entries, because ARP needs both directions.
     for (of, its, from, device) in [(&client, "eth0", &node, "br0"), (&node, "br0", &client, "eth0")] {
         let mac = of.exec(["cat", &format!("/sys/class/net/{its}/address")]).unwrap().stdout;
         let address = of.address.to_string();
@@ -125,14 +125,14 @@ fn a_cable_can_lose_some_frames_or_be_narrow() {
     let lab = up(config());
     let client = lab.client().unwrap();
     assert_reaches(&client, "node01");
-    // So many answers, and the longest time that one took in milliseconds.
+    // Returns the number of replies and the longest round-trip time in milliseconds.
     let ping = |options: &str| {
         let said = client.exec(words(&format!("ping -n -W1 {options} node01"))).unwrap().stdout;
         let times = said.lines().filter_map(|line| line.split_once("time=")?.1.split(' ').next()?.parse::<f64>().ok());
         let times: Vec<f64> = times.collect();
         (times.len(), times.into_iter().fold(0.0, f64::max))
     };
-    // 60 KB at once, which take 0.2 s on a narrow cable; it has room for a few frames.
+    // A burst of 60 KB takes 0.2 s on a rate-limited link, whose bucket holds only a few frames.
     let burst = "-c 40 -l 40 -s 1400";
     lab.cut("node01", Cable::Public, Cut::Loses(50)).unwrap();
     let (answers, _) = ping("-c 200 -i 0.002");

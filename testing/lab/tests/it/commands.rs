@@ -20,13 +20,13 @@ fn exec_passes_input_output_and_exit_code() {
     let output = output.output().unwrap();
     assert_eq!((output.stdout.as_str(), output.stderr.as_str(), output.code()), ("typed", "said\n", 7));
     assert_eq!(node.exec(["sh", "-c", "kill -9 $$"]).unwrap().code(), 137);
-    // More than any pipe holds.
+    // More than a pipe can buffer.
     let zeroes = node.exec(["head", "-c", "1000000", "/dev/zero"]).unwrap();
     assert_eq!(zeroes.stdout.len(), 1_000_000);
     let unread = node.command(["true"]).input(vec![b'x'; 1_000_000]).output().unwrap();
     assert!(unread.status.success());
 
-    // What a command leaves running holds its output open.
+    // A background child keeps the output pipe open.
     let left = node.exec(["sh", "-c", "sleep 1000 & echo left"]).unwrap();
     assert_eq!(left.stdout, "left\n");
 
@@ -67,7 +67,7 @@ fn a_terminal_is_one_to_the_command_and_can_be_typed_into() {
     let (status, rest) = pty.finish(SOON).unwrap();
     assert_eq!(status.code(), Some(3), "{rest}");
 
-    // The interrupt key is for the command.
+    // Ctrl-C reaches the command.
     let mut pty = node
         .command(["sh", "-c", "trap 'echo caught; exit 4' INT; echo ready; while :; do sleep 0.1; done"])
         .pty()
@@ -139,7 +139,7 @@ fn the_command_line_brings_a_lab_up_shows_it_and_takes_it_down() {
 #[test]
 fn without_root_it_says_so_in_one_line() {
     let lock = shared();
-    // Where everybody may read it.
+    // Copy the binary to a world-readable place.
     let dir = tempfile::Builder::new().permissions(std::os::unix::fs::PermissionsExt::from_mode(0o755)).tempdir();
     let copy = dir.as_ref().unwrap().path().join("labtool");
     std::fs::copy(labtool(), &copy).unwrap();

@@ -1,4 +1,4 @@
-//! Disks with faults: what a node loses with its power, and what else can go wrong with them.
+//! Disk fault injection: unsynced writes lost on power failure, and other faults.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -18,7 +18,7 @@ fn with_disks() -> TestLab {
     up(Config { nodes: 1, faulty_disks: true, ..config() })
 }
 
-/// The node's state directory as the node sees it: what is done there goes by its disk.
+/// Returns the state directory as the node sees it, so that access goes through its fault-injecting disk.
 fn disk(lab: &TestLab) -> PathBuf {
     format!("/proc/{}/root/var/lib/cardume", lab.node("node01").unwrap().pid().unwrap()).into()
 }
@@ -49,7 +49,7 @@ fn a_node_loses_with_its_power_what_it_had_not_synced() {
     assert!(read("log") == kept);
     assert_eq!((read("folder/new"), read("replaced"), read("durable")), ("".into(), "old".into(), "at once".into()));
 
-    // Who is stopped in good order has time to write everything.
+    // A clean shutdown keeps unsynced writes.
     fs::write(disk(&lab).join("log"), "not synced").unwrap();
     lab.stop("node01").unwrap();
     lab.start("node01").unwrap();
@@ -86,13 +86,13 @@ fn a_disk_does_what_replicas_and_the_log_need() {
     let file = options.open(dir.join("a")).unwrap();
     assert_eq!(options.open(dir.join("a")).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
     file.set_len(64 * PAGE as u64).unwrap();
-    // Two pages of which one begins where direct I/O may begin.
+    // Allocate two pages, to get one that is aligned for direct I/O.
     let room = vec![7; 2 * PAGE];
     let start = room.as_ptr().align_offset(PAGE);
     file.write_all_at(&room[start..start + PAGE], 8 * PAGE as u64).unwrap();
     assert_eq!(fs::read(real.join("a")).unwrap()[8 * PAGE..9 * PAGE], room[..PAGE]);
 
-    // Where data is, and where there is none.
+    // Data and holes.
     let seek = |from: usize, whence| lseek(&file, (from * PAGE) as i64, whence).map(|at| at as usize / PAGE);
     assert_eq!((seek(0, Whence::SeekData), seek(8, Whence::SeekHole)), (Ok(8), Ok(9)));
     let allocate = |mode, from: usize, pages: usize| {
@@ -152,14 +152,14 @@ fn a_broken_disk_says_so_and_is_mended() {
         assert_eq!((tried(&log), tried(&replica)), ([None; 3], expected), "{faults:?}");
     }
 
-    // What has its space can be written on a full disk.
+    // Allocated ranges can still be written on a full disk.
     lab.set_disk("node01", DiskFaults { full: true, ..good }).unwrap();
     assert_eq!(errno(log.write_all_at(b"def", 0)), None);
     assert_eq!(errno(log.write_all_at(b"def", PAGE as u64)), Some(libc::ENOSPC));
     assert_eq!(nix::sys::statvfs::statvfs(&disk(&lab)).unwrap().blocks_available(), 0);
     drop((log, replica));
 
-    // It stays so when the node is started anew.
+    // The fault persists across a restart.
     lab.kill("node01").unwrap();
     lab.start("node01").unwrap();
     assert_eq!(errno(fs::write(disk(&lab).join("more"), "ghi")), Some(libc::ENOSPC));
@@ -194,7 +194,7 @@ mod alone {
             assert!(!writing.has_ended());
             writing
         };
-        // Who waits for a disk that is mended goes on at once.
+        // Clearing the fault releases a blocked write immediately.
         let writing = hang("a");
         lab.set_disk("node01", DiskFaults::default()).unwrap();
         assert!(writing.finish(Duration::from_secs(30)).unwrap().status.success());

@@ -1,4 +1,4 @@
-//! Nodes that are whole machines: one with systemd, one without.
+//! Emulated nodes: one with systemd and one without.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use lab::{Cable, Config, Cut, Emulated, Node};
 
 use crate::support::*;
 
-/// Types a line that has to succeed, and returns what it writes.
+/// Runs a shell command that must succeed and returns its output.
 #[track_caller]
 fn ok(node: &Node, line: &str) -> String {
     let output = node.exec(["sh", "-c", line]).unwrap();
@@ -24,12 +24,12 @@ fn emulated_nodes_are_machines_with_disks_cables_and_power_of_their_own() {
     let [one, two] = ["node01", "node02"].map(|name| lab.node(name).unwrap());
     assert_eq!([ok(&one, "cat /proc/1/comm"), ok(&two, "cat /proc/1/comm")], ["systemd\n", "lab-node\n"]);
 
-    // Commands are as in any other node.
+    // Commands work as on any other node.
     let said = two.command(["sh", "-c", "cat; echo \"$WORD's\" >&2; exit 3"]).input("to it").env("WORD", "it").output();
     let said = said.unwrap();
     assert_eq!((said.code(), said.stdout.as_str(), said.stderr.as_str()), (3, "to it", "it's\n"));
 
-    // So are cables; and the lab reaches a machine that nobody else does.
+    // So do link faults, and the lab can still reach an isolated machine.
     assert!(hears(&one, "node02") && hears(&one, "10.1.0.6") && hears(&lab.client().unwrap(), "10.0.0.6"));
     lab.cut("node02", Cable::Public, Cut::Both).unwrap();
     assert!(!hears(&one, "node02") && hears(&one, "10.1.0.6"));
@@ -37,7 +37,7 @@ fn emulated_nodes_are_machines_with_disks_cables_and_power_of_their_own() {
     lab.heal("node02").unwrap();
     eventually("node02 is heard again", || hears(&one, "node02"));
 
-    // What a machine has not written is lost with its power, and nothing else.
+    // A power failure loses unsynced writes and nothing else.
     for node in [&one, &two] {
         ok(
             node,

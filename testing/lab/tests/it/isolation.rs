@@ -1,4 +1,4 @@
-//! Nodes are apart from each other and from the machine.
+//! Nodes are isolated from each other and from the host.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,7 +23,7 @@ fn a_node_sees_its_own_state_and_nobody_elses() {
         let seen = node.exec(["sh", "-c", places]).unwrap().stdout;
         assert_eq!(seen.matches(own).count(), 5, "{seen}");
         assert_eq!(seen.matches(other).count(), 0, "{seen}");
-        // Not by another way either: the lab's directory is covered.
+        // The lab's directory is hidden too.
         let dir = lab.lock.dir().to_str().unwrap();
         assert_eq!(node.exec(["find", dir]).unwrap().stdout.trim(), dir);
         assert_eq!(node.exec(["hostname"]).unwrap().stdout.trim(), node.name);
@@ -70,7 +70,7 @@ mod alone {
         let before = Machine::now(&lock);
         let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
         let lab = Lab::up(config_in(&lock)).unwrap();
-        // Something that would outlive a lab which only ended the processes that it knows.
+        // These would outlive a lab that killed only the processes that it knows.
         let node = lab.node("node01").unwrap();
         node.exec(["sh", "-c", "setsid sleep 1000 >/dev/null 2>&1 & mount -t tmpfs none /mnt"]).unwrap();
         let members = ["node01", "node02", "client"];

@@ -1,4 +1,4 @@
-//! Nodes die and come back; labs are interrupted and taken down.
+//! Killing and restarting nodes, and interrupting and tearing down labs.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -9,7 +9,7 @@ use lab::{Error, Lab};
 
 use crate::support::*;
 
-/// A daemon that notes its start, and its end where it is asked to end.
+/// A daemon that logs its start, and its exit on SIGTERM.
 const NOTING: &str = "cd /var/lib/cardume; echo start >>notes; \
     trap 'echo end >>notes; exit 0' TERM; while :; do sleep 1000 & wait; done";
 
@@ -19,7 +19,7 @@ fn kill_ends_everything_in_the_node_at_once_and_start_brings_it_back_with_its_st
     let node = lab.node("node01").unwrap();
     node.exec(["sh", "-c", "echo kept >/var/lib/cardume/state; setsid sleep 1000 >/dev/null 2>&1 &"]).unwrap();
     let pid = node.pid().unwrap();
-    // Kept open, or another test's lab could get the namespace's number.
+    // Keep the namespace open, so that another test's lab can't reuse its inode number.
     let _namespace = fs::File::open(format!("/proc/{pid}/ns/pid")).unwrap();
     let inside = fs::read_link(format!("/proc/{pid}/ns/pid")).unwrap();
     let members = || -> Vec<i32> {
@@ -64,7 +64,7 @@ fn a_daemon_that_ends_is_started_again_and_what_it_left_is_reaped() {
     let node = lab.node("node01").unwrap();
     let starts = || fs::read_to_string(node.daemon_log()).unwrap().matches("here").count();
     eventually("it is started again", || starts() >= 3);
-    // Nothing is a zombie for longer than a moment.
+    // No zombie persists.
     eventually("all that ended is reaped", || {
         let states = node.exec(["sh", "-c", "cat /proc/[0-9]*/stat"]).unwrap().stdout;
         !states.lines().any(|line| line.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('Z')))
@@ -144,7 +144,7 @@ mod alone {
             interrupted.kill().unwrap();
             interrupted.wait().unwrap();
 
-            // Only the last one may have been complete before it was hit.
+            // Only the last attempt can have finished before it was killed.
             match Lab::up(config_in(&lock)) {
                 Ok(lab) => {
                     assert!(lab.node("node01").unwrap().exec(["true"]).unwrap().status.success());

@@ -1,5 +1,5 @@
-//! What the lab promises: nodes that are really apart, really dead when killed, really back when started, and
-//! nothing left behind, however it ended.
+//! Tests of the lab itself: nodes are isolated, can be killed and restarted, and nothing is left behind however the lab
+//! ends.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod cables;

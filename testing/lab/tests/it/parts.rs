@@ -1,4 +1,4 @@
-//! Single processes of a node: stopped, continued, killed; and who watches guests sees it.
+//! Pausing, resuming and killing single processes of a node, as observed by the run monitor.
 
 use std::time::{Duration, Instant};
 
@@ -9,8 +9,8 @@ use crate::support::*;
 
 const SOON: Duration = Duration::from_secs(30);
 
-/// Something with the command line of a guest, in as far as the lab looks at that. It has no children: for a moment each would
-/// have that command line, too.
+/// Starts a process that looks like a guest to the lab. It must not fork, because a child would briefly have the same
+/// command line.
 fn guest(node: &Node, name: &str) -> Running {
     node.command(["tail", "-f", "/dev/null", &format!("guest={name},debug-threads=on")]).spawn().unwrap()
 }
@@ -33,7 +33,7 @@ fn a_guest_is_stopped_continued_and_killed_by_its_name() {
     runs("node01", true, begun - SOON);
     nodes[0].stop_part(&part).unwrap();
     let stopped = runs("node01", false, begun);
-    // One that is stopped may have a second one elsewhere.
+    // A paused guest may run on another node.
     let _second = guest(&nodes[1], "vm1");
     let second = runs("node02", true, stopped);
     assert_eq!(watch.so_far().twice, Vec::<String>::new());

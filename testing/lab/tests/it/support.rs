@@ -1,4 +1,4 @@
-//! What the tests share.
+//! Helpers shared by the lab's tests.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +10,7 @@ use lab::{Config, Lab, LabLock};
 
 /// A lab for one test.
 pub struct TestLab {
-    // Dropped in this order: the lab is down before another test gets its directory.
+    // Drop order matters: the lab must be down before another test gets its directory.
     pub lab: Lab,
     pub lock: LabLock,
 }
@@ -22,7 +22,7 @@ impl std::ops::Deref for TestLab {
     }
 }
 
-/// The program that is the nodes' binary here.
+/// Returns the path of `labtool`, which serves as the nodes' binary.
 pub fn labtool() -> PathBuf {
     let tests = std::env::current_exe().unwrap();
     let path = tests.parent().unwrap().parent().unwrap().join("examples/labtool");
@@ -30,7 +30,7 @@ pub fn labtool() -> PathBuf {
     path
 }
 
-/// Two nodes, no witness, and `sleep` in the place of the daemon. The directory is set by [`up`] or [`config_in`].
+/// Returns two nodes without a witness, with `sleep` as their daemon. [`up`] or [`config_in`] sets the directory.
 pub fn config() -> Config {
     Config {
         dir: PathBuf::new(),
@@ -59,7 +59,8 @@ pub fn shared() -> LabLock {
     LabLock::shared().unwrap_or_else(|error| panic!("the tests of `lab` can't run: {error}"))
 }
 
-/// For tests that look at the whole machine. They belong in a module `alone`, so that nextest starts nothing beside them.
+/// Takes the exclusive lock, for tests that inspect the whole host. They belong in a module `alone`, so that nextest
+/// runs nothing else meanwhile.
 pub fn exclusive() -> LabLock {
     LabLock::exclusive().unwrap_or_else(|error| panic!("the tests of `lab` can't run: {error}"))
 }
@@ -68,12 +69,12 @@ pub fn words(line: &str) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()
 }
 
-/// A shell as the daemon.
+/// Returns a daemon command that runs a shell script.
 pub fn script(script: &str) -> Vec<String> {
     vec!["sh".to_owned(), "-c".to_owned(), script.to_owned()]
 }
 
-/// Waits for something that nothing announces.
+/// Polls until the condition holds, and panics on timeout.
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while !holds() {
@@ -82,7 +83,7 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// What a lab could leave on the machine: network interfaces, named namespaces, mounts, processes.
+/// What a lab could leave behind on the host: network interfaces, named namespaces, mounts and processes.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Machine {
     pub links: String,
@@ -104,7 +105,7 @@ impl Machine {
     }
 }
 
-/// The command lines of all processes that a lab in the lock's directory has started.
+/// Returns the command lines of all helper processes of the lab in the lock's directory.
 pub fn inits(lock: &LabLock) -> Vec<String> {
     let own = format!("{}/bin/cardume", lock.dir().display());
     living().filter_map(command_line).filter(|line| line.starts_with(&own)).collect()
@@ -115,13 +116,13 @@ fn command_line(pid: i32) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).replace('\0', " "))
 }
 
-/// All processes of the machine but those that have ended and that nobody has waited for yet.
+/// Returns the PIDs of all processes on the host, except zombies.
 pub fn living() -> impl Iterator<Item = i32> {
     let all = fs::read_dir("/proc").unwrap().filter_map(|e| e.ok()?.file_name().to_str()?.parse().ok());
     all.filter(|pid: &i32| fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z ")))
 }
 
-/// The identities of a process' namespaces of the kinds that a node has for its own.
+/// Returns the identities of a process' network, PID, mount and UTS namespaces.
 pub fn namespaces(pid: i32) -> BTreeSet<PathBuf> {
     let kinds = ["net", "pid", "mnt", "uts"];
     kinds.iter().filter_map(|kind| fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok()).collect()

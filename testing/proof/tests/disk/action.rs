@@ -1,60 +1,60 @@
-//! What can happen.
+//! The actions of the model.
 
 use crate::set::Set;
 
-/// One event. Nodes are named by their place, and so are blocks.
+/// One action. Nodes and blocks are identified by index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// The guest of that node writes.
+    /// The guest on this node writes.
     Write(u8),
-    /// It flushes.
+    /// The guest on this node flushes.
     Flush(u8),
-    /// A write has ended on a node's medium, and is answered if there is a link.
+    /// A write completes on a node's device, and is acknowledged if there is a link.
     Done(u8, u8),
-    /// A copy has.
+    /// A resync copy completes on a node's device.
     Copied(u8, u8),
-    /// Something of an older link gets to the medium.
+    /// A write from an older link reaches the device.
     Late(u8, u8),
     /// A primary opens a link.
     Hello(u8, u8),
     /// The link between a primary and a replica breaks.
     Break(u8, u8),
-    /// A primary waits no longer for a member (O3, 5.6).
+    /// A primary stops waiting for a member (O3, 5.6).
     Timeout(u8, u8),
     /// A command is committed.
     Commit(u8),
-    /// A primary hears what became of its command.
+    /// A primary learns the outcome of its command.
     Hear(u8),
-    /// It gives up waiting for that.
+    /// A primary stops waiting for that outcome.
     Forget(u8),
-    /// It reads the log.
+    /// A primary reads the Raft log.
     See(u8),
-    /// It begins to serve, as the log says.
+    /// A node is promoted, as the Raft log says.
     Promote(u8),
-    /// The master declares the owner dead, and gives the instance to that node.
+    /// The master declares the owner dead and assigns the instance to this node.
     Takeover(u8),
-    /// A node begins a life.
+    /// A node starts a new generation.
     Join(u8),
     /// A daemon is restarted.
     Restart(u8),
-    /// A node loses its power; of what was not flushed, these blocks are kept.
+    /// A node loses power. Of its unflushed blocks, these survive.
     Power(u8, Set),
-    /// The instance is stopped in good order.
+    /// The instance is stopped cleanly.
     Stop,
-    /// It is started on that node.
+    /// The instance is started on this node.
     Start(u8),
-    /// A migration to that node begins.
+    /// A migration to this node starts.
     Prepare(u8),
-    /// The memory has arrived: the guest stands still on both nodes.
+    /// The memory has arrived, and the guest is paused on both nodes.
     Arrive,
     /// The source is closed, drained and flushed (H4).
     Quiesce,
-    /// The master asks for the handover (H5).
+    /// The master proposes the handover (H5).
     Handover,
-    /// It asks to cancel the migration.
+    /// The master proposes to cancel the migration.
     Cancel,
-    /// Another master takes office.
+    /// Another node becomes master.
     Office,
-    /// The source lets its guest go on.
+    /// The source resumes its guest.
     Continue,
 }

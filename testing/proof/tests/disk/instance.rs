@@ -1,4 +1,4 @@
-//! What the master and the agents do with the instance: it is taken over, stopped, or moved while it runs.
+//! What the master and the agents do with the instance: takeover, stop and live migration.
 
 use crate::log::{Ask, Log, Record};
 use crate::role::Role;
@@ -7,7 +7,7 @@ use crate::size::{Rule, Size};
 use crate::world::{BLOCKS, Node, World};
 
 impl World {
-    /// L7 and T4. The old owner may live on, and not know it.
+    /// L7 and T4. The old owner may keep running without knowing of the takeover.
     pub fn take_over(&mut self, size: &Size, log: &Log, to: usize) -> Option<()> {
         self.left.takeovers -= 1;
         self.has_joined(to).then_some(())?;
@@ -40,7 +40,7 @@ impl World {
         self.commit(log, Ask::Disown)
     }
 
-    /// H3: the hypervisor has drained the guest's requests, and stopped it.
+    /// H3: the hypervisor has drained the guest's requests and paused it.
     pub fn arrive(&mut self) -> Option<()> {
         let source = usize::from(self.log.primary?);
         let node = &mut self.nodes[source];
@@ -64,14 +64,15 @@ impl World {
         Some(())
     }
 
-    /// The job of the master in office asks for one thing at a time, and reads the state if it does not know what came of it.
+    /// Proposes a command for the current master's job, which has one in flight at a time and reads the state if the
+    /// outcome is unknown.
     pub fn ask_as_master(&mut self, ask: Ask) -> Option<()> {
         let term = self.log.term;
         let waits = |ask: &Ask| matches!(ask, Ask::Handover(of) | Ask::Cancel(of) if *of == term);
         (!self.flying.iter().flatten().any(waits)).then(|| self.fly(ask))
     }
 
-    /// The source's guest goes on, when its node has seen the migration ended and itself the owner still.
+    /// Resumes the source's guest, once its node has seen that the migration is over and that it is still the owner.
     pub fn continue_guest(&mut self, size: &Size) -> Option<()> {
         let at = (0..size.replicas).find(|at| self.nodes[*at].frozen)?;
         let role = *self.role(at)?;
@@ -86,18 +87,18 @@ impl World {
         Some(())
     }
 
-    /// A primary of a later epoch serves.
+    /// Returns whether a primary of a later epoch serves.
     pub fn serves_after(&self, first: Record) -> bool {
         self.nodes.iter().flat_map(|node| &node.role).any(|role| role.serves() && role.epoch > first.epoch)
     }
 
-    /// The guest was handed over, and its copy has gone on.
+    /// Returns whether the guest was handed over and has resumed on the destination.
     pub fn went_on_elsewhere(&self) -> bool {
         let current = |role: &Role| role.serves() && role.epoch == self.log.epoch;
         self.decided[0] && self.copy.is_none() && self.nodes.iter().flat_map(|node| &node.role).any(current)
     }
 
-    /// The migration was cancelled, and the guest runs where it was.
+    /// Returns whether the migration was cancelled and the guest runs on the source.
     pub fn went_on_here(&self) -> bool {
         let runs = |node: &Node| !node.frozen && node.role.is_some_and(|role| role.serves());
         self.decided[1] && self.copy.is_none() && self.nodes.iter().any(runs)

@@ -1,5 +1,5 @@
-//! The replicated log. Every command is decided by the shipped [`model::State::apply`]; the states that were met are kept here,
-//! once each, and the world has only their numbers. What is asked twice is looked up.
+//! The Raft log. The production [`model::State::apply`] decides every command. Each distinct state is stored here once,
+//! so that the model holds only its number, and results are memoised.
 
 use std::collections::HashMap;
 
@@ -13,29 +13,29 @@ use parking_lot::RwLock;
 use crate::set::Set;
 use crate::world::NODES;
 
-/// The one migration that a run can have.
+/// The id of the only migration in a run.
 const MIGRATION: Uuid = Uuid::from_u128(0x3169);
 
-/// What the world needs to know of a state of the log.
+/// The summary of a replicated state that the model needs.
 #[derive(Clone, Copy, Debug)]
 pub struct Record {
-    /// Which state it is. Everything below follows from it.
+    /// The state's number, which determines all other fields.
     number: u32,
     pub epoch: u8,
     pub ver: u8,
-    /// Who serves the disk, in whatever life.
+    /// The disk's primary, in any generation.
     pub primary: Option<u8>,
-    /// Whether the life of the primary has ended.
+    /// Whether the primary's generation has ended.
     pub void: bool,
     pub members: Set,
-    /// Nodes whose life was declared dead.
+    /// The nodes that were declared dead.
     pub dead: Set,
     pub lives: [u8; NODES],
-    /// The boots to which the lives belong.
+    /// The boot of each node's generation.
     pub boots: [u8; NODES],
-    /// Where the instance is to move: a migration that is undecided.
+    /// The target of an undecided migration.
     pub moving: Option<u8>,
-    /// Term of the master.
+    /// The master's term.
     pub term: u8,
 }
 
@@ -53,7 +53,7 @@ impl std::hash::Hash for Record {
     }
 }
 
-/// What a primary names in its commands: itself in its life, and what it knows of the disk.
+/// What a primary states in its commands: its node and generation, and its epoch and version of the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct By {
     pub node: u8,
@@ -62,32 +62,33 @@ pub struct By {
     pub ver: u8,
 }
 
-/// What can be asked of the log.
+/// A command for the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Ask {
     Outdate(By, Set),
-    /// A replica, in a life of its node.
+    /// A replica is in sync, in this generation of its node.
     InSync(By, u8, u8),
-    /// A node is declared dead, and the instance given to another.
+    /// A node is declared dead, and the instance is assigned to another.
     Dead(u8, u8),
-    /// The instance of a life that has ended is given to a node.
+    /// The instance of an ended generation is assigned to a node.
     Takeover(u8),
-    /// A node begins a life: its boot.
+    /// A node starts a new generation in this boot.
     Join(u8, u8),
     Own(u8),
     Disown,
     Prepare(u8),
-    /// With the term of the master that asks.
+    /// With the term of the proposing master.
     Handover(u8),
     Cancel(u8),
-    /// Another master takes office.
+    /// Another node becomes master.
     Office,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub enum Answer {
     Accepted(Record),
-    /// The version has moved on; an epoch, a life, an office or a migration has ended. It will never be accepted.
+    /// The command can never be accepted: the version has advanced, or its epoch, generation, master term or migration
+    /// has ended.
     Late,
     Refused,
 }
@@ -101,13 +102,14 @@ struct Known {
 
 pub struct Log {
     replicas: usize,
-    /// For tests of the tests: commands are not compared with the version.
+    /// A mutant: commands are not compared with the version.
     no_cas: bool,
     known: RwLock<Known>,
 }
 
 impl Log {
-    /// Nodes with a replica each, all in sync, and one more that is the master. The first node owns the instance.
+    /// Returns a log with one in-sync replica per node, plus a further node as master. The first node owns the
+    /// instance.
     pub fn new(replicas: usize, no_cas: bool) -> (Self, Record) {
         let mut state = mirrored(&"c".repeat(replicas + 1), replicas as u64);
         let mut must = |command| propose(&mut state, None, vec![command]).expect("it is made");
@@ -118,7 +120,7 @@ impl Log {
         (log, first)
     }
 
-    /// What comes of a command in that state.
+    /// Returns the result of a command in a state.
     pub fn apply(&self, at: Record, ask: Ask) -> Answer {
         let known = self.known.read();
         if let Some(answer) = known.answers.get(&(at.number, ask)) {
@@ -131,7 +133,7 @@ impl Log {
         let answer = match propose(&mut state, term, commands) {
             Ok(applied) if matches!(applied.last(), Some(Applied::Refused(_))) => Answer::Refused,
             Ok(_) => Answer::Accepted(known.keep(state, self.replicas)),
-            // That the disk's members don't allow it may change; everything else only grows.
+            // A refusal because of the in-sync set may be temporary. All other conditions are monotonic.
             Err(Rejection::State(_)) if matches!(ask, Ask::Handover(_)) => Answer::Refused,
             Err(_) => Answer::Late,
         };
@@ -192,7 +194,7 @@ impl Log {
 
 impl Known {
     fn keep(&mut self, mut state: State, replicas: usize) -> Record {
-        // What is told about the past decides nothing.
+        // The event history affects no decision.
         state.history = History::default();
         let next = self.states.len() as u32;
         let number = *self.numbers.entry(format!("{state:?}")).or_insert(next);
@@ -204,7 +206,7 @@ impl Known {
     }
 }
 
-/// Proposes as the master in office, or as one of that term.
+/// Proposes as the current master, or as the master of `term`.
 fn propose(state: &mut State, term: Option<u8>, commands: Vec<Command>) -> Result<Vec<Applied>, Rejection> {
     let office = term.map(u64::from).or(state.office.map(|office| office.term));
     state.apply(&Proposal { incarnation: state.incarnation, office, at: Timestamp(0), commands })
@@ -231,7 +233,7 @@ fn record(number: u32, state: &State, replicas: usize) -> Record {
     }
 }
 
-/// Nodes are counted from nought here.
+/// Returns the id of a node, given its zero-based index.
 fn node_id(at: usize) -> NodeId {
     NodeId(at as u64 + 1)
 }

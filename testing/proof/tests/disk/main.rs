@@ -1,4 +1,4 @@
-//! The mirrored disk (protocol, sections 5 and 10), explored exhaustively.
+//! Exhaustive model check of the mirrored disk (protocol, sections 5 and 10).
 #![allow(clippy::expect_used, reason = "helpers of tests are tests too")]
 
 mod action;
@@ -21,7 +21,7 @@ use log::{Log, Record};
 use size::{Left, Rule, Size};
 use world::World;
 
-/// What has to happen in a world, or it would prove nothing about it.
+/// Situations that must be reachable, so that a check is not vacuous.
 const FAILOVER: &str = "a later primary serves";
 const HANDOVER: &str = "a migrated guest resumes at its destination";
 const CANCEL: &str = "a guest whose migration was cancelled runs where it was";
@@ -71,14 +71,14 @@ impl Model for Disk {
 
 /// All writes go to one block.
 const ONE_BLOCK: &[usize] = &[0; 4];
-/// They go to two in turn.
+/// Writes alternate between two blocks.
 const TWO_BLOCKS: &[usize] = &[0, 1, 0, 1];
 
 fn size(replicas: usize, blocks: &'static [usize], left: Left) -> Size {
     Size { replicas, blocks, left, zombies: 1, without: None }
 }
 
-/// Every state is looked at, no invariant is violated in any, and these things happen.
+/// Asserts that the state space is exhausted, no invariant is violated, and the given situations are reached.
 fn holds(name: &str, size: Size, happens: &[&str]) {
     let found = explore(name, Disk::new(size), MOST_STEPS);
     assert!(found.violated.is_empty(), "{name}: {:#?}", found.violated);
@@ -142,7 +142,7 @@ fn three_replicas_with_a_restart() {
     holds("three, restart", size(3, ONE_BLOCK, left), &[FAILOVER]);
 }
 
-/// Without any one of the rules an invariant is violated: these worlds are large enough to need them.
+/// Removing any one rule violates an invariant, which shows that these models are large enough to need it.
 #[test]
 fn every_rule_is_needed() {
     let failover = Left { writes: 1, breaks: 1, takeovers: 1, ..Left::default() };
@@ -170,7 +170,7 @@ fn every_rule_is_needed() {
     }
 }
 
-/// Worlds of a million states and more.
+/// Models with a million states or more.
 mod long {
     use super::*;
 
@@ -199,7 +199,7 @@ mod long {
         holds("three, a second write", size(3, ONE_BLOCK, Left { flushes: 0, power: 0, ..all_faults() }), &[FAILOVER]);
     }
 
-    /// This world is too large to exhaust. The search is breadth first, so all short runs are covered.
+    /// This model is too large to exhaust. The search is breadth first, so all short runs are covered.
     #[test]
     fn three_replicas_with_all_faults_up_to_the_step_limit() {
         let found = explore("three, all faults", Disk::new(size(3, ONE_BLOCK, all_faults())), MOST_STEPS);

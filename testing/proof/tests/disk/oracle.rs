@@ -1,10 +1,10 @@
-//! What was promised to guests, and the protocol's invariants (section 14).
+//! The guarantees made to guests, and the protocol's invariants (section 14).
 
 use crate::role::Role;
 use crate::set::Set;
 use crate::world::{BLOCKS, NODES, Node, Value, World};
 
-/// An invariant that an event has broken.
+/// An invariant that an action has violated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Broken {
     OneWriterPerEpoch,
@@ -12,19 +12,20 @@ pub enum Broken {
     HandoverOnce,
 }
 
-/// What each block may hold. Writes are numbered in the order in which they are asked for, and a block has one at a time.
+/// The values that each block may hold. Writes are numbered in order of submission, with at most one in flight per
+/// block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Oracle {
-    /// What may be read: what was acknowledged last, or is not answered (G2).
+    /// The values that may be read: the last acknowledged one and any unanswered one (G2).
     allowed: [Set; BLOCKS],
-    /// What may be there after a loss of power (G1).
+    /// The values that may remain after a power failure (G1).
     durable: [Set; BLOCKS],
-    /// What was acknowledged, or shown to a new guest, last.
+    /// The value last acknowledged or exposed to a new guest.
     latest: [Value; BLOCKS],
-    /// All that ever was; also what a member may have lost with its power before it was shown (G2's exception): an older primary
-    /// that had that member's answer may still acknowledge it.
+    /// All past values, including those that a member may have lost in a power failure before its content was exposed
+    /// (G2's exception). An older primary that had this member's acknowledgement may still acknowledge them.
     past: [Set; BLOCKS],
-    /// The highest epoch that serves.
+    /// The highest epoch that is served.
     epoch: u8,
 }
 
@@ -36,7 +37,8 @@ impl Default for Oracle {
 }
 
 impl Oracle {
-    /// A write is asked for. What a replaced primary's guest asks for after a later epoch serves is nowhere allowed.
+    /// Records the start of a write. A write to a replaced primary, submitted after a later epoch is served, is not
+    /// allowed anywhere.
     pub fn begin(&mut self, epoch: u8, block: usize, value: Value) {
         if epoch >= self.epoch {
             self.allowed[block].add(value.into());
@@ -44,7 +46,7 @@ impl Oracle {
         }
     }
 
-    /// It is acknowledged; whether it may be (I1).
+    /// Records an acknowledgement, and returns whether it is allowed (I1).
     pub fn acknowledge(&mut self, epoch: u8, block: usize, value: Value) -> bool {
         if epoch < self.epoch {
             return self.past[block].has(value.into());
@@ -55,7 +57,7 @@ impl Oracle {
         true
     }
 
-    /// A flush of everything that is acknowledged is confirmed.
+    /// Records a completed flush of all acknowledged writes.
     pub fn flush(&mut self, epoch: u8) {
         if epoch >= self.epoch {
             for block in 0..BLOCKS {
@@ -64,7 +66,8 @@ impl Oracle {
         }
     }
 
-    /// A guest is admitted and shown this, with these writes of its own unanswered; whether that is allowed.
+    /// Records the content exposed to an admitted guest that has these unanswered writes, and returns whether it is
+    /// allowed.
     pub fn expose(&mut self, epoch: u8, shown: &Node, asked: &[Value; BLOCKS]) -> bool {
         let allowed = self.allows(shown);
         self.epoch = epoch;
@@ -86,7 +89,7 @@ impl Oracle {
     }
 
     fn allows(&self, node: &Node) -> bool {
-        // After a loss of power it may lack what was not flushed.
+        // After a power failure the node may lack unflushed writes.
         let allowed = if node.relaxed { &self.durable } else { &self.allowed };
         (0..BLOCKS).all(|block| allowed[block].has(node.cache[block].into()))
     }
@@ -97,33 +100,33 @@ impl Oracle {
 }
 
 impl World {
-    /// I1: completed writes of an epoch come from its primary; after a higher one serves, none completes that is not in what it
-    /// was admitted with.
+    /// I1: the completed writes of an epoch come from its primary. Once a higher epoch is served, no write of an
+    /// earlier one completes unless it is in the content that the higher epoch was admitted with.
     pub fn has_one_writer_per_epoch(&self) -> bool {
         let serving = |at: usize| self.role(at).filter(|role| role.serves()).map(|role| role.epoch);
         let twice = (0..NODES).any(|at| serving(at).is_some() && (0..at).any(|other| serving(other) == serving(at)));
         !twice && self.broken != Some(Broken::OneWriterPerEpoch)
     }
 
-    /// I2: the content of every member contains all acknowledged writes, its durable content all flushed ones.
+    /// I2: every member has all acknowledged writes, and has all flushed writes durably.
     pub fn keeps_acked_writes(&self) -> bool {
         let mut members = self.log.members.iter().map(|at| &self.nodes[at]);
         members.all(|node| self.oracle.allows(node) && self.oracle.allows_durably(node))
     }
 
-    /// I3 (W6), for the primary of the current epoch. Before it serves it acknowledges nothing.
+    /// I3 (W6), for the primary of the current epoch. It acknowledges nothing before it serves.
     pub fn waits_for_in_sync(&self) -> bool {
         let current = |role: &&Role| role.serves() && role.epoch == self.log.epoch;
         let mut roles = self.nodes.iter().flat_map(|node| &node.role).filter(current);
         roles.all(|role| self.log.members.without(role.must_ack).is_empty())
     }
 
-    /// I4: content shown at admission equals content of all members, and was allowed.
+    /// I4: the content exposed at admission equals that of all members, and was allowed.
     pub fn shows_what_is_stable(&self) -> bool {
         self.broken != Some(Broken::ExposedIsStable)
     }
 
-    /// I9: Handover and Cancel of one migration are never both accepted, and the guest goes on in one place.
+    /// I9: Handover and Cancel of one migration are never both accepted, and the guest resumes on only one node.
     pub fn hands_over_once(&self) -> bool {
         self.decided != [true; 2] && self.broken != Some(Broken::HandoverOnce)
     }

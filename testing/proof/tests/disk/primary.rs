@@ -1,5 +1,5 @@
-//! What a primary does (protocol, 5.2 to 5.6), as the engine does it: an event, and then everything that follows from it at
-//! once. Names are the engine's.
+//! The primary's logic (protocol, 5.2 to 5.6), modelled on the engine: one event, followed by all its immediate
+//! consequences.
 
 use crate::log::{Ask, By, Record};
 use crate::role::{Role, Stage, Step, Write};
@@ -7,7 +7,7 @@ use crate::set::Set;
 use crate::size::{Rule, Size};
 use crate::world::{BLOCKS, Node, World};
 
-/// One event at a primary.
+/// The handling of one event by a primary.
 pub struct Turn<'a> {
     world: &'a mut World,
     size: &'a Size,
@@ -21,7 +21,7 @@ impl<'a> Turn<'a> {
         Self { world, size, me, role, deposed: false }
     }
 
-    /// Gets on as far as possible; what the primary is then, if it still is one.
+    /// Advances until nothing changes. Returns the new role, or `None` if the primary was deposed.
     pub fn end(mut self) -> Option<Role> {
         while !self.deposed {
             let before = self.role;
@@ -50,7 +50,7 @@ impl<'a> Turn<'a> {
         0..self.size.replicas
     }
 
-    /// A replica's link is gone.
+    /// Handles the loss of a replica's link.
     pub fn lose(&mut self, at: usize) {
         if at != self.me && self.world.nodes[at].link == Some(self.me as u8) {
             self.world.nodes[at].link = None;
@@ -82,7 +82,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// It has been away for too long (O3; 5.6, step 3).
+    /// Stops waiting for a replica that has been unreachable for too long (O3; 5.6, step 3).
     pub fn give_up(&mut self, at: usize) {
         let role = &mut self.role;
         let away = role.must_ack.has(at) && role.stage[at] == Stage::Down;
@@ -91,14 +91,14 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// An Outdate of it was seen committed: nothing waits for it any more.
+    /// Drops a replica whose Outdate was seen committed, so that nothing waits for it.
     fn drop_member(&mut self, at: usize) {
         self.role.outdating.remove(at);
         self.role.must_ack.remove(at);
         self.lose(at);
     }
 
-    /// A replica has answered a Hello; with the epoch that it had promised before.
+    /// Handles a replica's reply to Hello. `before` is the epoch that it had promised until then.
     pub fn stated(&mut self, at: usize, before: u8) {
         self.role.lives[at] = self.world.log.lives[at];
         if !self.role.must_ack.has(at) {
@@ -117,7 +117,7 @@ impl<'a> Turn<'a> {
             self.role.outdating.add(at);
             return self.lose(at);
         }
-        // O2: what it has not answered is sent again.
+        // O2: resend the writes that it has not acknowledged.
         self.role.stage[at] = Stage::Member;
         for block in 0..BLOCKS {
             if let Some(write) = self.role.writes[block].filter(|write| write.waiting.has(at)) {
@@ -126,7 +126,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// A replica that is not in sync, perhaps the own one, is to be (5.5). Everything is copied (J2 allows to copy less).
+    /// Starts the resync of a replica, which may be the local one (5.5). Everything is copied, although J2 allows less.
     fn begin_join(&mut self, at: usize) {
         let window = if at == self.me { self.open_blocks() } else { Set::EMPTY };
         let node = self.node(at);
@@ -142,19 +142,19 @@ impl<'a> Turn<'a> {
         (0..BLOCKS).filter(|block| self.role.writes[*block].is_some()).collect()
     }
 
-    /// A replica has a write.
+    /// Handles a replica's acknowledgement of a write.
     pub fn answered(&mut self, at: usize, block: usize) {
         if let Some(write) = &mut self.role.writes[block] {
             write.waiting.remove(at);
         }
     }
 
-    /// A replica has a copy.
+    /// Handles the completion of a copy.
     pub fn copied(&mut self, block: usize) {
         self.role.copying[block] = None;
     }
 
-    /// W7: whether every replica that counts could confirm.
+    /// W7: flushes all replicas that must acknowledge. Returns whether all could.
     pub fn flush_all(&mut self) -> bool {
         let may = self.role.serves() && self.role.reaches_all();
         for at in self.role.must_ack.iter().filter(|_| may) {
@@ -179,7 +179,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// 5.6, step 3: when every other member has answered, or is to be done without.
+    /// 5.6, step 3: proceeds once every other member has replied or is being outdated.
     fn greet(&mut self) {
         let role = &self.role;
         let known = |at: usize| at == self.me || role.stage[at] == Stage::Ready || role.outdating.has(at);
@@ -187,7 +187,7 @@ impl<'a> Turn<'a> {
             return;
         }
         let Some(source) = self.choose_source() else {
-            // Nobody who could be asked holds everything for certain: one who does is waited for.
+            // No reachable replica is known to be complete, so wait for one that is.
             self.role.outdating = Set::EMPTY;
             self.role.waits = true;
             return;
@@ -209,11 +209,11 @@ impl<'a> Turn<'a> {
             self.role.outdating.add(me);
             self.lose(me);
         }
-        // All windows are lost: the own content counts.
+        // If all windows are lost, the local content is authoritative.
         other.or(own.then_some(me))
     }
 
-    /// The members are made equal; those whose window is lost are outdated instead.
+    /// Makes the members equal. Those that have lost their window are outdated instead.
     fn reconcile(&mut self, source: usize) {
         let from = *self.node(source);
         let others = self.replicas().filter(|at| *at != source && self.role.stage[*at] == Stage::Ready);
@@ -276,7 +276,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Gets on with every replica that is not in sync (J4).
+    /// Advances the resync of every replica that is not in sync (J4).
     fn join(&mut self) {
         if !self.role.serves() {
             return;
@@ -309,14 +309,14 @@ impl<'a> Turn<'a> {
                     node.relaxed = false;
                     self.role.stage[at] = Stage::Joined;
                 }
-                // A block that was answered may be written again.
+                // A block whose write was acknowledged may be written again.
                 Stage::Confirming(before) => self.role.stage[at] = Stage::Confirming(before.and(awaited)),
                 _ => {}
             }
         }
     }
 
-    /// Begins the copies whose blocks are free (J3).
+    /// Starts the copies whose blocks are not locked (J3).
     fn copy(&mut self) {
         for at in self.replicas() {
             let (me, role) = (self.me, self.role);
@@ -334,7 +334,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Begins what the guest has asked for and may be begun (W1 to W3).
+    /// Starts the guest's writes that are admissible (W1 to W3).
     fn admit(&mut self) {
         for block in 0..BLOCKS {
             let value = self.node(self.me).asked[block];
@@ -352,7 +352,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Makes the proposal that is due, one at a time.
+    /// Makes the next proposal, if one is due and none is in flight.
     fn propose(&mut self) {
         let role = &mut self.role;
         if role.proposal.is_some() {
@@ -360,7 +360,7 @@ impl<'a> Turn<'a> {
         }
         let mut lost = role.outdating.and(role.must_ack);
         if role.in_sync.without(lost).is_empty() {
-            // One has to stay: another node's rather than the own.
+            // The set must keep one member, preferably a remote one.
             let kept = role.in_sync.iter().find(|at| *at != self.me).unwrap_or(self.me);
             lost.remove(kept);
             role.outdating.remove(kept);
@@ -380,7 +380,8 @@ impl<'a> Turn<'a> {
         self.world.fly(ask);
     }
 
-    /// What became of its command. If it was accepted the log was as this primary knew it, with this change.
+    /// Handles the outcome of the primary's command. If it was accepted, the state is the one that the primary knew,
+    /// plus this change.
     pub fn hear(&mut self, now: Record) {
         let Some((ask, Some(accepted))) = self.role.proposal else { return };
         self.role.proposal = None;
@@ -392,7 +393,7 @@ impl<'a> Turn<'a> {
             }
             _ => self.see(now),
         }
-        // The life that was named is over.
+        // The generation in the command has ended.
         if let Ask::InSync(_, who, life) = ask
             && !accepted
             && (now.lives[usize::from(who)] != life || now.dead.has(who.into()))
@@ -401,19 +402,19 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// The outcome is not known: the command may be committed at any time.
+    /// Abandons a command with an unknown outcome. It may still be committed at any time.
     pub fn forget(&mut self) {
         self.role.proposal = None;
     }
 
-    /// Reads the log.
+    /// Reads the Raft log.
     pub fn see(&mut self, now: Record) {
         if now.epoch != self.role.epoch || now.primary != Some(self.me as u8) {
             return self.depose();
         }
         if now.ver > self.role.ver {
             self.learn(now.ver, now.members);
-            // That tells also what became of a command that was accepted.
+            // This also settles a command that was accepted.
             self.role.proposal = self.role.proposal.filter(|(_, outcome)| *outcome != Some(true));
         }
     }
@@ -434,7 +435,7 @@ impl<'a> Turn<'a> {
             if joining && !self.role.outdating.has(at) {
                 continue;
             }
-            // As long as an InSync that was proposed for it may be accepted, it stays; an Outdate ends that (J5).
+            // The replica stays as long as an InSync proposed for it may be accepted. An Outdate rules that out (J5).
             if self.role.proposed[at] < ver {
                 self.drop_member(at);
             } else {

@@ -1,22 +1,22 @@
-//! What a primary knows, and how far it is. Names are the engine's.
+//! A primary's state and progress, named as in the engine.
 
 use crate::log::{Ask, Record};
 use crate::set::Set;
 use crate::world::{BLOCKS, NODES, Value};
 
-/// How far a primary is with a replica; its own is one like the others.
+/// A primary's progress with one replica. Its local replica is treated like any other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Stage {
     /// No link.
     #[default]
     Down,
-    /// A member that has answered before the run is admitted.
+    /// A member that has replied before the run is admitted.
     Ready,
-    /// It gets copies, and every new write.
+    /// Receives resync copies and all new writes.
     Syncing,
-    /// It is in `must_ack`; the writes to these blocks, sent before that, it still has to answer.
+    /// In `must_ack`, but has yet to acknowledge the earlier writes to these blocks.
     Confirming(Set),
-    /// It is durably consistent: `InSync` is to be proposed, or was.
+    /// Durably consistent, with its `InSync` due or proposed.
     Joined,
     Member,
 }
@@ -27,23 +27,23 @@ impl Stage {
     }
 }
 
-/// How far the promotion has come (5.6).
+/// The progress of a promotion (5.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
-    /// After a restart the empty Outdate has to be committed.
+    /// After a restart, the empty Outdate must be committed first.
     Drain,
-    /// The other members are asked.
+    /// The other members are queried.
     Greet,
-    /// Their windows are copied; who could not be made equal has to be outdated.
+    /// Their windows have been copied. Members that could not be reconciled must be outdated.
     Reconciled,
     Serve,
 }
 
-/// A write under way.
+/// A write in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Write {
     pub value: Value,
-    /// Who has not answered.
+    /// The replicas that have not acknowledged it.
     pub waiting: Set,
     pub acked: bool,
 }
@@ -51,28 +51,28 @@ pub struct Write {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Role {
     pub epoch: u8,
-    /// What it knows of the log.
+    /// The latest version that the primary has seen in the Raft log.
     pub ver: u8,
     pub in_sync: Set,
     pub must_ack: Set,
-    /// To be outdated.
+    /// The replicas to be outdated.
     pub outdating: Set,
     pub step: Step,
     pub restarted: bool,
-    /// Whose content counts, until it serves.
+    /// The replica whose content is authoritative until the primary serves.
     pub source: Option<u8>,
-    /// The only replica whose content counts is waited for, however long.
+    /// Whether the primary waits indefinitely for the only authoritative replica.
     pub waits: bool,
     pub stage: [Stage; NODES],
-    /// The life in which a replica has answered.
+    /// The generation in which each replica replied.
     pub lives: [u8; NODES],
-    /// The version of the last `InSync` that was proposed for it.
+    /// The version of the last `InSync` proposed for each replica.
     pub proposed: [u8; NODES],
     pub todo: [Set; NODES],
     pub writes: [Option<Write>; BLOCKS],
-    /// Copies under way: for whom.
+    /// The target of the copy in flight, for each block.
     pub copying: [Option<u8>; BLOCKS],
-    /// The command whose outcome it waits for, and whether it was accepted once that is decided.
+    /// The pending command and, once it is decided, whether it was accepted.
     pub proposal: Option<(Ask, Option<bool>)>,
 }
 
@@ -114,7 +114,8 @@ impl Role {
         self.writes.iter().all(Option::is_none)
     }
 
-    /// It serves, nothing is under way, and every replica that counts is there.
+    /// Returns whether the primary serves, has nothing in flight, and is connected to all replicas that must
+    /// acknowledge.
     pub fn is_quiet(&self) -> bool {
         let joins = |stage: &Stage| matches!(stage, Stage::Confirming(_) | Stage::Joined);
         self.serves() && self.has_no_writes() && !self.stage.iter().any(joins) && self.reaches_all()
@@ -130,7 +131,7 @@ impl Role {
         }
     }
 
-    /// Whether it opens a link to a replica if it has none.
+    /// Returns whether the primary would open a link to this replica.
     pub fn wants_link(&self, to: usize) -> bool {
         let wanted = match self.must_ack.has(to) {
             true => self.step != Step::Drain && !self.outdating.has(to),

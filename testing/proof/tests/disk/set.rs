@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Numbers below eight.
+/// A set of numbers below eight.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Set(u8);
 

@@ -1,69 +1,69 @@
-//! How much is explored, and which rule is left out.
+//! The bounds of a model, and the rule that is removed.
 
-/// A rule that is left out, for the tests of the tests.
+/// A rule that is removed, for mutation tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// O3: a write is acknowledged before the member that lacks it is outdated.
+    /// O3: a member that lacks a write is outdated before the write is acknowledged.
     OutdateBeforeAck,
-    /// Section 3: commands of a primary are compared with the version.
+    /// Section 3: a primary's commands are compared with the version.
     CompareAndSet,
     /// 5.6, step 1: a restarted daemon begins with an empty Outdate.
     EmptyOutdate,
     /// 5.6, step 3: windows are reconciled.
     Reconcile,
-    /// The same: what is copied to a member is in its window until all members have it.
+    /// 5.6, step 3: a block copied to a member stays in its window until all members have it.
     CopiesInWindow,
     /// J4: a replica is in `must_ack` before its InSync is proposed.
     MustAckBeforeInSync,
-    /// J5: it leaves `must_ack` only when the version has grown.
+    /// J5: a replica leaves `must_ack` only after the version has advanced.
     VersionGrewBeforeDrop,
-    /// 5.1: a Hello is answered when the I/O of older links has ended, and their frames are never read again.
+    /// 5.1: a Hello is answered only after the I/O of older links has completed, and their frames are never read again.
     DrainAtHello,
     /// J3: a copy holds the lock of its range.
     CopyLocks,
     /// J4: a replica has flushed before its InSync is proposed.
     FlushBeforeInSync,
-    /// J4, as the simulation has mended it: it flushes again at the end.
+    /// J4: the replica flushes again at the end of its resync.
     FlushAtFinish,
-    /// 5.6, step 5: what a new guest is shown is flushed on all members.
+    /// 5.6, step 5: the content exposed to a new guest is flushed on all members.
     FlushAtPromotion,
-    /// Section 10: the source continues only when it has seen the migration ended.
+    /// Section 10: the source resumes only after it has seen that the migration is over.
     AskBeforeContinuing,
 }
 
-/// How much may happen in one run.
+/// The number of events of each kind that may still occur in a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Left {
-    /// Writes of guests.
+    /// Guest writes.
     pub writes: u8,
-    /// Flushes of guests.
+    /// Guest flushes.
     pub flushes: u8,
-    /// Links that break.
+    /// Broken links.
     pub breaks: u8,
-    /// Daemons that are restarted.
+    /// Daemon restarts.
     pub restarts: u8,
-    /// Nodes that lose their power.
+    /// Power failures.
     pub power: u8,
-    /// Instances that are given to another node, because their owner is declared dead.
+    /// Takeovers from an owner that is declared dead.
     pub takeovers: u8,
-    /// Proposals whose proposer gives up waiting, and that may be committed at any later time.
+    /// Abandoned proposals, which may be committed at any later time.
     pub delays: u8,
-    /// Orderly ends of the instance, each followed by a start anywhere.
+    /// Clean stops of the instance, each followed by a start on any node.
     pub stops: u8,
     /// Live migrations; at most one.
     pub moves: u8,
-    /// Changes of the master.
+    /// Changes of master.
     pub offices: u8,
 }
 
-/// What is explored.
+/// The bounds of a model.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
     pub replicas: usize,
-    /// The block that each write goes to, in order.
+    /// The target block of each write, in order.
     pub blocks: &'static [usize],
     pub left: Left,
-    /// Primaries that were replaced and live on at once.
+    /// The maximum number of replaced primaries that are still running.
     pub zombies: usize,
     pub without: Option<Rule>,
 }

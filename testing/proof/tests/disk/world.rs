@@ -1,4 +1,5 @@
-//! What the world is: nodes with a replica each, the log, what is under way, and what was promised to guests.
+//! The model's state: nodes with one replica each, the Raft log, the commands in flight and the guarantees made to
+//! guests.
 
 use crate::action::Action;
 use crate::log::{Ask, Log, Record};
@@ -8,53 +9,53 @@ use crate::role::Role;
 use crate::set::Set;
 use crate::size::{Left, Rule, Size};
 
-/// Most replicas.
+/// The maximum number of replicas.
 pub const NODES: usize = 3;
-/// Most blocks of the disk.
+/// The maximum number of blocks.
 pub const BLOCKS: usize = 2;
 
-/// What a block may hold: the number of the write that wrote it; nought before the first one.
+/// The content of a block: the number of the write that wrote it, or zero.
 pub type Value = u8;
 
-/// A node with its replica: the medium, what is known for as long as the kernel lives, and the daemon.
+/// A node with its replica: the device, the state that lasts until the next boot, and the daemon.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Node {
-    /// What a read finds.
+    /// What a read returns.
     pub cache: [Value; BLOCKS],
-    /// What is there after a loss of power.
+    /// What survives a power failure.
     pub durable: [Value; BLOCKS],
-    /// S1: the highest epoch that it has promised.
+    /// S1: the highest epoch that the replica has promised.
     pub epoch: u8,
     /// S8.
     pub consistent: bool,
-    /// It came to an orderly end, and its window outlives the kernel.
+    /// Whether it was closed cleanly, so that its window survives a reboot.
     pub clean: bool,
 
-    /// Whether the window is complete: not after the kernel was lost.
+    /// Whether the window is complete, which it is not after a power failure.
     pub valid: bool,
-    /// Blocks with a write that may not be on all members.
+    /// The blocks with a write that may not be on all members.
     pub window: Set,
-    /// H4: its run was closed for the migration, drained and flushed.
+    /// H4: whether its run was closed, drained and flushed for the migration.
     pub quiesced: bool,
 
-    /// Which primary's link it accepts, if that is intact. A primary has one to its own replica.
+    /// The primary whose link it accepts, if that link is intact. A primary has a link to its local replica.
     pub link: Option<u8>,
-    /// Writes on their way: in the data connection of that link, or of one that broke, or begun on the medium.
+    /// The writes in flight: on the data connection of that link or of a broken one, or started on the device.
     pub data: [Option<Value>; BLOCKS],
-    /// The same of the resync connection.
+    /// The copies in flight on the resync connection.
     pub copies: [Option<Value>; BLOCKS],
-    /// Only without [`Rule::DrainAtHello`]: what an older link had under way.
+    /// The writes in flight from an older link. Used only without [`Rule::DrainAtHello`].
     pub late: [Option<Value>; BLOCKS],
 
-    /// How often it was booted.
+    /// The number of boots.
     pub boot: u8,
-    /// It lost its power and was not made equal since: it may lack what was not flushed (G2).
+    /// Whether it lost power and has not been reconciled since, so that it may lack unflushed writes (G2).
     pub relaxed: bool,
-    /// What it does as a primary.
+    /// Its state as a primary.
     pub role: Option<Role>,
-    /// Writes that its guest waits for; nought for none. They are sent again to a daemon that is back.
+    /// The write that its guest waits for in each block, or zero. They are resent to a restarted daemon.
     pub asked: [Value; BLOCKS],
-    /// Its hypervisor has stopped the guest at the end of a migration.
+    /// Whether its hypervisor has paused the guest at the end of a migration.
     pub frozen: bool,
 }
 
@@ -62,21 +63,21 @@ pub struct Node {
 pub struct World {
     pub log: Record,
     pub nodes: [Node; NODES],
-    /// Commands that were proposed and not committed, in order.
+    /// The commands that are proposed but not committed, sorted.
     pub flying: [Option<Ask>; 4],
     pub oracle: Oracle,
     pub left: Left,
-    /// The guest's memory has arrived there, and its copy is paused.
+    /// The node on which the guest's memory has arrived and is paused.
     pub copy: Option<u8>,
-    /// The guest has written since its memory was copied.
+    /// Whether the guest has written since its memory was copied.
     pub stale: bool,
-    /// What became of the migration: handed over, cancelled.
+    /// Whether the migration was handed over, and whether it was cancelled.
     pub decided: [bool; 2],
     pub broken: Option<Broken>,
 }
 
 impl World {
-    /// Everything is in sync, and the first node serves.
+    /// Returns the initial state: all replicas are in sync, and the first node serves.
     pub fn first(size: &Size, log: &Log, record: Record) -> Self {
         let node = Node { valid: true, consistent: true, ..Node::default() };
         let mut world = Self {
@@ -106,12 +107,12 @@ impl World {
         self.role(node).is_some_and(|role| role.serves())
     }
 
-    /// Whether the log knows the node in its present boot and life.
+    /// Returns whether the node has joined in its current boot and is not declared dead.
     pub fn has_joined(&self, node: usize) -> bool {
         self.log.boots[node] == self.nodes[node].boot && !self.log.dead.has(node)
     }
 
-    /// What may happen next, or nothing if it does not apply: that is found by trying.
+    /// Lists the candidate actions. Those that do not apply are rejected by [`Self::after`].
     pub fn actions(&self, size: &Size, actions: &mut Vec<Action>) {
         if self.broken.is_some() {
             return;
@@ -156,7 +157,7 @@ impl World {
         }
     }
 
-    /// The world after that; nothing if it can't happen or changes nothing.
+    /// Returns the state after an action, or `None` if the action is impossible or changes nothing.
     pub fn after(&self, size: &Size, log: &Log, action: Action) -> Option<Self> {
         let mut next = *self;
         next.take(size, log, action)?;
@@ -199,7 +200,7 @@ impl World {
             }
             Action::Commit(which) => {
                 let ask = self.flying[usize::from(which)].take()?;
-                // What is refused is over, too.
+                // A refused command is no longer in flight either.
                 let _ = self.commit(log, ask);
                 Some(())
             }
@@ -264,7 +265,7 @@ impl World {
         }
     }
 
-    /// An event at a primary, after which it gets on as far as it can.
+    /// Applies an event to a primary and lets it advance as far as it can.
     pub fn turn(&mut self, size: &Size, at: usize, event: impl FnOnce(&mut Turn<'_>)) {
         let Some(role) = self.nodes[at].role.take() else { return };
         let mut turn = Turn::new(self, size, at, role);
@@ -273,27 +274,27 @@ impl World {
             self.nodes[at].role = Some(role);
         } else {
             self.end_role(at);
-            // Its guest is stopped, and never answered.
+            // Its guest is stopped and gets no replies.
             self.nodes[at].asked = [0; BLOCKS];
             self.nodes[at].frozen = false;
         }
     }
 
-    /// A replica's answer, to the primary whose link it accepts.
+    /// Delivers a replica's reply to the primary whose link it accepts.
     fn answer(&mut self, size: &Size, at: usize, event: impl FnOnce(&mut Turn<'_>)) {
         if let Some(primary) = self.nodes[at].link {
             self.turn(size, primary.into(), event);
         }
     }
 
-    /// The link to a replica is gone. What was on its way may still get there; nobody hears of it.
+    /// Breaks the link to a replica. Writes in flight may still land, but are not acknowledged.
     fn lose(&mut self, size: &Size, at: usize) {
         if let Some(primary) = self.nodes[at].link.take() {
             self.turn(size, primary.into(), |turn| turn.lose(at));
         }
     }
 
-    /// A node is no primary any more: its links end.
+    /// Ends a node's primary role and closes its links.
     pub fn end_role(&mut self, at: usize) {
         self.nodes[at].role = None;
         for node in self.nodes.iter_mut().filter(|node| node.link == Some(at as u8)) {
@@ -314,7 +315,7 @@ impl World {
         Some(())
     }
 
-    /// W7. All members confirm at once: one that syncs earlier than another only has more.
+    /// W7. All members flush at once, which loses no generality: one that flushes earlier only has more durable data.
     fn flush(&mut self, size: &Size, at: usize) -> Option<()> {
         self.left.flushes -= 1;
         let mut done = false;
@@ -322,12 +323,12 @@ impl World {
         done.then(|| self.oracle.flush(self.role(at).map_or(0, |role| role.epoch)))
     }
 
-    /// 5.1: the new link ends the old one. What that had under way has either ended before, or is never read.
+    /// 5.1: a new link replaces the old one, whose writes have either completed or are never read.
     fn hello(&mut self, size: &Size, from: usize, to: usize) -> Option<()> {
         let role = *self.role(from)?;
         let node = &self.nodes[to];
         let refused = node.epoch > role.epoch || node.role.is_some_and(|other| other.epoch >= role.epoch);
-        // A node that was declared dead can't be in sync before it has joined anew: that would be tried for ever.
+        // A node that was declared dead can't become in sync before it rejoins, and the attempt would repeat forever.
         let vain = self.log.dead.has(to) && !role.must_ack.has(to);
         (!refused && !vain && role.wants_link(to)).then_some(())?;
         if self.nodes[to].role.is_some() {
@@ -347,7 +348,7 @@ impl World {
         Some(())
     }
 
-    /// 5.6, begun with a view of the log that was read with a barrier.
+    /// 5.6, starting from a view of the Raft log obtained with a read barrier.
     fn promote(&mut self, size: &Size, at: usize) -> Option<()> {
         let may = self.log.primary == Some(at as u8) && self.has_joined(at) && !self.log.void;
         (may && self.nodes[at].role.is_none()).then_some(())?;
@@ -356,7 +357,7 @@ impl World {
         let node = &mut self.nodes[at];
         let restarted = std::mem::replace(&mut node.epoch, record.epoch) == record.epoch;
         if !restarted {
-            // Another run: this guest has asked for nothing yet.
+            // A new run, whose guest has no requests yet.
             node.asked = [0; BLOCKS];
             node.quiesced = false;
         }
@@ -373,7 +374,7 @@ impl World {
         self.end_role(at);
         self.lose(size, at);
         let node = &mut self.nodes[at];
-        // The new daemon waits for the end of what the old one had begun.
+        // The new daemon waits for the old one's I/O to complete.
         node.data = [None; BLOCKS];
         node.copies = [None; BLOCKS];
     }
@@ -401,11 +402,11 @@ impl World {
         }
     }
 
-    /// A run is admitted on a node: its guest is shown what is there (G3, I4).
+    /// Admits a run on a node and exposes the disk's content to its guest (G3, I4).
     pub fn expose(&mut self, at: usize, epoch: u8) {
         let members = self.log.members;
         if self.log.primary != Some(at as u8) || self.log.epoch != epoch {
-            // It was replaced before it began to serve, and will find out.
+            // The node was replaced as primary before it started serving, and will find out.
             return;
         }
         let source = if members.has(at) { Some(at) } else { members.iter().next() };
@@ -420,7 +421,7 @@ impl World {
         for member in members.iter() {
             self.nodes[member].relaxed = false;
         }
-        // After a handover the guest goes on from its memory.
+        // After a handover, the guest resumes from the copied memory.
         if self.decided[0] && self.copy == Some(at as u8) {
             self.copy = None;
             if self.stale {
@@ -429,7 +430,7 @@ impl World {
         }
     }
 
-    /// A guest is told that its write is done.
+    /// Acknowledges a write to a guest.
     pub fn acknowledge(&mut self, at: usize, epoch: u8, block: usize, value: Value) {
         self.nodes[at].asked[block] = 0;
         if !self.oracle.acknowledge(epoch, block, value) {
@@ -437,7 +438,7 @@ impl World {
         }
     }
 
-    /// Puts a command on its way to the log; one too many is lost.
+    /// Submits a command to the Raft log. It is lost if all slots are in use.
     pub fn fly(&mut self, ask: Ask) {
         if let Some(free) = self.flying.iter_mut().find(|slot| slot.is_none()) {
             *free = Some(ask);
@@ -454,7 +455,7 @@ impl World {
         Some(())
     }
 
-    /// The proposer will hear what became of its command.
+    /// Records a command's outcome for its proposer to learn.
     fn tell(&mut self, ask: Ask, accepted: bool) {
         if let Ask::Outdate(by, _) | Ask::InSync(by, ..) = ask
             && let Some(role) = &mut self.nodes[usize::from(by.node)].role
@@ -463,9 +464,9 @@ impl World {
         }
     }
 
-    /// Worlds that differ only in what can't matter any more are made equal.
+    /// Merges states that differ only in ways that can no longer matter.
     fn tidy(&mut self, size: &Size, log: &Log) {
-        // What the log refuses for its version, epoch or life it refuses for ever.
+        // A rejection because of version, epoch or generation is permanent.
         for slot in 0..self.flying.len() {
             if let Some(ask) = self.flying[slot]
                 && matches!(log.apply(self.log, ask), crate::log::Answer::Late)
@@ -476,12 +477,12 @@ impl World {
         }
         self.flying.sort_unstable_by_key(|ask| (ask.is_none(), *ask));
         for at in 0..size.replicas {
-            // A replaced primary that has nothing to do any more.
+            // Remove a replaced primary that has nothing left to do.
             let idle = |role: &Role| role.epoch < self.log.epoch && role.has_no_writes() && self.left.writes == 0;
             if self.nodes[at].role.as_ref().is_some_and(idle) && self.nodes[at].asked == [0; BLOCKS] {
                 self.turn(size, at, |turn| turn.depose());
             }
-            // What is copied anew as a whole may hold anything.
+            // The content of a replica that will be copied in full is irrelevant.
             let joins = |ask: &Ask| matches!(ask, Ask::InSync(_, who, _) if usize::from(*who) == at);
             let node = &mut self.nodes[at];
             let counts = self.log.members.has(at)

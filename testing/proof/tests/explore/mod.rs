@@ -1,25 +1,24 @@
-//! Goes through all the states that a model can get to.
+//! Explores all reachable states of a model.
 
 use std::time::Instant;
 
 use stateright::{Checker, DiscoveryClassification, HasDiscoveries, Model, Path};
 
-/// A test ends after that many steps: a space that needs more is no test any more.
+/// The step limit. A larger state space is too slow for a test.
 pub const MOST_STEPS: usize = 25_000_000;
 
-/// What was found.
+/// The result of an exploration.
 #[derive(Debug)]
 pub struct Found {
-    /// There is no state that was not looked at.
+    /// Whether every reachable state was visited.
     pub exhausted: bool,
-    /// Properties that do not hold, each with a way to a state that shows it.
+    /// The violated properties, each with a counterexample trace.
     pub violated: Vec<String>,
-    /// What was to happen sometimes, and did.
+    /// The `sometimes` properties that were reached.
     pub reached: Vec<&'static str>,
 }
 
-/// Looks at one state after another, those that are near the first ones before others, until none is left, a property is
-/// violated, or `most_steps` were made.
+/// Explores breadth first until no state is left, a property is violated, or `max_steps` is reached.
 pub fn explore<M>(name: &str, model: M, most_steps: usize) -> Found
 where
     M: Model + Send + Sync + 'static,
@@ -36,7 +35,7 @@ where
             DiscoveryClassification::Example => found.reached.push(property),
         }
     }
-    // After a violation the rest was not looked at.
+    // The search stops at the first violation.
     found.exhausted &= found.violated.is_empty();
     let how = match (found.exhausted, found.violated.is_empty()) {
         (true, _) => "all",

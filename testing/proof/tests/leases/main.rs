@@ -1,4 +1,4 @@
-//! Leases (protocol, section 8), explored exhaustively.
+//! Exhaustive model check of leases (protocol, section 8).
 #![allow(clippy::expect_used, reason = "helpers of tests are tests too")]
 
 #[path = "../explore/mod.rs"]
@@ -11,7 +11,7 @@ use stateright::{Model, Property};
 use explore::{MOST_STEPS, explore};
 use world::{Action, Size, World};
 
-/// Without that, I6 would say nothing.
+/// Must be reachable, or I6 would hold vacuously.
 const DECLARED_DEAD: &str = "a node is declared dead";
 
 struct Leases(Size);
@@ -40,15 +40,17 @@ impl Model for Leases {
     }
 }
 
-/// An election at any time, with this many ticks and lost questions to voters. The node that is judged votes for either.
+/// Returns a model with an election at any time, and this many ticks and lost requests to voters. The node under test
+/// may vote for either master.
 const fn election(ticks: u8, lost: u8) -> Size {
     Size { judged: 2, lease: 2, ticks, late: 0, restarts: 0, election: true, lost, without: None }
 }
 
-/// One master, but everything may be a tick late.
+/// One master, with every message possibly one tick late.
 const LATE: Size = Size { late: 1, election: false, ..election(2, 2) };
 
-/// Every state is looked at, nodes are declared dead in some, and none of them has a lease.
+/// Asserts that the state space is exhausted, that a node is declared dead in some states, and that it has no lease in
+/// any of them.
 fn holds(name: &str, size: Size) {
     let found = explore(name, Leases(size), MOST_STEPS);
     assert!(found.violated.is_empty(), "{name}: {:#?}", found.violated);
@@ -81,8 +83,9 @@ fn messages_that_are_late() {
     holds("late", LATE);
 }
 
-/// Without any one of the rules a node is declared dead that still has a lease: these worlds are large enough to need them.
-/// [`Mutant::CondemnUnproved`] is not among them. That rule spares nodes that a master can't hear; I6 holds without it.
+/// Removing any one rule lets a node be declared dead while it has a lease, which shows that these models are large
+/// enough to need it. [`Mutant::CondemnUnproved`] is the exception: that rule spares nodes that a master can't hear,
+/// and I6 holds without it.
 #[test]
 fn every_rule_is_needed() {
     let rules = [
@@ -106,7 +109,7 @@ fn nodes_are_spared_not_saved_by_a_proof_of_the_network() {
     holds("without CondemnUnproved", Size { without: Some(Mutant::CondemnUnproved), ..election(3, 0) });
 }
 
-/// Worlds of about a million states.
+/// Models with about a million states.
 mod long {
     use super::*;
 

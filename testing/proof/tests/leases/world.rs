@@ -1,8 +1,8 @@
-//! Three voters, the guard of one node, an old master and a new one. All of them are the shipped state machines; here is only
-//! what is between them: messages, which are late or lost one by one (a cut in one direction is that), the election, and time.
+//! Three voters, one node's guard, an old master and a new one. All are the production state machines; this module adds
+//! only messages, which are delayed or lost individually (this includes one-way cuts), the election, and time.
 //!
-//! What happens within a tick happens at one time, so its order matters only where a voter changes its term. Messages are
-//! therefore dealt with in the order in which they were sent, and what differs is what becomes of each.
+//! Events within a tick are simultaneous, so their order matters only where a voter changes its term. Messages are
+//! therefore handled in sending order, and only the fate of each one varies.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -17,29 +17,31 @@ use model::{Incarnation, Life, NodeId, Uuid};
 const VOTERS: usize = 3;
 const LIFE: Life = Life(1);
 
-/// What is explored.
+/// The bounds of a model.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
-    /// The node that is judged: 0 is the old master itself, 1 the new one, 2 neither.
+    /// The node under test: 0 is the old master, 1 the new master, 2 neither.
     pub judged: usize,
-    /// Length of a lease, in ticks; a guard asks once a tick.
+    /// The lease duration, in ticks. A guard renews once per tick.
     pub lease: u32,
-    /// After how many ticks it ends.
+    /// The number of ticks in a run.
     pub ticks: u8,
-    /// How many ticks late a message may be.
+    /// The maximum delay of a message, in ticks.
     pub late: u8,
-    /// Voters whose process is restarted.
+    /// The number of voter restarts.
     pub restarts: u8,
-    /// Whether the new master is elected, at any time.
+    /// Whether the new master may be elected, at any time.
     pub election: bool,
-    /// How many questions of masters to voters, or answers to them, are lost or late. Of the guard's messages any may be.
+    /// How many requests from masters to voters, or their replies, may be lost or late. There is no limit for the
+    /// guard's messages.
     pub lost: u8,
     pub without: Option<Mutant>,
 }
 
 impl Size {
     fn times(&self) -> Times {
-        // A master gives a round up after two of these. Where answers may be late it lasts longer than a tick.
+        // A master abandons a round after two renewal intervals. If replies may be late, that must be longer than a
+        // tick.
         let renew = if self.late > 0 { ticks(3) / 5 } else { ticks(1) / 5 };
         let never = ticks(1_000);
         let lease = ticks(self.lease);
@@ -55,7 +57,7 @@ impl Size {
     }
 }
 
-/// A tick is a tenth of a second; it only has to be something.
+/// Converts ticks to time. The length of a tick, 100 ms, is arbitrary.
 fn ticks(count: u32) -> Now {
     Duration::from_millis(100) * count
 }
@@ -68,7 +70,7 @@ fn incarnation() -> Incarnation {
     Incarnation::first(Uuid::from_u128(0x11))
 }
 
-/// A message on its way. Masters are named by their place: the old one, whose term is 1, and the new one.
+/// A message in flight. Master 0 is the old one, with term 1, and master 1 is the new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Message {
     Renew {
@@ -79,13 +81,13 @@ pub enum Message {
         master: u8,
         q: u64,
     },
-    /// Answered at once, or never. The question may be late.
+    /// Answered immediately or never. The request may be late.
     Confirm {
         master: u8,
         voter: u8,
         round: u64,
     },
-    /// The same.
+    /// Answered immediately or never. The request may be late.
     Fence {
         master: u8,
         voter: u8,
@@ -98,45 +100,45 @@ pub struct World {
     guard: Guard,
     masters: [Option<Grants>; 2],
     voters: [Voter; VOTERS],
-    /// Their durable Raft terms.
+    /// The voters' durable Raft terms.
     terms: [u8; VOTERS],
-    /// What was sent, oldest first.
+    /// The messages in flight, oldest first.
     messages: VecDeque<Message>,
-    /// What comes later, with the number of ticks that it is late by then.
+    /// The delayed messages, each with its delay in ticks.
     late: Vec<(Message, u8)>,
     restarts: u8,
     lost: u8,
-    /// The old master has proposed that the judged node's life be declared dead.
+    /// Whether the old master has proposed to declare the node under test dead.
     proposed: bool,
-    /// The new master is in office.
+    /// Whether the new master has applied the entry that makes it master.
     in_office: bool,
-    /// That was committed, or the new master has done it.
+    /// Whether that proposal was committed, or the new master has declared the node dead.
     pub dead: bool,
 }
 
-/// What becomes of the oldest message, and everything else.
+/// The fate of the oldest message, or another event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     Deliver(Message),
-    /// A voter is asked, and its answer is lost.
+    /// A voter receives the request, but its reply is lost.
     Unheard(Message),
     Lose(Message),
-    /// It comes in the next tick.
+    /// The message is delayed until the next tick.
     Delay(Message),
-    /// Time goes on.
+    /// Time advances.
     Tick,
-    /// A voter follows the new term; with the second one the new master is elected, and takes office.
+    /// A voter adopts the new term. With the second such voter, the new master is elected.
     Follow(u8),
-    /// What the old master has proposed is committed.
+    /// The old master's proposal is committed.
     Commit,
-    /// The new master has applied the entry with which it takes office, and all before it.
+    /// The new master applies the entry that makes it master, and all earlier ones.
     Office,
     /// A voter's process is restarted.
     Restart(u8),
 }
 
 impl World {
-    /// The old master has just taken office.
+    /// Returns the initial state, in which the old master's term has just begun.
     pub fn first(size: &Size) -> Self {
         let voter = Voter::new(Now::ZERO).with(size.without);
         let mut world = Self {
@@ -191,14 +193,15 @@ impl World {
             }
             None => actions.extend((self.tick < size.ticks).then_some(Action::Tick)),
         }
-        // It matters only before a voter is asked, before a request that the new master would miss, and before time goes on.
+        // A voter's change matters only before it is asked, before a renewal that the new master would miss, and before
+        // a tick.
         let matters = |at: u8| match front {
             Some(Message::Confirm { voter, .. } | Message::Fence { voter, .. }) => voter == at,
             Some(Message::Renew { master: 1, .. }) => self.masters[1].is_none(),
             Some(_) => false,
             None => true,
         };
-        // The new master stands for election first.
+        // The new master is the first to adopt the new term.
         let may_follow =
             |voter: &u8| size.election && self.terms[usize::from(*voter)] == 1 && (*voter == 1 || self.terms[1] == 2);
         let voters = (0..VOTERS as u8).filter(|voter| matters(*voter));
@@ -235,7 +238,7 @@ impl World {
                 if action == Action::Unheard(message) {
                     next.deliver(size, message, false);
                 }
-                // What makes no difference does not count.
+                // A loss without effect does not count against the budget.
                 let asks = matches!(message, Message::Confirm { .. } | Message::Fence { .. });
                 if asks && next != self.after(size, Action::Deliver(message)) {
                     next.lost -= 1;
@@ -275,13 +278,13 @@ impl World {
 
     fn take_office(&mut self, size: &Size, master: usize) {
         self.in_office = master == 1;
-        // What was proposed before is committed by now, or never will be.
+        // An earlier proposal is committed by now, or never will be.
         self.proposed = false;
         let nodes = self.nodes(size, master);
         self.master(master, grants::Event::Nodes(nodes));
     }
 
-    /// The nodes as the log has them. Nobody declares himself dead.
+    /// Returns the nodes as the replicated state has them. A master never declares itself dead.
     fn nodes(&self, size: &Size, master: usize) -> BTreeMap<NodeId, Standing> {
         let standing = |at: usize| {
             let judged = at == size.judged;
@@ -319,7 +322,7 @@ impl World {
                     voters.iter().for_each(|voter| self.send(Message::Fence { master, voter: voter.0 as u8 - 1 }));
                 }
                 grants::Effect::Grant { q, .. } => self.send(Message::Grant { master, q }),
-                // What the old master proposes after the election is never committed.
+                // A proposal that the old master makes after the election is never committed.
                 grants::Effect::Condemn { .. } if at == 0 => self.proposed |= self.majority_is_in(1),
                 grants::Effect::Condemn { .. } => self.dead = true,
                 grants::Effect::Refuse { .. } => {}

@@ -1,6 +1,6 @@
-//! What a node does with the master's orders, after `node::agent`: with the same checks, and the same limits of time.
+//! The simulated node agent. It executes the master's RPCs with the same checks and timeouts as the real one.
 //!
-//! Where that one awaits something, an order is left lying here and tried again from its beginning.
+//! Where the real agent awaits something, the request stays queued here and is retried from the start.
 
 use std::collections::BTreeMap;
 
@@ -20,53 +20,53 @@ use crate::cluster::node::{Role, Signal};
 use crate::cluster::plan::Flaw;
 use crate::cluster::world::World;
 
-/// How long disks are waited for, microseconds.
+/// How long to wait for disks, in microseconds.
 const DISKS: u64 = 20_000_000;
-/// How long a lease is, or the log.
+/// How long to wait for a lease or for the Raft log, in microseconds.
 const MASTER: u64 = 5_000_000;
 
-/// What a master wants of a node.
+/// An RPC from a master to a node.
 #[derive(Clone, Debug)]
 pub struct Order {
-    /// By what the master knows the answer.
+    /// The id that matches the response to the request.
     pub id: u64,
-    /// Its office.
+    /// The master's Raft term.
     pub term: u64,
-    /// For which job.
+    /// The job that sent the request.
     pub job: Option<JobId>,
-    /// What.
+    /// The call.
     pub call: Call,
 }
 
-/// An order that is being carried out.
+/// A request in progress.
 struct Task {
     order: Order,
     from: usize,
-    /// When it came, and how much of the log was committed by then.
+    /// The time of arrival. `committed` is the commit index at that time.
     came: u64,
     committed: usize,
-    /// What must be done only once for it was done.
+    /// Whether the part that must not be repeated has been done.
     begun: bool,
 }
 
-/// A daemon's memory of orders.
+/// The agent's volatile state.
 #[derive(Default)]
 pub struct Agent {
     tasks: Vec<Task>,
-    /// The newest office that gave one.
+    /// The highest master term seen.
     term: u64,
-    /// By instance, the last run that was ordered to end.
+    /// The last run of each instance that the agent was told to stop.
     over: BTreeMap<usize, RunId>,
 }
 
 impl Agent {
-    /// Whether an order has come and was not answered.
+    /// Returns whether a request has arrived and has not been answered.
     pub fn works_on(&self, id: u64) -> bool {
         self.tasks.iter().any(|task| task.order.id == id)
     }
 }
 
-/// What keeps an order from being done, and for how many microseconds since it came that is waited out.
+/// What blocks a request, and for how many microseconds after its arrival it is retried.
 struct Hindrance(&'static str, u64);
 
 type Attempt<T = ()> = Result<T, Hindrance>;
@@ -80,7 +80,7 @@ fn demand(holds: bool, what: &'static str) -> Attempt {
 }
 
 impl World {
-    /// An order comes; that of a master who is known to be replaced is refused.
+    /// Accepts a request, unless it is from a master that is known to be deposed.
     pub fn agent_hears(&mut self, node: usize, from: usize, order: Order) {
         let (came, committed) = (self.now, self.committed());
         let known = self.raft.members[node].state.office.map_or(0, |office| office.term);
@@ -94,7 +94,7 @@ impl World {
         self.agent_works(node);
     }
 
-    /// Gets on with all orders.
+    /// Retries all pending requests.
     pub fn agent_works(&mut self, node: usize) {
         let Some(mut tasks) = self.daemon(node).map(|daemon| std::mem::take(&mut daemon.agent.tasks)) else { return };
         tasks.retain_mut(|task| {
@@ -233,12 +233,12 @@ impl World {
             }
         };
         let instances = self.machines[node].guests.iter().map(live).collect();
-        // Sometimes there is no room for a dead node's guests, and it may be back before there is.
+        // Sometimes report no free memory, so that a dead node may return before its guests fit elsewhere.
         let memory_free_mib = if self.faults && self.rng.chance(8) { 0 } else { 1 << 16 };
         Facts { memory_free_mib, instances, ..Facts::default() }
     }
 
-    /// Gets ready to be declared dead (7.3).
+    /// Prepares the node for being declared dead (7.3).
     fn arm(&mut self, node: usize) -> Attempt {
         if self.plan.has(Flaw::ArmedBeforeItKnows) || self.plan.has(Flaw::KeepsExemption) {
             return Ok(());
@@ -252,13 +252,13 @@ impl World {
         runs.into_iter().try_for_each(|run| self.is_guarded(node, run))
     }
 
-    /// `given`: to whom the state gives which run, for what the order is about.
+    /// Checks that the run is assigned to this node. `given` is the assignment in the replicated state.
     fn is_given(&self, node: usize, run: RunId, given: Option<(NodeLife, RunId)>) -> Attempt {
         wait(self.raft.members[node].state.last_run >= run.0, "the run is not known here", 2 * MASTER)?;
         demand(self.living(node).is_some_and(|own| given == Some((own, run))), "the run is not to be here")
     }
 
-    /// Makes a guest's process, which stands still. Others of its instance are ended first.
+    /// Creates a guest's process, paused, after killing the instance's stale runs.
     fn make(&mut self, node: usize, disk: usize, run: RunId, state: RunState, made: &mut bool) -> Attempt {
         if *made {
             return Ok(());
@@ -278,13 +278,13 @@ impl World {
         wait(self.progress(node, disk)?.serving.is_some_and(|(_, it)| it == Some(run)), "its disk is not served", DISKS)
     }
 
-    /// The guard knows a run, and the node has a lease, if it needs one (L8).
+    /// Waits until the guard has registered the run and the node has a lease, if it needs one (L8).
     fn is_guarded(&mut self, node: usize, run: RunId) -> Attempt {
         let guarded = self.register(node, run) && self.has_lease(node);
         wait(guarded || !self.protection(node).needs_lease(), "this node has no lease now", MASTER)
     }
 
-    /// `cont`.
+    /// Resumes a guest, like QMP `cont`.
     fn resume(&mut self, node: usize, run: RunId) -> Attempt {
         demand(self.run_state(node, run).is_some(), "there is no such run")?;
         self.is_guarded(node, run)?;

@@ -1,4 +1,4 @@
-//! The clocks of nodes: they began at different times, and their rates err.
+//! Node clocks, each with its own offset and drift.
 
 use ha_rules::Now;
 use seeded::Rng;
@@ -6,26 +6,26 @@ use seeded::Rng;
 /// A node's clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// What it showed at the beginning, microseconds.
+    /// The reading at the start of the simulation, in microseconds.
     offset: u64,
-    /// How much it goes too fast, parts per million; within `rho`.
+    /// The drift in parts per million, within `rho`.
     ppm: i64,
 }
 
 impl Clock {
-    /// Any.
+    /// Returns a clock with random offset and drift.
     pub fn new(rng: &mut Rng, rho_ppm: u32) -> Self {
         let rho = u64::from(rho_ppm);
         Self { offset: rng.range(5_000_000, 900_000_000), ppm: rng.range(0, 2 * rho + 1) as i64 - i64::from(rho_ppm) }
     }
 
-    /// What it shows at a time of the simulation (microseconds).
+    /// Returns the reading at simulation time `at` (microseconds).
     pub fn show(&self, at: u64) -> Now {
         let gone = (i128::from(at) * i128::from(1_000_000 + self.ppm) / 1_000_000) as u64;
         Now::from_micros(self.offset + gone)
     }
 
-    /// How long it takes from `at` on until it shows `then`, microseconds; rounded up.
+    /// Returns the microseconds from `at` until the clock reads `then`, rounded up.
     pub fn until(&self, then: Now, at: u64) -> u64 {
         let left = then.saturating_sub(self.show(at)).as_micros() as i128;
         (left * 1_000_000 / i128::from(1_000_000 + self.ppm)) as u64 + 1

@@ -1,4 +1,4 @@
-//! The daemon: it votes, follows the log, has the replicas, and looks after guests.
+//! The simulated daemon: it votes, applies the Raft log, hosts the replicas and reconciles guests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,87 +21,87 @@ use crate::cluster::plan::Flaw;
 use crate::cluster::raft::Outcome;
 use crate::cluster::world::{Ev, World};
 
-/// How often a node tells of runs that it should have and has not, microseconds.
+/// How often a node reports assigned runs that have no process, in microseconds.
 const REPORT: u64 = 1_000_000;
 
-/// What nodes say to each other.
+/// A message between nodes.
 #[derive(Clone, Debug)]
 pub enum Message {
-    /// A guard asks, in this start of it.
+    /// A guard's lease renewal, with the guard's start number.
     Renew(Renew, u64),
-    /// It is answered.
+    /// The reply to a renewal.
     Answer {
-        /// The start that asked.
+        /// The start number of the guard that asked.
         start: u64,
-        /// The request.
+        /// The request number.
         q: u64,
-        /// The answer.
+        /// The reply.
         answer: Answer,
     },
-    /// A master asks for a round.
+    /// A master asks a voter to confirm a round.
     Confirm(Confirm),
-    /// A voter confirms it.
+    /// A voter confirms the round.
     Confirmed(Confirm),
-    /// A master asks after older ones.
+    /// A new master asks a voter about earlier masters.
     Fence(Fence),
-    /// A voter answers; whether it has confirmed no older master since it started.
+    /// The voter's reply, with whether it has confirmed no earlier master since it started.
     Fenced(Fence, Now, bool),
-    /// A master's order.
+    /// An RPC from the master.
     Order(Box<Order>),
-    /// The answer to the order of that number.
+    /// The response to the RPC with this id.
     Done(u64, Box<Result<Reply, CallError>>),
-    /// A run that is the sender's by the state has no process.
+    /// A run that is assigned to the sender has no process.
     Ended(RunId),
-    /// Something to commit, for a daemon in one of its starts.
+    /// A proposal forwarded to the leader, with the start number of the proposing daemon.
     Propose(Box<Proposal>, u64, Token),
-    /// It was committed.
+    /// The outcome of a forwarded proposal.
     Proposed(u64, Token, Outcome),
 }
 
-/// By what who proposes knows what he proposed.
+/// Identifies a proposal to its proposer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Token {
     /// A node's join.
     Join,
     /// A disk's command.
     Disk(usize, ProposalId),
-    /// Of the master's jobs or failover.
+    /// A proposal of the master's job runner or HA controller.
     Duty(u64),
-    /// Anything else of the master; it looks at the state.
+    /// Any other proposal of the master, which learns the outcome from the state.
     Office,
-    /// Of a daemon on another node.
+    /// A proposal forwarded by a daemon on another node.
     Remote(usize, u64, Box<Token>),
 }
 
-/// A daemon's memory.
+/// The daemon's volatile state.
 pub struct Daemon {
-    /// Its vote.
+    /// The voter's side of the lease protocol.
     pub voter: Voter,
-    /// Until when the node has a lease, as the guard said.
+    /// The expiry of the node's lease, as reported by the guard.
     pub until: Now,
-    /// What the disks were told of it.
+    /// The lease state last sent to the replicas.
     lease: bool,
-    /// When the guard was last heard.
+    /// The time of the guard's last message.
     guard_heard: u64,
-    /// Runs that the guard has acknowledged; of the guard in this start.
+    /// The guard's start number and the runs that it has acknowledged.
     registered: (u64, BTreeMap<RunId, Protection>),
-    /// From where on the log is behind nothing that was committed before this daemon started.
+    /// A log index that covers everything committed before this daemon started.
     barrier: Option<usize>,
-    /// When it may join again.
+    /// The earliest time for the next join attempt.
     join_at: u64,
-    /// Proposals of disks that were not answered yet.
+    /// The replicas' proposals that await an outcome.
     pub proposals: BTreeSet<(usize, ProposalId)>,
-    /// What it does as the master.
+    /// The master's state, while this node is the master.
     pub office: Option<Office>,
     report_at: u64,
-    /// Its orders.
+    /// The node agent.
     pub agent: Agent,
-    /// The newest lives and modes that its disks were told.
+    /// The generation last sent to the replicas.
     told: Option<Life>,
 }
 
 impl Daemon {
-    /// One that has just started.
+    /// Returns a daemon that has just started.
     pub fn new(voter: Voter, now: u64) -> Self {
         Self {
             voter,
@@ -121,7 +121,7 @@ impl Daemon {
 }
 
 impl World {
-    /// Of a process that has just started.
+    /// Returns the voter of a process that has just started.
     pub fn voter(&self, node: usize) -> Voter {
         let voter = Voter::new(self.clock(node));
         #[cfg(feature = "mutants")]
@@ -129,22 +129,22 @@ impl World {
         voter
     }
 
-    /// A daemon in its present start.
+    /// Returns the node's daemon, if it is running.
     pub fn daemon(&mut self, node: usize) -> Option<&mut Daemon> {
         self.machines[node].daemon.as_mut().map(|process| &mut process.it)
     }
 
-    /// Its start.
+    /// Returns the start number of the node's daemon.
     pub fn daemon_start(&self, node: usize) -> u64 {
         self.machines[node].daemon.as_ref().map_or(0, |process| process.start)
     }
 
-    /// The incarnation of the cluster.
+    /// Returns the cluster's incarnation.
     pub fn inc(&self) -> Incarnation {
         self.raft.state.incarnation
     }
 
-    /// It takes something.
+    /// Handles one input of the daemon.
     pub fn daemon_takes(&mut self, node: usize, input: Input) {
         match input {
             Input::Tick => self.daemon_ticks(node),
@@ -218,7 +218,7 @@ impl World {
         }
     }
 
-    /// A proposal for whoever leads, as far as this node knows.
+    /// Sends a proposal to the leader that this node knows.
     pub fn ask_to_commit(&mut self, node: usize, commands: Vec<Command>, office: Option<u64>, token: Token) {
         let proposal = Proposal { incarnation: self.inc(), office, at: Timestamp(self.now), commands };
         let start = self.daemon_start(node);
@@ -265,13 +265,13 @@ impl World {
         self.office_ticks(node);
     }
 
-    /// Whether it has applied everything that was committed before it started.
+    /// Returns whether the daemon has applied everything committed before it started.
     pub fn is_current(&self, node: usize) -> bool {
         let barrier = self.machines[node].daemon.as_ref().and_then(|daemon| daemon.it.barrier);
         barrier.is_some_and(|barrier| self.raft.members[node].applied >= barrier)
     }
 
-    /// The guard and the daemon look after each other (L9).
+    /// Exchanges heartbeats with the guard, and replaces it if it is silent (L9).
     fn watch_guard(&mut self, node: usize) {
         let identity = self.own_life(node).map(|own| Identity { inc: self.inc(), node: own.node, life: own.life });
         self.tell(node, Role::Guard, Local::Daemon(identity));
@@ -291,7 +291,7 @@ impl World {
         self.after(delay, Ev::Start(node, Role::Guard));
     }
 
-    /// The disks answer reads only while the lease holds (R2).
+    /// Sends lease changes to the replicas, which serve reads only while the lease holds (R2).
     pub fn apply_lease(&mut self, node: usize) {
         let now = self.clock(node);
         let Some(daemon) = self.daemon(node) else { return };
@@ -301,7 +301,7 @@ impl World {
         }
     }
 
-    /// The newest state was applied.
+    /// Reacts to a newly applied state.
     pub fn state_changed(&mut self, node: usize) {
         if self.raft.members[node].state.nodes.get(&node_id(node)).is_some_and(|it| it.armed) {
             self.become_strict(node);
@@ -311,7 +311,7 @@ impl World {
         self.office_sees(node);
     }
 
-    /// The node's life: it joins in a new boot, and when its life was declared dead; its guests are ended first.
+    /// Starts a new generation after a boot, or after the node was declared dead and its guests have been killed.
     fn live(&mut self, node: usize) {
         if !self.is_current(node) {
             return;
@@ -335,23 +335,23 @@ impl World {
         self.ask_to_commit(node, vec![join], None, Token::Join);
     }
 
-    /// Whether the node has a lease, as far as its daemon knows.
+    /// Returns whether the node has a lease, as far as its daemon knows.
     pub fn has_lease(&mut self, node: usize) -> bool {
         let now = self.clock(node);
         self.daemon(node).is_some_and(|daemon| now < daemon.until)
     }
 
-    /// The node's life in this boot, unless it was declared dead.
+    /// Returns the node's generation in this boot, unless it was declared dead.
     pub fn living(&self, node: usize) -> Option<NodeLife> {
         self.own_life(node).filter(|own| !self.raft.members[node].state.is_void(*own))
     }
 
-    /// The runs to which the node has a right, as far as it knows.
+    /// Returns the runs that the node's state assigns to it.
     pub fn rightful(&self, node: usize) -> BTreeSet<RunId> {
         self.living(node).map(|own| ha_controller::runs_of(&self.raft.members[node].state, own)).unwrap_or_default()
     }
 
-    /// Kills the guests of which `over` says so. Whether they are gone.
+    /// Kills the guests that match the predicate. Returns true if there were none.
     pub fn end_runs(&mut self, node: usize, over: impl Fn(RunId, &Guest) -> bool) -> bool {
         let guests = self.machines[node].guests.iter().filter(|(run, guest)| over(**run, guest));
         let ending: Vec<(RunId, usize)> = guests.map(|(run, guest)| (*run, guest.disk)).collect();
@@ -362,14 +362,14 @@ impl World {
         ending.is_empty()
     }
 
-    /// From now on its disks are strict and its guests protected (7.3).
+    /// Makes the node's replicas strict and its guests protected (7.3).
     pub fn become_strict(&mut self, node: usize) {
         if !std::mem::replace(&mut self.machines[node].strict, true) {
             self.every_disk(node, |_| Event::Strict(true));
         }
     }
 
-    /// The node adopts what its state says of its exemption, unless it knows something newer (E3).
+    /// Adopts the exemption in the node's state, unless the node has a newer mark (E3).
     fn follow_exemption(&mut self, node: usize) {
         let state = &self.raft.members[node].state;
         let (seen, known) = (Mark::of(state.incarnation.n, &state.exemptions, node_id(node)), self.machines[node].mark);
@@ -379,13 +379,13 @@ impl World {
         }
     }
 
-    /// What happens to the node's guests when its lease ends.
+    /// Returns what happens to the node's guests when its lease expires.
     pub fn protection(&self, node: usize) -> Protection {
         let machine = &self.machines[node];
         if machine.strict && !machine.mark.exempt { Protection::Mirrored } else { Protection::None }
     }
 
-    /// Tells the guard of a run that it is to protect, unless it knows. Whether it does.
+    /// Registers a run with the guard if necessary. Returns whether the guard has acknowledged it.
     pub fn register(&mut self, node: usize, run: RunId) -> bool {
         let guard = self.machines[node].guard.as_ref().map(|process| process.start);
         let protection = self.protection(node);
@@ -399,7 +399,7 @@ impl World {
         known
     }
 
-    /// The guard knows all guests, and what stood ready for nothing ends.
+    /// Registers all guests with the guard and kills obsolete standbys.
     fn look_after_guests(&mut self, node: usize) {
         let runs: Vec<RunId> = self.machines[node].guests.keys().copied().collect();
         for run in runs {

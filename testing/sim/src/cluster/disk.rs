@@ -1,4 +1,4 @@
-//! The replicas: `mirror::engine` on simulated media, and what a daemon does for it.
+//! The replicas: the mirror engine on simulated devices, and the daemon's code around it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,48 +20,48 @@ use crate::cluster::world::{Ev, World};
 use crate::medium::Medium;
 use crate::trace::brief;
 
-/// Bytes of an extent of the activity log: a quarter of a disk.
+/// The size of an activity log extent: a quarter of a disk.
 const EXTENT: u64 = 8192;
-/// How long a daemon waits for a read barrier, microseconds; as in `node::authority`.
+/// How long a daemon waits for a read barrier, in microseconds, as in `node::authority`.
 const BARRIER_TIMEOUT: u64 = 2_500_000;
 
-/// An I/O or a store that is under way.
+/// An I/O or metadata write in progress.
 #[derive(Debug)]
 pub enum Pending {
-    /// Of the medium.
+    /// An I/O on the backing device.
     Io(Io, u64),
-    /// Of the superblock.
+    /// A write of the superblock.
     Superblock(Box<Superblock>),
-    /// Of the bitmaps, as they were then.
+    /// A write of the bitmaps, as they were when it started.
     Marks(BTreeMap<u8, MarkRecord>),
-    /// Of the activity log.
+    /// A write of the activity log.
     Activity(Activity),
 }
 
-/// A replica's backing, and the replica while a daemon has it open.
+/// A replica's storage, and its engine while a daemon has it open.
 pub struct Store {
-    /// Its content.
+    /// The backing device.
     pub medium: Medium,
-    /// Durable.
+    /// The durable superblock.
     pub superblock: Superblock,
     saved_marks: BTreeMap<u8, MarkRecord>,
     activity: Activity,
-    /// Of this boot.
+    /// The record that survives until the next boot.
     boot_record: Option<BootRecord>,
     pending: BTreeMap<IoId, Pending>,
-    /// Open.
+    /// The engine, while the replica is open.
     pub replica: Option<Replica>,
-    /// What it has told since it was opened.
+    /// What the engine has reported since it was opened.
     pub progress: Progress,
-    /// As what it was promoted since, or is to be when the log is applied up to `barrier`.
+    /// The epoch and generation of the last promotion, which takes effect once the log is applied up to `barrier`.
     promoted: Option<(Epoch, Life)>,
     barrier: Option<usize>,
-    /// It lost writes with its power that were not flushed, and was not brought in sync or admitted since (G2).
+    /// Whether a power failure has lost unflushed writes, with no resync or admission since (G2).
     pub relaxed: bool,
 }
 
 impl Store {
-    /// Of a new disk.
+    /// Returns the storage of a new disk.
     pub fn new(units: usize, superblock: Superblock) -> Self {
         Self {
             medium: Medium::new(units),
@@ -78,7 +78,7 @@ impl Store {
         }
     }
 
-    /// Whether it has not lost its power since it knew what was under way.
+    /// Returns whether the boot record is valid, so that the writes in flight are known.
     pub fn is_intact(&self) -> bool {
         self.boot_record.as_ref().is_some_and(|record| record.valid)
     }
@@ -97,7 +97,7 @@ impl Store {
     }
 }
 
-/// A disk's record in a state.
+/// Returns a disk's mirror record in a state.
 pub fn mirror_in(state: &State, disk: usize) -> Option<&Mirror> {
     state.instances.get(&instance_id(disk))?.disks.first()?.mirror.as_ref()
 }
@@ -129,7 +129,7 @@ impl World {
         Some(View { inc: state.incarnation, mirror, lives, migration })
     }
 
-    /// A daemon has started: it opens every replica that its node has.
+    /// Opens all of a node's replicas after its daemon has started.
     pub fn open_disks(&mut self, node: usize, start: u64) {
         let disks: Vec<usize> = self.machines[node].stores.keys().copied().collect();
         for disk in disks {
@@ -157,7 +157,7 @@ impl World {
         self.show_disks(node);
     }
 
-    /// A daemon was killed: what it had asked of the kernel happens or not.
+    /// Closes the replicas of a killed daemon. Each pending I/O may or may not complete.
     pub fn close_disks(&mut self, node: usize, told: bool) {
         let disks: Vec<usize> = self.machines[node].stores.keys().copied().collect();
         for disk in disks {
@@ -173,7 +173,7 @@ impl World {
         self.close_all(node, told);
     }
 
-    /// The power went.
+    /// Applies a power failure to a node's replicas.
     pub fn lose_disks(&mut self, node: usize) {
         let disks: Vec<usize> = self.machines[node].stores.keys().copied().collect();
         for disk in disks {
@@ -194,7 +194,7 @@ impl World {
         self.close_all(node, told);
     }
 
-    /// Every replica of a node is told something.
+    /// Sends an event to each of a node's replicas.
     pub fn every_disk(&mut self, node: usize, event: impl Fn(usize) -> Event) {
         let disks: Vec<usize> = self.machines[node].stores.keys().copied().collect();
         for disk in disks {
@@ -202,7 +202,7 @@ impl World {
         }
     }
 
-    /// Replicas see the newest state.
+    /// Sends the latest state to a node's replicas.
     pub fn show_disks(&mut self, node: usize) {
         let disks: Vec<usize> = self.machines[node].stores.keys().copied().collect();
         let state = &self.raft.members[node].state;
@@ -224,7 +224,7 @@ impl World {
         }
     }
 
-    /// As the keeper does it: a replica is promoted once in each epoch and life that the state gives it, behind a barrier.
+    /// Promotes each replica once per epoch and generation, after a read barrier, as the replica manager does.
     pub fn mind_disks(&mut self, node: usize) {
         let Some(own) = self.living(node) else { return };
         let is_current = self.is_current(node);
@@ -248,7 +248,7 @@ impl World {
         }
     }
 
-    /// A replica is given something.
+    /// Feeds an event to a replica and executes its effects.
     pub fn disk_takes(&mut self, node: usize, disk: usize, event: Event) {
         if !self.may_hear(node, disk, &event) {
             return;
@@ -307,7 +307,7 @@ impl World {
         }
     }
 
-    /// The bitmaps of the other replicas, as a store that begins now has them.
+    /// Returns the peers' bitmaps as a write started now would store them.
     fn marks_of(&self, node: usize, disk: usize) -> BTreeMap<u8, MarkRecord> {
         let record = self.machines[node].stores.get(&disk).and_then(|store| store.boot_record.as_ref());
         record.map(|record| record.marks.clone()).unwrap_or_default()
@@ -330,7 +330,7 @@ impl World {
         }
     }
 
-    /// The kernel has done an I/O. A daemon that stands still hears of it later.
+    /// Completes an I/O. A paused daemon gets the completion later.
     pub fn end_io(&mut self, node: usize, disk: usize, start: u64, id: IoId) {
         if self.daemon_start(node) != start {
             return;
@@ -370,7 +370,7 @@ impl World {
         self.after(patience, Ev::Unknown(node, start, disk, id));
     }
 
-    /// What became of it. `None`: nobody knows.
+    /// Delivers the outcome of a replica's proposal. `None` means unknown.
     pub fn disk_proposed(
         &mut self,
         node: usize,
@@ -401,27 +401,27 @@ impl World {
     }
 }
 
-/// What everybody together did to a disk.
+/// The global history of a disk, for checking invariants.
 pub struct Shared {
-    /// What may be on it.
+    /// The values that the disk may hold.
     pub oracle: crate::oracle::Oracle,
-    /// Who served which epoch.
+    /// The node that served each epoch.
     pub served: BTreeMap<Epoch, usize>,
     admissions: BTreeSet<(Epoch, usize, u64)>,
-    /// What the guests of each epoch were shown first.
+    /// The content first exposed to guests in each epoch.
     pub exposed: BTreeMap<Epoch, Vec<u64>>,
-    /// Requests of guests that were not answered, also of those that are no more.
+    /// Unanswered guest requests, including those of guests that have exited.
     pub requests: BTreeMap<mirror::engine::RequestId, crate::cluster::guest::Request>,
-    /// Requests that were answered since everything was healed.
+    /// The number of requests answered since all faults were cleared.
     pub done: u64,
-    /// When the last one was answered.
+    /// The time of the last reply.
     pub answered: u64,
-    /// Requests so far.
+    /// The number of requests so far.
     pub asked: u64,
 }
 
 impl Shared {
-    /// Nothing yet.
+    /// Returns an empty history.
     pub fn new(units: usize) -> Self {
         Self {
             oracle: crate::oracle::Oracle::new(units),
@@ -436,12 +436,12 @@ impl Shared {
     }
 }
 
-/// Whether the one who asked has no right to ask any more.
+/// Returns whether a request was refused because its run is over.
 pub fn is_refused(reply: &GuestReply) -> bool {
     matches!(reply, GuestReply::Error(GuestError::RunOver))
 }
 
-/// The nodes whose replicas are in the in-sync set.
+/// Returns the nodes whose replicas are in the in-sync set.
 pub fn members_of(mirror: &Mirror) -> impl Iterator<Item = usize> {
     mirror.replicas.values().filter(|replica| replica.member.is_some()).map(|replica| index(replica.node))
 }

@@ -1,5 +1,5 @@
-//! A master's jobs and its failover, as they ship. They are futures that need no runtime: the world polls them when it has
-//! something for them, and carries out what they leave at their [`Port`].
+//! The master's production job runner and HA controller. They are futures that need no runtime: the world polls them
+//! when it has input for them, and executes the requests that they leave at their [`Port`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,12 +24,12 @@ use crate::cluster::port::{Port, Want};
 use crate::cluster::raft::Outcome;
 use crate::cluster::world::{Ev, World};
 
-/// How long a proposal is waited for before its outcome counts as unknown, microseconds; as in `consensus::Config`.
+/// How long to wait for a proposal before its outcome is unknown, in microseconds, as in `consensus::Config`.
 const PROPOSE: u64 = 3_000_000;
-/// How soon a caller finds out that a connection is broken, microseconds.
+/// How long a caller takes to detect a broken connection, in microseconds.
 const KEEPALIVE: u64 = 700_000;
 
-/// Who waits for the world.
+/// A task's pending wait.
 enum Waiting {
     Outcome(Sender<Result<Vec<Applied>, ProposeError>>),
     Answer { to: usize, until: u64, sender: Sender<Result<Reply, CallError>> },
@@ -45,21 +45,21 @@ impl Wake for Woken {
     }
 }
 
-/// What a master does in one term, besides its leases.
+/// The master's tasks for one term, other than the lease server.
 pub struct Duties {
     port: Arc<Port>,
     memory: Arc<Memory>,
     tasks: FuturesUnordered<BoxFuture<'static, ()>>,
     woken: Arc<Woken>,
     waiting: BTreeMap<u64, Waiting>,
-    /// Takes the lives that have ended.
+    /// Sends lease expiries to the HA controller.
     pub sentences: UnboundedSender<Sentence>,
-    /// Takes the doubts about nodes.
+    /// Sends the failure detector's suspicions to the HA controller.
     pub doubts: UnboundedSender<ha_rules::suspicion::Effect>,
 }
 
 impl Duties {
-    /// Of a master that has just taken office.
+    /// Starts the tasks of a new master.
     pub fn new(term: u64, voters: usize) -> Self {
         let (port, memory) = (Arc::new(Port::new(term, voters)), Arc::<Memory>::default());
         let ((sentences, condemned), (doubts, doubted)) = (unbounded_channel(), unbounded_channel());
@@ -70,7 +70,7 @@ impl Duties {
         Self { port, memory, tasks, woken: Arc::default(), waiting: BTreeMap::new(), sentences, doubts }
     }
 
-    /// A node reports that a run has ended there. It will again, for as long as that is so.
+    /// Handles a node's report that a run has ended. The node repeats the report as long as it applies.
     pub fn hear_of_end(&self, node: NodeId, run: RunId) {
         let (master, memory) = (Arc::clone(&self.port), Arc::clone(&self.memory));
         let ended = Ended { run, how: "its process is gone".into() };
@@ -79,23 +79,23 @@ impl Duties {
         }));
     }
 
-    /// A proposal was committed.
+    /// Delivers the outcome of a proposal.
     pub fn proposed(&mut self, id: u64, outcome: Outcome) {
         if let Some(Waiting::Outcome(sender)) = self.waiting.remove(&id) {
-            // Who asked may have lost interest.
+            // The receiver may have been dropped.
             let _ = sender.send(outcome.map_err(ProposeError::Rejected));
         }
     }
 
-    /// A node has answered.
+    /// Delivers the response to an RPC.
     pub fn answered(&mut self, id: u64, answer: Result<Reply, CallError>) {
         if let Some(Waiting::Answer { sender, .. }) = self.waiting.remove(&id) {
-            // Who asked may have lost interest.
+            // The receiver may have been dropped.
             let _ = sender.send(answer);
         }
     }
 
-    /// Lets all go on until they wait for the world.
+    /// Polls the tasks until all are blocked, and returns their requests.
     fn poll(&mut self) -> Vec<Want> {
         let waker = Waker::from(Arc::clone(&self.woken));
         loop {
@@ -113,7 +113,7 @@ impl World {
         self.office(node)?.duties.as_mut()
     }
 
-    /// Tells a master's duties something, if the node is in office, and lets them go on.
+    /// If the node is the master, applies `action` to its tasks and polls them.
     pub fn tell_duties(&mut self, node: usize, tell: impl FnOnce(&mut Duties)) {
         let (now, uptime, lease) = (Timestamp(self.now), self.clock(node), self.times.lease);
         let member = &self.raft.members[node];
@@ -166,7 +166,7 @@ impl World {
         }
     }
 
-    /// The time is over for which somebody was to wait; a call goes on while its node works on it.
+    /// Handles the expiry of a wait. An RPC is extended while its node is still executing it.
     pub fn duty_is_due(&mut self, node: usize, id: u64) {
         let Some(waiting) = self.duties(node).and_then(|duties| duties.waiting.get(&id)) else { return };
         if let Waiting::Answer { to, until, .. } = *waiting

@@ -1,14 +1,14 @@
-//! What goes wrong.
+//! Random fault injection.
 
 use crate::cluster::node::{Role, Signal};
 use crate::cluster::world::{Ev, World};
 
-/// Something goes wrong, and the next thing a while later.
+/// Injects a random fault and schedules the next one.
 pub fn act(world: &mut World) {
     if !world.faults {
         return;
     }
-    // Long runs have few faults, which may outlast the patience of jobs.
+    // Long runs have fewer faults, which may outlast the timeouts of jobs.
     let next = world.rng.range(50_000, world.plan.faults_ms * 125);
     world.after(next, Ev::Fault);
     let count = world.machines.len() as u64;
@@ -57,7 +57,7 @@ fn pause(world: &mut World, node: usize, roles: &[Role]) {
     }
 }
 
-/// A node gets no processor: its processes stand still for most of the time.
+/// Starves a node of CPU time: its processes are paused most of the time.
 pub fn starve(world: &mut World, node: usize) {
     let roles = [Role::Guard, Role::Daemon];
     let stands = world.machines[node].daemon.as_ref().is_some_and(|daemon| daemon.paused);
@@ -72,7 +72,7 @@ pub fn starve(world: &mut World, node: usize) {
     }
 }
 
-/// The leader is cut off, and every other daemon begins anew: what it remembers of that leader is gone.
+/// Isolates the leader and restarts all other daemons, which lose their memory of that leader.
 fn behead(world: &mut World) {
     let leads = |node: &usize| world.raft.members[*node].leader.is_some();
     let Some(leader) = (0..world.machines.len()).find(leads) else { return };
@@ -84,8 +84,8 @@ fn behead(world: &mut World) {
     }
 }
 
-/// A node is about to be declared dead. Just then it can be reached again, and perhaps the master can't hear any more whether
-/// others have what it sent them.
+/// Called just before a node is declared dead. Sometimes reconnects it at that moment, and may also cut the master off
+/// from the acknowledgements of its entries.
 pub fn condemned(world: &mut World, master: usize, node: usize) {
     if !world.faults || !world.rng.chance(35) {
         return;
@@ -112,14 +112,14 @@ pub fn condemned(world: &mut World, master: usize, node: usize) {
     }
 }
 
-/// Voters answer, but what they are sent for the log is long in being stored.
+/// Delays Raft log writes, while the voters keep responding.
 fn slow_log(world: &mut World) {
     let longest = if world.rng.chance(85) { 1_500_000 } else { 15_000_000 };
     world.log_slow = world.now + world.rng.range(50_000, longest);
     world.note(|| format!("the Raft log is slow until {}", world.log_slow));
 }
 
-/// A guest's process dies.
+/// Kills a guest's process.
 fn crash(world: &mut World, node: usize) {
     let runs: Vec<_> = world.machines[node].guests.keys().copied().collect();
     if let Some(run) = world.rng.pick(&runs).copied() {
@@ -135,7 +135,7 @@ fn last(world: &mut World) -> u64 {
     }
 }
 
-/// A node is cut off from all others, both ways or one.
+/// Isolates a node from all others, in one or both directions.
 fn isolate(world: &mut World, node: usize) {
     let (last, way) = (last(world), world.rng.range(0, 5));
     world.note(|| format!("node {node} is cut off (way {way})"));

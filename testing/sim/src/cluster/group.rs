@@ -1,8 +1,8 @@
-//! The consensus that ships, in the oracle's place: openraft on its simulated runtime, each member with its store on a disk that
-//! loses what was not synced.
+//! Replaces the Raft oracle with the production consensus: openraft on its simulated runtime, with each member's store
+//! on a disk that loses unsynced writes.
 //!
-//! The world stays in charge of time. Before it takes its next event it lets the members go on until then, or until one of them
-//! has something to say. A daemon that stands still neither hears nor says anything; only its timers run on.
+//! The world controls time. Before it handles its next event, it runs the members until that event is due or one of
+//! them has output. A paused daemon neither sends nor receives; only its timers keep running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,32 +29,32 @@ use crate::cluster::plan::Plan;
 use crate::cluster::raft::{Leader, Outcome};
 use crate::cluster::world::World;
 
-/// How long the founding of a cluster may take.
+/// How long bootstrapping a cluster may take.
 const FOUNDING: Duration = Duration::from_secs(20);
-/// How long a change of leader, and a question to one, may take.
+/// The timeout of a leadership transfer or a read barrier.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// A member that runs.
+/// A running member.
 struct Member {
     log: Arc<dyn Log>,
     start: u64,
 }
 
-/// What the world says of the nodes, and what the members say to the world.
+/// The state shared between the world and the members.
 #[derive(Default)]
 struct Inner {
     members: BTreeMap<usize, Member>,
     cut: BTreeSet<(usize, usize)>,
-    /// Daemons that stand still.
+    /// The paused daemons.
     asleep: BTreeSet<usize>,
-    /// Disks on which nothing ends.
+    /// The nodes whose disk I/O never completes.
     stuck: BTreeSet<usize>,
-    /// Whether messages are very late now and then.
+    /// Whether messages are occasionally delayed for a long time.
     faults: bool,
     starts: u64,
     changed: BTreeSet<usize>,
     outcomes: Vec<(usize, u64, Token, Outcome)>,
-    /// Answers to [`Group::barrier`]; `None`: it was asked for.
+    /// The results of [`Group::barrier`]. `None` while the request is pending.
     barriers: BTreeMap<usize, Option<usize>>,
 }
 
@@ -79,18 +79,18 @@ impl Shared {
     }
 }
 
-/// The members of a cluster's group.
+/// The members of a cluster's Raft group.
 pub struct Group {
     runtime: Rt,
     begun: SimInstant,
     shared: Arc<Shared>,
     disks: Vec<Disk>,
     witnesses: BTreeSet<usize>,
-    /// Index of the newest state that anybody had.
+    /// The highest index that any member has applied.
     pub newest: u64,
 }
 
-/// The way of one member to the others.
+/// One member's transport to the others.
 struct Line {
     shared: Arc<Shared>,
     from: usize,
@@ -143,10 +143,10 @@ fn info(node: usize) -> NodeInfo {
 }
 
 impl Group {
-    /// A group, and the state of its cluster.
+    /// Bootstraps a group, and returns it with the cluster's initial state.
     ///
     /// # Errors
-    /// What went wrong, which is a fault of the simulation.
+    /// Any failure, which is a defect of the simulation.
     pub fn found(plan: &Plan, size: u64) -> Result<(Self, State), String> {
         let nodes = plan.kinds.len();
         let mut runtime = Rt::with_seed(plan.seed);
@@ -185,12 +185,12 @@ impl Group {
         self.shared.inner().members.get(&node).map(|member| Arc::clone(&member.log))
     }
 
-    /// A daemon starts: its member goes on with what is on its disk.
+    /// Starts a daemon's member from the content of its disk.
     fn start(&mut self, node: usize) -> Result<(), String> {
         let start = {
             let mut inner = self.shared.inner();
             if inner.members.contains_key(&node) {
-                // Since the founding.
+                // Still running since the bootstrap.
                 return Ok(());
             }
             inner.starts += 1;
@@ -205,7 +205,7 @@ impl Group {
                 while shared.inner().stuck.contains(&node) {
                     Rt::sleep(Duration::from_millis(10)).await;
                 }
-                // Whoever has ended can't write: the disk was opened for that start only.
+                // A stopped member can't write, because the disk was opened for that start only.
                 task();
             }));
         });
@@ -238,7 +238,7 @@ impl Group {
         })
     }
 
-    /// A daemon has ended, with the power of its node or without.
+    /// Stops a daemon's member, with a power failure if `power` is set.
     pub fn end(&mut self, node: usize, power: bool) {
         let Some(member) = self.shared.inner().members.remove(&node) else { return };
         let disk = &self.disks[node];
@@ -250,12 +250,12 @@ impl Group {
                 }
                 false => disk.restart(),
             }
-            // Only so that its tasks end; it can't reach its disk or anybody any more.
+            // Shut down only to end its tasks. It can no longer reach its disk or its peers.
             drop(Rt::spawn(async move { member.log.shutdown().await }));
         });
     }
 
-    /// Something to commit. Where nobody knows what became of it there is no outcome.
+    /// Submits a proposal. If its fate is unknown, no outcome is delivered.
     pub fn propose(&mut self, node: usize, proposal: Proposal, start: u64, token: Token) {
         let Some(log) = self.log(node) else { return };
         let shared = Arc::clone(&self.shared);
@@ -273,7 +273,7 @@ impl Group {
         self.runtime.block_on(async { drop(Rt::spawn(task)) });
     }
 
-    /// Up to where a node has to apply the log to see everything that was committed before it first asked here.
+    /// Returns the index that a node must apply to see everything committed before its first call, once that is known.
     pub fn barrier(&mut self, node: usize, leader: Option<usize>) -> Option<usize> {
         let mut inner = self.shared.inner();
         if let Some(known) = inner.barriers.get(&node).copied() {
@@ -300,14 +300,14 @@ impl Group {
         None
     }
 
-    /// A witness that was elected only keeps the log until another can lead.
+    /// Transfers leadership away from a witness, which leads only until another member can.
     fn hand_over(&mut self, node: usize, log: Arc<dyn Log>) {
         let mut others = log.status().voters;
         others.remove(&node_id(node));
         let Some(start) = self.shared.inner().members.get(&node).map(|member| member.start) else { return };
         let shared = Arc::clone(&self.shared);
         let task = async move {
-            // Again and again, as the daemon does.
+            // Retry, as the daemon does.
             while shared.is_alive(node, start)
                 && log.status().is_leader
                 && log.transfer_to_any(&others, PATIENCE).await.is_err()
@@ -318,12 +318,12 @@ impl Group {
         self.runtime.block_on(async { drop(Rt::spawn(task)) });
     }
 
-    /// Lets the members go on until that time, or until one has news. Returns how late it is, microseconds.
+    /// Runs the members until `until` or until one has output. Returns the current time in microseconds.
     fn go_on(&mut self, until: u64) -> u64 {
         let due = self.begun + Duration::from_micros(until);
         let (begun, shared) = (self.begun, Arc::clone(&self.shared));
         self.runtime.block_on(async move {
-            // Whichever comes first.
+            // Wake on output or at the deadline, whichever comes first.
             let _ = Rt::timeout_at(due, shared.news.notified()).await;
             (SimInstant::now() - begun).as_micros() as u64
         })
@@ -331,7 +331,7 @@ impl Group {
 }
 
 impl World {
-    /// A daemon's member starts.
+    /// Starts the Raft member of a node's daemon.
     pub fn member_starts(&mut self, node: usize) {
         let started = self.group.as_mut().map_or(Ok(()), |group| group.start(node));
         if let Err(error) = started {
@@ -341,7 +341,8 @@ impl World {
         (member.leader, member.hint) = (None, None);
     }
 
-    /// Lets consensus go on until the world's next event is due. Whether it has done something that the world has to know first.
+    /// Runs consensus until the world's next event is due. Returns whether it produced output that the world must
+    /// handle first.
     pub fn consensus_has_news(&mut self, due: u64) -> bool {
         let nodes = 0..self.machines.len();
         let stands = |node: &usize| self.machines[*node].daemon.as_ref().is_some_and(|daemon| daemon.paused);
@@ -373,7 +374,7 @@ impl World {
         news
     }
 
-    /// A member has applied something, or follows somebody else.
+    /// Handles a member's newly applied entries or change of leader.
     fn member_changed(&mut self, node: usize) {
         let Some(group) = &mut self.group else { return };
         let Some(log) = group.log(node) else { return };

@@ -1,4 +1,4 @@
-//! The guard's process: what `ha_rules::guard` decides is carried out.
+//! The simulated guard process, which executes the decisions of `ha_rules::guard`.
 
 use ha_rules::guard::{Effect, Event, Guard, Identity, Protection};
 use ha_rules::message::{Answer, Renew};
@@ -10,28 +10,28 @@ use crate::cluster::members::index;
 use crate::cluster::node::{Input, Local, Role, Signal};
 use crate::cluster::world::{Ev, World};
 
-/// A guard's process.
+/// A guard process.
 pub struct Watchman {
-    /// What decides.
+    /// The guard's state machine.
     pub guard: Guard,
-    /// Runs that somebody else may have stopped: an earlier guard, or the daemon while there was none.
+    /// Runs that an earlier guard, or the daemon in the absence of a guard, may have paused.
     doubtful: BTreeSet<RunId>,
-    /// The start of the daemon that it heard last.
+    /// The start number of the daemon that it last heard from.
     daemon: u64,
     tick_at: u64,
 }
 
-/// What a guard has written down, until the next boot: the next one goes on with it.
+/// What a guard persists for its successor until the next boot.
 #[derive(Clone, Default)]
 pub struct Notes {
-    /// Runs that it was told of.
+    /// The registered runs.
     pub runs: BTreeMap<RunId, Protection>,
-    /// As whom it asks; what its daemon has told it.
+    /// The identity under which the guard renews the lease, as set by the daemon.
     pub identity: Option<Identity>,
 }
 
 impl World {
-    /// One that has just started.
+    /// Returns a guard that has just started.
     pub fn watchman(&self, node: usize) -> Watchman {
         let guard = Guard::new(self.times, self.clock(node));
         #[cfg(feature = "mutants")]
@@ -39,7 +39,7 @@ impl World {
         Watchman { guard, doubtful: BTreeSet::new(), daemon: 0, tick_at: 0 }
     }
 
-    /// It goes on with what the one before it watched.
+    /// Restores the runs and identity that the previous guard recorded.
     pub fn guard_resumes(&mut self, node: usize) {
         let Notes { runs, identity } = self.machines[node].notes.clone();
         for (run, protection) in runs {
@@ -48,7 +48,7 @@ impl World {
         self.guard_learns(node, Event::Daemon(identity));
     }
 
-    /// It takes something.
+    /// Handles one input of the guard.
     pub fn guard_takes(&mut self, node: usize, input: Input) {
         let event = match input {
             Input::Tick => Event::Tick,
@@ -59,11 +59,12 @@ impl World {
                 if guard.is_some_and(|guard| std::mem::replace(&mut guard.it.daemon, start) != start) {
                     self.guard_learns(node, Event::DaemonBegins);
                 }
-                // A daemon that has just started does not know yet who the node is.
+                // A daemon that has just started does not know the node's identity yet.
                 Event::Daemon(identity.or(self.machines[node].notes.identity))
             }
             Input::Local(Local::Register(run)) => {
-                // Read on arrival: the real socket keeps messages in order, and `tell` does not.
+                // Read the protection on arrival: the real socket preserves message order, but the simulated one does
+                // not.
                 let protection = self.protection(node);
                 self.tell(node, Role::Daemon, Local::Registered(run, protection));
                 Event::Register { run, protection }
@@ -114,7 +115,7 @@ impl World {
     fn guard_signals(&mut self, node: usize, runs: impl IntoIterator<Item = RunId>, signal: Signal) {
         let runs: Vec<RunId> = runs.into_iter().collect();
         if let Some(process) = &mut self.machines[node].guard {
-            // From here on it is as the last signal says.
+            // From here on, the run's state is that of the last signal.
             process.it.doubtful.retain(|run| !runs.contains(run));
         }
         self.signal(node, runs, signal);
@@ -162,7 +163,7 @@ impl World {
         }
     }
 
-    /// The guard puts the address on, or knows better.
+    /// Configures the master IP, if the guard permits it.
     fn put_address_on(&mut self, node: usize, term: u64) {
         let now = self.clock(node);
         let machine = &mut self.machines[node];

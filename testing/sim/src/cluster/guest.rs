@@ -1,4 +1,4 @@
-//! Guests: they write, read and flush, and note what was acknowledged.
+//! Simulated guests, which read, write and flush, and record what was acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,70 +13,70 @@ use crate::cluster::node::{Input, Role, Signal};
 use crate::cluster::world::{Ev, UNITS, World};
 use crate::medium::{UNIT, content, stamps, units};
 
-/// Requests that a guest has under way at the most.
+/// The maximum number of requests that a guest has in flight.
 const DEPTH: usize = 3;
 
-/// A hypervisor's process.
+/// A VM process.
 #[derive(Debug)]
 pub struct Guest {
-    /// The disk that it has.
+    /// The guest's disk.
     pub disk: usize,
-    /// It was let go on once; it is started standing still.
+    /// Whether the guest has ever run. It is created paused.
     pub begun: bool,
-    /// What its hypervisor says of it.
+    /// The run state that the hypervisor reports.
     pub state: RunState,
-    /// It was made for a takeover that has not come.
+    /// Whether it is a standby for a takeover that has not happened yet.
     pub standby: bool,
-    /// Migrations for which it was sent, or is not to be.
+    /// The migrations that have been started or cancelled for it.
     pub migrations: BTreeSet<Uuid>,
-    /// How it was last sent.
+    /// The last outgoing memory transfer.
     pub transfer: Option<Transfer>,
-    /// It was sent SIGSTOP.
+    /// Whether it has received SIGSTOP.
     pub stopped: bool,
     outstanding: BTreeMap<u64, Asked>,
     next: u64,
 }
 
-/// The way of a guest's memory to another node.
+/// The transfer of a guest's memory to another node.
 #[derive(Clone, Copy, Debug)]
 pub struct Transfer {
-    /// For which migration.
+    /// The migration.
     pub migration: Uuid,
-    /// To which node.
+    /// The target node.
     pub to: usize,
-    /// To which run there.
+    /// The run on the target node.
     pub to_run: RunId,
-    /// Through which starts of the two daemons.
+    /// The start numbers of the two daemons that relay the stream.
     pub starts: [u64; 2],
-    /// When nearly all of it is there.
+    /// The time at which nearly all memory has been sent.
     pub done: u64,
 }
 
-/// What a guest asked for.
+/// A guest's I/O operation.
 #[derive(Clone, Debug)]
 pub enum Asked {
-    /// Where, the stamp, and when.
+    /// A write: range, stamp and start time.
     Write(Range, u64, u64),
-    /// Where, and what might be there.
+    /// A read: range and the allowed values of each unit.
     Read(Range, Vec<BTreeSet<u64>>),
-    /// When.
+    /// A flush, with its start time.
     Flush(u64),
 }
 
-/// A request as it was sent.
+/// A submitted request.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// To which node.
+    /// The node that received it.
     pub node: usize,
-    /// Of which run.
+    /// The run that sent it.
     pub run: RunId,
     key: u64,
-    /// What it is.
+    /// The operation.
     pub asked: Asked,
 }
 
 impl Guest {
-    /// One that is started, standing still.
+    /// Returns a new guest that is not running yet.
     pub fn new(disk: usize, state: RunState, standby: bool) -> Self {
         Self {
             disk,
@@ -91,14 +91,14 @@ impl Guest {
         }
     }
 
-    /// Whether its processors run.
+    /// Returns whether the guest's vCPUs are running.
     pub fn runs(&self) -> bool {
         matches!(self.state, RunState::Running | RunState::Migrating) && !self.stopped
     }
 }
 
 impl World {
-    /// `cont`.
+    /// Resumes a guest, like QMP `cont`.
     pub fn guest_goes_on(&mut self, node: usize, run: RunId) {
         let Some(guest) = self.machines[node].guests.get_mut(&run) else { return };
         if matches!(guest.state, RunState::Paused | RunState::PostMigrate) {
@@ -110,8 +110,8 @@ impl World {
         }
     }
 
-    /// Gets on with a guest's migration. Its stream passes through both daemons; when it breaks, the guest goes on here and what
-    /// waits for it ends. Whether the guest stands still for the last of its memory.
+    /// Advances a guest's migration. The stream passes through both daemons; if it breaks, the guest resumes on the
+    /// source and the incoming process exits. Returns whether the guest is paused for the final copy.
     fn transfer(&mut self, node: usize, run: RunId) -> bool {
         let migrating = self.machines[node].guests.get(&run).filter(|guest| guest.state == RunState::Migrating);
         let Some((guest, it)) = migrating.and_then(|guest| Some((guest, guest.transfer?))) else { return false };
@@ -132,15 +132,15 @@ impl World {
         false
     }
 
-    /// The guest's own clock.
+    /// Handles a guest's timer, which may issue a request.
     pub fn guest_acts(&mut self, node: usize, run: RunId) {
         let frozen = self.machines[node].frozen || self.transfer(node, run);
         let Some(guest) = self.machines[node].guests.get(&run) else { return };
         let (disk, idle) = (guest.disk, frozen || !guest.runs() || guest.outstanding.len() >= DEPTH);
-        // In bursts: some requests overlap, and some faults meet a disk that is idle.
+        // Issue requests in bursts, so that some overlap and some faults hit an idle disk.
         let pause = if self.rng.chance(20) { self.rng.range(30_000, 300_000) } else { self.rng.range(200, 10_000) };
         self.after(pause, Ev::Guest(node, run));
-        // In the end it only shows that it still gets on.
+        // During recovery, issue only enough requests to show progress.
         let enough = self.rests
             && self.shared[disk].done > 30
             && self.now < self.shared[disk].answered + 500_000
@@ -197,7 +197,7 @@ impl World {
         self.put(node, Role::Daemon, None, Input::Disk(disk, request));
     }
 
-    /// Whether all replicas of a disk are in sync.
+    /// Returns whether all replicas of a disk are in sync.
     pub fn is_in_sync(&self, disk: usize) -> bool {
         crate::cluster::disk::mirror_in(&self.raft.state, disk)
             .is_some_and(|mirror| mirror.in_sync().len() == mirror.replicas.len())
@@ -216,7 +216,7 @@ impl Guest {
     }
 }
 
-/// What a new guest is shown may be read by what was asked for before.
+/// Allows outstanding reads to return the content that is exposed to a new guest.
 pub fn is_shown(world: &mut World, disk: usize, shown: &[u64]) {
     let whole = Range::new(0, UNITS as u64 * UNIT);
     for machine in &mut world.machines {
@@ -226,7 +226,7 @@ pub fn is_shown(world: &mut World, disk: usize, shown: &[u64]) {
     }
 }
 
-/// The daemon is back: what it did not answer is asked again.
+/// Resends the unanswered requests after a daemon restart.
 pub fn resend(world: &mut World, node: usize, disk: usize) {
     forget(world, node, disk);
     let of = world.machines[node].guests.iter().filter(|(_, guest)| guest.disk == disk);
@@ -237,12 +237,12 @@ pub fn resend(world: &mut World, node: usize, disk: usize) {
     }
 }
 
-/// Nobody will answer what a node's daemon was asked.
+/// Drops the requests that a node's daemon will never answer.
 pub fn forget(world: &mut World, node: usize, disk: usize) {
     world.shared[disk].requests.retain(|_, request| request.node != node);
 }
 
-/// The writes of a run that were not answered, and may still be carried out.
+/// Returns a run's unanswered writes, which may still be executed.
 pub fn pending(world: &World, disk: usize, run: Option<RunId>) -> Vec<u64> {
     let begun = |asked: &Asked| match asked {
         Asked::Write(_, _, begun) => Some(*begun),
@@ -254,7 +254,7 @@ pub fn pending(world: &World, disk: usize, run: Option<RunId>) -> Vec<u64> {
     outstanding.chain(sent.map(|request| &request.asked)).filter_map(begun).collect()
 }
 
-/// A daemon answers.
+/// Handles a daemon's reply to a guest request.
 pub fn replied(world: &mut World, node: usize, disk: usize, id: RequestId, reply: GuestReply) {
     let Some(request) = world.shared[disk].requests.remove(&id) else { return };
     if is_refused(&reply) {

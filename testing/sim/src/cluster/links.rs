@@ -1,5 +1,5 @@
-//! The network. Messages are delayed, lost, repeated and overtake each other; connections between replicas keep their order,
-//! stall, and end in ways that the other side learns of late or not at all.
+//! The simulated network. Messages are delayed, lost, duplicated and reordered. Connections between replicas preserve
+//! order, but may stall, and a peer may learn of their end late or never.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,35 +12,35 @@ use crate::cluster::node::{Input, Role};
 use crate::cluster::plan::Flaw;
 use crate::cluster::world::{Ev, World};
 
-/// What travels in a connection.
+/// An item sent over a connection.
 #[derive(Clone, Debug)]
 pub enum Parcel {
     /// A frame.
     Frame(Frame),
-    /// Its end.
+    /// The end of the stream.
     End,
 }
 
-/// One end of a connection: a replica in one start of its daemon, and the name that it has there.
+/// One end of a connection: a replica in one start of its daemon, and its id for the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct End {
-    /// Its node.
+    /// The node.
     pub node: usize,
-    /// Its disk.
+    /// The disk.
     pub disk: usize,
-    /// The daemon's start.
+    /// The daemon's start number.
     pub start: u64,
-    /// The name.
+    /// The replica's id for the connection.
     pub conn: Conn,
 }
 
 struct Connection {
     disk: usize,
-    /// Who opened it, and who accepted it.
+    /// The connecting end and the accepting end.
     ends: [Option<End>; 2],
     nodes: [usize; 2],
     open: [bool; 2],
-    /// Per sender: when the last parcel arrives, and what waits for a cut to heal.
+    /// The arrival time of each sender's last segment. `stalled` holds those that wait for a cut to heal.
     last: [u64; 2],
     stalled: [VecDeque<Parcel>; 2],
 }
@@ -50,15 +50,15 @@ struct Connection {
 pub struct Net {
     connections: Vec<Connection>,
     by_end: BTreeMap<End, usize>,
-    /// Cut directions.
+    /// The cut directions, as sender and receiver.
     pub cut: BTreeSet<(usize, usize)>,
-    /// Ends of which nothing is reported any more.
+    /// The ends that get no further events.
     over: BTreeSet<End>,
     accepted: u64,
 }
 
 impl World {
-    /// How long a message takes, usually.
+    /// Returns a random message delay.
     pub fn delay(&mut self) -> u64 {
         match self.faults && self.rng.chance(3) {
             true => self.rng.range(3_000, 400_000),
@@ -66,17 +66,17 @@ impl World {
         }
     }
 
-    /// Whether nothing gets from one node to another.
+    /// Returns whether the direction from one node to another is cut.
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
         self.net.cut.contains(&(from, to))
     }
 
-    /// A message for a process. It needs a connection, which needs both ways; sometimes one was there already.
+    /// Sends a message to a process. A new connection needs both directions, but sometimes one is already established.
     pub fn send(&mut self, from: usize, to: usize, role: Role, message: Message) {
         let delay = if from == to { self.rng.range(20, 300) } else { self.delay() };
         let half = from != to && self.is_cut(to, from) && self.rng.chance(85);
         let lost = self.is_cut(from, to) || half || from != to && self.faults && self.rng.chance(1);
-        // Whoever hears no answer asks again, so what was only late comes twice.
+        // A sender that gets no reply retries, so a late message arrives twice.
         let once = matches!(&message, Message::Order(order) if matches!(order.call, Call::Reset { .. }));
         let repeats = if once { self.plan.has(Flaw::AnyOrderRepeated) } else { self.rng.chance(2) };
         if !lost && self.faults && repeats {
@@ -88,7 +88,7 @@ impl World {
         }
     }
 
-    /// It is there.
+    /// Delivers a message, unless the link has been cut in the meantime.
     pub fn arrives(&mut self, from: usize, to: usize, role: Role, message: Message) {
         if self.is_cut(from, to) {
             return;
@@ -114,7 +114,7 @@ impl World {
         self.put(end.node, Role::Daemon, Some(end.start), Input::Disk(end.disk, event));
     }
 
-    /// A replica opens a connection.
+    /// Opens a connection for a replica.
     pub fn open(&mut self, opener: End, to: usize) {
         let id = self.net.connections.len();
         self.net.connections.push(Connection {
@@ -139,7 +139,7 @@ impl World {
         }
     }
 
-    /// It is open.
+    /// Reports that a connection is established.
     pub fn connected(&mut self, id: usize) {
         let connection = &self.net.connections[id];
         if let (Some(end), true) = (connection.ends[0], connection.open[0]) {
@@ -147,7 +147,7 @@ impl World {
         }
     }
 
-    /// A replica sends.
+    /// Sends on a replica's connection.
     pub fn send_frame(&mut self, end: End, parcel: Parcel) {
         if let Some((id, side)) = self.find(end)
             && self.net.connections[id].open[side]
@@ -172,7 +172,7 @@ impl World {
         self.after(at - self.now, Ev::Parcel(id, side, parcel));
     }
 
-    /// Something comes out of a connection.
+    /// Delivers a segment to the other end of a connection.
     pub fn parcel_arrives(&mut self, id: usize, from: usize, parcel: Parcel) {
         if self.cut_from(id, from) {
             self.net.connections[id].stalled[from].push_back(parcel);
@@ -201,14 +201,14 @@ impl World {
         }
     }
 
-    /// Nobody is there: the opener learns that it has ended.
+    /// Refuses a connection, which the connecting end sees as closed.
     fn refuse(&mut self, id: usize) {
         if std::mem::replace(&mut self.net.connections[id].open[1], false) {
             self.post(id, 1, Parcel::End);
         }
     }
 
-    /// A side sees the end.
+    /// Reports the end of a connection to one side.
     pub fn end_side(&mut self, id: usize, side: usize) {
         let connection = &mut self.net.connections[id];
         if let (Some(end), true) = (connection.ends[side], connection.open[side]) {
@@ -217,7 +217,8 @@ impl World {
         }
     }
 
-    /// Whether an event of a connection may still be reported: not after its end, or after the replica closed it.
+    /// Returns whether an event of a connection may still be delivered: not after it has ended or the replica has
+    /// closed it.
     pub fn may_hear(&mut self, node: usize, disk: usize, event: &Event) -> bool {
         let start = self.daemon_start(node);
         match event {
@@ -229,7 +230,7 @@ impl World {
         }
     }
 
-    /// A replica closes a connection.
+    /// Closes a replica's connection.
     pub fn close(&mut self, end: End) {
         self.net.over.insert(end);
         let Some((id, side)) = self.find(end) else { return };
@@ -238,7 +239,7 @@ impl World {
         }
     }
 
-    /// A daemon is gone: its ends are closed, and the others are told, or not.
+    /// Closes all connections of a dead daemon, with or without notifying the peers.
     pub fn close_all(&mut self, node: usize, told: bool) {
         for id in 0..self.net.connections.len() {
             for side in 0..2 {
@@ -254,7 +255,7 @@ impl World {
         }
     }
 
-    /// A cut is over: what was stuck goes on.
+    /// Heals a cut and releases the stalled segments.
     pub fn heal_cut(&mut self, from: usize, to: usize) {
         self.net.cut.remove(&(from, to));
         for id in 0..self.net.connections.len() {

@@ -1,4 +1,4 @@
-//! The cluster that is simulated: its nodes, its instances, and the names that they have.
+//! The simulated cluster's nodes and instances, and their identifiers.
 
 use std::collections::BTreeSet;
 
@@ -11,81 +11,81 @@ use crate::cluster::operator;
 use crate::cluster::plan::Plan;
 use crate::records;
 
-/// Name of a boot of a node.
+/// Returns the boot id of a node's nth boot.
 pub fn boot_name(node: usize, boot: u64) -> String {
     format!("boot-{node}-{boot}")
 }
 
-/// Number of a node, which are counted from nought here.
+/// Returns the id of a node, given its zero-based index.
 pub fn node_id(node: usize) -> NodeId {
     NodeId(node as u64 + 1)
 }
 
-/// The contrary.
+/// Returns the zero-based index of a node.
 pub fn index(node: NodeId) -> usize {
     node.0.saturating_sub(1) as usize
 }
 
-/// The instance that has a disk; each has one.
+/// Returns the id of the instance that has a disk. Each instance has one disk.
 pub fn instance_id(disk: usize) -> InstanceId {
     InstanceId(Uuid::from_u128(0x1457_0000 + disk as u128))
 }
 
-/// Identity of a disk.
+/// Returns the id of a disk.
 pub fn disk_id(disk: usize) -> DiskId {
     DiskId(Uuid::from_u128(0xd15c_0000 + disk as u128))
 }
 
-/// Identity of a disk's replica on a node.
+/// Returns the id of a disk's replica on a node.
 pub fn rid(disk: usize, node: usize) -> ReplicaId {
     ReplicaId(Uuid::from_u128(0x4e70_0000 + 16 * disk as u128 + node as u128))
 }
 
-/// The node of a replica.
+/// Returns the node of a replica.
 pub fn node_of(replica: ReplicaId) -> usize {
     (replica.0.as_u128() % 16) as usize
 }
 
-/// The instance of that identity.
+/// Returns the disk index of an instance.
 pub fn disk_named(id: InstanceId) -> usize {
     (id.0.as_u128() - instance_id(0).0.as_u128()) as usize
 }
 
-/// The disk of that identity.
+/// Returns the index of a disk.
 pub fn disk_of(id: DiskId) -> usize {
     (id.0.as_u128() - disk_id(0).0.as_u128()) as usize
 }
 
-/// Name of the instance that has a disk.
+/// Returns the name of the instance that has a disk.
 pub fn name(disk: usize) -> String {
     format!("vm{}", disk + 1)
 }
 
-/// Who owns an instance, and in which run.
+/// Returns an instance's owner and run.
 pub fn owner_of(instance: &Instance) -> Option<(NodeLife, RunId)> {
     instance.owner.zip(instance.run)
 }
 
-/// Who votes, as a real cluster chooses them: one, three or five. The others only follow the log.
+/// Returns the voters that a real cluster would choose: one, three or five. The other nodes are learners.
 pub fn voters(state: &State) -> BTreeSet<NodeId> {
     model::voters(state, &BTreeSet::new(), node_id(0))
 }
 
-/// The nodes that have a replica of a disk: neighbours among those that run guests.
+/// Returns the nodes with a replica of a disk, which are neighbours among the VM-capable nodes.
 pub fn homes(plan: &Plan, disk: usize) -> [usize; 2] {
     let able: Vec<usize> = (0..plan.kinds.len()).filter(|node| !is_witness(plan, *node)).collect();
-    // Spread over all of them: the last ones have no vote.
+    // Spread the disks over all nodes, including the last ones, which do not vote.
     let first = disk * (able.len() / plan.disks).max(1);
     [able[first % able.len()], able[(first + 1) % able.len()]]
 }
 
-/// Whether a node only votes.
+/// Returns whether a node is a witness.
 pub fn is_witness(plan: &Plan, node: usize) -> bool {
     plan.kinds.as_bytes().get(node) == Some(&b'w')
 }
 
-/// Makes the cluster, with node 0 in office in `term`: every node has joined, and jobs wait that start the instances.
-/// `run` commits what it is given.
+/// Initializes the cluster with node 0 as master in `term`: all nodes have joined, and jobs to start the instances are
+/// queued. `run` commits the commands that it is given.
 pub fn founding<E>(
     plan: &Plan,
     size: u64,
@@ -116,7 +116,7 @@ pub fn founding<E>(
     Ok(())
 }
 
-/// A proposal of who is in office in that state.
+/// Returns a proposal by the master of that state.
 pub fn proposal(state: &State, commands: Vec<Command>) -> Proposal {
     let office = Some(state.office.map_or(0, |office| office.term));
     Proposal { incarnation: state.incarnation, office, at: Timestamp(0), commands }
@@ -129,7 +129,7 @@ fn instance(plan: &Plan, disk: usize, size: u64) -> Instance {
     records::instance(instance_id(disk), &name(disk), &homes.map(node_id), disk_id(disk), size, mirror)
 }
 
-/// The mode in which disks begin.
+/// Returns the initial mode of disks.
 pub fn mode(plan: &Plan) -> MirrorMode {
     if plan.is_armed() { MirrorMode::Strict } else { MirrorMode::Manual }
 }

@@ -1,8 +1,9 @@
-//! A whole cluster: `model`, `ha`, `failover`, `jobs` and `mirror::engine` as they ship.
+//! Simulates a whole cluster with the production code of the replicated state, the HA rules and controller, the job
+//! runner and the mirror engine.
 //!
-//! Raft is an oracle, or the consensus that ships ([`group`]). What a daemon does with sockets, processes and files around
-//! these is written anew and smaller ([`daemon`], [`agent`], [`office`], [`guards`]). It must not be cleverer than the real
-//! one, or it hides what that lacks.
+//! Raft is either an oracle or the production consensus ([`group`]). The daemon's handling of sockets, processes and
+//! files is reimplemented in simplified form ([`daemon`], [`agent`], [`master`], [`guards`]). It must not be smarter
+//! than the real daemon, or it would hide the real one's defects.
 
 mod agent;
 pub(crate) mod clock;
@@ -43,10 +44,10 @@ pub use plan::Flaw;
 pub use plan::{MOST_NODES, Plan};
 pub use world::Tally;
 
-/// Runs a plan: the fingerprint of all that happened, and some numbers.
+/// Runs a plan. Returns a fingerprint of all events, and statistics.
 ///
 /// # Errors
-/// The first promise that was broken, or what did not come in order again.
+/// The first violated invariant, or what failed to recover.
 pub fn run(plan: Plan) -> Result<(u64, Tally), String> {
     world::World::new(plan)?.run()
 }

@@ -1,9 +1,9 @@
-//! The simulation finds what it is there to find: each rule that is left out violates the invariant that is there for it.
+//! Mutation tests for the simulator: removing a rule must violate the invariant that the rule protects.
 //!
-//! Four mutants are not here. Two need messages that are late in just the right way, and are found by the exhaustive model (`proof`).
-//! Behind the others stands something else: a guest that goes on without being asked for is one that its agent ends before the
-//! node begins another life (the guard is the last defence, and has its table in `ha`), and a sentence without proof costs
-//! availability alone.
+//! Four mutants are not tested here. Two need precisely timed late messages, and are found by the exhaustive model
+//! (`proof`). The other two are masked. A guest that resumes without being asked is killed by its agent before the node
+//! starts a new generation; the guard is only the last line of defence, and has its own unit tests. A lease expiry
+//! without proof costs only availability.
 
 use ha_rules::Mutant;
 
@@ -18,13 +18,13 @@ fn violation<T>(invariant: &str, result: Result<T, String>) -> Option<String> {
     result.err().filter(|why| why.contains(&format!(" {invariant}: ")))
 }
 
-/// Random faults find it. The rarest takes about 50 seeds.
+/// Checks that random faults find the mutant. The rarest takes about 50 seeds.
 fn by_chance(invariant: &str, spoil: impl Fn(Plan) -> Plan) {
     must_find(2_000, |seed| violation(invariant, run(spoil(Plan::new(seed)))));
 }
 
-/// A script for two nodes and a witness finds it, and violates nothing with the rule in place. Delays are left to chance, so
-/// a few seeds may be needed.
+/// Checks that a script for two nodes and a witness finds the mutant, and passes without it. Delays are random, so it
+/// may take a few seeds.
 fn by_script(invariant: &str, mutant: Mutant, script: fn(&mut World) -> Result<(), String>) {
     must_find(100, |seed| {
         assert_eq!(script(&mut start(plan(seed, 3))), Ok(()), "without the mutant");
@@ -36,7 +36,7 @@ fn until_declared_dead(world: &mut World, node: usize) -> Result<(), String> {
     try_until(world, |world| world.deaths.iter().any(|(_, dead)| *dead == node))
 }
 
-/// Node 1 is cut off until its guest runs on node 0, and for a while longer.
+/// Isolates node 1 until its guest runs on node 0, and for a while longer.
 fn takeover_from_an_isolated_node(world: &mut World) -> Result<(), String> {
     isolate(world, 1);
     try_until(world, |world| world.machines[0].guests.values().any(|guest| guest.disk == 1 && guest.runs()))?;
@@ -48,7 +48,7 @@ fn a_guest_that_goes_on_after_a_while() {
     by_script("I7", Mutant::ContinuedOnTimeout, takeover_from_an_isolated_node);
 }
 
-/// A guard that starts on an isolated node learns of a run, and never had a lease that could end.
+/// A guard that starts on an isolated node registers a run without ever having had a lease that could expire.
 #[test]
 fn a_run_that_slips_in() {
     by_script("I7", Mutant::RunSlipsIn, |world| {
@@ -59,13 +59,14 @@ fn a_run_that_slips_in() {
     });
 }
 
-/// The old master's daemon wakes up while its node's death waits in the log, and asks the witness to confirm its term.
+/// The old master's daemon resumes while its node's death is pending in the Raft log, and asks the witness to confirm
+/// its term.
 #[test]
 fn a_voter_that_confirms_any_term() {
     by_script("I6", Mutant::ConfirmsAnyTerm, |world| {
         let paused = world.now;
         world.pause(0, Role::Daemon);
-        // It hears its guard first when it wakes up, or it would replace it.
+        // It must hear from its guard first when it resumes, or it would replace it.
         world.put(0, Role::Daemon, None, Input::Local(Local::Guard));
         world.net.cut.extend([(0, 1), (1, 0)]);
         try_until(world, |world| world.raft.state.office.is_some_and(|office| office.node == node_id(1)))?;
@@ -76,7 +77,7 @@ fn a_voter_that_confirms_any_term() {
     });
 }
 
-/// The node is heard again while its death waits in the log.
+/// The node is reconnected while its death is pending in the Raft log.
 #[test]
 fn a_grant_to_the_condemned() {
     by_script("I6", Mutant::GrantToCondemned, |world| {

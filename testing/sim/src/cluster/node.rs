@@ -1,4 +1,4 @@
-//! Machines and their processes: how these begin, stand still and end.
+//! Simulated machines, and the start, pause and exit of their processes.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,7 +14,7 @@ use crate::cluster::members::{boot_name, node_id};
 use crate::cluster::raft::Outcome;
 use crate::cluster::world::{Ev, World};
 
-/// Which of a node's two processes.
+/// One of a node's two processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// The daemon.
@@ -23,113 +23,113 @@ pub enum Role {
     Guard,
 }
 
-/// What a process is given.
+/// An input to a process.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Its timer.
+    /// The process' timer.
     Tick,
-    /// From a node.
+    /// A message from a node.
     Message(usize, Message),
-    /// From the other process on this node.
+    /// A message from the other process on this node.
     Local(Local),
-    /// For the replica of a disk.
+    /// An event for the replica of a disk.
     Disk(usize, mirror::engine::Event),
-    /// A proposal made here was committed.
+    /// The outcome of a proposal made here.
     Outcome(Token, Outcome),
-    /// The leases of a master in that term are due.
+    /// The timer of the lease server of this term.
     Leases(u64),
-    /// What the master's duties wait for by that number is due.
+    /// The timer of a master task's wait, by id.
     Duty(u64),
 }
 
-/// What the two processes of a node say to each other.
+/// A message between the two processes of a node.
 #[derive(Clone, Debug)]
 pub enum Local {
-    /// The daemon lives, and says who the node is.
+    /// The daemon's heartbeat, with the node's identity.
     Daemon(Option<ha_rules::guard::Identity>),
-    /// A run is there, to be protected as the node's runs are.
+    /// Registers a run with the guard, under the node's current protection.
     Register(RunId),
-    /// It is known to the guard.
+    /// The guard's acknowledgement of a run.
     Registered(RunId, ha_rules::guard::Protection),
-    /// A guest's process has ended: what the guard sees by itself.
+    /// A guest's process has exited, which the guard detects itself.
     Ended(RunId),
-    /// The guard lives.
+    /// The guard's heartbeat.
     Guard,
-    /// The lease lasts that long.
+    /// The lease's new expiry.
     Lease(Now),
-    /// Put the cluster's address on, as the master of that term.
+    /// Asks the guard to configure the master IP for this term.
     Address(u64),
 }
 
-/// One process in one of its starts.
+/// One start of a process.
 pub struct Process<T> {
-    /// Which start.
+    /// The start number.
     pub start: u64,
-    /// It was sent SIGSTOP.
+    /// Whether it has received SIGSTOP.
     pub paused: bool,
     inbox: VecDeque<Input>,
-    /// What it is.
+    /// The process' state.
     pub it: T,
 }
 
 /// A signal to a guest's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signal {
-    /// It stands still.
+    /// SIGSTOP.
     Stop,
-    /// It goes on.
+    /// SIGCONT.
     Continue,
-    /// It ends.
+    /// SIGKILL.
     Kill,
 }
 
-/// How the disks of a node are.
+/// The condition of a node's disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disks {
-    /// They do what they are asked to.
+    /// Healthy.
     Good,
-    /// Nothing that they are asked for ends: no I/O of a replica, and no entry of the log is stored.
+    /// No I/O completes, neither of a replica nor of the Raft log.
     StandStill,
-    /// There is no room for the log: whoever has to write an entry can't, and ends.
+    /// The Raft log's disk is full, so a daemon that must append an entry exits.
     LogIsFull,
 }
 
 /// A node's hardware, kernel and processes.
 pub struct Machine {
-    /// Its clock.
+    /// The node's clock.
     pub clock: Clock,
-    /// It runs.
+    /// Whether it is powered on.
     pub up: bool,
-    /// All of it stands still, guests included.
+    /// Whether the whole machine hangs, including its guests.
     pub frozen: bool,
-    /// Its processes are scheduled late.
+    /// Whether its processes are starved of CPU time.
     pub starved: bool,
-    /// It can start no guest.
+    /// Whether it is unable to start guests.
     pub lacks_hypervisor: bool,
-    /// Its disks.
+    /// The condition of its disks.
     pub disks: Disks,
-    /// How often its daemon has ended soon after its start because it could not write.
+    /// The number of consecutive early exits of the daemon because it could not write.
     pub failures: u32,
-    /// How often it was booted.
+    /// The number of boots.
     pub boot: u64,
     starts: u64,
-    /// Its daemon.
+    /// The daemon process.
     pub daemon: Option<Process<Daemon>>,
-    /// Its guard.
+    /// The guard process.
     pub guard: Option<Process<Watchman>>,
-    /// What its guards have written down.
+    /// What its guards have persisted in this boot.
     pub notes: Notes,
-    /// Since when the guard has been running without a break; or since when not.
+    /// Whether the guard is running, and since when that has been so.
     pub guarded: (bool, u64),
-    /// The same of the daemon.
+    /// Whether the daemon is running, and since when that has been so.
     pub served: (bool, u64),
-    /// The processes of guests.
+    /// The VM processes.
     pub guests: BTreeMap<RunId, Guest>,
-    /// It has said that it is ready to be armed; durable.
+    /// Whether the node has declared itself ready to be armed. Durable.
     pub strict: bool,
-    /// What it knows of its exemption; durable.
+    /// The node's exemption mark. Durable.
     pub mark: ha_rules::exemption::Mark,
-    /// The cluster's address is on its interface.
+    /// Whether the master IP is configured on its interface.
     pub has_address: bool,
     /// Its replicas, by disk.
     pub stores: BTreeMap<usize, Store>,
@@ -137,7 +137,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// One that is switched off.
+    /// Returns a machine that is powered on but runs no process yet.
     pub fn new(clock: Clock, strict: bool) -> Self {
         Self {
             clock,
@@ -165,17 +165,17 @@ impl Machine {
 }
 
 impl World {
-    /// What a node's clock shows.
+    /// Returns the reading of a node's clock.
     pub fn clock(&self, node: usize) -> Now {
         self.machines[node].clock.show(self.now)
     }
 
-    /// The name of a node's present boot.
+    /// Returns the id of a node's current boot.
     pub fn boot_of(&self, node: usize) -> String {
         boot_name(node, self.machines[node].boot)
     }
 
-    /// A machine or both of its processes begin.
+    /// Starts one of a node's processes, unless it is running or the node is off.
     pub fn start(&mut self, node: usize, role: Role) {
         let now = self.now;
         let voter = self.voter(node);
@@ -206,7 +206,8 @@ impl World {
         self.put(node, role, Some(start), Input::Tick);
     }
 
-    /// Gives a process something, if it still is the one that is meant: at once, or when it goes on.
+    /// Delivers an input to a process, unless it has been restarted since `start`. A paused process gets it on
+    /// resuming.
     pub fn put(&mut self, node: usize, role: Role, start: Option<u64>, input: Input) {
         fn waits<T>(process: &mut Option<Process<T>>, start: Option<u64>, input: Input) -> Option<Input> {
             let process = process.as_mut().filter(|process| start.is_none_or(|start| process.start == start))?;
@@ -231,13 +232,13 @@ impl World {
         }
     }
 
-    /// What one process says to the other comes there, unless that one is gone.
+    /// Sends a message to the other process of a node. It is lost if that process is gone.
     pub fn tell(&mut self, node: usize, role: Role, local: Local) {
         let delay = self.rng.range(50, 600);
         self.after(delay, Ev::At(node, role, None, Input::Local(local)));
     }
 
-    /// SIGSTOP.
+    /// Pauses a process (SIGSTOP).
     pub fn pause(&mut self, node: usize, role: Role) {
         let now = self.now;
         let machine = &mut self.machines[node];
@@ -254,7 +255,7 @@ impl World {
         }
     }
 
-    /// SIGCONT: it takes what has come meanwhile.
+    /// Resumes a process (SIGCONT) and delivers its queued inputs.
     pub fn go_on(&mut self, node: usize, role: Role) {
         let now = self.now;
         let machine = &mut self.machines[node];
@@ -282,7 +283,7 @@ impl World {
         }
     }
 
-    /// SIGKILL of a process.
+    /// Kills a process (SIGKILL).
     pub fn kill(&mut self, node: usize, role: Role) {
         let now = self.now;
         let machine = &mut self.machines[node];
@@ -305,7 +306,7 @@ impl World {
         self.note(|| format!("node {node}: {role:?} killed"));
     }
 
-    /// The power goes.
+    /// Cuts a node's power.
     pub fn cut_power(&mut self, node: usize) {
         let now = self.now;
         let machine = &mut self.machines[node];
@@ -326,7 +327,7 @@ impl World {
         self.lose_disks(node);
     }
 
-    /// The power is back.
+    /// Powers a node on.
     pub fn boot(&mut self, node: usize) {
         if self.machines[node].up {
             return;
@@ -338,7 +339,7 @@ impl World {
         self.start(node, Role::Daemon);
     }
 
-    /// A daemon that can't write its log says why and ends. Its guard starts it again, after longer and longer pauses.
+    /// Makes a daemon exit because it can't write its Raft log. The guard restarts it with exponential backoff.
     pub fn cannot_write(&mut self, node: usize) {
         const WELL: u64 = 10_000_000;
         let (_, since) = self.machines[node].served;
@@ -349,7 +350,7 @@ impl World {
         self.after((50_000 << failures.min(6)).min(3_000_000), Ev::Start(node, Role::Daemon));
     }
 
-    /// Signals come in the order in which they were sent, within the guard's slack.
+    /// Signals guests. Signals arrive in order, within the guard's slack.
     pub fn signal(&mut self, node: usize, runs: impl IntoIterator<Item = RunId>, signal: Signal) {
         let delay = if self.rng.chance(90) { self.rng.range(20, 5_000) } else { self.rng.range(5_000, 140_000) };
         let at = (self.now + delay).max(self.machines[node].last_signal);
@@ -360,7 +361,7 @@ impl World {
         }
     }
 
-    /// A signal takes effect.
+    /// Applies a signal to a guest.
     pub fn signalled(&mut self, node: usize, boot: u64, run: RunId, signal: Signal) {
         let machine = &mut self.machines[node];
         let Some(guest) = machine.guests.get_mut(&run).filter(|_| machine.boot == boot && machine.up) else { return };
@@ -376,7 +377,7 @@ impl World {
         self.note(|| format!("node {node}: run {run}: {signal:?}"));
     }
 
-    /// The node, in the life that it has in the present boot as its daemon knows it.
+    /// Returns the node's generation in the current boot, as far as its daemon knows.
     pub fn own_life(&self, node: usize) -> Option<model::NodeLife> {
         let id: NodeId = node_id(node);
         let it = self.raft.members[node].state.nodes.get(&id)?;

@@ -1,5 +1,5 @@
-//! The master: its office, its leases, its doubts, the cluster's address. What the real daemon does around `ha_rules::grants` and
-//! `ha_rules::suspicion`; what comes of them is for its [`Duties`].
+//! The simulated master: its term, lease server, failure detector and master IP. It does what the real daemon does
+//! around `ha_rules::grants` and `ha_rules::suspicion`, and passes their results to its [`MasterTasks`].
 
 use std::collections::BTreeMap;
 
@@ -15,19 +15,19 @@ use crate::cluster::members::{index, node_id, voters};
 use crate::cluster::node::{Input, Local, Role};
 use crate::cluster::world::{Ev, World};
 
-/// How long something that was asked for is waited for, microseconds.
+/// The interval between proposals to become master, in microseconds.
 const PATIENCE: u64 = 250_000;
 
-/// A term's office.
+/// The master's state for one term.
 pub struct Office {
-    /// The term.
+    /// The Raft term.
     pub term: u64,
-    /// Its leases.
+    /// The lease server's state machine.
     pub grants: Grants,
     doubts: Suspicion,
-    /// Requests of guards: which start of which node's guard.
+    /// The guards' pending renewals, each with the start number of its guard.
     asked: BTreeMap<(NodeId, u64), u64>,
-    /// From when the office entry is applied.
+    /// The master's tasks, once its entry in the Raft log has been applied.
     pub duties: Option<Duties>,
     address_at: u64,
     take_at: u64,
@@ -35,12 +35,12 @@ pub struct Office {
 }
 
 impl World {
-    /// A node's office, while it leads.
+    /// Returns the node's master state, while it is the leader.
     pub fn office(&mut self, node: usize) -> Option<&mut Office> {
         self.daemon(node)?.office.as_mut()
     }
 
-    /// Begins or ends an office as the log wants it, and does what is due.
+    /// Starts or ends a master term according to Raft leadership, and runs its periodic work.
     pub fn office_ticks(&mut self, node: usize) {
         let leads = self.raft.members[node].leader.as_ref().map(|leader| leader.term);
         let may = !crate::cluster::members::is_witness(&self.plan, node);
@@ -90,7 +90,7 @@ impl World {
         self.mind_address(node, term);
     }
 
-    /// The master has applied something.
+    /// Passes a newly applied state to the master.
     pub fn office_sees(&mut self, node: usize) {
         let state = &self.raft.members[node].state;
         let voters = self.raft.voters.len();
@@ -116,7 +116,7 @@ impl World {
         self.tell_duties(node, |_| {});
     }
 
-    /// A guard asks.
+    /// Handles a guard's lease renewal.
     pub fn office_is_asked(&mut self, node: usize, renew: Renew, start: u64) {
         if let Some(office) = self.office(node) {
             office.asked.insert((renew.node, renew.q), start);
@@ -129,7 +129,7 @@ impl World {
         }
     }
 
-    /// The master's doubts: runs are made in advance where a silent node's instances would go.
+    /// Steps the failure detector, whose suspicions cause standbys to be created for a silent node's instances.
     fn doubt(&mut self, node: usize, event: suspicion::Event) {
         let clock = self.clock(node);
         let Some(office) = self.office(node) else { return };
@@ -140,7 +140,7 @@ impl World {
         }
     }
 
-    /// Others answer the master.
+    /// Handles a message to the master.
     pub fn office_hears(&mut self, node: usize, from: usize, message: Message) {
         let Some(office) = self.office(node) else { return };
         let term = office.term;
@@ -160,14 +160,14 @@ impl World {
         }
     }
 
-    /// Time for the leases.
+    /// Handles the lease server's timer.
     pub fn leases_due(&mut self, node: usize, term: u64) {
         if self.office(node).is_some_and(|office| office.term == term) {
             self.leases_step(node, Event::Tick);
         }
     }
 
-    /// The leases of a node's office take something.
+    /// Feeds an event to the lease server and executes its effects.
     pub fn leases_step(&mut self, node: usize, event: Event) {
         let (now, clock) = (self.now, self.clock(node));
         let Some(office) = self.office(node) else { return };
@@ -230,7 +230,7 @@ impl World {
         }
     }
 
-    /// The address follows the master (8.6).
+    /// Moves the master IP to the master (8.6).
     fn mind_address(&mut self, node: usize, term: u64) {
         let now = self.now;
         let own = node_id(node);

@@ -1,4 +1,4 @@
-//! An administrator who goes on with his work whatever happens. He never forces anything, so nothing may be lost by it.
+//! A simulated administrator who keeps submitting jobs during faults. Nothing is ever forced, so no data may be lost.
 
 use model::{ClusterChange, Command, NewJob};
 use serde_json::{Value, json};
@@ -7,13 +7,13 @@ use crate::cluster::daemon::Token;
 use crate::cluster::members::name;
 use crate::cluster::world::{Ev, World};
 
-/// A job of one opcode about an instance.
+/// Returns a job with one opcode for an instance.
 pub fn job(disk: usize, mut op: Value) -> Command {
     op["instance_name"] = name(disk).into();
     Command::SubmitJob(NewJob { ops: vec![(op, String::new())], priority: 0, depends: Vec::new(), user: "root".into() })
 }
 
-/// He types something, and the next thing a while later.
+/// Submits a random command and schedules the next one.
 pub fn act(world: &mut World) {
     if !world.faults {
         return;

@@ -7,7 +7,7 @@ use super::scenarios::{SECOND, plan, start, try_pass, try_until};
 use super::{Flaw, Plan};
 use crate::testing::seed;
 
-/// Node 0 can't start guests when node 1 dies, and can later. Returns how many starts have failed.
+/// Node 0 can't start guests when node 1 dies, but can later. Returns the number of failed starts.
 fn failed_starts(flaw: Option<Flaw>) -> usize {
     let mut world = start(Plan { flaw, ..plan(seed(), 3) });
     world.machines[0].lacks_hypervisor = true;

@@ -1,49 +1,49 @@
-//! What one run is.
+//! The parameters of a run.
 
 use model::HaSettings;
 use seeded::Rng;
 
-/// What one run is.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Where the random numbers begin.
+    /// The seed of the random number generator.
     pub seed: u64,
-    /// The nodes, a letter each: `c` candidate, `w` witness.
+    /// One letter per node: `c` for a master candidate, `w` for a witness.
     pub kinds: &'static str,
-    /// How many instances there are, with one mirrored disk each.
+    /// The number of instances, each with one mirrored disk.
     pub disks: usize,
-    /// Whether automatic failover is on from the beginning; else an operator switches it on, among the faults.
+    /// Whether automatic failover is on from the start. Otherwise the operator enables it during the faults.
     pub ha: bool,
-    /// The grace period, and when nodes are exempted.
+    /// The grace period and the exemption delay.
     pub settings: HaSettings,
-    /// How long faults go on, milliseconds.
+    /// How long faults are injected, in milliseconds.
     pub faults_ms: u64,
-    /// Whether the log is kept by the consensus that ships, not by an oracle.
+    /// Whether to use the production consensus instead of the Raft oracle.
     pub consensus: bool,
-    /// Whether everything that happens is printed.
+    /// Whether to print a trace.
     pub trace: bool,
-    /// The disk of which every event and effect is printed, too.
+    /// The disk whose events and effects are traced too.
     pub trace_disk: Option<usize>,
-    /// A rule to leave out.
+    /// A rule to remove.
     #[cfg(feature = "mutants")]
     pub mutant: Option<ha_rules::Mutant>,
-    /// A fault to build in.
+    /// A defect to introduce.
     #[cfg(feature = "mutants")]
     pub flaw: Option<Flaw>,
 }
 
-/// A fault of what stands around the decisions: for the tests that show that the invariants see it.
+/// A deliberate defect in the code around the decision logic, for testing that the invariants detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
-    /// 7.3: a node says that it is ready to be armed, and gets so only when it reads that in the log.
+    /// 7.3: a node reports that it is ready to be armed, but becomes so only when it applies the entry.
     ArmedBeforeItKnows,
-    /// An order that can't be repeated is sent again like any other.
+    /// A non-idempotent RPC is retried like any other.
     AnyOrderRepeated,
-    /// E1: a node whose lease is about to end takes itself for exempt.
+    /// E1: a node whose lease is about to expire considers itself exempt.
     ExemptsItself,
     /// E1: only the master's own view decides which voters are absent.
     ProbesFail,
-    /// E4: a node confirms a revocation, and stays exempt.
+    /// E4: a node confirms a revocation but stays exempt.
     KeepsExemption,
     /// E5: a returning replica is in sync before the exemption has ended.
     SyncsWhileExempt,
@@ -54,11 +54,11 @@ pub enum Flaw {
     NeedsNotSurveyed,
 }
 
-/// The largest cluster, a witness included.
+/// The size of the largest cluster, including a witness.
 pub const MOST_NODES: usize = 9;
 
 impl Plan {
-    /// The cluster that a seed stands for: mostly the small ones that most people have.
+    /// Returns the plan for a seed. Most seeds give the small clusters that are most common.
     pub fn new(seed: u64) -> Self {
         let mut rng = Rng::scrambled(!seed);
         let nodes = match rng.range(0, 10) {
@@ -69,7 +69,8 @@ impl Plan {
         Self::of_size(seed, nodes)
     }
 
-    /// The same with so many nodes, from 2 to [`MOST_NODES`]. From three on, with an even seed, the last is a witness.
+    /// Returns the plan for a seed with 2 to [`MAX_NODES`] nodes. With three or more and an even seed, the last is a
+    /// witness.
     pub fn of_size(seed: u64, nodes: usize) -> Self {
         let nodes = nodes.clamp(2, MOST_NODES);
         let witness = nodes > 2 && seed.is_multiple_of(2);
@@ -79,7 +80,7 @@ impl Plan {
             kinds: &"cccccccccw"[end - nodes..end],
             disks: (nodes - usize::from(witness)).min(4),
             ha: seed % 7 != 6,
-            // Short ones, so that random faults outlast them.
+            // Short settings, so that random faults outlast them.
             settings: HaSettings {
                 grace_s: if seed % 4 == 1 { 3 } else { 0 },
                 exempt_after_s: [None, Some(0), Some(2)][(seed % 3) as usize],
@@ -95,7 +96,7 @@ impl Plan {
         }
     }
 
-    /// Whether the nodes are armed at the beginning.
+    /// Returns whether the nodes are armed at the start.
     pub(crate) fn is_armed(&self) -> bool {
         self.ha && self.kinds.len() >= ha_rules::STRICT_VOTERS
     }

@@ -1,4 +1,5 @@
-//! The outside of a master's jobs and failover. They leave here what they want, and find here what the world tells them.
+//! The interface between the master's tasks and the simulated world: the tasks leave requests here and read their
+//! inputs here.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -14,44 +15,44 @@ use model::{Applied, Command, JobId, Life, NodeId, State, Timestamp, Uuid};
 use parking_lot::{Mutex, MutexGuard};
 use protocol::agent::{Call, Reply};
 
-/// Why operations fail that no simulated operator asks for.
+/// The error for membership operations, which the simulated operator never requests.
 const FIXED: &str = "the nodes of a simulated cluster are fixed";
 
-/// What is wanted of the world. Where it drops a sender, nobody knows what became of it.
+/// A request to the world. If the world drops the sender, the outcome is unknown.
 pub enum Want {
-    /// A log entry.
+    /// Proposes a Raft log entry.
     Propose(Vec<Command>, Sender<Result<Vec<Applied>, ProposeError>>),
-    /// An order to a node, of a job or not, with its deadline.
+    /// Sends an RPC to a node, optionally for a job, with a timeout.
     Call(NodeId, Box<Call>, Option<JobId>, Duration, Sender<Result<Reply, CallError>>),
-    /// Time to pass.
+    /// Sleeps.
     Sleep(Duration, Sender<()>),
-    /// A life may get leases again.
+    /// Cancels a lease expiry, so that the generation can be granted leases again.
     Pardon(NodeId, Life),
 }
 
-/// What passes through a [`Port`].
+/// The data exchanged through a [`Port`].
 #[derive(Default)]
 pub struct Traffic {
     /// The state that the master's node has applied.
     pub state: Arc<State>,
-    /// Up to where.
+    /// The index of the last applied entry.
     pub applied: u64,
-    /// Who waits for another one, in the order in which they came.
+    /// The tasks that wait for a new state, in order of arrival.
     pub watchers: Vec<Sender<()>>,
-    /// The time of day.
+    /// The wall-clock time.
     pub now: Timestamp,
-    /// The node's clock.
+    /// The node's monotonic clock.
     pub uptime: Now,
-    /// Nodes whose guards get leases.
+    /// The nodes that have a current lease.
     pub served: BTreeSet<NodeId>,
-    /// Nodes that are within their grace period.
+    /// The nodes that are within their grace period.
     pub awaited: BTreeSet<NodeId>,
-    /// What the world has not taken yet.
+    /// The requests that the world has not taken yet.
     pub wants: Vec<Want>,
     ids: u64,
 }
 
-/// See the module.
+/// The simulated environment of the master's job runner and HA controller.
 pub struct Port {
     term: u64,
     voters: usize,
@@ -59,12 +60,12 @@ pub struct Port {
 }
 
 impl Port {
-    /// Of the office of a term.
+    /// Returns the port for a master term.
     pub fn new(term: u64, voters: usize) -> Self {
         Self { term, voters, traffic: Mutex::default() }
     }
 
-    /// What passes through it.
+    /// Locks and returns the exchanged data.
     pub fn traffic(&self) -> MutexGuard<'_, Traffic> {
         self.traffic.lock()
     }
@@ -118,7 +119,7 @@ impl jobs::World for Port {
         if Arc::ptr_eq(&self.state(), seen) {
             let (sender, changed) = oneshot::channel();
             self.traffic().watchers.push(sender);
-            // Its end is the news.
+            // The sender is dropped when the state changes.
             let _ = changed.await;
         }
         self.state()
@@ -151,7 +152,7 @@ impl jobs::World for Port {
     fn new_uuid(&self) -> Uuid {
         let mut traffic = self.traffic();
         traffic.ids += 1;
-        // A sole voter that is restarted stays in its term.
+        // Include the time, because a restarted sole voter keeps its term.
         Uuid::from_u64_pair(self.term << 32 | traffic.ids, traffic.now.0)
     }
 

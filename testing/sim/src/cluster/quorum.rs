@@ -1,6 +1,7 @@
-//! Losing the majority: paused guests (L8), exemptions (7.5), restarts without the log (7.6) and the grace period (L11).
+//! Loss of quorum: paused guests (L8), exemptions (7.5), restarts without the Raft log (7.6) and the grace period
+//! (L11).
 //!
-//! Each scenario returns what went wrong, so that it also shows that its rule is needed.
+//! Each scenario returns its failure, so that it can also show that its rule is needed.
 
 use ha_rules::Mutant;
 use model::{Exemption, HaSettings, RunId};
@@ -17,7 +18,7 @@ const WITNESS: usize = 2;
 
 type Outcome = Result<(), String>;
 
-/// Two servers and a witness with the default settings.
+/// Returns two servers and a witness with the default settings.
 fn usual(seed: u64) -> Plan {
     Plan { settings: HaSettings::default(), ..plan(seed, 3) }
 }
@@ -26,7 +27,7 @@ fn ensure(holds: bool, otherwise: &str) -> Outcome {
     holds.then_some(()).ok_or_else(|| otherwise.to_owned())
 }
 
-/// The scenario passes, and fails in this way without the rule.
+/// Checks that the scenario passes, and that it fails with `symptom` without the rule.
 fn needs_rule(scenario: fn(&mut World) -> Outcome, spoil: impl Fn(Plan) -> Plan, symptom: &str) {
     must_find(20, |seed| {
         assert_eq!(scenario(&mut start(usual(seed))), Ok(()), "with the rule");
@@ -62,7 +63,7 @@ fn pass_seconds(world: &mut World, seconds: u64) -> Outcome {
     (0..seconds).try_for_each(|_| try_pass(world, SECOND))
 }
 
-/// The node's guest is never paused in that time, and its disk answers at the end.
+/// Checks that the node's guest is never paused during this time, and that its disk responds at the end.
 fn keeps_working(world: &mut World, node: usize, seconds: u64) -> Outcome {
     let end = world.now + seconds * SECOND;
     try_until(world, |world| world.now >= end || !runs_on(world, node, node))?;
@@ -70,7 +71,7 @@ fn keeps_working(world: &mut World, node: usize, seconds: u64) -> Outcome {
     ensure(world.now < world.shared[node].answered + SECOND, "the guest's disk hangs")
 }
 
-/// After healing everything is in order, with these runs, and nobody is exempt.
+/// Heals all faults and checks that the cluster recovers with these runs and no exemption.
 fn recovers_with(world: &mut World, before: &[Option<RunId>]) -> Outcome {
     world.heal();
     try_until(world, |world| world.disorder().is_none())?;
@@ -126,7 +127,7 @@ fn a_server_goes_on_with_both_guests_when_the_witness_follows_the_other() {
     recovers_with(world, &before).unwrap();
 }
 
-/// The price of an exemption; without the setting the instance is taken over instead.
+/// The cost of an exemption. With exemptions disabled, the instance is taken over instead.
 #[test]
 fn an_exempt_server_that_dies_is_not_taken_over_when_the_witness_returns() {
     for exempt_after_s in [Some(10), None] {
@@ -144,7 +145,7 @@ fn an_exempt_server_that_dies_is_not_taken_over_when_the_witness_returns() {
     }
 }
 
-/// Node 0 is in the in-sync set when node 1 returns, and lacks writes.
+/// Node 0 is still in the in-sync set when node 1 returns, but lacks writes.
 #[test]
 fn what_an_exempt_server_wrote_alone_outlives_its_reboot() {
     let world = &mut start(usual(seed()));
@@ -225,7 +226,7 @@ fn the_survivor_serves_its_guest_after_restarts_without_a_majority() {
     }
 }
 
-/// The earlier daemon's InSync is stuck in the log while the new one writes alone.
+/// The previous daemon's InSync is stuck in the Raft log while the new daemon writes alone.
 #[test]
 fn a_restarted_primary_does_not_trust_its_view_of_the_in_sync_set() {
     let scenario = |world: &mut World| {
@@ -247,7 +248,7 @@ fn a_restarted_primary_does_not_trust_its_view_of_the_in_sync_set() {
     needs_rule(scenario, flaw(Flaw::ResumeTrustsView), " I2: ");
 }
 
-/// The switch's port to node 1 comes up a minute after the others.
+/// Node 1's switch port comes up a minute after the others.
 #[test]
 fn a_server_that_is_late_after_a_long_cut_keeps_its_guest() {
     let scenario = |world: &mut World| {
@@ -263,7 +264,7 @@ fn a_server_that_is_late_after_a_long_cut_keeps_its_guest() {
     needs_rule(scenario, mutant(Mutant::NoGrace), "booted again");
 }
 
-/// Node 0 has the master IP address when the power goes, and stays off.
+/// Node 0 has the master IP when the power fails, and stays off.
 #[test]
 fn after_a_cold_start_only_the_death_of_the_missing_server_waits() {
     let scenario = |world: &mut World| {

@@ -1,5 +1,5 @@
-//! Raft behind an oracle: terms, elections with bounded timeouts, commits that need a majority which is connected. What a
-//! leader had under way when it was deposed takes effect under the next one, or does not.
+//! An oracle in place of Raft: terms, elections with bounded timeouts, and commits that need a connected majority. A
+//! deposed leader's pending entries may or may not be committed by its successor.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,45 +12,45 @@ use crate::cluster::members;
 use crate::cluster::node::{Disks, Input, Role};
 use crate::cluster::world::{Ev, World};
 
-/// How a proposal ended.
+/// The outcome of a proposal.
 pub type Outcome = Result<Vec<Applied>, Rejection>;
 
-/// Longest that a leader goes on without a majority (rule L10), microseconds.
+/// How long a leader stays without a majority before it steps down (L10), in microseconds.
 const LONELY: u64 = 1_300_000;
-/// Shortest election timeout, microseconds.
+/// The shortest election timeout, in microseconds.
 const TIMEOUT: u64 = 300_000;
 
-/// A node's part.
+/// A node's Raft state.
 #[derive(Debug, Default)]
 pub struct Member {
-    /// Its durable term.
+    /// The durable term.
     pub term: u64,
-    /// How much of the log its store has.
+    /// The number of log entries in its store.
     has: usize,
-    /// How much of the log it has applied.
+    /// The number of applied entries.
     pub applied: usize,
-    /// What that gives.
+    /// The state after those entries.
     pub state: Arc<State>,
-    /// It believes to lead.
+    /// Set while the node believes that it is the leader.
     pub leader: Option<Leader>,
-    /// Who leads, as far as it knows.
+    /// The leader, as far as this node knows.
     pub hint: Option<usize>,
     heard: u64,
     timeout: u64,
 }
 
-/// What a leader has under way.
+/// A leader's volatile state.
 #[derive(Debug)]
 pub struct Leader {
-    /// Its term.
+    /// The leader's term.
     pub term: u64,
-    /// When a majority last followed it.
+    /// When a majority last acknowledged the leader.
     pub followed: u64,
     pending: Vec<Pending>,
 }
 
 impl Leader {
-    /// One that has nothing under way.
+    /// Returns a leader with no pending entries.
     pub fn new(term: u64, followed: u64) -> Self {
         Self { term, followed, pending: Vec::new() }
     }
@@ -59,28 +59,28 @@ impl Leader {
 #[derive(Debug)]
 struct Pending {
     proposal: Proposal,
-    /// Who asked: a start of the leader's daemon, and what it will know it by.
+    /// The start number of the proposing daemon, and its token.
     asked: Option<(u64, Token)>,
     stored: BTreeSet<usize>,
 }
 
-/// The log, as it is committed, and what each node has of it.
+/// The committed log and each node's part of it.
 #[derive(Debug)]
 pub struct Raft {
     /// The state after each entry.
     log: Vec<Arc<State>>,
-    /// Who votes.
+    /// The voters.
     pub voters: BTreeSet<usize>,
-    /// The state after the whole log.
+    /// The state after the last entry.
     pub state: Arc<State>,
-    /// The nodes' parts.
+    /// The Raft state of each node.
     pub members: Vec<Member>,
-    /// What leaders had under way that are none any more, by term; the next election decides it.
+    /// The pending entries of former leaders, by term. The next election decides their fate.
     orphans: Vec<(u64, Vec<Pending>)>,
 }
 
 impl Raft {
-    /// Every node has this state.
+    /// Returns a group in which every node has this state.
     pub fn new(state: State, nodes: usize) -> Self {
         let voters = members::voters(&state).into_iter().map(members::index).collect();
         let state = Arc::new(state);
@@ -88,7 +88,7 @@ impl Raft {
         Self { log: Vec::new(), voters, members: (0..nodes).map(member).collect(), state, orphans: Vec::new() }
     }
 
-    /// Entries that are committed.
+    /// Returns the number of committed entries.
     pub fn len(&self) -> usize {
         self.log.len()
     }
@@ -97,7 +97,7 @@ impl Raft {
         nodes.intersection(&self.voters).count() * 2 > self.voters.len()
     }
 
-    /// A leader steps down, or its daemon ends.
+    /// Ends a node's leadership, because it stepped down or its daemon exited.
     pub fn step_down(&mut self, node: usize) {
         if let Some(leader) = self.members[node].leader.take() {
             self.orphans.push((leader.term, leader.pending));
@@ -106,12 +106,12 @@ impl Raft {
 }
 
 impl World {
-    /// How much of the log is committed.
+    /// Returns the commit index.
     pub fn committed(&self) -> usize {
         self.group.as_ref().map_or(self.raft.len(), |group| group.newest as usize)
     }
 
-    /// A node's clock of Raft.
+    /// Handles a node's Raft timer.
     pub fn raft_tick(&mut self, node: usize) {
         if self.group.is_some() {
             return;
@@ -132,7 +132,7 @@ impl World {
         }
     }
 
-    /// A daemon has started: it waits before it campaigns.
+    /// Starts Raft in a new daemon, which waits for an election timeout before it campaigns.
     pub fn raft_starts(&mut self, node: usize) {
         if self.group.is_some() {
             return self.member_starts(node);
@@ -145,7 +145,7 @@ impl World {
         member.hint = None;
     }
 
-    /// A daemon has ended, with the power or without.
+    /// Stops Raft in a daemon that has exited, with a power failure if `power` is set.
     pub fn raft_ends(&mut self, node: usize, power: bool) {
         self.raft.step_down(node);
         if let Some(group) = &mut self.group {
@@ -158,17 +158,17 @@ impl World {
         if members::is_witness(&self.plan, node) { timeout * 3 } else { timeout }
     }
 
-    /// Its daemon runs, and is not stopped.
+    /// Returns whether the node's daemon is running and not paused.
     pub fn is_awake(&self, node: usize) -> bool {
         self.machines[node].daemon.as_ref().is_some_and(|daemon| !daemon.paused)
     }
 
-    /// Whether two nodes reach each other.
+    /// Returns whether two nodes can reach each other.
     pub fn are_linked(&self, one: usize, other: usize) -> bool {
         one == other || !self.is_cut(one, other) && !self.is_cut(other, one)
     }
 
-    /// Something to commit. Nothing happens at a node that does not lead.
+    /// Submits a proposal. It is dropped if the node is not the leader.
     pub fn propose(&mut self, node: usize, proposal: Proposal, start: u64, token: Token) {
         if let Some(group) = &mut self.group {
             return group.propose(node, proposal, start, token);
@@ -180,7 +180,7 @@ impl World {
         }
     }
 
-    /// A leader's heartbeat, with everything that it has under way.
+    /// Sends a leader's heartbeat with all its pending entries.
     pub fn replicate(&mut self, node: usize) {
         let Some(term) = self.raft.members[node].leader.as_ref().map(|leader| leader.term) else { return };
         if !self.is_awake(node) {
@@ -252,7 +252,7 @@ impl World {
         self.apply(node, upto);
     }
 
-    /// Whether a leader has something for a node's log.
+    /// Returns whether a leader has entries that a node must store.
     fn has_news(&self, leader: usize, node: usize) -> bool {
         let pending = self.raft.members[leader].leader.as_ref().is_some_and(|leader| !leader.pending.is_empty());
         pending || self.raft.members[node].has < self.raft.len()
@@ -264,14 +264,14 @@ impl World {
         self.note(|| format!("log {}: {:?}: {outcome:?}", self.raft.len(), proposal.commands));
         self.raft.log.push(Arc::clone(&self.raft.state));
         invariants::committed(self, &before);
-        // The leader applies an entry before it answers.
+        // The leader applies an entry before it replies.
         self.apply(node, self.raft.len());
         if let Some((start, token)) = asked {
             self.put(node, Role::Daemon, Some(start), Input::Outcome(token, outcome));
         }
     }
 
-    /// A node applies what is committed.
+    /// Applies committed entries on a node.
     pub fn apply(&mut self, node: usize, upto: usize) {
         if !self.is_awake(node) {
             return;
@@ -287,7 +287,7 @@ impl World {
         self.state_changed(node);
     }
 
-    /// `forced`: its leader asks it to.
+    /// Starts an election. `forced` means that the leader is transferring leadership to this node.
     pub fn campaign(&mut self, node: usize, forced: bool) {
         let timeout = self.timeout(node);
         self.raft.members[node].timeout = timeout;
@@ -325,7 +325,7 @@ impl World {
         self.after(delay, Ev::Replicate(node));
     }
 
-    /// What an older leader had under way and this node's store has; the rest never takes effect.
+    /// Returns the pending entries of an earlier leader that this node has stored. The rest are discarded.
     fn inherit(&mut self, node: usize) -> Vec<Pending> {
         for other in 0..self.raft.members.len() {
             if let Some(leader) = &mut self.raft.members[other].leader {
@@ -341,7 +341,7 @@ impl World {
         kept.map(|pending| Pending { asked: None, ..pending }).collect()
     }
 
-    /// A witness that was elected only keeps the log until another can lead.
+    /// Transfers leadership away from a witness, which leads only until another node can.
     fn hand_leadership_on(&mut self, node: usize) {
         if !members::is_witness(&self.plan, node) || self.raft.members[node].leader.is_none() {
             return;
@@ -358,7 +358,8 @@ impl World {
         }
     }
 
-    /// Up to where a node has to apply the log to see everything that was committed before now. `None`: nobody could tell it.
+    /// Returns the index that a node must apply to see everything committed so far, or `None` if no leader can confirm
+    /// it.
     pub fn barrier(&mut self, node: usize) -> Option<usize> {
         let hint = self.raft.members[node].hint;
         if let Some(group) = &mut self.group {

@@ -1,4 +1,4 @@
-//! What chance hardly brings about: a fault at just one moment, that lasts longer than anybody waits.
+//! Scripted cases that random faults rarely produce: a fault at one precise moment that outlasts every timeout.
 
 use model::Instance;
 use protocol::agent::RunState;
@@ -13,12 +13,12 @@ use crate::testing::{seed, trace};
 
 pub const SECOND: u64 = 1_000_000;
 
-/// Node 0 is the master and has vm1, node 1 has vm2; a third is the witness.
+/// Returns a plan in which node 0 is the master and runs vm1, and node 1 runs vm2. A third node is a witness.
 pub fn plan(seed: u64, nodes: usize) -> Plan {
     Plan { seed, faults_ms: 0, trace: trace(), ..Plan::of_size(0, nodes) }
 }
 
-/// A cluster that is in order, and in which nothing goes wrong by itself.
+/// Returns a healthy cluster without random faults.
 pub fn start(plan: Plan) -> World {
     let mut world = World::new(plan).unwrap();
     world.faults = false;
@@ -33,7 +33,7 @@ fn cluster(nodes: usize) -> World {
     start(plan(seed(), nodes))
 }
 
-/// Goes on until something holds, or an invariant is violated.
+/// Runs until the condition holds or an invariant is violated.
 #[track_caller]
 pub fn try_until(world: &mut World, holds: impl Fn(&World) -> bool) -> Result<(), String> {
     let limit = world.now + 100 * SECOND;
@@ -60,7 +60,7 @@ fn pass(world: &mut World, micros: u64) {
     try_pass(world, micros).unwrap();
 }
 
-/// Cuts a node off from all others.
+/// Isolates a node from all others.
 pub fn isolate(world: &mut World, node: usize) {
     let others = (0..world.machines.len()).filter(|other| *other != node);
     world.net.cut.extend(others.flat_map(|other| [(node, other), (other, node)]));
@@ -75,8 +75,8 @@ fn vm(world: &World, disk: usize) -> &Instance {
     &world.raft.state.instances[&instance_id(disk)]
 }
 
-/// Two nodes lose each other at a moment of a migration, until its job has given up. Afterwards the guest goes on by itself, in
-/// the run that it had then: with its memory.
+/// Partitions two nodes at a point of a migration until its job has failed. Afterwards the guest must resume by itself
+/// in the same run, with its memory.
 fn interrupt_migration(disk: usize, when: impl Fn(&World) -> bool) {
     let mut world = cluster(2);
     submit(&mut world, disk, json!({"OP_ID": "OP_INSTANCE_MIGRATE"}));
@@ -116,7 +116,7 @@ fn an_instance_between_two_runs_does_not_wait_for_its_dead_node() {
     until(&mut world, |world| world.machines[0].guests.values().any(|guest| guest.disk == 1 && guest.runs()));
 }
 
-/// The master's proposals time out one after the other, and take effect all the same.
+/// The master's proposals time out one after another, but are still committed.
 #[test]
 fn a_node_gets_no_lease_while_its_death_is_stuck_in_the_log() {
     let mut world = cluster(3);
@@ -128,7 +128,7 @@ fn a_node_gets_no_lease_while_its_death_is_stuck_in_the_log() {
     until(&mut world, |world| !world.deaths.is_empty() && world.disorder().is_none());
 }
 
-/// The daemon stood still between its decision and its request, and another node has the address by now.
+/// The daemon was paused between its decision and its request, and another node has the master IP by now.
 #[test]
 fn a_guard_refuses_the_address_for_a_past_term() {
     let mut world = cluster(3);
@@ -144,8 +144,8 @@ fn a_guard_refuses_the_address_for_a_past_term() {
     assert!(!world.machines[0].has_address);
 }
 
-/// With real consensus. The surviving node lacks the end of the log, and can't store it before the witness's first attempt to
-/// hand over has timed out.
+/// Uses the production consensus. The surviving node lacks the tail of the Raft log, and can't store it before the
+/// witness' first leadership transfer has timed out.
 #[test]
 fn a_witness_that_was_elected_while_nobody_could_lead_hands_over_later() {
     let mut world = start(Plan { consensus: true, ..plan(seed(), 3) });

@@ -1,5 +1,5 @@
-//! A cluster under random faults: the protocol's invariants hold after every step, and in the end everything is in order
-//! again by itself.
+//! A cluster under random faults: the protocol's invariants hold after every step, and the cluster finally recovers by
+//! itself.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -16,8 +16,8 @@ fn run(seed: u64, consensus: bool) -> (u64, Tally) {
     must_pass(command, seed, || super::run(Plan { consensus, trace: trace(), trace_disk, ..Plan::new(seed) }))
 }
 
-/// Runs in which nothing happens would keep every promise too. So after these seeds further ones are run, until there was a
-/// change of master, a takeover and a migration.
+/// Runs the seeds. Uneventful runs would pass trivially, so further seeds are run until a change of master, a takeover
+/// and a migration have occurred.
 fn run_all(default: Range<u64>, consensus: bool) {
     let chosen = seeds(default.clone());
     let mut all: Vec<Tally> = chosen.clone().map(|seed| run(seed, consensus).1).collect();
@@ -37,7 +37,7 @@ fn every_promise_is_kept() {
     run_all(QUICK, false);
 }
 
-/// The same with the consensus that ships in the oracle's place.
+/// The same with the production consensus instead of the oracle.
 #[test]
 fn every_promise_is_kept_with_real_consensus() {
     run_all(0..3, true);

@@ -1,4 +1,4 @@
-//! Planned leaves (protocol, 9.1). The scripts play the part of the node that shuts down.
+//! Planned departures (protocol, 9.1). The scripts act for the node that shuts down.
 
 use model::{Command, Happening};
 use serde_json::{Value, json};
@@ -54,7 +54,7 @@ fn a_node_that_is_emptied_and_leaves_is_not_declared_dead() {
     assert!(!has_happened(&world, |it| matches!(it, Happening::NodeDead { .. } | Happening::Started { .. })));
 }
 
-/// P4. The power fails on node 1 first, and it boots last.
+/// P4. Node 1 loses power first and boots last.
 #[test]
 fn after_a_shutdown_of_the_cluster_guests_return_to_their_own_nodes() {
     let mut world = start(super::Plan { settings: Default::default(), ..plan(seed(), 3) });
@@ -71,7 +71,7 @@ fn after_a_shutdown_of_the_cluster_guests_return_to_their_own_nodes() {
     assert!(!has_happened(&world, |it| matches!(it, Happening::NodeDead { .. } | Happening::Moved { .. })));
 }
 
-/// Leaving P2 out: the guest is taken over at once, while its lease still lets it run.
+/// Without P2, the guest is taken over immediately, while its lease still allows it to run.
 #[test]
 fn a_node_that_leaves_before_its_guests_have_ended_is_found_out() {
     for ends_guests in [true, false] {

@@ -1,7 +1,7 @@
-//! Two servers with a direct cable, and a witness that is only on the switch (protocol, 8.8).
+//! Two servers with a direct link, and a witness that is only on the switch (protocol, 8.8).
 //!
-//! The simulated network has one path between two nodes, which is up while either real network is. [`Uplinks`] is the shipped
-//! decision; the probes and the jobs that `node::office::uplinks` has around it are in [`play`].
+//! The simulated network has one path between two nodes, which is up while either real network is. [`Uplinks`] is the
+//! production decision logic; [`play`] stands in for the master's probes and jobs around it.
 
 use std::collections::BTreeSet;
 
@@ -18,20 +18,20 @@ use crate::testing::seed;
 
 const WITNESS: usize = 2;
 
-/// For so many seconds these nodes have no link to the switch.
+/// A duration in seconds, and the nodes that have no link to the switch during it.
 type Phase<'a> = (u64, &'a [usize]);
 
-/// What happened during the phases.
+/// The result of the phases.
 #[derive(Debug, PartialEq)]
 struct Outcome {
     migrations: u64,
-    /// The node with the master IP address at the end.
+    /// The node with the master IP at the end.
     master: Option<usize>,
-    /// A guest was booted again, or a server was without a lease.
+    /// Whether a guest was rebooted or a server lost its lease.
     disturbed: bool,
 }
 
-/// `uses_cable`: whether Raft and leases go over the cable too (N1).
+/// Runs the phases. `uses_direct_link` says whether Raft and leases also use the direct link (N1).
 fn play(phases: &[Phase<'_>], uses_cable: bool, mutant: Option<Mutant>) -> Outcome {
     let world = &mut start(Plan { settings: HaSettings::default(), ..plan(seed(), 3) });
     let (mut uplinks, mut disturbed) = (Uplinks::default().with(mutant), false);

@@ -1,4 +1,4 @@
-//! One run: virtual time, the machines, and everything around them.
+//! One simulation run: virtual time, the event queue, the machines and their environment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,133 +19,133 @@ use crate::cluster::plan::Plan;
 use crate::cluster::raft::Raft;
 use crate::medium::UNIT;
 
-/// Units of a disk: eight blocks of the bitmap.
+/// The units of a disk, which make eight bitmap blocks.
 pub const UNITS: usize = 16;
 
-/// How long everything may take to be in order again, microseconds.
+/// How long recovery may take after the faults stop, in microseconds.
 const CONVERGE: u64 = 120_000_000;
 
-/// What happens.
+/// A scheduled event.
 pub enum Ev {
-    /// A process is given something.
+    /// An input for a process.
     At(usize, Role, Option<u64>, Input),
-    /// A message comes.
+    /// The arrival of a message.
     Arrive {
-        /// From this node.
+        /// The sender.
         from: usize,
-        /// To this one.
+        /// The receiving node.
         to: usize,
-        /// To that process.
+        /// The receiving process.
         role: Role,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// A node's clock of Raft.
+    /// A node's Raft timer.
     Raft(usize),
-    /// A leader sends what it has under way.
+    /// A leader replicates its pending entries.
     Replicate(usize),
-    /// A node applies the log up to there.
+    /// A node applies the Raft log up to this index.
     Apply(usize, usize),
-    /// An I/O ends.
+    /// An I/O completes.
     Io(usize, usize, u64, IoId),
-    /// A disk's proposal was not answered.
+    /// A replica's proposal times out.
     Unknown(usize, u64, usize, ProposalId),
-    /// A connection.
+    /// A connection is established.
     Connected(usize),
-    /// One that could not be made.
+    /// A connection attempt fails.
     ConnectFailed(usize),
-    /// What travels in one.
+    /// A segment arrives on a connection.
     Parcel(usize, usize, Parcel),
-    /// A guest's clock.
+    /// A guest's timer.
     Guest(usize, RunId),
-    /// A signal to a guest's process, in this boot of its node.
+    /// A signal reaches a guest's process, if its node is still in this boot.
     Signal(usize, u64, RunId, Signal),
-    /// Something goes wrong.
+    /// The next random fault.
     Fault,
-    /// The administrator wants something.
+    /// The operator's next command.
     Operator,
     /// A process is started.
     Start(usize, Role),
-    /// A process goes on.
+    /// A process is resumed.
     GoOn(usize, Role),
-    /// A machine is switched on.
+    /// A machine is powered on.
     Boot(usize),
-    /// A starved node's processes are scheduled, or not any more.
+    /// A starved node's processes are scheduled or descheduled.
     Starve(usize),
-    /// A cut begins.
+    /// One direction of a link is cut.
     Cut(usize, usize),
-    /// It is over.
+    /// A cut is healed.
     Heal(usize, usize),
 }
 
-/// What happened in a run, in numbers.
+/// The statistics of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Simulated time, microseconds.
+    /// The simulated time, in microseconds.
     pub micros: u64,
-    /// Lives that were declared dead.
+    /// The number of times that a node was declared dead.
     pub deaths: u64,
-    /// Instances that were taken over.
+    /// The number of takeovers.
     pub takeovers: u64,
-    /// Offices that were taken.
+    /// The number of master terms.
     pub offices: u64,
-    /// Jobs, the watcher's among them.
+    /// The number of jobs, including the watcher's.
     pub jobs: u64,
-    /// Those that succeeded.
+    /// The number of successful jobs.
     pub successes: u64,
-    /// Live migrations that were handed over.
+    /// The number of live migrations that reached the handover.
     pub migrations: u64,
 }
 
-/// Everything.
+/// The complete state of a simulation.
 pub struct World {
-    /// What is run.
+    /// The run's parameters.
     pub plan: Plan,
-    /// All chance.
+    /// The source of all randomness.
     pub rng: Rng,
-    /// Microseconds since the beginning.
+    /// Microseconds since the start.
     pub now: u64,
     queue: BTreeMap<(u64, u64), Ev>,
     ties: u64,
-    /// The times of leases.
+    /// The lease timing parameters.
     pub times: Times,
     /// The nodes.
     pub machines: Vec<Machine>,
     /// The network.
     pub net: Net,
-    /// The log.
+    /// The Raft oracle and the nodes' applied states.
     pub raft: Raft,
-    /// The consensus that ships, if it is to keep the log instead of an oracle.
+    /// The production consensus, if it replaces the oracle.
     pub group: Option<Group>,
-    /// The disks.
+    /// The global history of each disk.
     pub shared: Vec<Shared>,
-    /// Disks whose content or members have changed in this step.
+    /// The disks whose content or in-sync set changed in this step.
     pub touched: BTreeSet<usize>,
-    /// How far a lease of a node in a life ever reached, by its own clock.
+    /// The latest lease expiry of each node and generation, on the node's own clock.
     pub leases: BTreeMap<(usize, Life), Now>,
-    /// Until when storing entries of the log takes for ever, though nodes talk.
+    /// The time until which Raft log writes stall, although messages are delivered.
     pub log_slow: u64,
-    /// What nodes have done for jobs.
+    /// The effects that each job has had on guests.
     pub deeds: BTreeMap<JobId, Vec<invariants::Deed>>,
-    /// Whether things go wrong by chance.
+    /// Whether random faults are injected.
     pub faults: bool,
-    /// Whether guests have done enough when they have done a little.
+    /// Whether the run is in its recovery phase, in which guests issue few requests.
     pub rests: bool,
-    /// Who was declared dead, and when.
+    /// The time and node of each declared death.
     pub deaths: Vec<(u64, usize)>,
-    /// What happened.
+    /// The statistics.
     pub tally: Tally,
-    /// A fingerprint of everything that happened.
+    /// A fingerprint of all events.
     pub hash: u64,
-    /// The first promise that was broken.
+    /// The first violated invariant.
     pub violation: Option<String>,
 }
 
 impl World {
-    /// At the beginning: every node runs and has joined; no instance runs yet.
+    /// Returns the initial world: all nodes are running and have joined, but no instance runs yet.
     ///
     /// # Errors
-    /// What is wrong with the plan.
+    /// The plan is invalid.
     pub fn new(plan: Plan) -> Result<Self, String> {
         let mut rng = Rng::scrambled(plan.seed);
         let size = UNITS as u64 * UNIT;
@@ -198,19 +198,19 @@ impl World {
         Ok(world)
     }
 
-    /// Something happens later.
+    /// Schedules an event.
     pub fn after(&mut self, micros: u64, ev: Ev) {
         self.ties += 1;
         self.queue.insert((self.now + micros, self.ties), ev);
     }
 
-    /// A number that there never was.
+    /// Returns a new unique id.
     pub fn fresh(&mut self) -> u64 {
         self.ties += 1;
         self.ties
     }
 
-    /// A promise is broken.
+    /// Records the violation of an invariant.
     pub fn violate(&mut self, what: String) {
         if self.violation.is_none() {
             self.note(|| format!("VIOLATION: {what}"));
@@ -218,17 +218,17 @@ impl World {
         }
     }
 
-    /// For the trace.
+    /// Prints a trace line, if tracing is on.
     pub fn note(&self, what: impl FnOnce() -> String) {
         if self.plan.trace {
             eprintln!("{:>10} {}", self.now, what());
         }
     }
 
-    /// Runs to the end.
+    /// Runs the fault phase and the recovery phase.
     ///
     /// # Errors
-    /// The first promise that was broken, or what did not come in order again.
+    /// The first violated invariant, or what failed to recover.
     pub fn run(mut self) -> Result<(u64, Tally), String> {
         let until = self.plan.faults_ms * 1000;
         while self.violation.is_none() && self.now < until {
@@ -260,7 +260,7 @@ impl World {
         }
     }
 
-    /// Nothing goes wrong any more, and what went wrong is mended.
+    /// Stops injecting faults and clears all active ones.
     pub fn heal(&mut self) {
         self.note(|| "healing".to_owned());
         self.faults = false;
@@ -280,7 +280,7 @@ impl World {
         }
     }
 
-    /// The next thing happens.
+    /// Handles the next event.
     pub fn next(&mut self) {
         let Some((due, _)) = self.queue.first_key_value().map(|(key, _)| *key) else { return };
         if self.group.is_some() && self.consensus_has_news(due) {
@@ -322,8 +322,8 @@ impl World {
         }
     }
 
-    /// What is not in order. `None`: all nodes live, all replicas are in sync, every instance runs once and gets on, one node
-    /// has the address, and the replicas are equal.
+    /// Describes why the cluster is not healthy. `None` if all nodes have joined and none is exempt, all jobs have
+    /// finished, all replicas are in sync, every instance runs once and makes progress, and one node has the master IP.
     pub fn disorder(&self) -> Option<String> {
         let state = &self.raft.state;
         for (id, node) in &state.nodes {
@@ -365,7 +365,7 @@ impl World {
     }
 }
 
-/// The state of a cluster that was just made.
+/// Returns the state of a newly initialized cluster.
 fn alone(plan: &Plan, size: u64) -> Result<State, Rejection> {
     let mut state = State::default();
     members::founding(plan, size, 1, |commands| state.apply(&members::proposal(&state, commands)).map(|_| ()))?;

@@ -1,4 +1,4 @@
-//! What happens in a run, in sentences.
+//! Describes the changes in a run as sentences.
 
 use std::collections::BTreeMap;
 
@@ -6,30 +6,30 @@ use crate::cluster::disk::mirror_in;
 use crate::cluster::members::{index, node_id};
 use crate::cluster::world::World;
 
-/// How a guest's process is.
+/// The state of a guest's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Runs,
     Stopped,
 }
 
-/// What was last told.
+/// The state that was last reported.
 #[derive(Default)]
 pub struct Course {
     up: Vec<bool>,
     daemons: Vec<bool>,
-    /// Deaths.
+    /// The number of reported deaths.
     deaths: usize,
     lives: BTreeMap<usize, u64>,
     master: Option<usize>,
-    /// By instance and node.
+    /// The guests, by instance and node.
     guests: BTreeMap<(usize, usize), Phase>,
-    /// By instance.
+    /// The in-sync sets, by instance.
     members: BTreeMap<usize, Vec<usize>>,
 }
 
 impl Course {
-    /// What has changed since it was last asked.
+    /// Returns the changes since the last call.
     pub fn news(&mut self, world: &World) -> Vec<String> {
         let mut news = Vec::new();
         self.nodes(world, &mut news);

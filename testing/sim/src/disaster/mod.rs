@@ -1,5 +1,5 @@
-//! Disasters that have happened to others, played against a whole simulated cluster. Each has a folder in `disasters`: what
-//! happened to whom, and the steps ([`steps`]).
+//! Replays published outages of other systems against a simulated cluster. Each has a directory in `disasters`, with an
+//! account of the incident and its [`steps`].
 
 mod course;
 mod play;
@@ -7,20 +7,20 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
-/// A folder of `disasters`.
+/// One directory of `disasters`.
 #[derive(Clone, Copy, Debug)]
 pub struct Disaster {
-    /// Its name.
+    /// The directory's name.
     pub name: &'static str,
-    /// What happened to whom, and what Cardume does.
+    /// The account of the incident, and of how Cardume handles it.
     pub readme: &'static str,
-    /// What happens here.
+    /// The script that is replayed.
     pub steps: &'static str,
 }
 
 macro_rules! disasters {
     ($($name:literal),* $(,)?) => {
-        /// All of them.
+        /// All disasters.
         pub const ALL: &[Disaster] = &[$(Disaster {
             name: $name,
             readme: include_str!(concat!("../../disasters/", $name, "/README.md")),
@@ -40,29 +40,30 @@ disasters! {
 }
 
 impl Disaster {
-    /// Its title.
+    /// Returns the title of the README.
     pub fn title(&self) -> &'static str {
         self.readme.lines().next().unwrap_or_default().trim_start_matches("# ")
     }
 
-    /// Plays it; the seed decides what is left to chance: delays, clocks, what guests do. What happens goes to `tell`, a line each.
+    /// Replays the disaster. The seed determines delays, clocks and guest I/O. Each line of the narrative is passed to
+    /// `print`.
     ///
     /// # Errors
-    /// What did not come to be as the steps say, or a broken promise of the protocol.
+    /// A step whose claim did not hold, or a violated invariant.
     pub fn play(&self, seed: u64, tell: &mut dyn FnMut(String)) -> Result<(), String> {
         play(self.steps, seed, tell)
     }
 }
 
-/// Plays the text of `steps`.
+/// Replays a script.
 ///
 /// # Errors
-/// As [`Disaster::play`], and a line that can't be understood.
+/// Those of [`Disaster::play`], and syntax errors.
 pub fn play(steps: &str, seed: u64, tell: &mut dyn FnMut(String)) -> Result<(), String> {
     play::Stage::new(&steps::parse(steps)?, seed, tell)?.run()
 }
 
-/// What a node is called.
+/// Returns a node's name in a script.
 fn name(kinds: &str, node: usize) -> String {
     match kinds.as_bytes().get(node) {
         Some(b'w') => "the witness".to_owned(),

@@ -1,4 +1,4 @@
-//! Plays steps in a simulated cluster in which nothing goes wrong by chance.
+//! Executes a script in a simulated cluster without random faults.
 
 use crate::cluster::Plan;
 use crate::cluster::members::{index, node_id};
@@ -7,12 +7,12 @@ use crate::cluster::world::{Ev, World};
 use crate::disaster::course::Course;
 use crate::disaster::steps::{Claim, Deed, Names, Step, Steps, What};
 
-/// How often it is looked what there is to tell, microseconds.
+/// The interval between checks for changes to report, in microseconds.
 const LOOK: u64 = 5_000;
-/// A guest whose disk has not answered for that long does not run, microseconds.
+/// A guest whose disk has not responded for this many microseconds does not count as running.
 const SILENT: u64 = 500_000;
 
-/// Something that is so from a time on.
+/// A claim that must hold from a given time on.
 struct Held {
     line: usize,
     text: String,
@@ -21,12 +21,12 @@ struct Held {
     since: u64,
 }
 
-/// A cluster, and how far the steps are.
+/// A cluster and the progress of a script.
 pub struct Stage<'a> {
     world: World,
     steps: &'a Steps,
     holds: Vec<Held>,
-    /// When the last step was over.
+    /// When the previous step finished.
     over: u64,
     course: Course,
     told: u64,
@@ -34,10 +34,10 @@ pub struct Stage<'a> {
 }
 
 impl<'a> Stage<'a> {
-    /// At the beginning.
+    /// Returns a player at the start of the script.
     ///
     /// # Errors
-    /// The cluster can't be made.
+    /// The cluster can't be created.
     pub fn new(steps: &'a Steps, seed: u64, tell: &'a mut dyn FnMut(String)) -> Result<Self, String> {
         let settings = model::HaSettings::default();
         let plan = Plan { kinds: steps.kinds, disks: steps.instances, ha: true, settings, ..Plan::new(seed) };
@@ -48,10 +48,10 @@ impl<'a> Stage<'a> {
         Ok(Self { world, steps, holds: Vec::new(), over: 0, course, told: 0, tell })
     }
 
-    /// Plays all steps.
+    /// Executes all steps.
     ///
     /// # Errors
-    /// The first line that is not so, or a broken promise of the protocol.
+    /// The first claim that does not hold, or a violated invariant.
     pub fn run(mut self) -> Result<(), String> {
         self.block(&self.steps.steps)
     }
@@ -112,7 +112,7 @@ impl<'a> Stage<'a> {
         Ok(())
     }
 
-    /// The next thing happens.
+    /// Handles the next event and checks the invariants and standing claims.
     fn advance(&mut self) -> Result<(), String> {
         self.world.next();
         if self.world.now >= self.told + LOOK {
@@ -197,7 +197,7 @@ impl<'a> Stage<'a> {
     }
 }
 
-/// Whether something is so. `since`: from when on it counts.
+/// Returns whether a claim holds. `since` is the time from which events count.
 fn is_so(world: &World, claim: Claim, names: &Names, since: u64) -> bool {
     let nodes = names.nodes.first().map(Vec::as_slice).unwrap_or_default();
     let mut died = world.deaths.iter().filter(|(at, _)| *at >= since).map(|(_, node)| node);
@@ -228,7 +228,7 @@ fn is_so(world: &World, claim: Claim, names: &Names, since: u64) -> bool {
     }
 }
 
-/// Where the processors of an instance run: once for each process.
+/// Returns the node of each process in which an instance's vCPUs are running.
 fn runs(world: &World, vm: usize) -> impl Iterator<Item = usize> {
     let machines = world.machines.iter().enumerate().filter(|(_, machine)| !machine.frozen);
     machines.flat_map(move |(node, machine)| {

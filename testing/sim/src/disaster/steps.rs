@@ -1,16 +1,17 @@
-//! The language of a disaster's `steps`: a line a step, for administrators to read and write.
+//! The script language of a disaster's `steps`: one step per line, for administrators to read and write.
 //!
-//! | line | |
+//! | line | meaning |
 //! |---|---|
-//! | `cluster 2 nodes and a witness, 2 instances` | comes first; or `3 nodes` |
-//! | `at 3 s …`, `at +3 s …` | something happens then, or so long after the step before ([`DEEDS`]) |
-//! | `until … within 5 s` | goes on until that is so, which takes no longer ([`CLAIMS`]) |
-//! | `holds …` | is so at every moment from here on ([`CLAIMS`]) |
-//! | `repeat 10 times` … `end` | the lines between |
+//! | `cluster 2 nodes and a witness, 2 instances` | the first line; `3 nodes` is also possible |
+//! | `at 3 s …`, `at +3 s …` | performs an action at that time, or that long after the previous step ([`ACTIONS`]) |
+//! | `until … within 5 s` | runs until the claim holds, which must take no longer ([`CLAIMS`]) |
+//! | `holds …` | the claim must hold at all times from here on ([`CLAIMS`]) |
+//! | `repeat 10 times` … `end` | repeats the lines in between |
 //!
-//! `#` begins a remark. Nodes are `node01`, `the witness`, `all`, or several with `and`; instances are `vm1`, or `all instances`.
+//! `#` starts a comment. Nodes are `node01`, `the witness`, `all`, or several joined by `and`. Instances are `vm1` or
+//! `all instances`.
 
-/// What can happen to a cluster.
+/// An action on a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deed {
     Heal,
@@ -30,7 +31,7 @@ pub enum Deed {
     Thaw,
 }
 
-/// Names in capitals stand for what is there. What is more special comes first.
+/// The patterns of actions. Upper-case words are placeholders, and more specific patterns come first.
 const DEEDS: [(&str, Deed); 15] = [
     ("everything is healed", Deed::Heal),
     ("the daemon of NODE is killed", Deed::KillDaemon),
@@ -49,24 +50,24 @@ const DEEDS: [(&str, Deed); 15] = [
     ("NODE goes on", Deed::Thaw),
 ];
 
-/// What can be so.
+/// A claim about a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
-    /// Every node has joined, every disk is in sync, every instance runs once, one node has the cluster's address.
+    /// All nodes have joined, all disks are in sync, every instance runs once, and one node has the master IP.
     Order,
     InSync,
-    /// Since the line.
+    /// No node was declared dead since this step began.
     NobodyDied,
     OnlyDied,
     Died,
     Master,
-    /// Its processors run, and its disk has answered within the last half second.
+    /// The guest's vCPUs are running, and its disk has responded within the last half second.
     RunsOn,
     Runs,
-    /// Its process is there, be it that it waits.
+    /// The guest's process is on that node, even if it is paused.
     Stays,
     Once,
-    /// For an answer of its disk.
+    /// The guest never waits longer than this for its disk.
     Waits,
 }
 
@@ -84,56 +85,56 @@ const CLAIMS: [(&str, Claim); 11] = [
     ("VM runs", Claim::Runs),
 ];
 
-/// Whom a line names.
+/// The arguments of a step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
-    /// For each place where nodes are named: which, counted from nought.
+    /// The zero-based nodes of each `NODE` placeholder.
     pub nodes: Vec<Vec<usize>>,
-    /// Instances, counted from nought.
+    /// The zero-based instances.
     pub instances: Vec<usize>,
-    /// Microseconds.
+    /// The time, in microseconds.
     pub time: u64,
 }
 
-/// A line.
+/// One line of a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// Its number, from one.
+    /// The line number, from 1.
     pub line: usize,
-    /// As it is written, but for spaces.
+    /// The text, with whitespace normalised.
     pub text: String,
-    /// What it says.
+    /// The parsed step.
     pub what: What,
 }
 
-/// What a line says. Times are microseconds.
+/// The kind of a step. Times are in microseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
-    /// After that long, since the beginning or since the step before.
+    /// An action at a time since the start, or since the previous step.
     At { time: u64, since_step: bool, deed: Deed, names: Names },
-    /// Within that time.
+    /// A claim that must become true within this time.
     Until { claim: Claim, names: Names, within: u64 },
-    /// From here on.
+    /// A claim that must hold from here on.
     Holds { claim: Claim, names: Names },
-    /// So many times.
+    /// A block that is repeated this many times.
     Repeat(usize, Vec<Step>),
 }
 
-/// All lines.
+/// A parsed script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Steps {
     /// As in [`crate::cluster::Plan::kinds`].
     pub kinds: &'static str,
-    /// How many instances there are.
+    /// The number of instances.
     pub instances: usize,
-    /// The others.
+    /// The steps after the first line.
     pub steps: Vec<Step>,
 }
 
-/// Reads `steps`.
+/// Parses a script.
 ///
 /// # Errors
-/// The first line that can't be understood, with its number, and what could stand there.
+/// The first invalid line, with its number and what was expected.
 pub fn parse(text: &str) -> Result<Steps, String> {
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default());
     let lines = lines.map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).enumerate();
@@ -163,7 +164,7 @@ fn cluster(line: &str) -> Result<Steps, String> {
     Ok(Steps { kinds, instances: count, steps: Vec::new() })
 }
 
-/// Lines up to the `end` of the `repeat` in line `begun`, or to the last one.
+/// Parses lines up to the `end` of the `repeat` in `repeat_line`, or to the end of the script.
 fn block(
     of: &Steps,
     lines: &mut dyn Iterator<Item = (usize, String)>,
@@ -212,7 +213,7 @@ fn single(of: &Steps, word: &str, rest: &str) -> Result<What, String> {
     }
 }
 
-/// What a text is among those that there are.
+/// Matches a text against a list of patterns.
 fn find<T: Copy>(of: &Steps, all: &[(&str, T)], text: &str) -> Result<(T, Names), String> {
     let words: Vec<&str> = text.split(' ').map(singular).collect();
     let Some((what, holes)) = all.iter().find_map(|(pattern, what)| Some((*what, fit(pattern, &words)?))) else {
@@ -230,7 +231,7 @@ fn find<T: Copy>(of: &Steps, all: &[(&str, T)], text: &str) -> Result<(T, Names)
     Ok((what, names))
 }
 
-/// One node does what several do.
+/// Converts a plural verb to the singular, so that a step can name several nodes.
 fn singular(word: &str) -> &str {
     const MANY: [(&str, &str); 9] = [
         ("are", "is"),
@@ -246,7 +247,7 @@ fn singular(word: &str) -> &str {
     MANY.iter().find(|(many, _)| *many == word).map_or(word, |(_, one)| one)
 }
 
-/// What stands in a text where a pattern has words in capitals.
+/// Returns the text of each placeholder, if the words match the pattern.
 fn fit<'a>(pattern: &'a str, words: &[&str]) -> Option<Vec<(&'a str, String)>> {
     let mut pattern = pattern.split(' ').peekable();
     let (mut at, mut found) = (0, Vec::new());
@@ -292,7 +293,7 @@ fn instances(of: &Steps, text: &str) -> Result<Vec<usize>, String> {
     text.split(" and ").map(one).collect()
 }
 
-/// Microseconds.
+/// Parses a duration into microseconds.
 fn time(text: &str) -> Result<u64, String> {
     let wrong = || format!("\"{text}\" is not a time like \"5 s\" or \"300 ms\"");
     let (count, unit) = text.split_once(' ').ok_or_else(wrong)?;
@@ -340,7 +341,7 @@ mod tests {
         }
     }
 
-    /// What is wrong is told with its line, and with what could stand there.
+    /// An error names its line and what was expected.
     #[test]
     fn mistakes_are_explained() {
         for (text, error) in [

@@ -1,11 +1,11 @@
-//! Disasters that happened to others don't happen here: each folder of `disasters` is played with several seeds.
+//! Replays each directory of `disasters` with several seeds.
 
 use std::path::Path;
 
 use super::{ALL, play};
 use crate::testing::{seed, seeds};
 
-/// Tells with the failure what happened until then.
+/// Replays a disaster, and prints its narrative on failure.
 fn does_not_happen(name: &str) {
     let disaster = ALL.iter().find(|disaster| disaster.name == name).expect("a directory of that name");
     for seed in seeds(0..4) {
@@ -16,7 +16,7 @@ fn does_not_happen(name: &str) {
     }
 }
 
-/// A test for each, so that several are played at once.
+/// Defines one test per disaster, so that they run in parallel.
 macro_rules! disasters {
     ($($test:ident: $name:literal;)*) => {
         const PLAYED: &[&str] = &[$($name),*];
@@ -52,7 +52,7 @@ fn every_folder_is_played() {
     assert_eq!(known, PLAYED);
 }
 
-/// What is not so is found: by `until`, by `holds`, and by a time that is past.
+/// `until`, `holds` and a time in the past can each make a script fail.
 #[test]
 fn steps_can_fail() {
     let head = "cluster 2 nodes and a witness, 2 instances\nuntil all instances run within 10 s\n";

@@ -1,5 +1,5 @@
-//! What the agents and the jobs of the cluster do about the instance: starting it where it can run, planned failovers,
-//! live migrations, and (as later the master will) taking it over from a node that is cut off.
+//! Stands in for the cluster's agents, jobs and HA controller: starts the instance where it can run, fails it over,
+//! migrates it, and takes it over from a partitioned node.
 
 use mirror::engine::{Event, Notice, RoleStatus};
 use model::{Applied, Command, NodeLife, RunId, Uuid};
@@ -9,16 +9,16 @@ use crate::disk::guest;
 use crate::disk::log::{DISK, INSTANCE, boot_name, index, node_id};
 use crate::disk::world::{Ev, World};
 
-/// What is going on on purpose.
+/// The operation in progress.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Doing {
     Nothing,
-    /// The guest was stopped, and its disk is being released; where it shall start.
+    /// The guest was stopped and its disk is being released. It is to start on `to`.
     Failover {
         run: RunId,
         to: usize,
     },
-    /// A live migration, and what has been done of it.
+    /// A live migration and its progress.
     Migration {
         id: Uuid,
         run: RunId,
@@ -27,7 +27,7 @@ pub enum Doing {
         quiesced: bool,
         give_up_at: u64,
     },
-    /// A node's life was ended although it runs; it joins again at that time.
+    /// A running node was declared dead. It rejoins at `until`.
     Zombie {
         node: usize,
         run: Option<RunId>,
@@ -39,7 +39,7 @@ pub enum Doing {
 pub struct Agent {
     pub doing: Doing,
     migrations: u128,
-    /// Where the instance shall start next.
+    /// The node on which the instance is to start next.
     next_home: Option<usize>,
     next_view: u64,
     suspended_since: Option<u64>,
@@ -55,7 +55,7 @@ impl Agent {
     }
 }
 
-/// Looks at what is, and does what is due.
+/// Handles the agent's timer: reconciles the instance and advances the current operation.
 pub fn act(world: &mut World) {
     let pause = world.rng.range(5_000, 30_000);
     world.after(pause, Ev::Agent);
@@ -80,8 +80,8 @@ pub fn act(world: &mut World) {
     }
 }
 
-/// A guest whose only member has lost what it had answered can't go on: an operator kills it, and it is started where the
-/// member is.
+/// Kills a guest that is suspended because the only in-sync replica has lost acknowledged writes, as an operator would.
+/// It is then started on that replica's node.
 fn give_up_suspended(world: &mut World) {
     let Some(owner) = world.owner() else { return };
     let suspended = world.nodes[owner].daemon.as_ref().is_some_and(|daemon| daemon.status().suspended);
@@ -99,7 +99,7 @@ fn give_up_suspended(world: &mut World) {
     }
 }
 
-/// The instance runs nowhere: start it.
+/// Starts the instance when it has no owner.
 fn own(world: &mut World) {
     if matches!(world.agent.doing, Doing::Failover { .. }) || world.faults && world.rng.chance(70) {
         return;
@@ -125,13 +125,14 @@ fn own(world: &mut World) {
     }
     let wish = world.agent.next_home.take().filter(|home| able.contains(home));
     let Some(node) = wish.or_else(|| world.rng.pick(&able).copied()) else { return };
-    // What was left of the last run is gone.
+    // Nothing is left of the previous run.
     if let Ok(Applied::Run(run)) = world.log.apply(Command::Own { instance: INSTANCE, node: node_id(node) }) {
         begin(world, node, run);
     }
 }
 
-/// Nobody who is there holds everything, and whoever does has no power: once in a while an operator doesn't wait.
+/// Occasionally forces a promotion while all in-sync replicas are on nodes that are off, as an impatient operator
+/// would.
 fn force(world: &mut World) {
     let mirror = world.log.mirror();
     let dead = (0..world.nodes.len()).all(|node| !world.nodes[node].up || !mirror.is_member_on(node_id(node)));
@@ -155,7 +156,7 @@ fn force(world: &mut World) {
     }
 }
 
-/// A node was given the instance.
+/// Starts the instance on the node that it was assigned to.
 fn begin(world: &mut World, node: usize, run: RunId) {
     guest::begin(world, node, run);
     world.changed();
@@ -163,7 +164,7 @@ fn begin(world: &mut World, node: usize, run: RunId) {
     world.tell(node, Event::Promote(view));
 }
 
-/// The instance has a home: it is served there, and given back if its guest is gone.
+/// Promotes the owner's replica, and releases the instance if its guest is gone.
 fn serve(world: &mut World, owner: usize) {
     let Some(daemon) = &world.nodes[owner].daemon else { return };
     let epoch = world.log.mirror().epoch;
@@ -188,7 +189,7 @@ impl Agent {
     }
 }
 
-/// Stops the guest and gives the disk back; it is started somewhere else, or in the same place.
+/// Stops the guest and releases its disk. It is then started on a random node, possibly the same.
 pub fn fail_over(world: &mut World, owner: usize) {
     let Some(run) = world.log.instance().run else { return };
     let to = world.rng.range(0, world.nodes.len() as u64) as usize;
@@ -199,7 +200,7 @@ pub fn fail_over(world: &mut World, owner: usize) {
     world.tell(owner, Event::Release);
 }
 
-/// Begins a live migration.
+/// Starts a live migration.
 pub fn migrate(world: &mut World, from: usize, to: usize) {
     world.agent.migrations += 1;
     let id = Uuid::from_u128(0x3160_0000 + world.agent.migrations);
@@ -210,12 +211,12 @@ pub fn migrate(world: &mut World, from: usize, to: usize) {
         world.agent.doing = Doing::Migration { id, run, from, to, quiesced: false, give_up_at };
         world.changed();
         world.tell(to, Event::Standby(run));
-        // Its hypervisor looks at the first sector.
+        // The guest is paused for the whole migration.
         world.guest.paused = true;
     }
 }
 
-/// Ends a node's life in the log while it still runs: its lease is over, its guest is stopped.
+/// Declares a running node dead: its lease has expired and its guest is stopped.
 pub fn take_over(world: &mut World, node: usize) {
     let run = world.log.instance().run;
     world.note(|| format!("agent: node {node} is declared dead"));
@@ -228,7 +229,7 @@ pub fn take_over(world: &mut World, node: usize) {
     world.agent.doing = Doing::Zombie { node, run, until };
 }
 
-/// Gets on with what is going on.
+/// Advances the operation in progress.
 fn get_on(world: &mut World) {
     match world.agent.doing.clone() {
         Doing::Nothing => {}
@@ -239,7 +240,7 @@ fn get_on(world: &mut World) {
             } else if let Some(owner) = world.owner() {
                 let view = world.log.view();
                 let role = world.nodes[owner].daemon.as_ref().map(|daemon| daemon.status().role);
-                // After a restart of the daemon the disk has to be opened again to be ended in order.
+                // After a daemon restart, the disk must be promoted again before it can be released cleanly.
                 if role == Some(RoleStatus::Secondary) {
                     world.tell(owner, Event::Promote(view));
                 }
@@ -286,7 +287,7 @@ fn get_on_migrating(world: &mut World, id: Uuid, run: RunId, from: usize, to: us
             let view = world.log.view();
             world.tell(to, Event::Promote(view));
         } else {
-            // Cancelled, or the source's life has ended.
+            // The migration was cancelled, or the source's generation has ended.
             world.guest.paused = false;
             world.tell(to, Event::EndRun(run));
             world.tell(from, Event::Resume(id));
@@ -300,7 +301,7 @@ fn get_on_migrating(world: &mut World, id: Uuid, run: RunId, from: usize, to: us
     } else if world.guest.is_quiet() {
         world.tell(from, Event::Quiesce(id));
     }
-    // Once in a while both are under way: a job and the master that took over from it.
+    // Occasionally both commands race: one from a job, and one from the next master that resumed it.
     if world.now >= give_up_at && world.rng.chance(30) {
         decide(world, Command::Handover { migration: id });
     }
@@ -316,7 +317,7 @@ fn decide(world: &mut World, command: Command) {
     }
 }
 
-/// An engine reports.
+/// Handles a notice from an engine.
 pub fn told(world: &mut World, node: usize, notice: &Notice) {
     world.note(|| format!("node {node}: {notice:?}"));
     match (notice, world.agent.doing.clone()) {

@@ -1,4 +1,4 @@
-//! What goes wrong, and what is done on purpose meanwhile.
+//! Random faults, and the planned operations that are mixed in with them.
 
 use crate::disk::agent::{self, Doing};
 use crate::disk::world::{Ev, World};
@@ -40,7 +40,7 @@ pub fn act(world: &mut World) {
     }
 }
 
-/// A fault between these two.
+/// Injects a fault into one of two nodes or the link between them.
 pub fn strike(world: &mut World, node: usize, other: usize) {
     let victim = if world.rng.chance(60) { node } else { other };
     match world.rng.range(0, 10) {

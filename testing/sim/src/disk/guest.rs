@@ -1,5 +1,5 @@
-//! The guest: it writes, reads, discards and flushes, several requests at once, also over each other; and the old guests
-//! that should not be able to do anything any more.
+//! The simulated guest, which issues concurrent and overlapping reads, writes, discards and flushes, and former guests,
+//! whose requests must be refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,11 +13,11 @@ use crate::medium::{UNIT, content, stamps, units};
 
 #[derive(Clone, Debug)]
 pub enum Asked {
-    /// Where, the stamp, when, and whether durable.
+    /// A write: range, stamp, start time and FUA.
     Write(Range, u64, u64, bool),
-    /// Where, and what might be there when it was asked for.
+    /// A read: range and the values that each unit may hold.
     Read(Range, Vec<BTreeSet<u64>>),
-    /// When.
+    /// A flush, with its start time.
     Flush(u64),
 }
 
@@ -28,17 +28,17 @@ pub struct Guest {
     pub alive: bool,
     pub paused: bool,
     pub outstanding: BTreeMap<u64, Asked>,
-    /// What the request is: the guest's operation, and who was asked.
+    /// The guest's operation and the receiving node of each request.
     requests: BTreeMap<RequestId, (u64, usize)>,
-    /// Requests of guests that are stopped; writes of them may have happened.
+    /// The requests of stopped guests, whose writes may have been executed.
     stopped: BTreeMap<RequestId, (RunId, Asked)>,
-    /// Requests through exports of runs that are over.
+    /// The requests sent through the exports of ended runs.
     ghosts: BTreeSet<RequestId>,
-    /// Runs that are over, and where they were.
+    /// The ended runs, with their nodes.
     old_runs: Vec<(usize, RunId)>,
-    /// It does not stop when everything is in sync.
+    /// Whether the guest keeps issuing requests after all replicas are in sync.
     pub keeps_on: bool,
-    /// It asks for nothing by itself, in whatever run.
+    /// Whether the guest issues only the requests that a scenario scripts.
     pub silent: bool,
     next: u64,
     done_since_heal: u64,
@@ -58,7 +58,7 @@ impl Guest {
         self.done_since_heal > 20
     }
 
-    /// What is shown may be read by what was asked for before.
+    /// Allows outstanding reads to return the exposed content.
     pub fn is_shown(&mut self, shown: &[u64]) {
         for asked in self.outstanding.values_mut() {
             if let Asked::Read(range, allowed) = asked {
@@ -69,7 +69,7 @@ impl Guest {
         }
     }
 
-    /// The writes of a run that are not answered, also if its guest was stopped since.
+    /// Returns a run's unanswered writes, even if its guest has been stopped.
     pub fn pending(&self, run: Option<RunId>) -> Vec<u64> {
         let begun = |asked: &Asked| match asked {
             Asked::Write(_, _, begun, _) => Some(*begun),
@@ -81,7 +81,7 @@ impl Guest {
     }
 }
 
-/// The guest's own clock.
+/// Handles the guest's timer, which may issue a request.
 pub fn act(world: &mut World) {
     let pause = world.rng.range(500, 12_000);
     world.after(pause, Ev::Guest);
@@ -103,7 +103,7 @@ pub fn act(world: &mut World) {
     by_command(world, asked);
 }
 
-/// One write of one unit, by command of a scenario.
+/// Writes one unit, for a scenario.
 #[cfg(test)]
 pub fn write(world: &mut World, unit: u64) {
     let stamp = world.oracle.now() << 8 | 2;
@@ -112,7 +112,7 @@ pub fn write(world: &mut World, unit: u64) {
     by_command(world, Asked::Write(range, stamp, begun, false));
 }
 
-/// One write of zeroes to one unit, by command of a scenario.
+/// Zeroes one unit, for a scenario.
 #[cfg(test)]
 pub fn zero(world: &mut World, unit: u64) {
     let range = Range::new(bytes(unit), bytes(1));
@@ -120,7 +120,7 @@ pub fn zero(world: &mut World, unit: u64) {
     by_command(world, Asked::Write(range, 0, begun, false));
 }
 
-/// One flush, by command of a scenario.
+/// Flushes, for a scenario.
 #[cfg(test)]
 pub fn flush(world: &mut World) {
     let now = world.oracle.now();
@@ -136,7 +136,7 @@ fn by_command(world: &mut World, asked: Asked) {
 
 fn choose(world: &mut World) -> Asked {
     let len = world.rng.range(1, 5);
-    // Most of the time it stays within a few blocks, so that others don't differ when a replica comes back.
+    // Stay within a few blocks most of the time, so that the others are unchanged when a replica returns.
     let hot = (world.now / 700_000).wrapping_mul(5) % (UNITS as u64 - 4);
     let unit = match world.rng.chance(85) {
         true => hot + world.rng.range(0, 5 - len),
@@ -167,7 +167,7 @@ fn choose(world: &mut World) -> Asked {
     }
 }
 
-/// Sends an operation to the daemon of the guest's node.
+/// Sends an operation to the daemon on the guest's node.
 fn ask(world: &mut World, key: u64) {
     let guest = &mut world.guest;
     let Some(asked) = guest.outstanding.get(&key) else { return };
@@ -190,7 +190,7 @@ fn operation(asked: &Asked) -> GuestOp {
     }
 }
 
-/// The daemon is back: what it did not answer is asked again.
+/// Resends the unanswered requests after a daemon restart.
 pub fn resend(world: &mut World, node: usize) {
     world.guest.requests.retain(|_, (_, asked)| *asked != node);
     if !world.guest.alive || world.guest.node != node {
@@ -202,7 +202,7 @@ pub fn resend(world: &mut World, node: usize) {
     }
 }
 
-/// A guest begins.
+/// Starts the guest in a new run.
 pub fn begin(world: &mut World, node: usize, run: RunId) {
     stop(world);
     let guest = &mut world.guest;
@@ -213,7 +213,7 @@ pub fn begin(world: &mut World, node: usize, run: RunId) {
     world.note(|| format!("guest: run {run} on node {node}"));
 }
 
-/// It moves, with nothing outstanding.
+/// Moves the guest, which has no outstanding requests, to another node.
 pub fn moved(world: &mut World, node: usize, run: RunId) {
     let (old, old_run) = (world.guest.node, world.guest.run);
     world.guest.node = node;
@@ -221,7 +221,7 @@ pub fn moved(world: &mut World, node: usize, run: RunId) {
     world.guest.paused = false;
     world.note(|| format!("guest: moved to node {node} as run {run}"));
     world.guest.old_runs.push((old, old_run));
-    // The old hypervisor writes once more; that must not get through.
+    // The old hypervisor writes once more, which must be refused.
     ghost(world, old, old_run);
 }
 
@@ -235,7 +235,7 @@ pub fn ghost(world: &mut World, node: usize, run: RunId) {
     world.tell(node, Event::Guest(GuestRequest { id, run, op }));
 }
 
-/// It is stopped, wherever it is. What it had asked for may or may not happen.
+/// Stops the guest. Its outstanding requests may or may not be executed.
 pub fn stop(world: &mut World) {
     let guest = &mut world.guest;
     guest.alive = false;
@@ -253,7 +253,7 @@ pub fn node_lost(world: &mut World, node: usize) {
     }
 }
 
-/// A daemon answers.
+/// Handles a daemon's reply to a guest request.
 pub fn replied(world: &mut World, node: usize, id: RequestId, reply: GuestReply) {
     if world.guest.ghosts.contains(&id) {
         if !is_refused(&reply) {

@@ -1,4 +1,4 @@
-//! The log: the real state machine of the cluster, with the delays and doubts of a network before it.
+//! The Raft oracle: the production state machine. The world adds the network's delays and unknown outcomes.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ pub const INSTANCE: InstanceId = InstanceId(Uuid::from_u128(0x1457));
 
 pub struct Log {
     pub state: State,
-    /// Migrations that were handed over, and cancelled (I9).
+    /// The migrations that were handed over. `cancelled` holds those that were cancelled (I9).
     pub handed_over: Vec<Uuid>,
     pub cancelled: Vec<Uuid>,
-    /// For tests of the tests: no compare-and-set on the version.
+    /// A mutant: skips the compare-and-swap on the version.
     pub no_cas: bool,
 }
 
@@ -39,7 +39,7 @@ pub fn index(node: NodeId) -> usize {
 }
 
 impl Log {
-    /// A cluster of `nodes` nodes and one instance with one disk, which has a replica on each.
+    /// Returns a cluster of `nodes` nodes and one instance, whose disk has a replica on each.
     pub fn new(nodes: usize, size: u64, mode: MirrorMode) -> Result<Self, Rejection> {
         let mut log = Self { state: State::default(), handed_over: Vec::new(), cancelled: Vec::new(), no_cas: false };
         log.apply(model::testing::init(records::cluster(), records::new_node(0, true)))?;
@@ -78,12 +78,12 @@ impl Log {
         Ok(applied[0].clone())
     }
 
-    /// A node begins a life; the life that it has then.
+    /// Joins a node and returns its new generation.
     pub fn join(&mut self, node: usize, boot: String, runs: Vec<RunId>) -> Life {
         let previous = self.life(node);
         match self.apply(Command::JoinNode { node: node_id(node), boot, previous, runs }) {
             Ok(Applied::Life(life)) => life,
-            // Then it has none, and nothing will come in order again.
+            // The join was rejected, so the run will fail its liveness check.
             _ => previous,
         }
     }
@@ -118,7 +118,7 @@ impl Log {
         }
     }
 
-    /// A primary's command.
+    /// Applies a primary's command.
     pub fn propose(&mut self, by: NodeLife, epoch: Epoch, mut ver: Version, command: &DiskCommand) -> Outcome {
         if self.no_cas {
             ver = self.mirror().ver;

@@ -1,6 +1,6 @@
-//! One mirrored disk: `mirror::engine` as it ships on two or three nodes, under a guest that writes, with the replicated log as
-//! an oracle that answers late, twice or not at all. Daemons die, power is lost, connections stall, disks drop what was not
-//! synced; instances fail over, migrate, are taken over and forced.
+//! Simulates one mirrored disk: the production mirror engine on two or three nodes under a writing guest, with a Raft
+//! oracle that replies late, twice or never. Daemons are killed, power fails, connections stall and disks lose unsynced
+//! writes, while the instance is failed over, migrated, taken over and force-promoted.
 
 mod agent;
 mod faults;
@@ -19,40 +19,40 @@ mod world;
 
 use model::MirrorMode;
 
-/// A rule that is left out on purpose.
+/// A rule that is deliberately removed.
 #[cfg(feature = "mutants")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// By the engine.
+    /// A rule of the engine.
     Engine(mirror::engine::Mutant),
-    /// By the log: commands are not compared with the version.
+    /// The oracle does not compare a command's version (no compare-and-swap).
     NoCas,
 }
 
-/// What one run is.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Where the random numbers begin.
+    /// The seed of the random number generator.
     pub seed: u64,
-    /// How many nodes have a replica: two or three.
+    /// The number of replicas: two or three.
     pub replicas: usize,
-    /// How long faults go on, milliseconds.
+    /// How long faults are injected, in milliseconds.
     pub faults_ms: u64,
     /// The disk's mode.
     pub mode: MirrorMode,
-    /// In manual mode, a primary that has lost its peer and the log goes on alone.
+    /// Whether, in manual mode, a primary that has lost both its peer and the Raft log continues alone.
     pub continue_alone: bool,
-    /// Bytes of writes that may be under way at once.
+    /// The maximum bytes of writes in flight.
     pub max_write_bytes: u64,
-    /// Whether everything that happens is printed.
+    /// Whether to print a trace.
     pub trace: bool,
-    /// A rule to leave out.
+    /// A rule to remove.
     #[cfg(feature = "mutants")]
     pub mutant: Option<Fault>,
 }
 
 impl Plan {
-    /// A strict disk under six seconds of faults.
+    /// Returns a plan with a strict disk and six seconds of faults.
     pub fn new(seed: u64, replicas: usize) -> Self {
         Self {
             seed,
@@ -75,25 +75,25 @@ impl Plan {
     }
 }
 
-/// What happened in a run, in numbers.
+/// The statistics of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Simulated time, microseconds.
+    /// The simulated time, in microseconds.
     pub micros: u64,
-    /// Daemons that were killed.
+    /// The number of killed daemons.
     pub kills: u64,
-    /// Nodes that lost their power.
+    /// The number of power failures.
     pub power_cuts: u64,
-    /// Times that a node began to serve the disk.
+    /// The number of times that a node started serving the disk.
     pub promotions: u64,
-    /// Promotions that were forced.
+    /// The number of forced promotions.
     pub forced: u64,
 }
 
-/// Runs a plan: the fingerprint of all that happened, and some numbers.
+/// Runs a plan. Returns a fingerprint of all events, and statistics.
 ///
 /// # Errors
-/// The first promise that was broken, or what did not come in order again.
+/// The first violated invariant, or what failed to recover.
 pub fn run(plan: Plan) -> Result<(u64, Tally), String> {
     world::World::new(plan).map_err(|rejection| rejection.to_string())?.run()
 }

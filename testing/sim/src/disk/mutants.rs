@@ -1,12 +1,12 @@
-//! The simulation finds what it is there to find: each rule that is left out leads to a violation. Three that need more than
-//! chance gives are in [`super::scenarios`].
+//! Mutation tests for the simulator: removing any rule must cause a violation. Mutants that random faults do not find
+//! are in [`super::scenarios`].
 
 use mirror::engine::Mutant;
 
 use super::{Fault, Plan, run};
 use crate::testing::must_find;
 
-/// How many seeds are tried before a test fails. The rarest mutants take a few hundred.
+/// The number of seeds to try before a test fails. The rarest mutants take a few hundred.
 const LIMIT: u64 = 20_000;
 
 macro_rules! mutants {
@@ -35,7 +35,7 @@ mutants! {
     an_extent_that_leaves_before_the_bitmaps_are_durable: Fault::Engine(Mutant::MarksNotStored), 2;
 }
 
-/// Those that may take more than 50 seeds.
+/// The mutants that may take more than 50 seeds.
 mod long {
     use super::*;
 

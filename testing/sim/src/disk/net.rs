@@ -1,5 +1,5 @@
-//! Connections: in order within one, with delays that differ between them, stalls, and ends that the other side learns of
-//! late or not at all.
+//! Connections between replicas. Each preserves order, but has its own delays and may stall, and a peer may learn of
+//! its end late or never.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,14 +9,14 @@ use mirror::wire::Frame;
 use crate::disk::log::rid;
 use crate::disk::world::{Ev, World};
 
-/// What travels.
+/// An item sent over a connection.
 #[derive(Clone, Debug)]
 pub enum Parcel {
     Frame(Frame),
     End,
 }
 
-/// One end of a connection: a daemon in one of its starts, and the name that it has there.
+/// One end of a connection: one start of a daemon, and its id for the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct End {
     pub node: usize,
@@ -25,11 +25,11 @@ pub struct End {
 }
 
 pub struct Connection {
-    /// Who opened it, and who accepted it.
+    /// The connecting end and the accepting end.
     pub ends: [Option<End>; 2],
     pub nodes: [usize; 2],
     pub open: [bool; 2],
-    /// Per sender: when the last parcel arrives, and what waits for a cut to heal.
+    /// The arrival time of each sender's last segment. `stalled` holds those that wait for a cut to heal.
     pub last: [u64; 2],
     pub stalled: [VecDeque<Parcel>; 2],
 }
@@ -38,7 +38,7 @@ pub struct Connection {
 pub struct Net {
     pub connections: Vec<Connection>,
     pub by_end: BTreeMap<End, usize>,
-    /// Cut directions.
+    /// The cut directions, as sender and receiver.
     pub cut: BTreeSet<(usize, usize)>,
     pub accepted: u64,
 }
@@ -57,7 +57,7 @@ impl Net {
         id
     }
 
-    /// The connection and the side of an end.
+    /// Returns the connection and the side of an end.
     pub fn find(&self, end: End) -> Option<(usize, usize)> {
         let id = *self.by_end.get(&end)?;
         let side = usize::from(self.connections[id].ends[0] != Some(end));
@@ -145,7 +145,7 @@ impl World {
         }
     }
 
-    /// Nobody is there: the opener learns that it has ended.
+    /// Refuses a connection, which the connecting end sees as closed.
     fn refuse(&mut self, id: usize) {
         if self.net.connections[id].open[1] {
             self.net.connections[id].open[1] = false;
@@ -168,7 +168,7 @@ impl World {
         }
     }
 
-    /// A daemon is gone: its ends are closed, and the others are told, or not.
+    /// Closes all connections of a dead daemon, with or without notifying the peers.
     pub fn close_all(&mut self, index: usize, told: bool) {
         for id in 0..self.net.connections.len() {
             for side in 0..2 {

@@ -1,4 +1,4 @@
-//! Nodes: their daemons, kernels and disks, and the ways in which these end and begin.
+//! Simulated nodes: their daemons, kernels and disks, and how these fail and restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,23 +11,23 @@ use crate::disk::log::{boot_name, node_id};
 use crate::disk::world::{Ev, World};
 use crate::medium::Medium;
 
-/// An I/O or a store that is under way.
+/// An I/O or metadata write in progress.
 pub enum Pending {
     Read(mirror::wire::Range),
     Write(mirror::wire::Range, mirror::wire::Content, bool),
     Sync(u64),
     Digest(mirror::wire::Range),
     Superblock(Box<Superblock>),
-    /// As they were when the store began.
+    /// The bitmaps as they were when the write started.
     Marks(BTreeMap<u8, MarkRecord>),
     Activity(Activity),
 }
 
 pub struct Node {
     pub boot: u64,
-    /// The kernel runs.
+    /// Whether the node is powered on.
     pub up: bool,
-    /// How many daemons there were.
+    /// The start number of the daemon.
     pub start: u64,
     pub daemon: Option<Replica>,
     pub life: Life,
@@ -35,24 +35,24 @@ pub struct Node {
     pub superblock: Superblock,
     pub saved_marks: BTreeMap<u8, MarkRecord>,
     pub activity: Activity,
-    /// The highest epoch and version that were seen in its superblock (I10).
+    /// The highest epoch and version seen in its superblock (I10).
     pub promised: (Epoch, Version),
     pub boot_record: Option<BootRecord>,
     pub pending: BTreeMap<IoId, Pending>,
-    /// Every I/O of the medium fails.
+    /// Whether every I/O on the backing device fails.
     pub broken: bool,
-    /// The medium ends no I/O for now.
+    /// Whether all I/O is stalled.
     pub stalled: bool,
-    /// Bitmaps don't get to the medium yet.
+    /// Whether writes of the bitmaps are stalled.
     pub holds_marks: bool,
-    /// What the medium does not end yet.
+    /// Individual I/Os that are stalled.
     pub held: BTreeSet<IoId>,
-    /// It lost writes with its power that were not flushed, and was not brought in sync or admitted since (G2).
+    /// Whether a power failure has lost unflushed writes, with no resync or admission since (G2).
     pub relaxed: bool,
 }
 
 impl Node {
-    /// An I/O or a store takes effect.
+    /// Applies an I/O or metadata write.
     pub fn complete(&mut self, pending: Pending) -> Option<mirror::wire::Content> {
         match pending {
             Pending::Read(range) => return Some(self.medium.read(range)),
@@ -101,7 +101,7 @@ impl World {
     }
 
     fn config(&mut self) -> mirror::engine::Config {
-        // In some runs the activity log is always too small, in others it is never emptied while the disk is in use.
+        // In some runs the activity log is always too small; in others it is never emptied while the disk is in use.
         let seed = self.plan.seed;
         let max_extents = if seed.is_multiple_of(4) { 4 } else { 896 };
         let t_rest_ms = if seed.is_multiple_of(3) { 10_000 } else { 20 };
@@ -127,7 +127,7 @@ impl World {
         }
     }
 
-    /// The daemon is killed: what it had asked of the kernel happens or not.
+    /// Kills a daemon. Each of its pending I/Os may or may not complete.
     pub fn kill_daemon(&mut self, index: usize) {
         let node = &mut self.nodes[index];
         if node.daemon.take().is_none() {
@@ -143,7 +143,7 @@ impl World {
         self.close_all(index, true);
     }
 
-    /// The power goes.
+    /// Cuts a node's power.
     pub fn cut_power(&mut self, index: usize) {
         let node = &mut self.nodes[index];
         if !node.up {

@@ -1,4 +1,4 @@
-//! Single faults, and exactly what has to come of them.
+//! Scripted single faults and their exact expected outcomes.
 
 mod alone;
 mod differences;
@@ -17,7 +17,7 @@ use crate::disk::{Fault, Plan};
 use crate::testing::{seed, trace};
 
 impl World {
-    /// One without faults, for a scenario.
+    /// Returns a world without random faults.
     pub fn quiet(plan: Plan) -> Self {
         let mut world = Self::new(plan).unwrap();
         world.faults = false;
@@ -25,7 +25,7 @@ impl World {
         world
     }
 
-    /// Goes on for a time.
+    /// Runs for the given time.
     pub fn run_for(&mut self, ms: u64) {
         let until = self.now + ms * 1000;
         while self.now < until && self.violation.is_none() {
@@ -34,7 +34,7 @@ impl World {
         assert_eq!(self.violation, None);
     }
 
-    /// Goes on until something holds.
+    /// Runs until the condition holds.
     pub fn run_until(&mut self, what: &str, holds: impl Fn(&World) -> bool) {
         let until = self.now + 60_000_000;
         while !holds(self) && self.violation.is_none() {
@@ -44,12 +44,12 @@ impl World {
         assert_eq!(self.violation, None);
     }
 
-    /// Cuts two nodes off from each other.
+    /// Partitions two nodes from each other.
     pub fn cut_both(&mut self, one: usize, other: usize) {
         self.net.cut.extend([(one, other), (other, one)]);
     }
 
-    /// Everything is in sync, at rest and equal.
+    /// Heals all faults and checks that the replicas end up in sync, idle and equal.
     pub fn finish(mut self) {
         self.guest.keeps_on = false;
         self.heal();
@@ -59,7 +59,8 @@ impl World {
     }
 }
 
-/// A seed also chooses the size and the timing of the activity log, by its remainder of 12. Scenarios count on those of 1.
+/// Returns a plan for a scenario. The seed modulo 12 selects the size and timing of the activity log, and the scenarios
+/// rely on remainder 1.
 fn plan(replicas: usize) -> Plan {
     Plan { trace: trace(), ..Plan::new(12 * seed() + 1, replicas) }
 }
@@ -80,7 +81,7 @@ fn goes_on(world: &mut World) {
     world.run_until("service", |world| world.guest.done() > before + 100);
 }
 
-/// The guest is idle, and what it wrote is flushed.
+/// Pauses the guest and flushes its writes.
 fn rest(world: &mut World) {
     world.guest.paused = true;
     world.run_until("rest", |world| world.guest.is_quiet());
@@ -88,7 +89,7 @@ fn rest(world: &mut World) {
     world.run_until("a flush", |world| world.guest.is_quiet());
 }
 
-/// The idle primary has told all replicas that its writes are on all of them.
+/// Waits until the idle primary has told all replicas that its writes are on all of them.
 fn empty_windows(world: &mut World) {
     let is_empty = |node: &Node| node.boot_record.as_ref().is_some_and(|record| record.window.is_empty());
     world.run_until("empty windows", |world| world.nodes.iter().all(is_empty));
@@ -215,7 +216,8 @@ fn where_it_is_not_to_go_on_alone_a_primary_in_manual_mode_waits_for_the_log() {
     world.finish();
 }
 
-/// The daemon that went on alone ends before the log is back: its superblock knows, and nobody else's content counts.
+/// The daemon that continued alone is killed before the Raft log is available again. Its superblock records that, so no
+/// other replica's content counts.
 #[test]
 fn a_primary_that_went_on_alone_still_knows_it_after_a_restart_of_its_daemon() {
     let (mut world, owner) = quiet(2, MirrorMode::Manual);
@@ -233,7 +235,7 @@ fn a_primary_that_went_on_alone_still_knows_it_after_a_restart_of_its_daemon() {
     world.finish();
 }
 
-/// It is asked again every few seconds; who looks just then learns the reason, too.
+/// The replica is retried every few seconds, and the reason must also be reported during a retry.
 #[test]
 fn a_replica_that_is_kept_aside_is_always_told_of_with_the_reason() {
     let (mut world, owner) = quiet(2, MirrorMode::Manual);
@@ -297,7 +299,7 @@ fn an_outdate_that_comes_after_the_removal_is_rejected_and_does_no_harm() {
     world.cut_both(owner, two);
     world.log_down = true;
     guest::write(&mut world, 3);
-    // The primary has proposed to go on without both.
+    // The primary has proposed to outdate both.
     world.run_for(1_500);
     let ver = world.log.mirror().ver;
     world.log.apply(Command::RemoveReplica { disk: DISK, ver, replica: rid(one) }).expect("others stay");
@@ -311,12 +313,13 @@ fn an_outdate_that_comes_after_the_removal_is_rejected_and_does_no_harm() {
     goes_on(&mut world);
 }
 
-/// Its window is gone with its kernel, but not what it had written when: that is compared, and copied where it differs.
+/// The primary's window is lost with its kernel, but its activity log is not. Those extents are compared, and copied
+/// where they differ.
 #[test]
 fn a_primary_that_loses_power_gets_only_what_it_may_lack() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
     rest(&mut world);
-    // Until the activity log is empty.
+    // Wait until the activity log is empty.
     world.run_for(200);
     guest::write(&mut world, 3);
     world.run_until("the write", |world| world.guest.is_quiet());
@@ -341,7 +344,7 @@ fn what_is_equal_is_not_copied_where_nobody_knows_what_differs() {
     world.cut_both(0, 1);
     guest::write(&mut world, 3);
     world.run_until("the write", |world| world.guest.is_quiet());
-    // The bitmap is lost that had this.
+    // Discard the bitmap that recorded this write.
     world.kill_daemon(owner);
     world.nodes[owner].boot_record.as_mut().unwrap().marks.clear();
     world.nodes[owner].saved_marks.clear();
@@ -361,7 +364,7 @@ fn a_comparison_finds_what_has_changed_behind_the_back_and_mends_it() {
     world.tell(owner, Event::Verify(false));
     world.run_until("the comparison", |world| verified(world).is_some_and(|verify| verify.finished));
     assert_eq!(verified(&world).unwrap().differing, []);
-    // A disk that lies.
+    // Silent corruption.
     let right = std::mem::replace(&mut world.nodes[other].medium.cache[5], 0xbad);
     world.forced = true;
     world.tell(owner, Event::Verify(true));
@@ -397,8 +400,8 @@ fn a_replica_that_comes_back_to_a_disk_that_became_strict_knows_it_before_it_is_
     world.finish();
 }
 
-/// A write is on the primary alone when its daemon is restarted. Its promotion has copied that to one of two members when it
-/// loses its power: whoever is next has to know that the other may lack it.
+/// A write has reached only the primary when its daemon restarts. The promotion copies it to one of two members, and
+/// then the primary loses power. The next primary must know that the other member may lack the write.
 fn interrupted_promotion(mutant: Option<Fault>) {
     let plan = Plan { mutant, ..plan(3) };
     let mut world = World::quiet(plan);
@@ -418,7 +421,7 @@ fn interrupted_promotion(mutant: Option<Fault>) {
     let ver = world.log.mirror().ver;
     world.kill_daemon(owner);
     world.run_until("the restarted primary's record", |world| world.log.mirror().ver > ver);
-    // It can't record that it goes on without the far one.
+    // The primary can't commit the outdating of the far replica.
     world.log_down = true;
     world.run_until("the copy", |world| world.nodes[near].medium.cache[3] == written);
     world.guest.silent = true;
@@ -441,8 +444,8 @@ fn without_the_window_it_is_not() {
     interrupted_promotion(Some(Fault::Engine(Mutant::CopyNotInWindow)));
 }
 
-/// Whether a replica that was resynced is a member although the bitmaps that it was told are not on its medium: those that are
-/// there may lack what it has missed (J4).
+/// Returns whether a resynchronised replica becomes a member before the bitmaps that it was sent are durable. Its
+/// stored bitmaps may lack the writes that it missed (J4).
 fn is_member_before_its_bitmaps_are_durable(mutant: Option<Fault>) -> bool {
     let mut world = World::quiet(Plan { mutant, ..plan(3) });
     world.run_until("service", |world| world.guest.done() > 30);
@@ -465,8 +468,8 @@ fn a_replica_is_a_member_again_when_its_bitmaps_are_durable() {
     assert!(is_member_before_its_bitmaps_are_durable(Some(Fault::Engine(Mutant::FinishBeforeMarks))));
 }
 
-/// The primary's own replica leaves while a write is on its way to its medium, and that takes long. It must not come after
-/// what the replica gets when it joins again.
+/// The primary's local replica is outdated while a slow write to its device is in flight. That write must not land
+/// after the data of the later resync.
 fn own_replica_leaves_under_a_write(mutant: Option<Fault>) {
     let mut world = World::quiet(Plan { mutant, ..plan(2) });
     world.run_until("service", |world| world.guest.done() > 30);
@@ -501,8 +504,8 @@ fn without_waiting_for_its_end_it_does() {
     own_replica_leaves_under_a_write(Some(Fault::Engine(Mutant::NoOwnDrain)));
 }
 
-/// A node is declared dead, nobody takes its disk over, and it is back: its daemon begins anew in the same epoch. What it had
-/// flushed before says nothing of the writes that it sends now.
+/// A node is declared dead and rejoins without a takeover, so its primary restarts in the same epoch. Its earlier
+/// flushes must not count for the writes that it sends now.
 #[test]
 fn a_primary_that_begins_again_in_its_epoch_counts_anew() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
@@ -522,7 +525,7 @@ fn a_primary_that_begins_again_in_its_epoch_counts_anew() {
     world.run_until("in sync", |world| world.log.mirror().in_sync().len() == 2);
     guest::write(&mut world, 3);
     world.run_until("the write", |world| world.guest.is_quiet());
-    // Long enough for the activity log to be emptied, if it may be.
+    // Long enough for the activity log to be emptied, if that were allowed.
     world.run_for(200);
     assert_ne!(world.nodes[owner].activity.ranges(u64::MAX), [], "the write is not flushed");
     world.finish();

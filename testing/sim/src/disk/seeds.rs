@@ -1,5 +1,5 @@
-//! A mirrored disk under random faults: the protocol's invariants hold after every step, and in the end everything is healed,
-//! in sync and equal.
+//! A mirrored disk under random faults: the protocol's invariants hold after every step, and the replicas finally
+//! converge.
 
 use std::ops::Range;
 

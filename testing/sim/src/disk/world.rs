@@ -1,4 +1,4 @@
-//! One run: virtual time, the daemons, and everything around them.
+//! One simulation run: virtual time, the event queue, the daemons and their environment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use crate::medium::{Medium, UNIT};
 use crate::oracle::Oracle;
 use crate::trace::brief;
 
-/// Units of the disk: eight blocks of the bitmap.
+/// The units of the disk, which make eight bitmap blocks.
 pub const UNITS: usize = 16;
 
 pub enum Ev {
@@ -45,12 +45,12 @@ pub enum Ev {
     Agent,
     Fault,
     Restart(usize),
-    /// A replica is closed and opened again, which for the protocol is a restart of its daemon.
+    /// A replica is closed and reopened, which the protocol treats as a daemon restart.
     Reopen(usize),
     Boot(usize),
     Heal(usize, usize),
     LogBack,
-    /// A fault that was aimed at a delicate moment between these two nodes.
+    /// A fault aimed at a critical moment between these two nodes.
     Strike(usize, usize),
 }
 
@@ -68,22 +68,22 @@ pub struct World {
     pub guest: Guest,
     pub agent: Agent,
     pub faults: bool,
-    /// Highest epoch that was served, and by whom.
+    /// The node that served each epoch.
     pub served: BTreeMap<Epoch, usize>,
-    /// Which daemon's start admitted a run in which epoch.
+    /// The epoch, node and daemon start of each admission of a run.
     admissions: BTreeSet<(Epoch, usize, u64)>,
-    /// What the guest of that epoch was shown first.
+    /// The content first exposed to the guest in the latest epoch.
     pub exposed: Vec<u64>,
     pub violation: Option<String>,
     pub hash: u64,
     pub steps: u64,
-    /// Bytes of copies that were sent.
+    /// The bytes sent as copies.
     pub copied: u64,
-    /// Bytes of which digests were made.
+    /// The bytes read for digests.
     pub compared: u64,
-    /// A replica was promoted by force, and no guest has seen yet what it holds.
+    /// Whether a replica was force-promoted and its content has not been exposed to a guest yet.
     pub forced: bool,
-    /// Replicas that hold writes which are not part of the disk's history any more.
+    /// The diverged replicas, whose writes are no longer part of the disk's history.
     pub forked: BTreeSet<usize>,
     pub tally: Tally,
 }
@@ -157,7 +157,7 @@ impl World {
         self.queue.insert((self.now + micros, self.ties), ev);
     }
 
-    /// What is scheduled and has not happened yet.
+    /// Returns the scheduled events.
     #[cfg(test)]
     pub fn upcoming(&self) -> impl Iterator<Item = &Ev> {
         self.queue.values()
@@ -179,7 +179,7 @@ impl World {
         self.hash = (self.hash ^ number).wrapping_mul(0x0000_0100_0000_01b3);
     }
 
-    /// Runs to the end: the hash of all that happened, and some numbers.
+    /// Runs the fault phase and the recovery phase. Returns a fingerprint of all events, and statistics.
     pub fn run(mut self) -> Result<(u64, Tally), String> {
         let faults_until = self.plan.faults_ms * 1000;
         while self.violation.is_none() && self.now < faults_until {
@@ -217,7 +217,7 @@ impl World {
         {
             return false;
         }
-        // The guest stops asking when all are in sync; then everything has to come to rest.
+        // The guest stops issuing requests once all replicas are in sync, and all I/O must then finish.
         self.guest.is_quiet() && self.nodes.iter().all(|node| node.pending.is_empty())
     }
 
@@ -242,8 +242,8 @@ impl World {
         }
     }
 
-    /// A replica was brought in sync: it has what the others have, which may all have lost their power and not been shown to a
-    /// guest since.
+    /// Records that a replica has joined the in-sync set. It inherits the relaxed state if all other members lost power
+    /// and have not been exposed to a guest since.
     fn joined(&mut self, joined: ReplicaId) {
         let mirror = self.log.mirror();
         let mut members = (0..self.nodes.len()).filter(|at| mirror.is_member_on(node_id(*at)) && rid(*at) != joined);
@@ -301,7 +301,7 @@ impl World {
         }
     }
 
-    /// The record has changed: everybody hears of it some time.
+    /// Sends the changed record to all nodes, each after a random delay.
     pub fn changed(&mut self) {
         let view = self.log.view();
         for node in 0..self.nodes.len() {
@@ -314,7 +314,7 @@ impl World {
         }
     }
 
-    /// Gives an event to a node's daemon, if it still is the one that is meant.
+    /// Feeds an event to a node's daemon, unless that has been restarted since `start`.
     pub fn step(&mut self, index: usize, start: u64, event: Event) {
         let now = Micros(self.now);
         let node = &mut self.nodes[index];
@@ -373,7 +373,8 @@ impl World {
         }
     }
 
-    /// Faults at random times seldom meet what lasts a few milliseconds, so some are aimed.
+    /// Sometimes schedules a fault right after a critical effect. Random faults would rarely hit a window of a few
+    /// milliseconds.
     fn aim(&mut self, index: usize, effect: &Effect) {
         let delicate = match effect {
             Effect::Send(_, Frame::StartSync { .. } | Frame::FinishSync { .. } | Frame::State(_)) => 10,
@@ -390,7 +391,7 @@ impl World {
 
     fn told(&mut self, index: usize, notice: Notice) {
         if let Notice::Serving { epoch, .. } = notice {
-            // After a migration that was cancelled the run only goes on.
+            // Resuming a run after a cancelled migration is not a new admission.
             let admission = (epoch, index, self.nodes[index].start);
             if self.admissions.insert(admission) {
                 self.tally.promotions += 1;
@@ -437,19 +438,19 @@ impl World {
         }
     }
 
-    /// The node that owns the instance in the log, if its life goes on.
+    /// Returns the instance's owner, if the owner's generation is current.
     pub fn owner(&self) -> Option<usize> {
         let owner = self.log.instance().owner.filter(|owner| self.log.is_live(*owner))?;
         Some(index(owner.node))
     }
 }
 
-/// What a request that was refused means for the one who asked.
+/// Returns whether a request was refused because its run is over.
 pub fn is_refused(reply: &GuestReply) -> bool {
     matches!(reply, GuestReply::Error(GuestError::RunOver))
 }
 
-/// Bytes of a number of units.
+/// Converts units to bytes.
 pub fn bytes(units: u64) -> u64 {
     units * UNIT
 }

@@ -1,4 +1,4 @@
-//! The length of leases is changed while a node is cut off (protocol, L12).
+//! Changes the lease duration while a node is partitioned (protocol, L12).
 
 use std::time::Duration;
 
@@ -7,31 +7,31 @@ use model::{ClusterChange, State, Timestamp};
 
 use crate::leases::world::{Command, World};
 
-/// A part of rule L12 that is left out.
+/// A part of rule L12 that is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     /// A longer lease is granted as soon as it is proposed.
     GrantsBeforeCommit,
-    /// After a shortening the master that made it waits only the new time.
+    /// After shortening the lease, the same master waits only for the new duration.
     WaitsNewTime,
-    /// Only the master that made the shortening waits the old time.
+    /// Only the master that shortened the lease waits for the old duration.
     NewMasterForgets,
-    /// The second entry is proposed right behind the first.
+    /// The second entry is proposed immediately after the first.
     EndsOldLeaseAtOnce,
 }
 
-/// The lease in the log, and the faults of a scenario.
+/// The lease in the replicated state, and the faults of a scenario.
 pub struct Change {
-    /// Only its lease is used; the shipped `apply` changes it.
+    /// Only its lease is used, and the production `apply` changes it.
     state: State,
-    /// The master that committed the newest change.
+    /// The master that committed the latest change.
     by: Option<usize>,
     mutant: Option<Mutant>,
-    /// This node's messages are lost, in both directions.
+    /// The node whose messages are dropped in both directions.
     pub cut: Option<usize>,
-    /// No entry is committed, as when the voters' disks hang; leases are confirmed all the same.
+    /// Whether no entry is committed, as when the voters' disks hang. Lease rounds are still confirmed.
     pub stalled: bool,
-    /// How often a node was declared dead whose guard still held a lease (I6).
+    /// How often a node was declared dead while its guard still held a lease (I6).
     pub violations: u64,
 }
 
@@ -45,13 +45,13 @@ impl Change {
 
     fn apply(&mut self, command: model::Command) {
         let (incarnation, commands) = (self.state.incarnation, vec![command]);
-        // A second entry that comes late is rejected, and changes nothing.
+        // A late second entry is rejected and changes nothing.
         drop(self.state.apply(&model::Proposal { incarnation, office: Some(1), at: Timestamp(0), commands }));
     }
 }
 
 impl World {
-    /// The leader `by` has committed another length.
+    /// Applies a new lease duration that the leader `by` has committed.
     pub fn set_lease(&mut self, by: usize, lease_ms: u32) {
         let change = ClusterChange { lease_ms: Some(lease_ms), ..ClusterChange::default() };
         self.change.apply(model::Command::ModifyCluster(change));
@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    /// The leader `by` has committed the second entry.
+    /// Applies the second entry, which the leader `by` has committed.
     pub fn end_old_lease(&mut self, by: usize, change: u64) {
         let before = self.change.state.old_lease;
         self.change.apply(model::Command::EndOldLease { change });
@@ -71,7 +71,7 @@ impl World {
         }
     }
 
-    /// A master reads the lease in the applied state.
+    /// Passes the lease in the applied state to a master's lease server.
     pub fn tell_lease(&mut self, master: usize) {
         let Change { state, by, mutant, .. } = &self.change;
         let (mut times, change) = (Times::of(state), state.old_lease.map(|old| old.change));
@@ -93,7 +93,7 @@ mod tests {
     const SHORT: u32 = 1300;
     const LONG: u32 = 10_000;
 
-    /// A cluster that has a master, and which node that is.
+    /// Returns a cluster that has a master, and that master.
     fn running(seed: u64, lease_ms: u32, mutant: Option<Mutant>) -> (World, usize) {
         let mut world = World::new(Plan { seed, micros: 0, loss: 0, cpu: Cpu::Free, lease_ms, deaths: false });
         world.change.mutant = mutant;
@@ -110,7 +110,7 @@ mod tests {
         }
     }
 
-    /// Cuts a node off, and says after how many milliseconds it is declared dead.
+    /// Partitions a node and returns the milliseconds until it is declared dead.
     fn cut_until_dead(world: &mut World, node: usize) -> u64 {
         let since = world.now;
         world.change.cut = Some(node);
@@ -121,7 +121,7 @@ mod tests {
         (world.now - since) / 1000
     }
 
-    /// The lease is shortened, and a node that holds a long one is cut off: the master, or the other server.
+    /// Shortens the lease, then partitions a node that still holds a long one: the master or the other server.
     fn shortened_then_cut(seed: u64, cuts_master: bool, mutant: Option<Mutant>) -> u64 {
         let (mut world, master) = running(seed, LONG, mutant);
         modify(&mut world, master, SHORT);
@@ -131,7 +131,7 @@ mod tests {
         world.change.violations
     }
 
-    /// A longer lease is proposed, and the master is cut off before or after that is committed.
+    /// Proposes a longer lease, and partitions the master before or after the commit.
     fn lengthened_then_cut(seed: u64, is_committed: bool, mutant: Option<Mutant>) -> u64 {
         let (mut world, master) = running(seed, SHORT, mutant);
         world.change.stalled = !is_committed;

@@ -1,4 +1,4 @@
-//! Nodes that lose their power, and the master's doubts about them.
+//! Node power failures, and the master's failure detector.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,15 +12,15 @@ use crate::cluster::members::{index, node_id};
 use crate::leases::world::{Ev, WITNESS, World};
 use crate::leases::{Cpu, LEVELS};
 
-/// Time from one death to the next, microseconds.
+/// The range of the time between failures, in microseconds.
 const APART: (u64, u64) = (120_000_000, 480_000_000);
-/// How long a node has no power, microseconds: until long after it was declared dead.
+/// How long a node stays off, in microseconds: until long after it is declared dead.
 const OFF: u64 = 20_000_000;
 
-/// A master's doubts, at each level.
+/// A master's failure detectors, one per threshold.
 pub struct Doubts {
     levels: Vec<Suspicion>,
-    /// Since when it is ready for the death of a node, by level and node.
+    /// When a standby was prepared, by threshold and node.
     ready: BTreeMap<(usize, NodeId), u64>,
     tick_at: u64,
 }
@@ -28,7 +28,7 @@ pub struct Doubts {
 impl Doubts {
     pub fn new(usual: Now, cpu: Cpu) -> Self {
         let mut levels: Vec<Suspicion> = LEVELS.iter().map(|level| Suspicion::new(usual, *level)).collect();
-        // As the model of a busy processor has it: a wait of 55 ms on average, twice a second.
+        // Matches the model of a busy CPU: a delay of 55 ms on average, twice a second.
         let pressure = if cpu == Cpu::Busy { 11 } else { 0 };
         for level in &mut levels {
             level.step(Now::ZERO, Event::Pressure(pressure), &mut Vec::new());
@@ -38,17 +38,17 @@ impl Doubts {
 }
 
 impl World {
-    /// When the next node dies.
+    /// Returns the time until the next failure.
     pub fn next_death(rng: &mut Rng) -> u64 {
         rng.range(APART.0, APART.1)
     }
 
-    /// A node that runs guests loses its power.
+    /// Cuts the power of a random server.
     pub fn power_off(&mut self) {
         let pause = Self::next_death(&mut self.rng);
         self.after(pause, Ev::PowerOff);
         let node = self.rng.range(0, 2) as usize;
-        // One at a time: two deaths leave no majority.
+        // One at a time, because two failures would leave no majority.
         if (0..3).all(|node| self.nodes[node].off_until <= self.now) && !self.nodes[node].dead {
             let it = &mut self.nodes[node];
             (it.off_until, it.stopped, it.office) = (self.now + OFF, None, None);
@@ -56,7 +56,7 @@ impl World {
         }
     }
 
-    /// It has power again: all of its processes are new.
+    /// Restarts all processes of a node whose power has returned.
     pub fn boots(&mut self, node: usize) {
         let now = self.clock(node);
         let it = &mut self.nodes[node];
@@ -64,7 +64,7 @@ impl World {
         self.register(node);
     }
 
-    /// The master's doubts hear something; `None`: time has passed.
+    /// Feeds an event to the master's failure detectors. `None` is a timer tick.
     pub fn doubt(&mut self, master: usize, event: Option<Event>) {
         let (now, clock) = (self.now, self.clock(master));
         let it = &mut self.nodes[master];
@@ -81,7 +81,7 @@ impl World {
                         doubts.ready.insert((level, node), now);
                     }
                     Effect::StandDown(node) => {
-                        // If it was declared dead, that was counted then.
+                        // If the node was declared dead, it was counted then.
                         let useless = doubts.ready.remove(&(level, node)).is_some();
                         self.tally.ready[level].useless += u64::from(useless);
                     }
@@ -97,14 +97,14 @@ impl World {
         }
     }
 
-    /// Who may be declared dead by this master.
+    /// Tells the detectors which nodes this master may declare dead.
     pub fn doubt_these(&mut self, master: usize) {
         let alive = |node: &usize| *node != master && *node != WITNESS && !self.nodes[*node].dead;
         let nodes: BTreeSet<NodeId> = (0..3).filter(alive).map(node_id).collect();
         self.doubt(master, Some(Event::Nodes(nodes)));
     }
 
-    /// A node that has no power is declared dead: who was ready, and since when?
+    /// Records, for a failed node that is declared dead, which thresholds had a standby and for how long.
     pub fn expected(&mut self, master: usize, dead: NodeId) {
         let Some(office) = &mut self.nodes[master].office else { return };
         for (level, tally) in self.tally.ready.iter_mut().enumerate() {

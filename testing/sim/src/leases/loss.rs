@@ -1,14 +1,14 @@
-//! How late packets and processes are.
+//! Models of packet delay and scheduling delay.
 
 use seeded::Rng;
 
-/// First timeout after which TCP sends a packet again, microseconds. Each one after that is twice as long.
+/// TCP's first retransmission timeout, in microseconds. It doubles with each retry.
 const AGAIN: u64 = 200_000;
 
-/// After that long without an acknowledgement a connection counts as lost, with what is under way in it; microseconds.
+/// The time without an acknowledgement after which a connection and its data are lost, in microseconds.
 const UNACKNOWLEDGED: u64 = 3_000_000;
 
-/// How long a message is on its way, microseconds; `None`: it never comes. `loss`: percent.
+/// Returns a message's delay in microseconds, or `None` if it is never delivered. `loss` is in percent.
 pub fn delay(rng: &mut Rng, loss: u64) -> Option<u64> {
     let (mut delay, mut timeout) = (rng.range(100, 1_000), AGAIN);
     while rng.chance(loss) {
@@ -21,13 +21,13 @@ pub fn delay(rng: &mut Rng, loss: u64) -> Option<u64> {
     Some(delay)
 }
 
-/// A process that is kept from the processor now and then.
+/// A process that is occasionally descheduled.
 pub struct Scheduled {
     from: u64,
     to: u64,
-    /// Mean time between two waits, microseconds; zero: there are none.
+    /// The mean time between delays, in microseconds. Zero means no delays.
     every: u64,
-    /// By what its waits are divided.
+    /// The divisor for the length of its delays.
     share: u64,
 }
 
@@ -36,7 +36,7 @@ impl Scheduled {
         Self { from: 0, to: 0, every, share }
     }
 
-    /// When it runs next, from `now` on.
+    /// Returns the first time at or after `now` at which the process runs.
     pub fn runs(&mut self, rng: &mut Rng, now: u64) -> u64 {
         while self.every > 0 && now >= self.to {
             self.from = self.to + rng.range(1, 2 * self.every);
@@ -46,7 +46,7 @@ impl Scheduled {
     }
 }
 
-/// A wait with a long tail (Pareto, exponent 1.5): 20 ms at least, 2 s at the most.
+/// Returns a long-tailed delay (Pareto, exponent 1.5) between 20 ms and 2 s.
 fn wait(rng: &mut Rng) -> u64 {
     const LEAST: f64 = 20_000.0;
     let chance = rng.range(1, 1_000_001) as f64 / 1e6;

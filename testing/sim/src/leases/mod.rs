@@ -1,17 +1,18 @@
-//! What leases cost a cluster in which nothing is broken: how often guests are stopped because a lease was renewed too late, and
-//! how often a node that lives is declared dead.
+//! Measures the cost of leases in a cluster without failures: how often guests are paused because a renewal is late,
+//! and how often a live node is declared dead.
 //!
-//! `ha` as it ships, without disks, on two nodes and a witness, with one guest on each node. What is modelled:
+//! It runs the production HA rules, without disks, on two nodes with one guest each and a witness. The model:
 //!
-//! * **Lost packets.** Every message between nodes is one packet of a TCP connection, and is lost with the given chance. Linux
-//!   sends it again after 200 ms, then after 400, 800, and so on, each time with the same chance. Messages don't wait for each
-//!   other: a call whose answer is late has its connection for itself.
-//! * **Processors that are busy** ([`Cpu`]). Waits for the processor are 20 ms long at least, and have a long tail: a third of them
-//!   are longer than 40 ms, one in ninety is longer than 400 ms, and none lasts longer than 2 s. What comes meanwhile waits.
-//! * **Deaths**, if they are wanted: a node loses its power for twenty seconds, some ten times an hour. Then it is counted how much
-//!   earlier than the end of the lease [`ha_rules::suspicion`] gets ready, and how often it does for a node that lives.
-//! * **Raft**: heartbeats, pre-votes and votes as messages, with the timings of the daemon. A heartbeat that is not answered in
-//!   75 ms costs its connection, and six more packets for the next one. The log is an oracle.
+//! * **Packet loss.** Each message between nodes is one TCP packet, lost with the given probability. Linux retransmits
+//!   it after 200 ms, then 400, 800 and so on, each time with the same probability of loss. There is no head-of-line
+//!   blocking, because a call with a late reply has its own connection.
+//! * **CPU contention** ([`Cpu`]). A scheduling delay is at least 20 ms and has a long tail: a third exceed 40 ms, one
+//!   in ninety exceeds 400 ms, and none exceeds 2 s. Input is queued meanwhile.
+//! * **Node failures**, optionally: a node loses power for twenty seconds, about ten times an hour. The run then
+//!   measures how long before the lease expires [`ha_rules::suspicion`] prepares a standby, and how often it does so
+//!   for a live node.
+//! * **Raft.** Heartbeats, pre-votes and votes are messages with the daemon's timings. A heartbeat that is unanswered
+//!   for 75 ms loses its connection, and the next one needs six more packets. The log is an oracle.
 
 mod change;
 mod deaths;
@@ -23,69 +24,69 @@ pub use change::Mutant;
 pub use ha_rules::suspicion::LEVEL;
 pub use model::LEASE_MS;
 
-/// What keeps processes from the processor.
+/// The kind of CPU contention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cpu {
-    /// Nothing.
+    /// None.
     Free,
-    /// Others on the same machine: each daemon has to wait every half second on average. The guard has realtime priority, and
-    /// waits for a fiftieth of that time.
+    /// Other load on the same machine: each daemon is delayed every half second on average. The guard has real-time
+    /// priority, so its delays are fifty times shorter.
     Busy,
-    /// The nodes are virtual machines, and each stands still as a whole every five seconds on average.
+    /// The nodes are virtual machines, each of which is descheduled entirely every five seconds on average.
     Stolen,
-    /// One of the nodes is much busier than the others: its daemon has to wait eight times a second.
+    /// One node is much busier than the others: its daemon is delayed eight times a second.
     OneBusy,
 }
 
-/// What one run is.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// Where the random numbers begin.
+    /// The seed of the random number generator.
     pub seed: u64,
-    /// Simulated time, microseconds.
+    /// The simulated time, in microseconds.
     pub micros: u64,
-    /// Chance of a packet to be lost, percent.
+    /// The packet loss, in percent.
     pub loss: u64,
-    /// Whether processes are scheduled late.
+    /// The CPU contention.
     pub cpu: Cpu,
-    /// How long a lease lasts, milliseconds.
+    /// The lease duration, in milliseconds.
     pub lease_ms: u32,
-    /// Whether nodes die.
+    /// Whether nodes fail.
     pub deaths: bool,
 }
 
-/// What it came to.
+/// The statistics of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Simulated time, microseconds.
+    /// The simulated time, in microseconds.
     pub micros: u64,
-    /// How often a guest was stopped because its node had no lease, and went on.
+    /// How often a guest was paused for lack of a lease and then resumed.
     pub pauses: u64,
-    /// For how long altogether, microseconds.
+    /// The total duration of these pauses, in microseconds.
     pub paused: u64,
-    /// The longest of them, microseconds.
+    /// The longest pause, in microseconds.
     pub longest: u64,
-    /// How often a node was declared dead that was not.
+    /// How often a live node was declared dead.
     pub deaths: u64,
-    /// How often there was a new master.
+    /// How often the master changed.
     pub changes: u64,
-    /// What getting ready early came to, for each of [`LEVELS`].
+    /// The results of preparing standbys, for each of [`LEVELS`].
     pub ready: [Ready; LEVELS.len()],
 }
 
-/// Levels of suspicion that are compared; [`ha_rules::suspicion::LEVEL`] is one of them.
+/// The suspicion thresholds that are compared, including [`ha_rules::suspicion::LEVEL`].
 pub const LEVELS: [f64; 7] = [2.0, 3.0, 4.0, 6.0, 8.0, 12.0, 16.0];
 
-/// What came of getting ready at one level of suspicion.
+/// The results of preparing standbys at one suspicion threshold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ready {
-    /// How often it was for nothing: the node lived.
+    /// The standbys prepared for a node that was alive.
     pub useless: u64,
-    /// Deaths for which somebody was ready.
+    /// The deaths for which a standby was prepared.
     pub ready: u64,
-    /// Deaths for which nobody was.
+    /// The deaths for which none was.
     pub late: u64,
-    /// How much earlier than the death was declared, in all, microseconds.
+    /// The total time from preparation to the declaration of death, in microseconds.
     pub saved: u64,
 }
 
@@ -101,7 +102,7 @@ impl Ready {
 }
 
 impl Tally {
-    /// Both together.
+    /// Returns the sum of both runs' statistics.
     pub fn and(self, other: Self) -> Self {
         Self {
             micros: self.micros + other.micros,
@@ -131,7 +132,7 @@ mod tests {
         run(Plan { seed: seed(), micros: HOUR, loss, cpu, lease_ms: LEASE_MS, deaths: false })
     }
 
-    /// Everybody is ready in time where nothing disturbs, and never for nothing.
+    /// Without loss or contention, a standby is always prepared in time, and never needlessly.
     #[test]
     fn a_death_is_expected_before_it_is_declared() {
         let plan = Plan { seed: seed(), micros: HOUR, loss: 0, cpu: Cpu::Free, lease_ms: LEASE_MS, deaths: true };
@@ -141,7 +142,7 @@ mod tests {
         let ready = tally.ready[shipped];
         assert!(ready.ready >= 5 && ready.late == 0 && ready.useless == 0, "{ready:?}");
         assert!(ready.saved / ready.ready > 200_000, "{ready:?}");
-        // A lower level is earlier.
+        // A lower threshold prepares earlier.
         assert!(tally.ready[0].saved > ready.saved, "{:?}", tally.ready);
     }
 
@@ -151,23 +152,23 @@ mod tests {
         assert_eq!(tally, Tally { micros: HOUR, ..Tally::default() });
     }
 
-    /// The simulation sees what it is there to see.
+    /// The simulation can detect the effects that it measures.
     #[test]
     fn what_is_bad_enough_costs_guests_their_time() {
         let tally = hour(40, Cpu::Free);
         assert!(tally.pauses > 0 && tally.changes > 0, "{tally:?}");
         let tally = hour(0, Cpu::Stolen);
-        // A node that stood still for longer than its lease comes back to a life that has ended: its guests don't go on.
+        // A node that stalls for longer than its lease is declared dead, and its guests are not resumed.
         assert!(tally.deaths > 0, "{tally:?}");
     }
 
-    /// Rule L10 wants a master to give up its office when it is late. It need not: the others elect another one before their
-    /// leases end, and the busy node is not elected again.
+    /// Rule L10 asks a slow master to step down. That is not needed here: the others elect a new master before their
+    /// leases expire, and the busy node is not re-elected.
     #[test]
     fn a_master_that_is_late_loses_its_office_before_it_costs_anybody_a_lease() {
         let tally = hour(0, Cpu::OneBusy);
         assert_eq!((tally.pauses, tally.deaths), (0, 0), "{tally:?}");
-        // The one change may come before the counting begins.
+        // The one change may happen before counting starts.
         assert!(tally.changes <= 1, "{tally:?}");
     }
 

@@ -1,64 +1,65 @@
-//! Elections and heartbeats, with the timings of `consensus`. The log itself is an oracle: what a leader proposes is committed
-//! when a majority has answered a heartbeat that was sent later.
+//! Elections and heartbeats, with the timings of `consensus`. The log is an oracle: a proposal is committed once a
+//! majority has acknowledged a later heartbeat.
 
 use crate::leases::world::{Command, Ev, Message, Role, WITNESS, World};
 
-/// How often a leader calls, microseconds.
+/// The leader's heartbeat interval, in microseconds.
 const HEARTBEAT: u64 = 100_000;
-/// How long the answer to a heartbeat is waited for, microseconds. After that its connection is given up.
+/// How long to wait for a heartbeat's reply before its connection is dropped, in microseconds.
 const PATIENCE: u64 = 75_000;
-/// Packets of which none may be lost, for a new connection in that time: TCP's and TLS's, with both certificates.
+/// The TCP and mutual TLS handshake packets of a new connection. All must arrive for it to be ready within that
+/// timeout.
 const HANDSHAKE: usize = 6;
-/// How long a contact with a leader holds, microseconds.
+/// How long a contact with the leader remains valid, in microseconds.
 const CONTACT: u64 = 300_000;
-/// The time that a follower waits beyond that before it stands for election, microseconds.
+/// The range of the additional time that a follower waits before it campaigns, in microseconds.
 const SPREAD: (u64, u64) = (150_000, 300_000);
 
-/// A node's part.
+/// A node's Raft state.
 #[derive(Default)]
 pub struct Member {
-    /// Its durable term; it has voted in it.
+    /// The durable term, in which the node has voted.
     pub term: u64,
-    /// It leads.
+    /// Set while the node is the leader.
     pub leader: Option<Leader>,
-    /// Who leads, as far as it knows.
+    /// The leader, as far as this node knows.
     pub hint: Option<usize>,
     heard: u64,
     stands_at: u64,
-    /// Votes for it, and whether they are only a question.
+    /// Whether the election is real rather than a pre-vote, and the votes received.
     votes: (bool, Vec<usize>),
 }
 
-/// A leader.
+/// A leader's state.
 pub struct Leader {
-    /// By node: when the newest heartbeat was sent that it has answered.
+    /// The send time of the latest heartbeat that each node has acknowledged.
     answered: [u64; 3],
-    /// When the last one was sent.
+    /// The send time of the last heartbeat.
     beat: u64,
     proposals: Vec<(u64, Command)>,
 }
 
-/// What members say to each other.
+/// A Raft message.
 #[derive(Clone, Copy, Debug)]
 pub enum Word {
-    /// The leader of a term lives; sent then.
+    /// A heartbeat, with the leader's term and the send time.
     Beat(u64, u64),
-    /// Answers it.
+    /// The acknowledgement of a heartbeat.
     Beaten(u64, u64),
-    /// May one stand for a term? `true`: one stands.
+    /// A vote request for a term: a pre-vote if `false`, a real vote if `true`.
     Vote(u64, bool),
-    /// One stands for a term because its leader, a witness, wants it.
+    /// A vote request after a leadership transfer from a witness.
     Transfer(u64),
-    /// Yes.
+    /// A granted vote or pre-vote.
     Granted(u64, bool),
-    /// There is a higher term.
+    /// A rejection with a higher term.
     Higher(u64),
-    /// A witness that leads asks another to stand.
+    /// A witness that is the leader asks another node to campaign.
     Stand,
 }
 
 impl World {
-    /// A member's own clock.
+    /// Handles a member's Raft timer.
     pub fn raft_ticks(&mut self, node: usize) {
         let now = self.now;
         if self.members[node].leader.is_some() {
@@ -80,7 +81,7 @@ impl World {
         if node == WITNESS { 3 * timeout } else { timeout }
     }
 
-    /// Calls all others: those that have answered the last time over the connection that is there.
+    /// Sends heartbeats. A peer that acknowledged the last one is still connected; the others need a handshake.
     fn beat(&mut self, node: usize) {
         let (now, term, loss) = (self.now, self.members[node].term, self.plan.loss);
         let Some(leader) = &mut self.members[node].leader else { return };
@@ -101,7 +102,7 @@ impl World {
         }
     }
 
-    /// Asks for votes, or whether it would get them.
+    /// Starts a pre-vote or an election.
     fn stand(&mut self, node: usize, word: Word) {
         let (term, sure) = match word {
             Word::Vote(term, sure) => (term, sure),
@@ -119,7 +120,7 @@ impl World {
         self.tell_others(node, word);
     }
 
-    /// Something to commit.
+    /// Submits a proposal.
     pub fn propose(&mut self, node: usize, command: Command) {
         let now = self.now;
         if let Some(leader) = &mut self.members[node].leader {
@@ -128,7 +129,7 @@ impl World {
         }
     }
 
-    /// A member hears another one.
+    /// Handles a Raft message.
     pub fn raft_hears(&mut self, node: usize, from: usize, word: Word) {
         let now = self.now;
         let own = self.members[node].term;
@@ -145,7 +146,7 @@ impl World {
             }
             Word::Transfer(term) => self.vote(node, from, term),
             Word::Vote(term, sure) => {
-                // Who has a leader votes for nobody else.
+                // A node in contact with a leader grants no vote.
                 let leads = self.members[node].leader.as_ref().map(|leader| median(leader.answered));
                 let heard = leads.unwrap_or(self.members[node].heard);
                 if term <= own || now < heard + CONTACT {
@@ -233,7 +234,7 @@ impl World {
     }
 }
 
-/// What a majority of three has reached.
+/// Returns the value that a majority of three has reached.
 fn median(mut of: [u64; 3]) -> u64 {
     of.sort_unstable();
     of[1]

@@ -1,4 +1,4 @@
-//! Three nodes that live, their guards and daemons, and the master's leases.
+//! Three nodes with their guards and daemons, and the master's lease server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,21 +20,21 @@ use crate::leases::loss::{Scheduled, delay};
 use crate::leases::raft::{Member, Word};
 use crate::leases::{Cpu, Plan, Tally};
 
-/// The node that only votes.
+/// The index of the witness.
 pub const WITNESS: usize = 2;
-/// How often a daemon gives its guard a sign of life, microseconds.
+/// The interval of a daemon's heartbeats to its guard, in microseconds.
 const TICK: u64 = 100_000;
-/// Before that nothing is counted: the first master has to be elected. Microseconds.
+/// The initial period, in microseconds, in which the first master is elected and nothing is counted.
 const BEGIN: u64 = 10_000_000;
 
-/// Which process.
+/// One of a node's two processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Daemon,
     Guard,
 }
 
-/// What nodes say to each other.
+/// A message between processes.
 #[derive(Clone, Debug)]
 pub enum Message {
     Renew(Renew),
@@ -44,11 +44,11 @@ pub enum Message {
     Fence(Fence),
     Fenced(Fence, Now),
     Raft(Word),
-    /// Of a daemon, to its guard.
+    /// From a daemon to its guard.
     Lives,
 }
 
-/// What is committed.
+/// A Raft log entry.
 #[derive(Clone, Copy, Debug)]
 pub enum Command {
     TakeOffice,
@@ -59,25 +59,25 @@ pub enum Command {
     EndOldLease(u64),
 }
 
-/// What happens.
+/// A scheduled event.
 pub enum Ev {
-    /// A message comes: from, to.
+    /// A message arrives: sender, receiver, process and message.
     Arrive(usize, usize, Role, Message),
-    /// A member's clock.
+    /// A member's Raft timer.
     Raft(usize),
-    /// A daemon's clock.
+    /// A daemon's timer.
     Daemon(usize),
-    /// A guard's.
+    /// A guard's timer.
     Guard(usize),
-    /// Time for the leases of a master in that term.
+    /// The timer of the lease server of this term.
     Leases(usize, u64),
-    /// Time for its doubts.
+    /// The timer of the failure detectors of this term.
     Doubt(usize, u64),
-    /// A node loses its power.
+    /// A node loses power.
     PowerOff,
 }
 
-/// A node.
+/// A simulated node.
 pub struct Node {
     pub clock: Clock,
     pub guard: Guard,
@@ -87,20 +87,20 @@ pub struct Node {
     machine_runs: Scheduled,
     pub voter: Voter,
     pub office: Option<Office>,
-    /// Until when it has no power.
+    /// The time until which the node is off.
     pub off_until: u64,
-    /// Its life, as the log has it.
+    /// The node's generation in the replicated state.
     life: Life,
     pub dead: bool,
-    /// The guest that it runs.
+    /// The run of its guest.
     run: RunId,
-    /// It was let go on once: it is started standing still.
+    /// Whether the guest has ever run. It is created paused.
     pub begun: bool,
-    /// Since when it has been stopped.
+    /// The time since which the guest has been paused.
     pub stopped: Option<u64>,
 }
 
-/// What a master has.
+/// The master's state for one term.
 pub struct Office {
     pub term: u64,
     grants: Grants,
@@ -108,20 +108,20 @@ pub struct Office {
     tick_at: u64,
 }
 
-/// Everything.
+/// The complete state of a simulation.
 pub struct World {
-    /// What is run.
+    /// The run's parameters.
     pub plan: Plan,
-    /// All chance.
+    /// The source of all randomness.
     pub rng: Rng,
-    /// Microseconds since the beginning.
+    /// Microseconds since the start.
     pub now: u64,
     queue: BTreeMap<(u64, u64), Ev>,
     ties: u64,
     pub times: Times,
     pub change: Change,
     pub nodes: Vec<Node>,
-    /// Their parts in Raft.
+    /// The nodes' Raft states.
     pub members: Vec<Member>,
     last_run: u64,
     last_life: u64,
@@ -133,7 +133,7 @@ fn incarnation() -> Incarnation {
 }
 
 impl World {
-    /// At the beginning: all nodes have joined, and nobody is master.
+    /// Returns the initial world: all nodes have joined, and there is no master.
     pub fn new(plan: Plan) -> Self {
         let mut rng = Rng::scrambled(plan.seed);
         let times = Times::for_lease(Duration::from_millis(u64::from(plan.lease_ms)));
@@ -192,13 +192,13 @@ impl World {
         world
     }
 
-    /// Something happens later.
+    /// Schedules an event.
     pub fn after(&mut self, micros: u64, ev: Ev) {
         self.ties += 1;
         self.queue.insert((self.now + micros, self.ties), ev);
     }
 
-    /// Runs to the end.
+    /// Runs the plan and returns its statistics.
     pub fn run(mut self) -> Tally {
         let end = BEGIN + self.plan.micros;
         let mut begun = false;
@@ -213,7 +213,7 @@ impl World {
         Tally { micros: self.plan.micros, ..self.tally }
     }
 
-    /// Runs for that long.
+    /// Runs for the given time.
     #[cfg(test)]
     pub fn run_for(&mut self, micros: u64) {
         let end = self.now + micros;
@@ -225,7 +225,7 @@ impl World {
         self.now = end;
     }
 
-    /// A process takes something, or does so when it runs again.
+    /// Handles an event, or defers it until its process is scheduled.
     fn take(&mut self, ev: Ev) {
         let (node, role) = match &ev {
             Ev::Arrive(_, to, role, _) => (*to, *role),
@@ -235,7 +235,7 @@ impl World {
         };
         let off_until = self.nodes[node].off_until;
         if off_until > self.now {
-            // What comes from others is lost; its own clocks go on when it has booted, the daemon's first of all.
+            // Messages to a node that is off are lost. Its own timers resume when it boots.
             match ev {
                 Ev::Arrive(..) | Ev::Leases(..) | Ev::Doubt(..) => {}
                 ev => self.after(off_until - self.now, ev),
@@ -274,7 +274,7 @@ impl World {
         }
     }
 
-    /// A message, over the network if it is for another node.
+    /// Sends a message, over the lossy network if it is for another node.
     pub fn send(&mut self, from: usize, to: usize, role: Role, message: Message) {
         let delay = match from == to {
             true => Some(self.rng.range(20, 300)),
@@ -286,7 +286,7 @@ impl World {
         }
     }
 
-    /// What a node's clock shows.
+    /// Returns the reading of a node's clock.
     pub fn clock(&self, node: usize) -> Now {
         self.nodes[node].clock.show(self.now)
     }
@@ -358,7 +358,7 @@ impl World {
         }
         let it = &self.nodes[node];
         if it.dead && self.change.cut != Some(node) {
-            // It ends what it had, and begins another life.
+            // The node drops its guests and starts a new generation.
             let life = it.life;
             if let Some(leader) = (0..3).find(|other| self.members[*other].leader.is_some()) {
                 self.propose(leader, Command::Join(node, life));
@@ -410,7 +410,7 @@ impl World {
         self.nodes[node].office.as_ref().is_some_and(|office| office.term == term)
     }
 
-    /// An office begins and ends with the leadership.
+    /// Starts or ends a master term according to Raft leadership.
     fn mind_office(&mut self, node: usize) {
         let leads = self.members[node].leader.as_ref().map(|_| self.members[node].term).filter(|_| node != WITNESS);
         if self.nodes[node].office.as_ref().map(|office| office.term) == leads {
@@ -467,7 +467,7 @@ impl World {
         }
     }
 
-    /// A command of the leader `by` was committed.
+    /// Applies a command that the leader `by` has committed.
     pub fn apply(&mut self, by: usize, command: Command) {
         match command {
             Command::TakeOffice => {
@@ -485,7 +485,7 @@ impl World {
                 self.change.violations += u64::from(self.nodes[node].guard.holds(self.clock(node)));
                 self.nodes[node].dead = true;
             }
-            // What it had is taken over elsewhere, and comes back at once: there is always one guest on each node.
+            // The node's guest is taken over and moves back at once, so that each node always has one guest.
             Command::Join(node, life) if self.nodes[node].life == life && self.nodes[node].dead => {
                 (self.last_life, self.last_run) = (self.last_life + 1, self.last_run + 1);
                 let it = &mut self.nodes[node];
@@ -505,7 +505,7 @@ impl World {
         self.doubt_these(by);
     }
 
-    /// Its guard learns of its guest.
+    /// Registers a node's guest with its guard.
     pub fn register(&mut self, node: usize) {
         let run = self.nodes[node].run;
         self.guard_takes(node, guard::Event::Register { run, protection: guard::Protection::Mirrored });

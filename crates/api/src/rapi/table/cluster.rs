@@ -1,4 +1,4 @@
-//! The cluster as a whole, its jobs, and queries.
+//! The endpoints for the cluster, jobs, job filters and queries.
 
 use super::Action::{
     CancelJob, ClusterTags, Features, Info, Job, JobNews, List, Nothing, OpenApi, Query, QueryFields, Show, Systems,

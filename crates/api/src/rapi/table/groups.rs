@@ -1,4 +1,4 @@
-//! Node groups and IP networks.
+//! The endpoints for node groups and IP networks.
 
 use super::Action::{List, Show, Tags};
 use super::Kind::Flag;

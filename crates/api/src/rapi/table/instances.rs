@@ -1,4 +1,4 @@
-//! Instances.
+//! The endpoints for instances.
 
 use super::Action::{Console, List, Show, Tags};
 use super::Kind::{Flag, Numbers, Text};

@@ -1,5 +1,5 @@
-//! What the remote API has: each path and method, who may use it, and what it does. The routes, the page for people and the
-//! OpenAPI document are made of this table.
+//! The endpoint table of the remote API: each method and path, its required role and its action. The routes, the
+//! reference page and the OpenAPI document are generated from it.
 
 mod cluster;
 mod groups;
@@ -11,27 +11,27 @@ use serde_json::{Map, Value};
 use super::problem::Problem;
 use super::users::Role;
 
-/// Parameters of an opcode, by name.
+/// The parameters of an opcode, by name.
 pub type Parameters = Map<String, Value>;
 
-/// Opcodes with their parameters; `None` is the operation's own.
+/// A job's opcodes with their parameters. `None` stands for the operation's own opcode.
 pub type Steps = Vec<(Option<&'static str>, Parameters)>;
 
-/// A method of HTTP.
+/// An HTTP method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Method {
-    /// Asks.
+    /// Reads.
     Get,
-    /// Changes, or asks with a body.
+    /// Modifies, or runs a query that has a body.
     Put,
-    /// Makes, or has something done.
+    /// Creates, or triggers an action.
     Post,
-    /// Takes away.
+    /// Removes.
     Delete,
 }
 
 impl Method {
-    /// As it stands in a request.
+    /// Returns the method's name in HTTP.
     pub fn word(self) -> &'static str {
         match self {
             Method::Get => "GET",
@@ -42,57 +42,57 @@ impl Method {
     }
 }
 
-/// How an argument in the URL is read.
+/// The type of a query argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// `0` or `1`.
     Flag,
-    /// Text.
+    /// A string.
     Text,
-    /// Texts, separated by commas.
+    /// Comma-separated strings.
     List,
-    /// Numbers, separated by commas.
+    /// Comma-separated numbers.
     Numbers,
-    /// Texts: the argument can be there several times.
+    /// A string argument that can be repeated.
     Repeated,
 }
 
-/// An argument in the URL.
+/// A query argument.
 #[derive(Clone, Copy, Debug)]
 pub struct Argument {
-    /// Its name there.
+    /// Its name in the URL.
     pub name: &'static str,
-    /// The parameter that it becomes.
+    /// The opcode parameter that it sets.
     pub parameter: &'static str,
-    /// How it is read.
+    /// Its type.
     pub kind: Kind,
 }
 
-/// An argument that is called like the parameter.
+/// Defines an argument with the same name as its parameter.
 const fn argument(name: &'static str, kind: Kind) -> Argument {
     Argument { name, parameter: name, kind }
 }
 
-/// What is submitted as a job.
+/// Describes how a request is converted to a job.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
-    /// The opcode, `OP_INSTANCE_STARTUP`.
+    /// The opcode, such as `OP_INSTANCE_STARTUP`.
     pub opcode: &'static str,
-    /// The parameters that the parts of the path in braces become, in their order.
+    /// The parameters that the path's placeholders set, in order.
     pub path: &'static [&'static str],
-    /// Parameters that are always the same.
+    /// Parameters with constant values.
     pub fixed: &'static [(&'static str, &'static str)],
-    /// Names in the body that are others in the opcode.
+    /// Pairs of a name in the body and the corresponding name in the opcode.
     pub renamed: &'static [(&'static str, &'static str)],
-    /// Reads the body.
+    /// Converts the body to parameters.
     pub read: fn(Value) -> Result<Parameters, Problem>,
-    /// Makes the parameters those of the opcodes that are to be done.
+    /// Converts the merged parameters to the job's opcodes.
     pub shape: fn(Parameters) -> Result<Steps, Problem>,
-    /// The answer is what the job results in, not its number: Ganeti needs no job for it.
+    /// Whether to return the job's result instead of its ID, because Ganeti performs this operation without a job.
     pub awaited: bool,
 }
 
-/// An operation that takes its parameters as they come.
+/// Defines an operation that passes its parameters unchanged.
 const fn op(opcode: &'static str) -> Operation {
     Operation {
         opcode,
@@ -140,75 +140,75 @@ impl Operation {
 /// A kind of object that can be listed.
 #[derive(Clone, Copy, Debug)]
 pub struct Collection {
-    /// Its name in queries.
+    /// The resource name in queries.
     pub resource: &'static str,
-    /// What one is called in messages.
+    /// The name of this kind of object in messages.
     pub kind: &'static str,
-    /// Where they are.
+    /// The collection's path.
     pub path: &'static str,
-    /// The column by which one is named.
+    /// The field that identifies an object.
     pub key: &'static str,
-    /// What that is called in the short list.
+    /// The name of that field in a non-bulk listing.
     pub id: &'static str,
-    /// What is told of each. Columns that Cardume does not have are `null`.
+    /// The fields reported for each object. Those that Cardume does not have are `null`.
     pub fields: &'static [&'static str],
 }
 
-/// What is done with a request.
+/// What an endpoint does.
 #[derive(Clone, Copy, Debug)]
 pub enum Action {
-    /// Nothing; the answer is `null`.
+    /// Returns `null`.
     Nothing,
-    /// The version of this API.
+    /// Returns the API version.
     Version,
-    /// Names of what this API has beyond the oldest.
+    /// Returns the names of the optional API features.
     Features,
-    /// The OpenAPI document.
+    /// Returns the OpenAPI document.
     OpenApi,
-    /// What is set for the cluster.
+    /// Returns the cluster's settings.
     Info,
-    /// Operating systems with their variants.
+    /// Lists operating systems with their variants.
     Systems,
-    /// The cluster's tags.
+    /// Returns the cluster's tags.
     ClusterTags,
-    /// All objects of a kind.
+    /// Lists a collection.
     List(&'static Collection),
-    /// One of them.
+    /// Returns one object of a collection.
     Show(&'static Collection),
-    /// Its tags.
+    /// Returns an object's tags.
     Tags(&'static Collection),
-    /// A node's role.
+    /// Returns a node's role.
     NodeRole,
-    /// How to get to an instance's console.
+    /// Returns how to reach an instance's console.
     Console,
-    /// A job.
+    /// Returns a job.
     Job,
-    /// News of a job.
+    /// Waits for a job to change.
     JobNews,
     /// Cancels a job.
     CancelJob,
-    /// A table.
+    /// Runs a query.
     Query,
-    /// The columns of a table.
+    /// Returns field definitions.
     QueryFields,
     /// Submits a job.
     Submit(Operation),
 }
 
-/// A method of a path.
+/// One method on one path.
 #[derive(Clone, Copy, Debug)]
 pub struct Endpoint {
-    /// The method.
+    /// The HTTP method.
     pub method: Method,
-    /// The path, with names in braces.
+    /// The path, with placeholders in braces.
     pub path: &'static str,
-    /// Who may use it.
+    /// The minimum role required.
     pub role: Role,
-    /// What it does, for people.
+    /// A one-line description, for the documentation.
     pub does: &'static str,
-    /// What is done.
+    /// The action.
     pub action: Action,
-    /// What may stand in the URL.
+    /// The accepted query arguments.
     pub arguments: &'static [Argument],
 }
 
@@ -216,12 +216,12 @@ const fn endpoint(method: Method, path: &'static str, role: Role, does: &'static
     Endpoint { method, path, role, does, action, arguments: &[] }
 }
 
-/// Something that is asked.
+/// Defines a read-only `GET` endpoint.
 const fn get(path: &'static str, does: &'static str, action: Action) -> Endpoint {
     endpoint(Method::Get, path, Role::Read, does, action)
 }
 
-/// Something that is done by a job.
+/// Defines an endpoint that submits a job.
 const fn job(method: Method, path: &'static str, role: Role, does: &'static str, operation: Operation) -> Endpoint {
     endpoint(method, path, role, does, Action::Submit(operation))
 }
@@ -237,7 +237,7 @@ impl Endpoint {
         self
     }
 
-    /// The opcode that it submits.
+    /// Returns the opcode that the endpoint submits, if any.
     pub fn opcode(&self) -> Option<&'static str> {
         match &self.action {
             Action::Submit(operation) => Some(operation.opcode),
@@ -245,13 +245,13 @@ impl Endpoint {
         }
     }
 
-    /// Names of the parts of its path that are in braces.
+    /// Returns the names of the path's placeholders.
     pub fn places(&self) -> impl Iterator<Item = &'static str> {
         self.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
     }
 }
 
-/// All of them, by subject.
+/// Returns all endpoints, grouped by subject.
 pub fn all() -> impl Iterator<Item = &'static Endpoint> {
     [cluster::ALL, nodes::ALL, instances::ALL, groups::ALL].into_iter().flatten()
 }
@@ -261,7 +261,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// Paths and methods that Ganeti has, and we have one more.
+    /// The table has as many paths and methods as Ganeti, plus the OpenAPI document.
     #[test]
     fn it_is_as_large_as_ganetis() {
         let ours = "/2/openapi.json";

@@ -1,4 +1,4 @@
-//! Nodes.
+//! The endpoints for nodes.
 
 use super::Action::{List, NodeRole, Show, Tags};
 use super::Kind::{Flag, List as Texts, Text};

@@ -1,4 +1,4 @@
-//! The backup's side: the last complete checkpoint of a guest, kept as a file.
+//! The backup side of Remus: keeps a guest's last complete checkpoint in a file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,25 +15,25 @@ use super::stream::{self, END, Frame, PAGE, Part, Reader};
 use super::{SLACK, nod};
 use crate::xen::disks::blocking;
 
-/// Pages in a record, as libxc has it.
+/// Pages per record, as in libxc.
 const BATCH: usize = 1024;
-/// Bytes of a checkpoint that are held in memory until it is complete. A larger one overwrites the one before as it comes.
+/// Maximum bytes of a checkpoint buffered until it is complete. A larger one overwrites its predecessor as it arrives.
 const ASIDE: usize = 128 << 20;
 
-/// Receives the checkpoints of one run. `M` tells how its disks were at a moment.
+/// Receives the checkpoints of one run. `M` describes the state of its disks at one moment.
 #[derive(Debug)]
 pub struct Backup<M>(Arc<Mutex<Option<Checkpoint<M>>>>);
 
-/// A guest as it was at one moment, but for its disks.
+/// A guest's state at one moment, without its disks.
 #[derive(Debug)]
 pub struct Checkpoint<M> {
     head: Vec<u8>,
-    /// Each page at the place of its number.
+    /// The guest's memory, each page at the offset of its frame number.
     memory: File,
     frames: BTreeMap<u64, Frame>,
-    /// The records behind the pages.
+    /// The records that follow the pages.
     tail: Vec<u8>,
-    /// When it came, and how the disks were no later than at its moment; `None` while it is not complete.
+    /// When it arrived, and the disks' state at or before its moment; `None` while it is incomplete.
     complete: Option<(Instant, M)>,
 }
 
@@ -44,21 +44,22 @@ impl<M> Clone for Backup<M> {
 }
 
 impl<M: Send + 'static> Backup<M> {
-    /// One without a checkpoint yet. Its file is in `folder`, has no name, and gets as large as the guest's memory.
+    /// Creates a backup with no checkpoint. Its anonymous file in `dir` grows to the size of the guest's memory.
     ///
     /// # Errors
-    /// What the file system says.
+    /// A file system error.
     pub fn new(folder: &Path) -> io::Result<Self> {
         let (memory, frames) = (tempfile::tempfile_in(folder)?, BTreeMap::new());
         let empty = Checkpoint { head: Vec::new(), memory, frames, tail: Vec::new(), complete: None };
         Ok(Self(Arc::new(Mutex::new(Some(empty)))))
     }
 
-    /// Takes in what [`send_checkpoints`](crate::Hypervisor::send_checkpoints) sends. `disks` is asked at the beginning of
-    /// each checkpoint, while the guest stands still. However this ends, also by being dropped, no half of a checkpoint counts as one.
+    /// Receives the stream of [`send_checkpoints`](crate::Hypervisor::send_checkpoints). `disks` is called at the start
+    /// of each checkpoint, while the guest is paused. A partial checkpoint never counts as complete, even if the future
+    /// is dropped.
     ///
     /// # Errors
-    /// Why it has ended.
+    /// Why the stream ended.
     pub async fn receive<F: Future<Output = M>>(
         &self,
         mut primary: impl AsyncRead + AsyncWrite + Unpin,
@@ -92,7 +93,8 @@ impl<M: Send + 'static> Backup<M> {
             }
             self.change(move |it| {
                 pages.iter().try_for_each(|record| it.store(record))?;
-                // So small a checkpoint did not hold the guest up: it may have written before the disks were asked.
+                // A checkpoint this small did not block the guest, which may have written before the disks were
+                // sampled. Keep the earlier sample.
                 let late = bytes <= SLACK;
                 let mark = it.complete.take().filter(|_| late).map_or(mark, |(_, earlier)| earlier);
                 (it.tail, it.complete) = (tail, Some((Instant::now(), mark)));
@@ -104,7 +106,7 @@ impl<M: Send + 'static> Backup<M> {
         }
     }
 
-    /// A change that fails leaves no checkpoint.
+    /// Modifies the checkpoint. If that fails, no checkpoint is left.
     async fn change(
         &self,
         change: impl FnOnce(&mut Checkpoint<M>) -> io::Result<()> + Send + 'static,
@@ -120,7 +122,7 @@ impl<M: Send + 'static> Backup<M> {
         .await
     }
 
-    /// The last complete checkpoint, its age, and how the disks were then. No later one is received.
+    /// Takes the last complete checkpoint, with its age and the disks' state. No later one is received.
     pub async fn take(self) -> Option<(Checkpoint<M>, Duration, M)> {
         let taken = blocking(move || Ok(self.0.lock().take()));
         let mut checkpoint = taken.await.ok()??;
@@ -129,7 +131,7 @@ impl<M: Send + 'static> Backup<M> {
     }
 }
 
-/// Where the data of these frames are in the file, as offsets and lengths: neighbours in one piece.
+/// Returns the file offsets and lengths of these frames' data, merging adjacent pages.
 fn places(frames: &[Frame]) -> impl Iterator<Item = (u64, usize)> {
     let runs = frames.chunk_by(|a, b| a.has_data() && b.has_data() && a.number() + 1 == b.number());
     runs.filter(|run| run[0].has_data()).map(|run| (run[0].number() * PAGE as u64, run.len() * PAGE))
@@ -146,10 +148,10 @@ impl<M> Checkpoint<M> {
         Ok(())
     }
 
-    /// Writes it as a migration's source would, for [`accept`](crate::Hypervisor::accept). Blocking.
+    /// Writes the checkpoint as a migration stream, for [`accept`](crate::Hypervisor::accept). Blocks.
     ///
     /// # Errors
-    /// Those of its file and of `to`.
+    /// An error reading its file or writing to `to`.
     pub fn write(self, mut to: impl Write) -> io::Result<()> {
         to.write_all(&self.head)?;
         let frames: Vec<Frame> = self.frames.into_values().collect();
@@ -189,14 +191,14 @@ mod tests {
         [XL_MAGIC, &[0; 12], &2u32.to_le_bytes(), b"{}", &inner, &record(2, b"static")].concat()
     }
 
-    /// Each frame with the byte that fills its page.
+    /// Builds a page record from frames and the byte that fills each page.
     fn pages(list: &[(u64, u8)]) -> Vec<u8> {
         let frames: Vec<Frame> = list.iter().map(|(frame, _)| Frame(*frame)).collect();
         let data = list.iter().filter(|(frame, _)| Frame(*frame).has_data()).flat_map(|(_, byte)| [*byte; PAGE]);
         stream::before_pages(&frames).into_iter().chain(data).collect()
     }
 
-    /// The processors' record has the type that ends a checkpoint in the other stream, as in Xen.
+    /// Builds a checkpoint. As in Xen, the vCPU record has the type number that ends a checkpoint in libxl's stream.
     fn sent(list: &[(u64, u8)], state: &[u8]) -> Vec<u8> {
         [pages(list), record(4, state), record(CHECKPOINT, &[]), record(3, state), record(CHECKPOINT_END, &[])].concat()
     }
@@ -205,7 +207,7 @@ mod tests {
         [head(), pages(list), record(4, state), END.to_vec(), record(3, state), END.to_vec()].concat()
     }
 
-    /// What is left of a stream, and at which checkpoint its disks were asked.
+    /// Returns the image that a stream leaves, and the number of the checkpoint at which its disks were sampled.
     async fn kept(stream: &[u8]) -> Option<(Vec<u8>, u32)> {
         let (backup, asked) = (Backup::new(&std::env::temp_dir()).unwrap(), AtomicU32::new(1));
         let disks = || std::future::ready(asked.fetch_add(1, Ordering::Relaxed));

@@ -1,15 +1,16 @@
-//! Remus (Cully et al., NSDI 2008): a guest's memory is sent to a backup again and again, so that it can go on there.
+//! Remus (Cully et al., NSDI 2008): a guest's memory is checkpointed to a backup continuously, so that the guest can
+//! resume there.
 //!
-//! `xl remus` makes the checkpoints. Its own receiver is not used: that lets the guest go on as soon as the stream ends, also
-//! when only a cable was pulled, and wants the disks open on both nodes. A [`Backup`] merges the checkpoints into a file, and
-//! a domain is made of it only when the cluster has given the instance to that node.
+//! `xl remus` makes the checkpoints. Its own receiver is not used, because that resumes the guest as soon as the stream
+//! ends, even after a mere link failure, and needs the disks open on both nodes. A [`Backup`] merges the checkpoints
+//! into a file, from which a domain is created only when the cluster has assigned the instance to that node.
 //!
-//! A guest stands still from a checkpoint's first byte until its pages have gone into the pipe. In that time the backup notes
-//! how its replicas of the disks are, and so can tell later whether they still fit the memory:
+//! The guest is paused from a checkpoint's first byte until its pages are in the pipe. During that time the backup
+//! records the state of its disk replicas, so that it can later tell whether they still match the memory:
 //!
 //! ```text
-//! primary   suspended ── nod ─►              ── records ─►  guest goes on
-//! backup                  notes the disks ◄─ nod ──         applies all at once ◄─ nod ──
+//! primary   suspended ── sync ─►                 ── records ─►  guest resumes
+//! backup                 records disks ◄─ sync ──               applies atomically ◄─ sync ──
 //! ```
 
 mod backup;
@@ -37,16 +38,16 @@ use crate::logs::StartLog;
 use crate::migration::CheckpointOptions;
 use crate::state::LiveState;
 
-/// Bytes that the pipe from `xl` holds: fewer than a checkpoint has, which is 2 MiB of an idle Linux.
+/// The capacity of the pipe from `xl`. It is smaller than a checkpoint, which is 2 MiB for an idle Linux guest.
 const PIPE: usize = 128 << 10;
-/// Bytes that are read to see that a checkpoint has begun.
+/// Bytes read to detect the start of a checkpoint.
 const PEEK: usize = 8;
-/// Bytes that `xl` can write before anybody has looked at them.
+/// Bytes that `xl` can write without blocking.
 const SLACK: usize = PIPE + PEEK;
-/// Bytes that the backup has to take within its time.
+/// Bytes that the backup must accept within each timeout.
 const PIECE: usize = 256 << 10;
 
-/// One byte, which says nothing but "now".
+/// Sends a synchronization byte.
 async fn nod(to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
     to.write_u8(0).await?;
     to.flush().await
@@ -63,7 +64,7 @@ impl Inner {
     ) -> Result<()> {
         const WHAT: &str = "make checkpoints of";
         let mut wanted = run.wanted_alone.subscribe();
-        // Waiting for it would make those wait who come later.
+        // Do not wait for the lock: a waiting writer would block later readers.
         let Ok(_alone) = run.suspending.try_write() else { return Ok(()) };
         if run.state() != LiveState::Running || run.is_condemned() {
             return Err(run.wrong_state(WHAT));
@@ -71,13 +72,13 @@ impl Inner {
         let path = self.config.log_dir.join(format!("{}.log", run.record.instance));
         let log = StartLog::from_now(path.clone());
         let sending = async {
-            // Neither frames (-n) nor writes (-d) are held back, which xl wants confirmed (-F).
+            // Buffer neither network output (`-n`) nor disk writes (`-d`), which `xl` allows only with `-F`.
             let interval = options.interval.as_millis().max(1).to_string();
             let pipes = self.start_sending(run, &["remus", "-F", "-n", "-d", "-u", "-i", &interval]).await?;
             fcntl(&pipes.memory, FcntlArg::F_SETPIPE_SZ(PIPE as i32))?;
             pipes.end_holder()?;
             let (memory, _answers) = pipes.greet().await?;
-            // xl tells of its progress at each checkpoint, which would be tens of MB a day.
+            // `xl` logs its progress at each checkpoint, tens of MB a day, so keep truncating the log.
             let words = std::fs::OpenOptions::new().write(true).open(&path)?;
             let before = words.metadata()?.len();
             let done = || {
@@ -93,7 +94,7 @@ impl Inner {
         let sent: io::Result<()> = sending.await;
         stored.send_replace(None);
         let sent = sent.map_err(|error| io::Error::other(described(error.to_string(), &log)));
-        // xl would wait for a minute for a guest that has ended.
+        // `xl` would wait a minute for a guest that has ended.
         if run.is_condemned() || super::life::has_ended(run) {
             self.abandon(run).await;
         } else {
@@ -103,7 +104,7 @@ impl Inner {
     }
 }
 
-/// Carries checkpoints from `xl` to the backup.
+/// Relays checkpoints from `xl` to the backup.
 async fn forward(
     memory: pipe::Receiver,
     mut backup: UnixStream,
@@ -129,7 +130,7 @@ async fn forward(
     }
 }
 
-/// The guest may be standing still meanwhile, so a backup that is gone without a word is not waited for.
+/// Applies a timeout to I/O with the backup, because the guest may be paused in the meantime.
 async fn heard<T>(within: Duration, answer: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let silent = |_| io::Error::other(format!("the backup was silent for {within:?}"));
     timeout(within, answer).await.map_err(silent)?

@@ -1,63 +1,63 @@
-//! What `xl remus` writes, cut into its records.
+//! Splits the output of `xl remus` into records.
 //!
-//! Three formats lie within each other: a header of `xl`, the stream of libxl, and in that the stream of libxc (Xen's
-//! `docs/specs/libxl-migration-stream.pandoc` and `libxc-migration-stream.pandoc`). A record is a type, a length and a body
-//! that is padded to eight bytes.
+//! Three formats are nested: `xl`'s header, libxl's stream, and within it libxc's stream (Xen's
+//! `docs/specs/libxl-migration-stream.pandoc` and `libxc-migration-stream.pandoc`). A record has a type, a length and a
+//! body padded to eight bytes.
 //!
 //! ```text
-//! xl header, libxl header, LIBXC_CONTEXT, libxc headers, what never changes        once
-//! PAGE_DATA ..., state of the processors ..., CHECKPOINT                           libxc  ┐ each
-//! state of emulated devices ..., CHECKPOINT_END                                    libxl  ┘ checkpoint
+//! xl header, libxl header, LIBXC_CONTEXT, libxc headers, static data    once
+//! PAGE_DATA ..., vCPU state ..., CHECKPOINT                             libxc  ┐ each
+//! emulated device state ..., CHECKPOINT_END                             libxl  ┘ checkpoint
 //! ```
 
 use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// Bytes of a page of a guest.
+/// The guest's page size in bytes.
 pub const PAGE: usize = 4096;
 /// The last record of either stream.
 pub const END: [u8; 8] = [0; 8];
 
 pub const XL_MAGIC: &[u8] = b"Xen saved domain, xl format\n \0 \r";
-/// Bytes of `xl`'s header, whose last four say how long the configuration behind it is.
+/// The length of `xl`'s header, whose last four bytes give the length of the configuration that follows.
 const XL_HEADER: usize = 48;
-/// Bytes of libxl's header, its record `LIBXC_CONTEXT`, and libxc's headers of the image and of the domain.
+/// The combined length of libxl's header, its `LIBXC_CONTEXT` record, and libxc's image and domain headers.
 pub const INNER_HEADERS: usize = 16 + 8 + 24 + 16;
-/// Where libxc's marker, eight bytes of ones, is in them.
+/// The position of libxc's marker (eight bytes of ones) within those headers.
 pub const LIBXC_MARKER: std::ops::Range<usize> = 24..32;
-/// No body is longer: libxc's `REC_LENGTH_MAX`.
+/// The maximum body length: libxc's `REC_LENGTH_MAX`.
 const LONGEST: usize = 128 << 20;
-/// Bytes that are set aside for a record before they have arrived: enough for one of 1,024 pages.
+/// Maximum bytes preallocated for a record: enough for 1,024 pages.
 const RESERVED: usize = 5 << 20;
 
-/// Types of libxc's records.
+/// libxc record types.
 pub const PAGE_DATA: u32 = 0x01;
 pub const CHECKPOINT: u32 = 0x0e;
-/// A type of libxl's.
+/// A libxl record type.
 pub const CHECKPOINT_END: u32 = 0x04;
 
-/// What a piece of the stream is to a checkpoint.
+/// The role of a record in a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Part {
     /// Nothing was read yet.
     #[default]
     Nothing,
-    /// Comes once, and holds for all checkpoints.
+    /// Sent once, and valid for all checkpoints.
     Head,
     /// Pages that have changed.
     Pages,
-    /// All else that libxc has of the guest.
+    /// The rest of libxc's state, such as the vCPUs.
     Processors,
-    /// libxc is through.
+    /// The end of libxc's part.
     Turn,
-    /// What libxl has of it.
+    /// libxl's state: the emulated devices.
     Devices,
     /// The checkpoint is complete.
     Complete,
 }
 
-/// Reads a stream piece by piece, and never ahead.
+/// Reads a stream record by record, without reading ahead.
 #[derive(Debug, Default)]
 pub struct Reader {
     last: Part,
@@ -71,7 +71,7 @@ fn word(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
-/// Reads `more` bytes behind those that are there.
+/// Appends exactly `more` bytes from the stream.
 async fn extend(bytes: &mut Vec<u8>, from: &mut (impl AsyncRead + Unpin), more: usize) -> io::Result<()> {
     if more > LONGEST {
         return Err(malformed("a record is too long"));
@@ -83,7 +83,7 @@ async fn extend(bytes: &mut Vec<u8>, from: &mut (impl AsyncRead + Unpin), more: 
 }
 
 impl Reader {
-    /// The next piece, with all its bytes.
+    /// Reads the next record and returns its role and bytes.
     pub async fn next(&mut self, from: &mut (impl AsyncRead + Unpin)) -> io::Result<(Part, Vec<u8>)> {
         let mut bytes = Vec::new();
         if self.last == Part::Nothing {
@@ -113,7 +113,7 @@ impl Reader {
     }
 }
 
-/// An entry of `PAGE_DATA`: a page's number in the guest, and in the four highest bits what it is used as.
+/// An entry of `PAGE_DATA`: a guest frame number, with the page type in the top four bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Frame(pub u64);
 
@@ -122,13 +122,13 @@ impl Frame {
         self.0 & ((1 << 52) - 1)
     }
 
-    /// Not so those that are broken, only to be allocated, or not the guest's.
+    /// Whether page data follows. Broken, allocate-only and invalid frames have none.
     pub fn has_data(self) -> bool {
         self.0 >> 60 < 0xd
     }
 }
 
-/// The frames of a `PAGE_DATA` record, and the pages of those that have data.
+/// Splits a `PAGE_DATA` record into its frames and their page data.
 pub fn pages(record: &[u8]) -> io::Result<(Vec<Frame>, &[u8])> {
     let read = || {
         let (frames, data) = record.get(16..)?.split_at_checked(word(record, 8)? as usize * 8)?;
@@ -138,7 +138,7 @@ pub fn pages(record: &[u8]) -> io::Result<(Vec<Frame>, &[u8])> {
     read().ok_or_else(|| malformed("the page data does not match the frame list"))
 }
 
-/// A `PAGE_DATA` record up to its pages.
+/// Encodes a `PAGE_DATA` record up to its page data.
 pub fn before_pages(frames: &[Frame]) -> Vec<u8> {
     let length = 8 + frames.len() * 8 + frames.iter().filter(|it| it.has_data()).count() * PAGE;
     let words = [PAGE_DATA, length as u32, frames.len() as u32, 0].into_iter().flat_map(u32::to_le_bytes);

@@ -1,5 +1,5 @@
-//! Exported instances: their disks and configuration, in a folder of a node. The disks lie there as those of the template `file`
-//! do elsewhere.
+//! Export and import of instances. An export is a directory on a node with the instance's configuration and its disks,
+//! stored as for the `file` template.
 
 pub mod shared_exports;
 
@@ -27,7 +27,7 @@ use crate::ops::{find_node, instance, wrong_input, wrong_state};
 /// How long copying a disk may take: a day.
 const COPY: std::time::Duration = std::time::Duration::from_secs(86_400);
 
-/// Name of the step that records why an export is given up. A new master that finds it goes on clearing away.
+/// Name of the step that records why the export was aborted. A new master that finds it continues the cleanup.
 const GIVEN_UP: &str = "given-up";
 
 /// Name of the step that makes the copies an export, and removes an older one.
@@ -36,7 +36,7 @@ const FINISH: &str = "export";
 /// Version of the format of [`Exported`].
 const FORMAT: u32 = 1;
 
-/// What is written beside the disks.
+/// The contents of an export's `config.json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Exported {
     /// Version of this format.
@@ -45,7 +45,7 @@ pub struct Exported {
     pub instance: Instance,
     /// Its disks, as they are in the export.
     disks: Vec<DiskRef>,
-    /// Whether the file also has the key [`PRIVATE`]. Its value is not part of this, which is recorded in steps.
+    /// Whether the file also has the key [`PRIVATE`]. Its value is kept out of this struct, which is recorded in steps.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_osparams_private: bool,
 }
@@ -69,7 +69,7 @@ impl Exported {
     }
 }
 
-/// What is to be done.
+/// The recorded plan of an export.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Plan {
     id: InstanceId,
@@ -79,7 +79,7 @@ struct Plan {
     exported: Exported,
 }
 
-/// A disk's copy in an export.
+/// Describes the copy of a disk in an export.
 fn copy_of(ctx: &Context, disk: &DiskRef) -> DiskRef {
     DiskRef {
         template: DiskTemplate::File,
@@ -103,7 +103,7 @@ pub async fn export(ctx: &Context, op: BackupExport) -> Result<Value, Halt> {
     }
     if plan.runs && (failure.is_some() || !op.remove_instance) {
         ctx.say(format!(" - INFO: Starting instance {}", op.instance_name)).await?;
-        // It is wanted, also if its node is away just now.
+        // Record that the instance should be up, even if its node is currently unreachable.
         let up = Box::new(InstanceChange::want(AdminState::Up));
         ctx.commit("wanted", vec![Command::ModifyInstance { instance: plan.id, change: up }]).await?;
         let start = InstanceStartup { instance_name: op.instance_name.clone(), ..InstanceStartup::default() };
@@ -118,7 +118,7 @@ pub async fn export(ctx: &Context, op: BackupExport) -> Result<Value, Halt> {
     }
     let failure = match failure {
         Some(failure) => Some(failure),
-        // While its guest was being started.
+        // The job was killed while the guest was restarting.
         None if ctx.was_killed() => Some(crate::killed(ctx.job())),
         None => match deliver(ctx, &plan).await {
             Err(Halt::Failed(failure)) => Some(failure),
@@ -174,7 +174,7 @@ async fn check(ctx: &Context, op: &BackupExport) -> Result<Plan, Halt> {
     Ok(Plan { id: instance.id, runs, from: instance.primary, to, exported })
 }
 
-/// Copies the disks into the export's folder on the instance's own node.
+/// Copies the disks into the export directory on the instance's primary node.
 async fn copy(ctx: &Context, op: &BackupExport, plan: &Plan) -> Result<(), Halt> {
     if plan.runs {
         ctx.say(format!(" - INFO: Shutting down instance {}", op.instance_name)).await?;
@@ -196,7 +196,7 @@ async fn copy(ctx: &Context, op: &BackupExport, plan: &Plan) -> Result<(), Halt>
     copy_disks(ctx, plan.id, plan.from, pairs.collect()).await
 }
 
-/// Copies disks into others on an instance's node, with those of the instance attached if they are mirrored.
+/// Copies each pair of disks on the instance's node, attaching the instance's disks first if they are mirrored.
 async fn copy_disks(ctx: &Context, id: InstanceId, node: NodeId, pairs: Vec<(DiskRef, DiskRef)>) -> Result<(), Halt> {
     let mirrored = find_id(&ctx.state(), id)?.disk_template == DiskTemplate::Drbd;
     let run = if mirrored { Some(attachment::own(ctx, "host-own", id).await?) } else { None };
@@ -224,14 +224,14 @@ async fn copy_disks(ctx: &Context, id: InstanceId, node: NodeId, pairs: Vec<(Dis
     Ok(())
 }
 
-/// Takes an instance's disks from the host after a failure.
+/// Detaches and disowns an instance's disks after a failure.
 async fn let_go(ctx: &Context, id: InstanceId) -> Result<(), Halt> {
     let Some(run) = attachment::owned(ctx, "host-own", id)? else { return Ok(()) };
     attachment::detach(ctx, id, Some(run), true).await?;
     ctx.commit("let-go", attachment::disown(ctx, id, run).into_iter().collect()).await.map(drop)
 }
 
-/// Brings the copies to the node that gets them, and makes them an export: an older one of the same name goes only then.
+/// Sends the copies to the target node and completes the export. An older export of the same name is removed only then.
 async fn deliver(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let (name, copies) = (&plan.exported.instance.name, &plan.exported.disks);
     let state = ctx.state();
@@ -250,7 +250,8 @@ async fn deliver(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let keep = copies.iter().map(|disk| disk.disk.id).collect();
     let finish = calls::FinishExport { name: name.clone(), config, keep };
     ctx.step(FINISH, || ctx.call(writer, finish)).await?;
-    // The copies on the instance's node go too. An older export elsewhere would be taken for this one when it is imported.
+    // Remove the copies on the instance's node, and older exports elsewhere, which an import could mistake for this
+    // one.
     for (id, shares) in sharing {
         let removed = match shares {
             Ok(true) => continue,
@@ -297,7 +298,8 @@ pub async fn private_params(ctx: &Context, node: NodeId, exported: &Exported) ->
     Ok(params)
 }
 
-/// Whether the copies of an export that failed may be the only backup by now: the answer to [`FINISH`] can get lost.
+/// Returns whether the copies of a failed export may by now be the only backup: the reply to [`FINISH`] may have been
+/// lost.
 async fn may_be_finished(ctx: &Context, plan: &Plan) -> Result<bool, Halt> {
     if !ctx.is_open(FINISH) {
         return Ok(ctx.is_done(FINISH));
@@ -370,11 +372,11 @@ pub async fn remove(ctx: &Context, op: BackupRemove) -> Result<Value, Halt> {
     Ok(Value::Null)
 }
 
-/// An export that an instance is made from, and the node that has it.
+/// Finds the export to import and the node that holds it.
 pub async fn source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Exported), Halt> {
     let state = ctx.state();
     let name = op.src_path.clone().unwrap_or_else(|| op.instance_name.clone());
-    // As in Ganeti it may be the whole path.
+    // As in Ganeti, this may be a full path.
     let name = match name.trim_end_matches('/').rsplit_once('/') {
         None => name.clone(),
         Some((folder, name)) if folder == EXPORTS => name.to_owned(),
@@ -399,7 +401,7 @@ pub async fn source(ctx: &Context, op: &InstanceCreate) -> Result<(NodeId, Expor
     Err(Failure::refused(ErrorCode::UnknownEntity, format!("No export found for instance '{name}'")).into())
 }
 
-/// What a new instance is to be, where the request does not say it: as it was.
+/// Fills in the parameters that an import request omits from the export.
 pub fn filled(state: &State, op: &InstanceCreate, exported: &Exported) -> Result<InstanceCreate, Failure> {
     let old = &exported.instance;
     let mut op = op.clone();
@@ -455,7 +457,7 @@ pub fn filled(state: &State, op: &InstanceCreate, exported: &Exported) -> Result
     Ok(op)
 }
 
-/// Puts the content of an export on the disks of a new instance.
+/// Copies an export's data to the disks of a new instance.
 pub async fn restore(ctx: &Context, instance: &Instance, from: NodeId, exported: &Exported) -> Result<(), Halt> {
     let to = instance.primary;
     if !shared_exports::is_shared(ctx, &format!("fetch-{}", instance.id), to, from).await? {
@@ -472,7 +474,7 @@ pub async fn restore(ctx: &Context, instance: &Instance, from: NodeId, exported:
     Ok(())
 }
 
-/// Removes what was fetched of an export.
+/// Removes the temporary copy of an export that an import fetched.
 pub async fn clear(ctx: &Context, instance: &Instance, from: NodeId, exported: &Exported) -> Result<(), Halt> {
     let to = instance.primary;
     if from == to {

@@ -1,5 +1,5 @@
-//! `OP_CLUSTER_RENEW_CRYPTO`: new keys and certificates for the nodes, and another certificate for the remote API. What the CA has
-//! signed before still holds, unless the CA is replaced too ([`super::rekey`]).
+//! `OP_CLUSTER_RENEW_CRYPTO`: new node keys and certificates, and a new certificate for the remote API. Old
+//! certificates stay valid unless the CA is replaced too ([`super::rekey`]).
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub async fn renew(ctx: &Context, op: ClusterRenewCrypto) -> Result<Value, Halt>
             let call = calls::TakeApiCertificate { file: file.clone() };
             match ctx.ask_briefly(node, call, WRITE).await {
                 Ok(_) => {}
-                // It would be refused everywhere.
+                // Every other node would reject it too.
                 Err(CallError::Failed(failure)) => return Err(failure.into()),
                 Err(CallError::Deposed) => return Err(Halt::Interrupted),
                 Err(CallError::Unreachable(why)) => kept(ctx, &name, &why).await?,
@@ -74,7 +74,7 @@ pub async fn one(ctx: &Context, node: NodeId) -> Result<(), Halt> {
     ctx.call_briefly(node, calls::TakeCertificate { certificate }, WRITE).await
 }
 
-/// The nodes that are not known to be away.
+/// Returns the nodes that are neither offline nor dead.
 fn present(ctx: &Context) -> Vec<(NodeId, String)> {
     let state = ctx.state();
     let here = state.nodes.iter().filter(|(_, node)| !node.offline && !node.dead);
@@ -91,7 +91,7 @@ async fn kept(ctx: &Context, name: &str, why: &str) -> Result<(), Halt> {
 async fn read(ctx: &Context, source: &str, filename: &str) -> Result<FilePart, Halt> {
     let source = find_node(&ctx.state(), source)?;
     match ctx.call(source, calls::ReadFile { path: filename.to_owned(), offset: 0 }).await? {
-        // Four characters are three bytes.
+        // In base64, four characters encode three bytes.
         part if part.at == 0 && part.data.len() as u64 / 4 * 3 >= part.size => Ok(part),
         _ => Err(wrong_input(format!("'{filename}' is too long for a certificate")).into()),
     }

@@ -1,4 +1,4 @@
-//! `OP_TEST_DELAY`: does nothing, for a while. Measures what a job costs.
+//! `OP_TEST_DELAY`: sleeps. Used to measure the overhead of a job.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::context::{Context, Halt};
 use crate::ops::{find_node, wrong_input};
 
-/// Longest delay, seconds: a day.
+/// Maximum delay in seconds: one day.
 const LONGEST: f64 = 86_400.0;
 
 pub async fn delay(ctx: &Context, op: TestDelay) -> Result<Value, Halt> {

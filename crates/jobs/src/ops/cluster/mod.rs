@@ -28,10 +28,10 @@ use crate::ops::instance::modify::{checked, overlay};
 use crate::ops::network::checked_mac_prefix;
 use crate::ops::wrong_input;
 
-/// How long a node may take to catch up with the log.
+/// How long a node may take to catch up with the Raft log.
 const CATCH_UP: Duration = Duration::from_secs(30);
 
-/// Changes what holds for the whole cluster.
+/// Modifies cluster-wide settings.
 pub async fn set_params(ctx: &Context, op: ClusterSetParams) -> Result<Value, Halt> {
     let change = ctx.step("check", || check(ctx, &op)).await?;
     let change = Command::ModifyCluster(change);
@@ -56,7 +56,7 @@ async fn check(ctx: &Context, op: &ClusterSetParams) -> Result<ClusterChange, Ha
     }
     let state = ctx.state();
     if let Some(group) = op.vg_name.as_deref().filter(|group| !group.is_empty()) {
-        // Every node that has instances needs one of that name.
+        // Every node that can run instances needs this volume group.
         let nodes = state.nodes.iter().filter(|(_, node)| node.vm_capable && !node.offline);
         for (id, node) in nodes {
             let call = calls::Facts {
@@ -119,14 +119,14 @@ fn planned(state: &State, op: &ClusterSetParams) -> Result<ClusterChange, Failur
     Ok(change)
 }
 
-/// The pool of user ids afterwards, if anything is said of it.
+/// Returns the new user ID pool, if the opcode changes it.
 fn uid_pool(state: &State, op: &ClusterSetParams) -> Option<UidPool> {
     op.uid_pool.as_ref().or(op.add_uids.as_ref()).or(op.remove_uids.as_ref())?;
     let pool = op.uid_pool.as_ref().or(state.cluster.as_ref().map(|cluster| &cluster.uid_pool))?;
     Some(pool.changed(&op.add_uids.clone().unwrap_or_default(), &op.remove_uids.clone().unwrap_or_default()))
 }
 
-/// What is set for single operating systems afterwards, of those that are named.
+/// Returns the new settings of each OS that the opcode names.
 fn systems(state: &State, op: &ClusterSetParams) -> Result<BTreeMap<String, OsSettings>, Failure> {
     let before =
         |name: &String| state.cluster.as_ref().and_then(|cluster| cluster.os.get(name)).cloned().unwrap_or_default();
@@ -155,7 +155,7 @@ fn systems(state: &State, op: &ClusterSetParams) -> Result<BTreeMap<String, OsSe
     Ok(systems)
 }
 
-/// Gives the cluster another name, and with it the address that the name stands for.
+/// Renames the cluster, and changes the master IP to the address that the new name resolves to.
 pub async fn rename(ctx: &Context, op: ClusterRename) -> Result<Value, Halt> {
     let (old, new) = ctx
         .step("check", || async {
@@ -176,7 +176,7 @@ pub async fn rename(ctx: &Context, op: ClusterRename) -> Result<Value, Halt> {
         })
         .await?;
     let change = ClusterChange { name: Some(op.name.clone()), address: Some(new), ..ClusterChange::default() };
-    // Nobody has the address for a moment; the master takes the new one then.
+    // The master IP has no owner for a moment; then the master takes the new one.
     let mut commands = vec![Command::ModifyCluster(change)];
     if old != new {
         commands.insert(0, Command::SetAddressOwner(None));
@@ -188,7 +188,7 @@ pub async fn rename(ctx: &Context, op: ClusterRename) -> Result<Value, Halt> {
         let (netmask, netdev) = (cluster.netmask, cluster.netdev.clone());
         ctx.call(office.node, calls::AddressDown { address: old, netmask, netdev }).await?;
     }
-    // Clients look for the new name in them.
+    // Reissue the node certificates, which must contain the new name.
     crypto::nodes(ctx).await?;
     Ok(op.name.into())
 }

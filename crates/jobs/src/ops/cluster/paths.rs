@@ -1,5 +1,5 @@
-//! Parameters that name files and programs of a node. Who can choose these freely is root there, so users of the remote API
-//! are kept to the directories that root has listed.
+//! Restrictions on parameters that name files and programs on a node. Choosing these freely amounts to root access, so
+//! remote API users are limited to the directories that root has allowed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -48,16 +48,17 @@ pub async fn set(ctx: &Context, op: ClusterSetAllowedPaths) -> Result<Value, Hal
     Ok(Value::Null)
 }
 
-/// What `verify` says while `/` is listed.
+/// The `verify` warning while `/` is allowed.
 pub const UNRESTRICTED: &str = "the role 'admin' of the remote API may name any file or program of the nodes, and so is \
     root on them; list the directories that it needs with 'cardume allowed-path add', then 'cardume allowed-path remove /'";
 
-/// Parameters with the values that an opcode gives them.
+/// The parameters that an opcode sets, with their values.
 #[derive(Default)]
 struct Given(Vec<(String, String)>);
 
 impl Given {
-    /// Notes those that are not empty and differ from what holds already: clients send back what they have read.
+    /// Adds the parameters that are non-empty and differ from the current values. Clients often send back what they
+    /// have read.
     fn add<'a>(&mut self, params: impl IntoIterator<Item = (&'a String, &'a ParamValue)>, current: &Params) {
         let new = params.into_iter().filter(|(name, value)| current.get(*name) != Some(value));
         self.0
@@ -93,7 +94,8 @@ fn is_restricted(ctx: &Context) -> bool {
     !ctx.state().allowed_paths.is_unrestricted() && ctx.user() != ROOT
 }
 
-/// Refuses an opcode that names what its user may not. One that is resumed has passed already, and has to come to its end.
+/// Rejects an opcode that names a path its user may not use. A resumed opcode has already passed and must be allowed to
+/// finish.
 pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
     let state = ctx.state();
     let op = state.jobs.get(&ctx.job()).and_then(|job| job.ops.get(ctx.op()));
@@ -117,13 +119,13 @@ pub async fn check(ctx: &Context, opcode: &Opcode) -> Result<(), Halt> {
         Opcode::NodeSetParams(op) => given.add_changes(&op.ndparams, &of_node(&op.node_name)),
         Opcode::InstanceStartup(op) => given.add(&op.hvparams, &of_instance(&op.instance_name)),
         Opcode::InstanceSetParams(op) => given.add_changes(&op.hvparams, &of_instance(&op.instance_name)),
-        // A creation is checked when it is known what it takes from an export.
+        // A creation is checked later, once the parameters inherited from an export are known.
         _ => {}
     }
     check_given(ctx, &state, given).await
 }
 
-/// Refuses a creation that names what its user may not.
+/// Rejects a creation that names a path its user may not use.
 pub async fn check_creation(ctx: &Context, op: &InstanceCreate, hypervisor: &str) -> Result<(), Halt> {
     if !is_restricted(ctx) {
         return Ok(());
@@ -132,7 +134,7 @@ pub async fn check_creation(ctx: &Context, op: &InstanceCreate, hypervisor: &str
     for disk in &op.disks {
         let Some(volume) = &disk.adopt else { continue };
         let group = disk.vg.as_ref().or(state.cluster.as_ref().map(|cluster| &cluster.volume_group));
-        // A volume's name is a link to the device mapper's node, so it counts as it is written.
+        // A volume's path is a link to a device-mapper node, so check it without resolving links.
         let path = format!("/dev/{}/{volume}", group.map_or("", String::as_str));
         if !state.allowed_paths.contains(&path) {
             return Err(outside("adopt", &path, "").into());
@@ -165,7 +167,7 @@ async fn check_given(ctx: &Context, state: &State, Given(mut given): Given) -> R
     try_join_all(nodes.map(|(id, _)| check_links(ctx, state, *id, &given))).await.map(drop)
 }
 
-/// Refuses a path that symbolic links on a node lead out of the directories.
+/// Rejects a path whose symbolic links on a node lead outside the allowed directories.
 async fn check_links(ctx: &Context, state: &State, node: NodeId, given: &[(String, String)]) -> Result<(), Halt> {
     let paths = given.iter().map(|(_, path)| path.as_str()).chain(state.allowed_paths.directories());
     let resolved = ctx.call(node, calls::ResolvePaths { paths: paths.map(str::to_owned).collect() }).await?;

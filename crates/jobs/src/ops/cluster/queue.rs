@@ -1,4 +1,4 @@
-//! Operations on the job queue itself, and on what watches over instances.
+//! Operations on the job queue and the watcher.
 
 use model::{ClusterChange, Command, JobFilter, JobId, Timestamp};
 use protocol::op::{QueueChangePriority, QueueReplaceFilter, WatcherSetPause};
@@ -10,7 +10,7 @@ use crate::context::{Context, Halt};
 use crate::filters;
 use crate::ops::wrong_input;
 
-/// Ends or begins the taking of new jobs.
+/// Drains or undrains the job queue.
 pub async fn drain(ctx: &Context, drained: bool) -> Result<Value, Halt> {
     let change = ClusterChange { drained: Some(drained), ..ClusterChange::default() };
     ctx.commit("drain", vec![Command::ModifyCluster(change)]).await?;
@@ -42,7 +42,7 @@ pub async fn delete_filter(ctx: &Context, id: model::Uuid) -> Result<Value, Halt
     Ok(Value::Null)
 }
 
-/// Has instances that end left alone for a while, or no longer.
+/// Pauses or resumes the automatic restart of crashed instances.
 pub async fn pause_watcher(ctx: &Context, op: WatcherSetPause) -> Result<Value, Halt> {
     let until = ctx
         .step("until", || async {

@@ -1,7 +1,8 @@
-//! Replacing the cluster key and the cluster CA while everything runs (protocol, A7).
+//! Online rotation of the cluster key and the cluster CA (protocol, A7).
 //!
-//! Nodes first trust the new CA beside the old, then get its certificates, and only then stop trusting the old. So after any
-//! step all nodes can reach each other, and a job that failed can be run again from its beginning.
+//! Nodes first trust the new CA alongside the old one, then receive certificates from it, and only then stop trusting
+//! the old one. All nodes can therefore reach each other after every step, and a failed job can be rerun from the
+//! start.
 
 use model::{Command, Keys, Level, NodeId, State};
 use protocol::agent::calls;
@@ -20,7 +21,7 @@ fn online(state: &State) -> Vec<NodeId> {
     state.nodes.iter().filter(|(_, node)| !node.offline).map(|(id, _)| *id).collect()
 }
 
-/// Refuses unless every node answers that is not marked offline.
+/// Fails unless every online node is reachable.
 pub async fn check(ctx: &Context) -> Result<(), Halt> {
     let state = ctx.state();
     keys(&state)?;
@@ -43,7 +44,7 @@ pub async fn check(ctx: &Context) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Replaces the cluster key, from which the shared secrets of kernel DRBD follow.
+/// Replaces the cluster key, from which kernel DRBD's shared secrets are derived.
 pub async fn cluster_key(ctx: &Context) -> Result<(), Halt> {
     let key = ctx.step("key", || async { Ok(ctx.world().new_key().await?) }).await?;
     ctx.commit("use-key", vec![Command::SetKeys(Keys { encryption: key, drbd: Some(key), ..keys(&ctx.state())? })])

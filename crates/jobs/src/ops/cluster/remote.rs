@@ -1,5 +1,5 @@
-//! Running a command and copying a file on many nodes at once, over the channel between nodes. Only `root` may: whoever can do
-//! it can do everything there.
+//! Running a command on nodes and copying a file to them, over node RPC. Restricted to `root`, because both give full
+//! control of the nodes.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use crate::context::{Context, Halt};
 use crate::ops::group::find_group;
 use crate::ops::{find_node, wrong_input};
 
-/// How long a command may run.
+/// Timeout for a command.
 const LONGEST: Duration = Duration::from_secs(3600);
-/// How long a part of a file may take.
+/// Timeout for transferring one part of a file.
 const PART: Duration = Duration::from_secs(60);
 
 pub fn check_root(ctx: &Context, what: &str) -> Result<(), Failure> {
@@ -30,7 +30,7 @@ pub fn check_root(ctx: &Context, what: &str) -> Result<(), Failure> {
     }
 }
 
-/// The nodes that are meant, in natural order; without names all that are not offline.
+/// Returns the selected nodes in natural order; all online nodes if no names are given.
 fn chosen(state: &State, names: &[String], group: Option<&str>) -> Result<Vec<(NodeId, String)>, Failure> {
     let group = group.map(|name| find_group(state, name)).transpose()?;
     let mut ids: Vec<NodeId> = names.iter().map(|name| find_node(state, name)).collect::<Result<_, _>>()?;
@@ -55,12 +55,12 @@ pub async fn command(ctx: &Context, op: ClusterRunCommand) -> Result<Value, Halt
     if op.command.trim().is_empty() {
         return Err(wrong_input("No command was given").into());
     }
-    // It is not known whether it can be repeated.
+    // The command may not be idempotent.
     if ctx.is_open("run") {
         return Err(unknown_end().into());
     }
     let mut nodes = chosen(&ctx.state(), &op.nodes, op.group_name.as_deref())?;
-    // One after the other, so that a restart does not take the whole cluster away; the master last.
+    // Run on one node at a time, the master last, so that a reboot does not take down the whole cluster.
     let master = ctx.state().office.map(|office| office.node);
     nodes.sort_by_key(|(id, _)| Some(*id) == master);
     let command = &op.command;
@@ -80,7 +80,7 @@ pub async fn command(ctx: &Context, op: ClusterRunCommand) -> Result<Value, Halt
     .await
 }
 
-/// Runs a program on nodes, at the same time on all of them, that they have for that.
+/// Runs a restricted command on all given nodes concurrently.
 pub async fn restricted(ctx: &Context, op: RestrictedCommand) -> Result<Value, Halt> {
     let state = ctx.state();
     let nodes: Vec<NodeId> = op.nodes.iter().map(|name| find_node(&state, name)).collect::<Result<_, _>>()?;
@@ -126,7 +126,7 @@ pub async fn copy(ctx: &Context, op: ClusterCopyFile) -> Result<Value, Halt> {
     Ok(nodes.iter().zip(failed).map(|((_, name), why)| json!([name, why])).collect())
 }
 
-/// Copies a file from one node to the same place on others. For each of them why it failed, if it did.
+/// Copies a file from one node to the same path on others. Returns each target's error, if any.
 pub async fn transfer(
     ctx: &Context,
     source: NodeId,
@@ -167,7 +167,7 @@ pub async fn transfer(
                 Err(CallError::Deposed) => return Err(Halt::Interrupted),
             }
         }
-        // Four characters for three bytes.
+        // In base64, four characters encode three bytes.
         let padding = part.data.bytes().rev().take_while(|byte| *byte == b'=').count();
         let end = part.at + (part.data.len() / 4 * 3 - padding) as u64;
         if end >= part.size || end == offset {

@@ -1,4 +1,4 @@
-//! Getting guests off a node that goes out of service, and shutting down all of them for a power cut.
+//! Evacuating a node that goes out of service, and shutting down all guests before a power cut.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -51,7 +51,7 @@ pub fn evacuations(state: &State, node: NodeId, shutdown_timeout: u32) -> Vec<Op
     by_priority(state, |it| runs_on(state, it, node)).into_iter().map(opcode).collect()
 }
 
-/// Carries out another opcode as one step of this one, with its hooks. Returns its failure, if it fails.
+/// Executes another opcode, with its hooks, as one step of this one. Returns its failure, if any.
 pub async fn attempt<F: Future<Output = Result<Value, Halt>>>(
     ctx: &Context,
     step: &str,
@@ -92,7 +92,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
         Ok(runs_on(&state, instance, node).then_some((instance.id, to)))
     });
     let Some((id, to)) = found.await? else { return Ok(Value::Null) };
-    // After a failure: whether there is a next thing to try.
+    // After a failure: whether to try the next method.
     let goes_on = |next: &str| {
         let state = ctx.state();
         let is_here = state.instances.get(&id).is_some_and(|it| runs_on(&state, it, node));
@@ -101,7 +101,7 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
     let unmovable = match to {
         Err(failure) => failure,
         Ok(to) => {
-            // The other node may just have come back from its own reboot. If the resync fails the migration says so.
+            // The target may just have rebooted. If the resync fails, the migration reports it.
             let resync = || async {
                 let state = ctx.state();
                 match check_in_sync(&state, instance::find_id(&state, id)?, to) {
@@ -148,7 +148,8 @@ pub async fn evacuate(ctx: &Context, op: InstanceEvacuate) -> Result<Value, Halt
     Ok(Value::Null)
 }
 
-/// Needs no lock and no further step: after `Halt` no run begins or moves, and ending one can be repeated.
+/// Shuts down all guests. Needs no lock and no further steps: after `Halt` no run starts or moves, and stopping a run
+/// is idempotent.
 pub async fn cluster(ctx: &Context, op: ClusterShutdown) -> Result<Value, Halt> {
     ctx.commit("halt", vec![Command::Halt(!op.cancel)]).await?;
     if op.cancel {
@@ -194,7 +195,7 @@ async fn shut_down(ctx: &Context, instance: &Instance, run: RunId, timeout: u32)
     }
     let note = Command::Note(Box::new(Happening::ShutDown { instance: id, name, node }));
     match ctx.propose(vec![Command::Disown { instance: id, run, want: None }, note]).await {
-        // Another job has given the run back meanwhile.
+        // Another job has disowned the run meanwhile.
         Err(Halt::Failed(_)) => Ok(()),
         outcome => outcome.map(drop),
     }

@@ -1,4 +1,4 @@
-//! `OP_TAGS_*`: words that administrators put on objects.
+//! `OP_TAGS_*`: labels that administrators attach to objects.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::ops::wrong_input;
 
 type Set = BTreeSet<String>;
 
-/// The name that an object of that kind needs.
+/// Returns the object name, which is required for all kinds except the cluster.
 fn named(kind: TagKind, name: Option<&str>) -> Result<&str, Failure> {
     match (kind, name) {
         (TagKind::Cluster, _) => Ok(""),
@@ -37,7 +37,7 @@ fn tags_of<'a>(state: &'a State, kind: TagKind, name: Option<&str>) -> Result<&'
     found.ok_or_else(|| Failure::unknown(what, name))
 }
 
-/// The command that gives tags to an object and takes others from it.
+/// Builds the command that adds and removes tags.
 fn change(state: &State, op: &Tags, add_tags: Set, remove_tags: Set) -> Result<Command, Failure> {
     let name = named(op.kind, op.name.as_deref())?;
     Ok(match op.kind {
@@ -93,7 +93,7 @@ pub async fn delete(ctx: &Context, op: Tags) -> Result<Value, Halt> {
     Ok(Value::Null)
 }
 
-/// Where there are tags that match: paths and tags.
+/// Returns the path and tag of each match.
 pub fn search(ctx: &Context, op: &TagsSearch) -> Result<Value, Halt> {
     let pattern = Regex::new(&op.pattern)
         .map_err(|error| wrong_input(format!("Invalid search pattern '{}': {error}", op.pattern)))?;

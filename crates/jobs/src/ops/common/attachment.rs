@@ -1,11 +1,11 @@
-//! Host attachments: the disks of an instance that does not run, served to its node itself: to the operating system's
-//! scripts, to a copy, to an administrator.
+//! Host attachments: the disks of a stopped instance, served to the node itself for OS scripts, a copy or an
+//! administrator.
 //!
-//! To the log a host attachment is a run as a guest's is: `Own` gives the right to write to the disks of a mirrored instance,
-//! `Disown` gives it back, after the disks were brought to their orderly end. Which of the two a run is, the hypervisor
-//! says: *a run that the owner's hypervisor does not have is one of the host.* It may also be that of a guest that has ended
-//! by itself; that makes no difference, because in both cases nothing but the host can be using the disks, and
-//! [`Call::DetachDisks`] ends it.
+//! In the replicated state a host attachment is a run like a guest's: `Own` grants the right to write to a mirrored
+//! instance's disks, and `Disown` returns it after the disks are closed cleanly. Only the hypervisor tells the two
+//! apart: *a run that the owner's hypervisor does not have is a host attachment.* It may also belong to a guest that
+//! has exited, but that makes no difference: in both cases only the host can be using the disks, and
+//! [`Call::DetachDisks`] ends the run.
 
 use model::{Applied, Command, Instance, InstanceId, RunId};
 use protocol::Failure;
@@ -18,7 +18,7 @@ use crate::context::{Context, Halt};
 use crate::ops::instance::{current_run, find_id, is_running};
 use crate::ops::wrong_state;
 
-/// Gives an instance's primary node the right to its mirrored disks; `step` is the name of the step.
+/// Makes an instance's primary node the owner of its mirrored disks, in the step named `step`.
 pub async fn own(ctx: &Context, step: &str, id: InstanceId) -> Result<RunId, Halt> {
     let node = find_id(&ctx.state(), id)?.primary;
     let applied = ctx.commit(step, vec![Command::Own { instance: id, node }]).await?;
@@ -28,8 +28,8 @@ pub async fn own(ctx: &Context, step: &str, id: InstanceId) -> Result<RunId, Hal
     }
 }
 
-/// The run that [`own`] was given in that step, if the instance still is in it: since then a takeover may have given it to
-/// a guest.
+/// Returns the run that [`own`] obtained in `step`, if it is still current. A takeover may have given the disks to a
+/// guest since.
 pub fn owned(ctx: &Context, step: &str, id: InstanceId) -> Result<Option<RunId>, Halt> {
     let run = match ctx.recorded::<Vec<Applied>>(step)?.as_deref() {
         Some([Applied::Run(run)]) => Some(*run),
@@ -39,7 +39,7 @@ pub fn owned(ctx: &Context, step: &str, id: InstanceId) -> Result<Option<RunId>,
     Ok(run.filter(|run| now == Some(*run)))
 }
 
-/// Shows the disks on the primary node; `run` is the one that was committed, if they are mirrored. Where they are.
+/// Attaches the disks on the primary node and returns their paths. `run` is the committed run if they are mirrored.
 pub async fn attach(ctx: &Context, id: InstanceId, run: Option<RunId>) -> Result<Vec<String>, Halt> {
     let state = ctx.state();
     let instance = find_id(&state, id)?;
@@ -48,7 +48,7 @@ pub async fn attach(ctx: &Context, id: InstanceId, run: Option<RunId>) -> Result
     ctx.call(instance.primary, calls::AttachDisks { disks, run }).await
 }
 
-/// Refuses to go on in a run that ended because its node was restarted.
+/// Fails if the run has ended because its node restarted.
 pub fn check_still(ctx: &Context, id: InstanceId, run: Option<RunId>) -> Result<(), Failure> {
     let state = ctx.state();
     let instance = find_id(&state, id)?;
@@ -59,8 +59,8 @@ pub fn check_still(ctx: &Context, id: InstanceId, run: Option<RunId>) -> Result<
     Ok(())
 }
 
-/// Ends what the host does with an instance's disks in a run, so that it can be disowned. With `force` also if somebody has
-/// them open. Nothing has to be done where the node was restarted since.
+/// Detaches the disks from the host, so that the run can be disowned; with `force`, even if they are open. Does nothing
+/// if the node has restarted since.
 pub async fn detach(ctx: &Context, id: InstanceId, run: Option<RunId>, force: bool) -> Result<(), Halt> {
     let state = ctx.state();
     let Some(instance) = state.instances.get(&id) else { return Ok(()) };
@@ -71,14 +71,14 @@ pub async fn detach(ctx: &Context, id: InstanceId, run: Option<RunId>, force: bo
     ctx.call_within(instance.primary, call, crate::ops::instance::STOP).await
 }
 
-/// The command that gives the right back, if it has not been given back yet.
+/// Returns the command that disowns the run, unless it is already disowned.
 pub fn disown(ctx: &Context, id: InstanceId, run: RunId) -> Option<Command> {
     let state = ctx.state();
     let owned = state.instances.get(&id).is_some_and(|instance| instance.run == Some(run));
     owned.then_some(Command::Disown { instance: id, run, want: None })
 }
 
-/// Refuses what the disks of a running instance are not to be had for.
+/// Fails if the instance is running. Otherwise returns the run of its host attachment, if any.
 pub async fn check_not_running(ctx: &Context, instance: &Instance, doing: &str) -> Result<Option<RunId>, Halt> {
     let Some(run) = current_run(&ctx.state(), instance) else { return Ok(None) };
     if is_running(ctx, instance, run).await? {

@@ -1,4 +1,4 @@
-//! [`placement::check`] for jobs: asks the node, reserves the memory, and words the refusal.
+//! [`placement::check`] for jobs: queries the node, reserves the memory and formats the error.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use protocol::{ErrorCode, Failure};
 use crate::context::{Context, Halt};
 use crate::ops::wrong_state;
 
-/// How long a node may take to look for what an instance needs.
+/// Timeout for a node's check of an instance's requirements.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a refusal names the node.
@@ -25,17 +25,17 @@ pub enum Role {
     Target,
 }
 
-/// What a node has, and which of these needs it does not meet.
+/// Returns a node's resources and which of `needs` it does not meet.
 pub async fn survey(ctx: &Context, state: &State, node: NodeId, needs: &[Need]) -> Result<Facts, Halt> {
     Ok(*ctx.call_briefly(node, calls::Facts::new(state).with_survey(needs.to_vec(), false), SURVEY_TIMEOUT).await?)
 }
 
-/// As [`survey`], of a node that the job can't do without: it is waited for longer.
+/// Like [`survey`], with a longer retry period, for a node that the job requires.
 pub async fn survey_own(ctx: &Context, state: &State, node: NodeId, needs: &[Need]) -> Result<Facts, Halt> {
     Ok(*ctx.call(node, calls::Facts::new(state).with_survey(needs.to_vec(), false)).await?)
 }
 
-/// Refuses a node on which the instance can't run. Otherwise the memory is reserved there until the opcode ends.
+/// Fails if the instance cannot run on the node. Otherwise reserves its memory there until the opcode ends.
 pub fn admit(
     ctx: &Context,
     demand: &Demand<'_>,
@@ -54,8 +54,8 @@ pub fn admit(
     Ok(losses)
 }
 
-/// Refuses a start on the instance's own node; `hvparams` and `beparams` are those of this one start. A guest that runs is
-/// left alone, unless it is to be restarted. Whether the node has the data is decided when the run is committed.
+/// Checks that the instance can start on its primary node, with the one-time `hvparams` and `beparams`. A running guest
+/// passes unless it is to be restarted. Whether the node has current data is checked when the run is committed.
 pub async fn check_start(
     ctx: &Context,
     state: &State,
@@ -78,7 +78,7 @@ pub async fn check_start(
     warn_of(ctx, instance, once.primary, &losses).await
 }
 
-/// Warns of the CPU features that an instance will lack on a node. A CD that is left out is reported when that happens.
+/// Warns of CPU features that an instance will lack on a node. A missing CD-ROM image is reported at start instead.
 pub async fn warn_of(ctx: &Context, instance: &Instance, node: NodeId, losses: &[Loss]) -> Result<(), Halt> {
     for loss in losses.iter().filter(|loss| matches!(loss, Loss::CpuFeatures(_))) {
         let node = ctx.state().node_name(node);
@@ -87,8 +87,8 @@ pub async fn warn_of(ctx: &Context, instance: &Instance, node: NodeId, losses: &
     Ok(())
 }
 
-/// Gives a new guest of QEMU the best CPU model and the newest machine type that all its nodes have, unless somebody has chosen
-/// them. The nodes of an instance that can run anywhere are those of its group that answer.
+/// Pins a new QEMU guest to the best CPU model and the newest machine type common to its nodes, unless they are set
+/// explicitly. For an instance that can run anywhere, these are the reachable nodes of its group.
 pub async fn pin(ctx: &Context, state: &State, instance: &mut Instance) -> Result<(), Halt> {
     let filled = state.hvparams_of(instance, &instance.hvparams);
     let is_open = |name: &str| {
@@ -165,7 +165,7 @@ fn refusal(state: &State, instance: &Instance, id: NodeId, host: &Host, obstacle
     Failure::refused(ErrorCode::EnvironmentError, format!("Instance '{name}' can't run on {role} '{node}': {why}"))
 }
 
-/// The refusal of a target whose replica may lack acknowledged writes.
+/// Returns the error for a target whose replica may lack acknowledged writes.
 pub fn stale(state: &State, instance: &Instance, to: NodeId, index: usize, why: Stale) -> Failure {
     let (name, node) = (&instance.name, state.node_name(to));
     wrong_state(match why {

@@ -1,4 +1,4 @@
-//! Replicas of mirrored disks: where new ones may lie, changing the list of them, waiting until they are in sync.
+//! Replicas of mirrored disks: placement checks, changes to the replica set, and waiting for a resync.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use crate::context::{Context, Halt};
 use crate::ops::instance::current_run;
 use crate::ops::{find_node, wrong_input, wrong_state};
 
-/// How often is looked how far a resync is.
+/// Interval between polls of a resync's progress.
 const LOOK: Duration = Duration::from_secs(1);
-/// Looks without any progress after which is told why.
+/// Number of polls without progress after which the reason is logged.
 const HINT: u32 = 5;
-/// Looks without any progress after which waiting for a resync is given up.
+/// Number of polls without progress after which the wait fails.
 const PATIENCE: u32 = 60;
 
-/// By which rules new replicas go on alone: strictly where three nodes or more vote, or nodes are still armed from when they
-/// did. What is agreed on about the disk may be less strict than its replicas, never more.
+/// Returns the mode of new mirrors: strict if there are at least three voters, or if nodes are still armed from when
+/// there were. The disk record may be less strict than its replicas, but never more.
 pub fn mode(state: &State) -> MirrorMode {
     let master = state.office.map_or(NodeId(1), |office| office.node);
     match voters(state, &BTreeSet::new(), master).len() {
@@ -32,23 +32,23 @@ pub fn mode(state: &State) -> MirrorMode {
     }
 }
 
-/// A new disk's replicas on these nodes, all empty and so in sync. Choose inside a step.
+/// Builds the mirror of a new disk, with empty and therefore in-sync replicas on `nodes`. Call it inside a step.
 pub fn new_mirror(ctx: &Context, state: &State, nodes: &[NodeId]) -> Mirror {
     let boot = |node: &NodeId| state.nodes.get(node).map_or_else(String::new, |node| node.boot.clone());
     let mirror = Mirror::new(mode(state), nodes.iter().map(|node| (ReplicaId(ctx.new_uuid()), *node, boot(node))));
-    // Its numbers are chosen when the disk gets into the state.
+    // The minor and the port are assigned when the disk is added to the state.
     let kernel = || KernelDrbd { minor: 0, port: 0, secret: ctx.new_uuid() };
     Mirror { kernel: in_kernel(state, nodes).then(kernel), ..mirror }
 }
 
-/// Whether new disks on these nodes are replicated by their kernels.
+/// Returns whether new disks on these nodes use kernel DRBD.
 pub fn in_kernel(state: &State, nodes: &[NodeId]) -> bool {
     let group = nodes.first().and_then(|node| state.group_of(*node));
     let params = state.filled_diskparams(DiskTemplate::Drbd, group);
     params.get("driver").and_then(ParamValue::as_text) == Some("kernel")
 }
 
-/// Refuses new mirrored disks that the cluster has no place for.
+/// Fails if kernel DRBD is selected but the cluster has no volume group.
 fn check_driver(state: &State, node: NodeId) -> Result<(), Failure> {
     let volumes = state.cluster.as_ref().is_some_and(|cluster| !cluster.volume_group.is_empty());
     if in_kernel(state, &[node]) && !volumes {
@@ -60,13 +60,13 @@ fn check_driver(state: &State, node: NodeId) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The volume group of a new disk of that template, which stays its own if the cluster gets another one.
+/// Returns the volume group for a new disk. The disk keeps it if the cluster's setting changes.
 pub fn volume_group(state: &State, template: DiskTemplate) -> Option<String> {
     let group = state.cluster.as_ref().map(|cluster| cluster.volume_group.clone());
     group.filter(|group| template == DiskTemplate::Plain && !group.is_empty())
 }
 
-/// The node of that name, if it may take an instance or a replica; `role` is `primary` or `secondary`.
+/// Looks up a node and checks that it can take an instance or a replica; `role` is `primary` or `secondary`.
 pub fn usable_node(state: &State, name: &str, role: &str) -> Result<NodeId, Failure> {
     let id = find_node(state, name)?;
     let node = &state.nodes[&id];
@@ -99,12 +99,12 @@ pub fn secondary_node(state: &State, name: Option<&str>, primary: NodeId) -> Res
     Ok(id)
 }
 
-/// What a node has and runs.
+/// Queries a node's resources and running instances.
 pub async fn facts(ctx: &Context, state: &State, node: NodeId) -> Result<Facts, Halt> {
     Ok(*ctx.call(node, calls::Facts::new(state)).await?)
 }
 
-/// Refuses what a node has not enough space for, or no place at all.
+/// Fails if a node lacks the storage or the free space for new disks.
 pub fn check_room(
     state: &State,
     node: NodeId,
@@ -119,7 +119,7 @@ pub fn check_room(
         DiskTemplate::Drbd => facts.mirror_free_mib,
         DiskTemplate::File => facts.disk_free_mib,
         DiskTemplate::Plain => facts.volumes_free_mib,
-        // Whoever makes the disk finds out what the shared folder has room for.
+        // Free space in the shared directory is checked when the disk is created.
         DiskTemplate::Diskless | DiskTemplate::SharedFile => return Ok(()),
     };
     if needed_mib <= free {
@@ -139,7 +139,7 @@ pub fn nodes_of(instance: &Instance) -> Vec<NodeId> {
     std::iter::once(instance.primary).chain(instance.secondaries.iter().copied()).collect()
 }
 
-/// The nodes that hold something of a disk.
+/// Returns the nodes that hold a disk or a replica of it.
 pub fn holders(instance: &Instance, disk: &Disk) -> Vec<NodeId> {
     match &disk.mirror {
         None => vec![instance.primary],
@@ -160,11 +160,11 @@ pub fn not_in_sync(state: &State, instance: &Instance) -> Vec<String> {
     nodes.into_iter().map(|node| state.node_name(node)).collect()
 }
 
-/// As [`Context::commit`], for commands that name versions of disks: they are made anew as long as they come too late
-/// because a disk's record has changed meanwhile.
+/// Like [`Context::commit`], for commands that name disk record versions. The commands are rebuilt and retried while
+/// they are rejected because a record has changed.
 ///
 /// # Errors
-/// What `commands` fails with; the rejection of commands that the newest state would have made just so.
+/// The error of `commands`, or a rejection that rebuilding the commands would not fix.
 pub async fn commit_on_newest(
     ctx: &Context,
     step: &str,
@@ -181,11 +181,11 @@ pub async fn commit_on_newest(
     }
 }
 
-/// Waits until the replicas of an instance's disks on these nodes are in sync, and tells how far they are. They are filled
-/// while the instance's node serves the disks.
+/// Waits until the instance's replicas on `nodes` are in sync, and logs the progress. A resync runs only while the
+/// primary serves the disks.
 ///
 /// # Errors
-/// When nothing serves the disks any more, or nothing happens for a minute.
+/// The disks are no longer served, or there is no progress for a minute.
 pub async fn wait_for_sync(ctx: &Context, id: InstanceId, nodes: &[NodeId]) -> Result<(), Halt> {
     let lacking = |state: &State| -> Vec<(usize, ReplicaId, NodeId)> {
         let disks = state.instances.get(&id).map_or(&[][..], |instance| &instance.disks);
@@ -209,7 +209,7 @@ pub async fn wait_for_sync(ctx: &Context, id: InstanceId, nodes: &[NodeId]) -> R
             return Err(wrong_state(format!("the disks of instance '{name}' are no longer active")).into());
         }
         let reports = reports(ctx, instance).await?;
-        // What is in sync by now has no progress to tell.
+        // Don't report replicas that have caught up meanwhile.
         let now = ctx.state();
         let still = lacking(&now);
         let lines: Vec<String> = missing
@@ -226,7 +226,7 @@ pub async fn wait_for_sync(ctx: &Context, id: InstanceId, nodes: &[NodeId]) -> R
             ))
             .into());
         }
-        // A replica that is only just being connected is nothing to tell of; one that stays so is.
+        // Report a connecting replica only if it stays in that state.
         let new = |line: &&String| if line.contains("% done") { !told.contains(line) } else { quiet == HINT };
         for line in lines.iter().filter(new) {
             ctx.say(line.clone()).await?;
@@ -244,7 +244,7 @@ pub async fn wait_for_sync(ctx: &Context, id: InstanceId, nodes: &[NodeId]) -> R
     ctx.say(format!(" - INFO: Instance {name}'s disks are in sync")).await
 }
 
-/// What the primary node says of an instance's replicas; nothing, while it does not answer.
+/// Returns the primary's reports on an instance's replicas; empty if it does not answer.
 async fn reports(ctx: &Context, instance: &Instance) -> Result<Vec<ReplicaReport>, Halt> {
     let disks = crate::ops::instance::mirrored(instance);
     match ctx.call(instance.primary, calls::Replicas { disks }).await {
@@ -254,7 +254,7 @@ async fn reports(ctx: &Context, instance: &Instance) -> Result<Vec<ReplicaReport
     }
 }
 
-/// How far a replica is, in Ganeti's words.
+/// Formats a replica's progress as Ganeti does.
 fn progress(index: usize, instance: &Instance, rid: ReplicaId, node: &str, reports: &[ReplicaReport]) -> String {
     let mirror = instance.disks.get(index).and_then(|disk| Some((disk.id, disk.mirror.as_ref()?)));
     let peer = mirror.filter(|(_, mirror)| mirror.replicas.contains_key(&rid)).and_then(|(disk, _)| {

@@ -1,5 +1,5 @@
-//! Where an instance goes when nobody says: to the node of the allowed groups that has most free memory, with further replicas on
-//! those of the same group that have most space.
+//! Automatic placement. The primary is the node with the most free memory in the allowed groups; the secondary is the
+//! node with the most free space in the same group.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +12,10 @@ use super::policy::refusal;
 use crate::context::{Context, Halt};
 use crate::reservations::Locked;
 
-/// A node that can take instances, with what it has free.
+/// A node that can take instances, with its free capacity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// It.
+    /// The node.
     pub node: NodeId,
     /// Its group.
     pub group: GroupId,
@@ -27,20 +27,20 @@ pub struct Place {
     pub mirror_mib: u64,
     /// Space for volumes, MiB.
     pub volumes_mib: u64,
-    /// Virtual CPUs that its group's policy has left to give.
+    /// vCPUs that its group's policy still allows on it.
     pub vcpus: u64,
-    /// Shares of disk activity, likewise.
+    /// Spindle shares that its group's policy still allows on it.
     pub spindles: u64,
 }
 
 /// What an instance needs.
 #[derive(Clone, Debug)]
 pub struct Need {
-    /// How large it is.
+    /// Its resource requirements.
     pub size: Size,
     /// The IP networks that it is in: its group has to be connected to them.
     pub networks: BTreeSet<NetworkId>,
-    /// Whatever the policies of groups say.
+    /// Whether to ignore instance policies.
     pub ignore_ipolicy: bool,
 }
 
@@ -49,18 +49,18 @@ impl Need {
         self.size.disks_mib.iter().sum()
     }
 
-    /// Whether a node's group still gives so much away.
+    /// Returns whether the group's vCPU and spindle ratios allow the instance on this node.
     fn is_granted(&self, place: &Place, vcpus: u64) -> bool {
         self.ignore_ipolicy || place.vcpus >= vcpus && place.spindles >= spindles(&self.size)
     }
 }
 
-/// What a node that has the disks of an instance gives away of its disk activity.
+/// Returns the spindle shares that an instance uses on each node that holds its disks.
 fn spindles(size: &Size) -> u64 {
     if size.template.is_anywhere() { 0 } else { size.spindles }
 }
 
-/// What is left to give of a node's virtual CPUs and disk activity.
+/// Returns a node's unallocated vCPUs and spindle shares.
 fn left_to_give(state: &State, node: NodeId, cpus: u32) -> (u64, u64) {
     let policy = state.policy(state.group_of(node));
     let devices = state.ndparam(node, "spindle_count").and_then(|it| it.as_int()).map_or(1, i64::unsigned_abs);
@@ -76,14 +76,14 @@ fn left_to_give(state: &State, node: NodeId, cpus: u32) -> (u64, u64) {
     (vcpus, shares)
 }
 
-/// All nodes that can take an instance; who does not answer takes none.
+/// Returns all reachable nodes that can take an instance.
 pub async fn places(ctx: &Context, state: &State) -> Result<Vec<Place>, Halt> {
     let answers = survey(ctx, state, &[]).await?;
     let (reservations, state) = ctx.reservations();
     Ok(of(&state, &answers, &reservations))
 }
 
-/// The answers of the nodes that may be given instances.
+/// Queries the nodes that may take instances.
 pub async fn survey(ctx: &Context, state: &State, needs: &[placement::Need]) -> Result<Vec<(NodeId, Facts)>, Halt> {
     let usable = state.nodes.iter().filter(|(_, it)| it.vm_capable && !it.offline && !it.drained && !it.dead);
     let usable = usable.filter(|(_, it)| it.why_unavailable().is_none());
@@ -101,7 +101,7 @@ pub async fn survey(ctx: &Context, state: &State, needs: &[placement::Need]) -> 
     Ok(answers)
 }
 
-/// What the nodes with these answers have left.
+/// Computes each node's free capacity from its facts and the reservations.
 pub fn of<'a>(
     state: &State,
     answers: impl IntoIterator<Item = &'a (NodeId, Facts)>,
@@ -124,11 +124,11 @@ pub fn of<'a>(
     answers.into_iter().filter_map(place).collect()
 }
 
-/// Chooses the nodes of an instance, the primary one first, and takes from them what it needs. `groups` are the ones that may be
-/// considered; `None`: those that their policies allow, the preferred ones first.
+/// Chooses an instance's nodes, the primary first, and deducts its requirements from their capacity. `groups` limits
+/// the choice; `None` means all allocable groups, preferred ones first.
 ///
 /// # Errors
-/// No group has room.
+/// No group has enough capacity.
 pub fn choose(
     state: &State,
     places: &mut [Place],
@@ -157,7 +157,7 @@ pub fn choose(
     for tier in tiers {
         let usable: Vec<GroupId> = tier.into_iter().filter(|id| connected(id) && allowed(id)).collect();
         let fitting = usable.iter().filter_map(|id| fit(places, need, *id));
-        // Of equal ones the first.
+        // On a tie, keep the first.
         let best = fitting.reduce(|best, other| if other.0 > best.0 { other } else { best });
         if let Some((_, nodes)) = best {
             for place in places.iter_mut().filter(|place| nodes.contains(&place.node)) {
@@ -190,7 +190,7 @@ pub fn choose(
     Err(Failure::refused(ErrorCode::InsufficientResources, text))
 }
 
-/// The nodes of a group that an instance would get, and the free memory of the first.
+/// Returns the primary's free memory and the nodes that an instance would get in a group.
 fn fit(places: &[Place], need: &Need, group: GroupId) -> Option<(u64, Vec<NodeId>)> {
     let space = |place: &Place| match need.size.template {
         DiskTemplate::Drbd => place.mirror_mib,
@@ -219,7 +219,7 @@ mod tests {
 
     const RACKS: [GroupId; 2] = [GroupId(Uuid::from_u128(1)), GroupId(Uuid::from_u128(2))];
 
-    /// Two groups of two nodes; of each node its memory.
+    /// Builds two groups of two nodes, with the given free memory per node.
     fn cluster(policies: [AllocPolicy; 2], memory: [u64; 4]) -> (State, Vec<Place>) {
         let group = |alloc_policy| Group {
             name: String::new(),
@@ -259,7 +259,7 @@ mod tests {
         assert_eq!([next(DiskTemplate::File), next(DiskTemplate::File)], [Ok(2), Ok(3)]);
         assert_eq!(next(DiskTemplate::File), Ok(4));
         assert!(next(DiskTemplate::File).is_err());
-        // what needs no space can still go where there is memory
+        // A diskless instance needs only memory.
         assert_eq!(next(DiskTemplate::Diskless), Ok(2));
     }
 
@@ -307,7 +307,7 @@ mod tests {
         assert_eq!(first([LastResort, preferred], 10, None), Some(3));
         assert_eq!(first([LastResort, preferred], 30, None), Some(1));
         assert_eq!(first([Unallocable, preferred], 30, None), None);
-        // who names a group means it
+        // An explicitly named group overrides its allocation policy.
         assert_eq!(first([Unallocable, preferred], 30, Some(&[RACKS[0]].into())), Some(1));
     }
 }

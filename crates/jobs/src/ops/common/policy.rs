@@ -1,4 +1,4 @@
-//! Instance policies: what is refused because of them, and who violates them.
+//! Enforcement of instance policies.
 
 use std::collections::BTreeSet;
 
@@ -8,12 +8,12 @@ use protocol::Failure;
 use crate::context::{Context, Halt};
 use crate::ops::{after, wrong_input};
 
-/// What the policy of its group does not allow of an instance, in Ganeti's words.
+/// Returns the instance's violations of its group's policy, in Ganeti's wording.
 pub fn violations(state: &State, instance: &Instance) -> Vec<String> {
     state.policy(state.group_of(instance.primary)).violations(&state.size_of(instance))
 }
 
-/// Refuses an instance that its group's policy does not allow. What it violated `before` in the same way is not held against it.
+/// Rejects an instance that violates its group's policy. Violations that it already had `before` are tolerated.
 pub fn check(state: &State, before: Option<&Instance>, instance: &Instance) -> Result<(), Failure> {
     let known = before.map_or_else(Vec::new, |before| violations(state, before));
     let mut new = violations(state, instance);
@@ -21,7 +21,7 @@ pub fn check(state: &State, before: Option<&Instance>, instance: &Instance) -> R
     refusal(state, state.group_of(instance.primary), &new).map_or(Ok(()), Err)
 }
 
-/// Refuses a node of another group, whose policy does not allow the instance. Within its group an instance may always move.
+/// Rejects a move to another group whose policy the instance violates. Moves within a group are always allowed.
 pub fn check_target(state: &State, instance: &Instance, to: NodeId) -> Result<(), Failure> {
     let group = state.group_of(to);
     if group == state.group_of(instance.primary) {
@@ -31,7 +31,7 @@ pub fn check_target(state: &State, instance: &Instance, to: NodeId) -> Result<()
     refusal(state, group, &violations).map_or(Ok(()), Err)
 }
 
-/// What is said where a group's policy is violated.
+/// Returns the error for policy violations, if there are any.
 pub fn refusal(state: &State, group: Option<GroupId>, violations: &[String]) -> Option<Failure> {
     let group = group.and_then(|group| state.groups.get(&group)).map_or("", |group| group.name.as_str());
     (!violations.is_empty()).then(|| {
@@ -42,10 +42,10 @@ pub fn refusal(state: &State, group: Option<GroupId>, violations: &[String]) -> 
     })
 }
 
-/// Warns of the instances that will violate a policy because of a change, and don't yet.
+/// Warns of instances that would newly violate a policy after `change`.
 pub async fn warn_of(ctx: &Context, change: &Command) -> Result<(), Halt> {
     let state = ctx.state();
-    // Why it is refused is said where it is committed.
+    // A rejection is reported when the change is committed.
     let Ok(next) = after(ctx, &state, change.clone()) else { return Ok(()) };
     let violating = |state: &State| -> BTreeSet<InstanceId> {
         let instances = state.instances.values().filter(|instance| !violations(state, instance).is_empty());

@@ -1,4 +1,4 @@
-//! Private and secret OS parameters on their way into the state and to the scripts. Their values never enter a step's record.
+//! Storing private and secret OS parameters and passing them to the OS scripts. Their values never enter a step record.
 
 use model::private_params::{OsScope, PrivateChanges, PrivateParams, REDACTED, has_private_params, private_values};
 use model::secret::Ciphertext;
@@ -40,11 +40,11 @@ pub fn check(state: &State, scope: &OsScope, public: &Params, changes: &PrivateC
     }
 }
 
-/// The values that a node was given for its scripts.
+/// The plaintext values that were sent to a node for its scripts.
 pub struct Revealed(Vec<String>);
 
 impl Revealed {
-    /// Takes them out of a failure, which ends with what a script has printed.
+    /// Redacts the values from an error, which may end with a script's output.
     pub fn redact(&self, halt: Halt) -> Halt {
         let Halt::Failed(mut failure) = halt else { return halt };
         // Only the last lines of the output are there, so each line of a value counts by itself.
@@ -78,7 +78,7 @@ pub fn for_scripts(
     Ok((spec, Revealed(revealed)))
 }
 
-/// Has the primary node check the instance with its operating system and all parameters.
+/// Has the primary node validate the instance against its OS definition, with all parameters.
 pub async fn check_system(
     ctx: &Context,
     instance: &Instance,
@@ -90,11 +90,11 @@ pub async fn check_system(
     checked.map_err(|halt| revealed.redact(halt))
 }
 
-/// Refuses private parameters that can't be stored safely. Asked on the node that gets the request, because an older master
-/// would drop them without a word.
+/// Rejects private parameters that cannot be stored safely. Runs on the node that receives the request, because an
+/// older master would silently drop them.
 ///
 /// # Errors
-/// The feature level is too low, or a value could be taken for an encrypted one.
+/// The feature level is too low, or a value could be mistaken for an encrypted one.
 pub fn check_submitted(state: &State, ops: &[Opcode]) -> Result<(), Failure> {
     let may_have_some = |op: &&Opcode| {
         use Opcode::{ClusterSetParams, InstanceCreate, InstanceMultiAlloc, InstanceReinstall, InstanceSetParams};

@@ -1,4 +1,4 @@
-//! Running an operating system's scripts on the disks of an instance that does not run.
+//! Running OS scripts on the disks of a stopped instance.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use super::{attachment, private};
 use crate::context::{Context, Halt};
 use crate::ops::instance::find_id;
 
-/// Longest run of an operating system's scripts: a day, as in Ganeti.
+/// Timeout for OS scripts: one day, as in Ganeti.
 const LONGEST: Duration = Duration::from_secs(86_400);
 
-/// Name of the step that records why the script is given up. A new master that finds it goes on clearing away.
+/// Name of the step that records why the script was aborted. A new master that finds it continues the cleanup.
 const GIVEN_UP: &str = "script-given-up";
 
-/// Runs a script, on disks that the host has attached meanwhile if they are mirrored. After a failure they may still be so.
+/// Runs a script, with mirrored disks attached to the host meanwhile. After a failure they may still be attached.
 pub async fn run(ctx: &Context, instance: &Instance, script: SystemScript) -> Result<(), Halt> {
     let own_run = match instance.disk_template {
         DiskTemplate::Drbd => Some(attachment::own(ctx, "host-own", instance.id).await?),
@@ -35,14 +35,14 @@ pub async fn run(ctx: &Context, instance: &Instance, script: SystemScript) -> Re
     })
     .await?;
     if let Some(run) = own_run {
-        // What the scripts may have left running has no business with the disks any more.
+        // Force the detach, in case the scripts left processes running.
         ctx.step("host-detach", || attachment::detach(ctx, instance.id, Some(run), true)).await?;
         ctx.commit("host-disown", vec![Command::Disown { instance: instance.id, run, want: None }]).await?;
     }
     Ok(())
 }
 
-/// As [`run`], for an instance that outlives a failure: its disks are taken from the host then.
+/// Like [`run`], but detaches the disks after a failure. For instances that outlive the failure.
 pub async fn run_or_let_go(ctx: &Context, id: InstanceId, script: SystemScript) -> Result<(), Halt> {
     let state = ctx.state();
     let failure = match ctx.recorded::<Failure>(GIVEN_UP)? {

@@ -1,20 +1,20 @@
-//! Whether the memory would do if a node were lost (N+1): its instances that another node could go on with would have to fit there.
+//! The N+1 memory check: if any one node fails, its instances must fit on the nodes that could take them over.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use model::{AdminState, Instance, NodeId, ParamValue, Provision, State};
 
-/// What one node would lack if another one were lost.
+/// A memory shortage on one node if another node fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortage {
     /// The node that would get instances.
     pub node: NodeId,
-    /// The one that would be lost.
+    /// The node that would fail.
     pub lost: NodeId,
     /// Memory of those instances, MiB.
     pub needed_mib: u64,
-    /// What is free, MiB.
+    /// Free memory, MiB.
     pub free_mib: u64,
 }
 
@@ -23,8 +23,8 @@ pub fn is_balanced(state: &State, instance: &Instance) -> bool {
     state.filled_beparams(&instance.beparams).get("auto_balance").and_then(ParamValue::as_bool) != Some(false)
 }
 
-/// The shortages between nodes that have so much memory free, MiB. Each instance goes to the one of its nodes that has most left,
-/// large ones first.
+/// Computes the shortages from each node's free memory in MiB. Instances are placed largest first, each on its eligible
+/// node with the most memory left.
 pub fn shortages(state: &State, free: &BTreeMap<NodeId, u64>) -> Vec<Shortage> {
     free.keys().flat_map(|lost| after_loss(state, free, *lost)).collect()
 }

@@ -1,4 +1,4 @@
-//! What a node has to know of an instance, with all parameters filled in.
+//! Builds the description of an instance that is sent to nodes, with all parameters filled in.
 
 use model::{Disk, Instance, NetworkId, ParamValue, Params, State};
 use protocol::agent::{DiskRef, InstanceSpec, NicRef, Variables};
@@ -31,7 +31,7 @@ pub fn disks(state: &State, instance: &Instance) -> Vec<DiskRef> {
         .collect()
 }
 
-/// The instance; `hvparams` and `beparams` of one start overlay its own.
+/// Builds an instance's spec, with the one-time `hvparams` and `beparams` overlaid on its own.
 pub fn spec(state: &State, instance: &Instance, hvparams: &Params, beparams: &Params) -> InstanceSpec {
     let overlaid = |own: &Params, once: &Params| {
         let mut params = own.clone();

@@ -1,5 +1,5 @@
-//! Other disks for an instance, in place of some that it has or besides them: the new ones are made first, one entry gives
-//! them to the instance, and what it has no more is removed then.
+//! Adding and replacing an instance's disks: the new disks are created first, one Raft entry assigns them to the
+//! instance, and then the old ones are removed.
 
 use model::{Command, Instance, InstanceChange, InstanceId, NewStorage, NodeId, State};
 use protocol::Failure;
@@ -13,35 +13,35 @@ use crate::context::{Context, Halt};
 use crate::ops::instance::find_id;
 use crate::ops::wrong_state;
 
-/// Name of the step that records why it is given up. A new master that finds it goes on undoing.
+/// Name of the step that records why the change was aborted. A new master that finds it continues the rollback.
 const GIVEN_UP: &str = "given-up";
 
 /// How long a node may take to remove a disk.
 const REMOVE: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// What is to be done. Made by the checks as a whole, so that a repetition makes the same disks.
+/// The recorded plan. It is complete, so that a replay creates the same disks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Plan {
     pub id: InstanceId,
-    /// What it has afterwards.
+    /// The instance's storage after the change.
     pub storage: NewStorage,
-    /// What else changes with it.
+    /// Other changes to commit with it.
     pub change: InstanceChange,
-    /// The places of the new disks.
+    /// The indices of the new disks.
     pub fresh: Vec<usize>,
-    /// The disks that go, as they were, and on which nodes.
+    /// The disks to remove, each with its nodes.
     pub old: Vec<(DiskRef, Vec<NodeId>)>,
 }
 
 impl Plan {
-    /// The entry that decides it.
+    /// Returns the command that commits the change.
     pub fn command(&self) -> Command {
         let change = Box::new(InstanceChange { storage: Some(self.storage.clone()), ..self.change.clone() });
         Command::ModifyInstance { instance: self.id, change }
     }
 }
 
-/// Refuses what the disks of an instance are not to be had for while anybody uses them.
+/// Fails if the instance's disks are in use by its guest or by the host.
 pub async fn check_unused(ctx: &Context, instance: &Instance, doing: &str) -> Result<(), Halt> {
     match check_not_running(ctx, instance, doing).await? {
         None => Ok(()),

@@ -1,4 +1,4 @@
-//! Which of its other nodes an instance can go to.
+//! Choosing and validating the target node of a migration or failover.
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use crate::context::{Context, Halt};
 use crate::ops::instance::check_online;
 use crate::ops::{find_node, wrong_input, wrong_state};
 
-/// How long a node may take to look whether it could run an instance.
+/// Timeout for a node's check that it could run an instance.
 const LOOK: Duration = Duration::from_secs(30);
 
-/// The node that an instance can go to from its primary node, as far as the state tells: the one that is `wanted`, or the one
-/// against which least speaks. `moves` is what is to be done, in the plural.
+/// Chooses the target from the replicated state alone: `wanted` if given, else the most suitable node. `moves` names
+/// the operation in the plural, for error messages.
 pub fn target(
     state: &State,
     instance: &Instance,
@@ -32,7 +32,7 @@ pub fn target(
     Ok(to)
 }
 
-/// As [`target`], whatever became of its primary node.
+/// Like [`target`], but does not require the primary node to be online.
 pub fn secondary(
     state: &State,
     instance: &Instance,
@@ -59,14 +59,14 @@ pub fn secondary(
     };
     let to = match wanted {
         Some(wanted) => named(state, instance, wanted)?,
-        // Where there is least to it: any node can run it.
+        // Any node can run it, so pick the one with the fewest instances.
         None if anywhere => {
             let others = state.nodes.iter().filter(|(id, node)| **id != instance.primary && node.vm_capable);
             let runs = |id: &NodeId| state.instances.values().filter(|it| it.primary == *id).count();
             let best = others.map(|(id, _)| *id).min_by_key(|to| (usable(*to).is_err(), runs(to)));
             best.ok_or_else(|| wrong_state(format!("There is no other node that could run instance '{name}'")))?
         }
-        // The first one of those that are equally good.
+        // On a tie, pick the first.
         None => {
             let flaws = |to: &NodeId| (usable(*to).is_err(), check_in_sync(state, instance, *to).is_err());
             instance.secondaries.iter().copied().min_by_key(flaws).ok_or_else(|| {
@@ -80,7 +80,7 @@ pub fn secondary(
     Ok(to)
 }
 
-/// The secondary node of that name, or any that may run instances if this one needs none.
+/// Resolves an explicit target. It must be a secondary node, unless the instance can run anywhere.
 fn named(state: &State, instance: &Instance, wanted: &str) -> Result<NodeId, Failure> {
     let name = &instance.name;
     let to = find_node(state, wanted)?;
@@ -102,7 +102,7 @@ fn named(state: &State, instance: &Instance, wanted: &str) -> Result<NodeId, Fai
     Ok(to)
 }
 
-/// Refuses a node that can't take an instance, whatever its replicas are like.
+/// Fails if a node cannot take an instance, regardless of its replicas.
 fn check_usable(state: &State, instance: &Instance, to: NodeId) -> Result<(), Failure> {
     let name = &instance.name;
     let to_name = state.node_name(to);
@@ -129,8 +129,8 @@ pub fn check_in_sync(state: &State, instance: &Instance, to: NodeId) -> Result<(
     placement::check_replicas(state, instance, to).map_err(|(index, why)| fit::stale(state, instance, to, index, why))
 }
 
-/// Refuses a target on which the instance could not be booted, whatever its replicas are like. `memory_mib` is `None` if it is
-/// not started there now.
+/// Fails if the instance could not boot on the target, regardless of its replicas. `memory_mib` is `None` if it will
+/// not be started now.
 pub async fn check_room(
     ctx: &Context,
     state: &State,
@@ -146,7 +146,7 @@ pub async fn check_room(
     admit(ctx, &demand, spec(state, instance, &Params::new(), &Params::new()), to, &facts).await
 }
 
-/// What the destination of a migration needs for a run, with the machine that this has now.
+/// Returns what a migration destination needs for a run, given its current virtual hardware.
 pub fn needs_of_run(state: &State, instance: &Instance, live: &LiveRun) -> Vec<Need> {
     let mut spec = spec(state, instance, &Params::new(), &Params::new()).with(live.hardware.clone());
     spec.hvparams.insert(hv_key!(machine_version).into(), ParamValue::Text(live.machine.clone()));
@@ -154,7 +154,7 @@ pub fn needs_of_run(state: &State, instance: &Instance, live: &LiveRun) -> Vec<N
     spec.needs().into_iter().chain(shared).collect()
 }
 
-/// Refuses a destination of a migration.
+/// Validates the destination of a migration.
 pub async fn check_destination(ctx: &Context, state: &State, demand: &Demand<'_>, to: NodeId) -> Result<(), Halt> {
     let facts = fit::survey(ctx, state, to, &demand.needs).await?;
     if facts.inventory.is_some() {
@@ -168,7 +168,7 @@ pub async fn check_destination(ctx: &Context, state: &State, demand: &Demand<'_>
 async fn admit(ctx: &Context, demand: &Demand<'_>, spec: InstanceSpec, to: NodeId, facts: &Facts) -> Result<(), Halt> {
     let losses = fit::admit(ctx, demand, to, facts, Role::Target)?;
     fit::warn_of(ctx, demand.instance, to, &losses).await?;
-    // The node would refuse it for the CD.
+    // The node's check would fail because of the missing CD-ROM image.
     if losses.iter().any(|loss| matches!(loss, Loss::Cdrom(_))) {
         return Ok(());
     }
@@ -183,12 +183,12 @@ async fn admit(ctx: &Context, demand: &Demand<'_>, spec: InstanceSpec, to: NodeI
     }
 }
 
-/// What a node has and runs.
+/// Queries a node's resources and running instances.
 pub async fn facts(ctx: &Context, state: &State, node: NodeId) -> Result<Facts, Halt> {
     Ok(*ctx.call_briefly(node, calls::Facts::new(state), LOOK).await?)
 }
 
-/// Asks the node that has an instance. One that does not answer keeps it, and nothing is done.
+/// Sends an RPC to the instance's primary node. If the node is unreachable, the instance stays there.
 pub async fn ask_owner<R: NodeRpc>(
     ctx: &Context,
     state: &State,
@@ -203,7 +203,7 @@ pub async fn ask_owner<R: NodeRpc>(
     })
 }
 
-/// The refusal to move an instance off a node that does not answer.
+/// Returns the error for moving an instance off an unreachable node.
 pub fn silent(state: &State, instance: &Instance, why: &str) -> Failure {
     let (name, node) = (&instance.name, state.node_name(instance.primary));
     Failure::refused(

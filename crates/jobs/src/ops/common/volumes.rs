@@ -24,7 +24,7 @@ pub async fn create(ctx: &Context, node: NodeId, disk: &DiskRef) -> Result<(), H
 /// [`Call::GrowDisk`] on each node, a step each.
 pub async fn grow(ctx: &Context, nodes: &[NodeId], disk: &DiskRef, size_mib: u64) -> Result<(), Halt> {
     let (step, new_mib) = (|node| format!("grow-{node}"), size_mib.saturating_sub(disk.disk.size_mib));
-    // No replica grows before all volumes are ready: a job that is cancelled must not leave them with different sizes.
+    // Zero all volumes before any replica grows, so that a cancelled job does not leave them with different sizes.
     if !nodes.iter().any(|node| ctx.is_done(&step(*node))) {
         for node in nodes {
             zero(ctx, *node, disk, size_mib, new_mib).await?;
@@ -41,7 +41,7 @@ fn is_on_volumes(disk: &DiskRef) -> bool {
     disk.template == DiskTemplate::Drbd && !disk.file_storage_dir.is_empty()
 }
 
-/// Below level 3 all of the zeroing is in this call. No device is slower than 1 MiB/s.
+/// Sends the final RPC. Below feature level 3 it does all the zeroing, so the timeout allows for 1 MiB/s.
 async fn finish(
     ctx: &Context,
     node: NodeId,
@@ -61,7 +61,7 @@ async fn zero(ctx: &Context, node: NodeId, disk: &DiskRef, size_mib: u64, new_mi
         return Ok(());
     }
     let name = ctx.state().node_name(node);
-    // The time and what was left: at the first answer, and at the last line of progress.
+    // The time and the remaining MiB at the first reply and at the last progress line.
     let (mut first, mut told) = (None, None);
     loop {
         let call = calls::ZeroVolume { disk: disk.clone(), size_mib };

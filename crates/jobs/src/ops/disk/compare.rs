@@ -1,5 +1,5 @@
-//! Comparing the replicas of mirrored disks. Those of an instance in use are compared by the node that serves them, while the
-//! guest goes on, and no lock is held for it, however long it lasts; of one that nobody uses each node reads its own as a whole.
+//! Verification of mirrored disks. Active disks are compared online by the node that serves them, without a job lock
+//! however long that takes. For inactive disks, each node computes digests of its whole replica.
 
 use std::time::Duration;
 
@@ -19,19 +19,19 @@ use crate::ops::{find_node, wrong_input, wrong_state};
 
 /// How long a node may take to read a whole disk.
 const READ: Duration = Duration::from_secs(86_400);
-/// How often is looked how far a comparison is.
+/// Interval between progress polls.
 const LOOK: Duration = Duration::from_secs(1);
-/// Looks without any progress after which it is given up: it gives way to a guest that is busy.
+/// Number of polls without progress after which the job fails. It is high because verification yields to a busy guest.
 const PATIENCE: u32 = 600;
 
-/// What is compared, and how.
+/// The recorded plan of a verification.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Plan {
     id: InstanceId,
     node: NodeId,
     /// The run that has the disks.
     run: Option<RunId>,
-    /// The node whose replicas replace what differs, if it was named.
+    /// The node to repair from, if one was named.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     source: Option<NodeId>,
 }
@@ -56,7 +56,7 @@ pub async fn verify(ctx: &Context, op: InstanceVerifyDisks) -> Result<Value, Hal
     Ok(json!({ "disks": results }))
 }
 
-/// Refuses what makes no sense.
+/// Validates the request.
 fn check(state: &State, op: &InstanceVerifyDisks) -> Result<Plan, Failure> {
     let instance = find(state, &op.instance_name)?;
     let name = &instance.name;
@@ -127,11 +127,11 @@ fn summary(found: &DiskComparison, source: Option<&str>) -> String {
     text
 }
 
-/// Has the node that serves a disk compare it.
+/// Runs an online verification on the node that serves the disk.
 async fn in_use(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef, repair: bool) -> Result<DiskComparison, Halt> {
     let id = disk.disk.id;
     ctx.step(&format!("begin-{}", disk.index), || async {
-        // One that is under way goes on instead of a new one, which is as good; but it may be one that repairs nothing.
+        // A running verification would be reused, but it may not be a repairing one.
         if repair && look(ctx, plan, run, disk).await?.is_some_and(|verify| !verify.finished) {
             ctx.say(format!(
                 " - INFO: disk/{} is being compared already; waiting for that comparison to finish",
@@ -160,7 +160,7 @@ async fn in_use(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef, repair: 
     })
 }
 
-/// Waits for the end of a comparison, and tells how far it is.
+/// Waits for a verification to finish and logs its progress.
 async fn follow(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef) -> Result<VerifyReport, Halt> {
     let (mut told, mut last, mut quiet) = (0, 0, 0);
     loop {
@@ -194,7 +194,8 @@ async fn follow(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef) -> Resul
     }
 }
 
-/// What the node says of its newest comparison of a disk; `None` if there is none, or it does not serve that run any more.
+/// Returns the node's report on its latest verification of a disk; `None` if there is none or the node no longer serves
+/// the run.
 async fn look(ctx: &Context, plan: &Plan, run: RunId, disk: &DiskRef) -> Result<Option<VerifyReport>, Halt> {
     let id = disk.disk.id;
     let reports = ctx.call(plan.node, calls::Replicas { disks: vec![id] }).await?;
@@ -214,7 +215,7 @@ fn names(state: &State, nodes: &[NodeId]) -> Vec<String> {
     nodes.iter().map(|node| state.node_name(*node)).collect()
 }
 
-/// Has every node read its replica of a disk that nobody uses.
+/// Compares the replicas of an inactive disk by their digests.
 async fn at_rest(ctx: &Context, plan: &Plan, disk: &DiskRef) -> Result<DiskComparison, Halt> {
     let state = ctx.state();
     let nodes = holders(find_id(&state, plan.id)?, &disk.disk);
@@ -241,7 +242,7 @@ async fn at_rest(ctx: &Context, plan: &Plan, disk: &DiskRef) -> Result<DiskCompa
     })
 }
 
-/// The number of chunks of a disk, and those in which not all replicas are equal.
+/// Returns the number of chunks in a disk and the indices of those that differ between replicas.
 async fn digest(ctx: &Context, plan: &Plan, disk: &DiskRef, nodes: &[NodeId]) -> Result<(usize, Vec<usize>), Halt> {
     let epoch = || -> Result<Option<Epoch>, Failure> {
         let state = ctx.state();

@@ -1,11 +1,11 @@
-//! Changing how the disks of a stopped instance are stored.
+//! Converting the disks of a stopped instance to another template.
 //!
-//! The content is copied from one set of disks to another, on the primary node. At every moment one of the two sets is whole
-//! and known to the cluster or to this job's record:
-//! - to mirrored disks: the instance has the new disks from before the copy on, because only disks of the state can be
-//!   attached, and is marked as being [converted](Provision::Converting); the files stay until the end, and are its disks
-//!   again if anything fails;
-//! - to files or volumes: the instance has its mirrored disks until the copy is complete.
+//! The data is copied from one set of disks to the other on the primary node. At all times one set is complete and is
+//! recorded in the replicated state or in this job's steps:
+//! - To mirrored disks: the instance gets the new disks before the copy, because only disks in the state can be
+//!   attached, and is marked as [converting](Provision::Converting). The old disks are kept until the end and restored
+//!   on failure.
+//! - To files or volumes: the instance keeps its mirrored disks until the copy is complete.
 
 use model::{
     Command, Disk, DiskId, DiskTemplate, Instance, InstanceChange, InstanceId, NewStorage, NodeId, Params, Provision,
@@ -29,28 +29,28 @@ use crate::ops::wrong_input;
 /// How long copying a disk may take: a day.
 const COPY: std::time::Duration = std::time::Duration::from_secs(86_400);
 
-/// Name of the step that records why a conversion is given up. A new master that finds it goes on undoing.
+/// Name of the step that records why the conversion was aborted. A new master that finds it continues the rollback.
 const GIVEN_UP: &str = "given-up";
 
-/// What is to be done.
+/// The recorded plan of a conversion.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Plan {
     id: InstanceId,
-    /// What it had.
+    /// The old disks.
     old: NewStorage,
-    /// What it gets.
+    /// The new disks.
     new: NewStorage,
 }
 
 impl Plan {
-    /// The disks of a storage as their nodes know them, each with those nodes.
+    /// Returns each disk of `storage` with the nodes that hold it.
     fn disks(&self, state: &State, storage: &NewStorage) -> Result<Vec<(DiskRef, Vec<NodeId>)>, Failure> {
         let instance = with_storage(find_id(state, self.id)?, storage);
         let refs = disks(state, &instance).into_iter();
         Ok(refs.map(|disk| (disk.clone(), holders(&instance, &disk.disk))).collect())
     }
 
-    /// The instance has those disks.
+    /// Builds the command that gives the instance the disks of `storage`.
     fn swap(&self, storage: &NewStorage, provision: Provision) -> Command {
         let change =
             InstanceChange { storage: Some(storage.clone()), provision: Some(provision), ..InstanceChange::default() };
@@ -67,7 +67,7 @@ fn with_storage(instance: &Instance, storage: &NewStorage) -> Instance {
     }
 }
 
-/// The part of `OP_INSTANCE_SET_PARAMS` that is about the template.
+/// Handles the `disk_template` parameter of `OP_INSTANCE_SET_PARAMS`.
 pub async fn convert(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) -> Result<Value, Halt> {
     let plan = ctx.step("check", || check(ctx, op, template)).await?;
     let failure = match ctx.recorded::<Failure>(GIVEN_UP)? {
@@ -82,7 +82,7 @@ pub async fn convert(ctx: &Context, op: &InstanceSetParams, template: DiskTempla
     Err(failure.into())
 }
 
-/// Refuses what can't work. The result is the whole plan: a repetition makes the same disks.
+/// Validates the request and returns the complete plan, so that a replay creates the same disks.
 async fn check(ctx: &Context, op: &InstanceSetParams, template: DiskTemplate) -> Result<Plan, Halt> {
     let state = ctx.state();
     let instance = find(&state, &op.instance_name)?;
@@ -179,13 +179,13 @@ async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         .await?;
     }
     ctx.step("host-detach", || async {
-        // The copy is complete only if what it had to write was written in its run.
+        // The copy is valid only if the run lasted until its end.
         attachment::check_still(ctx, id, Some(run))?;
         attachment::detach(ctx, id, Some(run), true).await
     })
     .await?;
     let disown = Command::Disown { instance: id, run, want: None };
-    // Mirrored disks stay: the instance has them already.
+    // The instance already has the new disks if they are mirrored.
     let complete = match mirrored {
         true => {
             let change = InstanceChange { provision: Some(Provision::Ready), ..InstanceChange::default() };
@@ -198,8 +198,7 @@ async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     ctx.step("removed", || remove(ctx, from)).await
 }
 
-/// Removes disks that the cluster does not count on any more. A node that can't be asked keeps them; that is not worth a
-/// failure.
+/// Removes disks that are no longer in use. A failure on a node only causes a warning.
 async fn remove(ctx: &Context, disks: Vec<(DiskRef, Vec<NodeId>)>) -> Result<(), Halt> {
     for (disk, nodes) in disks {
         for node in nodes {
@@ -218,7 +217,7 @@ async fn remove(ctx: &Context, disks: Vec<(DiskRef, Vec<NodeId>)>) -> Result<(),
     Ok(())
 }
 
-/// The instance has its old disks again, and no others.
+/// Restores the old disks and removes the new ones.
 async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let state = ctx.state();
     let instance = find_id(&state, plan.id)?;
@@ -229,7 +228,8 @@ async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
             Ok(()) => commands.extend(attachment::disown(ctx, plan.id, run)),
             Err(Halt::Failed(failure)) => {
                 ctx.warn(format!("Could not detach the disks of '{}': {}", instance.name, failure.text)).await?;
-                // Of new disks nobody misses anything. Old ones stay with the node that may still be using them.
+                // New disks hold nothing of value and can be disowned anyway. Old ones stay with the node, which may
+                // still be using them.
                 if plan.new.template == DiskTemplate::Drbd {
                     commands.extend(attachment::disown(ctx, plan.id, run));
                 }

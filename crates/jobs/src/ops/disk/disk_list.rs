@@ -1,4 +1,4 @@
-//! Changes in the list of an instance's disks: one more, one less, another name, or written to no more.
+//! Changes to an instance's list of disks: adding, removing, renaming, and changing the access mode.
 
 use model::{DiskAccess, DiskTemplate, Instance, InstanceChange, NewStorage, NodeId, State};
 use protocol::Failure;
@@ -11,7 +11,7 @@ use crate::ops::common::swap::{Plan, check_unused};
 use crate::ops::instance::create::{MAX_DISKS, new_disk};
 use crate::ops::wrong_input;
 
-/// Refuses what can't work. `told` gets what changes, in Ganeti's words.
+/// Validates and plans the changes. Appends their descriptions, in Ganeti's format, to `summary`.
 pub async fn plan(
     ctx: &Context,
     state: &State,
@@ -40,7 +40,7 @@ pub async fn plan(
     }
     let had = |id| instance.disks.iter().any(|disk| disk.id == id);
     let needs_a_stop = op.disks.iter().any(|change| match change.action {
-        // A running guest would get it behind the others, and find it elsewhere after a takeover.
+        // A hot-plugged disk is always placed last, so the guest would find it at another position after a takeover.
         ListAction::Add => op.hotplug != Some(false) && !next.disks.is_sorted_by_key(|disk| !had(disk.id)),
         ListAction::Remove => op.hotplug == Some(false),
         ListAction::Modify => change.disk.mode.is_some(),

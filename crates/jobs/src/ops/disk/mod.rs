@@ -1,4 +1,4 @@
-//! The disks of an instance: growing them, and showing them to its node.
+//! Growing, activating and deactivating an instance's disks.
 
 pub mod compare;
 pub mod convert;
@@ -23,10 +23,10 @@ use crate::ops::common::spec::disks;
 use crate::ops::instance::{check_online, current_run, find, find_id, is_running};
 use crate::ops::{wrong_input, wrong_state};
 
-/// How long a hypervisor may take to show a guest the new size of a disk.
+/// Timeout for notifying a guest of a disk's new size.
 const SHOW: Duration = Duration::from_secs(150);
 
-/// Refuses what needs a node while that is marked offline.
+/// Fails if any of `nodes` is marked offline.
 pub fn check_nodes_online(state: &State, nodes: &[NodeId], instance: &Instance, doing: &str) -> Result<(), Failure> {
     match nodes.iter().filter_map(|node| state.nodes.get(node)).find(|node| node.offline) {
         Some(node) => {
@@ -36,7 +36,7 @@ pub fn check_nodes_online(state: &State, nodes: &[NodeId], instance: &Instance, 
     }
 }
 
-/// Makes a disk larger: on every node first, then for the cluster.
+/// Grows a disk on every node, then records the new size in the replicated state.
 pub async fn grow(ctx: &Context, op: InstanceGrowDisk) -> Result<Value, Halt> {
     let (id, size_mib) = ctx.step("check", || check_growth(ctx, &op)).await?;
     let state = ctx.state();
@@ -66,14 +66,14 @@ pub async fn grow(ctx: &Context, op: InstanceGrowDisk) -> Result<Value, Halt> {
     Ok(Value::Null)
 }
 
-/// Who sees that a disk has grown.
+/// Whether the guest has seen a disk's new size.
 #[derive(Serialize, Deserialize)]
 enum Seen {
     /// The instance does not run.
     Nobody,
-    /// Its guest.
+    /// The guest sees it now.
     Guest,
-    /// Its guest, but not in this run; and why.
+    /// The guest sees it only after a restart, for this reason.
     Later(String),
 }
 
@@ -97,7 +97,7 @@ fn no_disk(instance: &Instance, index: usize) -> Failure {
     wrong_input(format!("There is no disk {index}, instance '{}' has {}", instance.name, instance.disks.len()))
 }
 
-/// The instance, and the size that the disk shall have, MiB.
+/// Validates the request. Returns the instance and the new size in MiB.
 async fn check_growth(ctx: &Context, op: &InstanceGrowDisk) -> Result<(InstanceId, u64), Halt> {
     let state = ctx.state();
     let instance = find(&state, &op.instance_name)?;
@@ -130,7 +130,7 @@ async fn check_growth(ctx: &Context, op: &InstanceGrowDisk) -> Result<(InstanceI
     Ok((instance.id, new))
 }
 
-/// Shows the disks of an instance on its primary node.
+/// Attaches the disks of a stopped instance on its primary node.
 pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value, Halt> {
     let (id, old) = ctx
         .step("check", || async {
@@ -138,7 +138,7 @@ pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value,
             let instance = find(&state, &op.instance_name)?;
             check_online(&state, instance)?;
             let old = check_not_running(ctx, instance, "activate disks").await?;
-            // A node that does not answer would only be given a right that it can't use.
+            // Don't grant ownership to an unreachable node.
             mirrors::facts(ctx, &state, instance.primary).await?;
             Ok((instance.id, old))
         })
@@ -163,7 +163,7 @@ pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value,
     let paths = match attached {
         Ok(paths) => paths,
         Err(failure) => {
-            // What was attached before stays so.
+            // Keep an attachment that existed before this job.
             if old.is_none() {
                 give_back(ctx, id, run, true).await?;
             }
@@ -178,7 +178,7 @@ pub async fn activate(ctx: &Context, op: InstanceActivateDisks) -> Result<Value,
     Ok(names.collect())
 }
 
-/// Takes the disks from the host, and gives back the right to them.
+/// Detaches the disks from the host and disowns them.
 async fn give_back(ctx: &Context, id: InstanceId, run: Option<RunId>, force: bool) -> Result<(), Halt> {
     if ctx.is_done("disown") {
         return Ok(());
@@ -188,7 +188,7 @@ async fn give_back(ctx: &Context, id: InstanceId, run: Option<RunId>, force: boo
     ctx.commit("disown", disown.into_iter().collect()).await.map(drop)
 }
 
-/// Ends what [`activate`] began.
+/// Reverses [`activate`].
 pub async fn deactivate(ctx: &Context, op: InstanceDeactivateDisks) -> Result<Value, Halt> {
     let (id, run) = ctx
         .step("check", || async {

@@ -1,4 +1,4 @@
-//! `OP_INSTANCE_RECREATE_DISKS`: new, empty disks in the place of those that are lost.
+//! `OP_INSTANCE_RECREATE_DISKS`: replaces lost disks with new, empty ones.
 
 use model::{Disk, DiskId, DiskTemplate, InstanceChange, NewStorage, NodeId, State};
 use protocol::Failure;
@@ -19,14 +19,15 @@ pub async fn recreate(ctx: &Context, op: InstanceRecreateDisks) -> Result<Value,
     Ok(Value::Null)
 }
 
-/// Whether a node says that a disk is not there; one that it can't read, or that has another size, is not lost.
+/// Returns whether a node reports a disk as missing. An unreadable disk, or one of the wrong size, does not count as
+/// lost.
 async fn is_lost(ctx: &Context, node: NodeId, disk: &DiskRef) -> Result<bool, Halt> {
     let request = Box::new(VerifyRequest { disks: vec![disk.clone()], ..VerifyRequest::default() });
     let problems = ctx.call(node, calls::Verify(request)).await?;
     Ok(problems.iter().any(|problem| problem.code == "EINSTANCEMISSINGDISK" && problem.text.ends_with("missing")))
 }
 
-/// Refuses what can't work. The result is the whole plan: a repetition makes the same disks.
+/// Validates the request and returns the complete plan, so that a replay creates the same disks.
 async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> {
     let state = ctx.state();
     let instance = find(&state, &op.instance_name)?;
@@ -55,7 +56,7 @@ async fn check(ctx: &Context, op: &InstanceRecreateDisks) -> Result<Plan, Halt> 
         [] => mirrors::nodes_of(instance),
         _ => other_nodes(&state, &op.nodes, template)?,
     };
-    // Where it goes elsewhere, what was on a node that is gone counts as lost.
+    // When moving to other nodes, disks on an offline or dead node count as lost.
     let is_gone = |node: &NodeId| state.nodes.get(node).is_none_or(|it| it.offline || it.dead) && !op.nodes.is_empty();
     for (disk, holders) in &old {
         for node in holders.iter().filter(|node| !is_gone(node)) {

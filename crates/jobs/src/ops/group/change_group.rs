@@ -1,4 +1,4 @@
-//! Moving instances to another node group: one job an instance.
+//! Moving instances to another node group, with one job per instance.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +46,7 @@ pub async fn evacuate(ctx: &Context, op: GroupEvacuate) -> Result<Value, Halt> {
     submit(ctx, jobs).await
 }
 
-/// The opcodes for each instance.
+/// Plans the opcodes for each instance.
 async fn moves(
     ctx: &Context,
     state: &State,
@@ -84,7 +84,7 @@ async fn moves(
     Ok(jobs)
 }
 
-/// What brings an instance to these nodes.
+/// Returns the opcodes that move an instance to `nodes`.
 fn steps(state: &State, instance: &Instance, nodes: &[NodeId]) -> Result<Vec<Opcode>, String> {
     let name = || instance.name.clone();
     let node = |index: usize| nodes.get(index).map(|id| state.node_name(*id));
@@ -113,7 +113,7 @@ fn steps(state: &State, instance: &Instance, nodes: &[NodeId]) -> Result<Vec<Opc
             shutdown_timeout: DEFAULT_SHUTDOWN_TIMEOUT,
             ignore_ipolicy: false,
         })]),
-        // At no time there is less than one replica beside the primary one.
+        // This order keeps at least one secondary replica at all times.
         DiskTemplate::Drbd => match instance.secondaries[..] {
             [secondary] => Ok(vec![replace(secondary, node(0)), go(node(0)), replace(instance.primary, node(1))]),
             _ => Err(format!(

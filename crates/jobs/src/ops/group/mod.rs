@@ -1,4 +1,4 @@
-//! Node groups: making, changing, removing them, and who is in them.
+//! Creating, modifying and removing node groups, and assigning nodes to them.
 
 pub mod change_group;
 
@@ -15,7 +15,7 @@ use crate::ops::common::{mirrors, policy};
 use crate::ops::instance::modify::in_words;
 use crate::ops::{find_node, wrong_input, wrong_state};
 
-/// The group of that name.
+/// Looks up a group by name.
 pub fn find_group(state: &State, name: &str) -> Result<GroupId, Failure> {
     state.group_by_name(name).map(|(id, _)| id).ok_or_else(|| Failure::unknown("Group", name))
 }
@@ -123,7 +123,7 @@ pub async fn assign_nodes(ctx: &Context, op: GroupAssignNodes) -> Result<Value, 
     Ok(Value::Null)
 }
 
-/// Instances whose nodes are in one group now, and would not be afterwards.
+/// Returns the instances whose nodes the assignment would split across groups.
 fn divided(state: &State, group: GroupId, nodes: &BTreeSet<NodeId>) -> Vec<String> {
     let after = |node: &NodeId| if nodes.contains(node) { Some(group) } else { state.group_of(*node) };
     let groups = |instance: &Instance, of: &dyn Fn(&NodeId) -> Option<GroupId>| {

@@ -1,4 +1,5 @@
-//! The CDs of a running guest: which were left out at its start, and which a change of parameters ejects or inserts.
+//! CD-ROM images of a running guest: those that were missing at start, and those that a parameter change ejects or
+//! inserts.
 
 use std::time::Duration;
 
@@ -9,20 +10,20 @@ use protocol::agent::{Device, InstanceSpec, LiveRun, calls};
 use super::current_run;
 use crate::context::{Context, Halt};
 
-/// How long a node may take to tell what a run was started with.
+/// Timeout for querying a run's virtual hardware.
 pub const HARDWARE_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn image<'a>(hvparams: &'a Params, drive: &str) -> &'a str {
     hvparams.get(drive).and_then(ParamValue::as_text).unwrap_or_default()
 }
 
-/// The question to a node that has just started a run with CDs; `None` if it has none.
+/// Returns the RPC that queries a newly started run's CD-ROM drives, or `None` if it has no images.
 pub fn question(spec: &InstanceSpec, run: RunId) -> Option<calls::LookAtRun> {
     let has_any = CDROMS.iter().any(|drive| !image(&spec.hvparams, drive).is_empty());
     has_any.then(|| calls::LookAtRun { hypervisor: spec.hypervisor.clone(), run })
 }
 
-/// Records for the history, one for each CD that the node has left out according to its answer to the [`question`].
+/// Returns a history event for each image that the node omitted, according to its reply to [`hardware_query`].
 pub fn left_out(spec: &InstanceSpec, node: NodeId, run: RunId, answer: &Option<LiveRun>) -> Vec<Happening> {
     let Some(LiveRun { hardware: Some(hardware), .. }) = answer else { return Vec::new() };
     let absent = CDROMS.iter().filter(|drive| !hardware.has_drive(drive));
@@ -31,7 +32,7 @@ pub fn left_out(spec: &InstanceSpec, node: NodeId, run: RunId, answer: &Option<L
     paths.map(|path| Happening::CdromMissing { instance, name: name.clone(), node, run, path: path.into() }).collect()
 }
 
-/// Says in the job's log and in the history which CDs were left out of a run that the job has started.
+/// Records in the job log and the history which images were omitted from a run that the job started.
 pub async fn report(ctx: &Context, spec: &InstanceSpec, node: NodeId, run: RunId) -> Result<(), Halt> {
     let Some(question) = question(spec, run) else { return Ok(()) };
     let Ok(answer) = ctx.call_once(node, question, HARDWARE_TIMEOUT).await else { return Ok(()) };
@@ -51,7 +52,7 @@ pub async fn report(ctx: &Context, spec: &InstanceSpec, node: NodeId, run: RunId
     Ok(())
 }
 
-/// The drives of a running guest that a change names, and that have another CD than `next` is to have.
+/// Returns the drives of a running guest that the change names and whose image differs from the one in `next`.
 pub async fn changes(
     ctx: &Context,
     state: &State,
@@ -63,7 +64,7 @@ pub async fn changes(
     let Some(run) = current_run(state, next).filter(|_| is_possible) else { return Ok(Vec::new()) };
     let look = calls::LookAtRun { hypervisor: next.hypervisor.clone(), run };
     let answer = ctx.call_once(next.primary, look, HARDWARE_TIMEOUT).await;
-    // Without an answer the change counts from the next start, as any other does.
+    // Without a reply, the change takes effect at the next start.
     let Ok(Some(LiveRun { hardware: Some(now), .. })) = answer else { return Ok(Vec::new()) };
     let wanted = state.hvparams_of(next, &next.hvparams);
     let differs = |drive: &&str| now.has_drive(drive) && image(&now.hvparams, drive) != image(&wanted, drive);

@@ -1,4 +1,4 @@
-//! `OP_INSTANCE_CREATE`. Either there is a whole instance afterwards, or nothing and a failure that says why.
+//! `OP_INSTANCE_CREATE`. It either creates a complete instance, or rolls back and reports why.
 
 use std::collections::BTreeSet;
 
@@ -25,13 +25,13 @@ use crate::ops::common::spec::{disks, spec};
 use crate::ops::common::{attachment, mirrors, policy, private, scripts};
 use crate::ops::{after, find_node, group, wrong_input, wrong_state};
 
-/// Most disks of an instance (Ganeti's limit).
+/// Maximum number of disks of an instance (Ganeti's limit).
 pub const MAX_DISKS: usize = 16;
 
-/// Name of the step that records why a creation is given up. A new master that finds it goes on undoing.
+/// Name of the step that records why the creation was aborted. A new master that finds it continues the rollback.
 const GIVEN_UP: &str = "given-up";
 
-/// Name of the step that records what is to be made.
+/// Name of the step that records the planned instance.
 const PLAN: &str = "check";
 
 pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
@@ -71,7 +71,7 @@ pub async fn create(ctx: &Context, op: InstanceCreate) -> Result<Value, Halt> {
     Ok(nodes.into())
 }
 
-/// The instance that a creation is to make, once that is decided.
+/// Returns the planned instance, once it is recorded.
 ///
 /// # Errors
 /// See [`Context::recorded`].
@@ -79,18 +79,18 @@ pub fn planned(ctx: &Context) -> Result<Option<Instance>, Halt> {
     ctx.recorded(PLAN)
 }
 
-/// The disks that are made, or given back, with the volumes that become them.
+/// Returns the disks to create or roll back, each with the volume that it adopts, if any.
 fn new_disks(state: &State, op: &InstanceCreate, instance: &Instance) -> Vec<DiskRef> {
     let adopted = |index: usize| op.disks.get(index).and_then(|disk| disk.adopt.clone());
     disks(state, instance).into_iter().map(|disk| DiskRef { adopt: adopted(disk.index), ..disk }).collect()
 }
 
-/// Whether the disks come with a system on them.
+/// Returns whether any disk adopts an existing volume, in which case no OS is installed.
 fn adopts(op: &InstanceCreate) -> bool {
     op.disks.iter().any(|disk| disk.adopt.is_some())
 }
 
-/// The request with the sizes of the volumes that become disks.
+/// Returns the request with the sizes of adopted volumes filled in.
 async fn measured(
     ctx: &Context,
     state: &State,
@@ -110,7 +110,7 @@ async fn measured(
     Ok(op)
 }
 
-/// Makes disks, installs, and marks the instance as complete.
+/// Creates the disks, installs the OS and marks the instance ready.
 async fn build(
     ctx: &Context,
     op: &InstanceCreate,
@@ -137,7 +137,7 @@ async fn build(
     let private = private::command(OsScope::Instance(instance.id), private::setting(&private));
     let add = Command::AddInstance(Box::new(instance.clone()));
     ctx.commit("add", std::iter::once(add).chain(private).collect()).await?;
-    // With the addresses that it was given from networks' pools.
+    // Reread the instance to get the addresses assigned from network pools.
     let made = find_id(&ctx.state(), instance.id)?.clone();
     let instance = &made;
     ctx.say("adding disks to cluster config").await?;
@@ -156,7 +156,7 @@ async fn build(
     Ok(())
 }
 
-/// Takes away what was made, then reports why.
+/// Rolls the creation back and returns `failure`.
 async fn undo(ctx: &Context, op: &InstanceCreate, instance: &Instance, failure: Failure) -> Result<Value, Halt> {
     let run = ctx.state().instances.get(&instance.id).and_then(|instance| instance.run);
     if run.is_some()
@@ -184,7 +184,7 @@ async fn undo(ctx: &Context, op: &InstanceCreate, instance: &Instance, failure: 
         }
     }
     if ctx.state().instances.contains_key(&instance.id) {
-        // Nobody can miss what was on the disks, whatever may still have them open.
+        // The disks hold nothing of value, so disown them even if they are still open.
         let mut commands: Vec<Command> =
             run.and_then(|run| attachment::disown(ctx, instance.id, run)).into_iter().collect();
         commands.push(Command::RemoveInstance { instance: instance.id });
@@ -193,7 +193,8 @@ async fn undo(ctx: &Context, op: &InstanceCreate, instance: &Instance, failure: 
     Err(failure.into())
 }
 
-/// Refuses what can't work, before anything is made. The result is the whole plan: a repetition makes the same thing.
+/// Validates the request before anything is created. Returns the complete plan, so that a replay creates the same
+/// instance.
 async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
     let state = ctx.state();
     let Some(cluster) = &state.cluster else {
@@ -229,7 +230,7 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
     let (primary, secondaries) = match &op.pnode {
         Some(name) => chosen_nodes(&state, name, op, template)?,
         None => {
-            // What a network or an operating system adds depends on the choice, and is checked afterwards.
+            // Requirements from a network or an OS depend on the chosen node, and are checked afterwards.
             let links = nics.iter().filter(|nic| nic.network.is_none());
             let links: Vec<Params> = links.map(|nic| state.filled_nicparams(&nic.params)).collect();
             let needs = placement::needs(&hypervisor, &state.filled_hvparams(&hypervisor, &hvparams), &links, []);
@@ -242,7 +243,7 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
         None if op.no_install || adopts(op) => String::new(),
         None => return Err(wrong_input("No guest OS or OS image specified").into()),
     };
-    // What is restored had it before.
+    // An imported instance may keep a blacklisted OS.
     if op.mode == CreateMode::Create && state.os_settings(&os).any(|settings| settings.blacklisted) {
         return Err(wrong_state(format!(
             "OS '{os}' is blacklisted for new instances; allow it with 'gnt-os modify --blacklisted=no'"
@@ -284,7 +285,7 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
         serial_no: 0,
         tags: op.tags.clone(),
     };
-    // Refuses also what the log will not take, such as an address that somebody has.
+    // Also catches what the state machine would reject, such as an address in use.
     after(ctx, &state, Command::AddInstance(Box::new(instance.clone()))).map_err(Failure::from)?;
     fit::pin(ctx, &state, &mut instance).await?;
     check_nodes(ctx, &state, &instance, op.start).await?;
@@ -306,7 +307,7 @@ async fn check(ctx: &Context, op: &InstanceCreate) -> Result<Instance, Halt> {
     Ok(instance)
 }
 
-/// Refuses a template that the cluster is not to use.
+/// Fails if a template is not enabled or its storage is not configured.
 pub fn check_template(state: &State, template: DiskTemplate) -> Result<(), Failure> {
     let enabled = state.cluster.as_ref().map_or(&[][..], |cluster| &cluster.disk_templates);
     let folder = state.cluster.as_ref().is_some_and(|cluster| !cluster.shared_file_storage_dir.is_empty());
@@ -337,7 +338,7 @@ pub fn check_template(state: &State, template: DiskTemplate) -> Result<(), Failu
     })
 }
 
-/// A host name as in RFC 1123; it becomes part of paths.
+/// Checks that an instance name is an RFC 1123 host name. The name becomes part of paths.
 pub fn check_name(name: &str) -> Result<(), Failure> {
     let label = |label: &str| {
         !label.is_empty()
@@ -354,7 +355,7 @@ pub fn check_name(name: &str) -> Result<(), Failure> {
     )))
 }
 
-/// The node that gets it, and those that get further replicas of its disks.
+/// Resolves the primary and secondary nodes that the request names.
 fn chosen_nodes(
     state: &State,
     name: &str,
@@ -374,7 +375,7 @@ fn chosen_nodes(
     Ok((primary, Vec::new()))
 }
 
-/// As [`chosen_nodes`], where the cluster chooses.
+/// Chooses the primary and secondary nodes automatically.
 async fn free_nodes(
     ctx: &Context,
     state: &State,
@@ -405,7 +406,8 @@ async fn free_nodes(
             let able = answers.iter().filter(|(_, facts)| all || facts.inventory.iter().all(|it| it.unmet.is_empty()));
             place::choose(state, &mut place::of(&now, able, &reservations), &need, group.as_ref())
         };
-        // If no node has everything, the check of the one with most room says what is missing.
+        // If no node meets all requirements, pick the one with the most capacity; its check will report what is
+        // missing.
         let nodes = choose(false).or_else(|_| choose(true))?;
         if op.start {
             reservations.add(ctx.reservation(&op.instance_name, nodes[0], need.size.memory_mib));
@@ -447,7 +449,7 @@ fn plan_disks(
     Ok(disks)
 }
 
-/// A disk of an instance on these nodes. Choose inside a step.
+/// Builds a new disk on these nodes. Call it inside a step.
 pub fn new_disk(ctx: &Context, state: &State, template: DiskTemplate, nodes: &[NodeId], request: &DiskRequest) -> Disk {
     Disk {
         id: DiskId(ctx.new_uuid()),
@@ -460,7 +462,7 @@ pub fn new_disk(ctx: &Context, state: &State, template: DiskTemplate, nodes: &[N
     }
 }
 
-/// Refuses bounds of memory that make no sense.
+/// Validates the memory bounds and the vCPU count.
 pub fn check_memory_bounds(filled: &Params) -> Result<(), Failure> {
     let value = |name: &str| filled.get(name).and_then(ParamValue::as_int).unwrap_or(0);
     let (least, most) = (value("minmem"), value("maxmem"));
@@ -476,7 +478,7 @@ pub fn check_memory_bounds(filled: &Params) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses a node that has not enough space for the instance, or on which it could not run.
+/// Fails if a node lacks space for the instance or could not run it.
 async fn check_nodes(ctx: &Context, state: &State, instance: &Instance, start: bool) -> Result<(), Halt> {
     let needed_mib = instance.disks.iter().map(|disk| disk.size_mib).sum();
     let mut demand = Demand { in_sync: false, ..Demand::new(state, instance, Purpose::Start) };

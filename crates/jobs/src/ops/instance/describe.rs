@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{current_run, find};
 use crate::context::{Context, Halt};
 
-/// How long a node may take to say whether a guest runs.
+/// Timeout for asking a node whether a guest is running.
 const LOOK: Duration = Duration::from_secs(1);
 
 pub async fn instances(ctx: &Context, op: InstanceQueryData) -> Result<Value, Halt> {
@@ -27,7 +27,7 @@ pub async fn instances(ctx: &Context, op: InstanceQueryData) -> Result<Value, Ha
     Ok(described)
 }
 
-/// `None` if its node does not say.
+/// Returns whether the guest is running, or `None` if its node does not answer.
 async fn runs(ctx: &Context, state: &State, instance: &Instance) -> Option<bool> {
     let Some(run) = current_run(state, instance) else { return Some(false) };
     let request = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run };

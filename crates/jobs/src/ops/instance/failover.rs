@@ -1,4 +1,4 @@
-//! Moving an instance to its other node by stopping and starting it.
+//! Failover: moving an instance to another node by stopping and starting it.
 
 use std::time::Duration;
 
@@ -17,25 +17,26 @@ use crate::context::{Context, Halt};
 use crate::ops::common::target::{check_in_sync, check_room, secondary, silent, target};
 use crate::ops::wrong_state;
 
-/// How long a node may take to say what it runs.
+/// Timeout for querying the source node.
 const LOOK: Duration = Duration::from_secs(30);
-/// What ending an instance may take beyond the time that the guest is given.
+/// Time allowed for stopping an instance, on top of the guest's shutdown timeout.
 const STOP: Duration = Duration::from_secs(30);
 
-/// Name of the step that records what is moved where.
+/// Name of the step that records the plan.
 const PLAN: &str = "failover";
 
-/// What is moved where.
+/// The recorded plan of a failover.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Plan {
     id: InstanceId,
     from: NodeId,
     to: NodeId,
-    /// The run to be ended.
+    /// The run to stop.
     run: Option<RunId>,
-    /// Start it there.
+    /// Whether to start the instance on the target.
     start: bool,
-    /// An operator says that the node is off, of an instance that has nothing but its owner's lease.
+    /// Whether an operator asserts that the source node is off. Applies to instances without mirrored disks, which only
+    /// the owner's lease protects.
     #[serde(default)]
     asserted_off: bool,
 }
@@ -95,20 +96,20 @@ pub async fn failover(ctx: &Context, op: InstanceFailover) -> Result<Value, Halt
     Ok(Value::Null)
 }
 
-/// Whether an earlier run of the operation has begun a failover.
+/// Returns whether an earlier attempt has begun a failover.
 pub fn is_begun(ctx: &Context) -> bool {
     ctx.is_done(PLAN)
 }
 
-/// How an instance gets to its other node.
+/// The kind of failover.
 enum Way {
-    /// Its node lets it go, or was declared dead and the other one has all of its data.
+    /// The source releases the instance, or it is dead and the target has all the data.
     Ordered(Plan),
-    /// An operator says that its node is off, and what it has alone may be lost.
+    /// An operator asserts that the source is off; writes that only it holds may be lost.
     Forced(force::Plan),
 }
 
-/// Refuses what can't work, and records what is done.
+/// Validates the request and records the plan.
 async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<Way, Halt> {
     let state = ctx.state();
     let instance = find(&state, &op.instance_name)?;
@@ -132,7 +133,7 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<Way, Halt> {
             let plan = Plan { id: instance.id, from: instance.primary, to, run: None, start, asserted_off: !over };
             return Ok(Way::Ordered(record(ctx, plan, name, Vec::new()).await?));
         }
-        // Its life is over, and no write was acknowledged that the other one lacks.
+        // The source's generation has ended, and the target has every acknowledged write.
         if node.dead && is_strict(&state, instance) && check_in_sync(&state, instance, to).is_ok() {
             let start = instance.want == AdminState::Up;
             check_room(ctx, &state, instance, to, start.then(|| state.memory_mib(instance))).await?;
@@ -158,7 +159,7 @@ async fn begin(ctx: &Context, op: &InstanceFailover) -> Result<Way, Halt> {
     let run = current_run(&state, instance);
     let doubtful = instance.disks.iter().any(|disk| disk.mirror.as_ref().is_some_and(|it| it.doubtful));
     if op.ignore_consistency && doubtful && run.is_none() {
-        // Whatever the other one may have: if the node where it lives is there, what that has counts.
+        // If the primary node is reachable, its replicas win, whatever the others hold.
         match ctx.ask_briefly(instance.primary, calls::Ping, LOOK).await {
             Ok(_) => return Ok(Way::Forced(force::begin(ctx, &state, instance, instance.primary).await?)),
             Err(CallError::Unreachable(_)) => {}
@@ -230,7 +231,7 @@ async fn record(ctx: &Context, plan: Plan, name: &str, lines: Vec<String>) -> Re
     Ok(plan)
 }
 
-/// What an operator's word that a node is off says to the log.
+/// Returns the command that records an operator's assertion that a node is off.
 fn assertion(state: &State, id: NodeId) -> Option<Command> {
     let (node, evidence) = (state.nodes.get(&id)?, Evidence::AssertedOff);
     match (node.dead, node.off) {
@@ -240,12 +241,12 @@ fn assertion(state: &State, id: NodeId) -> Option<Command> {
     }
 }
 
-/// Whether nothing was acknowledged for its disks that the in-sync set lacks.
+/// Returns whether the in-sync set of each disk holds every acknowledged write.
 fn is_strict(state: &State, instance: &Instance) -> bool {
     instance.disks.iter().all(|disk| disk.mirror.as_ref().is_some_and(|it| !state.may_write_alone(it)))
 }
 
-/// What can be lost, and what to type.
+/// Explains how to force the failover and what that can lose.
 fn way_out(state: &State, instance: &Instance, to: NodeId) -> String {
     let (name, from, to) = (&instance.name, state.node_name(instance.primary), state.node_name(to));
     format!(
@@ -255,14 +256,14 @@ fn way_out(state: &State, instance: &Instance, to: NodeId) -> String {
     )
 }
 
-/// Ends the run at the source.
+/// Stops the run on the source node.
 async fn stop(ctx: &Context, op: &InstanceFailover, plan: &Plan) -> Result<(), Halt> {
     let Some(run) = plan.run else { return Ok(()) };
     let (name, timeout) = (&op.instance_name, op.shutdown_timeout);
     let state = ctx.state();
     let instance = state.instances.get(&plan.id).ok_or_else(|| Failure::unknown("Instance", name))?;
     if current_run(&state, instance) != Some(run) {
-        // The node was booted meanwhile, and nothing is left of it.
+        // The node has rebooted meanwhile, so the run is gone.
         return Ok(());
     }
     let call = stop_call(instance, run, timeout, true);
@@ -285,7 +286,7 @@ async fn stop(ctx: &Context, op: &InstanceFailover, plan: &Plan) -> Result<(), H
     }
 }
 
-/// It is stopped, but can't go there: it starts again where it was.
+/// Restarts a stopped instance on the source node after the move was rejected.
 async fn go_back(ctx: &Context, op: &InstanceFailover, plan: &Plan, failure: Failure) -> Result<Value, Halt> {
     let state = ctx.state();
     let (name, from, to) = (&op.instance_name, state.node_name(plan.from), state.node_name(plan.to));
@@ -313,7 +314,7 @@ async fn go_back(ctx: &Context, op: &InstanceFailover, plan: &Plan, failure: Fai
     }
 }
 
-/// The run that was committed last of all.
+/// Returns the run created by the last command.
 pub fn run_of(applied: &[Applied]) -> Result<RunId, Halt> {
     match applied.last() {
         Some(Applied::Run(run)) => Ok(*run),

@@ -1,5 +1,5 @@
-//! Moving an instance off a node that an operator says is off: what the other node has counts from then on (protocol,
-//! sections 7.2 and 11).
+//! Forced failover from a node that an operator asserts to be off. The target's replicas become authoritative
+//! (protocol, sections 7.2 and 11).
 
 use std::time::Duration;
 
@@ -16,26 +16,25 @@ use crate::context::{Context, Halt};
 use crate::ops::common::target::check_room;
 use crate::ops::wrong_state;
 
-/// Name of the step that records what is forced where.
+/// Name of the step that records the plan.
 pub const PLAN: &str = "force";
-/// How long a node may take to say how its replicas are.
+/// Timeout for querying the target's replicas.
 const LOOK: Duration = Duration::from_secs(30);
 
-/// What is forced where.
+/// The recorded plan of a forced failover.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Plan {
     id: InstanceId,
-    /// The node that it was on.
+    /// The source node.
     from: NodeId,
     to: NodeId,
-    /// Of each disk, up to which version the replica that is promoted has followed.
+    /// For each disk, the record version that the promoted replica's data corresponds to.
     bases: Vec<(DiskId, Version)>,
-    /// Start it there.
+    /// Whether to start the instance on the target.
     start: bool,
 }
 
-/// Refuses what can't work, and records what is done. `to` may be the node where the instance lives, if its disks are
-/// doubtful.
+/// Validates the request and records the plan. `to` may be the primary node itself if the disks are unverified.
 pub async fn begin(ctx: &Context, state: &State, instance: &Instance, to: NodeId) -> Result<Plan, Halt> {
     let start = instance.want == AdminState::Up;
     let memory = start.then(|| state.memory_mib(instance));
@@ -62,7 +61,7 @@ pub async fn begin(ctx: &Context, state: &State, instance: &Instance, to: NodeId
     Ok(plan)
 }
 
-/// Up to where the replicas on a node have followed; a refusal if one of them is of no use.
+/// Returns the version of each replica on the target, or an error if one is unusable.
 fn bases(
     state: &State,
     instance: &Instance,
@@ -98,7 +97,7 @@ pub async fn carry_out(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
         launch(ctx, plan.id, plan.to, run, &Params::new(), &Params::new(), false).await?;
         return Ok(Value::Null);
     }
-    // Nobody is to write: the disks are brought to their orderly end, and the right to them is given back.
+    // The instance stays down, so close the disks cleanly and disown them.
     if !ctx.is_done("disown") {
         let instance = find_id(&state, plan.id)?;
         match ctx.call_within(plan.to, stop_call(instance, run, 0, true), STOP).await {
@@ -117,8 +116,8 @@ pub async fn carry_out(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
     Ok(Value::Null)
 }
 
-/// Commits it. The node that is taken to be off is dead from then on: if it was not off it begins a new life when it is
-/// heard of again, and ends what it still runs.
+/// Commits the promotion and declares the source node dead. If it was not actually off, it starts a new generation when
+/// it reconnects and stops what it still runs.
 async fn promote(ctx: &Context, plan: &Plan) -> Result<Vec<model::Applied>, Halt> {
     loop {
         let state = ctx.state();
@@ -142,7 +141,7 @@ async fn promote(ctx: &Context, plan: &Plan) -> Result<Vec<model::Applied>, Halt
             entry = entry.say(format!("* starting the instance on the target node {to}"));
         }
         match entry.commit().await {
-            // Another job has declared it dead at the same time: once is enough.
+            // A concurrent job has already declared the node dead; retry without that command.
             Err(Halt::Failed(_)) if alive.is_some() && ctx.state().nodes.get(&plan.from).is_none_or(|it| it.dead) => {}
             outcome => return outcome,
         }

@@ -1,5 +1,6 @@
-//! Changes of a running guest's machine. It follows what was committed, and what fails there counts from the next start. Only a
-//! disk that is removed goes the other way round: nothing is committed or deleted before the guest has let go of it.
+//! Hotplug for running guests. A change is committed first and then applied to the guest; if that fails, it takes
+//! effect at the next start. Disk removal is the exception: nothing is committed or deleted until the guest has
+//! released the disk.
 
 use std::time::Duration;
 
@@ -11,17 +12,17 @@ use super::{current_run, find_id};
 use crate::context::{Context, Halt};
 use crate::ops::common::spec::spec;
 
-/// How long a guest may take to let go of all its devices.
+/// How long a guest may take to release all affected devices.
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// The run of a guest whose disks can be changed under it. One that is paused would let go of none.
+/// Returns the run of a guest that supports disk hotplug. A paused guest does not, because it would release no device.
 pub async fn guest(ctx: &Context, state: &State, instance: &Instance) -> Result<Option<RunId>, Halt> {
     let Some(run) = current_run(state, instance).filter(|_| instance.hypervisor == "kvm") else { return Ok(None) };
     let seen = ctx.call(instance.primary, calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run }).await?;
     Ok(seen.is_some_and(|live| live.hardware.is_some() && live.state == RunState::Running).then_some(run))
 }
 
-/// What a guest can get at once of a change.
+/// Returns the changed devices that can be hot-plugged.
 pub fn differences(state: &State, old: &Instance, new: &Instance) -> Vec<Device> {
     let nics = old.nics.iter().chain(&new.nics).filter(|nic| old.nics.contains(nic) != new.nics.contains(nic));
     let has = |instance: &Instance, id: DiskId| instance.disks.iter().any(|disk| disk.id == id);
@@ -36,14 +37,14 @@ async fn order(ctx: &Context, wanted: &Instance, run: RunId, devices: Vec<Device
     ctx.call_within(wanted.primary, calls::Hotplug { spec, run, devices }, PATIENCE).await
 }
 
-/// Takes disks from a guest that are still configured.
+/// Unplugs disks from a guest while they are still in its configuration.
 pub async fn take(ctx: &Context, id: InstanceId, run: RunId, disks: Vec<DiskId>) -> Result<(), Halt> {
     let mut wanted = find_id(&ctx.state(), id)?.clone();
     wanted.disks.retain(|disk| !disks.contains(&disk.id));
     order(ctx, &wanted, run, disks.into_iter().map(Device::Disk).collect()).await
 }
 
-/// Whether the guest has got these devices as they are configured now.
+/// Hot-plugs `devices` to match the current configuration. Returns whether that succeeded.
 pub async fn follow(ctx: &Context, id: InstanceId, devices: Vec<Device>) -> Result<bool, Halt> {
     let state = ctx.state();
     let instance = find_id(&state, id)?;

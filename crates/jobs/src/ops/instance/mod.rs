@@ -33,14 +33,14 @@ use crate::ops::common::spec::{disks, spec};
 use crate::ops::common::{attachment, fit, mirrors};
 use crate::ops::{wrong_input, wrong_state};
 
-/// How long a hypervisor may take to start an instance. Xen may take two minutes, and says why then.
+/// Timeout for starting an instance. Long enough for Xen to report its own failure after two minutes.
 const START: Duration = Duration::from_secs(150);
-/// What ending an instance may take beyond the time that the guest is given.
+/// Time allowed for stopping an instance, on top of the guest's shutdown timeout.
 pub const STOP: Duration = Duration::from_secs(30);
-/// How long a hypervisor may take to restart a guest in its process.
+/// Timeout for resetting a guest within its process.
 const RESET: Duration = Duration::from_secs(30);
 
-/// The instance of that name, complete and not about to go.
+/// Looks up an instance by name. Fails if it is being created, converted or removed.
 pub fn find<'a>(state: &'a State, name: &str) -> Result<&'a Instance, Failure> {
     let instance = state.instance_by_name(name).ok_or_else(|| Failure::unknown("Instance", name))?;
     match instance.provision {
@@ -53,12 +53,12 @@ pub fn find<'a>(state: &'a State, name: &str) -> Result<&'a Instance, Failure> {
     }
 }
 
-/// The instance of that number.
+/// Looks up an instance by ID.
 pub fn find_id(state: &State, id: InstanceId) -> Result<&Instance, Failure> {
     state.instances.get(&id).ok_or_else(|| Failure::unknown("Instance", id))
 }
 
-/// Refuses what needs an instance's primary node while that is marked offline.
+/// Fails if the instance's primary node is marked offline.
 pub fn check_online(state: &State, instance: &Instance) -> Result<(), Failure> {
     match state.nodes.get(&instance.primary) {
         Some(node) if node.offline => {
@@ -68,7 +68,7 @@ pub fn check_online(state: &State, instance: &Instance) -> Result<(), Failure> {
     }
 }
 
-/// The run in which an instance is owned by a life that has not ended.
+/// Returns the instance's run, if its owner's generation is still alive.
 pub fn current_run(state: &State, instance: &Instance) -> Option<RunId> {
     let owner = instance.owner?;
     let alive = state.nodes.get(&owner.node).is_some_and(|node| node.life == owner.life && !node.dead);
@@ -81,7 +81,7 @@ pub async fn is_running(ctx: &Context, instance: &Instance, run: RunId) -> Resul
     Ok(facts.instances.iter().any(|live| live.run == run))
 }
 
-/// Starts an instance: the right to run it is committed first, then the hypervisor is started.
+/// Starts an instance: commits its ownership first, then starts the VM.
 pub async fn start(
     ctx: &Context,
     id: InstanceId,
@@ -101,7 +101,7 @@ pub async fn start(
     launch(ctx, id, node, run, hvparams, beparams, paused).await
 }
 
-/// Says besides what can be done, where another node has the data that the primary one lacks.
+/// Adds a recovery hint to a start failure if the disks are unverified or only a secondary has current data.
 fn with_way_out(state: &State, id: InstanceId, failure: Failure) -> Failure {
     let Some(instance) = state.instances.get(&id) else { return failure };
     let whole = |node: NodeId| {
@@ -133,7 +133,7 @@ fn with_way_out(state: &State, id: InstanceId, failure: Failure) -> Failure {
     }
 }
 
-/// Starts a run that was committed for `node`. If it does not start, the right to run the instance is given back.
+/// Starts a run that was committed for `node`, and disowns it if the start fails.
 pub async fn launch(
     ctx: &Context,
     id: InstanceId,
@@ -153,7 +153,7 @@ pub async fn launch(
                 return Ok(Some(Failure::failed(format!("node '{name}' was restarted in the meantime"))));
             }
             let call = calls::Start { spec: spec.clone(), run, paused };
-            // The order to stop, below, aborts the start on the node.
+            // The stop RPC below aborts the start on the node.
             match ctx.unless_killed_and_slow(ctx.call_within(node, call, START)).await.flatten() {
                 Ok(_) => Ok(None),
                 Err(Halt::Failed(failure)) => Ok(Some(failure)),
@@ -166,9 +166,8 @@ pub async fn launch(
     };
     let text = format!("Could not start instance '{}': {}", spec.name, failure.text);
     if !ctx.is_done("disown") {
-        // Only when the node says that nothing is left of it is the right given back. If the node does not answer, it
-        // keeps it: nobody may start a second one.
-        // After a restart of its node a run has nothing that could be released.
+        // Disown only after the node confirms that the VM is gone. An unreachable node keeps ownership, so that no
+        // second copy can start. After a node restart the run has no disks to release.
         let now = ctx.state();
         let release = find_id(&now, id).is_ok_and(|instance| current_run(&now, instance) == Some(run));
         let call = stop_call(instance, run, 0, release);
@@ -184,7 +183,7 @@ pub async fn launch(
     Err(Failure { text, ..failure }.into())
 }
 
-/// The end of a run; see [`Call::Stop`].
+/// Builds the RPC that stops a run; see [`Call::Stop`].
 pub fn stop_call(instance: &Instance, run: RunId, timeout: u32, release: bool) -> calls::Stop {
     calls::Stop {
         hypervisor: instance.hypervisor.clone(),
@@ -202,8 +201,8 @@ pub fn mirrored(instance: &Instance) -> Vec<DiskId> {
     instance.disks.iter().filter(|disk| disk.mirror.is_some()).map(|disk| disk.id).collect()
 }
 
-/// Ends the run that an instance was found in, if it was in one, and gives the right to run it back. `run` comes from a
-/// recorded step: a repetition must not end a run that was begun since.
+/// Stops and disowns `run`, if there is one. `run` comes from a recorded step, because a replay must not stop a run
+/// that started since.
 async fn stop(
     ctx: &Context,
     id: InstanceId,
@@ -223,11 +222,11 @@ async fn stop(
     };
     let state = ctx.state();
     let instance = find_id(&state, id)?;
-    // Disks that the host has attached are taken from it first; if somebody has them open, that is the end of it.
+    // Detach host-attached disks first. This fails if they are open.
     if !mirrored(instance).is_empty() && !is_running(ctx, instance, run).await? {
         attachment::detach(ctx, id, Some(run), false).await?;
     }
-    // After a restart of its node a run has nothing that could be released.
+    // After a node restart the run has no disks to release.
     let release = current_run(&state, instance) == Some(run);
     let call = stop_call(instance, run, timeout, release);
     let deadline = STOP + Duration::from_secs(u64::from(timeout));
@@ -236,7 +235,7 @@ async fn stop(
     Ok(Some(how))
 }
 
-/// Notes what is wanted of an instance whose node is marked offline. Whether it is such a one.
+/// If the instance's node is marked offline, only records the requested state and returns `true`.
 async fn only_noted(ctx: &Context, name: &str, want: Option<AdminState>) -> Result<bool, Halt> {
     let away = ctx
         .step("offline", || async {
@@ -252,7 +251,7 @@ async fn only_noted(ctx: &Context, name: &str, want: Option<AdminState>) -> Resu
     Ok(true)
 }
 
-/// With its parameters for this one start checked, and each value of its parameter's kind.
+/// Validates the one-time parameters and converts each value to its parameter's type.
 fn checked(state: &State, op: InstanceStartup) -> Result<InstanceStartup, Failure> {
     let instance = find(state, &op.instance_name)?;
     let check = |defs, given| params::check(defs, given).map_err(|error| wrong_input(error.to_string()));
@@ -286,7 +285,7 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> 
         })
         .await?;
 
-    // What is noted as running may be gone: a guest that has shut itself down, or crashed.
+    // The recorded run may be gone: the guest may have shut itself down or crashed.
     let (old, runs) = ctx
         .step("look", || async {
             let state = ctx.state();
@@ -310,7 +309,7 @@ pub async fn startup(ctx: &Context, op: InstanceStartup) -> Result<Value, Halt> 
 }
 
 pub async fn shutdown(ctx: &Context, op: InstanceShutdown) -> Result<Value, Halt> {
-    // Else 'shutdown --all' and 'startup --all' would start what somebody has marked so that it is not.
+    // Otherwise 'shutdown --all' followed by 'startup --all' would start instances that are marked offline.
     let is_offline = |instance: &Instance| instance.want == AdminState::Offline;
     let stays_offline = !op.force && ctx.state().instance_by_name(&op.instance_name).is_some_and(is_offline);
     let want = (!op.no_remember && !stays_offline).then_some(AdminState::Down);
@@ -353,7 +352,7 @@ pub async fn reboot(ctx: &Context, op: InstanceReboot) -> Result<Value, Halt> {
                 .into());
             }
             let run = current_run(&state, instance);
-            // Before it is stopped.
+            // Check before the guest is stopped.
             if !matches!((op.reboot_type, run), (RebootType::Soft, Some(_))) {
                 fit::check_start(ctx, &state, instance, (&Params::new(), &Params::new()), true).await?;
             }
@@ -369,8 +368,8 @@ pub async fn reboot(ctx: &Context, op: InstanceReboot) -> Result<Value, Halt> {
     Ok(Value::Null)
 }
 
-/// Restarts the guest in its process. This can't be repeated without restarting it twice, so it is tried once; if the answer
-/// is lost the failure says so.
+/// Resets the guest within its process. This is not idempotent, so it is tried only once; if the reply is lost, the
+/// error says that the outcome is unknown.
 async fn reset(ctx: &Context, id: InstanceId, run: RunId) -> Result<(), Halt> {
     let state = ctx.state();
     let instance = find_id(&state, id)?;
@@ -434,8 +433,8 @@ pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
     match stop(ctx, id, run, op.shutdown_timeout, Some(AdminState::Down)).await {
         Err(Halt::Failed(failure)) if op.ignore_failures && failure != crate::killed(ctx.job()) => {
             ctx.warn(format!("Could not shut down instance '{}': {}", op.instance_name, failure.text)).await?;
-            // Who ignores failures answers for what may still run there. It can't be started anywhere else, because it
-            // is about to be gone.
+            // With `ignore_failures` the operator accepts that the guest may still be running. It cannot start
+            // elsewhere, because it is about to be removed.
             if let Some(run) = run {
                 let want = Some(AdminState::Down);
                 ctx.commit("stop", vec![Command::Disown { instance: id, run, want }]).await?;
@@ -451,7 +450,7 @@ pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
     let state = ctx.state();
     let instance = state.instances.get(&id).ok_or_else(|| Failure::unknown("Instance", &op.instance_name))?;
     for disk in disks(&state, instance) {
-        // The primary node's last: as long as it is there, nothing is lost.
+        // Remove the primary's replica last: no data is lost while it exists.
         for node in mirrors::holders(instance, &disk.disk).into_iter().rev() {
             let call = calls::RemoveDisk(disk.clone());
             let outcome = match op.ignore_failures && state.nodes.get(&node).is_none_or(|node| node.offline) {
@@ -463,7 +462,7 @@ pub async fn remove(ctx: &Context, op: InstanceRemove) -> Result<Value, Halt> {
                     ctx.warn(format!("Could not remove a disk of '{}': {}", op.instance_name, failure.text)).await?;
                 }
                 Err(Halt::Failed(failure)) => {
-                    // It is stopped and whole but for what was removed: an administrator may try again.
+                    // The instance is stopped and otherwise intact, so let the administrator try again.
                     let change = InstanceChange { provision: Some(Provision::Ready), ..InstanceChange::default() };
                     let change = Box::new(change);
                     ctx.propose(vec![Command::ModifyInstance { instance: id, change }]).await?;

@@ -1,4 +1,4 @@
-//! `OP_INSTANCE_SET_PARAMS`: changes of an instance's configuration, most of which count from its next start, and of its disks.
+//! `OP_INSTANCE_SET_PARAMS`: changes to an instance's configuration and disks. Most take effect at its next start.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::ops::common::{policy, private};
 use crate::ops::disk::disk_list;
 use crate::ops::{wrong_input, wrong_state};
 
-/// How long a node may take to look at a change.
+/// Timeout for a node's validation of a change.
 const LOOK: Duration = Duration::from_secs(10);
 
 type Changes = BTreeMap<String, Option<ParamValue>>;
@@ -53,7 +53,8 @@ pub async fn set_params(ctx: &Context, op: InstanceSetParams) -> Result<Value, H
     Ok(json!(told))
 }
 
-/// Refuses a machine that one of its nodes could not start: that would show only at a takeover.
+/// Rejects a configuration that one of the instance's nodes could not start, which would otherwise show only at a
+/// takeover.
 async fn check_on_nodes(ctx: &Context, state: &State, next: &Instance) -> Result<(), Halt> {
     let spec = Box::new(spec(state, next, &Params::new(), &Params::new()));
     for node in crate::ops::nodes_of(next) {
@@ -72,7 +73,7 @@ async fn check_on_nodes(ctx: &Context, state: &State, next: &Instance) -> Result
     Ok(())
 }
 
-/// Asks a running guest to have so much memory.
+/// Sets the balloon target of a running guest.
 async fn balloon(ctx: &Context, name: &str, memory_mib: u64) -> Result<(), Halt> {
     let state = ctx.state();
     let instance = find(&state, name)?;
@@ -91,7 +92,7 @@ async fn balloon(ctx: &Context, name: &str, memory_mib: u64) -> Result<(), Halt>
     ctx.call(instance.primary, call).await
 }
 
-/// Refuses what an instance can't do as it will be.
+/// Validates the fault tolerance settings and the runtime memory size against the new configuration.
 fn check_running(state: &State, next: &Instance, op: &InstanceSetParams) -> Result<(), Failure> {
     let name = &next.name;
     if let Some(tolerance) = state.tolerance(next).filter(|_| op.hvparams.keys().any(|it| it.starts_with("ft"))) {
@@ -120,16 +121,16 @@ fn check_running(state: &State, next: &Instance, op: &InstanceSetParams) -> Resu
     }
 }
 
-/// What is to be done.
+/// The recorded plan of a modification.
 #[derive(Serialize, Deserialize)]
 enum Plan {
-    /// What the cluster knows changes.
+    /// Only the configuration changes.
     Configuration { instance: InstanceId, change: Box<InstanceChange> },
-    /// Also disks.
+    /// Disks change too.
     Disks(Box<swap::Plan>),
 }
 
-/// What is to be done, what a running guest gets of it, and what is said of it.
+/// Returns the plan, the devices to hot-plug, and the summary of changes.
 async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device>, Vec<(String, String)>), Halt> {
     let state = ctx.state();
     let instance = find(&state, &op.instance_name)?;
@@ -154,7 +155,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     for (name, value) in &op.osparams_private {
         told.push((format!("os_private/{name}"), if value.is_some() { REDACTED } else { "default" }.into()));
     }
-    // What is only given back can't be wrong.
+    // Removing a parameter needs no validation.
     let sets = op.osparams.values().any(Option::is_some) || op.osparams_private.values().any(Option::is_some);
     if op.os_name.is_some() || !next.os.is_empty() && sets {
         private::check_system(ctx, &next, &op.osparams_private, op.force_variant || op.os_name.is_none()).await?;
@@ -220,7 +221,7 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
         None => Plan::Configuration { instance: instance.id, change: Box::new(change) },
     };
     if let Plan::Disks(plan) = &plan {
-        // What will be refused is refused before a guest loses a disk for it.
+        // Catch a rejection before a disk is unplugged from the guest.
         crate::ops::after(ctx, &state, plan.command()).map_err(Failure::from)?;
     }
     let is_hot = op.hotplug != Some(false) && current_run(&state, instance).is_some();
@@ -231,13 +232,13 @@ async fn plan(ctx: &Context, op: &InstanceSetParams) -> Result<(Plan, Vec<Device
     Ok((plan, [hotplug::differences(&state, instance, &next), cdroms].concat(), told))
 }
 
-/// What is said of changes of parameters.
+/// Describes parameter changes for the opcode's result.
 pub fn in_words(prefix: &str, changes: &Changes) -> Vec<(String, String)> {
     let said = |value: &Option<ParamValue>| value.as_ref().map_or_else(|| "default".to_owned(), ToString::to_string);
     changes.iter().map(|(name, value)| (format!("{prefix}/{name}"), said(value))).collect()
 }
 
-/// Checks values; `memory` stands for both bounds.
+/// Validates parameter changes. `memory` stands for both `minmem` and `maxmem`.
 pub fn checked(defs: &[ParamDef], changes: &Changes) -> Result<Changes, Failure> {
     let given: Params =
         changes.iter().filter_map(|(name, value)| value.clone().map(|value| (name.clone(), value))).collect();
@@ -265,7 +266,7 @@ pub fn overlay(params: &mut Params, changes: &Changes) {
     }
 }
 
-/// The place in a list of `count` things of that kind that is meant; −1: its end.
+/// Resolves an index into a list of `count` devices; −1 means the end of the list.
 pub fn place(action: ListAction, index: i32, count: usize, kind: &str) -> Result<usize, Failure> {
     let limit = if action == ListAction::Add { count + 1 } else { count };
     let index = match index {

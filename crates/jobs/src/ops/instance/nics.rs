@@ -1,4 +1,4 @@
-//! Network interfaces, from what a request says of them.
+//! Building and validating NICs from requests.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,10 @@ use protocol::op::NicRequest;
 use crate::context::Context;
 use crate::ops::{network, wrong_input};
 
-/// Most interfaces of an instance (Ganeti's limit).
+/// Maximum number of NICs of an instance (Ganeti's limit).
 const MAX_NICS: usize = 8;
 
-/// Interfaces with addresses chosen where none was given.
+/// Builds the requested NICs, generating MAC addresses where none is given.
 pub fn plan_nics(ctx: &Context, state: &State, requests: &[NicRequest]) -> Result<Vec<Nic>, Failure> {
     if requests.len() > MAX_NICS {
         let count = requests.len();
@@ -62,7 +62,7 @@ pub fn nic_params(request: &NicRequest) -> Result<Params, Failure> {
     params::check(params::NIC, &given).map_err(|error| wrong_input(error.to_string()))
 }
 
-/// An IPv4 address, as text; or the word that stands for one of a network's pool.
+/// Validates an IP address, or the keyword that requests one from a network's pool.
 pub fn checked_ip(ip: &str) -> Result<String, Failure> {
     if ip == POOL {
         return Ok(POOL.to_owned());
@@ -73,7 +73,7 @@ pub fn checked_ip(ip: &str) -> Result<String, Failure> {
     }
 }
 
-/// A hardware address of a single station, in lower case.
+/// Validates a unicast MAC address and converts it to lower case.
 pub fn checked_mac(mac: &str) -> Result<String, Failure> {
     // `from_str_radix` alone would take a sign.
     let byte = |part: &str| {

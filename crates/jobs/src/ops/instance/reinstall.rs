@@ -41,7 +41,7 @@ pub async fn reinstall(ctx: &Context, op: InstanceReinstall) -> Result<Value, Ha
     Ok(Value::Null)
 }
 
-/// Refuses an instance that runs or shall run.
+/// Fails if the instance is running or is configured to run.
 async fn check_stopped(ctx: &Context, instance: &Instance) -> Result<(), Halt> {
     let name = &instance.name;
     if instance.want == AdminState::Up {
@@ -56,7 +56,7 @@ async fn check_stopped(ctx: &Context, instance: &Instance) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Refuses a system that could not be put on its disks.
+/// Fails if the OS could not be installed on the instance's disks.
 async fn check_system(ctx: &Context, state: &State, instance: &Instance, op: &InstanceReinstall) -> Result<(), Halt> {
     let name = &instance.name;
     if instance.disks.is_empty() {
@@ -72,7 +72,7 @@ async fn check_system(ctx: &Context, state: &State, instance: &Instance, op: &In
     next.osparams.extend(op.osparams.clone());
     let private = private::setting(&op.osparams_private);
     private::check(state, &OsScope::Instance(next.id), &next.osparams, &private)?;
-    // The variant that it has was allowed when it got it.
+    // The current variant was accepted when it was set.
     let force_variant = op.force_variant || op.os_type.is_none();
     private::check_system(ctx, &next, &private, force_variant).await
 }

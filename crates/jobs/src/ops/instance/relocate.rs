@@ -1,8 +1,8 @@
-//! `OP_INSTANCE_MOVE`: an instance whose disks are files or volumes on one node goes to another one.
+//! `OP_INSTANCE_MOVE`: moves an instance with file or volume disks to another node.
 //!
-//! Its disks become mirrored ones with a replica on the other node, the instance changes its node, and they become there what
-//! they were.
-//! So at every moment there is a whole copy that the cluster knows of, and what can fail on the way is undone by those parts.
+//! The disks are converted to mirrored ones with a replica on the target, the instance is failed over, and the disks
+//! are converted back. The cluster thus knows of a complete copy at all times, and each of the nested operations rolls
+//! back its own failures.
 
 use model::{AdminState, DiskTemplate};
 use protocol::Failure;
@@ -43,7 +43,7 @@ pub async fn relocate(ctx: &Context, op: InstanceMove) -> Result<Value, Halt> {
                 policy::check_target(&state, instance, target)?;
             }
             check_online(&state, instance)?;
-            // Before the guest is stopped for it.
+            // Check before the guest is stopped.
             check_template(&state, DiskTemplate::Drbd)?;
             let needed = instance.disks.iter().map(|disk| disk.size_mib).sum();
             for node in [instance.primary, target] {
@@ -65,7 +65,7 @@ pub async fn relocate(ctx: &Context, op: InstanceMove) -> Result<Value, Halt> {
         ctx.say(format!(" - INFO: Starting instance {}", op.instance_name)).await?;
         let start = InstanceStartup { instance_name: op.instance_name.clone(), ..InstanceStartup::default() };
         match (instance::startup(&ctx.within("start"), start).await, &moved) {
-            // Why it did not move counts for more.
+            // The failure of the move is the primary error.
             (Err(Halt::Failed(again)), Err(failure)) => {
                 let text = format!("{}; nor could it be started again: {}", failure.text, again.text);
                 return Err(Failure { text, ..failure.clone() }.into());
@@ -93,7 +93,7 @@ async fn carry_out(ctx: &Context, op: &InstanceMove, template: DiskTemplate) -> 
         instance_name: name(),
         disk_template: Some(template),
         remote_node,
-        // It is mirrored only on the way, and what it is afterwards was checked.
+        // The disks are mirrored only temporarily, and the final configuration was already checked.
         ignore_ipolicy: true,
         ..InstanceSetParams::default()
     };
@@ -115,7 +115,7 @@ async fn carry_out(ctx: &Context, op: &InstanceMove, template: DiskTemplate) -> 
         }
     };
     ctx.say(" - INFO: Removing the disks on the original node").await?;
-    // As they were, wherever it is now.
+    // Convert back to the original template, on whichever node the instance now is.
     convert::convert(&ctx.within("file"), &as_template(template, None), template).await?;
     gone.map_err(Halt::from)
 }

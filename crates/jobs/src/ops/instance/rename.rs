@@ -14,7 +14,7 @@ use crate::ops::common::scripts;
 use crate::ops::common::spec::disks;
 use crate::ops::wrong_state;
 
-/// Name of the step that records why it is given up. A new master that finds it goes on undoing.
+/// Name of the step that records why the rename was aborted. A new master that finds it continues the rollback.
 const GIVEN_UP: &str = "given-up";
 
 async fn rename_files(ctx: &Context, node: NodeId, files: &[DiskRef], to: &str) -> Result<(), Halt> {
@@ -72,7 +72,7 @@ pub async fn rename(ctx: &Context, op: InstanceRename) -> Result<Value, Halt> {
                     disk: DiskRef { instance: op.new_name.clone(), ..disk },
                     to: instance.name.clone(),
                 };
-                // One that was not renamed, or is lost, has nothing to be renamed back.
+                // Ignore failures: the disk may be lost, or may never have been renamed.
                 if let Err(Halt::Interrupted) = ctx.call(instance.primary, back).await {
                     return Err(Halt::Interrupted);
                 }

@@ -1,4 +1,5 @@
-//! Starting an instance again that has ended although it should run: what the watcher decided, under the instance's lock.
+//! Restarts an instance that stopped although it should be running. The watcher decides; this operation rechecks and
+//! acts under the instance's lock.
 
 use std::time::Duration;
 
@@ -14,16 +15,16 @@ use crate::context::{Context, Halt};
 use crate::ops::common::attachment;
 use crate::ops::find_node;
 
-/// Name of the step that records what is started where.
+/// Name of the step that records the plan.
 const PLAN: &str = "restart";
-/// What the end of a run may take of which nothing is left but its disks.
+/// Timeout for stopping a run of which only the disks remain.
 const END: Duration = STOP;
 
-/// What is started where.
+/// The recorded plan of a restart.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Plan {
     id: InstanceId,
-    /// The run to be ended, of an owner whose life goes on.
+    /// The run to stop, if its owner's generation is still alive.
     run: Option<RunId>,
     from: NodeId,
     to: NodeId,
@@ -59,7 +60,7 @@ pub async fn restart(ctx: &Context, op: InstanceRestart) -> Result<Value, Halt> 
     }
 }
 
-/// Finds out whether there is still something to do, now that nobody else works on the instance.
+/// Rechecks, under the instance's lock, whether a restart is still needed, and records the plan.
 async fn begin(ctx: &Context, op: &InstanceRestart) -> Result<Option<Plan>, Halt> {
     let plan = look(ctx, op).await?;
     let entry = ctx.entry("restart-begins", Vec::new()).note(PLAN, &plan)?;
@@ -96,7 +97,7 @@ async fn look(ctx: &Context, op: &InstanceRestart) -> Result<Option<Plan>, Halt>
     Ok(Some(Plan { id: instance.id, run, from: instance.primary, to }))
 }
 
-/// Brings what is left of the run to its end: its disks.
+/// Closes the disks of the old run.
 async fn stop(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let Some(run) = plan.run else { return Ok(()) };
     let state = ctx.state();

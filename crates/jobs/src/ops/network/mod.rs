@@ -1,4 +1,4 @@
-//! IP networks: making, changing, removing them, and which groups they are connected to.
+//! Creating, modifying and removing IP networks, and connecting them to node groups.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -13,19 +13,19 @@ use crate::context::{Context, Halt};
 use crate::ops::group::{check_group_name, find_group};
 use crate::ops::{wrong_input, wrong_state};
 
-/// The IP network of that name.
+/// Looks up an IP network by name.
 pub fn find_network(state: &State, name: &str) -> Result<NetworkId, Failure> {
     state.network_by_name(name).map(|(id, _)| id).ok_or_else(|| Failure::unknown("Network", name))
 }
 
-/// Three octets as hardware addresses begin with them.
+/// Validates a three-octet MAC address prefix.
 pub fn checked_mac_prefix(prefix: &str) -> Result<String, Failure> {
     crate::ops::instance::nics::checked_mac(&format!("{prefix}:00:00:00")).map(|mac| mac[..8].to_owned()).map_err(
         |_| wrong_input(format!("Invalid MAC address prefix '{prefix}'; expected three octets, as in aa:00:00")),
     )
 }
 
-/// Addresses of the cluster itself: no guest may have them.
+/// Returns the node addresses and the master IP, which no guest may use.
 fn own_addresses(state: &State) -> BTreeSet<Ipv4Addr> {
     let nodes = state.nodes.values().flat_map(|node| [node.primary_ip, node.secondary_ip]);
     nodes.chain(state.cluster.as_ref().map(|cluster| cluster.address)).collect()
@@ -80,7 +80,7 @@ pub async fn set_params(ctx: &Context, op: NetworkSetParams) -> Result<Value, Ha
     Ok(Value::Null)
 }
 
-/// The settings that a network gets.
+/// Returns the network's settings after the change.
 fn changed(network: &Network, op: &NetworkSetParams) -> Result<NetworkSettings, Failure> {
     let nothing = NetworkSetParams { network_name: op.network_name.clone(), ..NetworkSetParams::default() };
     if *op == nothing {

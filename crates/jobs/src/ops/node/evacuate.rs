@@ -1,4 +1,4 @@
-//! Moving everything off a node: one job an instance.
+//! Evacuating a node, with one job per instance.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,7 @@ pub async fn evacuate(ctx: &Context, op: NodeEvacuate) -> Result<Value, Halt> {
     submit(ctx, jobs).await
 }
 
-/// One job for each instance that is to be made.
+/// Submits one creation job per instance.
 pub async fn create_all(ctx: &Context, instances: Vec<InstanceCreate>) -> Result<Value, Halt> {
     if let Some(applied) = ctx.recorded("jobs")? {
         return Ok(submitted(applied));
@@ -66,7 +66,7 @@ pub async fn create_all(ctx: &Context, instances: Vec<InstanceCreate>) -> Result
     submit(ctx, instances.into_iter().map(job).collect()).await
 }
 
-/// Nodes that can take second replicas, with the space that is left there, MiB.
+/// Nodes that can take secondary replicas, with their free space in MiB.
 type Places = BTreeMap<NodeId, u64>;
 
 async fn places(ctx: &Context, state: &State, op: &NodeEvacuate, from: NodeId) -> Result<Places, Halt> {
@@ -87,7 +87,7 @@ async fn places(ctx: &Context, state: &State, op: &NodeEvacuate, from: NodeId) -
             vec![node]
         }
         None if op.mode == EvacuationMode::PrimaryOnly => Vec::new(),
-        // An instance does not leave its group by this.
+        // Evacuation keeps an instance within its group.
         None => {
             let near = |id: &NodeId| *id != from && state.group_of(*id) == state.group_of(from);
             state.nodes.keys().copied().filter(|id| near(id) && usable(id)).collect()
@@ -100,7 +100,7 @@ async fn places(ctx: &Context, state: &State, op: &NodeEvacuate, from: NodeId) -
             Ok(facts) => {
                 places.insert(node, facts.mirror_free_mib);
             }
-            // Who does not answer takes nothing.
+            // Skip an unreachable node.
             Err(Halt::Failed(failure)) if op.remote_node.is_none() => {
                 tracing::info!(%node, why = failure.text, "a node is left out of an evacuation");
             }
@@ -110,7 +110,7 @@ async fn places(ctx: &Context, state: &State, op: &NodeEvacuate, from: NodeId) -
     Ok(places)
 }
 
-/// What gets an instance off the node; or why nothing does.
+/// Returns the opcodes that move an instance off the node, or why that is impossible.
 fn plan(
     state: &State,
     op: &NodeEvacuate,
@@ -141,7 +141,7 @@ fn plan(
             ..InstanceMigrate::default()
         }));
     }
-    // Once it has moved, its second replica is there.
+    // After the migration, the evacuated node holds a secondary replica.
     if op.mode != EvacuationMode::PrimaryOnly {
         let place = place(state, instance, places)?;
         ops.push(Opcode::InstanceReplaceDisks(InstanceReplaceDisks {
@@ -155,7 +155,7 @@ fn plan(
     Ok(ops)
 }
 
-/// The place with the most space that has nothing of the instance yet.
+/// Picks the node with the most free space that holds no replica of the instance yet.
 fn place(state: &State, instance: &Instance, places: &mut Places) -> Result<NodeId, String> {
     let needed: u64 = instance.disks.iter().map(|disk| disk.size_mib).sum();
     let free = |node: &NodeId| *node != instance.primary && !instance.secondaries.contains(node);
@@ -177,7 +177,7 @@ fn complete(state: &State) -> impl Iterator<Item = &Instance> {
     state.instances.values().filter(|instance| instance.provision == Provision::Ready)
 }
 
-/// Queues all jobs at once, each with its opcodes.
+/// Submits all child jobs in one Raft entry.
 pub async fn submit(ctx: &Context, jobs: Vec<Vec<Opcode>>) -> Result<Value, Halt> {
     let commands = jobs.into_iter().map(|opcodes| ctx.offspring(opcodes, &[])).collect();
     Ok(submitted(ctx.commit("jobs", commands).await?))

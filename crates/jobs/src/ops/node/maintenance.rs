@@ -1,4 +1,4 @@
-//! A node's maintenance. The node stays a member, with its vote and its replicas, until it is switched off.
+//! Node maintenance. The node remains a member, with its vote and its replicas, until it is powered off.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ async fn begin(ctx: &Context, op: &NodeMaintenance, node: NodeId) -> Result<Vec<
     Ok(evacuations(&ctx.state(), node, op.shutdown_timeout))
 }
 
-/// Why the cluster would have no master while that node is off.
+/// Explains why the cluster would have no master without `node`, if that is so.
 async fn quorum_problem(ctx: &Context, node: NodeId) -> Option<String> {
     let (state, voters) = (ctx.state(), ctx.world().quorum().voters);
     let name = state.node_name(node);
@@ -89,7 +89,7 @@ async fn end(ctx: &Context, name: &str, node: NodeId) -> Result<Vec<Opcode>, Hal
         .collect())
 }
 
-/// Waits a while for a node to be in a life that has not ended. Returns whether it is.
+/// Waits up to [`JOIN_TIMEOUT`] for a node to have a live generation, and returns whether it has.
 pub async fn wait_for_join(ctx: &Context, node: NodeId) -> Result<bool, Halt> {
     let has_joined =
         |state: &State| state.nodes.get(&node).is_some_and(|it| !it.stopping) && state.live(node).is_some();
@@ -103,13 +103,13 @@ pub async fn wait_for_join(ctx: &Context, node: NodeId) -> Result<bool, Halt> {
     Ok(has_joined(&ctx.state()))
 }
 
-/// Whether it runs elsewhere, and has not been given other nodes meanwhile.
+/// Returns whether the instance runs elsewhere and `node` is still one of its nodes.
 fn can_return(state: &State, instance: &Instance, node: NodeId) -> bool {
     let belongs = instance.disk_template.is_anywhere() || instance.secondaries.contains(&node);
     belongs && instance.primary != node && current_run(state, instance).is_some()
 }
 
-/// A guest that can't be migrated stays where it is: it is not restarted just to be moved.
+/// Migrates an instance back. A guest that cannot be migrated stays where it is rather than being restarted.
 pub async fn bring_back(ctx: &Context, op: InstanceReturn) -> Result<Value, Halt> {
     let due = ctx.step("resync", || async {
         let state = ctx.state();

@@ -21,10 +21,10 @@ use crate::context::{Context, Halt};
 use crate::ops::instance::modify::{checked, in_words};
 use crate::ops::{find_node, wrong_input, wrong_state};
 
-/// How long a join token is good for.
+/// Validity period of a join token.
 const TOKEN_LIFE: Duration = Duration::from_secs(300);
 
-/// What is chosen when a node is to be added.
+/// The recorded plan of a node addition.
 #[derive(Serialize, Deserialize)]
 struct Plan {
     token: Uuid,
@@ -44,7 +44,7 @@ pub async fn add(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
     admit(ctx, op, change).await
 }
 
-/// Lets a machine join, and makes that change to the node that it becomes.
+/// Issues a join token, waits for the machine to join, and applies `change` to the new node.
 pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Value, Halt> {
     let plan = ctx.step("check", || plan(ctx, &op)).await?;
     let add = Command::AddToken {
@@ -66,7 +66,7 @@ pub async fn admit(ctx: &Context, op: NodeAdd, change: NodeChange) -> Result<Val
         .into());
     };
     if let Err(why) = ctx.step("member", || settle(ctx, node)).await? {
-        // It joined and went away again. Nothing of it may stay: it would count as a node that is down.
+        // The node joined and then became unreachable. Remove it, or it would count as a failed node.
         let undo = vec![Command::RemoveNode { node }, Command::DropToken { id: plan.token }];
         ctx.commit("undo", undo).await?;
         let address = plan.node.primary_ip;
@@ -133,7 +133,7 @@ async fn plan(ctx: &Context, op: &NodeAdd) -> Result<Plan, Halt> {
     Ok(Plan { token: ctx.new_uuid(), secret_sha256, word, node, expires, master })
 }
 
-/// Waits for the token to be used; `None` when it expires, and then it can't be used any more.
+/// Waits for the token to be used. If it expires first, revokes it and returns `None`.
 async fn joined(ctx: &Context, plan: &Plan) -> Result<Option<NodeId>, Halt> {
     let node = |state: &State| state.nodes.iter().find(|(_, node)| node.uuid == plan.node.uuid).map(|(id, _)| *id);
     loop {
@@ -143,7 +143,7 @@ async fn joined(ctx: &Context, plan: &Plan) -> Result<Option<NodeId>, Halt> {
         }
         let left = Duration::from_micros(plan.expires.0.saturating_sub(ctx.now().0));
         if left.is_zero() || !state.tokens.contains_key(&plan.token) {
-            // The machine may have used it at the last moment; only now is that decided.
+            // The machine may have used it at the last moment; only dropping the token settles that.
             ctx.propose(vec![Command::DropToken { id: plan.token }]).await?;
             return Ok(node(&ctx.state()));
         }
@@ -155,7 +155,7 @@ async fn joined(ctx: &Context, plan: &Plan) -> Result<Option<NodeId>, Halt> {
     }
 }
 
-/// Makes the machine a member of the log, and waits until it answers and has everything.
+/// Adds the node to the Raft membership and waits until it has caught up.
 async fn settle(ctx: &Context, node: NodeId) -> Result<Result<(), String>, Halt> {
     if let Err(why) = ctx.world().enrol(node).await {
         return Ok(Err(why));
@@ -191,7 +191,7 @@ pub async fn set_params(ctx: &Context, op: NodeSetParams) -> Result<Value, Halt>
     Ok(json!(flags.chain(address).chain(in_words("ndparams", &op.ndparams)).collect::<Vec<_>>()))
 }
 
-/// What fills the pool of master candidates with other nodes than that one.
+/// Returns the commands that fill the master candidate pool with nodes other than `except`.
 fn promotions(state: &State, except: NodeId) -> Vec<Command> {
     let pool = state.cluster.as_ref().map_or(0, |cluster| cluster.candidate_pool_size as usize);
     let room = pool.saturating_sub(state.nodes.values().filter(|node| node.master_candidate).count());
@@ -263,7 +263,8 @@ pub async fn remove(ctx: &Context, name: &str) -> Result<Value, Halt> {
             Ok(id)
         })
         .await?;
-    // It keeps its log until its vote no longer counts: the state first, then the log, then the node itself.
+    // The node keeps its Raft log until its vote no longer counts: remove it from the state, then from the Raft
+    // membership, and notify it last.
     let address =
         ctx.step("address", || async { Ok(ctx.state().nodes.get(&node).map(|node| node.primary_ip)) }).await?;
     ctx.commit("remove", vec![Command::RemoveNode { node }]).await?;

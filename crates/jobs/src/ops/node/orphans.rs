@@ -1,4 +1,5 @@
-//! Replicas that belong to no instance: a node was away when their instance was removed, or their replicas were replaced.
+//! Orphaned replicas, which belong to no instance. They remain when a node is unreachable while an instance is removed
+//! or its replicas are replaced.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,8 @@ use crate::ops::find_node;
 async fn find(ctx: &Context, node: NodeId) -> Result<Vec<StoredReplica>, Halt> {
     let volumes = ctx.state().cluster.as_ref().map_or_else(String::new, |it| it.folder(DiskTemplate::Plain));
     let mut stored = ctx.call(node, calls::StoredReplicas { volumes }).await?;
-    // Read after the answer: a replica is in the record of its job before it is made, and until an instance has it.
+    // Read the state after the reply: a replica is in its job's step records from before its creation until an instance
+    // has it.
     let state = ctx.state();
     let mirrors = state.instances.values().flat_map(|it| &it.disks).filter_map(|disk| disk.mirror.as_ref());
     let known: BTreeSet<ReplicaId> = mirrors.flat_map(|mirror| mirror.replicas.keys().copied()).collect();
@@ -25,7 +27,7 @@ async fn find(ctx: &Context, node: NodeId) -> Result<Vec<StoredReplica>, Halt> {
     Ok(stored)
 }
 
-/// What `verify` says of a node's orphans.
+/// Returns the `verify` warnings for a node's orphans.
 pub async fn warnings(ctx: &Context, node: NodeId) -> Result<Vec<String>, Halt> {
     let state = ctx.state();
     let is_asked = Call::StoredReplicas { volumes: String::new() }.since() <= state.level;

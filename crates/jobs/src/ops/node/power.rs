@@ -1,4 +1,4 @@
-//! `OP_OOB_COMMAND` and `OP_NODE_POWERCYCLE`: what is asked of machines from outside, by their `oob_program` or fence agent.
+//! `OP_OOB_COMMAND` and `OP_NODE_POWERCYCLE`: out-of-band management through a node's `oob_program` or fence agent.
 
 use std::time::Duration;
 
@@ -12,21 +12,22 @@ use serde_json::{Value, json};
 use crate::context::{Context, Halt};
 use crate::ops::{find_node, wrong_state};
 
-/// How long a fence agent may take.
+/// Timeout for a fence agent.
 const PATIENCE: Duration = Duration::from_secs(100);
 
-/// Has the master run a node's fence agent. Whether the machine is on then.
+/// Runs a node's fence agent on the master, and returns whether the node is powered on afterwards.
 async fn ask(ctx: &Context, fence: &Fence, action: FenceAction) -> Result<bool, Halt> {
     let Some(office) = ctx.state().office else { return Err(Halt::Interrupted) };
     ctx.call_within(office.node, calls::Fence { fence: fence.clone(), action }, PATIENCE).await
 }
 
-/// The program that switches a node, if it has one.
+/// Returns the node's out-of-band management program, if it has one.
 pub fn oob_program(state: &model::State, node: NodeId) -> Option<String> {
     state.ndparam(node, "oob_program").map(|path| path.to_string()).filter(|path| !path.is_empty())
 }
 
-/// Has the master run it, by Ganeti's interface: the command and the node's name are its arguments, and it answers in JSON.
+/// Runs the program on the master with Ganeti's interface: the arguments are the command and the node name, and the
+/// output is JSON.
 async fn run(ctx: &Context, program: String, node: &Node, op: &OobCommand) -> Result<Cell, Halt> {
     let Some(office) = ctx.state().office else { return Err(Halt::Interrupted) };
     let (command, timeout) = (json!(op.command).as_str().unwrap_or_default().to_owned(), op.timeout.unwrap_or(60));
@@ -88,7 +89,7 @@ pub async fn oob(ctx: &Context, op: OobCommand) -> Result<Value, Halt> {
     Ok(rows.into())
 }
 
-/// What comes of it for one node: a cell.
+/// Runs the command for one node and returns the result cell.
 async fn one(ctx: &Context, id: NodeId, node: &Node, op: &OobCommand) -> Result<Cell, Halt> {
     let command = op.command;
     let action = match command {
@@ -97,7 +98,7 @@ async fn one(ctx: &Context, id: NodeId, node: &Node, op: &OobCommand) -> Result<
         OobAction::PowerCycle => FenceAction::PowerCycle,
         OobAction::PowerStatus | OobAction::Health => FenceAction::Status,
     };
-    // Not again under a new master: a machine that is back would be struck a second time.
+    // Don't repeat this under a new master: it would power-cycle a node that has just come back.
     let step = format!("{command:?}-{id}");
     if action != FenceAction::Status && ctx.is_open(&step) {
         ctx.warn(format!(
@@ -112,7 +113,7 @@ async fn one(ctx: &Context, id: NodeId, node: &Node, op: &OobCommand) -> Result<
             (Some(program), _) => run(ctx, program, node, op).await,
             (None, Some(fence)) => ask(ctx, fence, action).await.map(|on| match command {
                 OobAction::PowerStatus => Cell::value(on),
-                // A machine that is off is not well, whatever else its board may tell.
+                // A node that is powered off is unhealthy, whatever else its BMC reports.
                 OobAction::Health => Cell::value(if on { "OK" } else { "CRITICAL" }),
                 _ => Cell::value("done"),
             }),
@@ -152,7 +153,7 @@ async fn one(ctx: &Context, id: NodeId, node: &Node, op: &OobCommand) -> Result<
     Ok(cell)
 }
 
-/// Says what a killed job has left of switching a node.
+/// Warns of the node's uncertain power state after the job was killed.
 async fn warn_of_kill(ctx: &Context, name: &str, action: FenceAction) -> Result<(), Halt> {
     let state = match action {
         FenceAction::Status => return Ok(()),

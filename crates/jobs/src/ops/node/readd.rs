@@ -16,8 +16,9 @@ use crate::context::{Context, Halt};
 use crate::ops::common::mirrors::{commit_on_newest, nodes_of};
 use crate::ops::{find_node, wrong_input, wrong_state};
 
-/// A node that still knows the cluster only loses its marks. One that was reinstalled has forgotten how it voted, so it must
-/// not come back under its old number: it is removed, and joins with what was set for it.
+/// Returns a node to service. A node that still has its state only has its offline and drained flags cleared. A
+/// reinstalled node has lost its Raft votes and must not return under its old ID, so it is removed and joins again with
+/// its old settings.
 pub async fn readd(ctx: &Context, op: NodeAdd) -> Result<Value, Halt> {
     let is_current = ctx.state().level >= Level::THIRD;
     if is_current && !op.reinstalled {
@@ -77,7 +78,7 @@ async fn change_address(ctx: &Context, op: &NodeAdd) -> Result<(), Halt> {
     let change = NodeChange { primary_ip: Some(address), secondary_ip: op.secondary_ip, ..NodeChange::default() };
     let entry = ctx.entry("moved", vec![Command::ModifyNode { node, change }]);
     entry.say(format!(" - INFO: Node {name} has the address {address} from now on")).commit().await?;
-    // Nodes know each other by number, but clients of the remote API check the address in its certificate.
+    // Nodes identify each other by ID, but remote API clients check the address in the certificate.
     let renewal = ctx.step("certificate", || async {
         wait_for_join(ctx, node).await?;
         match crate::ops::cluster::crypto::one(ctx, node).await {
@@ -145,12 +146,12 @@ async fn returning(ctx: &Context, op: &NodeAdd) -> Result<(NodeId, Node, bool), 
         let text = format!("Node '{name}' is still a member; to change its address, omit --reinstalled");
         return Err(wrong_input(text).into());
     }
-    // Before it is removed: what was set for it would be lost.
+    // Validate before the node is removed, or its settings would be lost.
     check_addresses(&state, op, id)?;
     if let Some(group) = &op.group {
         crate::ops::group::find_group(&state, group)?;
     }
-    // Whoever may read sees a job's record, and a fence agent's options have passwords.
+    // Keep the fence agent out of the step record: its options contain passwords.
     if node.fence.take().is_some() && !answers {
         ctx.warn(format!("Its fence agent has to be configured again with 'cardume ha fence {name}'")).await?;
     }
@@ -172,7 +173,7 @@ async fn drop_replicas(ctx: &Context, node: NodeId) -> Result<Vec<String>, Halt>
     Ok(names)
 }
 
-/// The commands for all instances, or one refusal that names every instance in the way.
+/// Returns the commands for all instances, or one error that names every instance that blocks the removal.
 fn removals(state: &State, node: NodeId) -> Result<Vec<Command>, Failure> {
     let (mut commands, mut obstacles) = (Vec::new(), Vec::new());
     for instance in state.instances.values().filter(|instance| nodes_of(instance).contains(&node)) {

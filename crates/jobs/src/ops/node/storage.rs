@@ -1,4 +1,4 @@
-//! Nodes' storage: where disks are, what is free, and the upkeep of volume groups.
+//! Node storage: listing disks and free space, and maintaining volume groups.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::context::{Context, Halt};
 use crate::ops::common::mirrors;
 use crate::ops::{find_node, wrong_input};
 
-/// How long a node may take to look at its space.
+/// Timeout for querying a node's storage.
 const LOOK: Duration = Duration::from_secs(10);
 
 /// The nodes that are named, or all that run instances; in natural order.
@@ -25,7 +25,7 @@ fn chosen(state: &State, names: &[String]) -> Result<Vec<(NodeId, String)>, Fail
     Ok(nodes)
 }
 
-/// The columns that are asked for, of what there is.
+/// Selects the requested columns from `values`.
 fn row(fields: &[String], values: &Value) -> Result<Value, Failure> {
     let value = |field: &String| {
         let known = values.get(field).cloned();
@@ -34,7 +34,7 @@ fn row(fields: &[String], values: &Value) -> Result<Value, Failure> {
     fields.iter().map(value).collect::<Result<Vec<_>, _>>().map(Value::from)
 }
 
-/// What a node has of a kind of storage.
+/// Returns a node's storage units of one type.
 async fn units(ctx: &Context, node: NodeId, kind: &str) -> Result<Vec<StorageUnit>, Halt> {
     let state = ctx.state();
     let cluster = state.cluster.as_ref().ok_or_else(Failure::not_a_cluster)?;
@@ -60,7 +60,7 @@ fn check_kind(kind: &str, known: &[&str], done: &str) -> Result<(), Failure> {
     }
 }
 
-/// The folder for files, the volume group, or its devices.
+/// Lists the file storage directory, the volume group or its physical volumes.
 pub async fn storage(ctx: &Context, op: NodeQueryStorage) -> Result<Value, Halt> {
     let (state, kind) = (ctx.state(), op.storage_type.as_deref().unwrap_or("file"));
     check_kind(kind, &["file", "lvm-vg", "lvm-pv"], "listed")?;
@@ -84,7 +84,7 @@ pub async fn storage(ctx: &Context, op: NodeQueryStorage) -> Result<Value, Halt>
     Ok(rows.into())
 }
 
-/// One that is the cluster's: nothing else on a node is touched.
+/// Looks up a storage unit that belongs to the cluster. Other storage on a node is never touched.
 async fn unit(ctx: &Context, node: &str, kind: &str, name: &str) -> Result<(NodeId, StorageUnit), Halt> {
     let id = find_node(&ctx.state(), node)?;
     let found = units(ctx, id, kind).await?.into_iter().find(|unit| unit.name == name);

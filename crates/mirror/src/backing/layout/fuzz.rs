@@ -1,4 +1,4 @@
-//! Superblocks from a medium that does not hold what was written.
+//! Fuzzes the superblock decoder.
 
 use super::*;
 
@@ -14,7 +14,7 @@ fn seal(mut slot: Vec<u8>) -> Vec<u8> {
 
 fuzzer::tests!(damaged_superblocks_do_no_harm);
 
-/// No slot panics, or takes much more memory than it has bytes. What is valid can be stored again.
+/// Decoding never panics or allocates much more than the input size, and valid input survives a round trip.
 fn damaged_superblocks_do_no_harm(fuzzer: fuzzer::Fuzzer) {
     let samples = fuzzer::corpus!("superblocks");
     fuzzer.times(15).cases(|mutator| {
@@ -29,7 +29,7 @@ fn damaged_superblocks_do_no_harm(fuzzer: fuzzer::Fuzzer) {
     });
 }
 
-/// Disks that exist can be opened by what comes after.
+/// Superblocks of existing disks stay readable.
 #[test]
 fn the_samples_are_superblocks() {
     for sample in fuzzer::corpus!("superblocks") {

@@ -1,3 +1,5 @@
+//! Tests of the superblock format.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -29,12 +31,12 @@ proptest! {
         let mut slot = encode(&superblock, generation);
         prop_assert!(slot.len() <= SLOT);
         prop_assert_eq!(decode(&slot), Slot::Valid(generation, Box::new(superblock.clone())));
-        // What an older and longer one left behind it doesn't matter.
+        // Trailing bytes from an older, longer superblock are ignored.
         slot.resize(SLOT, 0xaa);
         prop_assert_eq!(decode(&slot), Slot::Valid(generation, Box::new(superblock)));
     }
 
-    /// A slot that was changed or cut short anywhere is nothing, never something else.
+    /// A corrupted or truncated slot is invalid; it never decodes to another superblock.
     #[test]
     fn a_damaged_slot_is_nothing(superblock in superblocks(), at: prop::sample::Index, change in 1u8.., cut: bool) {
         let mut slot = encode(&superblock, 7);
@@ -49,7 +51,7 @@ proptest! {
     }
 }
 
-/// The format on existing disks can't change by accident.
+/// Pins the on-disk format against accidental changes.
 #[test]
 fn the_bytes_are_these() {
     let superblock = Superblock {
@@ -95,7 +97,7 @@ fn a_newer_format_and_unknown_features_are_told() {
     };
     assert_eq!(sealed(8, 2), Slot::Newer(5, "2".into()));
     assert!(matches!(sealed(32, 1), Slot::Newer(5, _)));
-    // Features that may be ignored are.
+    // Unknown compatible features are ignored.
     assert!(matches!(sealed(40, 1), Slot::Valid(5, _)));
 }
 

@@ -1,14 +1,14 @@
-//! Saved bitmaps from a medium that does not hold what was written.
+//! Fuzzes the bitmap decoder.
 
 use super::tests::covers;
 use super::*;
 
-/// Bytes of the disk, all of which a damaged bitmap stands for.
+/// Disk size in bytes. A corrupt bitmap marks all of it dirty.
 const SIZE: u64 = 16 << 20;
 
 fn load(raw: &[u8]) -> Option<BTreeMap<u8, MarkRecord>> {
     let head = Head::parse(raw.get(..PAGE)?)?;
-    // `Head::decode` takes a step for each page that the head claims, whether it is there or not.
+    // `Head::decode` iterates over every page that the header claims, present or not.
     (head.pages_len() < SIZE).then(|| head.decode(&raw[PAGE..], SIZE))
 }
 
@@ -24,7 +24,7 @@ fn seal_all(mut raw: Vec<u8>) -> Vec<u8> {
 
 fuzzer::tests!(damaged_bitmaps_do_no_harm);
 
-/// No bitmap panics or takes much more memory than it has bytes. What is understood can be stored again.
+/// Decoding never panics or allocates much more than the input size, and valid input survives a round trip.
 fn damaged_bitmaps_do_no_harm(fuzzer: fuzzer::Fuzzer) {
     let samples = fuzzer::corpus!("bitmaps");
     fuzzer.times(3).cases(|mutator| {
@@ -32,7 +32,7 @@ fn damaged_bitmaps_do_no_harm(fuzzer: fuzzer::Fuzzer) {
         let held = fuzzer::most_held(|| {
             let Some(found) = load(&raw) else { return };
             let records: Vec<_> = found.clone().into_iter().collect();
-            // Blocks of another size become ours.
+            // Re-encoding converts to our granularity, so the result may cover more.
             let again = load(&encode(&records, 1)).unwrap();
             assert!(again.keys().eq(found.keys()) && found.iter().all(|(slot, record)| covers(&again[slot], record)));
         });
@@ -40,7 +40,7 @@ fn damaged_bitmaps_do_no_harm(fuzzer: fuzzer::Fuzzer) {
     });
 }
 
-/// What was saved by what came before still counts.
+/// Bitmaps saved by earlier releases stay readable.
 #[test]
 fn the_samples_are_bitmaps() {
     for sample in fuzzer::corpus!("bitmaps") {

@@ -1,8 +1,10 @@
+//! Tests of the on-disk bitmap format.
+
 use proptest::prelude::*;
 
 use super::*;
 
-/// Bytes of the disk: two pages of pieces are full when every piece has a bit.
+/// Disk size in bytes: with a bit set in every piece, the bitmap fills two pages.
 const SIZE: u64 = 14 * PIECE_BLOCKS * GRAIN;
 
 /// A record's replica, version and runs of blocks.
@@ -29,7 +31,7 @@ fn load(raw: &[u8]) -> Option<BTreeMap<u8, MarkRecord>> {
     Some(head.decode(&raw[PAGE..end], SIZE))
 }
 
-/// Whether every block that should be marked is.
+/// Whether `found` marks every block that `wanted` marks.
 pub(super) fn covers(found: &MarkRecord, wanted: &MarkRecord) -> bool {
     (found.rid, found.since) == (wanted.rid, wanted.since) && {
         let mut missing = wanted.bits.clone();
@@ -38,7 +40,7 @@ pub(super) fn covers(found: &MarkRecord, wanted: &MarkRecord) -> bool {
     }
 }
 
-/// A bitmap that another version wrote with finer blocks: stored again it stands for no less.
+/// Re-encoding a bitmap that another release wrote with finer granularity loses no dirty block.
 #[test]
 fn finer_blocks_become_coarser_ones_and_lose_nothing() {
     let mut bits = Bitmap::default();
@@ -61,7 +63,7 @@ proptest! {
         prop_assert_eq!(found, records.into_iter().collect::<BTreeMap<_, _>>());
     }
 
-    /// A page that is torn in the middle of a store over another one, or damaged: no mark is lost that is counted on.
+    /// A torn or corrupt store never loses a dirty bit: the result covers either the old or the new bitmaps.
     #[test]
     fn what_is_torn_counts_as_dirty(
         old in records(),
@@ -70,7 +72,7 @@ proptest! {
         damage in proptest::option::of((any::<prop::sample::Index>(), 1u8..)),
     ) {
         let (before, after) = (encode(&old, 1), encode(&new, 2));
-        // Sectors of 512 bytes arrive in any choice.
+        // Any subset of the 512-byte sectors reaches the disk.
         let mut raw = before.clone();
         raw.resize(before.len().max(after.len()), 0);
         for (sector, (from, to)) in after.chunks(512).zip(raw.chunks_mut(512)).enumerate() {
@@ -82,7 +84,7 @@ proptest! {
             let at = at.index(raw.len());
             raw[at] ^= change;
         }
-        // No head: nothing is known, and the resync is full.
+        // Without a header the bitmaps are unknown, which means a full resync.
         let Some(found) = load(&raw) else { return Ok(()) };
         let is = |records: &[(u8, MarkRecord)]| {
             found.len() == records.len()
@@ -97,7 +99,7 @@ proptest! {
     }
 }
 
-/// Blocks in memory are smaller than those that are stored: whatever is set in one of these sets all of it.
+/// Stored blocks are larger than in-memory ones, so one dirty in-memory block dirties a whole stored block.
 #[test]
 fn a_part_of_a_block_is_stored_as_all_of_it() {
     let mut bits = Bitmap::default();

@@ -1,4 +1,4 @@
-//! What must hold of mirrored disks, by hand and over random histories.
+//! Invariants of mirrored disks, tested by example and over random histories.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,7 +88,7 @@ fn a_disk_that_stays_keeps_its_record_when_another_one_comes() {
     let instance = &state.instances[&INSTANCE];
     let replicas = [(rid(8), NodeId(1), "boot1".to_owned()), (rid(9), NodeId(2), "boot2".to_owned())];
     let fresh = Some(Mirror::new(MirrorMode::Strict, replicas));
-    // What whoever asks for it knows of the old one may be out of date.
+    // The proposer's record of the old disk may be stale.
     let old = Disk { mirror: fresh.clone(), ..instance.disks[0].clone() };
     let new = Disk { id: DiskId(Uuid::from_u128(3)), ..old.clone() };
     let (template, secondaries) = (instance.disk_template, instance.secondaries.clone());
@@ -263,12 +263,12 @@ fn the_last_that_is_in_sync_and_the_destination_of_a_migration_are_not_removed()
     assert!(one(&mut state, command).is_err(), "the primary is diskless");
 }
 
-/// A step of a random history; numbers choose among what there is.
+/// A step of a random history. The numbers select among the existing nodes, replicas and migrations.
 #[derive(Clone, Debug)]
 enum Step {
     Own(u64),
     Disown,
-    /// By the primary that the history knew at that age, of these replicas.
+    /// Outdates a set of replicas, using the disk record from that many steps ago.
     Outdate(usize, u8),
     InSync(usize, u64),
     Prepare(u64),
@@ -311,7 +311,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The command that a step stands for; `known` are the records that proposers may still believe in, newest last.
+/// Returns the command for a step. `known` holds the past disk records, newest last, on which a stale proposer may act.
 fn command(state: &State, known: &[Mirror], migrations: u128, boots: u64, step: &Step) -> Option<Command> {
     let believed = |age: usize| known.get(known.len().checked_sub(age + 1)?);
     Some(match step {
@@ -375,14 +375,14 @@ fn command(state: &State, known: &[Mirror], migrations: u128, boots: u64, step: 
     })
 }
 
-/// What holds of the disk after every command that was accepted.
+/// Checks the disk's invariants after an accepted command.
 fn check_step(command: &Command, applied: &Applied, before: &State, after: &State) -> Result<(), TestCaseError> {
     let (old, new) = (mirror(before), mirror(after));
     let refused = matches!(applied, Applied::Refused(_));
     if refused {
         prop_assert_eq!(before, after, "what is refused changes nothing");
     }
-    // These are about nodes and instances: the disk's record changes only if it has to.
+    // These commands concern nodes and instances, and change the disk's record only if necessary.
     let elsewhere = matches!(
         command,
         Command::JoinNode { .. }
@@ -420,7 +420,7 @@ fn check_step(command: &Command, applied: &Applied, before: &State, after: &Stat
         let to = is.owner.unwrap().node;
         prop_assert!(forced || old.is_member_on(to), "the data is not there");
     }
-    // The right to run it passes from a living owner only by its own word or an operator's.
+    // A live owner loses an instance only by its own command or an operator's.
     if let Some(owner) = was.owner
         && is.run != was.run
     {

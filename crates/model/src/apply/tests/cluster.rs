@@ -1,4 +1,4 @@
-//! The cluster as a whole: founding, offices, the cluster's address.
+//! Cluster-wide commands: initialization, master terms, the master IP and forced recovery.
 
 use super::super::testing::{new_cluster, new_node, run};
 use super::*;

@@ -1,4 +1,4 @@
-//! Exemptions: what the log refuses while a node may be running without a lease.
+//! Exemptions: the commands that are refused while a node may be running without a lease.
 
 use super::super::testing::{DISK, INSTANCE, join, mirrored, run};
 use crate::{Applied, Command, Evidence, HaSettings, Life, NodeId, NodeLife, State, Version};

@@ -1,4 +1,4 @@
-//! Instances: who may run them.
+//! Instances and their ownership.
 
 use super::super::testing::run;
 use super::*;
@@ -18,7 +18,7 @@ fn disown(instance: InstanceId, run: u64, want: Option<AdminState>) -> Command {
     Command::Disown { instance, run: RunId(run), want }
 }
 
-/// node01 is booted anew; none of its guests is left.
+/// Reboots node01, which loses all its guests.
 fn reboot() -> Command {
     Command::JoinNode { node: NodeId(1), boot: "again".into(), previous: Life(1), runs: vec![] }
 }
@@ -79,7 +79,7 @@ fn the_right_to_run_an_instance_is_given_once() {
 fn the_right_ends_with_the_life_that_it_was_given_to() {
     let state = after(vec![reboot(), own(VM1, 1)]);
     assert_eq!(run_of(&state, VM1), Some((1, 4, 2)));
-    // an instance of an ended life is not running: it may be marked offline, and be removed
+    // an instance whose owner's generation has ended is not running: it can be marked offline or removed
     let offline = Command::ModifyInstance { instance: VM1, change: want(AdminState::Offline) };
     assert_eq!(after(vec![reboot(), offline]).instances[&VM1].want, AdminState::Offline);
     assert!(!after(vec![reboot(), Command::RemoveInstance { instance: VM1 }]).instances.contains_key(&VM1));
@@ -102,7 +102,7 @@ fn the_right_is_given_back_by_its_run_alone() {
         assert_eq!((vm1.owner, vm1.run, vm1.want), (None, None, wanted));
         assert_eq!(vm1.serial_no, busy().instances[&VM1].serial_no + changed);
     }
-    // twice is once too often, also when it runs again meanwhile
+    // a repeated Disown is rejected, even if the instance was restarted meanwhile
     let mut state = after(vec![disown(VM1, 1, None), own(VM1, 1)]);
     assert!(run(&mut state, vec![disown(VM1, 1, None)]).is_err());
     assert_eq!(run_of(&state, VM1), Some((1, 1, 2)));
@@ -165,7 +165,7 @@ fn the_primary_node_of_a_stopped_instance_changes_places_with_a_secondary() {
     }
 }
 
-/// Other disks for an instance: mirrored between these nodes.
+/// Returns a command that replaces an instance's disks with one mirrored between `nodes`.
 fn converted(id: InstanceId, nodes: [u64; 2], change: impl FnOnce(&mut NewStorage)) -> Command {
     let replicas =
         nodes.map(|node| (ReplicaId(Uuid::from_u128(u128::from(node))), NodeId(node), format!("boot{node}")));

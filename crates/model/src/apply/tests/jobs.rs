@@ -63,7 +63,7 @@ fn a_drained_or_full_queue_takes_no_jobs() {
         run(&mut state, vec![submit(1)]).unwrap_err().to_string(),
         "Job queue is full (5000 unfinished jobs, limit 'queued-jobs'), wait for some to end"
     );
-    // who ends makes room
+    // a finished job frees a slot
     run(&mut state, vec![Command::CancelJob { job: JobId(1) }, submit(1)]).unwrap();
 }
 
@@ -121,7 +121,7 @@ fn a_committed_step_keeps_what_its_batch_did() {
     assert_eq!(did, [Applied::Run(RunId(2)), Applied::Job(JobId(7))]);
 }
 
-/// Each row: what is recorded of a job of two opcodes, the job's status, its opcodes'.
+/// Each row: the changes recorded for a job of two opcodes, the job's status, the opcodes' statuses.
 #[test]
 fn the_status_of_a_job_follows_its_opcodes() {
     use JobStatus::{Canceled, Error, Queued, Running, Success, Waiting};
@@ -199,6 +199,6 @@ fn what_has_ended_can_be_archived() {
     ]);
     let state = after(vec![archive(4), archive(5), archive(6)]);
     assert_eq!(state.jobs.keys().map(|id| id.0).collect::<Vec<_>>(), [1, 2, 3]);
-    // a number is not given again
+    // job ids are not reused
     assert!(after(vec![archive(6), submit(1)]).jobs.contains_key(&JobId(7)));
 }

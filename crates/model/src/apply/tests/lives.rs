@@ -1,4 +1,4 @@
-//! Death, takeover, arming, and what the history keeps of them.
+//! Node death, takeover and arming, and their records in the history.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ fn rid(instance: InstanceId, node: u64) -> ReplicaId {
     ReplicaId(Uuid::from_u128(instance.0.as_u128() << 8 | u128::from(node)))
 }
 
-/// An instance that shall run, mirrored on these nodes; the first is its primary node.
+/// Adds an instance with admin state up, mirrored on `nodes`; the first is its primary node.
 fn mirrored(id: InstanceId, name: &str, nodes: [u64; 2]) -> Command {
     let mut instance = instance(id, name, nodes[0]);
     let replicas = nodes.map(|node| (rid(id, node), NodeId(node), format!("boot{node}")));
@@ -47,8 +47,9 @@ fn arm(node: u64, life: u64) -> Command {
     Command::Arm { node: NodeId(node), life: Life(life) }
 }
 
-/// node01 (master), node02, node03 (witness), node04, in lives 1 to 4, all armed. On node02 vm1 runs in run 1 and vm2 in run 2,
-/// mirrored to node01; vm3 runs on node01 in run 3, mirrored to node02; file1 runs on node02 in run 4 and has a file.
+/// Returns node01 (master), node02, node03 (witness) and node04, in generations 1 to 4, all armed. vm1 (run 1) and vm2
+/// (run 2) run on node02, mirrored to node01. vm3 (run 3) runs on node01, mirrored to node02. file1 (run 4) runs on
+/// node02 with a local file.
 fn armed() -> State {
     let mut state = cluster_of("ccwc");
     let mut commands = Vec::new();
@@ -182,7 +183,7 @@ fn a_dead_node_is_in_sync_only_where_nobody_else_is_and_its_migrations_end() {
     assert!(state.instances.values().all(|instance| instance.migration.is_none()));
     assert_eq!(run_of(&state, VM1), Some((2, 2, 1)), "whose it was stays known");
     assert!(state.is_void(state.instances[&VM1].owner.unwrap()));
-    // Neither its owner nor its primary has a say any more.
+    // Commands from the dead primary are rejected.
     let by = state.instances[&VM1].owner.unwrap();
     let Mirror { epoch, ver, .. } = *mirror(&state, VM1);
     let late = Command::Outdate { disk: DiskId(VM1.0), by, epoch, ver, replicas: vec![rid(VM1, 1)] };
@@ -271,13 +272,14 @@ fn what_may_not_be_taken_over_is_refused_and_the_rest_of_the_batch_is_done() {
     }
 }
 
-/// Each row: what happened before, how node02 joins again, its life then, and who owns vm1 and file1.
+/// Each row: the preceding commands, node02's join, its resulting generation, and the owners of vm1 and file1.
 #[test]
 fn a_dead_life_is_followed_by_a_new_one_that_keeps_what_nobody_took() {
     let mine = |life, run| Some((2, life, run));
     for (what, before, join, life, vm1, file1) in [
         ("the same boot, its guests killed", vec![dead(2, 2)], join(2, "boot2", 2, &[]), 5, mine(2, 1), mine(2, 4)),
-        // The agent ends what the state does not give to it before it joins; what it names is still its own.
+        // Before joining, the agent kills the guests that the state no longer assigns to it, so the runs it reports are
+        // still its own.
         ("the same boot, with its guests", vec![dead(2, 2)], join(2, "boot2", 2, &[1, 4]), 5, mine(5, 1), mine(5, 4)),
         (
             "vm1 was taken over meanwhile",
@@ -339,7 +341,7 @@ fn nodes_are_armed_in_the_life_that_is_ready_and_while_ha_is_on() {
     assert_eq!(state.history.iter().count(), records, "nothing happened");
 }
 
-/// After forced recovery the in-sync sets prove nothing, but for what the founding node serves itself.
+/// After forced recovery, only the in-sync sets of disks that the recovering node serves are trusted.
 #[test]
 fn a_founding_node_believes_only_itself() {
     let found = |node: Option<u64>, off: &[u64]| Command::Found {
@@ -380,7 +382,7 @@ fn a_founding_node_believes_only_itself() {
     assert!([VM1, VM2, VM3].iter().all(|id| mirror(&state, *id).doubtful), "nobody serves in the new incarnation");
 }
 
-/// By the primary of vm3, as it knows its disk now.
+/// Returns an `Outdate` from vm3's primary, for the current version.
 fn outdate(state: &State, replicas: Vec<ReplicaId>) -> Command {
     let &Mirror { epoch, ver, primary, .. } = mirror(state, VM3);
     Command::Outdate { disk: DiskId(VM3.0), by: primary.unwrap(), epoch, ver, replicas }
@@ -392,7 +394,7 @@ fn in_sync(state: &State) -> Command {
     Command::InSync { disk: DiskId(VM3.0), by, epoch, ver, replica: rid(VM3, 2), life: Life(2) }
 }
 
-/// A command that is made for the state as it is then.
+/// Builds a command from the current state.
 type Fitting = Box<dyn Fn(&State) -> Command>;
 
 #[test]
@@ -455,7 +457,7 @@ fn the_history_forgets_the_oldest() {
     assert!(state.history.iter().all(|record| record.what == Happening::Armed { node: NodeId(4), armed: true }));
 }
 
-/// Class C: nothing but its node's lease keeps it from running twice.
+/// Class C: only its node's lease prevents the instance from running twice.
 #[test]
 fn an_instance_without_a_fence_waits_until_its_node_is_off() {
     let id = InstanceId(Uuid::from_u128(0xf5));
@@ -484,7 +486,7 @@ fn an_instance_without_a_fence_waits_until_its_node_is_off() {
     run(&mut state, vec![off(Evidence::Fenced { agent: "fence_x".into() })]).unwrap();
     assert!(matches!(run(&mut state, vec![takeover(id, 1)]).unwrap()[..], [Applied::Run(_)]));
 
-    // A run that is older than the watchdog may go on beside it.
+    // A run that predates the watchdog may survive while the watchdog is fed.
     let watchdog = Command::SetWatchdog { node: NodeId(2), seconds: Some(10) };
     let reset = off(Evidence::Watchdog { seconds: 10 });
     let mut state = before.clone();
@@ -501,7 +503,7 @@ fn an_instance_without_a_fence_waits_until_its_node_is_off() {
     run(&mut state, again).unwrap();
     assert!(matches!(run(&mut state, vec![takeover(id, 1)]).unwrap()[..], [Applied::Run(_)]));
 
-    // An operator's word that it is dead is a word that it is off, and so is its return in another life.
+    // An operator's assertion also counts as fencing, and so does the node's return in a new generation.
     let mut state = before.clone();
     let evidence = Evidence::AssertedOff;
     run(&mut state, vec![Command::NodeDead { node: NodeId(2), life: Life(2), evidence }]).unwrap();
@@ -516,7 +518,7 @@ fn an_instance_without_a_fence_waits_until_its_node_is_off() {
     assert!(matches!(run(&mut before, vec![takeover(id, 1)]).unwrap()[..], [Applied::Run(_)]));
 }
 
-/// What was made in advance is what the takeover starts.
+/// A takeover uses the standby's run.
 #[test]
 fn a_takeover_gives_an_instance_to_the_run_that_stands_ready() {
     let mut state = armed();

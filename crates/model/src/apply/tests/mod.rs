@@ -1,4 +1,4 @@
-//! What each command demands, what it does, and what holds whatever is proposed.
+//! Tests of each command's preconditions and effects, and of the invariants of the state.
 
 mod cluster;
 mod exemptions;
@@ -85,12 +85,12 @@ fn provision(instance: InstanceId, provision: Provision) -> Command {
     Command::ModifyInstance { instance, change: Box::new(change) }
 }
 
-/// A cluster in which something is going on.
+/// Returns a cluster with instances, jobs and tokens in various states.
 ///
-/// node01 master, node02 candidate, node03 witness, node04 regular and without instances; all but node04 have joined, in
-/// lives 1 to 3. vm1 runs on node01 in run 1, vm2 on node02 is stopped, vm3 on node02 is being removed. Jobs 1 to 6 have
-/// two opcodes each and are queued, waiting, running, a success, an error, cancelled. A join token is unused, another
-/// expired.
+/// node01 is the master, node02 a candidate, node03 a witness, and node04 a regular node without instances. All but
+/// node04 have joined, in generations 1 to 3. vm1 runs on node01 in run 1, vm2 on node02 is stopped, and vm3 on node02
+/// is being removed. Jobs 1 to 6 have two opcodes each and are queued, waiting, running, successful, failed and
+/// cancelled. One join token is unused, another has expired.
 fn busy() -> State {
     let mut state = cluster_of("ccwr");
     let join = |node: u64| Command::JoinNode {
@@ -134,8 +134,8 @@ fn busy() -> State {
     state
 }
 
-/// Each row: what is wrong, what is proposed to the [busy] cluster, the answer. Nothing may change, neither when the
-/// command stands alone nor when others that are fine precede it in its batch.
+/// Checks rows of (description, command, expected rejection) against the [busy] cluster. The state must not change,
+/// whether the command is alone or follows valid commands in its batch.
 fn check_refused(rows: Vec<(&str, Command, &str)>) {
     for (what, command, answer) in rows {
         for before in [vec![], vec![submit(1), Command::Own { instance: VM2, node: NodeId(2) }]] {
@@ -150,7 +150,7 @@ fn check_refused(rows: Vec<(&str, Command, &str)>) {
     }
 }
 
-/// The busy cluster after commands that must be accepted.
+/// Returns the busy cluster after applying commands that must be accepted.
 fn after(commands: Vec<Command>) -> State {
     let mut state = busy();
     run(&mut state, commands).unwrap();

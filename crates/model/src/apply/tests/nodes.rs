@@ -125,12 +125,12 @@ fn a_node_leaves_when_nothing_is_on_it() {
     assert_eq!(rejection.to_string(), "Instance vm9 is still on node node04, please remove or move it first");
 
     assert!(!after(vec![remove(4)]).nodes.contains_key(&NodeId(4)));
-    // its number is not given again
+    // its id is not reused
     let state = after(vec![remove(4), Command::AddNode { token: TOKEN }]);
     assert_eq!(state.nodes.keys().map(|id| id.0).collect::<Vec<_>>(), [1, 2, 3, 5]);
 }
 
-/// Each row: what joins, the life that node01 is in afterwards, who owns vm1 (node, life, run).
+/// Each row: the join, node01's resulting generation, and vm1's owner (node, generation, run).
 #[test]
 fn a_new_boot_is_a_new_life_and_keeps_only_the_runs_that_it_has() {
     for (what, join, life, owner) in [

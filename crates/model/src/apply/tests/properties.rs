@@ -1,4 +1,4 @@
-//! What holds whatever is proposed in whatever order.
+//! Property tests: invariants that hold for any sequence of proposals.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::{
     Rejection,
 };
 
-/// Small numbers, so that commands meet each other.
+/// Ids come from small ranges, so that commands often refer to the same objects.
 fn node() -> impl Strategy<Value = NodeId> {
     (1u64..6).prop_map(NodeId)
 }
@@ -186,7 +186,7 @@ fn command() -> impl Strategy<Value = Command> {
     prop_oneof![1 => on_cluster(), 2 => on_nodes(), 3 => on_instances(), 3 => on_jobs()]
 }
 
-/// Who proposes: mostly the master in office, sometimes one of the past, of the future, or of another cluster.
+/// The proposer: usually the current master, sometimes a former master, a non-master or another incarnation.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Proposer {
     InOffice,
@@ -217,7 +217,7 @@ fn proposal(state: &State, proposer: Proposer, commands: Vec<Command>, at: u64) 
     Proposal { incarnation, office, at: Timestamp(at), commands }
 }
 
-/// Whether a command is heard from whoever leads, in office or not.
+/// Returns whether a command is accepted without a master term.
 fn needs_no_office(command: &Command) -> bool {
     matches!(
         command,
@@ -225,8 +225,8 @@ fn needs_no_office(command: &Command) -> bool {
     )
 }
 
-/// The highest numbers given so far: of nodes, jobs, lives and runs. They only ascend, also when the cluster is destroyed
-/// and made again, so none is given twice.
+/// The highest node, job, generation and run ids assigned so far. They only increase, even across destroy and init, so
+/// none is reused.
 struct Given {
     node: u64,
     job: u64,
@@ -244,7 +244,7 @@ impl Given {
         for (command, applied) in commands.iter().zip(applied) {
             let (highest, fresh) = match (applied, command) {
                 (Applied::Done | Applied::Refused(_), _) => continue,
-                // A daemon that joins again on the same boot goes on in its life.
+                // A daemon that rejoins within the same boot keeps its generation.
                 (Applied::Life(life), Command::JoinNode { previous, .. }) if life == previous => continue,
                 (Applied::Life(life), _) => (&mut self.life, life.0),
                 (Applied::Node(id), _) => (&mut self.node, id.0),
@@ -295,7 +295,7 @@ fn check_step(before: &State, after: &State, commands: &[Command]) {
     }
     for (id, old) in before.instances.iter() {
         let Some(new) = after.instances.get(id) else { continue };
-        // Only one command can take the right to run an instance from a living owner: the giving back of that run.
+        // Only a `Disown` of the current run can take an instance from a live owner.
         if let (Some(owner), Some(run)) = (old.owner, old.run)
             && new.run != Some(run)
         {
@@ -414,7 +414,7 @@ proptest! {
         play(busy(), history);
     }
 
-    /// A batch does what its commands do one by one, or nothing.
+    /// A batch has the same effect as its commands applied one by one, or no effect.
     #[test]
     fn a_batch_is_the_sum_of_its_commands_or_nothing(commands in prop::collection::vec(command(), 2..6)) {
         let start = busy();
@@ -436,7 +436,7 @@ proptest! {
         match (at_once.apply(&batch), each) {
             (Ok(applied), Ok(each)) => {
                 prop_assert_eq!(applied, each.concat());
-                // but for what a committed step remembers of its batch
+                // except for the batch results that a committed step records
                 let has_committed = commands.iter().any(|command| matches!(
                     command,
                     Command::RecordJob { changes, .. }

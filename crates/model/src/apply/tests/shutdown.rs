@@ -1,4 +1,4 @@
-//! Planned absences.
+//! Planned outages.
 
 use crate::apply::testing::{join, mirrored, run};
 use crate::{Command, Evidence, Happening, Instance, NodeId, State, Uuid};
@@ -58,7 +58,7 @@ fn a_leave_has_to_be_announced_and_ends_with_the_next_join_of_any_boot() {
     let mut state = cluster();
     let boot = state.nodes[&NODE02].boot.clone();
     apply(&mut state, stopping).unwrap();
-    // Its daemon was restarted, and takes guests again.
+    // Its daemon was restarted, so it accepts instances again.
     join(&mut state, 2, &boot, Vec::new());
     assert!(apply(&mut state, left).unwrap_err().contains("has not announced"));
 

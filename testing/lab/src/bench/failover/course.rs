@@ -1,5 +1,5 @@
-//! One fault after another on one lab: each begins with the guest and the master where they are wanted, and everything
-//! whole; and is over when it is so again.
+//! Injects one fault after another into the same lab. Each run starts from a healthy cluster with the guest and the
+//! master in place, and ends when the cluster is healthy again.
 
 use std::cell::Cell;
 use std::net::Ipv4Addr;
@@ -18,41 +18,40 @@ use crate::takeover::{Fault, Recorded, Watched, promoted, recorded};
 use crate::travel::Travel;
 use crate::{Api, Cable, Cut, Lab};
 
-/// How long anything may take that has to happen.
+/// The timeout for each expected event.
 const PATIENCE: Duration = Duration::from_secs(90);
-/// Between two looks at what nothing announces.
 const POLL: Duration = Duration::from_millis(50);
-/// How many answers of a guest are waited for before and after something that it must not notice.
+/// The number of guest responses to wait for around a fault that the guest must not notice.
 const ANSWERS: usize = 20;
 
 const NAME: &str = "vm1";
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 10);
 const NODES: [&str; 2] = ["node01", "node02"];
 
-/// A guest that crashes a third time within ten minutes is moved: before that it is made anew.
+/// A guest that crashes a third time within ten minutes is moved, so it is recreated after this many crashes.
 const CRASHES: u32 = 2;
 
-/// A guard waits longer and longer before it starts a daemon, unless the last one has lived for ten seconds. One of
-/// them has passed with the run before.
+/// The guard backs off its daemon restarts unless the last daemon ran for ten seconds. The previous run accounts for
+/// one of them.
 const WELL: Duration = Duration::from_secs(9);
 
 pub(super) struct Course<'a> {
     lab: &'a Lab,
-    /// How often the guest's disk was looked at.
+    /// The number of disk checks so far.
     checks: Cell<u32>,
-    /// Guests beside the one that is watched.
+    /// The guests other than the probed one.
     others: Vec<String>,
 }
 
 impl<'a> Course<'a> {
-    /// Makes the guest.
+    /// Creates the guest.
     pub fn begin(lab: &'a Lab) -> anyhow::Result<Course<'a>> {
         let course = Course { lab, checks: Cell::new(0), others: Vec::new() };
         course.make("node01")?;
         Ok(course)
     }
 
-    /// One fault, from a whole cluster to a whole cluster.
+    /// Injects one fault into a healthy cluster and waits until it is healthy again.
     pub fn run(&mut self, row: Row, run: u32) -> anyhow::Result<Figures> {
         if row == Row::Ten {
             return self.many();
@@ -81,7 +80,7 @@ impl<'a> Course<'a> {
         Ok(figures)
     }
 
-    /// The guest's node dies, or is cut off.
+    /// Kills or partitions the guest's node.
     fn takeover(&self, row: Row, at: &str) -> anyhow::Result<Figures> {
         let to = other(at);
         let runs = RunWatch::start(self.lab)?;
@@ -115,8 +114,8 @@ impl<'a> Course<'a> {
         Ok(figures)
     }
 
-    /// A node with many guests dies. Nobody waits for their boots, and the master moves instead of them: ten boots at once
-    /// would take most of the benchmark's time.
+    /// Kills a node with ten guests. The boots are not awaited, and the master role is moved instead of the guests,
+    /// because ten concurrent boots would dominate the benchmark's run time.
     fn many(&mut self) -> anyhow::Result<Figures> {
         let master = self.settled()?;
         let at = &self.home(&master)?;
@@ -145,7 +144,7 @@ impl<'a> Course<'a> {
         ])
     }
 
-    /// Sees to it that there are so many guests beside the one that is watched, all on one node that is not the master.
+    /// Ensures that there are `count` extra guests, all on the node that is not the master.
     fn company(&mut self, master: &str, count: usize) -> anyhow::Result<()> {
         let home = other(master);
         while self.others.len() > count {
@@ -168,7 +167,7 @@ impl<'a> Course<'a> {
         Ok(())
     }
 
-    /// QEMU dies under the guest.
+    /// Kills the guest's QEMU.
     fn crash(&self, master: &str, at: &str) -> anyhow::Result<Figures> {
         let runs = RunWatch::start(self.lab)?;
         let mut guest = Watched::begin(self.lab, NAME, ADDRESS)?;
@@ -186,7 +185,7 @@ impl<'a> Course<'a> {
         Ok(figures)
     }
 
-    /// How long after the fault the crash was recorded.
+    /// Returns the time from the fault until the crash was recorded.
     fn noticed(&self, seen_by: &str, fault: Fault) -> anyhow::Result<Duration> {
         let why: Why = Api::of(&self.lab.node(seen_by)?)?.call(&Request::Why { name: NAME.to_owned() })?;
         let is_crash = |what: &Happening| matches!(what, Happening::Crashed { .. });
@@ -194,7 +193,7 @@ impl<'a> Course<'a> {
         crashes.filter_map(|event| fault.until(&event.record)).next().context("'cardume why' does not report the crash")
     }
 
-    /// The daemon dies under the guest, which runs on.
+    /// Kills the daemon of the guest's node. The guest must keep running.
     fn daemon(&self, at: &str) -> anyhow::Result<Figures> {
         let node = self.lab.node(at)?;
         let guest = Continuity::start(&self.lab.client()?, ADDRESS)?;
@@ -221,13 +220,14 @@ impl<'a> Course<'a> {
         Ok(figures)
     }
 
-    /// How many numbers the guest has acknowledged, and how many of them are not on its disk: any is an error.
+    /// Counts the values that the guest acknowledged, and fails if any is missing from its disk.
     fn acknowledged(&self, node: &str, history: &History) -> anyhow::Result<Figures> {
         let mut console = self.lab.node(node)?.command(["gnt-instance", "console", NAME]).pty()?;
         console.read_until("Connected to the console", PATIENCE)?;
         console.write(b"\n")?;
         console.read_until(&format!("root@{NAME}:"), PATIENCE)?;
-        // What was said before is shown again: the end has to be one that was never said. It is not what is typed, either.
+        // The console replays earlier output and echoes input, so the end marker must be unique and differ from the
+        // typed text.
         self.checks.set(self.checks.get() + 1);
         let number = self.checks.get();
         console.write(format!("cardume-guest check; echo checked $(({number}))\n").as_bytes())?;
@@ -241,14 +241,14 @@ impl<'a> Course<'a> {
         Ok(vec![("acked", acked as f64), ("lost", missing as f64)])
     }
 
-    /// As [`Self::settled`], and the guest answers.
+    /// Like [`Self::wait_until_settled`], but also waits until the guest responds.
     fn whole(&self) -> anyhow::Result<String> {
         let master = self.settled()?;
         Continuity::start(&self.lab.client()?, ADDRESS)?.wait(5, PATIENCE)?;
         Ok(master)
     }
 
-    /// Waits until nothing is wrong: a master that all nodes know, both nodes armed, the disk up to date on both, the guest
+    /// Waits until all nodes know the master, both nodes are armed, both replicas are up to date and the guest is
     /// running. Returns the master.
     fn settled(&self) -> anyhow::Result<String> {
         let mut master = String::new();
@@ -287,7 +287,7 @@ impl<'a> Course<'a> {
         Ok(())
     }
 
-    /// The node on which the guest runs.
+    /// Returns the guest's primary node.
     fn home(&self, seen_by: &str) -> anyhow::Result<String> {
         let said = self.typed(seen_by, &format!("gnt-instance list --no-headers -o pnode {NAME}"))?;
         Ok(said.trim().to_owned())
@@ -300,7 +300,7 @@ impl<'a> Course<'a> {
         Ok(())
     }
 
-    /// Makes the guest on a node, with its disk on the other one too.
+    /// Creates the guest on a node, with its disk mirrored to the other node.
     fn make(&self, node: &str) -> anyhow::Result<()> {
         let [_, _, _, host] = ADDRESS.octets();
         let nodes = format!("{node}:{}", other(node));
@@ -311,7 +311,7 @@ impl<'a> Course<'a> {
         Ok(())
     }
 
-    /// Types a line on a node that has to succeed, and returns what it writes.
+    /// Runs a command that must succeed on a node and returns its output.
     fn typed(&self, node: &str, line: &str) -> anyhow::Result<String> {
         let output = self.lab.node(node)?.exec(line.split(' '))?;
         ensure!(output.status.success(), "'{line}' on {node} failed: {}{}", output.stdout, output.stderr);

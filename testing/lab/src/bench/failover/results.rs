@@ -1,4 +1,4 @@
-//! What was measured, beside what was promised and what others need.
+//! The results of the failover benchmark, with the targets and other systems' figures.
 
 use std::fmt::Write as _;
 
@@ -8,21 +8,20 @@ use super::super::spread::Spread;
 use super::super::table::columns;
 use super::{Row, name};
 
-/// What one run has measured, by name, in the order in which it happens. Those that end in `_ms` are milliseconds since the
-/// fault.
+/// The named figures of one run, in chronological order. Names that end in `_ms` are milliseconds since the fault.
 pub(super) type Figures = Vec<(&'static str, f64)>;
 
-/// What a row was promised to keep to.
+/// The specified bound of a row.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(super) struct Target {
     pub figure: &'static str,
-    /// Milliseconds, as the worst.
+    /// The bound on the maximum, in milliseconds.
     pub max: f64,
-    /// Milliseconds, in the middle.
+    /// The bound on the median, in milliseconds.
     pub median: f64,
 }
 
-/// What another system needs, and who says so. None of them runs in this lab.
+/// Another system's failover time, with its source. None of these systems runs in this lab.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(super) struct Peer {
     pub name: &'static str,
@@ -69,13 +68,13 @@ impl Results {
         }
     }
 
-    /// Each figure, in the order in which it happens.
+    /// Returns the distribution of each figure, in chronological order.
     pub fn spreads(&self) -> impl Iterator<Item = (&'static str, Spread)> {
         self.samples.iter().filter_map(|(name, samples)| Some((*name, Spread::of(samples.clone())?)))
     }
 }
 
-/// One run on one line.
+/// Formats one run as a line.
 pub(super) fn brief(figures: &Figures) -> String {
     let figures: Vec<String> = figures
         .iter()
@@ -91,7 +90,7 @@ fn words(name: &str) -> String {
     name.replace('_', " ")
 }
 
-/// All rows, and below them what others need.
+/// Formats all rows, followed by the other systems' figures.
 pub(super) fn table(rows: &[(Row, Results)]) -> String {
     let mut cells = vec![["What happens", "Measured", "Median", "p95", "Max", "Runs", "Target"].map(str::to_owned)];
     for (row, results) in rows {

@@ -1,4 +1,4 @@
-//! A node dies, and nobody types anything; then it comes back.
+//! The steps in which a node fails, is taken over automatically, and rejoins.
 
 use std::time::{Duration, Instant};
 
@@ -12,19 +12,19 @@ use crate::takeover::{Fault, Recorded, Watched, promoted, recorded};
 /// The thesis' three guests.
 pub(super) const ALL: [&Guest; 3] = [&VM1, &VM2, &VM3];
 
-/// A takeover of some guests: each figure is of the guest with which it took longest, from the fault on.
+/// The takeover of several guests. Each time is the maximum among them, counted from the fault.
 pub(super) struct TakenOver {
     pub declared: Duration,
     pub promoted: Duration,
     pub started: Duration,
     pub ping: Duration,
     pub answer: Duration,
-    /// Numbers that the guests had acknowledged, before and after.
+    /// The writes that the guests acknowledged, before and after the fault.
     pub acked: usize,
 }
 
 impl TakenOver {
-    /// By the names of the demo's figures, all but `lost`.
+    /// Returns the demo's figures, except `lost`.
     pub fn figures(&self) -> Figures {
         Figures::from([
             ("declared_ms", ms(self.declared)),
@@ -97,7 +97,7 @@ impl Scenario<'_> {
         Ok(Figures::from([("joined_ms", ms(joined)), ("in_sync_ms", ms(back)), ("guest_gap_ms", ms(gap))]))
     }
 
-    /// Watches guests; all of them answer when this returns.
+    /// Starts probing the guests and waits until all respond.
     pub(super) fn watch(&self, guests: &[&Guest]) -> anyhow::Result<Vec<Watched>> {
         guests.iter().map(|guest| Watched::begin(self.lab, guest.name, guest.address)).collect()
     }
@@ -106,7 +106,7 @@ impl Scenario<'_> {
         guests.iter_mut().try_for_each(|guest| guest.fault_is_done(self.lab))
     }
 
-    /// Waits until guests that were on one node run and answer on another, and shows what was seen.
+    /// Waits until the guests of one node run and respond on another, and prints the times.
     pub(super) fn taken_over(
         &mut self,
         runs: &RunWatch,
@@ -144,7 +144,7 @@ impl Scenario<'_> {
         Ok((all, histories))
     }
 
-    /// No guest may ever have run on two nodes at the same time.
+    /// Fails if any guest ever ran on two nodes at once.
     pub(super) fn never_twice(&mut self, runs: RunWatch) -> anyhow::Result<()> {
         let seen = runs.finish();
         ensure!(seen.twice.is_empty(), "{}", seen.twice.join("; "));
@@ -152,8 +152,7 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    /// Looks whether every number that guests have acknowledged is on their disks, and returns how many are not: none, or
-    /// this fails.
+    /// Fails unless every acknowledged write is on the guests' disks. Returns the number of lost writes, which is 0.
     pub(super) fn lost(&mut self, seen_by: &str, guests: &[&Guest], histories: &[History]) -> anyhow::Result<usize> {
         for (guest, history) in guests.iter().zip(histories) {
             let (check, _) = self.in_console(seen_by, guest, "cardume-guest check", "check\n")?;
@@ -170,7 +169,7 @@ fn after(time: Duration) -> String {
     format!("after {:.2} s", time.as_secs_f64())
 }
 
-/// Evidence of a death, in words for who sees the demo.
+/// Describes the evidence for a node's death.
 fn said(evidence: &Evidence) -> String {
     match evidence {
         Evidence::LeaseEnded { silent_ms, wait_ms, .. } => {

@@ -1,4 +1,4 @@
-//! The steps with mirrored disks: what moves on purpose, and a node that is away for a while.
+//! The steps for planned moves of instances with mirrored disks, and for a node restart.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,6 @@ use crate::Api;
 use crate::probe::Continuity;
 use crate::travel::{Travel, qemu_downtime};
 
-/// Between two looks at what nothing announces.
 const POLL: Duration = Duration::from_millis(50);
 
 impl Scenario<'_> {
@@ -34,7 +33,7 @@ impl Scenario<'_> {
             bail!(broken);
         }
         let downtime = qemu_downtime(&self.node(&master)?)?;
-        // What is on its disk, beside what it had acknowledged.
+        // Compare the disk with what the guest acknowledged.
         let (check, _) = self.in_console("node01", &VM2, "cardume-guest check", "check\n")?;
         let missing = history.missing(&check).context("can't parse the output of 'cardume-guest check'")?;
         ensure!(missing == 0, "{missing} of {} acknowledged writes are not on the disk of vm2", history.0.len());
@@ -103,7 +102,7 @@ impl Scenario<'_> {
         guest.wait(ANSWERS, PATIENCE)?;
         self.screen.note("node01 is shut down cleanly");
         self.lab.stop("node01")?;
-        // It writes meanwhile, and all of that has to get to node01 later.
+        // The guest keeps writing, and node01 must receive those writes later.
         guest.wait(5 * ANSWERS, PATIENCE)?;
         self.on("node02", "cardume disk status vm1")?.succeeded()?;
         self.stage("node02", "Figure 22: node01 is powered off; node02 is the master and runs all instances")?;
@@ -138,7 +137,7 @@ impl Scenario<'_> {
             let good = |disk: &DiskReport| {
                 let reports: Vec<_> = disk.replicas.iter().filter_map(|replica| replica.report.as_ref()).collect();
                 let up_to_date = reports.len() == 2 && reports.iter().all(|report| report.state == "UpToDate");
-                // Replicas of a disk that nobody uses have nothing to tell each other.
+                // The replicas of an unused disk do not connect.
                 let connected = disk.primary.is_none() || reports.into_iter().all(is_connected);
                 disk.in_sync.len() == 2 && up_to_date && connected
             };

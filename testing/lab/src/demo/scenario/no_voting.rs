@@ -1,5 +1,5 @@
-//! Two nodes without a witness: the survivor can't know whether the other one is off, so a human has to say it. The order is
-//! the thesis'.
+//! Two nodes without a witness. The survivor can't tell whether its peer is off, so an operator must confirm it. The
+//! steps follow the thesis.
 
 use std::time::{Duration, Instant};
 
@@ -79,7 +79,7 @@ impl Scenario<'_> {
         ]))
     }
 
-    /// The thesis' figure 23: node02 is the master and has vm1 and vm3, node01 has vm2.
+    /// Sets up the thesis' figure 23: node02 is the master and runs vm1 and vm3; node01 runs vm2.
     fn before_the_death(&mut self) -> anyhow::Result<()> {
         self.init()?;
         self.add_node("gnt-node add --master-capable=yes", "node02")?;

@@ -1,5 +1,5 @@
-//! A node lives but is cut off: its guests stop before others are started elsewhere, and after the cables are mended nobody
-//! has to do anything.
+//! The partition steps. An isolated node's guests are paused before they start elsewhere, and the node rejoins
+//! automatically when its links return.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,7 +14,6 @@ use crate::probe::{Continuity, RunWatch, Runs};
 use crate::takeover::Fault;
 use crate::{Api, Cable, Cut, Part};
 
-/// Between two looks at what nothing announces.
 const POLL: Duration = Duration::from_millis(20);
 
 impl Scenario<'_> {
@@ -34,7 +33,7 @@ impl Scenario<'_> {
         Ok(figures)
     }
 
-    /// Cuts all cables of a node with guests until they run elsewhere, and mends them.
+    /// Unplugs both links of a node until its guests run elsewhere, then restores them.
     fn cut_off(&mut self, node: &str, to: &str, on_it: &[&Guest]) -> anyhow::Result<Figures> {
         let runs = RunWatch::start(self.lab)?;
         let mut guests = self.watch(on_it)?;
@@ -73,7 +72,7 @@ impl Scenario<'_> {
         Ok(figures)
     }
 
-    /// The replicas of node01 lose their peer for a while; the guests on node02 go on.
+    /// Disconnects node01's replicas for a while. The guests on node02 keep running.
     pub(super) fn replication_cut(&mut self) -> anyhow::Result<Figures> {
         let runs = RunWatch::start(self.lab)?;
         let guest = Continuity::start(&self.lab.client()?, VM1.address)?;
@@ -81,7 +80,7 @@ impl Scenario<'_> {
         self.screen.note("node01's replication link is unplugged");
         let begun = Instant::now();
         self.lab.cut("node01", Cable::Replication, Cut::Both)?;
-        // Its guest writes all the time: the peer has to go for that.
+        // The guest writes continuously, which forces the peer out of the in-sync set.
         self.until_in_sync_are("node02", VM1.name, &["node02"])?;
         let outdated = begun.elapsed();
         guest.wait(5 * ANSWERS, PATIENCE)?;
@@ -111,7 +110,7 @@ impl Scenario<'_> {
         Ok(Figures::from([("outdated_ms", ms(outdated)), ("guest_gap_ms", ms(gap)), ("in_sync_ms", ms(back))]))
     }
 
-    /// Waits until a node has no process of a guest any more.
+    /// Waits until a node has no process for a guest.
     fn until_gone(&self, node: &str, guest: &Guest) -> anyhow::Result<()> {
         let (node, part) = (self.node(node)?, Part::Guest(guest.name.to_owned()));
         let deadline = Instant::now() + PATIENCE;
@@ -122,7 +121,7 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    /// Waits until exactly these nodes hold all of an instance's first disk.
+    /// Waits until the in-sync set of an instance's first disk is exactly these nodes.
     fn until_in_sync_are(&self, seen_by: &str, instance: &str, nodes: &[&str]) -> anyhow::Result<()> {
         let api = Api::of(&self.node(seen_by)?)?;
         let deadline = Instant::now() + PATIENCE;
@@ -137,7 +136,7 @@ impl Scenario<'_> {
     }
 }
 
-/// When the last of the guests was stopped on the node that is cut off. It must have been before it ran elsewhere.
+/// Returns when the last guest was paused on the isolated node. Fails if any guest ran elsewhere before it was paused.
 fn stopped(seen: &Runs, guests: &[&Guest], node: &str, to: &str, since: Instant) -> anyhow::Result<Duration> {
     let mut last = Duration::ZERO;
     for guest in guests {

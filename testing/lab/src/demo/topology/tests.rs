@@ -1,3 +1,5 @@
+//! Tests of the topology drawings.
+
 use std::net::Ipv4Addr;
 
 use roxmltree::{Document, Node};
@@ -21,7 +23,7 @@ fn replica(node: &str, primary: bool, standing: Standing) -> Replica {
     Replica { node: node.to_owned(), state: Some("UpToDate".to_owned()), primary, standing }
 }
 
-/// Runs on `at`, with a second replica on `other`.
+/// Returns an instance that runs on `at`, with a second replica on `other`.
 fn instance(name: &str, at: &str, other: &str) -> Instance {
     Instance {
         name: name.to_owned(),
@@ -55,7 +57,7 @@ fn calm() -> Stage {
     stage(nodes, instances)
 }
 
-/// Figure 24: the master is dead, and nobody has done anything yet.
+/// Figure 24: the master has failed, and the cluster has not reacted yet.
 fn dead() -> Stage {
     let mut stage = calm();
     stage.holders.clear();
@@ -68,7 +70,7 @@ fn dead() -> Stage {
     stage
 }
 
-/// Its guest stopped on the side that was cut off, and runs on the other one.
+/// The guests are paused on the isolated node and run on the other.
 fn parted() -> Stage {
     let mut stage = calm();
     let node01 = &mut stage.nodes[0];
@@ -87,7 +89,7 @@ fn parted() -> Stage {
     stage
 }
 
-/// As much as has to have its place: three nodes, a witness, six instances, everything that can be wrong.
+/// The largest supported drawing: three nodes, a witness, six instances and every kind of fault.
 fn full() -> Stage {
     let mut nodes = vec![
         node("node01", 5, Role::Master),
@@ -117,7 +119,7 @@ fn full() -> Stage {
     stage
 }
 
-/// node01 is back, and catches up.
+/// One replica is being resynchronised.
 fn healing() -> Stage {
     let mut stage = calm();
     stage.instances[0].replicas[1].standing = Standing::Syncing(41.7);
@@ -125,7 +127,7 @@ fn healing() -> Stage {
     stage
 }
 
-/// In the order of the life that the demo shows, with a title each.
+/// Returns the stages in the demo's order, each with a title.
 fn all() -> Vec<(Stage, &'static str)> {
     vec![
         (calm(), "vm2 has moved to node02 (figure 19)"),
@@ -144,7 +146,7 @@ fn number(node: Node<'_, '_>, name: &str) -> f64 {
     node.attribute(name).unwrap_or_else(|| panic!("no {name} in {node:?}")).parse().unwrap()
 }
 
-/// The boxes of a drawing, with what they stand for.
+/// Returns the boxes of a drawing, with their classes.
 fn boxes<'a>(drawing: &'a Document<'_>) -> Vec<(&'a str, Area)> {
     let rects = drawing.descendants().filter(|node| node.has_tag_name("rect"));
     rects
@@ -156,7 +158,7 @@ fn boxes<'a>(drawing: &'a Document<'_>) -> Vec<(&'a str, Area)> {
         .collect()
 }
 
-/// The texts of a drawing, with the room that they may take.
+/// Returns the texts of a drawing, with their maximum extent.
 fn texts<'a>(drawing: &'a Document<'_>) -> Vec<(&'a str, Area)> {
     let texts = drawing.descendants().filter(|node| node.has_tag_name("text"));
     texts

@@ -1,4 +1,4 @@
-//! A guest writes while a reader sends the largest requests as fast as it may.
+//! A guest keeps writing while a reader sends the largest requests at the maximum rate.
 
 use std::thread;
 
@@ -12,15 +12,15 @@ use crate::vigil::Vigil;
 
 const VM1: [u8; 4] = [10, 0, 0, 10];
 
-/// Connections at a time to each server: more than its daemon has threads.
+/// The concurrent connections to each server, which exceed its daemon's threads.
 const CONNECTIONS: usize = 3;
 
-/// What the role `read` may send, each as large as some limit allows, with whether it is valid.
+/// Returns requests for the `read` role, each as large as some limit allows, and whether each is valid.
 fn largest_requests() -> Vec<(Request, bool)> {
     let most = READ_REQUEST_SIZE.value - 1024;
     let storage = |body: Value| Request::new("GET", "/2/nodes/node01/storage", body);
     let named = |length: usize| storage(json!({"output_fields": ["name"], "name": "x".repeat(length)}));
-    // No parameter is known, and the one that is needed is missing.
+    // All parameters are unknown, and the required one is missing.
     let unknown = |count: usize, value: Value| {
         storage((0..count).map(|index| (format!("k{index}"), value.clone())).collect::<Map<_, _>>().into())
     };
@@ -58,7 +58,7 @@ fn flood(rounds: usize) {
             for (request, is_valid) in &requests {
                 match (reader.send(&node, request), is_valid) {
                     (Ok((200, _)), true) | (Ok((400 | 413, _)), false) => {}
-                    // It was faster than it may be.
+                    // The request hit a rate or concurrency limit.
                     (Ok((429 | 503, said)), _) if said.contains("limit") => {}
                     (Err(_), false) if request.size() > ALWAYS_ANSWERED => daemons.assert_undisturbed(),
                     (answer, _) => {

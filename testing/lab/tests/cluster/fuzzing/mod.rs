@@ -1,4 +1,4 @@
-//! No request takes the cluster down: neither mutated ones, nor the largest that are allowed.
+//! No request takes the cluster down, whether mutated or as large as the limits allow.
 
 mod flood;
 mod requests;
@@ -18,13 +18,13 @@ use requests::Generator;
 
 const NODES: [&str; 3] = ["node01", "node02", "witness"];
 
-/// Bytes of data that a daemon may have. Beyond them an allocation fails, and the daemon aborts.
+/// The data size limit of a daemon, in bytes. Beyond it, an allocation fails and the daemon aborts.
 const MEMORY_CAP: usize = 1 << 30;
 
-/// The connection of a larger request may be closed while it is sent, which can lose the refusal.
+/// A larger request may have its connection closed while it is being sent, which can lose the error response.
 const ALWAYS_ANSWERED: usize = 16 << 10;
 
-/// The daemons of a lab from some moment on, under [`MEMORY_CAP`].
+/// A lab's daemons, limited to [`MEMORY_CAP`] and observed from the time of creation.
 struct Daemons(Vec<(Node, i32, usize)>);
 
 impl Daemons {
@@ -40,7 +40,7 @@ impl Daemons {
         Self(NODES.map(|name| watch(cluster.at(name))).into())
     }
 
-    /// None was replaced, none has panicked, and no lease has lapsed.
+    /// Asserts that no daemon was replaced or panicked, and that no lease expired.
     #[track_caller]
     fn assert_undisturbed(&self) {
         for (node, pid, logged) in &self.0 {
@@ -57,12 +57,12 @@ impl Daemons {
     }
 }
 
-/// The cluster commits, and every node has the same state after that entry.
+/// Asserts that the cluster commits a job and that all nodes then have the same state.
 #[track_caller]
 fn assert_commits_and_agrees(cluster: &Cluster) {
     eventually("a job is committed and done", || cluster.run("node01", "gnt-debug delay 0").status.success());
     eventually("all nodes have compared their states", || {
-        // It appends the checkpoint whose hashes the status compares. What else it finds is of no concern here.
+        // `verify` appends the checkpoint whose hashes the status compares. Its findings do not matter here.
         if !cluster.run("node01", "gnt-cluster verify").stdout.contains("Hooks Results") {
             return false;
         }
@@ -77,7 +77,8 @@ fn assert_commits_and_agrees(cluster: &Cluster) {
     }
 }
 
-/// What the requests are about. An earlier batch may have removed or renamed it, or may keep it from being made.
+/// Returns the commands that create the objects of the requests. An earlier batch may have removed or renamed them, or
+/// may prevent their creation.
 fn objects() -> [String; 4] {
     [
         format!("{ADD_FAKE} --ignore-ipolicy -t drbd -s 16m -n node01:node02 vm1"),
@@ -93,7 +94,7 @@ fn send_batches(batches: usize, requests: usize) {
     let (admin, servers) = (User::with_role(&cluster, "admin"), [cluster.at("node01"), cluster.at("node02")]);
     let document = cluster.ok("node01", "curl -fsSk https://127.0.0.1:5080/2/openapi.json");
     let (generator, mut mutator) = (Generator::new(&serde_json::from_str(&document).unwrap()), Mutator::new(seed()));
-    // Beyond what a reader may send.
+    // More than a reader may send.
     mutator.growth = 512 << 10;
     let mut statuses: BTreeMap<u16, usize> = BTreeMap::new();
 
@@ -108,7 +109,7 @@ fn send_batches(batches: usize, requests: usize) {
             let generate = if is_local { Generator::local } else { Generator::remote };
             let request = deepest.pop().unwrap_or_else(|| generate(&generator, &mut mutator));
             match if is_local { request.send_locally(node) } else { admin.send(node, &request) } {
-                // 501 is the status of what Ganeti has and Cardume has not.
+                // 501 is the status for Ganeti features that Cardume lacks.
                 Ok((status @ (200 | 400..=499 | 501), _)) => *statuses.entry(status).or_default() += 1,
                 Err(error) if request.size() > ALWAYS_ANSWERED && error.kind() != std::io::ErrorKind::WouldBlock => {}
                 answer => {
@@ -122,12 +123,12 @@ fn send_batches(batches: usize, requests: usize) {
         assert_commits_and_agrees(&cluster);
         daemons.assert_undisturbed();
 
-        // Each of them reads its store again.
+        // Make each daemon reload its store.
         NODES.iter().for_each(|node| cluster.at(node).kill_daemon().unwrap());
         assert_commits_and_agrees(&cluster);
     }
 
-    // Mutations that were all refused at the first check would prove little.
+    // The test would prove little if all mutations failed the first check.
     let jobs = cluster.table("node01", "job", "status");
     let done = jobs.iter().filter(|job| job[0] == "success").count();
     println!("statuses: {statuses:?}; {done} of {} jobs succeeded", jobs.len());

@@ -1,7 +1,8 @@
-//! Makes requests: a valid one for the lab's objects, from a frozen sample or the OpenAPI document, then mutated.
+//! Generates requests: each starts as a valid one for the lab's objects, taken from a frozen sample or the OpenAPI
+//! document, and is then mutated.
 //!
-//! Left out is what rightly stops the cluster or its queue, runs a program, or names a file. Addresses are the lab's own, and
-//! no name is resolved.
+//! Requests that legitimately stop the cluster or its queue, run a program, or name a file are excluded. All addresses
+//! are the lab's own, and no name is resolved.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,7 +15,7 @@ use serde_json::{Map, Value, json};
 
 use crate::http::Request;
 
-/// The beginnings of the opcodes that are sent.
+/// The prefixes of the opcodes that are sent.
 const OPCODES: [&str; 17] = [
     "OP_BACKUP_",
     "OP_CLUSTER_REDIST_CONF",
@@ -42,7 +43,7 @@ const CALLS: &str = "status why ha_bound ha_plan ha_status job cancel_job kill_j
 /// Parameters whose name contains one of these are removed.
 const LEFT_OUT: &str = "path dir file program script adopt vg hypervisor lease candidate max_running paused";
 
-/// Valid values, by the names of parameters. Those of a list are its elements.
+/// Returns valid values by parameter name. For a list parameter, they are its elements.
 fn valid_values() -> Vec<(&'static str, Value)> {
     let filter = json!(["|", ["=", "name", "vm1"], ["!", ["=~", "name", "^node"]]]);
     vec![
@@ -82,9 +83,9 @@ pub struct Generator {
     valid: Vec<(&'static str, Value)>,
     opcodes: Vec<Value>,
     calls: Vec<Value>,
-    /// Method, path, and what the OpenAPI document says of them.
+    /// The method, path and OpenAPI description of each route.
     routes: Vec<(String, String, Value)>,
-    /// Where mutations take parts from.
+    /// The source of fragments for mutations.
     corpus: Corpus,
 }
 
@@ -105,7 +106,7 @@ impl Generator {
         Self { valid: valid_values(), opcodes, calls, routes, corpus }
     }
 
-    /// A request for the local socket.
+    /// Generates a request for the local socket.
     pub fn local(&self, mutator: &mut Mutator) -> Request {
         let mut call = if mutator.once_in(3) {
             let sample = mutator.pick(&self.calls);
@@ -119,8 +120,8 @@ impl Generator {
         Request::new("POST", CALL_PATH, serialized(mutator, &call))
     }
 
-    /// Requests for the local socket in which each list of each opcode in turn is as deep as the limit allows, and as
-    /// serde_json does. Few lists take any value, so chance alone would rarely put a deep one there.
+    /// Generates local requests in which each list of each opcode in turn is nested as deeply as our limit allows, and
+    /// as serde_json allows. Few lists accept arbitrary values, so random mutation would rarely hit them.
     pub fn deepest(&self, mutator: &mut Mutator) -> Vec<Request> {
         let mut lists = BTreeSet::new();
         for opcode in &self.opcodes {
@@ -131,7 +132,7 @@ impl Generator {
         for (id, list) in lists {
             for depth in [JSON_DEPTH.value, 127] {
                 let mut opcode = self.opcode(mutator, Some(id));
-                // The request, its list of opcodes and the opcode are three levels.
+                // The request, its opcode list and the opcode account for three levels.
                 opcode[list] = (3..depth).fold(json!(0), |inner, _| Value::Array(vec![inner]));
                 let mut call = submission("submit", vec![opcode]);
                 confine(&mut call);
@@ -141,7 +142,7 @@ impl Generator {
         requests
     }
 
-    /// A request for the remote API.
+    /// Generates a RAPI request.
     pub fn remote(&self, mutator: &mut Mutator) -> Request {
         let (method, path, route) = mutator.pick(&self.routes);
         let schema = &route["requestBody"]["content"]["application/json"]["schema"];
@@ -182,14 +183,14 @@ impl Generator {
         Request::new(method, url, body)
     }
 
-    /// Some requests stay valid: they bring the cluster into states in which later ones get further.
+    /// Mutates most requests. The valid ones bring the cluster into states in which later requests get further.
     fn mutate(&self, mutator: &mut Mutator, value: &mut Value) {
         if !mutator.once_in(4) {
             mutator.mutate(value, &self.corpus);
         }
     }
 
-    /// An opcode with the parameters that it needs and a few others.
+    /// Generates an opcode with its required parameters and a few others.
     fn opcode(&self, mutator: &mut Mutator, id: Option<&str>) -> Value {
         let samples: Vec<_> = self.opcodes.iter().filter(|opcode| id.is_none_or(|id| opcode["OP_ID"] == id)).collect();
         let mut opcode = (*mutator.pick(&samples)).clone();
@@ -202,7 +203,7 @@ impl Generator {
         self.filled(mutator, "", &opcode)
     }
 
-    /// A sample with the lab's objects in the place of its own.
+    /// Substitutes the lab's objects into a sample.
     fn filled(&self, mutator: &mut Mutator, name: &str, sample: &Value) -> Value {
         let valid = self.valid.iter().find(|(names, _)| names.split(' ').any(|known| known == name));
         match (sample, valid) {
@@ -220,7 +221,7 @@ fn submission(call: &str, ops: Vec<Value>) -> Value {
     json!({"call": call, "ops": ops, "priority": 0, "depends": [], "reason": [["gnt:user", "test", 1]]})
 }
 
-/// Keeps a request within the lab, whatever was mutated.
+/// Rewrites a mutated request so that it can affect only the lab.
 fn confine(value: &mut Value) {
     match value {
         Value::String(text) => match text.split('/').next().unwrap().parse::<IpAddr>() {
@@ -232,7 +233,7 @@ fn confine(value: &mut Value) {
         Value::Object(members) => {
             members.retain(|name, _| !LEFT_OUT.split(' ').any(|part| name.contains(part)));
             for (name, member) in members.iter_mut() {
-                // A disk is small, or larger than any machine's.
+                // A disk must be either small or too large for any host.
                 let could_fill = member.as_u64().is_some_and(|mib| (128..1 << 31).contains(&mib));
                 if could_fill && ["size", "amount"].contains(&name.as_str()) {
                     *member = json!(16);
@@ -256,7 +257,7 @@ fn without_lookups(parameters: &mut Map<String, Value>) {
     parameters.extend(["name_check", "ip_check"].map(|name| (name.to_owned(), json!(false))));
 }
 
-/// Now and then it is cut off, nested beyond any parser's depth, or larger than any request may be.
+/// Serializes a request, occasionally truncated, nested beyond any parser's limit, or oversized.
 fn serialized(mutator: &mut Mutator, value: &Value) -> String {
     let text = value.to_string();
     match mutator.below(100) {
@@ -267,7 +268,7 @@ fn serialized(mutator: &mut Mutator, value: &Value) -> String {
     }
 }
 
-/// A value as a part of a URL.
+/// Percent-encodes a value for a URL.
 fn escaped(value: &Value) -> String {
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     percent_encoding::utf8_percent_encode(&text, percent_encoding::NON_ALPHANUMERIC).to_string()

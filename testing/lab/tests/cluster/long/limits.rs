@@ -1,4 +1,4 @@
-//! What clients can put into the replicated state (`docs/reference/input-limits.md`).
+//! Limits on what clients can put into the replicated state (`docs/reference/input-limits.md`).
 
 use crate::support::*;
 
@@ -10,7 +10,7 @@ fn a_witness_catches_up_after_a_reader_has_submitted_thousands_of_jobs() {
     let roots = cluster.table("node01", "job", "id").concat();
     cluster.kill("witness").unwrap();
 
-    // node02 passes each request on to the master.
+    // node02 forwards each request to the master.
     let curl = "curl -sSk --noproxy '*' -H 'Content-Type: application/json'";
     let url = "https://node02:5080/2";
     let name = r#"printf '{"output_fields":["name"],"name":"%0250000d"}' 0"#;
@@ -20,7 +20,7 @@ fn a_witness_catches_up_after_a_reader_has_submitted_thousands_of_jobs() {
     let refusal = cluster.ok("node02", &format!("{curl} -u alice:pw -d '{nested}' {url}/filters"));
     assert!(refusal.contains("'json-depth'"), "{refusal}");
 
-    // Enough entries for a snapshot, and more jobs than the queue keeps.
+    // Submit enough entries for a snapshot, and more jobs than the queue retains.
     let mut ids = Vec::new();
     for _ in 0..21 {
         let submit = format!("{curl} -u bob:pw -w '\\n' '{url}/instances/vm1/info?static=1&reason=[1-100]'");
@@ -35,7 +35,7 @@ fn a_witness_catches_up_after_a_reader_has_submitted_thousands_of_jobs() {
 
     cluster.start("witness").unwrap();
     eventually("the witness has the majority's state", || {
-        // It appends a checkpoint.
+        // `verify` appends a checkpoint.
         cluster.run("node01", "gnt-cluster verify");
         let status = cluster.run("node01", "cardume cluster upgrade status").stdout;
         status.lines().any(|line| line.contains("witness") && line.ends_with("same"))

@@ -1,4 +1,4 @@
-//! Disks that lose what was not synced, and disks that fail: a guest keeps everything that it was told is written.
+//! Power failures that lose unsynced writes: a guest keeps every write that was acknowledged to it.
 
 use std::process::Command;
 use std::thread;
@@ -17,12 +17,12 @@ use crate::vigil::other;
 const VM1: [u8; 4] = [10, 0, 0, 10];
 const ANSWERS: usize = 10;
 
-/// How many losses of power, unless `CARDUME_TEST_LOSSES` says otherwise.
+/// The number of power failures, unless `CARDUME_TEST_LOSSES` is set.
 const LOSSES: usize = 3;
-/// How long nodes are without power at the most: long enough for a takeover, or too short for one.
+/// The longest outage. A random one may or may not be long enough for a takeover.
 const LONGEST: Duration = Duration::from_secs(10);
 
-/// What keeps the guest's file system busy: blocks that are written past its cache, and files that come and go.
+/// The workload for the guest's file system: direct writes, and files that are created and removed.
 const LOAD: [&str; 5] = [
     "echo 'cardume-guest work &' >/root/load",
     "echo 'while usleep 50000; do n=$((n+1))' >>/root/load",
@@ -31,14 +31,14 @@ const LOAD: [&str; 5] = [
     "sync",
 ];
 
-/// What is going on when the power goes.
+/// What is in progress when the power fails.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Meanwhile {
-    /// The guest writes, to two replicas.
+    /// The guest is writing to two replicas.
     Writing,
-    /// One replica is given what it missed.
+    /// One replica is being resynchronised.
     Resync,
-    /// The guest moves to the other node.
+    /// The guest is migrating.
     Migration,
 }
 
@@ -65,7 +65,7 @@ fn after_a_loss_of_power_the_guest_has_all_that_it_acknowledged() {
             for node in hit {
                 cluster.kill_torn(node, dice.below(1 << 30) as u64).unwrap();
             }
-            // For that long it is to last; nothing is waited for.
+            // This sleep is the outage, not a wait for an event.
             thread::sleep(LONGEST.mul_f64(dice.fraction()));
             for node in hit {
                 cluster.start(node).unwrap();
@@ -76,7 +76,7 @@ fn after_a_loss_of_power_the_guest_has_all_that_it_acknowledged() {
             Meanwhile::Resync => {
                 cluster.kill_torn(peer, 0).unwrap();
                 still_works(&cluster, VM1.into(), 0);
-                // So slow that it is not over before it is seen.
+                // Slow the resync down so that it can be observed.
                 let slow = Some(DiskFault::Slow(Duration::from_millis(200)));
                 cluster
                     .set_disk(peer, DiskFaults { write: slow, only_replicas: true, ..DiskFaults::default() })
@@ -101,14 +101,14 @@ fn after_a_loss_of_power_the_guest_has_all_that_it_acknowledged() {
     cluster.assert_whole("witness");
 }
 
-/// Begins to ask the guest, and waits until it answers.
+/// Starts probing the guest and waits until it responds.
 fn watched(cluster: &Cluster) -> Continuity {
     let guest = Continuity::start(&cluster.client().unwrap(), VM1.into()).unwrap();
     guest.wait(ANSWERS, PATIENCE).unwrap();
     guest
 }
 
-/// Whatever the guest has answered until now is on its disk.
+/// Asserts that all acknowledged writes are on the guest's disk, and returns a new probe.
 #[track_caller]
 fn has_everything(cluster: &Cluster, guest: Continuity) -> Continuity {
     guest.wait(ANSWERS, PATIENCE).unwrap();
@@ -118,12 +118,12 @@ fn has_everything(cluster: &Cluster, guest: Continuity) -> Continuity {
     watched(cluster)
 }
 
-/// Whether one of the disk's replicas is in the middle of a resync.
+/// Returns whether one of the disk's replicas is being resynchronised.
 fn is_copied(disk: &DiskReport) -> bool {
     disk.replicas.iter().any(|replica| replica.report.as_ref().is_some_and(|report| report.state == "Inconsistent"))
 }
 
-/// The file system of a guest that was shut down has no fault, on neither node.
+/// Asserts that the stopped guest's file system is clean on both nodes.
 #[track_caller]
 fn assert_sound(cluster: &Cluster) {
     for node in ["node01", "node02"] {

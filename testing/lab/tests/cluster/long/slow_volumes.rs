@@ -1,5 +1,5 @@
-//! Replicas on logical volumes that take longer to zero than a call to a node may. `lvm.sh` stands in for LVM, which needs a
-//! kernel with device-mapper; `volumes.rs` has the real one.
+//! Replicas on logical volumes that take longer to zero than the RPC timeout. `lvm.sh` stands in for LVM, which needs
+//! device-mapper; `volumes.rs` tests the real one.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::support::*;
 fn a_slow_volume_is_created_and_grown_with_progress_and_can_be_cancelled() {
     let cluster = up_configured(2, true, |config| config.faulty_disks = true);
     for node in ["node01", "node02"] {
-        // The disk that can be slowed has no symbolic links, and a replica has one to its volume.
+        // The fault-injecting file system has no symbolic links, but a replica needs one to its volume.
         let elsewhere = format!("/srv/ganeti/shared-file-storage/{node}");
         let replicas = "/var/lib/cardume/disks";
         cluster.ok(node, &format!("mkdir -p {elsewhere} {replicas} && mount --bind {elsewhere} {replicas}"));
@@ -22,7 +22,7 @@ fn a_slow_volume_is_created_and_grown_with_progress_and_can_be_cancelled() {
     }
     let cluster = form(cluster, &["--lease=10000", "--vg-name=shm"]);
     let ok = |line: &str| cluster.ok("node01", line);
-    // 16 MiB in 300 ms: 2 GiB take 38 s.
+    // At 300 ms per 16 MiB, 2 GiB take 38 s.
     let write = Some(DiskFault::Slow(Duration::from_millis(300)));
     cluster.set_disk("node02", DiskFaults { write, only_replicas: true, ..DiskFaults::default() }).unwrap();
     let add = format!("{ADD_FAKE} -t drbd -n node01:node02 --no-start");
@@ -33,7 +33,7 @@ fn a_slow_volume_is_created_and_grown_with_progress_and_can_be_cancelled() {
         cluster.refused("node01", &format!("gnt-job wait {job}"), 1, &["was ended by request"]);
     };
 
-    // Bytes that are not zero where lvm.sh has put old data, from one MiB to another.
+    // Counts the non-zero bytes in a range of MiB, at the places where lvm.sh has put old data.
     let old_bytes = |node: &str, first: u32, last: u32| {
         let read =
             format!("for at in $(seq {first} 256 {last}); do dd bs=1M skip=$at count=1 if=$(echo /dev/shm/*); done");

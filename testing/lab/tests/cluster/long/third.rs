@@ -1,4 +1,4 @@
-//! Disks with a third replica, under a guest that writes and is told nothing of what happens to them.
+//! Disks with a third replica, under a writing guest that must see no errors.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -27,7 +27,7 @@ fn disks_get_a_third_replica_grow_are_repaired_and_outlive_a_medium_under_their_
 
     // The guest sees a larger disk at once.
     let sectors = |when: &str| -> u64 {
-        // A console shows again what was on it last: that is not to be taken for the answer.
+        // Make the command unique, because the console replays earlier output.
         let question = format!("cat /sys/block/vda/size # {when}");
         let said = cluster.in_console("node01", "vm1", &question, &format!("{when}\r\n"));
         said.lines().find_map(|line| line.trim().parse().ok()).unwrap_or_else(|| panic!("no size in {said:?}"))
@@ -36,7 +36,7 @@ fn disks_get_a_third_replica_grow_are_repaired_and_outlive_a_medium_under_their_
     cluster.ok("node01", "gnt-instance grow-disk vm1 0 32m");
     assert_eq!(sectors("after"), before + (32 << 20) / 512);
 
-    // What has changed behind the mirror's back is found, and mended under the guest.
+    // Corruption of a replica is detected and repaired while the guest runs.
     let rotten = cluster.at("node03").replicas().unwrap().remove(0);
     let rotten = File::options().read(true).write(true).open(rotten).unwrap();
     let at = (before * 512) + (1 << 20);
@@ -53,7 +53,8 @@ fn disks_get_a_third_replica_grow_are_repaired_and_outlive_a_medium_under_their_
     assert_eq!(mended, [0; 4096]);
     assert!(cluster.ok("node01", "cardume disk verify vm1").contains("are identical"));
 
-    // The medium below the guest fails: it goes on by the other nodes', and has a new one when the administrator says so.
+    // The primary's backing device fails. The guest continues on the other replicas until the administrator replaces
+    // it.
     let broken = Some(DiskFault::Fails);
     let faults = DiskFaults { read: broken, write: broken, sync: broken, only_replicas: true, ..DiskFaults::default() };
     cluster.set_disk("node01", faults).unwrap();

@@ -1,12 +1,12 @@
-//! Random faults in a row, under guests that write and count: whatever happens, none runs twice, nothing that one acknowledged
-//! is missing, and everything is whole again once the fault is over.
+//! A series of random faults under writing guests. No guest runs twice, no acknowledged write is lost, and the cluster
+//! returns to health after each fault.
 
 use lab::torture::Torture;
 use lab::{Config, LabLock};
 
 use crate::support::*;
 
-/// How many faults, unless `CARDUME_TEST_FAULTS` says otherwise.
+/// The number of faults, unless `CARDUME_TEST_FAULTS` is set.
 const FAULTS: u32 = 4;
 
 #[test]

@@ -1,5 +1,5 @@
-//! Instances without mirrored disks: nothing but their node's lease keeps them from running twice. They move on purpose like
-//! others, and are taken over when it is proved that their node is off.
+//! Instances without mirrored disks, which only their node's lease keeps from running twice. Planned moves work as
+//! usual, but a takeover requires that the node is fenced.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use model::{Evidence, Happening};
 use crate::support::*;
 use crate::vigil::{Moment, Vigil, other};
 
-/// How often the master looks for what was forgotten.
+/// The interval of the master's periodic sweep.
 const SWEEP: Duration = Duration::from_secs(30);
 
 const ADD_SHARED: &str = "gnt-instance add -t sharedfile -s 128m -o busybox+default -B memory=128";
@@ -20,9 +20,9 @@ fn an_instance_on_a_shared_folder_moves_and_waits_for_proof_that_its_node_is_off
     let cluster = formed_with_shared_folder(2, true);
     let mut vigil = Vigil::over(&cluster, "node02", &format!("{ADD_SHARED} -n node02"));
 
-    // On purpose: alive, and by stopping and starting it.
+    // Planned moves: live migration, then failover.
     cluster.ok("node01", "gnt-instance migrate -f vm1");
-    // While it moved alive there were two processes of it, one of which stood still.
+    // Restart the monitor, because the migration had two processes, one of them paused.
     vigil.runs = RunWatch::start(&cluster).unwrap();
     assert_eq!(vigil.home().as_deref(), Some("node01"));
     vigil.is_sound();
@@ -31,7 +31,7 @@ fn an_instance_on_a_shared_folder_moves_and_waits_for_proof_that_its_node_is_off
     vigil.moved("node02", moved);
     vigil.is_sound();
 
-    // Nothing proves that a dead node is off: it stays, until an operator says so.
+    // Without fencing, the instance stays down until an operator confirms that its node is off.
     let died = Moment::now();
     cluster.kill("node02").unwrap();
     let told = vigil.told("node01", "vm1", died, |what| matches!(what, Happening::NotTakenOver { .. }));
@@ -51,7 +51,7 @@ fn an_instance_on_a_shared_folder_moves_and_waits_for_proof_that_its_node_is_off
     // An exempt node is never declared dead.
     cluster.wait_for_exempt("node01", &[]);
 
-    // With a fence agent it is taken over: also from a node that lives, but is cut off.
+    // With a fence agent the instance is taken over, even from a running but partitioned node.
     for node in ["node01", "node02"] {
         cluster.ok("node01", &format!("cardume ha fence {node} fence_lab port={node} action=off"));
     }
@@ -70,7 +70,7 @@ fn an_instance_on_a_shared_folder_moves_and_waits_for_proof_that_its_node_is_off
     vigil.is_sound();
 }
 
-/// A file stands for the watchdog, and a process for an NFS server that keeps the dead node's lock.
+/// A file stands in for the watchdog, and a process for an NFS server that retains the dead node's lock.
 #[test]
 fn a_takeover_counts_on_the_watchdog_after_a_restart_and_waits_for_the_lock() {
     let cluster = up_configured(2, true, |config| config.daemon.push("--watchdog=/run/watchdog".into()));
@@ -90,7 +90,7 @@ fn a_takeover_counts_on_the_watchdog_after_a_restart_and_waits_for_the_lock() {
     eventually("the next guard has a lease", || log("node02").matches("this node has a lease").count() >= 2);
     assert_eq!(changes(), before);
 
-    // Byte 101 is QEMU's "I write to this image".
+    // QEMU locks byte 101 of an image that it writes to.
     let lock = "import fcntl, glob, time; f = open(glob.glob('/srv/ganeti/shared-file-storage/vm1/*')[0]); \
                 fcntl.lockf(f, fcntl.LOCK_SH, 1, 101); print('held', flush=True); time.sleep(600)";
     let mut server = cluster.at("witness").command(["/usr/bin/python3", "-c", lock]).pty().unwrap();

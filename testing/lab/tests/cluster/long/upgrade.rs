@@ -1,4 +1,4 @@
-//! Rolling upgrades with two real programs: the released one, which `CARDUME_RELEASED_BIN` names, and this build.
+//! Rolling upgrades between two real binaries: the released one in `CARDUME_RELEASED_BIN`, and this build.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use crate::vigil::{Moment, Vigil, other};
 const RELEASED: &str = "0.1.0";
 const CURRENT: &str = env!("CARGO_PKG_VERSION");
 
-/// In a node's state directory: the path of the program that is installed there.
+/// The file in a node's state directory that holds the path of its installed binary.
 const INSTALLED: &str = "installed";
 
 fn released_binary() -> PathBuf {
@@ -23,12 +23,12 @@ fn released_binary() -> PathBuf {
         .into()
 }
 
-/// The shell's words for the program that a node has: at first the released one.
+/// Returns a shell expression for a node's installed binary, which is initially the released one.
 fn program() -> String {
     format!("\"$(cat /var/lib/cardume/{INSTALLED} 2>/dev/null || echo '{}')\"", released_binary().display())
 }
 
-/// Nodes with the released program, in no cluster yet.
+/// Starts nodes with the released binary that are not in a cluster yet.
 fn released_nodes(nodes: u8) -> Cluster {
     up_configured(nodes, true, |config| {
         let start = ["sh".into(), "-c".into(), format!("exec {} \"$@\"", program()), "sh".into()];
@@ -36,7 +36,8 @@ fn released_nodes(nodes: u8) -> Cluster {
     })
 }
 
-/// The lab restarts a guard more slowly than systemd does, so leases are long.
+/// Returns a cluster of the released version. The lease is long, because the lab restarts a guard more slowly than
+/// systemd does.
 fn released_cluster() -> Cluster {
     form_with_defaults(released_nodes(2), &["--lease=8000"])
 }
@@ -45,26 +46,26 @@ fn version_of(cluster: &Cluster, node: &str) -> Option<String> {
     Some(Api::of(&cluster.at(node)).ok()?.status().ok()?.version)
 }
 
-/// Does what the package does: replaces the program and restarts the guard, which restarts the daemon.
+/// Does what the package does: replaces the binary and restarts the guard, which restarts the daemon.
 fn replace_program(cluster: &Cluster, node: &str, version: &str) {
     let program = if version == RELEASED { released_binary() } else { "cardume".into() };
     fs::write(cluster.at(node).state_dir().join(INSTALLED), program.to_str().unwrap()).unwrap();
     kill(Pid::from_raw(cluster.at(node).pid_of(&Part::Guard).unwrap().expect("a guard")), Signal::SIGTERM).unwrap();
 }
 
-/// One step of the manual's procedure.
+/// Performs one step of the manual's upgrade procedure.
 fn install(cluster: &Cluster, vigil: &Vigil<'_>, node: &str, version: &str) {
     println!("installing {version} on {node}");
     replace_program(cluster, node, version);
     eventually("the daemon has the other version", || version_of(cluster, node).as_deref() == Some(version));
     cluster.wait_for_master(node);
-    // The guest first: once it writes again, a replica that the restart has outdated is known to be so.
+    // Wait for the guest first: once it writes again, any replica that the restart has outdated is recorded as such.
     vigil.answers();
     cluster.wait_for_sync(node);
     cluster.wait_for_arming(node).unwrap();
 }
 
-/// Runs a command of the node's own program.
+/// Runs a command with the node's installed binary.
 #[track_caller]
 fn command(cluster: &Cluster, node: &str, words: &str) -> String {
     cluster.ok(node, &format!("{} {words}", program()))
@@ -82,8 +83,8 @@ fn migrate_and_change_master(cluster: &Cluster, vigil: &mut Vigil<'_>) {
     eventually("the master has changed", || cluster.master("witness") == next);
 }
 
-/// Upgrades the nodes in this order and downgrades them in the same one. Of the four stages with mixed versions each has a
-/// migration and a change of master, and the one numbered `death` the death of the guest's node as well.
+/// Upgrades the nodes in this order, then downgrades them in the same order. Each of the four mixed-version stages has
+/// a migration and a master failover; in stage `death`, the guest's node is also killed.
 fn up_and_down(order: [&str; 3], death: usize) {
     let cluster = released_cluster();
     let mut vigil = Vigil::over_new_guest(&cluster, "node02");
@@ -112,7 +113,7 @@ fn up_and_down(order: [&str; 3], death: usize) {
             }
         }
         if version == CURRENT {
-            // Three states that two programs have built in turn.
+            // The three nodes' states, built by both versions in turn, must be identical.
             let verify = cluster.ok("node01", "gnt-cluster verify --error-codes");
             assert!(verify.contains("WARNING:ECLUSTERUPGRADE") && !verify.contains("ENODESTATE"), "{verify}");
             let status = status(&cluster, "witness");
@@ -166,7 +167,7 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
     cluster.start("witness").unwrap();
     cluster.wait_for_master("witness");
 
-    // The master is still of the released version.
+    // The master still runs the released version.
     install(&cluster, &vigil, "node02", CURRENT);
     println!("{}", cluster.ok("node02", "cardume cluster upgrade status"));
     let finish = "cardume cluster upgrade finish";
@@ -194,7 +195,7 @@ fn finish_needs_every_node_and_afterwards_the_released_program_is_refused() {
     replace_program(&cluster, "witness", RELEASED);
     logs("witness", "has format 4, this version knows formats up to 1");
 
-    // Not even with a store from before, which nobody should restore.
+    // It is refused even with an old copy of its store, which should never be restored.
     cluster.stop("witness").unwrap();
     fs::write(&store, unstamped).unwrap();
     cluster.start("witness").unwrap();

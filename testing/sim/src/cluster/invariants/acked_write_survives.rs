@@ -1,4 +1,4 @@
-//! I2: the content of every member contains all acknowledged writes (G2), its durable content all flushed ones (G1).
+//! I2: every member of the in-sync set has all acknowledged writes (G2), and has all flushed writes durably (G1).
 
 use crate::cluster::disk::{members_of, mirror_in};
 use crate::cluster::world::World;
@@ -9,7 +9,7 @@ pub fn check(world: &World) -> Option<String> {
 
 fn of_disk(world: &World, disk: usize) -> Option<String> {
     let mirror = mirror_in(&world.raft.state, disk)?;
-    // In manual mode, or on an exempt node, one of them may have gone on alone before the log knows (7.2).
+    // In manual mode, or on an exempt node, a member may have continued alone before the Raft log records it (7.2).
     let went_alone = |node: &usize| {
         world.raft.state.may_write_alone(mirror) && world.machines[*node].stores[&disk].superblock.hw.solo
     };
@@ -19,7 +19,7 @@ fn of_disk(world: &World, disk: usize) -> Option<String> {
         .find_map(|member| lacks(world, disk, member).map(|why| format!("I2: disk {disk} on member {member}: {why}")))
 }
 
-/// What a node's replica lacks, if anything.
+/// Describes a write that a node's replica lacks, if any.
 pub fn lacks(world: &World, disk: usize, node: usize) -> Option<String> {
     let (oracle, store) = (&world.shared[disk].oracle, world.machines[node].stores.get(&disk)?);
     (0..oracle.units()).find_map(|unit| {
@@ -30,7 +30,7 @@ pub fn lacks(world: &World, disk: usize, node: usize) -> Option<String> {
                 oracle.allowed_durable(unit)
             ));
         }
-        // One that lost its power may lack what was not flushed.
+        // A replica that lost power may lack unflushed writes.
         let allowed = if store.relaxed { oracle.allows_durable(unit, holds) } else { oracle.allows(unit, holds) };
         (!allowed).then(|| format!("unit {unit} holds {holds:#x}, of {:x?}", oracle.allowed(unit)))
     })

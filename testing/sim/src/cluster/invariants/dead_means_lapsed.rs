@@ -1,4 +1,4 @@
-//! I6: when a life was declared dead for its silence, the node's lease for it is past, by its own clock.
+//! I6: when a node is declared dead for silence, its lease for that generation has expired on its own clock.
 
 use model::Life;
 

@@ -1,4 +1,4 @@
-//! I4: what a newly admitted guest is shown equals the content of all members, and is flushed (G3).
+//! I4: the content exposed to a newly admitted guest equals that of all members and is flushed (G3).
 
 use crate::cluster::disk::{members_of, mirror_in};
 use crate::cluster::members::node_id;
@@ -7,11 +7,11 @@ use crate::cluster::world::World;
 pub fn serving(world: &mut World, node: usize, disk: usize) -> Option<String> {
     let mirror = mirror_in(&world.raft.state, disk)?;
     if mirror.primary.is_none_or(|primary| primary.node != node_id(node)) {
-        // It was replaced before it began to serve; it will find out.
+        // The node was replaced as primary before it started serving, and will find out.
         return None;
     }
     let (run, epoch) = (mirror.run, mirror.epoch);
-    // The log does not know yet that the others are behind (7.6).
+    // The Raft log does not record yet that the others are outdated (7.6).
     let is_alone = world.raft.state.may_write_alone(mirror) && world.machines[node].stores[&disk].superblock.hw.solo;
     let members: Vec<usize> = members_of(mirror).filter(|member| !is_alone || *member == node).collect();
     let source = if members.contains(&node) { node } else { *members.first()? };

@@ -1,5 +1,5 @@
-//! I14: however often a job is interrupted and resumed, by whichever masters, it starts one run at the most, moves a guest
-//! once, and resets it once.
+//! I14: however often a job is interrupted and resumed by any master, it starts, migrates and resets a guest at most
+//! once each.
 
 use std::mem::discriminant;
 
@@ -7,14 +7,14 @@ use model::{JobId, RunId};
 
 use crate::cluster::world::World;
 
-/// What a guest notices of a job.
+/// An effect of a job that a guest can observe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deed {
-    /// It runs in this run, from its boot.
+    /// The guest booted in this run.
     Started(RunId),
-    /// It goes on in this run, with the memory of another.
+    /// The guest continued in this run with the memory of another.
     Migrated(RunId),
-    /// It was restarted in its process.
+    /// The guest was reset within its process.
     Reset,
 }
 
@@ -22,7 +22,7 @@ pub fn check(world: &mut World, job: JobId, deed: Deed) -> Option<String> {
     let done = world.deeds.entry(job).or_default();
     let earlier = done.iter().copied().find(|earlier| discriminant(earlier) == discriminant(&deed));
     done.push(deed);
-    // An order that names its run finds it done.
+    // Repeating an RPC that names its run is idempotent.
     let earlier = earlier.filter(|earlier| *earlier != deed || deed == Deed::Reset)?;
     Some(format!("I14: job {job} had its effect twice: {earlier:?}, {deed:?}"))
 }

@@ -1,4 +1,4 @@
-//! The protocol's invariants (section 14), checked after every step. One file each.
+//! The protocol's invariants (section 14), one per file, checked after every step.
 
 mod acked_write_survives;
 mod dead_means_lapsed;
@@ -18,7 +18,7 @@ use crate::cluster::guest::Asked;
 use crate::cluster::members::index;
 use crate::cluster::world::World;
 
-/// After every step.
+/// Checks the invariants that must hold after every step.
 pub fn check(world: &mut World) {
     let broken = one_running_owner::check(world)
         .or_else(|| vip_on_one_node::check(world))
@@ -28,10 +28,10 @@ pub fn check(world: &mut World) {
     note(world, broken);
 }
 
-/// Something was committed since that state.
+/// Checks the entries committed since the state `before`.
 pub fn committed(world: &mut World, before: &State) {
     let now = std::sync::Arc::clone(&world.raft.state);
-    // A node that ends its own life does not wait for its lease (P3); I7 checks that its guests are gone.
+    // A node that leaves voluntarily does not wait for its lease (P3). I7 checks that its guests are gone.
     for (id, node) in now.nodes.iter().filter(|(_, node)| node.dead && !(node.left && node.stopping)) {
         if before.nodes.get(id).is_none_or(|was| !was.dead || was.life != node.life) {
             died(world, index(*id), node.life);
@@ -58,13 +58,13 @@ pub fn committed(world: &mut World, before: &State) {
     }
 }
 
-/// A node has done something, for a job or not.
+/// Records an effect on a guest, which may belong to a job.
 pub fn job_acts(world: &mut World, job: Option<JobId>, deed: Deed) {
     let broken = job.and_then(|job| job_effect_at_most_once::check(world, job, deed));
     note(world, broken);
 }
 
-/// A life was declared dead.
+/// Checks the declaration of a node's death.
 fn died(world: &mut World, node: usize, life: Life) {
     world.tally.deaths += 1;
     world.deaths.push((world.now, node));
@@ -72,7 +72,7 @@ fn died(world: &mut World, node: usize, life: Life) {
     note(world, broken);
 }
 
-/// A replica is in sync from now on.
+/// Records that a replica has joined the in-sync set.
 fn joined(world: &mut World, disk: usize, node: usize) {
     if let Some(store) = world.machines[node].stores.get_mut(&disk)
         && store.is_intact()
@@ -81,14 +81,14 @@ fn joined(world: &mut World, disk: usize, node: usize) {
     }
 }
 
-/// A node admits a run to a disk.
+/// Checks a node's admission of a run to a disk.
 pub fn serving(world: &mut World, node: usize, disk: usize, epoch: Epoch) {
     let broken = one_writer_per_epoch::serving(world, node, disk, epoch)
         .or_else(|| exposed_is_stable::serving(world, node, disk));
     note(world, broken);
 }
 
-/// A guest, or one that was, is answered.
+/// Checks a reply to a current or former guest.
 pub fn replied(world: &mut World, node: usize, disk: usize, asked: &Asked) {
     let broken = one_writer_per_epoch::replied(world, node, disk, asked);
     note(world, broken);

@@ -1,5 +1,5 @@
-//! Whoever the log makes a disk's primary holds, at that moment, every write that was acknowledged. The medium is looked at, not
-//! the in-sync set: in manual mode that may be wrong (7.2), and only an operator's force may give up what it does not know (G5).
+//! A replica that the Raft log promotes holds every acknowledged write at that moment. The check reads the device, not
+//! the in-sync set, which may be wrong in manual mode (7.2). Only a forced operation may lose writes (G5).
 
 use super::acked_write_survives::lacks;
 use crate::cluster::world::World;

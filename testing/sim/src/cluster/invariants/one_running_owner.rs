@@ -1,14 +1,14 @@
-//! I7: of an instance whose node may be judged by its lease, at most one guest runs that is not stopped. Guests count while
-//! their node has a lease, and while somebody on it does his duty: the guard that knows the run, or the daemon that has seen
-//! no guard for long enough. What runs beyond that has no disk: I1.
+//! I7: an instance on a node that can be declared dead by its lease has at most one running guest. A guest counts while
+//! its node has a lease, or while a process there is able to enforce it: a guard that knows the run, or a daemon that
+//! has missed its guard for long enough. A guest that runs beyond that has no disk (I1).
 
 use crate::cluster::world::World;
 
-/// How long a signal takes at the most, and how long after it has begun a process has caught up; microseconds.
+/// The maximum delay of a signal, and the time that a new process needs to catch up, in microseconds.
 const SLACK: u64 = 150_000;
 
 pub fn check(world: &World) -> Option<String> {
-    // This is asked after every step, and mostly no instance has two guests that run.
+    // Fast path: this runs after every step, and usually no instance has two running guests.
     let (mut once, mut twice) = (0_u64, 0);
     for machine in &world.machines {
         for guest in machine.guests.values() {

@@ -1,5 +1,6 @@
-//! I1: completed writes of an epoch come from its primary; after a higher epoch serves, none completes that is not in what
-//! it was admitted with (an acknowledgement may come so late that it has been overwritten since). I13: nor is a read answered then.
+//! I1: the completed writes of an epoch come from its primary. Once a higher epoch is served, no write of an earlier
+//! one completes unless it is in the content that the higher epoch was admitted with (a late acknowledgement may be for
+//! data that has since been overwritten). I13: no read of an earlier epoch is answered then either.
 
 use std::ops::Bound::{Excluded, Unbounded};
 

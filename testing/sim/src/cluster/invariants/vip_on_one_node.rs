@@ -1,9 +1,9 @@
-//! I12: the cluster's address is on one node at the most, as far as guards do their duty: one that has just
-//! started hears from its daemon that there is an address.
+//! I12: the master IP is on at most one node, among those whose guard is able to enforce it. A new guard learns of the
+//! address from its daemon.
 
 use crate::cluster::world::World;
 
-/// How long a guard that goes on needs to see that its lease has ended, microseconds.
+/// How long a resumed guard takes to notice that its lease has expired, in microseconds.
 const SLACK: u64 = 150_000;
 
 pub fn check(world: &World) -> Option<String> {

@@ -1,4 +1,4 @@
-//! I2: the content of every member contains all acknowledged writes (G2), its durable content all flushed ones (G1).
+//! I2: every member of the in-sync set has all acknowledged writes (G2), and has all flushed writes durably (G1).
 
 use crate::disk::log::node_id;
 use crate::disk::world::World;
@@ -16,7 +16,7 @@ pub fn check(world: &World) -> Option<String> {
                     "I2: unit {unit} of member {index} durably holds {holds:#x}, of flushed writes {durable:x?}"
                 ));
             }
-            // A member that lost its power may lack what was not flushed.
+            // A member that lost power may lack unflushed writes.
             let allowed = if node.relaxed { durable } else { world.oracle.allowed(unit) };
             if !allowed.contains(&node.medium.cache[unit]) {
                 let holds = node.medium.cache[unit];

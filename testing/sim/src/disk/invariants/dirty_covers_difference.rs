@@ -1,6 +1,5 @@
-//! I5: where a member differs from a replica that is no member, that is known: from the member's bitmap if it may be used
-//! (S5), from one of the two windows, or from the activity logs. It is known after a restart of daemons, and after a loss of
-//! power.
+//! I5: every difference between a member and a non-member replica is recorded: in the member's bitmap if that is usable
+//! (S5), in one of the two windows, or in the activity logs. This also holds after daemon restarts and power failures.
 
 use mirror::engine::MarkRecord;
 use mirror::wire::Range;
@@ -16,14 +15,14 @@ pub fn check(world: &World) -> Option<String> {
     let members = (0..world.nodes.len()).filter(|node| mirror.is_member_on(node_id(*node)));
     for member in members {
         for other in (0..world.nodes.len()).filter(|node| !mirror.is_member_on(node_id(*node))) {
-            // What is not part of the history is kept aside, not resynced.
+            // A diverged replica is preserved, not resynchronised.
             if world.forked.contains(&other) {
                 continue;
             }
             let left = mirror.replicas.get(&rid(other)).map(|replica| replica.left).unwrap_or_default();
             let (ours, theirs) = (&world.nodes[member], &world.nodes[other]);
             let slot = other as u8;
-            // Who lost its power and was not made equal since is no source.
+            // A replica that lost power and has not been reconciled since is not a source.
             let Some(record) = ours.boot_record.as_ref().filter(|record| record.valid) else { continue };
             let told = told(theirs);
             let after_restart = || {
@@ -56,7 +55,7 @@ fn usable(marks: Option<&MarkRecord>, other: usize, left: Version) -> Option<&Ma
     marks.filter(|marks| marks.rid == rid(other) && marks.since <= left)
 }
 
-/// What a replica would say of itself when it is asked.
+/// Returns the ranges that a replica would report as uncertain.
 fn told(node: &Node) -> Vec<Range> {
     match &node.boot_record {
         Some(record) => record.window.values().map(|entry| entry.range).collect(),
@@ -71,7 +70,7 @@ fn active(node: &Node) -> Vec<Range> {
     node.activity.ranges(node.superblock.size)
 }
 
-/// The first unit that differs and that nothing covers.
+/// Returns the first differing unit that is not recorded anywhere.
 fn missing(content: &[u64], theirs: &Node, marks: &MarkRecord, known: Vec<Range>) -> Option<usize> {
     let differs = |unit: &usize| content[*unit] != theirs.medium.cache[*unit];
     (0..content.len()).filter(differs).find(|unit| {

@@ -1,4 +1,4 @@
-//! I10: a replica's epoch and its high-water mark never fall.
+//! I10: a replica's epoch and high-water mark never decrease.
 
 use crate::disk::world::World;
 

@@ -1,4 +1,4 @@
-//! I4: what a newly admitted guest is shown equals the content of all members, and is flushed (G3).
+//! I4: the content exposed to a newly admitted guest equals that of all members and is flushed (G3).
 
 use crate::disk::log::node_id;
 use crate::disk::world::World;
@@ -6,7 +6,7 @@ use crate::disk::world::World;
 pub fn serving(world: &mut World, index: usize) -> Option<String> {
     let mirror = world.log.mirror();
     if mirror.primary.is_none_or(|primary| primary.node != node_id(index)) {
-        // It was replaced before it began to serve; it will find out.
+        // The node was replaced as primary before it started serving, and will find out.
         return None;
     }
     let members: Vec<usize> = (0..world.nodes.len()).filter(|node| mirror.is_member_on(node_id(*node))).collect();

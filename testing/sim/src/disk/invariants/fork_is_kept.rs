@@ -1,4 +1,4 @@
-//! I11: a replica with writes that are not part of the disk's history is never overwritten without a command.
+//! I11: a diverged replica is never overwritten without an operator's command.
 
 use mirror::wire::HighWater;
 

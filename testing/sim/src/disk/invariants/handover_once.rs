@@ -1,4 +1,4 @@
-//! I9: Handover and Cancel of one migration are never both accepted, and no guest continues before either is seen.
+//! I9: Handover and Cancel of one migration are never both accepted, and no guest resumes before one of them is seen.
 
 use crate::disk::world::World;
 

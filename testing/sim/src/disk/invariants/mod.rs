@@ -16,12 +16,12 @@ use model::Epoch;
 use crate::disk::guest::Asked;
 use crate::disk::world::World;
 
-/// After every step.
+/// Checks the invariants that must hold after every step.
 pub fn check(world: &mut World) {
-    // In manual mode a primary may go on alone before the log knows (7.2): what its peer lacks then is what it may cost.
+    // In manual mode a primary may continue alone before the Raft log records it (7.2), so its peer may lack writes.
     let strict = world.plan.mode == model::MirrorMode::Strict;
     let members = |world: &World| acked_write_survives::check(world).or_else(|| must_ack_covers_in_sync::check(world));
-    // What was forced holds what it holds, until it is shown to a guest.
+    // A force-promoted replica is exempt until its content has been exposed to a guest.
     let broken = fork_is_kept::check(world)
         .or_else(|| if strict && !world.forced { members(world) } else { None })
         .or_else(|| dirty_covers_difference::check(world))
@@ -33,7 +33,7 @@ pub fn check(world: &mut World) {
     }
 }
 
-/// A node admits a run.
+/// Checks a node's admission of a run.
 pub fn serving(world: &mut World, node: usize, epoch: Epoch) {
     let broken = one_writer_per_epoch::serving(world, node, epoch).or_else(|| exposed_is_stable::serving(world, node));
     if let Some(what) = broken {
@@ -41,7 +41,7 @@ pub fn serving(world: &mut World, node: usize, epoch: Epoch) {
     }
 }
 
-/// A guest is answered.
+/// Checks a reply to the guest.
 pub fn reply(world: &mut World, node: usize, asked: &Asked) {
     let broken = one_writer_per_epoch::reply(world, node, asked).or_else(|| handover_once::reply(world, node));
     if let Some(what) = broken {
@@ -49,7 +49,7 @@ pub fn reply(world: &mut World, node: usize, asked: &Asked) {
     }
 }
 
-/// A guest that was stopped is answered.
+/// Checks a reply to a guest that has been stopped.
 pub fn late_reply(world: &mut World, node: usize, asked: &Asked, reply: &GuestReply) {
     if *reply == GuestReply::Done
         && let Some(what) = one_writer_per_epoch::reply(world, node, asked)

@@ -1,4 +1,5 @@
-//! I3 (W6): what the primary of the current epoch waits for contains the in-sync set, whatever is still unknown.
+//! I3 (W6): the replicas that the current epoch's primary waits for include the in-sync set, whatever outcomes are
+//! still unknown.
 
 use crate::disk::world::World;
 

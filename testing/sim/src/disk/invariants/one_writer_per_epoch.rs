@@ -1,5 +1,5 @@
-//! I1: completed writes of an epoch come from its primary; after a higher epoch serves, none completes that is not in what
-//! it was admitted with.
+//! I1: the completed writes of an epoch come from its primary. Once a higher epoch is served, no write of an earlier
+//! one completes unless it is in the content that the higher epoch was admitted with.
 
 use model::Epoch;
 

@@ -1,4 +1,4 @@
-//! I8: a disk that is strict in the log is strict in every member's superblock.
+//! I8: a disk that is strict in the replicated state is strict in every member's superblock.
 
 use model::MirrorMode;
 

@@ -1,5 +1,5 @@
-//! Manual mode (7.2): a primary has acknowledged writes alone, and the log still counts its peer as in sync. Nothing may rely on
-//! the in-sync set until the log knows.
+//! Manual mode (7.2): a primary has acknowledged writes alone while the Raft log still lists its peer as in sync.
+//! Nothing may rely on the in-sync set until the log is corrected.
 
 use mirror::engine::Event;
 use model::{Command, MirrorMode, Rejection};
@@ -10,7 +10,7 @@ use crate::disk::guest;
 use crate::disk::log::{INSTANCE, node_id, rid};
 use crate::disk::world::World;
 
-/// The world, the primary and its stale peer.
+/// Returns the world, the primary and its stale peer.
 fn ahead_of_the_log() -> (World, usize, usize) {
     let (mut world, owner) = quiet(2, MirrorMode::Manual);
     let other = 1 - owner;
@@ -101,7 +101,7 @@ fn stopping_the_instance_after_a_reboot_outdates_the_peer() {
     world.finish();
 }
 
-/// One member has to stay in the set.
+/// The in-sync set must keep one member.
 #[test]
 fn the_stale_peer_does_not_become_the_last_member_when_the_backing_device_fails() {
     let (mut world, owner, _) = ahead_of_the_log();

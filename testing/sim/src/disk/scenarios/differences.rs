@@ -1,4 +1,4 @@
-//! Writes that are in no bitmap, and that only a window or an activity log tells of (I5).
+//! Writes that are in no bitmap, and are recorded only in a window or an activity log (I5).
 
 use model::{Command, MirrorMode};
 
@@ -6,15 +6,15 @@ use super::{empty_windows, quiet, rest};
 use crate::disk::guest;
 use crate::disk::log::{DISK, node_id, rid};
 
-/// The primary's own replica is not in sync, and has a write that never reached the member when the daemon is restarted. Its
-/// window has to name that write until the member's bitmap is durable.
+/// The primary's local replica is out of sync, and has a write that never reached the member when the daemon restarts.
+/// Its window must keep that write until the member's bitmap is durable.
 #[test]
 fn the_window_of_a_primary_that_is_no_member_outlasts_its_promotion() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
     let other = 1 - owner;
     rest(&mut world);
     empty_windows(&mut world);
-    // The replica is resynced and gets new writes, but its InSync is not committed.
+    // The replica is resynchronised and receives new writes, but its InSync is not committed.
     world.log_down = true;
     let mirror = world.log.mirror();
     let (epoch, ver, by) = (mirror.epoch, mirror.ver, mirror.primary.expect("it has one"));
@@ -28,7 +28,7 @@ fn the_window_of_a_primary_that_is_no_member_outlasts_its_promotion() {
     guest::write(&mut world, 3);
     world.run_until("the write", |world| world.nodes[owner].medium.cache[3] != world.nodes[other].medium.cache[3]);
     world.kill_daemon(owner);
-    // Sent again, the write would enter the window again.
+    // If the guest resent the write, it would re-enter the window.
     world.guest.outstanding.clear();
     world.nodes[other].holds_marks = true;
     world.log_down = false;
@@ -41,7 +41,7 @@ fn the_window_of_a_primary_that_is_no_member_outlasts_its_promotion() {
     world.finish();
 }
 
-/// J2. The bitmap that a restarted primary begins lacks what the replica had answered before and never flushed.
+/// J2. A restarted primary's new bitmap lacks the writes that the replica had acknowledged but never flushed.
 #[test]
 fn a_replica_gets_back_what_it_had_not_flushed_for_an_earlier_primary() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
@@ -56,7 +56,7 @@ fn a_replica_gets_back_what_it_had_not_flushed_for_an_earlier_primary() {
     world.run_until("it to be outdated", |world| !world.log.mirror().is_member_on(node_id(other)));
     assert_eq!(world.nodes[other].medium.durable[3], old, "the write is not flushed");
     world.cut_power(other);
-    // Of what a loss of power may leave, the worst.
+    // Force the worst outcome of the power failure.
     let medium = &mut world.nodes[other].medium;
     (medium.cache[3], medium.durable[3]) = (old, old);
     world.finish();

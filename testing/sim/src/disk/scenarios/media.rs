@@ -1,4 +1,4 @@
-//! Media that are slow (S7, W8), can't be opened (O6), or hold wrong data (R3).
+//! Backing devices that are slow (S7, W8), can't be opened (O6), or hold wrong data (R3).
 
 use mirror::engine::{Event, Mutant, VerifyStatus};
 use mirror::keeper::can_move;
@@ -16,7 +16,7 @@ fn serving(plan: Plan, mutant: Option<Mutant>) -> (World, usize) {
     (world, owner)
 }
 
-/// The media of these nodes answer nothing until `t_disk` has failed them.
+/// Stalls the devices of these nodes until `t_disk` has failed them.
 fn stall(world: &mut World, nodes: &[usize]) {
     nodes.iter().for_each(|node| world.nodes[*node].stalled = true);
     world.run_until("the timeouts", |world| nodes.iter().all(|node| status(world, *node).failed));
@@ -62,7 +62,7 @@ fn the_last_member_comes_back_after_it_was_slow() {
     }
 }
 
-/// Whether a replica is reopened whose slow sync ends with an error.
+/// Returns whether a replica is reopened after its slow sync ends with an error.
 fn is_reopened_after_an_error(mutant: Option<Mutant>) -> bool {
     let (mut world, owner) = serving(plan(2), mutant);
     let other = 1 - owner;
@@ -94,10 +94,11 @@ fn zeroes_count_against_the_bytes_under_way() {
     assert_eq!((under_way(None), under_way(Some(Mutant::ZeroesNotCounted))), (2, 6));
 }
 
-/// Two of three replicas have the same wrong block, the primary's among them. Whether all are right after a repair.
+/// Two of three replicas, including the primary's, have the same wrong block. Returns whether all are correct after a
+/// repair.
 fn is_repaired_from_the_third(mutant: Option<Mutant>) -> bool {
     let (mut world, owner) = serving(plan(3), mutant);
-    // The one that is the last choice as a source.
+    // Pick the replica that would be the last choice as a source.
     let good = if owner == 2 { 1 } else { 2 };
     rest(&mut world);
     let right = world.nodes[good].medium.cache[5];
@@ -127,7 +128,7 @@ fn a_repair_whose_source_is_lost_overwrites_nothing() {
     let right = std::mem::replace(&mut world.nodes[owner].medium.cache[5], 0xbad);
     world.forced = true;
     world.cut_both(owner, source);
-    // It stays a member: towards one that has left, the damage would count as a violation of I5.
+    // Keep the source a member. Against a non-member, the corruption would count as a violation of I5.
     world.log_down = true;
     world.tell(owner, Event::RepairFrom(rid(source)));
     world.run_for(5_000);
@@ -139,7 +140,7 @@ fn may_be_given_up(world: &World, node: usize) -> bool {
     can_move(&world.log.state, DISK, node_id(node), world.nodes[node].boot_record.as_ref())
 }
 
-/// The node outdates its replica and gives the disk back, and the guest boots on the other one.
+/// The node outdates its replica and releases the disk, and the guest boots on the other node.
 fn give_up(world: &mut World, owner: usize) {
     let run = world.guest.run;
     let mirror = world.log.mirror();
@@ -152,7 +153,7 @@ fn give_up(world: &mut World, owner: usize) {
     goes_on(world);
 }
 
-/// O6: the primary's engine is gone in the middle of writes.
+/// O6: the primary's engine disappears in the middle of writes.
 #[test]
 fn a_run_whose_replica_cannot_be_opened_is_booted_on_a_member() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
@@ -162,7 +163,7 @@ fn a_run_whose_replica_cannot_be_opened_is_booted_on_a_member() {
     world.finish();
 }
 
-/// What O6 must not do: in manual mode the log may name a member that lacks acknowledged writes.
+/// The limit of O6: in manual mode, the Raft log may list a member that lacks acknowledged writes.
 #[test]
 fn a_replica_that_may_have_gone_on_alone_is_not_given_up() {
     let (mut world, owner) = quiet(2, MirrorMode::Manual);
@@ -180,7 +181,8 @@ fn a_replica_that_may_have_gone_on_alone_is_not_given_up() {
     assert!(!may_be_given_up(&world, owner));
 }
 
-/// The mutant of O6: the replica is given up although [`can_move`] says no. The member lacks writes that no bitmap marks.
+/// The mutant of O6: the replica is given up although [`can_move`] forbids it. The member then lacks writes that no
+/// bitmap marks.
 #[test]
 #[should_panic(expected = "I5")]
 fn giving_up_a_replica_that_has_gone_on_alone_loses_writes() {

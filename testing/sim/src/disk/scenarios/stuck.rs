@@ -1,4 +1,4 @@
-//! Situations in which a primary could wait for ever, or refuse a good replica for ever.
+//! Liveness cases in which a primary could wait forever, or refuse a good replica forever.
 
 use mirror::engine::{DiskCommand, Event, Outcome};
 use model::{Command, DiskRejection, Evidence, MirrorMode, RunId};
@@ -8,7 +8,7 @@ use crate::disk::log::{boot_name, node_id, rid};
 use crate::disk::world::{Ev, World};
 use crate::disk::{agent, guest};
 
-/// The other of two nodes becomes the master and declares this one dead.
+/// Makes the other of two nodes the master, which declares this one dead.
 fn declare_dead(world: &mut World, node: usize) {
     let dead = Command::NodeDead { node: node_id(node), life: world.log.life(node), evidence: Evidence::AssertedOff };
     world.log.apply(Command::TakeOffice { node: node_id(1 - node), term: 2 }).expect("a later term");
@@ -16,7 +16,7 @@ fn declare_dead(world: &mut World, node: usize) {
     world.changed();
 }
 
-/// A node that was declared dead is back in the same boot, with these runs.
+/// Rejoins a node that was declared dead, in the same boot and with these runs.
 fn rejoin(world: &mut World, node: usize, runs: Vec<RunId>) {
     let life = world.log.join(node, boot_name(node, world.nodes[node].boot), runs);
     world.nodes[node].life = life;
@@ -25,14 +25,15 @@ fn rejoin(world: &mut World, node: usize, runs: Vec<RunId>) {
     world.changed();
 }
 
-/// Stops when a proposal to outdate a node's replica is on its way to the log.
+/// Runs until a proposal to outdate a node's replica is in flight.
 fn until_outdate_is_proposed(world: &mut World, node: usize) {
     let outdate = DiskCommand::Outdate(vec![rid(node)]);
     let proposes = |ev: &Ev| matches!(ev, Ev::Propose { command, .. } if *command == outdate);
     world.run_until("the proposal", |world| world.upcoming().any(proposes));
 }
 
-/// The primary's backing device has failed, and the guest is served from the other replica. Returns the primary.
+/// Fails the primary's backing device, so that the guest is served from the other replica. Returns the world and the
+/// primary.
 fn served_by_the_peer() -> (World, usize) {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
     world.nodes[owner].broken = true;
@@ -60,8 +61,8 @@ fn a_run_whose_last_member_has_lost_power_is_reported_as_stranded() {
     world.run_until("the report", |world| status(world, owner).stranded == Some(run));
 }
 
-/// 5.6, step 3. The new primary has lost its window, so it takes the peer as its source and proposes to outdate its own replica.
-/// The peer's node is declared dead first, which leaves the own replica as the last member.
+/// 5.6, step 3. The new primary has lost its window, so it takes the peer as its source and proposes to outdate its
+/// local replica. The peer's node is declared dead first, which leaves the local replica as the last member.
 #[test]
 fn a_promotion_goes_on_when_its_source_is_declared_dead() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
@@ -81,8 +82,9 @@ fn a_promotion_goes_on_when_its_source_is_declared_dead() {
     world.finish();
 }
 
-/// While a proposal is on its way, the primary's node is declared dead and comes back with its guest. The rejection is about
-/// the earlier life. And the own replica, which the log has outdated, is resynced although it had answered writes.
+/// While a proposal is in flight, the primary's node is declared dead and rejoins with its guest. The rejection
+/// concerns the earlier generation. The local replica, which the Raft log has outdated, is resynchronised although it
+/// had acknowledged writes.
 #[test]
 fn a_primary_keeps_its_role_when_a_proposal_of_its_earlier_life_is_rejected() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
@@ -90,7 +92,7 @@ fn a_primary_keeps_its_role_when_a_proposal_of_its_earlier_life_is_rejected() {
     until_outdate_is_proposed(&mut world, 1 - owner);
     let (run, start) = (world.guest.run, world.nodes[owner].superblock.start);
     declare_dead(&mut world, owner);
-    // The view of its death is overtaken.
+    // The view of the rejoin overtakes the view of the death.
     rejoin(&mut world, owner, vec![run]);
     assert_eq!(world.log.mirror().in_sync(), [rid(1 - owner)].into());
     let rejects = |ev: &Ev| matches!(ev, Ev::Outcome(.., Outcome::Rejected(DiskRejection::LifeEnded(_))));
@@ -102,7 +104,7 @@ fn a_primary_keeps_its_role_when_a_proposal_of_its_earlier_life_is_rejected() {
     world.finish();
 }
 
-/// J1: a replica has not gone back in time because it has answered nothing since its reboot.
+/// J1: a replica that has acknowledged nothing since its reboot has not gone back in time.
 #[test]
 fn answers_of_an_earlier_boot_are_not_held_against_a_member() {
     let (mut world, owner) = quiet(2, MirrorMode::Strict);
@@ -121,8 +123,8 @@ fn answers_of_an_earlier_boot_are_not_held_against_a_member() {
     world.finish();
 }
 
-/// S5. One member has answered a flush and is cut off; the other is outdated. The flush now waits only until the first has
-/// adopted the new version, so that one has to be outdated too.
+/// S5. One member has acknowledged a flush and is then cut off; the other is outdated. The flush now waits only for the
+/// first to adopt the new version, so that one must be outdated too.
 #[test]
 fn a_member_that_cannot_adopt_a_version_is_outdated() {
     let (mut world, owner) = quiet(3, MirrorMode::Strict);

@@ -1,4 +1,5 @@
-//! Where instances could not be started or migrated to, and nodes that emulate or have promised more memory than they have.
+//! Checks where instances could not be started or migrated to, and which nodes use emulation or have overcommitted
+//! memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use crate::ops::nodes_of;
 
 type Hosts = BTreeMap<NodeId, Host>;
 
-/// Asks the nodes for what their instances need: as they are configured, and as they run.
+/// Queries the nodes for their instances' requirements, both as configured and as running.
 pub(super) async fn hosts(ctx: &Context, state: &State, facts: &BTreeMap<NodeId, Result<Facts, CallError>>) -> Hosts {
     let answered = facts.iter().filter(|(id, _)| state.nodes[id].vm_capable);
     let mut hosts: Hosts = answered.filter_map(|(id, facts)| Some((*id, facts.as_ref().ok()?.host()))).collect();
@@ -58,8 +59,8 @@ pub(super) async fn nodes(
     Ok(())
 }
 
-/// Reports where instances could not be started, and where those that run could not be migrated to. `told` is what the nodes
-/// have found by themselves. Memory and replicas have findings of their own.
+/// Reports nodes on which an instance could not start, or to which a running one could not migrate. `reported` holds
+/// the nodes' own findings. Memory and replicas are checked elsewhere.
 pub(super) async fn instances(
     report: &mut Report<'_>,
     state: &State,
@@ -69,7 +70,7 @@ pub(super) async fn instances(
     for instance in state.instances.values().filter(|it| it.provision == Provision::Ready) {
         let (name, own) = (&instance.name, nodes_of(instance));
         let start = Demand { memory_mib: 0, in_sync: false, ..Demand::new(state, instance, Purpose::Start) };
-        // Any node may get such an instance, if it is taken over at all.
+        // An instance without local disks may be taken over by any node, if it is protected.
         let is_anywhere = instance.disk_template.is_anywhere()
             && hosts.contains_key(&instance.primary)
             && is_protected(state, instance);
@@ -95,7 +96,7 @@ pub(super) async fn instances(
                     let Some(obstacle) = moved.and_then(|it| placement::check(state, it, target).err()) else {
                         continue;
                     };
-                    // Unequal CPUs and versions of QEMU are no fault of a node, and a takeover would work.
+                    // Different CPUs and QEMU versions are not a node's fault, and a takeover would still work.
                     let is_lost = matches!(&obstacle, Obstacle::Unmet(need, _) if !matches!(need, Need::Machine(_) | Need::CpuType(_)));
                     (
                         obstacle,
@@ -124,7 +125,7 @@ fn is_protected(state: &State, instance: &Instance) -> bool {
     instance.want == AdminState::Up && (is_fenced || state.unprotected(instance).is_none())
 }
 
-/// What a migration of the instance demands, if it runs under QEMU.
+/// Returns the requirements of migrating the instance, if it is running under QEMU.
 fn as_it_runs<'a>(hosts: &'a Hosts, start: &Demand<'a>) -> Option<Demand<'a>> {
     let from = hosts.get(&start.instance.primary)?;
     let needs = from.inventory.as_ref()?.running.get(&start.instance.run?)?.clone();

@@ -1,4 +1,4 @@
-//! What is wrong with instances and their mirrored disks.
+//! Verification of instances and their mirrored disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,7 +72,7 @@ pub(super) async fn instance_status(
             _ => {}
         }
     }
-    // By the newest state, too: jobs and takeovers have gone on while the nodes were asked.
+    // Also accept the latest state: jobs and takeovers may have run while the nodes were queried.
     let now = report.ctx.state();
     let rightful: BTreeSet<(NodeId, RunId)> = [state, &now].into_iter().flat_map(places).collect();
     for (id, facts) in facts {
@@ -90,7 +90,7 @@ pub(super) async fn instance_status(
     Ok(())
 }
 
-/// Where which run may be: an instance's own, and those that are prepared for a migration or a takeover.
+/// Returns the legitimate runs and their nodes: each instance's own, and those prepared for a migration or a takeover.
 fn places(state: &State) -> impl Iterator<Item = (NodeId, RunId)> {
     state.instances.values().flat_map(|it| {
         let (coming, ready) = (it.migration.map(|it| (it.to.node, it.run)), it.standby.map(|it| (it.to.node, it.run)));
@@ -98,7 +98,7 @@ fn places(state: &State) -> impl Iterator<Item = (NodeId, RunId)> {
     })
 }
 
-/// What is wrong with the replicas of mirrored disks.
+/// Verifies the replicas of mirrored disks.
 pub(super) async fn mirror_status(
     report: &mut Report<'_>,
     state: &State,
@@ -142,7 +142,7 @@ pub(super) async fn mirror_status(
                 let Some(answer) = reports.get(&replica.node) else { continue };
                 let found = match answer {
                     Ok(reports) => reports.iter().find(|it| it.disk == disk.id && it.replica == *rid),
-                    // That the node does not answer is said of the node.
+                    // An unreachable node has its own finding.
                     Err(CallError::Unreachable(_)) => continue,
                     Err(CallError::Deposed) => return Err(Halt::Interrupted),
                     Err(CallError::Failed(_)) => None,
@@ -158,7 +158,7 @@ pub(super) async fn mirror_status(
     Ok(())
 }
 
-/// What is wrong with one replica, and whether it is only worth a warning.
+/// Returns a replica's findings, each with whether it is only a warning.
 fn replica_problems(index: usize, node: &str, in_sync: bool, report: Option<&ReplicaReport>) -> Vec<(String, bool)> {
     let Some(report) = report else {
         return vec![(
@@ -171,7 +171,7 @@ fn replica_problems(index: usize, node: &str, in_sync: bool, report: Option<&Rep
     }
     let mut problems = Vec::new();
     if !in_sync {
-        // As in Ganeti: what is being mended is only warned of.
+        // As in Ganeti, a running resync is only a warning.
         let mending =
             report.peers.iter().any(|peer| peer.connection == "SyncTarget" || peer.connection == "SyncSource");
         problems.push((

@@ -1,4 +1,5 @@
-//! `OP_CLUSTER_VERIFY`: looks for what is wrong, and says what it looked at. Takes no locks while nodes are asked.
+//! `OP_CLUSTER_VERIFY`: checks the cluster and logs each check and finding. Holds no node or instance locks while it
+//! queries nodes.
 
 mod fit;
 mod instances;
@@ -22,9 +23,9 @@ use crate::hooks;
 use crate::ops::common::spare;
 use crate::ops::common::spec::{disks, spec};
 
-/// How long a node may take to look at itself.
+/// Timeout for each verification RPC.
 const LOOK: Duration = Duration::from_secs(20);
-/// Clocks that differ by more are reported, seconds.
+/// Clock skew in seconds above which a node is reported.
 const CLOCK_SKEW: f64 = 150.0;
 
 /// Submits one job for the configuration and one for each group.
@@ -52,7 +53,7 @@ fn queued(applied: Vec<Applied>) -> Vec<JobId> {
     applied.into_iter().filter_map(job).collect()
 }
 
-/// Writes findings into the job's log, and knows in the end whether all is well.
+/// Writes findings to the job log and counts the errors.
 struct Report<'a> {
     ctx: &'a Context,
     options: Verify,
@@ -101,7 +102,7 @@ impl<'a> Report<'a> {
     }
 }
 
-/// Checks what is configured.
+/// Verifies the cluster configuration.
 pub async fn config(ctx: &Context, op: Verify) -> Result<Value, Halt> {
     let mut report = Report::new(ctx, op);
     let state = ctx.state();
@@ -178,7 +179,7 @@ pub async fn group(ctx: &Context, op: VerifyGroup) -> Result<Value, Halt> {
     let away = |id: &NodeId| state.nodes.get(id).is_none_or(|node| node.offline || node.dead);
     let online: Vec<NodeId> = members.iter().copied().filter(|id| !away(id)).collect();
     let facts = gather(&online, |id| facts(ctx, id)).await;
-    // One that does not answer is not asked again and again: each time somebody would wait for it.
+    // Don't query unreachable nodes again: each query would wait for its timeout.
     let online: Vec<NodeId> =
         online.into_iter().filter(|id| !matches!(facts.get(id), Some(Err(CallError::Unreachable(_))))).collect();
     report.stage(format!("Gathering disk information ({} nodes)", members.len())).await?;
@@ -245,7 +246,7 @@ async fn facts(ctx: &Context, id: NodeId) -> Result<Facts, CallError> {
     Ok(*ctx.call_once(id, calls::Facts::quick(&ctx.state()).with_survey(Vec::new(), true), LOOK).await?)
 }
 
-/// Those of the nodes that hold replicas of mirrored disks.
+/// Returns those of `nodes` that hold replicas of mirrored disks.
 fn with_replicas(state: &State, nodes: &[NodeId]) -> Vec<NodeId> {
     let disks = state.instances.values().flat_map(|instance| &instance.disks);
     let replicas = disks.filter_map(|disk| disk.mirror.as_ref()).flat_map(|mirror| mirror.replicas.values());
@@ -278,7 +279,7 @@ async fn look(ctx: &Context, state: &State, peers: &[NodeId], id: NodeId) -> Res
                 request.shared_file_storage_dir = Some(cluster.shared_file_storage_dir.clone());
             }
             request.instances.push(spec(state, instance, &Params::new(), &Params::new()));
-            // Of mirrored disks their keepers are asked.
+            // Mirrored disks are checked through the replica manager instead.
             if instance.provision == Provision::Ready && instance.disk_template != DiskTemplate::Drbd {
                 request.disks.extend(disks(state, instance));
             }
@@ -370,7 +371,7 @@ async fn node_status(
     Ok(())
 }
 
-/// Whether other nodes would have the memory for the instances of one that is lost.
+/// Runs the N+1 memory check.
 async fn spare_memory(
     report: &mut Report<'_>,
     state: &State,

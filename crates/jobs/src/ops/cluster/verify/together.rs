@@ -1,4 +1,4 @@
-//! What is wrong between nodes: votes that are missing, leases, software that differs.
+//! Cross-node verification: missing voters, leases, and software differences.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,14 +10,14 @@ use super::{LOOK, Report, gather};
 use crate::context::Halt;
 use crate::{CallError, Quorum};
 
-/// Whether the cluster would survive the next loss. That a node is lost is an error of its own, so these only warn.
+/// Warns if the cluster would not survive another failure. The failed node itself is a separate error.
 pub(super) async fn votes(report: &mut Report<'_>, state: &State, cluster: &str) -> Result<(), Halt> {
     let ctx = report.ctx;
     let Quorum { voters, unleased } = ctx.world().quorum();
     if voters.len() < 2 {
         return Ok(());
     }
-    // A voter that takes longer than a lease is of no use to one.
+    // A voter that takes longer than a lease to answer cannot help to renew one.
     let lease = Duration::from_millis(state.cluster.as_ref().map_or(0, |it| it.lease_ms.into()));
     let answers = |id| async move { state.live(id).is_some() && ctx.call_once(id, calls::Ping, lease).await.is_ok() };
     let silent: Vec<NodeId> =
@@ -42,7 +42,7 @@ pub(super) async fn votes(report: &mut Report<'_>, state: &State, cluster: &str)
             );
             report.warning("ENODEEXEMPT", "node", &node.name, text).await?;
         }
-        // An armed one is declared dead for that.
+        // An armed node is declared dead for that instead.
         if unleased.contains(id) && node.vm_capable && !(node.armed || node.dead || node.offline) {
             let text = "its guard renews no lease, so it can't be armed".into();
             report.warning("ENODELEASE", "node", &node.name, text).await?;
@@ -67,7 +67,7 @@ pub(super) async fn lease(report: &mut Report<'_>, state: &State, cluster: &str)
     }
 }
 
-/// Whether all that answer have the same version, and the same operating systems.
+/// Checks that all reachable nodes have the same version and the same OS definitions.
 pub(super) async fn software(
     report: &mut Report<'_>,
     state: &State,

@@ -1,4 +1,4 @@
-//! What is refused before any replica is made or taken away.
+//! Validation and planning of replica changes.
 
 use model::{DiskTemplate, Instance, MAX_REPLICAS, NodeId, Params, ReplicaId, RunId, State};
 use protocol::Failure;
@@ -15,7 +15,7 @@ use crate::ops::disk::check_nodes_online;
 use crate::ops::instance::{check_online, current_run, find, mirrored};
 use crate::ops::{find_node, wrong_input, wrong_state};
 
-/// For one more replica of each disk.
+/// Plans one more replica of each disk.
 pub async fn addition(ctx: &Context, op: &InstanceReplica) -> Result<Plan, Halt> {
     let state = ctx.state();
     let instance = find_mirrored(&state, &op.instance_name, "adding replicas")?;
@@ -42,7 +42,7 @@ pub async fn addition(ctx: &Context, op: &InstanceReplica) -> Result<Plan, Halt>
     plan(ctx, &state, instance, node, fresh, Vec::new()).await
 }
 
-/// For one replica less of each disk.
+/// Plans the removal of one replica of each disk.
 pub async fn removal(ctx: &Context, op: &InstanceReplica) -> Result<Plan, Halt> {
     let state = ctx.state();
     let instance = find_mirrored(&state, &op.instance_name, "removing replicas")?;
@@ -76,7 +76,7 @@ pub async fn removal(ctx: &Context, op: &InstanceReplica) -> Result<Plan, Halt> 
     plan(ctx, &state, instance, node, Vec::new(), old).await
 }
 
-/// For a replica in the place of another; `None`: the one that is broken was to be replaced, and none is.
+/// Plans a replacement. Returns `None` if faulty replicas were to be replaced and there are none.
 pub async fn replacement(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Option<Plan>, Halt> {
     let state = ctx.state();
     let instance = find_mirrored(&state, &op.instance_name, "replacing disks")?;
@@ -102,8 +102,8 @@ pub async fn replacement(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Opt
     plan(ctx, &state, instance, node, fresh, old).await.map(Some)
 }
 
-/// The secondary node that can't use its replica of a disk, or has lost it. One that only lacks writes gets them by itself, and
-/// one that is kept aside has writes that somebody may want.
+/// Returns the secondary node with a failed or missing replica. An outdated replica does not count, because it catches
+/// up by itself; nor does a diverged one, whose writes may still be wanted.
 async fn broken_node(ctx: &Context, state: &State, instance: &Instance) -> Result<Option<NodeId>, Halt> {
     for node in nodes_of(instance) {
         let reports = ctx.call(node, calls::Replicas { disks: mirrored(instance) }).await?;
@@ -128,7 +128,7 @@ async fn broken_node(ctx: &Context, state: &State, instance: &Instance) -> Resul
     Ok(None)
 }
 
-/// The node with most space for replicas of those that can take a further one, in the group of the instance.
+/// Returns the eligible node in the instance's group with the most free space for replicas.
 async fn roomiest_node(ctx: &Context, state: &State, instance: &Instance) -> Result<NodeId, Halt> {
     let (taken, group) = (nodes_of(instance), state.group_of(instance.primary));
     let places = places(ctx, state).await?.into_iter();
@@ -150,7 +150,7 @@ fn find_mirrored<'a>(state: &'a State, name: &str, doing: &str) -> Result<&'a In
     Ok(instance)
 }
 
-/// The secondary node whose replicas go; `None`: there is none.
+/// Returns the secondary node whose replicas are replaced, if there is one.
 fn replaced_node(state: &State, instance: &Instance, op: &InstanceReplaceDisks) -> Result<Option<NodeId>, Failure> {
     let name = &instance.name;
     match (&op.old_secondary, &instance.secondaries[..]) {
@@ -201,7 +201,7 @@ fn chosen_node(
     usable_node(state, name, "secondary")
 }
 
-/// New replicas on a node that can have them: identity and slot, by the place of their disk.
+/// Checks that a node can take new replicas, and returns their IDs and slots by disk index.
 async fn fresh(ctx: &Context, state: &State, instance: &Instance, node: NodeId) -> Result<Vec<(ReplicaId, u8)>, Halt> {
     let mirrors = || instance.disks.iter().filter_map(|disk| disk.mirror.as_ref());
     if let Some(index) = mirrors().position(|mirror| !mirror.is_member_on(instance.primary)) {
@@ -249,8 +249,8 @@ async fn plan(
     Ok(Plan { id: instance.id, node, fresh, old, served: run.is_some(), same_node })
 }
 
-/// Refuses where the right to the disks was given, but nothing serves them: until they are served, a replica that goes may be
-/// the only one with some of the writes.
+/// Fails if the disks are owned but not served. Until they are served, an outgoing replica may be the only one with
+/// some writes.
 async fn check_served(ctx: &Context, instance: &Instance, run: RunId) -> Result<(), Halt> {
     let reports = ctx.call(instance.primary, calls::Replicas { disks: mirrored(instance) }).await?;
     let served = |disk| reports.iter().any(|report| report.disk == disk && report.serving == Some(run));

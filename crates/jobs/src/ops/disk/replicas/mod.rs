@@ -1,6 +1,6 @@
-//! Which nodes have replicas of an instance's disks: one more, one less, or one in the place of another. An old replica goes
-//! when the new one is in sync, so that a failure on the way takes no redundancy away; only a replica that is made anew on its
-//! own node has to go first, because a node has one replica of a disk.
+//! Adding, removing and replacing the replicas of an instance's disks. An old replica is removed only when the new one
+//! is in sync, so a failure never reduces redundancy. The exception is a replica recreated on the same node, which must
+//! go first because a node holds one replica per disk.
 
 mod check;
 mod primary;
@@ -20,38 +20,38 @@ use crate::ops::common::mirrors::{commit_on_newest, wait_for_sync};
 use crate::ops::common::spec::disks;
 use crate::ops::instance::find_id;
 
-/// Name of the step that records why a replacement is given up. A new master that finds it goes on undoing.
+/// Name of the step that records why the replacement was aborted. A new master that finds it continues the rollback.
 const GIVEN_UP: &str = "given-up";
 
-/// What is to be done. Made by the checks as a whole, so that a repetition makes the same replicas.
+/// The recorded plan. It is complete, so that a replay creates the same replicas.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Plan {
     id: InstanceId,
-    /// The node that is named: that of the new replicas, if there are any.
+    /// The node named in the request, which gets the new replicas if there are any.
     node: NodeId,
-    /// The new replicas, by the place of their disk: identity and slot.
+    /// ID and slot of each new replica, by disk index.
     fresh: Vec<(ReplicaId, u8)>,
-    /// The replicas that go, with the records that they had.
+    /// The replicas to remove, with their disk records.
     old: Vec<(NodeId, ReplicaId, DiskRef)>,
-    /// Whether something serves the disks already: a guest, or an administrator's attachment.
+    /// Whether the disks are already active, for a guest or a host attachment.
     served: bool,
     /// The new replicas are on the node of the old ones.
     same_node: bool,
 }
 
-/// Gives each disk one more replica.
+/// Adds a replica to each disk.
 pub async fn add(ctx: &Context, op: InstanceReplica) -> Result<Value, Halt> {
     let plan = ctx.step("check", || check::addition(ctx, &op)).await?;
     change(ctx, &plan).await
 }
 
-/// Takes the replicas of one node away.
+/// Removes one node's replicas.
 pub async fn remove(ctx: &Context, op: InstanceReplica) -> Result<Value, Halt> {
     let plan = ctx.step("check", || check::removal(ctx, &op)).await?;
     change(ctx, &plan).await
 }
 
-/// Puts new replicas in the place of others.
+/// Replaces one node's replicas with new ones.
 pub async fn replace(ctx: &Context, op: InstanceReplaceDisks) -> Result<Value, Halt> {
     if split::is_meant(&ctx.state(), &op) {
         return split::resolve(ctx, &op).await;
@@ -77,7 +77,7 @@ async fn change(ctx: &Context, plan: &Plan) -> Result<Value, Halt> {
     Err(failure.into())
 }
 
-/// Says what is being done, in Ganeti's words.
+/// Logs numbered stages, in Ganeti's wording.
 struct Stages<'a> {
     ctx: &'a Context,
     total: usize,
@@ -91,7 +91,7 @@ impl Stages<'_> {
     }
 }
 
-/// The disks as the new replicas' node has to know them; none where there are no new replicas.
+/// Returns the disks as the node of the new replicas must see them; empty if there are no new replicas.
 fn with_fresh(state: &State, instance: &Instance, plan: &Plan) -> Vec<DiskRef> {
     let renewed = |(mut disk, (rid, slot)): (DiskRef, &(ReplicaId, u8))| {
         if let Some(mirror) = &mut disk.disk.mirror {
@@ -119,8 +119,8 @@ async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
         ctx.step(&step, || crate::ops::common::volumes::create(ctx, plan.node, &disk)).await?;
     }
     stages.next("Changing drbd configuration").await?;
-    // Before anything is taken away: after a loss of power the replica that goes may have writes that the primary's lacks, until
-    // the disks are served.
+    // Serve the disks before removing anything: after a power loss, the outgoing replica may have writes that the
+    // primary lacks until then.
     let run = match plan.served {
         true => None,
         false => Some(attach(ctx, plan.id).await?),
@@ -152,15 +152,15 @@ async fn carry_out(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Has the disks of a stopped instance served on its primary node, which fills new replicas meanwhile.
+/// Attaches a stopped instance's disks on its primary node, which then resynchronizes the new replicas.
 async fn attach(ctx: &Context, id: InstanceId) -> Result<RunId, Halt> {
     let run = attachment::own(ctx, "host-own", id).await?;
     ctx.step("host-attach", || async { attachment::attach(ctx, id, Some(run)).await.map(drop) }).await?;
     Ok(run)
 }
 
-/// Ends what [`attach`] began. Where that can't be done the replicas are as they should be all the same, and an administrator
-/// can try again.
+/// Reverses [`attach`]. A failure only causes a warning: the replicas are correct anyway, and the administrator can
+/// retry.
 async fn give_back(ctx: &Context, id: InstanceId, run: RunId, step: &str) -> Result<(), Halt> {
     match attachment::detach(ctx, id, Some(run), true).await {
         Ok(()) => {
@@ -179,7 +179,7 @@ async fn give_back(ctx: &Context, id: InstanceId, run: RunId, step: &str) -> Res
     }
 }
 
-/// What adds the new replicas; those that were on the same node go with the same entry.
+/// Builds the commands that add the new replicas and, in the same entry, remove old ones on the same node.
 fn added(state: &State, plan: &Plan) -> Result<Vec<Command>, Failure> {
     let mut commands = Vec::new();
     for (disk, (replica, slot)) in find_id(state, plan.id)?.disks.iter().zip(&plan.fresh) {
@@ -197,7 +197,7 @@ fn added(state: &State, plan: &Plan) -> Result<Vec<Command>, Failure> {
     Ok(commands)
 }
 
-/// What takes replicas away.
+/// Builds the commands that remove the replicas selected by `going`.
 fn removed(state: &State, id: InstanceId, going: impl Fn(ReplicaId) -> bool) -> Result<Vec<Command>, Failure> {
     let mut commands = Vec::new();
     for disk in &find_id(state, id)?.disks {
@@ -211,7 +211,7 @@ fn removed(state: &State, id: InstanceId, going: impl Fn(ReplicaId) -> bool) -> 
     Ok(commands)
 }
 
-/// Removes what the cluster does not count on any more. A node that can't be asked keeps it; that is not worth a failure.
+/// Deletes the storage of the removed replicas. A failure on a node only causes a warning.
 async fn remove_old(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     for (node, rid, disk) in &plan.old {
         let step = format!("remove-{rid}");
@@ -242,8 +242,8 @@ async fn remove_storage(
         .await
 }
 
-/// The instance has its old replicas again, and no others. One that was made anew on its own node stays, because the old one
-/// there is gone: it is filled whenever the instance runs.
+/// Restores the old replica set. A replica recreated on the same node stays, because the old one is gone; it is
+/// resynchronized when the instance next runs.
 async fn undo(ctx: &Context, plan: &Plan) -> Result<(), Halt> {
     let state = ctx.state();
     let instance = find_id(&state, plan.id)?;

@@ -1,4 +1,5 @@
-//! `replace-disks -p`. A replica that serves a guest is never made anew: the instance is on a secondary node meanwhile.
+//! `replace-disks -p`. A replica that serves a guest is never recreated, so the instance moves to a secondary node
+//! meanwhile.
 
 use model::State;
 use protocol::op::{InstanceMigrate, InstanceReplaceDisks, ReplaceMode};
@@ -7,11 +8,11 @@ use protocol::{Failure, Opcode};
 use crate::ops::instance::{current_run, find};
 use crate::ops::wrong_input;
 
-/// The opcodes that a job gets for one that was submitted: that one, unless it is for the replicas of a primary node. Of a dry
-/// run only what can be checked now.
+/// Expands a submitted opcode into the opcodes of its job. Only a replacement on the primary node expands; for a dry
+/// run, only to the part that can be checked now.
 ///
 /// # Errors
-/// There is no such instance, or it has nowhere to go.
+/// The instance does not exist or has no secondary node.
 pub fn spelled_out(state: &State, op: Opcode, is_dry: bool) -> Result<Vec<Opcode>, Failure> {
     let op = match op {
         Opcode::InstanceReplaceDisks(op) if op.mode == ReplaceMode::OnPrimary => op,
@@ -27,14 +28,14 @@ pub fn spelled_out(state: &State, op: Opcode, is_dry: bool) -> Result<Vec<Opcode
     let to = |node, ignore_ipolicy| {
         Opcode::InstanceMigrate(InstanceMigrate {
             instance_name: name.clone(),
-            // One that runs is never booted for this.
+            // Never reboot a running guest for this.
             allow_failover: current_run(state, instance).is_none(),
             target_node: Some(state.node_name(node)),
             ignore_ipolicy,
             ..InstanceMigrate::default()
         })
     };
-    // Wherever it may go, it may go back.
+    // The way back is exempt from the instance policy.
     let (there, back) = (to(secondary, op.ignore_ipolicy), to(instance.primary, true));
     let old_secondary = Some(state.node_name(instance.primary));
     let replacement = InstanceReplaceDisks { mode: ReplaceMode::OnSecondary, old_secondary, ..op };

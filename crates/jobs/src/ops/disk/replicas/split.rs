@@ -1,4 +1,4 @@
-//! `gnt-instance replace-disks -s` for disks of the kernel's DRBD: the secondary gives up a history of its own.
+//! `gnt-instance replace-disks -s` for kernel DRBD: resolves a split brain by discarding the secondary's changes.
 
 use model::{Disk, State};
 use protocol::agent::calls;
@@ -11,13 +11,13 @@ use crate::ops::common::mirrors::wait_for_sync;
 use crate::ops::instance::{check_online, current_run, find, mirrored};
 use crate::ops::wrong_state;
 
-/// Whether that is what is asked for.
+/// Returns whether the opcode asks for a split-brain resolution.
 pub fn is_meant(state: &State, op: &InstanceReplaceDisks) -> bool {
     let mut disks = state.instance_by_name(&op.instance_name).into_iter().flat_map(|instance| &instance.disks);
     op.mode == ReplaceMode::OnSecondary && op.old_secondary.is_none() && disks.any(Disk::is_in_kernel)
 }
 
-/// Only what the log does not count as in sync is ever overwritten; the node sees to that.
+/// Resolves the split brain. The node overwrites only replicas that are not in the in-sync set.
 pub async fn resolve(ctx: &Context, op: &InstanceReplaceDisks) -> Result<Value, Halt> {
     let check = || async {
         let state = ctx.state();

@@ -1,5 +1,5 @@
-//! `gnt-instance migrate --cleanup`: settles what a migration left that did not come to an end. What is undecided is
-//! cancelled; what was decided is carried out.
+//! `gnt-instance migrate --cleanup`: resolves an unfinished migration. An undecided one is cancelled; a decided one is
+//! completed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,22 +17,22 @@ use crate::ops::instance::failover::run_of;
 use crate::ops::instance::{current_run, find, stop_call};
 use crate::ops::wrong_state;
 
-/// How long the end of a hypervisor's process may take.
+/// Timeout for stopping a VM process.
 const STOP: Duration = Duration::from_secs(30);
 
-/// Name of the step that records what is to be settled.
+/// Name of the step that records what is to be cleaned up.
 const LEFT: &str = "cleanup";
 
-/// What is to be settled.
+/// The state in which a migration was left.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Left {
-    /// A migration that nobody decided.
+    /// Neither handed over nor cancelled.
     Undecided(Trip),
     /// One that was cancelled; the source may not know.
     Cancelled(Trip),
     /// One whose handover is committed; the destination may not know.
     HandedOver(Trip, Figures),
-    /// Nothing that the state or a job tells of.
+    /// Neither the state nor any job shows an unfinished migration.
     Nothing,
 }
 
@@ -78,7 +78,7 @@ pub async fn cleanup(ctx: &Context, name: &str) -> Result<Value, Halt> {
     Ok(Value::Null)
 }
 
-/// The guest goes on at its source, or the job says why not. One that is gone with its node's boot is only told of.
+/// Resumes the guest on the source, or fails with the reason. A guest lost to a node reboot only causes a warning.
 async fn stay(ctx: &Context, trip: &Trip) -> Result<(), Halt> {
     let Some(left) = end::stay(ctx, trip).await? else { return Ok(()) };
     if !trip.owns(&ctx.state(), trip.plan.from, trip.plan.run) {
@@ -105,7 +105,7 @@ fn look(state: &State, instance: &Instance) -> Result<Left, Failure> {
         };
         return Ok(Left::Undecided(Trip { plan, to_run: migration.run }));
     }
-    // Of what was decided the state tells only the outcome; the job that decided it tells the rest.
+    // The state holds only the outcome of a decided migration; the details are in the job that decided it.
     let ops = state.jobs.values().rev().flat_map(|job| job.ops.iter().rev());
     let last = ops.filter_map(|op| Some((op, trip(op)?))).find(|(_, trip)| trip.plan.id == instance.id);
     let Some((op, trip)) = last else { return Ok(Left::Nothing) };
@@ -117,8 +117,8 @@ fn look(state: &State, instance: &Instance) -> Result<Left, Failure> {
     })
 }
 
-/// The instances whose guests may stand still because their migration failed before it could tell them where to go on, and
-/// that nobody has cleaned up since.
+/// Returns the instances that may still be paused: their migration failed before it could resume them, and has not been
+/// cleaned up since.
 pub fn unsettled(state: &State) -> BTreeSet<InstanceId> {
     let mut open: BTreeMap<InstanceId, Trip> = BTreeMap::new();
     for op in state.jobs.values().flat_map(|job| &job.ops) {
@@ -152,7 +152,7 @@ fn is_done(op: &Op, step: &str) -> bool {
     op.steps.get(step).is_some_and(|step| step.done.is_some())
 }
 
-/// Ends the instance's runs that the state does not name, and tells where it runs.
+/// Stops runs of the instance that the state does not know, and logs where the instance runs.
 async fn end_strays(ctx: &Context, name: &str) -> Result<(), Halt> {
     let state = ctx.state();
     let instance = find(&state, name)?;
@@ -172,7 +172,7 @@ async fn end_strays(ctx: &Context, name: &str) -> Result<(), Halt> {
         let owned = node == instance.primary && found.iter().any(|live| Some(live.run) == current);
         runs |= owned;
         for stray in found.iter().filter(|live| Some(live.run) != current) {
-            // The interfaces are the instance's, not the run's: they would go with it.
+            // The tap devices belong to the instance, not the run, and would be removed with the stray run.
             if owned {
                 ctx.warn(format!(
                     "Node {node_name} has a stray run {} of instance '{name}' besides the current one",

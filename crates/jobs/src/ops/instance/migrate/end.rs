@@ -1,4 +1,4 @@
-//! What comes after a migration is decided: the guest goes on where it belongs, and what is left elsewhere ends.
+//! Completing a decided migration: the guest resumes on the node that owns it, and the other side's VM is stopped.
 
 use std::time::Duration;
 
@@ -14,16 +14,16 @@ use crate::context::{Context, Halt};
 use crate::ops::instance::failover::run_of;
 use crate::ops::instance::{launch, mirrored, stop_call};
 
-/// How long a node may take to serve the disks and let the guest go on.
+/// Timeout for serving the disks and resuming the guest.
 const GO_ON: Duration = Duration::from_secs(30);
-/// How long the end of a hypervisor's process may take.
+/// Timeout for stopping a VM process.
 const STOP: Duration = Duration::from_secs(30);
-/// How often, and in which intervals, a destination is asked that has the guest but can't let it go on.
+/// Number of attempts, and their interval, to resume a guest that the destination holds but cannot resume.
 const RETRIES: (u32, Duration) = (20, Duration::from_secs(1));
 
-/// Records why a migration is given up, cancels it, and lets the guest go on where it is.
+/// Records why a migration is aborted, cancels it, and resumes the guest on the source.
 pub async fn give_up(ctx: &Context, trip: &Trip, failure: Failure) -> Result<Value, Halt> {
-    // Whoever ends a migration otherwise, such as an operator who forces the instance elsewhere, does so only once.
+    // Something else, such as a forced failover, can end the migration concurrently, but only once.
     for _ in 0..2 {
         let pending = trip.is_pending(&ctx.state());
         let cancel = pending.then_some(Command::Cancel { migration: trip.plan.migration });
@@ -39,7 +39,7 @@ pub async fn give_up(ctx: &Context, trip: &Trip, failure: Failure) -> Result<Val
     settle(ctx, trip, failure).await
 }
 
-/// After the cancellation: ends what was prepared, and lets the guest go on. The job fails for the reason that is recorded.
+/// Rolls back after the cancellation is committed, and fails the job with the recorded error.
 pub async fn settle(ctx: &Context, trip: &Trip, failure: Failure) -> Result<Value, Halt> {
     let text = format!("Could not migrate instance '{}': {}", trip.plan.name, failure.text);
     let text = match stay(ctx, trip).await? {
@@ -49,8 +49,7 @@ pub async fn settle(ctx: &Context, trip: &Trip, failure: Failure) -> Result<Valu
     Err(Failure::failed(text).into())
 }
 
-/// Ends what was prepared at the destination, and lets the guest go on at the source. Answers what is not as it should be
-/// there.
+/// Stops the destination VM and resumes the guest on the source. Returns a description of any problem on the source.
 pub async fn stay(ctx: &Context, trip: &Trip) -> Result<Option<String>, Halt> {
     let plan = &trip.plan;
     let state = ctx.state();
@@ -98,7 +97,7 @@ pub async fn stay(ctx: &Context, trip: &Trip) -> Result<Option<String>, Halt> {
     })
 }
 
-/// After the handover: the guest goes on at the destination, and its old run ends. `last` is said at the end.
+/// After the handover: resumes the guest on the destination and stops its old run. `last` is logged at the end.
 pub async fn finish(ctx: &Context, trip: &Trip, figures: &Figures, last: Option<&str>) -> Result<Value, Halt> {
     let result = json!({
         "total_ms": figures.total_ms,
@@ -142,7 +141,7 @@ pub async fn finish(ctx: &Context, trip: &Trip, figures: &Figures, last: Option<
     Ok(result)
 }
 
-/// Lets the guest go on at the destination. Answers, and has recorded, why it is lost if it is.
+/// Resumes the guest on the destination. If the guest is lost, records and returns the error.
 async fn go_on(ctx: &Context, trip: &Trip, figures: &Figures) -> Result<Option<Failure>, Halt> {
     let plan = &trip.plan;
     let state = ctx.state();
@@ -172,7 +171,7 @@ async fn go_on(ctx: &Context, trip: &Trip, figures: &Figures) -> Result<Option<F
             Err(CallError::Unreachable(why)) => return Err(unreachable(why)),
             Err(CallError::Deposed) => return Err(Halt::Interrupted),
         };
-        // Its memory is worth some patience, if it is there.
+        // Retry while the destination still holds the guest's memory.
         let look = calls::LookAtRun { hypervisor: instance.hypervisor.clone(), run: trip.to_run };
         let there = match ctx.ask(plan.to, look, GO_ON).await {
             Ok(live) => live.is_some_and(|live| live.state != RunState::Ending),
@@ -197,7 +196,7 @@ async fn go_on(ctx: &Context, trip: &Trip, figures: &Figures) -> Result<Option<F
     Ok(None)
 }
 
-/// The destination has the instance but not the guest's memory any more: the guest starts afresh there.
+/// Cold-starts the guest on the destination, which owns the instance but has lost its memory.
 async fn restart(ctx: &Context, trip: &Trip, failure: Failure) -> Result<(), Halt> {
     let plan = &trip.plan;
     let state = ctx.state();
@@ -226,7 +225,7 @@ async fn restart(ctx: &Context, trip: &Trip, failure: Failure) -> Result<(), Hal
     launch(ctx, plan.id, plan.to, run, &Params::new(), &Params::new(), false).await
 }
 
-/// Why a call came to nothing, if it did.
+/// Returns the error text of a failed RPC.
 fn reason<T>(outcome: Result<T, CallError>) -> Result<Option<String>, Halt> {
     match outcome {
         Ok(_) => Ok(None),

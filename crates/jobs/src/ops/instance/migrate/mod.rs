@@ -1,9 +1,8 @@
 //! Live migration (protocol, section 10).
 //!
-//! What is recorded: the plan with `Prepare`, in one log entry; then either the figures with `Handover`, or the reason with
-//! `Cancel`. Everything between is asked of nodes that find done what they have done, so a new master asks again from
-//! `Prepare` on. While neither of the two is committed, nobody lets the guest go on anywhere; which of them was committed
-//! stands in the state, so nobody needs to guess.
+//! The plan is recorded with `Prepare` in one Raft entry. Then either the statistics are recorded with `Handover`, or
+//! the error with `Cancel`. All RPCs in between are idempotent, so a new master repeats them from `Prepare` on. The
+//! guest is not resumed anywhere until one of the two is committed, and the replicated state shows which one it was.
 
 mod cleanup;
 mod end;
@@ -23,7 +22,7 @@ use crate::context::{Context, Halt};
 use crate::ops::common::target::{ask_owner, check_destination, check_in_sync, needs_of_run, target};
 use crate::ops::wrong_state;
 
-/// Names of steps whose results count.
+/// Names of the steps whose results are read back.
 const PLAN: &str = "plan";
 const PREPARE: &str = "prepare";
 const GIVEN_UP: &str = "given-up";
@@ -31,7 +30,7 @@ const HANDOVER: &str = "handover";
 const STAYED: &str = "stayed";
 const DONE: &str = "done";
 
-/// What moves, from where to where.
+/// The recorded plan of a migration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Plan {
     id: InstanceId,
@@ -43,7 +42,7 @@ struct Plan {
     guest: Guest,
 }
 
-/// The guest as it runs, which its configuration may have been changed from since it was started.
+/// The guest as it is running, which may differ from its current configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Guest {
     /// Versioned machine type.
@@ -53,7 +52,7 @@ struct Guest {
     hardware: Option<Hardware>,
 }
 
-/// A plan with the run that the instance gets at the destination.
+/// A prepared migration: the plan and the destination's run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Trip {
     plan: Plan,
@@ -66,13 +65,13 @@ impl Trip {
         state.instances.get(&self.plan.id).ok_or_else(|| Failure::unknown("Instance", &self.plan.name))
     }
 
-    /// Whether it is undecided.
+    /// Returns whether the migration is neither handed over nor cancelled.
     fn is_pending(&self, state: &State) -> bool {
         let migration = state.instances.get(&self.plan.id).and_then(|instance| instance.migration);
         migration.is_some_and(|migration| migration.id == self.plan.migration)
     }
 
-    /// Whether `run` is the one that the state gives to `node`, in the life that it has now.
+    /// Returns whether `node`, in its current generation, owns the instance in `run`.
     fn owns(&self, state: &State, node: NodeId, run: RunId) -> bool {
         state.instances.get(&self.plan.id).is_some_and(|instance| {
             instance.owner.is_some_and(|owner| owner.node == node) && current_run(state, instance) == Some(run)
@@ -119,7 +118,7 @@ pub async fn migrate(ctx: &Context, op: InstanceMigrate) -> Result<Value, Halt> 
     end::finish(ctx, &trip, &figures, Some("* done")).await
 }
 
-/// The failover that takes the place of a migration.
+/// Returns the failover that substitutes for a migration.
 pub fn instead(op: &InstanceMigrate) -> InstanceFailover {
     InstanceFailover {
         instance_name: op.instance_name.clone(),
@@ -130,7 +129,7 @@ pub fn instead(op: &InstanceMigrate) -> InstanceFailover {
     }
 }
 
-/// Refuses what can't work, before anything is changed. `None`: it is to be failed over instead.
+/// Validates the request before anything is changed. Returns `None` if the instance is to be failed over instead.
 async fn check(ctx: &Context, op: &InstanceMigrate) -> Result<Option<Plan>, Halt> {
     let state = ctx.state();
     let instance = find(&state, &op.instance_name)?;

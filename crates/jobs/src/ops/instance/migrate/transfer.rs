@@ -1,4 +1,4 @@
-//! The way of a guest to its destination, up to the entry that decides that it is there (H2 to H5).
+//! Transferring a guest to its destination, up to and including the handover entry (H2 to H5).
 
 use std::time::Duration;
 
@@ -13,37 +13,37 @@ use crate::context::{Context, Halt};
 use crate::ops::common::spec::spec;
 use crate::ops::instance::mirrored;
 
-/// How long a hypervisor may take to make a destination, and STP to let its taps forward.
+/// Timeout for creating the destination VM, including the STP forwarding delay of its tap devices.
 const RECEIVE: Duration = Duration::from_secs(130);
-/// How long an answer about a transfer is waited for at the node, and so the interval of progress lines.
+/// How long the node holds a progress query, and thus the interval between progress lines.
 const LONG_POLL: Duration = Duration::from_secs(5);
-/// How long a call may take beyond what it waits for.
+/// Timeout for an RPC, on top of any time that it is asked to wait.
 const ANSWER: Duration = Duration::from_secs(30);
-/// How long the disks may take to come to rest.
+/// Timeout for quiescing the disks.
 const QUIESCE: Duration = Duration::from_secs(30);
-/// How often, and in which intervals, a destination is looked at that has its memory but does not say so yet.
+/// Number of polls, and their interval, of a destination that has all memory but has not yet reported so.
 const ARRIVAL: (u32, Duration) = (200, Duration::from_millis(10));
 
 const MIB: f64 = 1_048_576.0;
 
-/// Name of the step that records the figures.
+/// Name of the step that records the statistics.
 pub const FIGURES: &str = "figures";
 
-/// What a migration took.
+/// Statistics of a migration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Figures {
-    /// Milliseconds from its beginning to its end, as the hypervisor says.
+    /// Total duration in milliseconds, as reported by the hypervisor.
     pub total_ms: Option<u64>,
-    /// Milliseconds of it in which the guest stood still.
+    /// Milliseconds for which the guest was paused.
     pub downtime_ms: Option<u64>,
     /// Bytes of memory sent.
     pub bytes: u64,
-    /// Whether the guest was paused.
+    /// Whether the guest was already paused before the migration.
     pub paused: bool,
 }
 
-/// Brings the guest to its destination and commits that it is there. When it fails, the guest is where it was, and the
-/// migration is to be cancelled.
+/// Transfers the guest and commits the handover. On failure the guest is still on the source, and the caller must
+/// cancel the migration.
 pub async fn transfer(ctx: &Context, trip: &Trip, mode: MigrationMode) -> Result<Figures, Halt> {
     let plan = &trip.plan;
     let state = ctx.state();
@@ -84,7 +84,7 @@ pub async fn transfer(ctx: &Context, trip: &Trip, mode: MigrationMode) -> Result
     let disks = mirrored(instance);
     let quiesce = calls::Quiesce { migration: plan.migration, disks };
     let frames = calls::TakeFrames { id: plan.id, run: trip.to_run };
-    // The guest stands still from here on.
+    // The guest is paused from here on.
     let (arrived, quiesced, frames) = futures::join!(
         arrived(ctx, trip, hypervisor),
         ctx.call_briefly(plan.from, quiesce, QUIESCE),
@@ -101,7 +101,7 @@ pub async fn transfer(ctx: &Context, trip: &Trip, mode: MigrationMode) -> Result
     Ok(figures)
 }
 
-/// Puts before a failure what it was that failed.
+/// Prefixes a failure with a description of what failed.
 fn named<T>(outcome: Result<T, Halt>, what: impl FnOnce() -> String) -> Result<T, Halt> {
     outcome.map_err(|halt| match halt {
         Halt::Failed(failure) => Failure { text: format!("{}: {}", what(), failure.text), ..failure }.into(),
@@ -109,7 +109,7 @@ fn named<T>(outcome: Result<T, Halt>, what: impl FnOnce() -> String) -> Result<T
     })
 }
 
-/// The instance with the machine that it has now.
+/// Adjusts the spec to the guest's current virtual hardware.
 fn as_it_runs(mut spec: InstanceSpec, trip: &Trip) -> InstanceSpec {
     let guest = &trip.plan.guest;
     let memory = i64::try_from(guest.memory_mib).unwrap_or(i64::MAX);
@@ -160,7 +160,7 @@ async fn watch(ctx: &Context, trip: &Trip, hypervisor: &str, mut sending: Sendin
     }
 }
 
-/// How much has been sent, of what is there now.
+/// Returns the percentage of memory that is up to date on the destination.
 fn percent(remaining: u64, total: u64) -> f64 {
     if total == 0 {
         return 0.0;
@@ -168,7 +168,7 @@ fn percent(remaining: u64, total: u64) -> f64 {
     100.0 * total.saturating_sub(remaining) as f64 / total as f64
 }
 
-/// Waits until the destination has the guest, paused. Its source says so a moment earlier.
+/// Waits until the destination has the complete, paused guest. The source reports completion slightly earlier.
 async fn arrived(ctx: &Context, trip: &Trip, hypervisor: &str) -> Result<(), Halt> {
     let plan = &trip.plan;
     let to = ctx.state().node_name(plan.to);
